@@ -5,6 +5,7 @@ What SQLite and the disk complain of, in sentences that say what to do.
 import errno
 import os
 import sqlite3
+from contextlib import ExitStack
 from pathlib import Path
 
 from gossipchat.errors import DecodeError, StoreDamaged, StoreError, StoreOutdated
@@ -86,13 +87,19 @@ def damaged(path: Path, how: str) -> StoreDamaged:
     )
 
 
-def is_readable(path: Path) -> bool:
-    """Whether the disk gives back all bytes of *path*; reads them all, if so."""
+def is_readable(path: Path, files: ExitStack) -> bool:
+    """
+    Whether the disk gives back all bytes of *path*; reads them all, if so.
+
+    The file stays open until *files* is closed, which must not happen while SQLite has
+    it open: closing a file drops all POSIX locks that the process holds on it. Another
+    program, such as a backup, would then delete the write-ahead log under us.
+    """
     try:
-        with path.open("rb", buffering=0) as file:
-            at = 0
-            while piece := os.pread(file.fileno(), PIECE_BYTES, at):
-                at += len(piece)
+        file = files.enter_context(path.open("rb", buffering=0))
+        at = 0
+        while piece := os.pread(file.fileno(), PIECE_BYTES, at):
+            at += len(piece)
     except OSError as problem:
         return problem.errno != errno.EIO
     return True

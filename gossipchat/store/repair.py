@@ -18,10 +18,9 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, suppress
 from datetime import UTC, datetime
 from pathlib import Path
-from threading import Event, Thread
 from typing import NamedTuple
 
 from gossipchat.chat.events import Row
@@ -56,8 +55,7 @@ def check_file(database: sqlite3.Connection, path: Path) -> None:
             empty_index(database)
             database.execute("DELETE FROM marks WHERE what = 'reindex'")
         _expect_ok(database, "PRAGMA integrity_check(1)", path)
-    with read_ahead(path):
-        _expect_ok(database, "PRAGMA quick_check(1)", path)
+    _expect_ok(database, "PRAGMA quick_check(1)", path)
 
 
 def _expect_ok(database: sqlite3.Connection, check: str, path: Path) -> None:
@@ -73,46 +71,6 @@ def note_damage(database: sqlite3.Connection) -> None:
     ``quick_check`` compares no index with its table, so that is found in use only.
     """
     database.execute("INSERT OR REPLACE INTO marks VALUES ('reindex', 1)")
-
-
-PIECE_BYTES = 4 << 20
-"""Read ahead at a time."""
-
-WORTH_BYTES = 16 << 20
-"""Smaller files are not worth a thread."""
-
-
-@contextmanager
-def read_ahead(path: Path) -> Iterator[None]:
-    """
-    Meanwhile a thread reads *path* from its beginning, into the kernel's cache.
-
-    SQLite's check follows its trees: 4 KiB at a time, to and fro, each waited for. A
-    disk brings the same bytes several times sooner in their order. What can't be read
-    is left to whoever needs it.
-    """
-    enough = Event()
-    thread = Thread(
-        target=read_through, args=(path, enough), name="store-ahead", daemon=True
-    )
-    thread.start()
-    try:
-        yield
-    finally:
-        enough.set()
-        thread.join()
-
-
-def read_through(path: Path, enough: Event) -> int:
-    """Read *path* until *enough* is set; how many bytes that were, 0 of a small one."""
-    read = 0
-    with suppress(OSError), path.open("rb", buffering=0) as file:
-        if path.stat().st_size < WORTH_BYTES:
-            return 0
-        piece = bytearray(PIECE_BYTES)
-        while not enough.is_set() and (more := file.readinto(piece)):
-            read += more
-    return read
 
 
 # --- A file that is not: moved aside, and read for what is left of it.

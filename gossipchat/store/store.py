@@ -12,6 +12,7 @@ from __future__ import annotations
 import sqlite3
 import time
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
@@ -68,6 +69,7 @@ class Store:
         self._written_before = 0
         self._is_readable: bool | None = None
         """Whether the disk gives back the whole file; None: there was no doubt yet."""
+        self._files = ExitStack()
         self._threads: list[Thread] = []
 
     @property
@@ -101,11 +103,14 @@ class Store:
         Raises StoreError with a sentence that says what to do.
         """
         wall_ms = int(time.time() * 1000) if wall_ms is None else wall_ms
+        # This also fills the kernel's cache. SQLite's check jumps to and fro, and a
+        # disk brings the same bytes several times sooner in their order.
+        with ExitStack() as files:
+            unread = not errors.is_readable(self.path, files)
         try:
             found = self._open_file(wall_ms, own)
         except StoreDamaged as problem:
             is_old = isinstance(problem, StoreOutdated)
-            unread = not is_old and not errors.is_readable(self.path)
             aside = repair.set_aside(self.path, wall_ms, "old" if is_old else "damaged")
             found = self._open_file(wall_ms, own)
             found = replace(found, aside=aside, is_unread=unread, is_old=is_old)
@@ -168,6 +173,7 @@ class Store:
             writer.failure = str(errors.explained(problem, self.path))
         for connection in (self._reading, self._checkpointing, writer.database):
             connection.close()
+        self._files.close()
 
     # --- writing: ``done`` is called on the writing thread ------------------------
 
@@ -295,7 +301,7 @@ class Store:
         """
         if errors.is_corrupt(problem):
             if self._is_readable is None:
-                self._is_readable = errors.is_readable(self.path)
+                self._is_readable = errors.is_readable(self.path, self._files)
                 if self._is_readable:
                     self._put(lambda writer: writer.note_damage())
             if not self._is_readable:

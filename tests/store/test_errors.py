@@ -1,7 +1,7 @@
 """What goes wrong with a disk is said of the disk, not of the file on it."""
 
 import sqlite3
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -21,9 +21,10 @@ def test_a_file_that_the_disk_does_not_give_back_is_not_readable(
 ) -> None:
     """EIO; anything else that is wrong with it is not the disk's fault."""
     (tmp_path / "whole").write_bytes(bytes(3 * errors.PIECE_BYTES + 1))
-    assert errors.is_readable(tmp_path / "whole")
-    assert errors.is_readable(tmp_path / "nowhere")
-    assert not errors.is_readable(UNREADABLE)
+    with ExitStack() as files:
+        assert errors.is_readable(tmp_path / "whole", files)
+        assert errors.is_readable(tmp_path / "nowhere", files)
+        assert not errors.is_readable(UNREADABLE, files)
 
 
 def test_what_can_not_be_read_is_blamed_on_the_disk(tmp_path: Path) -> None:

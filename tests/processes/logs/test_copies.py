@@ -3,8 +3,10 @@ A node's folder is copied, restored or deleted: no id is used twice, all read al
 """
 
 import shutil
+import sqlite3
 import time
 from collections import Counter
+from contextlib import closing
 
 import pytest
 
@@ -168,3 +170,18 @@ def test_both_branches_of_a_fork_are_read_by_all_alike(lab: Lab) -> None:
     lab.wait_for(lambda: "speaks in this node's name" in anna.said(), "anna is warned")
     again = anna.say("alone again")
     lab.wait_for_each(nodes, lambda node: again in node.ids(), "and goes on")
+
+
+def test_a_backup_of_a_running_node_costs_it_nothing(lab: Lab) -> None:
+    """SQLite deletes the write-ahead log of a file on which it finds no lock."""
+    anna = lab.start("anna")
+    anna.say("before")
+    with (
+        closing(sqlite3.connect(anna.data / "gossipchat.db")) as database,
+        closing(sqlite3.connect(lab.home / "backup.db")) as backup,
+    ):
+        database.backup(backup)
+    anna.say("after")
+    anna.kill()
+    anna.restart()
+    assert anna.texts() == ["before", "after"]
