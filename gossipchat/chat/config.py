@@ -63,24 +63,6 @@ class ChatConfig:
     """Users that may be logged in at this node."""
 
     def __post_init__(self) -> None:
-        for name in ABOVE_0:
-            if getattr(self, name) < 1:
-                raise ConfigError(
-                    f"chat.{name}", getattr(self, name), "must be above 0"
-                )
         if self.max_text_bytes > 16384:
             limit = "must not be above 16384, or an entry could outgrow its bound"
             raise ConfigError("chat.max_text_bytes", self.max_text_bytes, limit)
-        for name in NOT_BELOW_0:
-            if getattr(self, name) < 0:
-                limit = "must not be negative"
-                raise ConfigError(f"chat.{name}", getattr(self, name), limit)
-
-
-NOT_BELOW_0 = (
-    *("seal_interval", "after_wait", "say_rate", "user_grace", "speaker_linger"),
-)
-ABOVE_0 = (
-    *("max_text_bytes", "max_pending", "seal_burst", "max_rooms", "max_held_runs"),
-    *("say_burst", "max_nicks", "max_authors", "max_local_users"),
-)

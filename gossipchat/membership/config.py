@@ -3,7 +3,7 @@ How eager, patient and frugal membership is: memberlist's settings, Serf's, and 
 limits.
 """
 
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, replace
 
 from gossipchat.errors import ConfigError
 
@@ -58,7 +58,8 @@ class MembershipConfig:
     """Members that must confirm a death, ten packets each. 0: timers alone."""
 
     quorum_window: float = 1.5
-    """Seconds in which they try to reach the suspect."""
+    """Seconds in which a suspect must answer those who check it; more for members that
+    stand still at times."""
 
     quorum_interval: float = 0.2
     """Seconds from one of their pings to the next; three must fail."""
@@ -73,7 +74,7 @@ class MembershipConfig:
     """Seconds from one gossip tick to the next, while there is something to tell."""
 
     gossip_nodes: int = 3
-    """Members that each tick tells, for a packet each."""
+    """Members that each gossip tick tells, for a packet each."""
 
     gossip_to_the_dead: float = 30.0
     """Seconds for which the dead get gossip, so that they can refute."""
@@ -161,15 +162,6 @@ class MembershipConfig:
     """Recent user events that are kept to be passed on."""
 
     def __post_init__(self) -> None:
-        for field in fields(self):
-            value = getattr(self, field.name)
-            least = LEAST.get(
-                field.name, 1 if isinstance(field.default, int) else 0.001
-            )
-            if not least <= value < float("inf"):
-                raise ConfigError(
-                    f"membership.{field.name}", value, f"must be {least} or more"
-                )
         if self.probe_timeout >= self.probe_interval:
             needs = f"must be below probe_interval ({self.probe_interval})"
             raise ConfigError("membership.probe_timeout", self.probe_timeout, needs)
@@ -177,9 +169,6 @@ class MembershipConfig:
         if self.quorum_window < least:
             needs = f"is too short for three pings to fail: {least:.2f} or more"
             raise ConfigError("membership.quorum_window", self.quorum_window, needs)
-        if 2 * self.leave_timeout + self.leave_linger > 4.8:
-            needs = "is too long: twice that and leave_linger have 4.8 seconds at most"
-            raise ConfigError("membership.leave_timeout", self.leave_timeout, needs)
 
     @classmethod
     def lan(cls) -> "MembershipConfig":
@@ -238,24 +227,3 @@ class MembershipConfig:
             push_pull_interval=15.0,
             retransmit_mult=2,
         )
-
-
-LEAST = {
-    "indirect_checks": 0,
-    "tcp_pings": False,
-    "even_probing": False,
-    "path_timeout_most": 0,
-    "suspect_after": 0,
-    "quorum_size": 0,
-    "tell_deaths_at_once": False,
-    "reconnect_pings": 0,
-    "heal": False,
-    "claims_by_link": False,
-    "ask_the_living": False,
-    "check_deaths": False,
-    "catch_up": False,
-    "proof_of_death": False,
-    "leave_linger": 0,
-    "max_members": 2,
-}
-"""Where a setting may be smaller than one (or a millisecond), or must be larger."""

@@ -4,8 +4,6 @@ The transport's limits and deadlines.
 
 from dataclasses import dataclass
 
-from gossipchat.errors import ConfigError
-
 
 @dataclass(frozen=True)
 class NetConfig:
@@ -43,31 +41,3 @@ class NetConfig:
 
     receive_buffer_bytes: int = 4 << 20
     """Asked of the system for the UDP socket; it may give less."""
-
-    compress_packets: bool = False
-    """Compress datagrams that get shorter by it, for 0.5 ms each."""
-
-    def __post_init__(self) -> None:
-        for name in (
-            "first_byte_timeout",
-            "proof_timeout",
-            "stream_timeout",
-            "clock_interval",
-            "max_unproven_connections",
-            "max_unproven_links",
-            "max_handshake_bytes",
-            "max_streams_bytes",
-            "receive_buffer_bytes",
-        ):
-            if getattr(self, name) <= 0:
-                raise ConfigError(f"net.{name}", getattr(self, name), "must be above 0")
-        if self.close_grace < 0:
-            raise ConfigError(
-                "net.close_grace", self.close_grace, "must not be negative"
-            )
-        if self.dead_peer_timeout < 2:
-            raise ConfigError(
-                "net.dead_peer_timeout",
-                self.dead_peer_timeout,
-                "must be at least 2 seconds",
-            )

@@ -75,7 +75,7 @@ class Transport:
         self.counters = net.counters
         """What came and went, by kind; only ever grows."""
         self._keyring = keyring
-        self._packets = Packets(keyring, label, config.compress_packets)
+        self._packets = Packets(keyring, label, compress=False)
         self._streams = Streams(net, keyring, label)
         self._links = Links(net, key, name or NodeName(""), has_log)
         self._listening: IListeningPort | None = None

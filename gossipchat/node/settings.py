@@ -3,7 +3,7 @@ What a node is told at its start: addresses, names, files, timings.
 
 The command line and the file of ``--config`` both end up here, checked. A new setting
 of the node is a field of ``NodeSettings`` and a row of ``options``; one of membership,
-chat and so on is a field of that folder's ``config.py``, and nothing else.
+chat and so on is a field of that folder's ``config.py`` and a row of ``TABLES``.
 """
 
 import ipaddress
@@ -32,16 +32,59 @@ NO_FOLDER = Path("/nonexistent")
 
 HostPort = tuple[str, int]
 
-TABLES = ("membership", "replication", "chat", "store", "net")
-"""Of the file. Each has every setting in the ``config`` of the folder of its name."""
-
-WORDS = {
-    "bool": "true or false",
-    "int": "a whole number",
-    "float": "a number",
-    "str": "text",
+TABLES: Mapping[str, Mapping[str, float]] = {
+    "membership": {
+        "probe_interval": 0.01,
+        "probe_timeout": 0.001,
+        "indirect_checks": 0,
+        "tcp_pings": False,
+        "tcp_timeout": 0.1,
+        "suspicion_mult": 1,
+        "quorum_window": 0.1,
+        "gossip_interval": 0.01,
+        "gossip_nodes": 1,
+        "retransmit_mult": 1,
+        "push_pull_interval": 0.1,
+        "reconnect_interval": 0.1,
+        "dead_timeout": 1,
+        "left_timeout": 1,
+        "max_members": 2,
+    },
+    "replication": {
+        "min_links": 1,
+        "cache_bytes": 1,
+        "max_authors": 1,
+        "max_vouched": 1,
+        "max_feeds": 1,
+    },
+    "chat": {
+        "max_text_bytes": 1,
+        "say_rate": 0,
+        "say_burst": 1,
+        "user_grace": 0,
+        "max_local_users": 1,
+    },
+    "store": {
+        "max_age": 0,
+        "max_bytes": 0,
+        "author_bytes_a_day": 0,
+        "trim_interval": 0.01,
+    },
+    "net": {"dead_peer_timeout": 3, "receive_buffer_bytes": 1},
 }
-"""The types of settings, for people."""
+"""
+What users may set in the tables of the file, each with its smallest value.
+
+Each is a field in the ``config.py`` of the folder that the table is named after. The
+other fields there are constants of the protocol, which only tests and benches vary.
+"""
+
+_TYPES: Mapping[object, tuple[str, tuple[type, ...]]] = {
+    bool: ("true or false", (bool,)),
+    int: ("a whole number", (int,)),
+    float: ("a number", (int, float)),
+}
+"""For each type of setting: what people call it, and which values it takes."""
 
 
 @dataclass(frozen=True)
@@ -181,17 +224,19 @@ def check_tags(tags: Mapping[str, str]) -> None:
         raise UsageError("a tag needs a name")
 
 
-def _check_overrides(table: str, changes: Mapping[str, object]) -> None:
+def _check_overrides(table: str, changes: Mapping[str, Any]) -> None:
     """Raises UsageError unless every one of *changes* is a setting of *table*."""
-    known = {one.name: one.type for one in fields(table_config(table))}
+    types = {one.name: one.type for one in fields(table_config(table))}
+    smallest = TABLES[table]
     for name, value in changes.items():
-        if name not in known:
-            raise UsageError(
-                f"{table}.{name} is no setting; there are {', '.join(sorted(known))}"
-            )
-        if not _fits(value, known[name]):
-            needs = f"must be {WORDS[_name_of(known[name])]}"
-            raise ConfigError(f"{table}.{name}", value, needs)
+        where = f"{table}.{name}"
+        if name not in smallest:
+            raise UsageError(f"{where} is no setting; there are {', '.join(smallest)}")
+        words, taken = _TYPES[types[name]]
+        if type(value) not in taken:
+            raise ConfigError(where, value, f"must be {words}")
+        if not smallest[name] <= value < 2**63:
+            raise ConfigError(where, value, f"must be from {smallest[name]} to 2^63")
 
 
 def table_config(table: str) -> type[Any]:
@@ -221,21 +266,3 @@ def is_loopback(host: str) -> bool:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:
         return host == "localhost"
-
-
-def _name_of(wanted: object) -> str:
-    return wanted if isinstance(wanted, str) else getattr(wanted, "__name__", "")
-
-
-def _fits(value: object, wanted: object) -> bool:
-    match _name_of(wanted):
-        case "bool":
-            return isinstance(value, bool)
-        case "int":
-            return isinstance(value, int) and not isinstance(value, bool)
-        case "float":
-            return isinstance(value, int | float) and not isinstance(value, bool)
-        case "str":
-            return isinstance(value, str)
-        case _:
-            return True  # its own __post_init__ checks it

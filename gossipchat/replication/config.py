@@ -143,18 +143,6 @@ class ReplicationConfig:
         return 2 * max(self.min_links, self.links_for(members)) + 4
 
     def __post_init__(self) -> None:
-        for name, value in vars(self).items():
-            if value <= 0:
-                raise ConfigError(f"replication.{name}", value, "must be above 0")
-        for less, more in (
-            ("redial_first", "redial_longest"),
-            ("keep_pause", "keep_pause_longest"),
-            ("want_patience", "want_longest"),
-            ("max_authors", "max_feeds"),
-            ("note_interval", "note_pause"),
-            ("graft_patience_calm", "graft_patience"),
-            ("graft_patience", "graft_longest"),
-        ):
-            if getattr(self, less) > getattr(self, more):
-                limit = f"must not be above {more} ({getattr(self, more)})"
-                raise ConfigError(f"replication.{less}", getattr(self, less), limit)
+        if self.max_authors > self.max_feeds:
+            limit = f"must not be above max_feeds ({self.max_feeds})"
+            raise ConfigError("replication.max_authors", self.max_authors, limit)

@@ -4,8 +4,6 @@ The settings of the store: how long, and how much, is kept.
 
 from dataclasses import dataclass
 
-from gossipchat.errors import ConfigError
-
 MIB = 1 << 20
 
 
@@ -26,10 +24,3 @@ class StoreConfig:
 
     trim_interval: float = 600.0
     """Seconds from one look for what must go to the next."""
-
-    def __post_init__(self) -> None:
-        for name, value in vars(self).items():
-            if value < 0:
-                raise ConfigError(f"store.{name}", value, "must not be below 0")
-        if not self.trim_interval:
-            raise ConfigError("store.trim_interval", 0, "must be above 0")

@@ -7,7 +7,7 @@ docs/settings.md, made from the docstrings of the settings themselves.
 import ast
 import inspect
 import textwrap
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from dataclasses import MISSING, Field, fields
 from typing import Any
 
@@ -26,18 +26,19 @@ The page is made from the code: `python -m tests.architecture.settings_page`.
 
 def page() -> str:
     """The whole page, as Markdown."""
-    parts = [HEAD, *_section("The node", NodeSettings)]
+    own = {field.name for field in fields(NodeSettings)} - {"overrides", "faces"}
+    parts = [HEAD, *_section("The node", NodeSettings, own)]
     for table in TABLES:
-        parts += _section(f"[{table}]", table_config(table))
+        parts += _section(f"[{table}]", table_config(table), TABLES[table])
     return "\n".join(parts)
 
 
-def _section(title: str, config: type[Any]) -> Iterator[str]:
+def _section(title: str, config: type[Any], names: Container[str]) -> Iterator[str]:
     told = dict(_docstrings(config))
     yield f"## {title}\n"
     yield "setting | default | what it does\n---|---|---"
     for field in fields(config):
-        if field.name not in ("overrides", "faces"):
+        if field.name in names:
             default = _default(config, field)
             yield f"`{field.name}` | {default} | {told[field.name]}"
     yield ""

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from gossipchat.chat.messages import AuthorIntroduction as Hello
 from gossipchat.chat.messages import opening_body
 from gossipchat.effects import Rename
-from gossipchat.errors import ConfigError, StoreError
+from gossipchat.errors import StoreError
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Segment, branch_of
 from gossipchat.log.run import Run
@@ -314,12 +314,6 @@ def test_a_quota_counts_days_and_remembers_only_so_many() -> None:
         quotas.add(author, 10, day * DAY_MS)
     quotas.commit()
     assert quotas.above(100) == [(author, 1, 20)], "the day told of first is forgotten"
-
-
-@pytest.mark.parametrize("wrong", [{"max_age": -1}, {"trim_interval": 0}])
-def test_limits_below_nothing_are_refused(wrong: dict[str, float]) -> None:
-    with pytest.raises(ConfigError, match="store"):
-        StoreConfig(**wrong)  # type: ignore[arg-type]
 
 
 # --- A feed that turns out to have branches: its rows get another name.

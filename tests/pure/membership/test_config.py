@@ -1,10 +1,5 @@
-"""Settings: memberlist's values, and what is refused."""
+"""Settings: memberlist's values."""
 
-from typing import Any
-
-import pytest
-
-from gossipchat.errors import ConfigError
 from gossipchat.membership.config import MembershipConfig
 
 
@@ -37,28 +32,3 @@ def test_one_machine_is_fast() -> None:
     assert (local.suspicion_mult, local.retransmit_mult) == (3, 2)
     assert (local.gossip_interval, local.push_pull_interval) == (0.1, 15)
     assert local.gossip_to_the_dead == 15
-
-
-@pytest.mark.parametrize(
-    ("setting", "value", "says"),
-    [
-        ("probe_interval", 0, "membership.probe_interval = 0"),
-        ("probe_timeout", 1.0, "below probe_interval (1.0)"),
-        ("gossip_nodes", 0, "1 or more"),
-        ("max_members", 1, "2 or more"),
-        ("quorum_window", 0.8, "0.90 or more"),
-        ("leave_timeout", 3.0, "4.8 seconds at most"),
-        ("tcp_timeout", float("inf"), "tcp_timeout = inf"),
-        ("tcp_timeout", float("nan"), "tcp_timeout = nan"),
-    ],
-)
-def test_what_can_not_work_is_refused(setting: str, value: Any, says: str) -> None:
-    """The sentence names the setting and its limit."""
-    with pytest.raises(ConfigError) as refusal:
-        MembershipConfig(**{setting: value})
-    assert says in str(refusal.value)
-
-
-def test_tcp_pings_can_be_turned_off() -> None:
-    """A bool is no number below one."""
-    assert not MembershipConfig(tcp_pings=False, indirect_checks=0).tcp_pings

@@ -9,7 +9,6 @@ from dataclasses import replace
 import pytest
 
 from gossipchat.effects import MemberForgotten, Started
-from gossipchat.errors import ConfigError
 from gossipchat.membership.config import DAY, MembershipConfig
 from gossipchat.membership.events import (
     Effect,
@@ -140,8 +139,6 @@ def test_off_means_never() -> None:
     """Nobody but the living is pinged."""
     node = alone_with_dead(replace(CONTACT, reconnect_pings=0.0), BOB)
     assert pinged(node.advance(20)) == []
-    with pytest.raises(ConfigError):
-        MembershipConfig(reconnect_pings=-1)
 
 
 def test_they_are_contacted_long_after_they_are_listed_no_more() -> None:

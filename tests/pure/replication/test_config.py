@@ -2,7 +2,6 @@
 
 import pytest
 
-from gossipchat.errors import ConfigError
 from gossipchat.replication.config import ReplicationConfig
 
 
@@ -21,19 +20,3 @@ def test_more_is_taken_than_is_sought(members: int) -> None:
     """Twice the target plus four, and room for strangers in a small cluster."""
     config = ReplicationConfig()
     assert config.inbound_for(members) >= 2 * config.links_for(members) + 2
-
-
-@pytest.mark.parametrize(
-    "wrong",
-    [
-        {"batch_bytes": 0},
-        {"digest_interval": -1.0},
-        {"redial_first": 11.0},
-        {"want_patience": 31.0},
-        {"max_authors": 70_000},
-    ],
-)
-def test_a_setting_out_of_range_is_refused(wrong: dict[str, float]) -> None:
-    """With a sentence that names it."""
-    with pytest.raises(ConfigError, match=next(iter(wrong))):
-        ReplicationConfig(**wrong)  # type: ignore[arg-type]

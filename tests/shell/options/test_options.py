@@ -143,7 +143,7 @@ def test_a_file_has_the_same_names(tmp_path: Path) -> None:
         indirect_checks = 5
         tcp_pings = false
         [chat]
-        seal_interval = 1
+        say_rate = 1
         """,
     )
     settings = parsed("--config", path)
@@ -155,7 +155,7 @@ def test_a_file_has_the_same_names(tmp_path: Path) -> None:
     membership = settings.of_table("membership")
     assert (membership.indirect_checks, membership.tcp_pings) == (5, False)
     assert membership.probe_timeout == type(membership).local().probe_timeout
-    assert settings.of_table("chat").seal_interval == 1
+    assert settings.of_table("chat").say_rate == 1
 
 
 def test_the_command_line_wins_over_the_file(tmp_path: Path) -> None:

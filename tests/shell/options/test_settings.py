@@ -64,17 +64,34 @@ def test_the_longest_socket_path_is_107_bytes() -> None:
 @pytest.mark.parametrize("table", TABLES)
 @pytest.mark.parametrize("profile", ["lan", "wan", "local"])
 def test_every_table_has_settings_in_every_profile(table: str, profile: str) -> None:
-    """Rooms without profiles have their defaults."""
+    """Tables without profiles have their defaults."""
     assert NodeSettings(data=HERE, profile=profile).of_table(table) is not None
 
 
-def test_a_room_without_settings_is_refused() -> None:
+def test_an_unknown_table_is_refused() -> None:
     """With those that have some."""
     with pytest.raises(UsageError, match="membership, replication"):
         NodeSettings(data=HERE, overrides={"kitchen": {}})
 
 
-def test_a_value_of_the_wrong_type_is_refused_in_words() -> None:
-    """Not in those of Python."""
-    with pytest.raises(ConfigError, match=r"'a', but it must be a number$"):
-        NodeSettings(data=HERE, overrides={"membership": {"probe_interval": "a"}})
+@pytest.mark.parametrize(
+    ("setting", "value", "says"),
+    [
+        ("membership.probe_interval", "a", "'a', but it must be a number"),
+        ("membership.probe_interval", 0, "from 0.01"),
+        ("membership.probe_timeout", 1.0, "below probe_interval (1.0)"),
+        ("membership.quorum_window", 0.8, "0.90 or more"),
+        ("membership.tcp_timeout", float("inf"), "inf"),
+        ("membership.tcp_pings", 1, "true or false"),
+        ("membership.max_relays", 1, "is no setting; there are probe_interval, "),
+        ("replication.max_authors", 70_000, "not be above max_feeds"),
+        ("chat.say_rate", float("nan"), "nan"),
+        ("store.max_bytes", -1, "from 0"),
+        ("net.dead_peer_timeout", 1, "from 3"),
+    ],
+)
+def test_what_can_not_work_is_refused(setting: str, value: object, says: str) -> None:
+    table, name = setting.split(".")
+    with pytest.raises(UsageError, match=f"^{setting} ") as refusal:
+        NodeSettings(data=HERE, overrides={table: {name: value}})
+    assert says in str(refusal.value)
