@@ -8,7 +8,7 @@ sees who writes to whom, when, and the length to the next power of two.
     {to: author key, pen: ephemeral X25519 key, keys: [48 bytes, ...], box}
 
 There is no forward secrecy: who takes a reader's key reads what was encrypted for it.
-docs/protocol.md gives the bytes.
+docs/wire.md gives the bytes.
 """
 
 from collections.abc import Callable

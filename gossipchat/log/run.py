@@ -4,7 +4,7 @@ Runs: entries that follow each other, closed by one signature, the seal.
 A run travels and is stored as its author made it, byte for byte. The seal covers
 where the run begins and ends and, through the chain of hashes, all it holds and
 all that came before; nobody but the author can cut a run shorter, or in two.
-docs/protocol.md gives the format byte by byte.
+docs/wire.md gives the format byte by byte.
 """
 
 from __future__ import annotations

@@ -1,16 +1,7 @@
 """
 The data directory: who this node is, its keys, and the lock that keeps it one.
 
-    DIR/lock            held by flock while a node runs on DIR
-    DIR/identity.json   the node's private keys (0600)
-    DIR/keyring.json    the cluster's keys, if there are any (0600), as Serf writes it
-    DIR/gossipchat.db   what was said, and the members known
-    DIR/muted.json      rooms and users that the user wants to see nothing of
-    DIR/read.json       how far each user has read each room
-    DIR/network.json    where to listen and whom to join, after an invitation
-    DIR/nick.json       the nick that the user has chosen while the node ran
-    DIR/members.json    without chat: the members known
-    DIR/api.sock        where the command line and scripts ask the node
+docs/disk.md lists its files.
 """
 
 import base64

@@ -8,7 +8,7 @@ handles it, or membership, if it is in ``MembershipFrame``, too.
 
 This is our own protocol, so bytes are msgpack's bin and strings its str. A type that
 we do not know is skipped, and fields behind the known ones are ignored, so that newer
-nodes can talk to older ones (docs/protocol.md, "Links"). Everything is checked here,
+nodes can talk to older ones (docs/wire.md). Everything is checked here,
 on the way in as on the way out, so that nobody else has to.
 """
 

@@ -7,7 +7,7 @@ message needs its class, its row and its place in ``Message``. Push/pulls, which
 longer than one struct, and Serf's messages (``serf.py``), which travel as user
 messages, are written apart.
 
-The shapes are those of memberlist's protocol as seen on the wire (docs/protocol.md);
+The shapes are those of memberlist's protocol as seen on the wire (docs/wire.md);
 the names of attributes are the SWIM paper's. A message is checked once, here: what
 has been decoded is within its bounds.
 """
