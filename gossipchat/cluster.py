@@ -16,14 +16,12 @@ import asyncio
 from base64 import b64decode, b64encode
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from enum import Enum
 from inspect import isawaitable
 from itertools import count
 from pathlib import Path
 from typing import Any, Generic, Self, TypeVar, cast
 
 from msgspec import Struct
-from msgspec.structs import replace
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
@@ -56,6 +54,9 @@ from gossipchat.node.asyncio_support import (
 )
 from gossipchat.node.chat_node import NodeMembership
 from gossipchat.node.member import RunningMember
+from gossipchat.node.news import Change as Change
+from gossipchat.node.news import News as News
+from gossipchat.node.news import NewsFilter
 from gossipchat.node.settings import NO_FOLDER, NodeSettings, is_loopback
 from gossipchat.node.watchers import Watchers
 from gossipchat.types import Address, AuthorKey, EntryId, NodeName, split_host_port
@@ -495,26 +496,6 @@ class ClusterService(Service):
         return self.cluster.leave()
 
 
-class News(Enum):
-    """What happened to a member."""
-
-    JOINED = "joined"
-    """It is new, or back."""
-    FAILED = "failed"
-    """It is dead; it may come back."""
-    LEFT = "left"
-    """It said goodbye, or was told to be gone for good."""
-    UPDATED = "updated"
-    """It lives on with other tags, or at another address."""
-
-
-class Change(Struct, frozen=True):
-    """What happened to *member*, which is as it is after that."""
-
-    news: News
-    member: Member
-
-
 class Cast(Struct, frozen=True):
     """What one member told all others through the log."""
 
@@ -693,44 +674,3 @@ class Answerers:
             self._answering -= 1
         if answer is not None:
             self._send(QueryAnswered(came.query, answer))
-
-
-class NewsFilter:
-    """
-    Leaves out what is only a suspicion, and what was told before.
-
-    It remembers what it told of each member that membership remembers.
-    """
-
-    def __init__(self) -> None:
-        self._told: dict[NodeName, tuple[News, Member]] = {}
-
-    def change(self, changed: MemberChanged) -> Change | None:
-        """What *changed* means to a program; None: nothing."""
-        member = changed.member
-        news = self._news(member)
-        if news is None:
-            return None
-        last = News.JOINED if news is News.UPDATED else news
-        self._told[member.name] = last, member
-        return Change(news, member)
-
-    def forget(self, name: NodeName) -> Change | None:
-        """
-        Membership has forgotten *name*. That is news of who was here until now: of a
-        member that has its first name back, under the second one.
-        """
-        last, member = self._told.pop(name, (None, None))
-        if member is None or last is not News.JOINED:
-            return None
-        return Change(News.LEFT, replace(member, status=Status.LEFT))
-
-    def _news(self, member: Member) -> News | None:
-        last, before = self._told.get(member.name, (None, member))
-        if member.status in (Status.ALIVE, Status.SUSPECT):
-            if last is not News.JOINED:
-                return News.JOINED
-            same = (before.tags, before.address) == (member.tags, member.address)
-            return None if same else News.UPDATED
-        gone = News.LEFT if member.status is Status.LEFT else News.FAILED
-        return None if last in (None, gone) else gone

@@ -28,14 +28,14 @@ from gossipchat.errors import Refused, UsageError
 from gossipchat.faces.socket.client import DATA_VARIABLE, default_data
 from gossipchat.node.data_dir import NETWORK, kept_json
 from gossipchat.node.face_port import ENDPOINTS
-from gossipchat.node.settings import TABLES, NodeSettings
-from gossipchat.types import split_host_port
+from gossipchat.node.settings import TABLES, EventHandler, NodeSettings
+from gossipchat.types import log_level, split_host_port
 
 if TYPE_CHECKING:
     from gossipchat.node.api import IChatNode
 
-SETTING_OF = {"seed": "seeds", "no-chat": "no_chat"}
-"""Settings whose options have another name."""
+SETTING_OF = {"seed": "seeds", "event-handler": "event_handlers"}
+"""Settings whose options have another name, dashes aside."""
 
 
 def makeService(options: Options) -> IService:
@@ -63,7 +63,7 @@ def makeService(options: Options) -> IService:
         raise SystemExit(f"gossipchat: {refusal}") from None
 
     def socket_face(node: IChatNode) -> IService:
-        return SocketFace(node, settings.socket, reactor)
+        return SocketFace(node, settings.socket, reactor, group=settings.socket_group)
 
     irc_faces: list[IrcFace] = []
 
@@ -80,7 +80,7 @@ def makeService(options: Options) -> IService:
         faces.append(irc_face)
     if settings.web != "none" and not settings.no_chat:
         faces.append(web_face)
-    return NodeService(settings, reactor, faces, options.read)
+    return NodeService(settings, reactor, faces, options.read, options.parent)
 
 
 FACES = ("irc",)
@@ -137,6 +137,10 @@ class Options(usage.Options):
          " or a free port, on this machine alone]"],
         ["web", None, None, "Where browsers find the page, or none. [default: tcp:8080,"
          " or a free port, on this machine alone]"],
+        ["socket-group", None, None, "A group whose members may use this node as its"
+         " own user does."],
+        ["log-level", None, None, "debug, info, warn or error. [default: info]"],
+        ["log-format", None, None, "text or json. [default: text]"],
         ["config", None, None, "TOML file with these names and every setting; the"
          " command line wins."],
     ]  # fmt: skip
@@ -148,6 +152,7 @@ class Options(usage.Options):
         super().__init__()  # type: ignore[no-untyped-call]
         self._seeds: list[str] = []
         self._tags: dict[str, str] = {}
+        self._handlers: list[str] = []
 
     def opt_seed(self, where: str) -> None:
         """HOST:PORT of any member to join by. May be repeated."""
@@ -161,6 +166,10 @@ class Options(usage.Options):
         if not key or not equals:
             raise usage.UsageError(f"--tag {pair}: write it as KEY=VALUE")
         self._tags[key] = value
+
+    def opt_event_handler(self, handler: str) -> None:
+        """[TYPE=]COMMAND to run at events and queries, as Serf's. May be repeated."""
+        self._handlers.append(handler)
 
     def opt_version(self) -> None:
         """Display the version and exit."""
@@ -209,6 +218,8 @@ class Options(usage.Options):
         }
         if self._seeds:
             typed["seed"] = self._seeds
+        if self._handlers:
+            typed["event-handler"] = self._handlers
         if os.environ.get(DATA_VARIABLE):  # before the file: commands ask there, too
             typed.setdefault("data", str(default_data()))
         typed |= {flag: True for flag in ("open", "no-chat") if self[flag]}
@@ -232,7 +243,7 @@ def settings_of(
     told = configured(Path(config)) if config else {}
     merged = {**_agreed(given, told), **told, **given}
     known = {
-        SETTING_OF.get(name, name): read(name, merged[name])
+        SETTING_OF.get(name, name.replace("-", "_")): read(name, merged[name])
         for name, read in READERS.items()
         if name in merged
     }
@@ -316,6 +327,11 @@ def _addresses(name: str, value: object) -> tuple[tuple[str, int], ...]:
     return tuple(_address(name, one) for one in several)
 
 
+def _handlers(name: str, value: object) -> tuple[EventHandler, ...]:
+    several = value if isinstance(value, list) else [value]
+    return tuple(EventHandler.parse(_text(name, one)) for one in several)
+
+
 def _path(name: str, value: object) -> Path:
     text = _text(name, value)
     if not text:  # as from a variable that is not set
@@ -344,5 +360,9 @@ READERS: Mapping[str, Callable[[str, object], Any]] = {
     "nick": _text,
     "irc": _endpoint,
     "web": _endpoint,
+    "socket-group": _text,
+    "event-handler": _handlers,
+    "log-level": lambda name, value: log_level(_text(name, value)),
+    "log-format": _text,
 }
 """How each setting is read, from the command line and from the file."""

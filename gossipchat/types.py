@@ -214,3 +214,16 @@ def private_name(text: str) -> RoomName:
 def place_name(text: str) -> RoomName:
     """A room's canonical name, or with ``@`` in front a private conversation's."""
     return private_name(text) if text.startswith("@") else room_name(text)
+
+
+LOG_LEVELS = {"debug": 7, "info": 6, "warn": 4, "error": 3, "critical": 2}
+"""Twisted's levels, each with syslog's priority: the smaller, the graver."""
+
+
+def log_level(text: str) -> str:
+    """The level that *text* means; Serf's words do, too. Raises UsageError."""
+    level = text.lower()
+    level = {"trace": "debug", "warning": "warn", "err": "error"}.get(level, level)
+    if level not in LOG_LEVELS:
+        raise UsageError(f"{text!r} is no log level; there are {', '.join(LOG_LEVELS)}")
+    return level

@@ -40,6 +40,7 @@ from gossipchat.node.api import (
     UserId,
 )
 from gossipchat.node.invitations import Invitations
+from gossipchat.node.log_output import LogOutput
 from gossipchat.node.muted import MutedPlaces
 from gossipchat.node.read_marks import ReadMarks
 from gossipchat.node.settings import NO_FOLDER, NodeSettings
@@ -590,6 +591,7 @@ class FakeNode(FakeLines, FakeMembers, FakeUsers):
         """How often it would have been started again."""
         self.entrance = self.inviting(NodeSettings(NO_FOLDER))
         self.has_chat = True
+        self.log = LogOutput(None)
         self.left = False
         """Whether ``leave`` was called."""
 
@@ -639,6 +641,10 @@ class FakeNode(FakeLines, FakeMembers, FakeUsers):
 
         look()
         return self.watch_members(look)
+
+    def info(self) -> dict[str, object]:
+        """See ``IChatNode``."""
+        return {"agent": {"name": self.name}}
 
     def join_any(self, seeds: Sequence[str]) -> Deferred[int]:
         """See ``IChatNode``: all answer but those on port 1."""

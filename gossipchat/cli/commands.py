@@ -42,7 +42,9 @@ from gossipchat.faces.socket.client import (
 from gossipchat.faces.socket.readable import (
     chat_line,
     event_line,
+    info_lines,
     keys_table,
+    logged_line,
     member_change,
     members_table,
     plain,
@@ -53,6 +55,7 @@ from gossipchat.faces.socket.readable import (
     tags_text,
     user_change,
     users_table,
+    what_lacks,
     wrapped,
 )
 from gossipchat.types import is_blank, written_out
@@ -504,11 +507,42 @@ def _expression(option: str, text: str) -> re.Pattern[str]:
         raise click.UsageError(f"{option} {text}: {mistake}") from None
 
 
-@asking("status")
-def status(session: Session) -> None:
+@asking(
+    "status",
+    click.option("--check", is_flag=True, help="Fail, too, unless all is whole."),
+)
+def status(session: Session, check: bool) -> None:
     """How the node is doing; fails while none is up."""
     answer = session.client.ask("status")
-    session.show(answer, "\n".join(status_lines(answer)))
+    if not check:
+        session.show(answer, "\n".join(status_lines(answer)))
+    elif answer["whole"]:
+        session.show(answer, f"whole: {answer['members']['alive']} alive")
+    else:
+        session.show(answer, None)
+        raise Refused(f"not whole: {what_lacks(answer)}")
+
+
+@asking("info")
+def info(session: Session) -> None:
+    """How the node is set up: handlers, tags, clocks, queues."""
+    answer = session.client.ask("info")
+    session.show(answer, "\n".join(info_lines(answer)))
+
+
+@asking(
+    "monitor",
+    click.option(
+        "--level",
+        default="info",
+        show_default=True,
+        metavar="LEVEL",
+        help="debug, info, warn or error, whatever the node's own is.",
+    ),
+)
+def monitor(session: Session, level: str) -> None:
+    """The node's log: its last lines, then those that come."""
+    session.lines("monitor", logged_line, level=level, follow=True)
 
 
 @asking("join", click.argument("seeds", metavar="HOST:PORT", nargs=-1, required=True))

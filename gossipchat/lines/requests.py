@@ -13,6 +13,7 @@ from collections.abc import Callable, Hashable, Iterator
 from functools import partial
 from typing import Annotated, Any
 
+from msgspec.structs import asdict
 from twisted.internet.defer import Deferred
 
 from gossipchat import __version__
@@ -65,6 +66,7 @@ from gossipchat.node.api import (
     UsageError,
     User,
 )
+from gossipchat.types import log_level
 
 Answer = Object | Deferred[Object]
 Limit = Annotated[int, whole(1, 1000)]
@@ -73,7 +75,7 @@ Last = Annotated[int, whole(0, 1000)]
 WITHOUT_CHAT = (
     *("members", "status", "leave", "forget", "event", "events", "query", "keys"),
     *("tags", "reachability", "rtt", "version", "stop", "invite", "accept"),
-    "join_cluster",
+    *("join_cluster", "info", "monitor"),
 )
 """What a node without chat can be asked."""
 
@@ -425,6 +427,16 @@ class ClientRequests:
             return self._node.status().addCallback(show)
         watch = self._node.watch_status
         return Listing(_nothing, show, watch=watch, key=lambda _: None)
+
+    def do_info(self) -> Answer:
+        return self._node.info()
+
+    def do_monitor(self, level: Text = "info", follow: Flag = False) -> ItemStream:
+        """The last lines of the node's log; *follow*: those to come, too."""
+        log, least = self._node.log, log_level(level)
+        watch = partial(log.watch, least) if follow else None
+        recent = partial(log.recent, least)
+        return Listing(recent, asdict, watch=watch, most=MAX_WAITING_EVENTS)
 
     def do_link(self) -> Answer:
         """Opens the page to who can't be recognized, for as long as this node runs."""

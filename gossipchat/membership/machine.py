@@ -170,6 +170,22 @@ class Membership:
         entry = self.state.members.get(name)
         return entry.as_member() if entry is not None else None
 
+    def stats(self) -> dict[str, int]:
+        """Members, clocks and queues, by the names of `serf info`."""
+        state, statuses = self.state, list(self.statuses().values())
+        return {
+            "members": len(statuses),
+            "failed": statuses.count(Status.DEAD),
+            "left": statuses.count(Status.LEFT),
+            "health_score": state.health.score,
+            "member_time": state.clock.value,
+            "event_time": state.user_events.clock.value,
+            "query_time": state.query_clock.value,
+            "intent_queue": len(state.broadcasts.intents),
+            "event_queue": len(state.broadcasts.events),
+            "query_queue": len(state.broadcasts.queries),
+        }
+
     def lives_at(self, address: Address) -> bool:
         """Whether a member there, or this node itself, is alive or suspected."""
         held = (one for one in self.state.members if one.address == address)

@@ -3,6 +3,7 @@ All a face may ask of a node. Faces import this module and no other.
 """
 
 from collections.abc import Callable, Mapping, Sequence
+from typing import Any
 
 from msgspec import Struct, field
 from twisted.internet.defer import Deferred
@@ -42,6 +43,7 @@ from gossipchat.node.data_dir import keep_json as keep_json
 from gossipchat.node.data_dir import kept_json as kept_json
 from gossipchat.node.face_port import face_port as face_port
 from gossipchat.node.invitations import Invitations
+from gossipchat.node.log_output import LogOutput
 from gossipchat.node.muted import MutedPlaces
 from gossipchat.node.read_marks import ReadMark as ReadMark
 from gossipchat.node.read_marks import ReadMarks
@@ -264,6 +266,10 @@ class IChatNode(IMembership):
         "Asks each HOST:PORT to let us join, once; fires with how many have, or fails"
         " with Refused when none did."
     )
+    info: Callable[[], dict[str, Any]] = Attribute(
+        "How this node is set up, in the sections of `serf info`; fit for JSON."
+    )
+    log: LogOutput = Attribute("What this process has logged lately, and logs.")
     muted: MutedPlaces = Attribute("What this node's user wants to see nothing of.")
     read_marks: ReadMarks = Attribute("How far each account has read each room.")
     has_chat: bool = Attribute(

@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import count
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, execute
@@ -73,6 +73,7 @@ from gossipchat.node.arguments import public
 from gossipchat.node.driver import Driver
 from gossipchat.node.invitations import Invitations
 from gossipchat.node.log_events import Troubles
+from gossipchat.node.log_output import LogOutput
 from gossipchat.node.settings import check_tags
 from gossipchat.node.status_watch import StatusWatch
 from gossipchat.node.user_files import UserFiles
@@ -340,6 +341,8 @@ class MemberNode(NodeMembership):
     has_chat = False
     entrance: Invitations
     join_any: Callable[[Sequence[str]], Deferred[int]]
+    info: Callable[[], dict[str, Any]]
+    log: LogOutput
     is_used = False
     """Whether somebody is logged in here, by whatever face."""
 

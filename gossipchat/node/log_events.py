@@ -14,20 +14,22 @@ from pathlib import Path
 from msgspec import Struct
 from twisted.logger import Logger
 
-from gossipchat.effects import MemberForgotten, Warned, WarningOver
+from gossipchat.effects import LinkLost, LinkMade, MemberForgotten, Warned, WarningOver
 from gossipchat.membership.events import (
     Joined,
     JoinFailed,
     Member,
     MemberChanged,
     PacketRefused,
+    QueryCame,
     Status,
+    UserEventHeard,
 )
 from gossipchat.node.api import Trouble
 from gossipchat.node.seeds import SeedAnswered, SeedSilent, SeedUnresolved
 from gossipchat.node.upkeep import CheckFailed, RowsMended, RunDamaged, SaidMuch
 from gossipchat.replication.events import ForkSeen
-from gossipchat.types import NodeName
+from gossipchat.types import AuthorKey, NodeName
 
 log = Logger("gossipchat")
 
@@ -180,6 +182,27 @@ class EventLog:
             log.warn("{count} more lines were left out here", count=self._left_out)
             self._left_out = 0
         level("{text}", text=one_line(text))
+
+
+def log_details(
+    happening: object, name_of: Callable[[AuthorKey], NodeName | None]
+) -> None:
+    """Log what helps to find a fault, at the level debug. Payloads are left out."""
+    match happening:
+        case UserEventHeard(_, name, payload):
+            text = f"event {name!r} came, with {len(payload)} bytes"
+        case QueryCame(_, name, payload, source):
+            text = f"query {name!r} came from {source!r}, with {len(payload)} bytes"
+        case MemberChanged(member, was) if member.status is was:
+            text = f"member {member.name!r} at {member.address} is updated"
+        case LinkMade(peer):
+            text = f"connected with {name_of(peer) or peer.hex()[:8]!r}"
+        case LinkLost(peer, reason):
+            who = name_of(peer) or peer.hex()[:8]
+            text = f"the connection with {who!r} has ended: {reason or 'broken'}"
+        case _:
+            return
+    log.debug("{text}", text=one_line(text))
 
 
 def one_line(text: str) -> str:

@@ -6,23 +6,30 @@ one sentence; nothing is opened or bound before the service starts, because
 twistd forks in between. What a member itself opens and closes is in ``member``.
 """
 
+from __future__ import annotations
+
 import gc
+import os
+import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import fields, replace
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from twisted.application.service import IService, Service
 from twisted.internet.defer import Deferred, maybeDeferred
-from twisted.logger import Logger
+from twisted.logger import ILogObserver, Logger
 
+from gossipchat import __version__
 from gossipchat.errors import GossipChatError, NoAddress, UsageError
 from gossipchat.net.addresses import find_own
 from gossipchat.net.transport import wall_ms
-from gossipchat.node.api import IChatNode
+from gossipchat.node.api import IChatNode, Member
 from gossipchat.node.chat_node import ChatNode, MemberNode
 from gossipchat.node.data_dir import SOCKET
 from gossipchat.node.invitations import Invitations
+from gossipchat.node.log_events import log_details
+from gossipchat.node.log_output import LogOutput
 from gossipchat.node.member import RunningMember
 from gossipchat.node.process import (
     Launch,
@@ -36,6 +43,9 @@ from gossipchat.node.process import (
 from gossipchat.node.settings import NodeSettings
 from gossipchat.node.user_files import UserFiles
 from gossipchat.types import Address
+
+if TYPE_CHECKING:
+    from gossipchat.node.handlers import EventHandlers
 
 log = Logger()
 
@@ -55,6 +65,7 @@ class NodeService(Service):
         faces: each is made when the node is there, started with it and stopped before
             it. ``options.makeService`` says which there are.
         reread: gives the settings as they are written now; raises UsageError.
+        twistd: its own options, which say where the log goes; None: standard output.
     """
 
     def __init__(
@@ -63,6 +74,7 @@ class NodeService(Service):
         reactor: Any,
         faces: Sequence[FaceMaker] = (),
         reread: Callable[[], NodeSettings] | None = None,
+        twistd: Mapping[str, Any] | None = None,
     ) -> None:
         self._settings = settings
         self._reread = reread or (lambda: settings)
@@ -71,8 +83,21 @@ class NodeService(Service):
         self._launch = Launch()
         self._faces: list[IService] = []
         self._ending = False
+        self._handlers: EventHandlers | None = None
+        self._twistd = twistd or {}
+        self._log = LogOutput(reactor, settings.log_level, settings.log_format)
 
     # --- start --------------------------------------------------------------
+
+    def setServiceParent(self, parent: Any) -> None:  # noqa: N802
+        """twistd logs to the observer that its application, *parent*, has."""
+        super().setServiceParent(parent)  # type: ignore[no-untyped-call]
+        try:
+            self._log.open(self._twistd)
+        except OSError as problem:
+            why = f"can't log to {problem.filename}: {problem.strerror}; see --logfile"
+            raise self._launch.failed(why) from None
+        parent.setComponent(ILogObserver, self._log)
 
     def startService(self) -> None:
         """Open all that a node needs; ends the process with a sentence if it can't."""
@@ -112,6 +137,8 @@ class NodeService(Service):
         self.node.join_any = lambda seeds: Deferred.fromCoroutine(
             member.join_any(seeds)
         )
+        self.node.log, self.node.info = self._log, self._info
+        self._use_handlers()
         for make in self._face_makers:
             face = make(cast(IChatNode, self.node))
             face.startService()
@@ -151,32 +178,81 @@ class NodeService(Service):
 
     # --- life ---------------------------------------------------------------
 
+    def _use_handlers(self, known: Sequence[Member] = ()) -> None:
+        """Run those of the settings from now on. Who is *known* has joined before."""
+        wanted, data = self._settings.event_handlers, self._settings.data
+        if wanted and self._handlers is None:
+            from gossipchat.node.handlers import EventHandlers
+
+            feed = self._member.driver.feed
+            self._handlers = EventHandlers(self._reactor, self.node, data, feed, known)
+        if self._handlers is not None:
+            self._handlers.handlers = wanted
+
+    def _info(self) -> dict[str, Any]:
+        settings, member = self._settings, self._member
+        us = self.node.member_named(self.node.name)
+        return {
+            "agent": {
+                "name": self.node.name,
+                "address": str(member.address),
+                "version": __version__,
+                "data": str(settings.data),
+                "chat": not settings.no_chat,
+                "profile": settings.profile,
+                "log_level": settings.log_level,
+            },
+            "event_handlers": list(map(str, settings.event_handlers)),
+            "runtime": {
+                "os": sys.platform,
+                "arch": os.uname().machine,
+                "version": f"python{sys.version.split()[0]}",
+                "pid": os.getpid(),
+            },
+            "serf": {
+                "encrypted": member.keyring is not None,
+                **member.peer.membership.stats(),
+            },
+            "tags": us.tags if us else {},
+        }
+
     def _read_settings_again(self) -> None:
-        """Take over the tags as they are written now, and say what else is another."""
+        """Take over tags, handlers and log level, and name what else has changed."""
         old = self._settings
         try:
             new = self._reread()
         except UsageError as mistake:
             log.error("the settings stay as they are: {what}", what=str(mistake))
             return
-        self._settings = replace(old, tags=new.tags)
-        changed = self.node.set_tags(
-            new.tags, sorted(old.tags.keys() - new.tags.keys())
+        self._settings = replace(
+            old, event_handlers=new.event_handlers, log_level=new.log_level
         )
-        changed.addCallbacks(
-            lambda tags: log.info("the settings were read again"),
+        self._log.level = new.log_level
+        self._use_handlers(self.node.members())
+
+        def taken(tags: object) -> None:
+            self._settings = replace(self._settings, tags=new.tags)
+            log.info("the settings were read again")
+
+        dropped = sorted(old.tags.keys() - new.tags.keys())
+        self.node.set_tags(new.tags, dropped).addCallbacks(
+            taken,
             lambda why: log.error("the tags stay: {why}", why=why.getErrorMessage()),
         )
         later = [
             one.name
             for one in fields(new)
-            if getattr(new, one.name) != getattr(self._settings, one.name)
+            if one.name != "tags"
+            and getattr(new, one.name) != getattr(self._settings, one.name)
         ]
         if later:
             log.warn("{names} will change at the next start", names=", ".join(later))
 
     def _happened(self, happening: object) -> None:
         self.node.happened(happening)
+        log_details(happening, self._member.peer.name_of)
+        if self._handlers is not None:
+            self._handlers.happened(happening)
 
     def _crashed(self) -> None:
         self._fail(
@@ -217,6 +293,8 @@ class NodeService(Service):
         self._ending = True
         await self._member.driver.settled()
         await self._member.leave()
+        if self._handlers is not None:
+            self._handlers.handlers = ()  # one that runs may have asked for this end
         for face in reversed(self._faces):
             try:
                 await maybeDeferred(face.stopService)

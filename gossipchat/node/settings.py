@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, fields, replace
 from importlib import import_module
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple, Self
 
 from gossipchat.chat.messages import checked_nick
 from gossipchat.errors import ConfigError, Refused, UsageError
@@ -87,6 +87,45 @@ _TYPES: Mapping[object, tuple[str, tuple[type, ...]]] = {
 """For each type of setting: what people call it, and which values it takes."""
 
 
+EVENT_TYPES = (
+    *("member-join", "member-leave", "member-failed", "member-update", "member-reap"),
+    *("user", "query", "*"),
+)
+NAMED_EVENTS = ("user:", "query:")
+
+
+class EventHandler(NamedTuple):
+    """A *command* for the shell, and the *types* of events that it is run for."""
+
+    types: tuple[str, ...]
+    command: str
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        """``[TYPE,…=]COMMAND``, as Serf writes it. Raises UsageError."""
+        before, equals, command = text.partition("=")
+        if not equals:
+            before, command = "*", text
+        types = tuple(one.strip() or "*" for one in before.split(","))
+        for one in types:
+            if one not in EVENT_TYPES and not one.startswith(NAMED_EVENTS):
+                raise UsageError(
+                    f"--event-handler: {one!r} is no type of event; there are"
+                    f" user:NAME, query:NAME, {', '.join(EVENT_TYPES)}. A command with"
+                    " = in it needs a type before it, such as *="
+                )
+        if not command.strip() or "\0" in command:
+            raise UsageError(f"--event-handler {text!r}: write it as [TYPE=]COMMAND")
+        return cls(types, command)
+
+    def wants(self, kind: str, name: str) -> bool:
+        """Whether it is run for an event of *kind*, which may have a *name*."""
+        return not {"*", kind, f"{kind}:", f"{kind}:{name}"}.isdisjoint(self.types)
+
+    def __str__(self) -> str:
+        return f"{','.join(self.types)}={self.command}"
+
+
 @dataclass(frozen=True)
 class NodeSettings:
     """How one node shall run. Raises UsageError with a sentence."""
@@ -137,6 +176,18 @@ class NodeSettings:
     machine alone unless it says ``interface=``; or ``none``. Left out: port 8080, or a
     free one."""
 
+    socket_group: str | None = None
+    """A group, by name or number, whose members may do all that the command can."""
+
+    event_handlers: tuple[EventHandler, ...] = ()
+    """Commands that are run at events, each ``[TYPE=]COMMAND``."""
+
+    log_level: str = "info"
+    """What is less grave is not logged: ``debug``, ``info``, ``warn`` or ``error``."""
+
+    log_format: str = "text"
+    """``text``, or ``json``: one object a line."""
+
     faces: Mapping[str, Mapping[str, object]] = field(default_factory=dict)
     """Settings of the faces, by name: see their pages."""
 
@@ -152,6 +203,8 @@ class NodeSettings:
         if self.profile not in PROFILES:
             needs = f"must be {', '.join(PROFILES[:-1])} or {PROFILES[-1]}"
             raise ConfigError("profile", self.profile, needs)
+        if self.log_format not in ("text", "json"):
+            raise ConfigError("log-format", self.log_format, "must be text or json")
         self._check_lengths()
         checked_nick(self.nick)
         check_tags(self.tags)

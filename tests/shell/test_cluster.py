@@ -16,7 +16,6 @@ from gossipchat.cluster import (
     Asked,
     Following,
     News,
-    NewsFilter,
 )
 from gossipchat.errors import FellBehind, UsageError
 from gossipchat.membership.events import (
@@ -26,6 +25,7 @@ from gossipchat.membership.events import (
     QueryCame,
     Status,
 )
+from gossipchat.node.news import NewsFilter
 from gossipchat.types import Address, NodeName
 
 

@@ -354,7 +354,8 @@ def _dialled(path: Path, data: Path) -> socket.socket:
     except PermissionError:
         sock.close()
         raise Refused(
-            f"{path} is another user's; ask as that user, or choose your own --data DIR"
+            f"{path} is another user's; ask as that user or as a member of the node's"
+            " --socket-group, or choose your own --data DIR"
         ) from None
     except OSError:
         sock.close()

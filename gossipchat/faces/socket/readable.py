@@ -282,6 +282,38 @@ def status_lines(status: Object) -> list[str]:
     return [up, *(f"{what:<12} {plain(how)}" for what, how in rows)]
 
 
+def what_lacks(status: Object) -> str:
+    """Why *status* is not whole, in one line."""
+    cut, missing = status["cut"], sum(status["behind"].values())
+    more = f" and {len(cut) - 5} more" if len(cut) > 5 else ""
+    reasons = {
+        f"no contact with {', '.join(map(written_out, cut[:5]))}{more}": cut,
+        f"entries missing: {missing}": missing,
+        "the disk takes nothing": not status["store"]["ok"],
+    }
+    return "; ".join(reason for reason, holds in reasons.items() if holds)
+
+
+def info_lines(info: Object) -> list[str]:
+    """Each section with its rows, as `serf info` prints them."""
+    lines = []
+    for section, rows in info.items():
+        if isinstance(rows, dict):
+            rows = [
+                f"{name} = {str(value).lower() if isinstance(value, bool) else value}"
+                for name, value in rows.items()
+            ]
+        lines += [f"{section}:", *(f"    {plain(row)}" for row in rows)]
+    return lines
+
+
+def logged_line(line: Object) -> str:
+    """``2026-11-22 12:03:59 [warn] …`` of a line of the log, in the local zone."""
+    when = datetime.fromisoformat(line["time"]).astimezone()
+    message = "\n    ".join(map(plain, line["message"].split("\n")))
+    return f"{when:%Y-%m-%d %H:%M:%S} [{line['level']}] {message}"
+
+
 def _duration(seconds: float) -> str:
     for unit, length in (("d", 86_400), ("h", 3600), ("min", 60)):
         if seconds >= length:

@@ -6,6 +6,7 @@ docs/socket.md has every request.
 
 from __future__ import annotations
 
+import grp
 import json
 import os
 import stat
@@ -57,6 +58,7 @@ class SocketFace(Service):
         path: at most 107 bytes.
         reactor: None: the global one.
         wall_ms: the machine's clock, in milliseconds since 1970.
+        group: its members may connect, too; a name or a number.
     """
 
     def __init__(
@@ -65,12 +67,14 @@ class SocketFace(Service):
         path: Path,
         reactor: Any = None,
         wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
+        group: str | None = None,
     ) -> None:
         if reactor is None:
             from twisted.internet import reactor
         self._reactor: Any = reactor
         self._node = node
         self._path = path
+        self._group = group
         self._wall_ms = wall_ms
         self._port: IListeningPort | None = None
         self._connections: set[Connection] = set()
@@ -79,14 +83,14 @@ class SocketFace(Service):
 
     def startService(self) -> None:
         """
-        Answer from now on. Only this user can connect.
+        Answer from now on. Only this user, and the group, can connect.
 
         Raises StoreError with a sentence when the socket can't be made.
         """
         super().startService()  # type: ignore[no-untyped-call]
         try:
             self._remove_stale()
-            self._port = self._listen()
+            self._listen()
         except (OSError, CannotListenError) as problem:
             why = getattr(problem, "socketError", problem)
             raise StoreError(
@@ -128,13 +132,13 @@ class SocketFace(Service):
         return None if is_there else Deferred.fromCoroutine(self._listen_anew())
 
     async def _listen_anew(self) -> None:
-        with suppress(OSError, CannotListenError):
+        with suppress(OSError, CannotListenError, StoreError):
             if self._port is not None:
                 self._path.touch(mode=0o600)  # Twisted removes it
                 port, self._port = self._port, None
                 await maybeDeferred(port.stopListening)
             if self.running:
-                self._port = self._listen()
+                self._listen()
 
     def _remove_stale(self) -> None:
         try:
@@ -145,18 +149,44 @@ class SocketFace(Service):
             raise OSError(0, "something that is no socket is there")
         self._path.unlink()
 
-    def _listen(self) -> IListeningPort:
+    def _listen(self) -> None:
         before = os.umask(0o177)  # there is no moment in which others could connect
         try:
-            port: IListeningPort = self._reactor.listenUNIX(
+            self._port = self._reactor.listenUNIX(
                 os.fspath(self._path),
                 ApiSocket(self.connect),
                 MAX_CONNECTIONS + MAX_BRIEF,
                 0o600,
             )
-            return port
         finally:
             os.umask(before)
+        if self._group is not None:
+            self._admit(self._group)
+
+    def _admit(self, group: str) -> None:
+        """
+        Let *group* connect. It may pass through the directory for that, where all else
+        is for this user alone.
+        """
+        folder = self._path.parent
+        try:
+            number = int(group) if group.isdecimal() else grp.getgrnam(group).gr_gid
+            os.chown(self._path, -1, number)
+            self._path.chmod(0o660)
+            found = folder.stat()
+            passes = stat.S_IXGRP if found.st_gid == number else stat.S_IXOTH
+            if not found.st_mode & passes:
+                folder.chmod(found.st_mode & ~stat.S_IRWXG | stat.S_IXGRP)
+                os.chown(folder, -1, number)
+        except (KeyError, ValueError, OverflowError):
+            raise StoreError(
+                f"--socket-group {group}: there is no such group"
+            ) from None
+        except OSError as problem:
+            raise StoreError(
+                f"--socket-group {group}: {problem.strerror}; the node's user must be a"
+                f" member of that group, and own {folder}"
+            ) from None
 
     def connect(self) -> Protocol:
         """For who comes now."""
