@@ -46,9 +46,8 @@ from gossipchat.net.transport import wall_ms
 from gossipchat.node.api import NodeStatus as NodeStatus
 from gossipchat.node.api import Stop
 from gossipchat.node.api import UserEvent as UserEvent
-from gossipchat.node.arguments import public
+from gossipchat.node.arguments import AwaitableByAll, public
 from gossipchat.node.asyncio_support import (
-    AwaitableByAll,
     LoopReactor,
     current_reactor,
 )

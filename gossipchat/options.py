@@ -10,12 +10,9 @@ starts it: so nothing here opens or binds anything.
 
 from __future__ import annotations
 
-import gc
 import getpass
 import os
-import tomllib
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -24,6 +21,7 @@ from twisted.python import usage
 
 from gossipchat import __version__
 from gossipchat.chat.messages import clean_nick
+from gossipchat.cli.node import light_imports
 from gossipchat.errors import Refused, UsageError
 from gossipchat.faces.socket.client import DATA_VARIABLE, default_data
 from gossipchat.node.data_dir import NETWORK, kept_json
@@ -44,7 +42,7 @@ def makeService(options: Options) -> IService:
 
     Raises SystemExit with the sentence when it would be refused anyway.
     """
-    with imported_for_good():
+    with light_imports():
         from twisted.internet import reactor
 
         from gossipchat.faces.irc.config import irc_settings
@@ -85,21 +83,6 @@ def makeService(options: Options) -> IService:
 
 FACES = ("irc",)
 """Faces that have settings of their own."""
-
-
-@contextmanager
-def imported_for_good() -> Iterator[None]:
-    """
-    What is made meanwhile stays as long as the process, so nobody looks through it for
-    garbage: neither now, which is a tenth of what a start costs, nor in each of the
-    collections to come, which stop the whole node.
-    """
-    gc.disable()
-    try:
-        yield
-    finally:
-        gc.freeze()
-        gc.enable()
 
 
 class Options(usage.Options):
@@ -275,6 +258,8 @@ def login_name() -> str:
 
 def configured(path: Path) -> dict[str, Any]:
     """What the TOML file *path* says, with its paths made absolute."""
+    import tomllib  # 6 ms, and most nodes have no file
+
     try:
         told = tomllib.loads(path.read_text(encoding="utf-8"))
     except OSError as problem:

@@ -27,7 +27,6 @@ _BLANK = frozenset(
         *((0x034F, 0x034F), (0x115F, 0x1160), (0x17B4, 0x17B5), (0x180B, 0x180F)),
         *((0x2065, 0x2065), (0x2800, 0x2800), (0x3164, 0x3164), (0xFE00, 0xFE0F)),
         *((0xFFA0, 0xFFA0), (0xFFF0, 0xFFF8), (0x16FE4, 0x16FE4), (0x1D159, 0x1D159)),
-        (0xE0000, 0xE0FFF),
     )
     for point in range(first, last + 1)
 )
@@ -144,7 +143,11 @@ def is_invisible(character: str) -> bool:
     Whether nobody sees *character*: two names that differ by it alone look the same,
     and a text of nothing else is empty.
     """
-    return character in _BLANK or unicodedata.category(character) in _UNSEEN
+    return (
+        character in _BLANK
+        or "\U000e0000" <= character <= "\U000e0fff"  # blank, too; half a MB as a set
+        or unicodedata.category(character) in _UNSEEN
+    )
 
 
 def is_blank(text: str) -> bool:

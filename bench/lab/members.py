@@ -98,8 +98,7 @@ class Member:
             self._write_keyring()
         else:
             plain.append("--open")
-        twistd = [str(BIN / "twistd"), "-n", "--pidfile=", "gossipchat"]
-        return [*twistd, *own, *plain, *join]
+        return [str(BIN / "gossipchat"), "node", *own, *plain, *join]
 
     def _write_keyring(self) -> None:
         self.data.mkdir(mode=0o700, exist_ok=True)

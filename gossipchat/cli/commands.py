@@ -31,6 +31,7 @@ from gossipchat import __version__
 from gossipchat.cli.completion import SHELLS, TakesNodeOptions, folders, places, script
 from gossipchat.cli.completion import members as members_known
 from gossipchat.cli.examples import EXAMPLES
+from gossipchat.cli.node import run_node
 from gossipchat.errors import NodeStopped, Refused, TooFast, UsageError
 from gossipchat.faces.socket.client import (
     Client,
@@ -752,17 +753,7 @@ def node(options: tuple[str, ...]) -> None:
 
     The same as `twistd -n --pidfile= gossipchat [options]`.
     """
-    from twisted.python import usage
-    from twisted.scripts import twistd
-
-    config = twistd.ServerOptions()  # type: ignore[attr-defined,no-untyped-call]
-    try:
-        config.parseOptions(["-n", "--pidfile=", "gossipchat", *options])
-    except usage.UsageError as mistake:
-        if isinstance(mistake, Refused):  # what was typed is right
-            raise Refused(str(mistake)) from None
-        raise UsageError(f"{mistake}; see `gossipchat node --help`") from None
-    twistd.runApp(config)
+    run_node(options)
 
 
 @gossipchat.command(

@@ -6,7 +6,8 @@ Everything else is imported late: Ctrl-C is no traceback, however early it comes
 
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 
 DONE, REFUSED, WRONG_USAGE, INTERRUPTED = 0, 1, 2, 130
 
@@ -49,21 +50,31 @@ def _write_no_more() -> None:
 
 def run(words: Sequence[str]) -> int:
     """The exit status of the command *words*; errors are one line on stderr."""
-    import signal
+    with _uninterrupted():
+        from gossipchat.cli.node import run_node
+        from gossipchat.errors import GossipChatError, Refused, UsageError
 
-    # Python drops an exception that comes while an import cleans up
-    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
-    import click
-
-    from gossipchat.cli.commands import gossipchat
-    from gossipchat.cli.completion import answer_shell
-    from gossipchat.errors import GossipChatError, Refused, UsageError
-    from gossipchat.faces.socket.readable import plain
-
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
     for stream in (sys.stdout, sys.stderr):  # what their encoding lacks ends nothing
         if reconfigure := getattr(stream, "reconfigure", None):
             reconfigure(errors="backslashreplace")
+    try:
+        if not words or words[0] != "node":
+            return _run_command(words)
+        run_node(words[1:])  # the other commands would stay in its memory
+    except GossipChatError as problem:
+        _complain(f"gossipchat: {problem}")
+        asked_wrongly = isinstance(problem, UsageError)
+        return WRONG_USAGE if asked_wrongly and not isinstance(problem, Refused) else 1
+    return DONE
+
+
+def _run_command(words: Sequence[str]) -> int:
+    with _uninterrupted():
+        import click
+
+        from gossipchat.cli.commands import gossipchat
+        from gossipchat.cli.completion import answer_shell
+
     if (status := answer_shell(gossipchat)) is not None:
         return status
     try:
@@ -74,11 +85,23 @@ def run(words: Sequence[str]) -> int:
     except click.ClickException as mistake:
         context_of = getattr(mistake, "ctx", None)
         where = context_of.command_path if context_of else "gossipchat"
-        what = plain(" ".join(mistake.format_message().split()).rstrip("."))
-        print(f"{where}: {what}; see `{where} --help`", file=sys.stderr)
+        what = " ".join(mistake.format_message().split()).rstrip(".")
+        _complain(f"{where}: {what}; see `{where} --help`")
         return mistake.exit_code
-    except GossipChatError as problem:
-        print(f"gossipchat: {plain(str(problem))}", file=sys.stderr)
-        asked_wrongly = isinstance(problem, UsageError)
-        return WRONG_USAGE if asked_wrongly and not isinstance(problem, Refused) else 1
     return DONE
+
+
+def _complain(line: str) -> None:
+    from gossipchat.faces.socket.readable import plain
+
+    print(plain(line), file=sys.stderr)
+
+
+@contextmanager
+def _uninterrupted() -> Iterator[None]:
+    """Ctrl-C waits: Python drops an exception that comes while an import cleans up."""
+    import signal
+
+    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+    yield
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})

@@ -1,17 +1,21 @@
 """
-The library's door: what its callers give is checked before anything happens.
+The library's door: what its callers give is checked before anything happens, and
+what they get can be awaited under Twisted and asyncio.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
+from contextvars import Context
 from functools import wraps
 from inspect import Parameter, iscoroutinefunction, signature
 from types import NoneType, UnionType
 from typing import (
+    TYPE_CHECKING,
     Any,
     NewType,
+    Self,
     TypeVar,
     Union,
     cast,
@@ -21,10 +25,14 @@ from typing import (
 )
 
 from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
 
 from gossipchat.errors import UsageError, shortened
-from gossipchat.node.asyncio_support import AwaitableByAll
 
+if TYPE_CHECKING:
+    import asyncio
+
+Result = TypeVar("Result")
 Method = TypeVar("Method", bound=Callable[..., Any])
 
 
@@ -94,3 +102,71 @@ def fits(value: object, hint: Any) -> bool:
             fits(one, inner[0]) for one in value
         )
     return True
+
+
+class AwaitableByAll(Deferred[Result]):
+    """A Deferred that Twisted's coroutines and asyncio's can await."""
+
+    @classmethod
+    def of(cls, deferred: Deferred[Result]) -> Self:
+        """Fires with *deferred*, and cancels it when it is cancelled."""
+        made = cls(lambda _: deferred.cancel())
+        deferred.chainDeferred(made)
+        return made
+
+    def __await__(self) -> Generator[Deferred[Any], None, Result]:
+        if self.called and not self.paused:
+            return (yield from super().__await__())
+        outcome: list[Result | Failure] = []
+        wait = _Wait(lambda _: self.cancel())
+
+        def over(result: Result | Failure) -> None:
+            outcome.append(result)
+            wait.callback(None)
+
+        self.addBoth(over)
+        yield wait
+        if isinstance(outcome[0], Failure):
+            outcome[0].raiseException()
+        return outcome[0]
+
+
+class _Wait(Deferred[None]):
+    """
+    What a coroutine yields to whoever runs it.
+
+    Twisted sees a Deferred. A task of asyncio sees something "duck-type compatible"
+    with its futures (as asyncio/futures.py calls it): what has the attribute
+    ``_asyncio_future_blocking``, and these methods.
+    """
+
+    @property
+    def _asyncio_future_blocking(self) -> bool:
+        return True
+
+    @_asyncio_future_blocking.setter
+    def _asyncio_future_blocking(self, value: bool) -> None:
+        pass
+
+    def get_loop(self) -> asyncio.AbstractEventLoop:
+        import asyncio  # only its tasks come here; others are spared its 3 MB
+
+        return asyncio.get_running_loop()
+
+    def add_done_callback(
+        self,
+        callback: Callable[[asyncio.Future[None]], object],
+        *,
+        context: Context | None = None,
+    ) -> None:
+        loop = self.get_loop()
+        done = loop.create_future()
+        done.set_result(None)
+
+        def over(_: object) -> None:
+            loop.call_soon(callback, done, context=context)
+
+        self.addBoth(over)
+
+    def cancel(self, msg: object = None) -> None:
+        super().cancel()

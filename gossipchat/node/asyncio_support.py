@@ -1,5 +1,5 @@
 """
-Twisted inside of asyncio: Deferreds that both can await, and a reactor on a loop.
+Twisted inside of asyncio: a reactor on the loop of a program.
 
 A program of asyncio needs to know nothing of Twisted: it awaits what ``Cluster`` gives
 it, and the reactor that the member needs runs on the program's own event loop.
@@ -9,87 +9,16 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Callable, Generator
-from contextvars import Context
+from collections.abc import Callable
 from functools import partial
 from threading import Thread
-from typing import Any, Self, TypeVar
+from typing import Any
 
 from twisted.internet.asyncioreactor import AsyncioSelectorReactor
-from twisted.internet.defer import Deferred
 from twisted.internet.posixbase import PosixReactorBase
-from twisted.python.failure import Failure
 from twisted.python.threadpool import ThreadPool
 
 from gossipchat.node.process import steady_clock, use_clock
-
-Result = TypeVar("Result")
-
-
-class AwaitableByAll(Deferred[Result]):
-    """A Deferred that Twisted's coroutines and asyncio's can await."""
-
-    @classmethod
-    def of(cls, deferred: Deferred[Result]) -> Self:
-        """Fires with *deferred*, and cancels it when it is cancelled."""
-        made = cls(lambda _: deferred.cancel())
-        deferred.chainDeferred(made)
-        return made
-
-    def __await__(self) -> Generator[Deferred[Any], None, Result]:
-        if self.called and not self.paused:
-            return (yield from super().__await__())
-        outcome: list[Result | Failure] = []
-        wait = _Wait(lambda _: self.cancel())
-
-        def over(result: Result | Failure) -> None:
-            outcome.append(result)
-            wait.callback(None)
-
-        self.addBoth(over)
-        yield wait
-        if isinstance(outcome[0], Failure):
-            outcome[0].raiseException()
-        return outcome[0]
-
-
-class _Wait(Deferred[None]):
-    """
-    What a coroutine yields to whoever runs it.
-
-    Twisted sees a Deferred. A task of asyncio sees something "duck-type compatible"
-    with its futures (as asyncio/futures.py calls it): what has the attribute
-    ``_asyncio_future_blocking``, and these methods.
-    """
-
-    @property
-    def _asyncio_future_blocking(self) -> bool:
-        return True
-
-    @_asyncio_future_blocking.setter
-    def _asyncio_future_blocking(self, value: bool) -> None:
-        pass
-
-    def get_loop(self) -> asyncio.AbstractEventLoop:
-        return asyncio.get_running_loop()
-
-    def add_done_callback(
-        self,
-        callback: Callable[[asyncio.Future[None]], object],
-        *,
-        context: Context | None = None,
-    ) -> None:
-        loop = asyncio.get_running_loop()
-        done = loop.create_future()
-        done.set_result(None)
-
-        def over(_: object) -> None:
-            loop.call_soon(callback, done, context=context)
-
-        self.addBoth(over)
-
-    def cancel(self, msg: object = None) -> None:
-        super().cancel()
 
 
 class LoopReactor(AsyncioSelectorReactor):

@@ -6,7 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from twisted.internet.endpoints import serverFromString
+from twisted.internet.defer import execute
 from twisted.internet.error import CannotListenError
 from twisted.internet.interfaces import IListeningPort
 from twisted.internet.protocol import Factory
@@ -52,11 +52,9 @@ def face_port(
 def _listen(
     reactor: Any, factory: Factory[Any], what: str, where: str
 ) -> IListeningPort:
-    if "interface=" not in where:
-        where += ":interface=127.0.0.1"
     outcome: list[Any] = []
     try:
-        serverFromString(reactor, where).listen(factory).addBoth(outcome.append)
+        _open(reactor, factory, where).addBoth(outcome.append)
     except (ValueError, TypeError, OSError) as problem:
         raise Refused(f"{what}: {problem}; write it as tcp:8080") from None
     port: IListeningPort | Failure = outcome[0]
@@ -65,3 +63,14 @@ def _listen(
     port.trap(CannotListenError)
     why = getattr(port.value, "socketError", port.value)
     raise Refused(f"{what}: {getattr(why, 'strerror', None) or why}")
+
+
+def _open(reactor: Any, factory: Factory[Any], where: str) -> Any:
+    """A Deferred port. Endpoints cost 4 MB: a plain ``tcp:PORT`` does without them."""
+    if (port := where.removeprefix("tcp:")).isdecimal():
+        return execute(reactor.listenTCP, int(port), factory, interface="127.0.0.1")
+    from twisted.internet.endpoints import serverFromString
+
+    if "interface=" not in where:
+        where += ":interface=127.0.0.1"
+    return serverFromString(reactor, where).listen(factory)

@@ -12,8 +12,6 @@ from gossipchat.errors import DecodeError, StoreDamaged, StoreError, StoreOutdat
 
 PIECE_BYTES = 1 << 20
 
-_NONSENSE = (sqlite3.SQLITE_ERROR, sqlite3.SQLITE_CONSTRAINT, sqlite3.SQLITE_MISMATCH)
-
 
 def explained(problem: Exception, path: Path) -> StoreError:
     """*problem*, met while working on *path*, as a sentence."""
@@ -44,7 +42,11 @@ def is_corrupt(problem: BaseException) -> bool:
 
 def is_nonsense(problem: BaseException) -> bool:
     """Whether what is there, and not the disk, keeps us from writing beside it."""
-    return is_corrupt(problem) or _code(problem) in _NONSENSE
+    return is_corrupt(problem) or _code(problem) in (
+        sqlite3.SQLITE_ERROR,
+        sqlite3.SQLITE_CONSTRAINT,
+        sqlite3.SQLITE_MISMATCH,
+    )
 
 
 def is_failing(problem: BaseException) -> bool:

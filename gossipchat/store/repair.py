@@ -159,9 +159,6 @@ AT_ONCE = 32
 MAX_N = 1 << 62
 """Above all arrival numbers."""
 
-UNREADABLE = (sqlite3.Error, UnicodeDecodeError)
-"""SQLite's complaint may quote damaged bytes, which Python can't read then."""
-
 _NEXT = "SELECT n, encoded FROM runs WHERE n > ? ORDER BY n LIMIT ?"
 
 
@@ -186,7 +183,11 @@ def salvage(path: Path, after_n: int, max_bytes: int) -> Salvage:
     last_n, size = after_n, 0
     uri = f"{path.absolute().as_uri()}?mode=rw"  # its write-ahead log is read, too
     # Unreadable as a whole: it was moved away, or is no database at all any more.
-    with suppress(*UNREADABLE), closing(sqlite3.connect(uri, uri=True)) as database:
+    # SQLite's complaint may quote damaged bytes, which Python can't read then
+    with (
+        suppress(sqlite3.Error, UnicodeDecodeError),
+        closing(sqlite3.connect(uri, uri=True)) as database,
+    ):
         database.text_factory = bytes  # a damaged row may say that it is text
         # what the schema says of other tables may be damaged: passed over
         database.execute("PRAGMA writable_schema = ON")
@@ -227,7 +228,7 @@ def _rows(
     """The next rows, nothing behind the last one; None when they can't be read."""
     try:
         return database.execute(_NEXT, (after_n, most)).fetchall()
-    except UNREADABLE:
+    except (sqlite3.Error, UnicodeDecodeError):
         return None
 
 

@@ -10,6 +10,9 @@ import pytest
 
 pytestmark = pytest.mark.loopback
 
+SPARE_FILE = "ignore:unclosed file <_io.TextIOWrapper name='/dev/null'"
+"""Twisted keeps one for when descriptors run out, and never closes it."""
+
 PROGRAM = """
 import asyncio
 from gossipchat import Asked, Cluster, News
@@ -74,7 +77,7 @@ asyncio.run(main())
 def test_a_program_of_asyncio_awaits_a_member_as_its_own(tmp_path: Path) -> None:
     """Again after its loop has ended, and the process ends when it does."""
     done = subprocess.run(
-        [sys.executable, "-W", "default", "-c", PROGRAM],
+        [sys.executable, "-W", "default", "-W", SPARE_FILE, "-c", PROGRAM],
         capture_output=True,
         text=True,
         timeout=60,
