@@ -104,9 +104,14 @@ class Entry(Struct, frozen=True):
 
 
 def entry_hash(feed: FeedId, seq: int, prev: bytes, content: bytes) -> bytes:
-    """The hash, 32 bytes, that names *content* as number *seq* of *feed*."""
-    place = _PLACE.pack(feed.epoch, seq)
-    return sha256(b"".join((_DOMAIN, feed.author, place, prev, content))).digest()
+    """
+    The hash, 32 bytes, that names *content* as number *seq* of *feed*.
+
+    It covers the SHA-256 of the content, not the content itself: so a later version can
+    drop what was said in one room, and still prove the rest of the feed.
+    """
+    place, digest = _PLACE.pack(feed.epoch, seq), sha256(content).digest()
+    return sha256(b"".join((_DOMAIN, feed.author, place, prev, digest))).digest()
 
 
 def _fields(content: bytes) -> tuple[int, int, tuple[EntryId, ...], str, bytes]:

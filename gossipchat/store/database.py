@@ -162,7 +162,7 @@ def _prepare(database: sqlite3.Connection, path: Path) -> None:
 APPLICATION = 0x67636874
 """``PRAGMA application_id``, the letters gcht: this file is ours."""
 
-FORMAT = 11
+FORMAT = 12
 """``PRAGMA user_version``. Whoever changes the tables counts on: a file with others is
 set aside, and what was said is read from it (``repair``)."""
 

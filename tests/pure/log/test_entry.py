@@ -3,6 +3,7 @@ Entries: one encoding each, and nothing else is let in.
 """
 
 from contextlib import suppress
+from hashlib import sha256
 from typing import Any
 
 import msgpack
@@ -36,13 +37,13 @@ def test_the_encoding_is_what_the_document_says() -> None:
 
 
 def test_the_hash_is_what_the_document_says() -> None:
-    """docs/protocol.md, "Formats": sha256 over domain, place, hash before, content."""
+    """docs/protocol.md, "Formats": of the content it covers the SHA-256 alone."""
     feed = FeedId(AUTHOR, 7)
     content = Entry(1, 2, (), "say", b"hi").encode()
     assert content.hex() == "9601010290a3736179c4026869"
-    assert entry_hash(feed, 1, GENESIS, content).hex() == (
-        "9aa5652c3598760f4d56972cdf41a63844c697bb5b1778dfdd41f66e1d425cfd"
-    )
+    place = b"gossipchat entry 1\0" + AUTHOR + (7).to_bytes(8) + (1).to_bytes(8)
+    covered = place + GENESIS + sha256(content).digest()
+    assert entry_hash(feed, 1, GENESIS, content) == sha256(covered).digest()
 
 
 @given(entries)
