@@ -18,9 +18,9 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from gossipchat.errors import DecodeError
+from gossipchat.errors import DecodeError, GossipChatError, TooFast
 from gossipchat.faces.irc.message import IrcRequest, Reply, parse
-from gossipchat.node.api import folded
+from gossipchat.node.api import EntryId, folded
 
 if TYPE_CHECKING:
     from gossipchat.faces.irc.network import IrcUser, Network
@@ -35,6 +35,9 @@ MAX_UNREAD_BYTES = 1_048_576
 
 LINES_AT_ONCE = 20
 """Handled before others get their turn."""
+
+MAX_SPEAKING = 20
+"""Messages of one client on their way to the disk: the node takes 500 times that."""
 
 REGISTER_WITHIN = 60.0
 """Seconds."""
@@ -120,7 +123,8 @@ class IrcClient:
         self._speaking = 0
         """Messages on their way to the disk."""
         self._quiet: Deferred[None] | None = None
-        self._blocked: Deferred[None] | None = None
+        self.is_too_fast = False
+        """A message has to be said again: nothing may overtake it."""
         self._hung_up: str | None = None
         """Why the connection is closed while there are lines to be handled."""
         self._batches = 0
@@ -179,6 +183,9 @@ class IrcClient:
         self._waiting_bytes += len(line) + 1
         if self._waiting_bytes > MAX_WAITING_BYTES:
             self.wire.pause()
+        self._start_work()
+
+    def _start_work(self) -> None:
         if not self._is_working:
             self._is_working = True
             working = Deferred.fromCoroutine(self._work())
@@ -218,10 +225,10 @@ class IrcClient:
         if request is None:
             return
         command = self._commands.get(request.command)
-        while self._blocked is not None:
-            await self._blocked
-        if command is None or not command.speaks:
+        must_wait = self.is_too_fast or self._speaking >= MAX_SPEAKING
+        if must_wait or command is None or not command.speaks:
             await self.said()
+            self.is_too_fast = False
         call = Call(self, request)
         if self._is_allowed(command, call) and command is not None:
             self._call = call
@@ -268,16 +275,6 @@ class IrcClient:
             quiet, self._quiet = self._quiet, None
             self.network.later(0, lambda: quiet.callback(None))
 
-    def block(self) -> None:
-        """It speaks faster than the node takes it: nothing more is handled for now."""
-        self._blocked = self._blocked or Deferred()
-
-    def unblock(self) -> None:
-        """It may go on."""
-        blocked, self._blocked = self._blocked, None
-        if blocked is not None:
-            self.network.later(0, lambda: blocked.callback(None))
-
     async def said(self) -> None:
         """Wait until all that it has said is on disk, and shown."""
         while self._speaking:
@@ -292,6 +289,8 @@ class IrcClient:
         if self.user is None:
             self.end("registration took too long")
             return
+        if self._lines:  # it waits for us, and may not be read from
+            self._heard_at = self.network.now()
         silence = self.network.now() - self._heard_at
         if silence >= 2 * PING_AFTER:
             self.end(f"no answer for {silence:.0f} seconds")
@@ -312,8 +311,7 @@ class IrcClient:
     def hung_up(self, why: str) -> None:
         """The connection is closed; what came before that counts."""
         self._hung_up = why
-        if not self._is_working:
-            self.lost(why)
+        self._start_work()
 
     def lost(self, why: str) -> None:
         """The connection is closed, or about to be."""
@@ -381,6 +379,21 @@ class Call:
         else:
             self._replies.append(reply)
 
+    async def record(self, say: Callable[[], Deferred[EntryId]]) -> None:
+        """
+        Have *say* make an entry, as soon as the node takes one; how that is shown
+        belongs to the answer. Raises what *say* fails with, but for ``TooFast``.
+        """
+        self.hold()
+        self.client.speaks()
+        try:
+            id = await patiently(self.network, say)
+        except GossipChatError:
+            self.client.has_spoken()
+            self.release()
+            raise
+        self.network.on_its_way(id, self.client, self)
+
     def hold(self) -> None:
         """More of the answer will come; ``release`` says when that is all."""
         self._holds += 1
@@ -417,6 +430,15 @@ def _is_batch(replies: list[Reply]) -> bool:
     if (first.command, last.command) != ("BATCH", "BATCH"):
         return False
     return first.params[0][1:] == last.params[0][1:]
+
+
+async def patiently(network: Network, say: Callable[[], Deferred[EntryId]]) -> EntryId:
+    """What *say* brings; it is called again for as long as it is too fast."""
+    while True:
+        try:
+            return await say()
+        except TooFast as refusal:
+            await wait(network, refusal.retry_after)
 
 
 def wait(network: Network, seconds: float) -> Deferred[None]:

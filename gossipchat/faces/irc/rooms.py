@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from gossipchat.errors import GossipChatError, NotAdmitted, UsageError
-from gossipchat.faces.irc.client import Call, Command
+from gossipchat.faces.irc.client import Call, Command, patiently
 from gossipchat.faces.irc.message import Reply
 from gossipchat.faces.irc.network import IrcUser, Network
 from gossipchat.node.api import (
@@ -114,7 +114,8 @@ async def _found(call: Call, room: str) -> None:
     if await node.span(room, None, None, 1, False, KINDS):
         return  # people have talked there
     try:
-        await node.say(room, f"+no {nick}", "mode", nick, None)
+        rules = f"+no {nick}"
+        await patiently(call.network, lambda: node.say(room, rules, "mode", nick, None))
         await call.network.turn()  # until that is shown, to nobody
     except GossipChatError as problem:
         call.notice(f"{room} has no operator: {problem}")
@@ -354,17 +355,11 @@ def _is_member(call: Call, room: str, nick: str) -> bool:
 
 async def say_rule(call: Call, room: str, text: str, kind: str) -> bool:
     """Say it on the node; whether that was allowed. All in the room are told by it."""
-    user, client = call.user, call.client
-    call.hold()
-    client.speaks()
+    node, nick = call.network.node, call.user.session.nick
     try:
-        said = call.network.node.say(room, text, kind, user.session.nick, None)
-        said.addCallback(lambda id: call.network.on_its_way(id, client, call))
-        await said
+        await call.record(lambda: node.say(room, text, kind, nick, None))
     except GossipChatError as refusal:
         call.reply("482", room, str(refusal).removeprefix(f"{room}: "))
-        client.has_spoken()
-        call.release()
         return False
     await call.network.turn()  # until all have been told
     return True

@@ -144,7 +144,6 @@ async def _speak(call: Call, saying: Saying) -> None:
         said.addErrback(client.failed)
 
     def is_said(id: EntryId) -> None:
-        client.unblock()
         network.on_its_way(id, client, call)
         if saying.user and saying.kind != "notice":
             _tell_absence(call, saying.user)
@@ -153,10 +152,9 @@ async def _speak(call: Call, saying: Saying) -> None:
         network.ends(call)
         failure.trap(GossipChatError)
         if isinstance(failure.value, TooFast):
-            client.block()
+            client.is_too_fast = True
             network.later(failure.value.retry_after, attempt)
             return
-        client.unblock()
         _refuse(call, saying, *_numeric(saying, str(failure.value)))
         client.has_spoken()
         call.release()
@@ -279,20 +277,15 @@ async def redact(call: Call) -> None:
     if target.startswith("#") and (room is None or room not in call.user.rooms):
         call.fail("INVALID_TARGET", target, "You are not there")
         return
-    client, why = call.client, " ".join(call.params[2:3])
-    call.hold()
-    client.speaks()
+    node, nick = call.network.node, call.user.session.nick
+    why = " ".join(call.params[2:3])
     try:
-        node, nick = call.network.node, call.user.session.nick
-        said = node.refer(EntryId.parse(id), "redact", why, nick, None)
-        said.addCallback(lambda id: call.network.on_its_way(id, client, call))
-        await said
+        line = EntryId.parse(id)
+        await call.record(lambda: node.refer(line, "redact", why, nick, None))
     except GossipChatError as problem:
         code = "UNKNOWN_MSGID" if "not here" in str(problem) else "REDACT_FORBIDDEN"
         code = "UNKNOWN_MSGID" if "no message id" in str(problem) else code
         call.fail(code, target, id, str(problem))
-        client.has_spoken()
-        call.release()
 
 
 COMMANDS = {
