@@ -62,7 +62,9 @@ async def chathistory(call: Call) -> None:
     read = [
         _bound(one) for one in bounds[: wants[what] - (1 if what == "TARGETS" else 2)]
     ]
-    if None in read and not (what == "LATEST" and bounds[0] == "*"):
+    fitting = int if what == "TARGETS" else int | EntryId
+    is_open = what == "LATEST" and bounds[0] == "*"
+    if not is_open and not all(isinstance(one, fitting) for one in read):
         call.fail("INVALID_PARAMS", what, "Want timestamp=… or msgid=…")
         return
     most = int(limit[:6]) if limit.isascii() and limit.isdigit() else 0
@@ -121,25 +123,38 @@ async def _page(
     node = call.network.node
     kinds = EVENTS if "draft/event-playback" in call.client.capabilities else TALK
     first = bounds[0]
-    if what == "LATEST":
-        return await node.span(place, first, None, most, False, kinds)
+
+    async def span(after: Bound, before: Bound, oldest: bool) -> list[Line]:
+        if isinstance(first, EntryId):
+            return await node.span(place, after, before, most, oldest, kinds)
+        lines = await node.span(place, after, before, most + MAX_LINES, oldest, kinds)
+        times = [line.wall_ms for line in lines]
+        size = _page_size(times if oldest else times[::-1], most)
+        return lines[:size] if oldest else lines[-size:]
+
+    if what in ("LATEST", "AFTER"):
+        return await span(first, None, what == "AFTER")
     if what == "BEFORE":
-        return await node.span(place, None, first, most, False, kinds)
-    if what == "AFTER":
-        return await node.span(place, first, None, most, True, kinds)
+        return await span(None, first, False)
     if what == "BETWEEN":
-        after, before = bounds
-        is_forward = await _time_of(call, after) <= await _time_of(call, before)
-        low, high = (after, before) if is_forward else (before, after)
-        return await node.span(place, low, high, most, is_forward, kinds)
-    earlier = await node.span(place, None, first, most // 2, False, kinds)
-    if isinstance(first, int):
-        later = await node.span(place, first - 1, None, most, True, kinds)
-    else:
-        centre = await node.line(first) if first else None
-        later = await node.span(place, first, None, most, True, kinds)
-        later = [*([centre] if centre else []), *later]
-    return [*earlier, *later][:most]
+        if await _time_of(call, first) <= await _time_of(call, bounds[1]):
+            return await span(first, bounds[1], True)
+        return await span(bounds[1], first, False)
+    # The line in the middle is never fetched by its id: it may be of any other place.
+    earlier = await node.span(place, None, first, most // 2 + 1, False, kinds)
+    start = earlier[-1].id if earlier else None
+    later = await node.span(place, start, None, most, True, kinds)
+    return [*earlier[len(earlier) > most // 2 :], *later][:most]
+
+
+def _page_size(times: Sequence[int], most: int) -> int:
+    """
+    *most*, or more where the page would end inside a millisecond: a client that goes on
+    from its last time would never get the rest of that.
+    """
+    while most < len(times) and times[most] == times[most - 1]:
+        most += 1
+    return most
 
 
 async def _time_of(call: Call, bound: Bound) -> int:
@@ -189,7 +204,8 @@ async def _targets(call: Call, bounds: Sequence[Bound], most: int) -> None:
         if last_ms >= call.client.reads_from_ms:
             found.append((last_ms, one.other))
     client, server, name = call.client, network.server, call.client.next_batch()
-    some = sorted(one for one in found if low < one[0] < high)[:most]
+    some = sorted(one for one in found if low < one[0] < high)
+    del some[_page_size([last_ms for last_ms, _ in some], most) :]
     if "batch" in client.capabilities:
         call.add(Reply(server, "BATCH", [f"+{name}", "draft/chathistory-targets"]))
     for last_ms, target in some:
