@@ -101,8 +101,12 @@ class IrcClient:
         """Of capability negotiation."""
         self.is_negotiating = False
         self.nick = ""
-        """What it asked to be called, before it is registered."""
+        """What it asked to be called when it registered."""
         self.login = ""
+        self.device = ""
+        """Of ``USER anna@phone``: what it has missed is remembered for it alone."""
+        self.read_until: int | None = None
+        """Where it has stopped reading: the last arrival number that it surely has."""
         self.real = ""
         self.account: str | None = None
         self.account_since_ms = self.nick_since_ms = 0
@@ -129,6 +133,8 @@ class IrcClient:
         """Why the connection is closed while there are lines to be handled."""
         self._batches = 0
         self._heard_at = network.now()
+        self._heard_n = 0
+        """The newest arrival number at that time."""
         self._timer = network.later(REGISTER_WITHIN, self._check_silence)
 
     # --- what is sent ---------------------------------------------------------
@@ -150,6 +156,7 @@ class IrcClient:
         if self.is_gone:
             return
         if self.wire.unread > MAX_UNREAD_BYTES:
+            self.read_until = self._heard_n
             self.end("too much is left unread")
             return
         self.wire.send(reply.encoded(self.capabilities))
@@ -179,6 +186,7 @@ class IrcClient:
         if self.is_gone:
             return
         self._heard_at = self.network.now()
+        self._heard_n = self.network.replay.newest
         self._lines.append(line)
         self._waiting_bytes += len(line) + 1
         if self._waiting_bytes > MAX_WAITING_BYTES:
@@ -293,6 +301,7 @@ class IrcClient:
             self._heard_at = self.network.now()
         silence = self.network.now() - self._heard_at
         if silence >= 2 * PING_AFTER:
+            self.read_until = self._heard_n
             self.end(f"no answer for {silence:.0f} seconds")
             return
         if silence >= PING_AFTER:

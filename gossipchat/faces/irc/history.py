@@ -10,12 +10,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from pathlib import Path
+from typing import NamedTuple
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from gossipchat.errors import StoreError, UsageError
-from gossipchat.faces.irc.client import Call, Command
+from gossipchat.faces.irc.client import Call, Command, IrcClient
 from gossipchat.faces.irc.lines import Speech, iso_time, read_time, speech_of
 from gossipchat.faces.irc.message import Reply
 from gossipchat.faces.irc.network import PRIVATE, IrcUser, Network
@@ -222,6 +223,16 @@ PUSHED = 50
 
 MAX_SEEN = 2_000
 """Users of whom it is known what they have seen."""
+MAX_SEEN_ROOMS = 256
+"""Of each of them."""
+
+
+class Missed(NamedTuple):
+    """The arrival numbers between which a client was not there."""
+
+    after: int
+    """0: it has never been."""
+    until: int
 
 
 class Replay:
@@ -236,9 +247,11 @@ class Replay:
         self._network = network
         self._path = path
         self._seen: dict[str, dict[str, int]] = {}
-        """By account: of each room, the arrival number of the last line shown."""
+        """By ``_names``: of each room, the arrival number of the last line shown."""
         self.newest = 0
         """The greatest arrival number so far."""
+        self._at_start = 0
+        """The same before any client came; the first may be faster than the disk."""
         kept = kept_json(path)
         if isinstance(kept, dict):
             self._seen = _numbers(kept.get("seen"))
@@ -248,20 +261,35 @@ class Replay:
         """Learn where arrival numbers go on."""
 
         def told(lines: list[Line]) -> None:
-            self.newest = max([self.newest, *(line.n for line in lines)])
+            self._at_start = max((line.n for line in lines), default=0)
+            self.newest = max(self.newest, self._at_start)
 
         return self._network.node.lines(None, None, 1).addCallback(told)
 
-    def left(self, user: IrcUser, rooms: Sequence[str]) -> None:
-        """*user* sees nothing of *rooms* any more."""
-        seen = self._seen.pop(user.id.account, {})
-        seen |= dict.fromkeys(rooms, self.newest)
-        self._seen[user.id.account] = seen  # the latest goes last
-        if len(self._seen) > MAX_SEEN:
-            del self._seen[next(iter(self._seen))]
+    def note(self, client: IrcClient) -> None:
+        """Remember how far *client* has been shown its rooms and private messages."""
+        if client.user is None:
+            return
+        last = self.newest if client.read_until is None else client.read_until
+        for name in _names(client):
+            seen = self._seen[name] = self._seen.pop(name, {})  # the latest goes last
+            for place in (*client.user.rooms, PRIVATE):
+                seen.pop(place, None)
+                seen[place] = last
+            for held, most in ((seen, MAX_SEEN_ROOMS), (self._seen, MAX_SEEN)):
+                while len(held) > most:
+                    del held[next(iter(held))]
+
+    def missed(self, client: IrcClient, place: str) -> Missed:
+        """What *client* lacks of *place*, which it hears from this moment on."""
+        seen = (self._seen.get(name, {}).get(place, 0) for name in _names(client))
+        return Missed(max(seen), self.newest)
 
     def keep(self) -> None:
-        """Write it down."""
+        """Write it down, of those who are here as well: the node may be killed."""
+        for user in self._network.own.values():
+            for client in user.clients:
+                self.note(client)
         if self._path is not None:
             read = self._network.read_markers.times
             try:
@@ -269,40 +297,56 @@ class Replay:
             except StoreError as problem:
                 log.warn("what IRC clients have seen is lost: {why}", why=str(problem))
 
-    async def push(self, call: Call, room: str) -> None:
-        """What was said in *room* since the user saw it; clients may ask instead."""
-        user = call.user
-        if "draft/chathistory" in call.client.capabilities or "B" in user.modes:
+    async def push(self, call: Call, room: str, missed: Missed) -> None:
+        """Send what was *missed* in *room*, unless the client asks for that itself."""
+        if "draft/chathistory" in call.client.capabilities or "B" in call.user.modes:
             return
-        since = self._seen.get(user.id.account, {}).get(room, 0)
-        lines = await self._network.node.span(room, None, None, PUSHED, False, TALK)
-        self._push(call, [line for line in lines if line.n > since])
+        node = self._network.node
+        lines = await node.span(room, None, None, PUSHED + 1, False, TALK)
+        if missed.after:  # what came after a split stands anywhere in the order
+            lines += await node.lines(room, missed.after, 4 * PUSHED)
+        self._push(call, room, lines, missed)
 
-    async def push_private(self, call: Call) -> None:
+    async def push_private(self, call: Call, missed: Missed) -> None:
         """The same of what was written to the user alone."""
-        user = call.user
         if "draft/chathistory" in call.client.capabilities:
             return
-        since = self._seen.get(user.id.account, {}).get(PRIVATE, 0)
-        missed: list[Line] = []
+        lines: list[Line] = []
         node = self._network.node
-        for one, _ in (await node.correspondents(user.session.nick))[-PUSHED:]:
-            lines = await node.span(one, None, None, PUSHED, False, TALK)
-            missed += [
+        for one, _ in (await node.correspondents(call.user.session.nick))[-PUSHED:]:
+            lines += [
                 line
-                for line in lines
-                if line.n > since
-                and line.nick != one.one
-                and line.wall_ms >= call.client.reads_from_ms
+                for line in await node.span(one, None, None, PUSHED + 1, False, TALK)
+                if line.nick != one.one and line.wall_ms >= call.client.reads_from_ms
             ]
-        missed.sort(key=lambda line: (line.hlc, line.id))
-        self._push(call, missed[-PUSHED:])
+        self._push(call, call.client.shown_nick, lines, missed)
 
-    def _push(self, call: Call, lines: Sequence[Line]) -> None:
-        for line in lines:
-            speech = told(self._network, call.user, line)
+    def _push(self, call: Call, to: str, lines: list[Line], missed: Missed) -> None:
+        until = max(missed.until, self._at_start)
+        new = {
+            (line.hlc, line.id): line
+            for line in lines
+            if missed.after < line.n <= until and line.kind in TALK
+        }
+        if missed.after and len(new) > PUSHED:
+            text = (
+                f"You missed more than these {PUSHED} lines: see `gossipchat history`"
+            )
+            call.add(Reply(self._network.server, "NOTICE", [to, text]))
+        for place in sorted(new)[-PUSHED:]:
+            speech = told(self._network, call.user, new[place])
             if speech is not None:
                 speech.send(call.add, call.client)
+
+
+def _names(client: IrcClient) -> list[str]:
+    """
+    Under which names *client* may come back: its account, or else its first nick or its
+    last one, for clients differ in that.
+    """
+    last = client.shown_nick.partition("~")[0]
+    names = [client.account] if client.account else [client.nick, last]
+    return [f"{folded(name)}@{client.device}" for name in names]
 
 
 def _numbers(found: object) -> dict[str, dict[str, int]]:

@@ -229,6 +229,16 @@ class Network:
         """*user* as ``nick!user@host``."""
         return f"{user.nick}!{login_of(user.account)}@{host_of(user.node, user.author)}"
 
+    def joining(
+        self, client: IrcClient, source: str, user: User | None, room: str
+    ) -> Reply:
+        """The JOIN of *source* as *client* wants it; *user* None: not known yet."""
+        if "extended-join" not in client.capabilities:
+            return Reply(source, "JOIN", [room])
+        account, real = (self.account_of(user), user.real) if user else ("", "")
+        nick = source.partition("!")[0]
+        return Reply(source, "JOIN", [room, account or "*", real or nick])
+
     def in_room(self, room: str) -> list[User]:
         """Who is in *room*."""
         ids = self.members.get(room, ())
@@ -287,10 +297,10 @@ class Network:
         user = client.user
         if user is None or client not in user.clients:
             return
+        self.replay.note(client)
         user.clients.remove(client)
         if user.clients:
             return
-        self.replay.left(user, [PRIVATE])
         for room in list(user.rooms):
             self.leave(user, room)
         self.own.pop(user.id, None)
@@ -303,7 +313,8 @@ class Network:
 
     def leave(self, user: IrcUser, room: str) -> None:
         """*user* hears nothing of *room* any more."""
-        self.replay.left(user, [room])
+        for client in user.clients:
+            self.replay.note(client)
         user.rooms.pop(room, None)
         listeners = self._listeners.get(room, {})
         listeners.pop(user, None)

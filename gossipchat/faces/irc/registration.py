@@ -15,7 +15,7 @@ from gossipchat.errors import GossipChatError, Refused, UsageError
 from gossipchat.faces.irc.client import Call, Command, IrcClient, wait
 from gossipchat.faces.irc.info import message_of_the_day, users_told
 from gossipchat.faces.irc.message import Reply
-from gossipchat.faces.irc.network import IrcUser, Network
+from gossipchat.faces.irc.network import PRIVATE, IrcUser, Network
 from gossipchat.faces.irc.rooms import show_room
 from gossipchat.node.api import User, folded, login_of
 
@@ -26,6 +26,7 @@ CAPABILITIES = (
     *("sasl", "server-time", "setname", "standard-replies", "userhost-in-names"),
     *("draft/account-registration", "draft/chathistory", "draft/event-playback"),
     *("draft/message-redaction", "draft/multiline", "draft/read-marker"),
+    "znc.in/self-message",
 )
 MAX_MULTILINE_BYTES = 4096
 MAX_MULTILINE_LINES = 32
@@ -240,7 +241,9 @@ async def user(call: Call) -> None:
     if not login or not real:
         call.reply("461", "USER", "Not enough parameters")
         return
-    client.login = login_of(login.partition("@")[0])[:MAX_LOGIN_CHARACTERS]
+    login, _, device = login.partition("@")
+    client.device = device[:MAX_LOGIN_CHARACTERS]
+    client.login = login_of(login)[:MAX_LOGIN_CHARACTERS]
     client.real = real.encode()[:150].decode(errors="ignore")
     await _welcome_if_ready(call)
 
@@ -255,7 +258,10 @@ async def nick(call: Call) -> None:
     if not _is_nick(wanted):
         call.reply("432", wanted.replace(" ", "_")[:64], "Erroneous nickname")
         return
-    if _is_taken(client, wanted) or await _is_reserved(client, wanted):
+    # Clients name their nick before they log in: the welcome sees whose it is.
+    if not client.is_negotiating and (
+        await _is_reserved(client, wanted) or _is_taken(client, wanted)
+    ):
         call.reply("433", wanted, "Nickname is already in use")
         return
     if client.user is None:
@@ -285,13 +291,6 @@ def _is_nick(text: str) -> bool:
 def _is_taken(client: IrcClient, wanted: str) -> bool:
     """Whether somebody else who can be reached goes by that nick."""
     network = client.network
-    for other in network.clients:
-        if (
-            other is not client
-            and other.user is None
-            and folded(other.nick) == folded(wanted)
-        ):
-            return True
     holder = network.called(wanted)
     if holder is None or not holder.reachable:
         return False
@@ -332,25 +331,30 @@ async def _welcome_if_ready(call: Call) -> None:
         call.reply("464", "Password incorrect, or none was given")
         client.end("this node takes its own user, accounts, and who knows its password")
         return
-    user = _shared(client)
-    if user is None:
-        try:
-            user = _logged_in(client)
-        except Refused as problem:
-            call.reply("433", client.nick, str(problem))
-            client.nick = ""
-            return
-        except UsageError:
-            call.reply("432", client.nick, "Erroneous nickname")
-            client.nick = ""
-            return
+    is_reserved = await _is_reserved(client, client.nick)
+    if client not in network.clients:
+        return
+    try:
+        user = _shared(client) or _logged_in(client, is_reserved)
+    except (Refused, UsageError) as problem:
+        wanted, client.nick = client.nick, ""
+        call.reply(
+            "433" if isinstance(problem, Refused) else "432", wanted, str(problem)
+        )
+        return
     client.nick_since_ms = network.wall_ms()
+    for other in user.clients:
+        network.replay.note(other)
     network.add(user, client)
     _welcome(call)
-    for room in list(user.rooms):
-        call.add(Reply(network.source(user.shown), "JOIN", [room]))
+    rooms = list(user.rooms)
+    missed = {one: network.replay.missed(client, one) for one in (*rooms, PRIVATE)}
+    for room in rooms:
+        call.add(network.joining(client, network.source(user.shown), user.shown, room))
+    for room in rooms:
         await show_room(call, room)
-    await network.replay.push_private(call)
+        await network.replay.push(call, room, missed[room])
+    await network.replay.push_private(call, missed[PRIVATE])
 
 
 def _may_enter(client: IrcClient) -> bool:
@@ -370,7 +374,9 @@ def _shared(client: IrcClient) -> IrcUser | None:
     return None
 
 
-def _logged_in(client: IrcClient) -> IrcUser:
+def _logged_in(client: IrcClient, is_reserved: bool) -> IrcUser:
+    if is_reserved or _is_taken(client, client.nick):
+        raise Refused("Nickname is already in use")
     network = client.network
     account = folded(client.account) if client.account else _account(client)
     session = network.node.login(client.nick, account, client.real)
@@ -415,7 +421,6 @@ def _welcome(call: Call) -> None:
         call.reply("005", *some, "are supported by this server")
     users_told(call)
     message_of_the_day(call)
-    client.nick = ""
 
 
 def supported(network: Network) -> list[str]:
@@ -428,7 +433,7 @@ def supported(network: Network) -> list[str]:
             "PREFIX=(ov)@+",
             f"CHANMODES={CHANMODES}",
         ),
-        *("EXCEPTS=e", "INVEX=I", "MAXLIST=beI:100", "MODES=20", "STATUSMSG="),
+        *("EXCEPTS=e", "INVEX=I", "MAXLIST=beI:100", "MODES=20"),
         *(f"NICKLEN={NICK_CHARACTERS}", "CHANNELLEN=64", "TOPICLEN=390", "KICKLEN=390"),
         *("AWAYLEN=200", "NAMELEN=150", "USERLEN=20", "HOSTLEN=64", "CHANLIMIT=#:128"),
         "TARGMAX=PRIVMSG:4,NOTICE:4,TAGMSG:4,JOIN:,PART:,KICK:,NAMES:,WHOIS:1",

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 from gossipchat.errors import GossipChatError, NotAdmitted, UsageError
 from gossipchat.faces.irc.client import Call, Command, patiently
-from gossipchat.faces.irc.message import Reply
+from gossipchat.faces.irc.message import IrcRequest, Reply
 from gossipchat.faces.irc.network import IrcUser, Network
 from gossipchat.node.api import (
     Room,
@@ -94,18 +94,15 @@ async def _join(call: Call, name: str, key: str | None) -> None:
         call.reply("405", room, str(refusal))
         return
     network.enter(user, room)
-    source, shown = network.source(user.shown), user.shown
-    account = network.account_of(shown) or "*"
-    for client in user.clients:
-        has_more = "extended-join" in client.capabilities
-        params = [room, account, shown.real or shown.nick] if has_more else [room]
-        joined = Reply(source, "JOIN", params)
-        if client is call.client:
-            call.add(joined)
-        else:
-            client.put(joined)
-    await show_room(call, room)
-    await network.replay.push(call, room)
+    source = network.source(user.shown)
+    others = [one for one in user.clients if one is not call.client]
+    calls = [call, *(Call(one, IrcRequest("JOIN", (room,), {})) for one in others)]
+    missed = {one: network.replay.missed(one.client, room) for one in calls}
+    for one in calls:
+        one.add(network.joining(one.client, source, user.shown, room))
+    for one in calls:
+        await show_room(one, room)
+        await network.replay.push(one, room, missed[one])
 
 
 async def _found(call: Call, room: str) -> None:
