@@ -262,6 +262,11 @@ class RoomRules:
             if name.startswith("o ") and register.value is not None
         }
 
+    def is_overruled(self, change: ModeChange, by: EntryId) -> bool:
+        """Whether something later in the order counts than *change* of the entry *by*."""
+        register = self._registers.get(change.register)
+        return register is not None and register.place[1] != by
+
     def is_invited(self, id: UserId) -> bool:
         """Whether somebody has invited *id*."""
         return self.has(f"invite {id}")

@@ -132,6 +132,8 @@ class IrcClient:
         self._hung_up: str | None = None
         """Why the connection is closed while there are lines to be handled."""
         self._batches = 0
+        self._open_batch: tuple[str, str] | None = None
+        """Type and name of the one that ``send_in`` has begun."""
         self._heard_at = network.now()
         self._heard_n = 0
         """The newest arrival number at that time."""
@@ -153,6 +155,31 @@ class IrcClient:
 
     def put(self, reply: Reply) -> None:
         """Send it as it is."""
+        self._end_batch()
+        self._write(reply)
+
+    def send_in(self, batch: str, reply: Reply) -> None:
+        """
+        Send it in a ``netsplit`` or a ``netjoin``, with all others that follow at once;
+        *batch* empty: in none.
+        """
+        if not batch or "batch" not in self.capabilities:
+            self.send(reply)
+            return
+        if self._open_batch is None or self._open_batch[0] != batch:
+            name = self.next_batch()
+            params = [f"+{name}", batch, "*.net", "*.split"]
+            self.put(Reply(self.network.server, "BATCH", params))
+            self._open_batch = batch, name
+            self.network.later(0, self._end_batch)
+        self._write(reply.tagged(batch=self._open_batch[1]))
+
+    def _end_batch(self) -> None:
+        if self._open_batch is not None:
+            (_, name), self._open_batch = self._open_batch, None
+            self._write(Reply(self.network.server, "BATCH", [f"-{name}"]))
+
+    def _write(self, reply: Reply) -> None:
         if self.is_gone:
             return
         if self.wire.unread > MAX_UNREAD_BYTES:

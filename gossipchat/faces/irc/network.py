@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred, DeferredLock, succeed
 from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThreadPool
@@ -34,6 +35,7 @@ from gossipchat.node.api import (
     folded,
     host_of,
     login_of,
+    read_changes,
     user_id,
 )
 
@@ -51,6 +53,7 @@ MAX_NEWS_MS = 30_000
 """Who has said something longer ago may have left since."""
 
 EARLY_SECONDS = 10.0
+"""So long may the news of who is in a room come after a line, or a kick."""
 
 CUT_SECONDS = 30.0
 """So long may a node be away before people are told; its users leave then, too."""
@@ -144,8 +147,12 @@ class Network:
         """The local users in each room."""
         self._cut: dict[NodeName, bool] = {}
         """Nodes that are held dead, and whether people were told."""
-        self._early: dict[tuple[str, str], bool] = {}
-        """Rooms and nicks whose JOIN was told before the node knew of it."""
+        self._split: dict[UserId, bool] = {}
+        """Who has left in a netsplit."""
+        self._early: dict[tuple[str, str], set[IrcUser]] = {}
+        """By room and nick: who was told of a JOIN before the node knew of it."""
+        self._topics: dict[str, tuple[int, EntryId]] = {}
+        """Where in the one order the topics stand that clients have been told."""
         self._under_way: dict[Call, None] = {}
         self._waiting: list[tuple[dict[Call, None], Deferred[None]]] = []
         """Who waits until which of these are shown."""
@@ -320,6 +327,16 @@ class Network:
         listeners.pop(user, None)
         if not listeners:
             self._listeners.pop(room, None)
+            self._topics.pop(room, None)
+
+    def is_topic(self, line: Line) -> bool:
+        """Whether no later topic is known than *line*; it is known from now on."""
+        room, place = str(line.room), (line.hlc, line.id)
+        if place < self._topics.get(room, place):
+            return False
+        if room in self._listeners:
+            self._topics[room] = place
+        return True
 
     def tell_room(
         self,
@@ -359,9 +376,10 @@ class Network:
         if old is None or old.nick != user.nick:
             self._renamed(old, user)
         before = set(old.rooms) if old else set()
+        batch = "netjoin" if self._split.pop(id, False) else ""
         for room in user.rooms:
             if room not in before:
-                self._joined(user, room)
+                self._joined(user, room, batch)
         for room in before - set(user.rooms):
             self._parted(user, room)
         if old is not None and old.away != user.away:
@@ -374,8 +392,14 @@ class Network:
     def _gone(self, old: User, now: User) -> None:
         id = user_id(old)
         self.past.append(old)
-        reason = now.reason or ("gone" if old.reachable else SPLIT)
-        self.tell_peers(old, Reply(self.source(old), "QUIT", [reason]), monitors=False)
+        batch, reason = "", now.reason or "gone"
+        if not old.reachable:
+            batch, reason = "netsplit", SPLIT
+            self._split[id] = True
+            if len(self._split) > MAX_NAMES:
+                del self._split[next(iter(self._split))]
+        for client in self.peers(old, monitors=False):
+            client.send_in(batch, Reply(self.source(old), "QUIT", [reason]))
         for room in old.rooms:
             self._remove(id, room)
         del self.users[id]
@@ -386,8 +410,10 @@ class Network:
     def _renamed(self, old: User | None, user: User) -> None:
         id = user_id(user)
         if old is not None:
+            for room in old.rooms:  # a line under the new nick was faster
+                self._take_back_join(self.source(user), room)
             renamed = Reply(self.source(old), "NICK", [user.nick])
-            self.tell_peers(user, renamed, and_self=True, monitors=False)
+            self.tell_peers(old, renamed, and_self=True, monitors=False)
             if self._nicks.get(folded(old.nick)) == id:
                 del self._nicks[folded(old.nick)]
         self._nicks[folded(user.nick)] = id
@@ -410,25 +436,24 @@ class Network:
             else:
                 client.put(client.numeric("730", self.source(user)))
 
-    def _joined(self, user: User, room: str) -> None:
+    def _joined(self, user: User, room: str, batch: str = "") -> None:
         self.members.setdefault(room, {})[user_id(user)] = None
-        if self._early.pop((room, folded(user.nick)), None):
-            return  # that was told with their first line
-        local = self.is_local(user)
-        source, account = self.source(user), self.account_of(user) or "*"
-        plain = Reply(source, "JOIN", [room])
-        extended = Reply(source, "JOIN", [room, account, user.real or user.nick])
-        away = (
-            None if user.away is None else Reply(source, "AWAY", [user.away or "away"])
-        )
+        told = self._early.pop((room, folded(user.nick)), set())
+        local, source = self.is_local(user), self.source(user)
+        away = Reply(source, "AWAY", [user.away or "away"])
+        # Here ranks outlast a PART and a split; clients forget them.
+        ranks = [
+            Reply(self.server, "MODE", [room, "+o" if sign == "@" else "+v", user.nick])
+            for sign in self.node.rules(room).ranks(user_id(user))
+        ]
         for other in list(self._listeners.get(room, ())):
-            if other is local:
-                continue
-            for client in list(other.clients):
-                has_more = "extended-join" in client.capabilities
-                client.send(extended if has_more else plain)
-                if away and "away-notify" in client.capabilities:
-                    client.send(away)
+            for client in () if other is local else list(other.clients):
+                if other not in told:
+                    client.send_in(batch, self.joining(client, source, user, room))
+                if user.away is not None and "away-notify" in client.capabilities:
+                    client.send_in(batch, away)
+                for rank in ranks:
+                    client.send_in(batch, rank)
 
     def _meet(self, line: Line, source: str) -> None:
         """
@@ -443,14 +468,17 @@ class Network:
             return
         if not self.node.rules(room).has("n"):
             return  # there, one may speak from outside
-        self._early[place] = True
-        self.tell_room(room, Reply(source, "JOIN", [room]))
+        listeners = list(self._listeners.get(room, ()))
+        self._early[place] = set(listeners)
+        for client in [client for one in listeners for client in one.clients]:
+            client.send(self.joining(client, source, user, room))
+        self.later(EARLY_SECONDS, partial(self._take_back_join, source, room))
 
-        def is_over() -> None:
-            if self._early.pop(place, None):  # they spoke, and were never there
-                self.tell_room(room, Reply(source, "PART", [room]))
-
-        self.later(EARLY_SECONDS, is_over)
+    def _take_back_join(self, source: str, room: str) -> None:
+        """*source* has spoken in *room*, but no news followed that they came in."""
+        for user in self._early.pop((room, folded(source.partition("!")[0])), ()):
+            if room in user.rooms:
+                user.tell(Reply(source, "PART", [room]))
 
     def _parted(self, user: User, room: str) -> None:
         if user_id(user) not in self.members.get(room, ()):
@@ -546,7 +574,30 @@ class Network:
                 sent.client.has_spoken()
                 sent.call.release()
 
+    def _still_holding(self, line: Line) -> str:
+        """
+        Those changes of the ``mode`` *line* that count, with the nicks of today. Clients
+        believe what came last, and after a split that is not what was said last.
+        """
+        room, changes = str(line.room), []
+        for change in read_changes(line.text):
+            if self.node.rules(room).is_overruled(change, line.id):
+                continue
+            if change.mode not in "ov":
+                changes.append(change)
+                continue
+            changes += [
+                change._replace(value=user.nick)
+                for user in self.in_room(room)
+                if change.value.endswith(f"={user_id(user)}")
+            ]
+        return " ".join(map(str, changes))
+
     def _tell_line(self, line: Line, sent: Sent | None) -> None:
+        if line.kind == "topic" and not self.is_topic(line):
+            return
+        if line.kind == "mode" and sent is None:
+            line = replace(line, text=self._still_holding(line))
         speech = speech_of(self, line, str(line.room))
         if speech is None:
             return
@@ -596,6 +647,8 @@ class Network:
         if id is None or id not in self.members.get(room, ()):
             return
         user = self.users.get(id)
+        if user is not None and line.wall_ms < user.since_ms:
+            return  # of an earlier visit: their node does not obey it either
         source, tags = heading(self, line)
         told = [room, user.nick if user else nick, why or line.nick]
         kick = Reply(source, "KICK", told, tags)
@@ -606,6 +659,13 @@ class Network:
         self._remove(id, room)
         if id in self.own:
             self.leave(self.own[id], room)
+        self.later(EARLY_SECONDS, partial(self._check_kicked, id, room))
+
+    def _check_kicked(self, id: UserId, room: str) -> None:
+        """Of who comes back within a second, other nodes hear no change at all."""
+        user = self.users.get(id)
+        if user and room in user.rooms and id not in self.members.get(room, ()):
+            self._joined(user, room)
 
     def _invited(self, line: Line) -> None:
         room = str(line.room)

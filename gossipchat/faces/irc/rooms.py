@@ -213,6 +213,8 @@ async def topic(call: Call) -> None:
 async def tell_topic(call: Call, room: str, *, is_asked: bool) -> None:
     """What is talked about in *room*, and who said so."""
     lines = await call.network.node.span(room, None, None, 1, False, ["topic"])
+    if lines and not call.network.is_topic(lines[0]) and not is_asked:
+        return  # a newer one was told meanwhile
     if lines and lines[0].text:
         (line,) = lines
         source, _ = call.network.speaker(line.id.author, line.nick)
