@@ -527,8 +527,10 @@ class FakeSession:
         self.nick = nick
         self._tell()
 
-    def describe(self, real: str | None, bot: bool | None) -> None:
-        """See ``ISession``."""
+    def describe(
+        self, real: str | None, bot: bool | None, modes: str | None = None
+    ) -> None:
+        """See ``ISession``; nobody has modes."""
         self._real = self._real if real is None else real
         self._bot = self._bot if bot is None else bot
         self._tell()

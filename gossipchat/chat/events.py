@@ -94,6 +94,8 @@ class User(Struct, frozen=True):
     """Wall time at which they logged in, by their node's clock."""
     reason: str | None = None
     """In a change by which they left a room, or all: what they said to that."""
+    modes: str = ""
+    """Letters as on IRC: ``i`` is invisible to searches, ``o`` their node's operator."""
 
 
 class Receipt(Struct, frozen=True):
@@ -206,6 +208,7 @@ class SessionOpened(Struct, frozen=True):
     real: str = ""
     bot: bool = False
     reason: str | None = None
+    modes: str = ""
 
 
 class SessionClosed(Struct, frozen=True):

@@ -461,6 +461,7 @@ class Roster:
             real=profile.real,
             bot=profile.bot,
             since_ms=profile.since_ms,
+            modes=profile.modes,
         )
 
 
@@ -514,6 +515,7 @@ class LocalUser(Struct):
             any(one.bot for one in sessions),
             self.since_ms,
             self.reason,
+            _modes("".join(one.modes for one in sessions)),
         )
 
 
@@ -738,7 +740,7 @@ class LocalUsers:
 
 # --- What a document says of a user: bytes <-> values.
 #
-#     {nick, claimed, here, rooms: [room, ...], away?, real?, bot?, since, reason?}
+#     {nick, claimed, here, rooms: [...], away?, real?, bot?, since, reason?, modes?}
 #
 # Keys that we do not know are skipped. A document whose body makes no sense shows
 # nobody; it is carried like any other. All bounds together stay below the size of a
@@ -771,6 +773,8 @@ class Profile(Struct, frozen=True):
     """Wall time at which they logged in."""
     reason: str | None = None
     """What they said when they last left a room, or all."""
+    modes: str = ""
+    """See ``User``."""
 
 
 NOBODY = Profile("?", MAX_CLAIM, here=False)
@@ -789,6 +793,7 @@ def profile_body(profile: Profile) -> bytes:
         "bot": profile.bot or None,
         "since": profile.since_ms,
         "reason": profile.reason,
+        "modes": profile.modes or None,
     }
     said = {name: value for name, value in fields.items() if value is not None}
     packed: bytes = msgpack.packb(said)
@@ -809,9 +814,14 @@ def read_profile(body: bytes) -> Profile | None:
             fields.get("bot") is True,
             _number(fields.get("since", 0), MAX_SINCE_MS),
             _note(fields.get("reason")),
+            _modes(fields.get("modes", "")),
         )
     except (ValueError, TypeError, KeyError, AttributeError, UsageError):
         return None
+
+
+def _modes(letters: str) -> str:
+    return "".join(letter for letter in "io" if letter in letters)
 
 
 def _number(value: object, most: int) -> int:

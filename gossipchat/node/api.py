@@ -222,8 +222,8 @@ class ISession(Interface):
     def rename(nick: str) -> None:
         """Go by another nick, in all sessions of this account."""
 
-    def describe(real: str | None, bot: bool | None) -> None:
-        """Have the real name *real*, and be a program or not. None: as before."""
+    def describe(real: str | None, bot: bool | None, modes: str | None = None) -> None:
+        """Have these as ``User`` tells them: *real*, *bot*, *modes*. None: as before."""
 
     def join(room: str, key: str | None = None) -> None:
         """

@@ -815,11 +815,14 @@ class UserSession:
             if other.account == self.account and other is not self:
                 other._session = replace(other._session, nick=self.nick)
 
-    def describe(self, real: str | None, bot: bool | None) -> None:
+    def describe(
+        self, real: str | None, bot: bool | None, modes: str | None = None
+    ) -> None:
         """See ``ISession``."""
         real = self._session.real if real is None else real
         bot = self._session.bot if bot is None else bot
-        self._put(replace(self._session, real=real, bot=bot))
+        modes = self._session.modes if modes is None else modes
+        self._put(replace(self._session, real=real, bot=bot, modes=modes))
 
     def join(self, room: str, key: str | None = None) -> None:
         """See ``ISession``."""

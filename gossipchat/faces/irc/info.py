@@ -32,9 +32,9 @@ def users_told(call: Call) -> None:
     members = network.node.members()
     servers = sum(member.status in (Status.ALIVE, Status.SUSPECT) for member in members)
     total = len(network.users)
-    hidden = sum("i" in user.modes for user in network.own.values())
+    hidden = sum("i" in user.modes for user in network.users.values())
     waiting = sum(client.user is None for client in network.clients)
-    operators = sum("o" in user.modes for user in network.own.values())
+    operators = sum("o" in user.modes for user in network.users.values())
     text = (
         f"There are {total - hidden} users and {hidden} invisible on {servers} servers"
     )
@@ -167,7 +167,7 @@ async def oper(call: Call) -> None:
         call.reply("464" if wanted else "491", "Name or password is wrong")
         return
     user = call.user
-    user.modes.add("o")
+    user.set_mode("o", True)
     call.reply("381", "You are now an IRC operator")
     nick = user.shown.nick
     call.add(Reply(call.network.server, "MODE", [nick, "+o"]))

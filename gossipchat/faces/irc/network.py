@@ -96,6 +96,11 @@ class IrcUser:
         nick, account = self.session.nick, self.session.account
         return User(node.key, account, nick, NodeName(node.name), (), None, True)
 
+    def set_mode(self, letter: str, on: bool) -> None:
+        """Other nodes hear of those that concern them."""
+        (self.modes.add if on else self.modes.discard)(letter)
+        self.session.describe(None, "B" in self.modes, "".join(sorted(self.modes)))
+
     def tell(self, reply: Reply, capability: str = "") -> None:
         """Send *reply* to all clients of the user that have *capability*."""
         for client in list(self.clients):

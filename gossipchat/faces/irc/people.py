@@ -6,7 +6,6 @@ from __future__ import annotations
 
 from gossipchat.errors import GossipChatError
 from gossipchat.faces.irc.client import Call, Command
-from gossipchat.faces.irc.message import Reply
 from gossipchat.faces.irc.rooms import is_hidden, room_called
 from gossipchat.node.api import User, folded, login_of, matches, user_id
 
@@ -57,20 +56,18 @@ async def who(call: Call) -> None:
 
 def _is_seen(call: Call, user: User) -> bool:
     """Whether masks find *user*: who is invisible (+i) needs a room in common."""
-    local = call.network.is_local(user)
-    if local is None or "i" not in local.modes or local is call.user:
+    if "i" not in user.modes or user_id(user) == call.user.id:
         return True
     return any(room in call.user.rooms for room in user.rooms)
 
 
 def _flags(call: Call, user: User, room: str | None) -> str:
     network = call.network
-    local = network.is_local(user)
     ranks = network.node.rules(room).ranks(user_id(user)) if room else ""
     if "multi-prefix" not in call.client.capabilities:
         ranks = ranks[:1]
     here = "H" if user.away is None and user.reachable else "G"
-    oper = "*" if local and "o" in local.modes else ""
+    oper = "*" if "o" in user.modes else ""
     return here + oper + ranks + ("B" if user.bot else "")
 
 
@@ -116,7 +113,7 @@ def _tell_user(call: Call, user: User) -> None:
     rooms = [
         network.node.rules(room).ranks(user_id(user))[:1] + room
         for room in user.rooms
-        if room in call.user.rooms or not _is_secret(call, local, room)
+        if room in call.user.rooms or not _is_secret(call, user, room)
     ]
     if rooms:
         call.reply("319", nick, " ".join(rooms))
@@ -125,21 +122,19 @@ def _tell_user(call: Call, user: User) -> None:
         call.reply("301", nick, "not reachable now; has what you write when back")
     elif user.away is not None:
         call.reply("301", nick, user.away or "away")
-    if local is not None and "o" in local.modes:
+    if "o" in user.modes:
         call.reply("313", nick, "is an IRC operator at that node")
     if account := network.account_of(user):
         call.reply("330", nick, account, "is logged in as")
     if user.bot:
         call.reply("335", nick, "is a bot")
-    if local is not None:
-        idle = str(int(network.now() - local.active))
-        since = str(user.since_ms // 1000)
-        call.reply("317", nick, idle, since, "seconds idle, signon time")
+    idle = str(int(network.now() - local.active)) if local else "0"
+    since = str(user.since_ms // 1000)
+    call.reply("317", nick, idle, since, "seconds idle, signon time")
 
 
-def _is_secret(call: Call, local: object, room: str) -> bool:
-    modes = getattr(local, "modes", ())
-    return "i" in modes or call.network.node.rules(room).has("s")
+def _is_secret(call: Call, user: User, room: str) -> bool:
+    return "i" in user.modes or call.network.node.rules(room).has("s")
 
 
 def whowas(call: Call) -> None:
@@ -246,11 +241,6 @@ def _tell_presence(call: Call, nicks: list[str]) -> None:
     for number, names in (("730", here), ("731", gone)):
         for first in range(0, len(names), 4):
             call.reply(number, ",".join(names[first : first + 4]))
-
-
-def tell_self(call: Call, reply: Reply) -> None:
-    """*reply* to all clients of who asks."""
-    call.user.tell(reply)
 
 
 COMMANDS = {

@@ -389,11 +389,9 @@ def _own_mode(call: Call, nick: str) -> None:
         elif letter not in USER_MODES:
             call.reply("501", "Unknown MODE flag")
         elif (sign == "+") != (letter in user.modes) and (sign, letter) != ("+", "o"):
-            (user.modes.add if sign == "+" else user.modes.discard)(letter)
+            user.set_mode(letter, sign == "+")
             done += letter if sign == last else sign + letter
             last = sign
-            if letter == "B":
-                user.session.describe(None, sign == "+")
     if done:
         user.tell(
             Reply(call.network.source(user.shown), "MODE", [user.shown.nick, done])
