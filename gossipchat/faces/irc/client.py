@@ -134,7 +134,7 @@ class IrcClient:
         self._batches = 0
         self._open_batch: tuple[str, str] | None = None
         """Type and name of the one that ``send_in`` has begun."""
-        self._heard_at = network.now()
+        self.connected_at = self._heard_at = network.now()
         self._heard_n = 0
         """The newest arrival number at that time."""
         self._timer = network.later(REGISTER_WITHIN, self._check_silence)

@@ -14,6 +14,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
+from OpenSSL.crypto import X509
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.internet.ssl import CertificateOptions, PrivateCertificate
 from twisted.python.failure import Failure
@@ -96,6 +97,8 @@ class IrcConnection(Protocol):
 
     def connectionMade(self) -> None:
         if len(self._network.clients) >= MAX_CLIENTS:
+            self._make_room()
+        if len(self._network.clients) >= MAX_CLIENTS:
             self.transport.write(
                 b"ERROR :This node serves as many clients as it can\r\n"
             )
@@ -111,6 +114,13 @@ class IrcConnection(Protocol):
         self.transport.registerProducer(self, True)
         self._client = IrcClient(self._network, self, COMMANDS)
         self._network.clients.add(self._client)
+
+    def _make_room(self) -> None:
+        """Strangers who only connect shall not keep the node's users out."""
+        waiting = [one for one in self._network.clients if one.user is None]
+        if waiting:
+            first = min(waiting, key=lambda one: (one.wire.trusted, one.connected_at))
+            first.end("too many wait to be registered")
 
     def dataReceived(self, data: bytes) -> None:
         if self._client is not None:
@@ -235,9 +245,11 @@ def tls_options(path: Path) -> CertificateOptions:
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
         with os.fdopen(os.open(path, flags, 0o600), "wb") as file:
             file.write(_own_certificate())
-    certificate = PrivateCertificate.loadPEM(path.read_bytes())
-    options: CertificateOptions = certificate.options()
-    return options
+    pem = path.read_bytes()
+    own = PrivateCertificate.loadPEM(pem)
+    chain = map(X509.from_cryptography, x509.load_pem_x509_certificates(pem)[1:])
+    key = own.privateKey.original
+    return CertificateOptions(key, own.original, extraCertChain=list(chain))
 
 
 def _own_certificate() -> bytes:

@@ -73,7 +73,7 @@ async def chathistory(call: Call) -> None:
     if what == "TARGETS":
         await _targets(call, read, most)
         return
-    place = await _place(call, rest[0])
+    place = await place_called(call, rest[0])
     if place is None:
         call.fail("INVALID_TARGET", what, rest[0][:64], "You have no history there")
         return
@@ -100,7 +100,7 @@ def _bound(text: str) -> EntryId | int | None:
     return None
 
 
-async def _place(call: Call, target: str) -> str | Conversation | None:
+async def place_called(call: Call, target: str) -> str | Conversation | None:
     """Where that is: a room that the user is in, or a conversation that they had."""
     if target.startswith("#"):
         room = room_called(target)

@@ -25,6 +25,8 @@ SPOKEN = {
     "notice": "NOTICE",
 }
 
+UNREACT = "+draft/unreact"
+
 LAST_MS = 253_402_300_799_999
 
 
@@ -122,7 +124,7 @@ def speech_of(network: Network, line: Line, target: str) -> Speech | None:
                 "+reply": reference,
             }
             return _single(Reply(source, "TAGMSG", [target], tags))
-        case "tagmsg":
+        case kind if kind == "tagmsg" or (kind == "redact" and UNREACT in tags):
             return _single(Reply(source, "TAGMSG", [target], tags))
         case "edit":
             tags |= {"+draft/reply": reference, "+reply": reference}

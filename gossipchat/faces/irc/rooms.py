@@ -324,14 +324,17 @@ async def _change(call: Call, room: str, letters: str, values: list[str]) -> Non
         return
     marks = "".join(one.partition(" ")[0] for one in wanted)
     given = [one.partition(" ")[2] for one in wanted if " " in one]
-    await say_rule(call, room, " ".join([marks, *given]), "mode")
-    for letter, what in DOORS.items():
-        if f"+{letter}" in marks and "standard-replies" in call.client.capabilities:
-            note = (
-                f"Everybody with a node here can read {room}, {what} or not; write"
-                " secrets privately"
-            )
+    is_set = await say_rule(call, room, " ".join([marks, *given]), "mode")
+    doors = ", ".join(what for letter, what in DOORS.items() if f"+{letter}" in marks)
+    if is_set and doors:
+        note = (
+            f"Everybody with a node here can read {room}, {doors} or not; write"
+            " secrets privately"
+        )
+        if "standard-replies" in call.client.capabilities:
             call.add(call.client.standard("NOTE", "MODE", "NOT_SECRET", room, note))
+        else:
+            call.notice(note)
 
 
 def _is_fit(letter: str, value: str) -> bool:

@@ -14,6 +14,8 @@ from twisted.python.failure import Failure
 
 from gossipchat.errors import GossipChatError, TooFast, UsageError
 from gossipchat.faces.irc.client import Call, Command
+from gossipchat.faces.irc.history import place_called
+from gossipchat.faces.irc.lines import UNREACT
 from gossipchat.faces.irc.message import tags_text
 from gossipchat.faces.irc.registration import MAX_MULTILINE_BYTES, MAX_MULTILINE_LINES
 from gossipchat.faces.irc.rooms import exists, room_called
@@ -29,6 +31,9 @@ NOT_KEPT = ("+typing", "+draft/typing")
 
 REPLY = ("+reply", "+draft/reply")
 REACT = "+draft/react"
+
+MAX_REACTIONS = 1_000
+"""Of a room, among which the one is looked for that is taken back."""
 
 ABSENT = "not here now; has it when back"
 
@@ -59,16 +64,30 @@ async def tagmsg(call: Call) -> None:
     if not tags:
         return
     target = next((tags[name] for name in REPLY if name in tags), "")
-    if REACT in tags and target:
-        try:
-            id = EntryId.parse(target)
-        except UsageError:
-            pass
-        else:
-            await _speak(call, Saying("react", tags[REACT], tags, target=id))
-            return
-    for place in call.params[0].split(",")[:MAX_TARGETS]:
-        await _say_to(call, place, Saying("tagmsg", "", tags))
+    try:
+        id = EntryId.parse(target)
+    except UsageError:
+        id = None
+    if id and REACT in tags:
+        await _speak(call, Saying("react", tags[REACT], tags, target=id))
+    elif id and UNREACT in tags and (own := await _reaction(call, id, tags[UNREACT])):
+        await _speak(call, Saying("redact", "", tags, target=own))
+    else:
+        for place in call.params[0].split(",")[:MAX_TARGETS]:
+            await _say_to(call, place, Saying("tagmsg", "", tags))
+
+
+async def _reaction(call: Call, to: EntryId, emoji: str) -> EntryId | None:
+    """The entry by which the user has answered *to* with *emoji*."""
+    await call.client.said()
+    node, place = call.network.node, await place_called(call, call.params[0])
+    if place is None:
+        return None
+    wanted = node.key, call.user.session.nick, emoji, to
+    for one in await node.span(place, None, None, MAX_REACTIONS, False, ["react"]):
+        if one.target and (one.id.author, one.nick, one.text, one.target.id) == wanted:
+            return one.id
+    return None
 
 
 class Saying(Struct):
