@@ -95,7 +95,7 @@ class User(Struct, frozen=True):
     reason: str | None = None
     """In a change by which they left a room, or all: what they said to that."""
     modes: str = ""
-    """Letters as on IRC: ``i`` is invisible to searches, ``o`` their node's operator."""
+    """As on IRC: ``i`` is invisible to searches, ``o`` their node's operator."""
 
 
 class Receipt(Struct, frozen=True):

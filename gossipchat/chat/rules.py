@@ -263,7 +263,7 @@ class RoomRules:
         }
 
     def is_overruled(self, change: ModeChange, by: EntryId) -> bool:
-        """Whether something later in the order counts than *change* of the entry *by*."""
+        """Whether *change*, of the entry *by*, has lost to a later one in the order."""
         register = self._registers.get(change.register)
         return register is not None and register.place[1] != by
 

@@ -223,7 +223,7 @@ class ISession(Interface):
         """Go by another nick, in all sessions of this account."""
 
     def describe(real: str | None, bot: bool | None, modes: str | None = None) -> None:
-        """Have these as ``User`` tells them: *real*, *bot*, *modes*. None: as before."""
+        """Have *real*, *bot* and *modes*, as in ``User``. None: as before."""
 
     def join(room: str, key: str | None = None) -> None:
         """

@@ -581,7 +581,7 @@ class Network:
 
     def _still_holding(self, line: Line) -> str:
         """
-        Those changes of the ``mode`` *line* that count, with the nicks of today. Clients
+        The changes of the ``mode`` *line* that count, with the nicks of today. Clients
         believe what came last, and after a split that is not what was said last.
         """
         room, changes = str(line.room), []

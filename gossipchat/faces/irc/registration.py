@@ -408,7 +408,7 @@ def _account(client: IrcClient) -> str:
 
 
 def _welcome(call: Call) -> None:
-    network, client = call.network, call.client
+    network = call.network
     settings, source = network.settings, network.source(call.user.shown)
     call.reply("001", f"Welcome to the {settings.network} network, {source}")
     version = "gossipchat"

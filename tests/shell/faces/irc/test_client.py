@@ -3,6 +3,7 @@
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 from twisted.internet.address import UNIXAddress
 from twisted.internet.defer import Deferred
 from twisted.internet.testing import StringTransport
@@ -11,10 +12,12 @@ from gossipchat.errors import TooFast
 from gossipchat.faces.irc.client import (
     MAX_UNREAD_BYTES,
     MAX_WAITING_BYTES,
+    PING_AFTER,
     REGISTER_WITHIN,
 )
 from gossipchat.faces.irc.config import IrcSettings
-from gossipchat.faces.irc.connection import IrcConnection
+from gossipchat.faces.irc.connection import MAX_CLIENTS, IrcConnection
+from gossipchat.faces.irc.history import PUSHED
 from gossipchat.node.accounts import Accounts
 from gossipchat.node.api import Status
 from gossipchat.types import EntryId
@@ -236,3 +239,60 @@ def test_pings_over_websocket_fill_no_memory(server: Server) -> None:
             connection.dataReceived(ping)
     assert len(wire.value()) < 1.1 * MAX_UNREAD_BYTES
     assert wire.disconnecting
+
+
+def test_silent_strangers_keep_nobody_out(server: Server) -> None:
+    anna = server.client("anna")
+    strangers = [Person(server, trusted=False) for _ in range(MAX_CLIENTS - 1)]
+    wire = StringTransport(peerAddress=UNIXAddress(None))
+    connection = IrcConnection(server.network, lambda: None)  # type: ignore[arg-type, return-value]
+    connection.makeConnection(wire)  # type: ignore[no-untyped-call]
+    assert not wire.disconnecting
+    assert not anna.is_closed
+    assert sum(one.is_closed for one in strangers) == 1
+
+
+def test_a_split_and_its_end_are_one_batch_each(server: Server) -> None:
+    anna = server.client("anna", "batch")
+    far = [server.node.meet(nick, "far", "lobby") for nick in ("bert", "cleo")]
+    cut = [server.node.put_user(replace(one, reachable=False)) for one in far]
+    anna.say("JOIN #lobby")
+    gone = [replace(one, here=False) for one in cut]
+    for users, batch, command in ((gone, "netsplit", "QUIT"), (far, "netjoin", "JOIN")):
+        for user in users:
+            server.node.put_user(user)
+        first, *inside, last = anna.say()
+        assert first.endswith(f" {batch} *.net *.split")
+        name = last.rpartition("BATCH -")[2]
+        assert [line.split()[:3:2] for line in inside] == [
+            [f"@batch={name}", command]
+        ] * 2
+
+
+def test_what_went_into_a_dead_connection_comes_again(server: Server) -> None:
+    anna = server.client("anna")
+    anna.say("JOIN #lobby", "PRIVMSG #lobby :seen")
+    anna.say("PING x")
+    server.hear("bert", "unseen")
+    server.pass_time(2 * PING_AFTER)
+    assert anna.is_closed
+    heard = server.client("anna").say("JOIN #lobby")
+    assert [line.split(":")[-1] for line in heard if "PRIVMSG" in line] == ["unseen"]
+
+
+def test_who_has_missed_more_than_is_pushed_is_told(server: Server) -> None:
+    server.client("anna").say("JOIN #lobby", "QUIT")
+    for number in range(PUSHED + 1):
+        server.hear("bert", str(number))
+    heard = commands(server.client("anna").say("JOIN #lobby"))
+    assert heard[-PUSHED - 1 :] == ["NOTICE", *["PRIVMSG"] * PUSHED]
+
+
+def test_who_waits_for_long_is_not_taken_for_silent(server: Server) -> None:
+    anna = server.client("anna")
+    anna.say("JOIN #lobby")
+    server.node.fail = TooFast("too fast", 3 * PING_AFTER)
+    anna.say(*(f"PRIVMSG #lobby {text}" for text in "abc"))
+    for _ in range(3):
+        server.pass_time(PING_AFTER)
+    assert [line.text for line in server.node.kept][-3:] == ["a", "b", "c"]
