@@ -191,6 +191,8 @@ class OpenRooms:
         self.alerts: list[Object] = []
         """Lines that call for the user, who does not see them."""
         self._requests = requests
+        self._new_topics = 0
+        """How many have come since the node last said which ones count."""
         self._left: set[str] = set()
         """Rooms that the user has closed."""
         self._before: list[str] = []
@@ -317,7 +319,7 @@ class OpenRooms:
             self._look_again(room, line.get("target"))
             return []
         if line["kind"] == "topic":
-            room.topic = line["text"]
+            self._ask_for_topics()
         if room.is_loaded and not room.has_newer:
             self._insert(room, line, is_news=True)
             self._forget(room, keep_newest=room.bottom is None)
@@ -325,6 +327,24 @@ class OpenRooms:
         if is_news and user_of(line) != self.me:
             self._count_unread(room, line)
         return []
+
+    def _ask_for_topics(self) -> None:
+        """After a split the topic that comes last need not be the one that counts."""
+
+        def told(room: Object) -> list[str]:
+            if room["room"] in self.all:
+                self.all[room["room"]].topic = room["topic"]
+            return []
+
+        def ended(_: Object) -> list[str]:
+            came, self._new_topics = self._new_topics, 0
+            if came > 1:
+                self._ask_for_topics()
+            return []
+
+        self._new_topics += 1
+        if self._new_topics == 1:
+            self._requests.fetch("rooms", "the topic is unknown", told, ended)
 
     def _opens_itself(self, line: Object) -> bool:
         """

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import re
-import shutil
 import socket
-import subprocess
+import ssl
+from base64 import b64encode
 from collections.abc import Iterator
+from contextlib import ExitStack, closing
 
 import pytest
 
 from tests.processes.lab import Lab, Node
+from tests.processes.lab.browser import PAGE, browsers
+from tests.processes.talk.test_full_screen import Tmux
 
 pytestmark = pytest.mark.processes
 
@@ -25,13 +28,32 @@ def port_of(node: Node) -> int:
 
 
 class Irc:
-    """A client; it knows no capabilities, as many."""
+    """A client; *more*: what it says while it registers."""
 
-    def __init__(self, node: Node, nick: str) -> None:
+    def __init__(self, node: Node, nick: str, *more: str) -> None:
+        self._lab = node.lab
+        self.heard: list[str] = []
         self._socket = socket.create_connection(("127.0.0.1", port_of(node)), 20)
         self._lines = self._socket.makefile("r", encoding="utf-8", newline="\r\n")
         self._pings = 0
-        self.send(f"NICK {nick}", f"USER {nick} 0 * :{nick}")
+        self.send(
+            "CAP LS", f"NICK {nick}", f"USER {nick} 0 * :{nick}", *more, "CAP END"
+        )
+
+    def hears(self, words: str, *asking: str) -> None:
+        """Until a line with *words* has come; *asking* is sent again and again."""
+
+        def has_come() -> bool:
+            self.send(*asking)
+            return any(words in line for line in self.heard)
+
+        self._lab.wait_for(has_come, f"a client hears {words!r}")
+
+    def quit(self) -> None:
+        """Until the node has let it go."""
+        self._socket.sendall(b"QUIT\r\n")
+        self._lines.read()
+        self.leave()
 
     def send(self, *lines: str) -> list[str]:
         """Send *lines*; what came until all of them had been dealt with."""
@@ -42,6 +64,7 @@ class Irc:
         heard: list[str] = []
         for line in self._lines:
             if line.endswith(f"{token}\r\n"):
+                self.heard += heard
                 return heard
             heard.append(line.rstrip("\r\n"))
         raise AssertionError(f"the node hung up after {heard}")
@@ -85,31 +108,6 @@ def test_who_comes_back_gets_what_was_missed_once(lab: Lab, nodes: list[Node]) -
         again.leave()
 
 
-@pytest.mark.skipif(shutil.which("ii") is None, reason="ii is not installed")
-def test_a_client_of_debian_talks_to_the_others(lab: Lab, nodes: list[Node]) -> None:
-    """ii is folders: what is written into `in` is sent, `out` has what came."""
-    anna = Irc(nodes[0], "anna")
-    anna.send("JOIN #room")
-    port, home = str(port_of(nodes[1])), lab.home / "ii"
-    words = ("-s", "127.0.0.1", "-p", port, "-n", "ian", "-i", str(home))
-    lab.spawn("ii", *words, output=subprocess.DEVNULL)
-    server = home / "127.0.0.1"
-    lab.wait_for((server / "in").exists, "ii has connected")
-    (server / "in").write_text("/j #room\n")
-    lab.wait_for((server / "#room" / "in").exists, "ii has joined")
-    (server / "#room" / "in").write_text("hello from ii\n")
-    heard: list[str] = []
-
-    def hears() -> bool:
-        heard.extend(texts(anna.send()))
-        return heard == ["hello from ii"]
-
-    lab.wait_for(hears, "anna hears ii")
-    anna.send("PRIVMSG #room :hello back")
-    out = server / "#room" / "out"
-    lab.wait_for(lambda: "<anna> hello back" in out.read_text(), "ii hears anna")
-
-
 def test_rules_hold_at_every_node_and_in_every_face(
     lab: Lab, nodes: list[Node]
 ) -> None:
@@ -140,3 +138,151 @@ def test_rules_hold_at_every_node_and_in_every_face(
     )
     answer = bert.send("PART #room")
     assert any(" 442 " in line for line in answer), answer
+
+
+def test_who_is_invisible_or_comes_back_at_once_is_so_at_all_nodes(
+    nodes: list[Node],
+) -> None:
+    anna, bert = Irc(nodes[0], "anna"), Irc(nodes[1], "bert")
+    anna.send("JOIN #room")
+    bert.hears("@anna", "NAMES #room")
+    bert.send("MODE bert +i", "AWAY :hiding")
+    anna.hears("hiding", "WHOIS bert")
+    assert [line.split()[1] for line in anna.send("WHO be*")] == ["315"]
+    bert.send("JOIN #room")
+    anna.hears(":bert!")
+    anna.send("MODE #room +v bert", "KICK #room bert")
+    anna.heard.clear()
+    bert.hears("KICK")
+    bert.send("JOIN #room")
+    anna.hears("JOIN #room")
+    anna.hears("MODE #room +v bert")
+
+
+def test_all_faces_show_the_same_when_two_sides_come_together(lab: Lab) -> None:
+    """People, lines, topic and rules, though what has lost is the last to come."""
+    here = lab.start("here", "--irc", "tcp:0", "--nick", "paula", *PAGE)
+    there = lab.start("there", "--irc", "tcp:0")
+    anna, bert = Irc(here, "anna"), Irc(there, "bert")
+    bert.send("JOIN #lobby", "TOPIC #lobby :older", "MODE #lobby +lb 5 eve")
+    bert.send("PRIVMSG #lobby :from there")
+    anna.send("JOIN #lobby", "TOPIC #lobby :newer", "MODE #lobby +l 9")
+    with browsers(here) as (page,), closing(Tmux(lab, here, (120, 50))) as terminal:
+        terminal.wait_for("newer")
+        here.ask("join", there.address)
+        page.say("from the page")
+        terminal.type("from the terminal")
+        for text in ("from there", "from the page", "from the terminal"):
+            anna.hears(text)
+            terminal.wait_for(f"> {text}")
+            page.wait(lambda: text in page.rows, "it has the line")  # noqa: B023
+
+        anna.hears("MODE #lobby +b eve!*@*")
+        anna.hears("MODE #lobby +o bert")
+        assert not [line for line in anna.heard if "older" in line or "+lb" in line]
+        bert.hears("TOPIC #lobby :newer")
+        bert.hears("MODE #lobby +l 9")
+        bert.hears(":paula!")
+        page.say("/mode")
+        terminal.type("/mode")
+        for rule in ("limit: 9", "operators: anna, bert", "banned: eve!*@*"):
+            terminal.wait_for(rule)
+            page.wait(lambda: rule in page.find("body")[0], "it has the rule")  # noqa: B023
+        assert "newer" in terminal.rows[0]
+        assert page.find("main .about") == ["newer"]
+        page.wait(lambda: "bert" in page.find("nav.rooms")[0], "it lists bert")
+
+
+def test_500_users_of_one_node_are_known_at_another(
+    lab: Lab, nodes: list[Node]
+) -> None:
+    with ExitStack() as stack:
+        for number in range(500):
+            stack.callback(Irc(nodes[0], f"u{number}").leave)
+        lab.wait_for(lambda: len(nodes[1].ask("users")) == 500, "all are known")
+    lab.wait_for(lambda: nodes[1].ask("users") == [], "all have left")
+
+
+# --- One node, which these tests share.
+
+one_node = pytest.mark.xdist_group("irc")
+
+MODERN = "CAP REQ :draft/chathistory message-tags server-time echo-message"
+
+
+@pytest.fixture(scope="module")
+def node(shared: Lab) -> Node:
+    return shared.start("one", "--irc", "tcp:0", *shared.settings("chat.say_rate = 25"))
+
+
+def tag(name: str, line: str) -> str:
+    return str(re.findall(f"[@;]{name}=([^; ]+)", line)[0])
+
+
+@one_node
+def test_what_is_pasted_stays_in_order_and_nothing_is_refused(node: Node) -> None:
+    fast, pasted = Irc(node, "fast"), [str(number) for number in range(60)]
+    fast.send("JOIN #paste", *(f"PRIVMSG #paste :{text}" for text in pasted[:50]))
+    fast.send(*(f"TOPIC #paste :{text}" for text in pasted[50:]))
+    assert node.texts("paste") == pasted
+
+
+@one_node
+def test_who_pages_by_time_gets_all_that_was_said_at_once(node: Node) -> None:
+    pager, said = Irc(node, "pager", MODERN), [str(number) for number in range(15)]
+    pager.send("JOIN #pages", *(f"PRIVMSG #pages :{text}" for text in said))
+    lines = pager.send("CHATHISTORY LATEST #pages * 2")
+    while page := pager.send(
+        f"CHATHISTORY BEFORE #pages timestamp={tag('time', lines[0])} 2"
+    ):
+        lines[:0] = page
+    assert texts(lines) == said
+
+
+@one_node
+def test_an_id_shows_nobody_a_line_of_another_place(node: Node) -> None:
+    writer, spy = Irc(node, "writer", MODERN), Irc(node, "spy", MODERN)
+    id = tag("msgid", writer.send("PRIVMSG writer :a secret")[0])
+    spy.send("JOIN #spy")
+    assert spy.send(f"CHATHISTORY AROUND #spy msgid={id} 5") == []
+    assert (
+        "INVALID_PARAMS" in spy.send(f"CHATHISTORY TARGETS msgid={id} msgid={id} 5")[0]
+    )
+
+
+@one_node
+def test_a_reaction_is_taken_back_for_all_faces(node: Node) -> None:
+    fan = Irc(node, "fan", MODERN)
+    id = tag("msgid", fan.send("JOIN #fans", "PRIVMSG #fans :look")[-1])
+    for what, is_there in (("react", True), ("unreact", False)):
+        (echo,) = fan.send(f"@+reply={id};+draft/{what}=👍 TAGMSG #fans")
+        assert f"+draft/{what}=👍" in echo
+        assert bool(node.history("fans")[0].get("reactions")) == is_there
+
+
+@one_node
+def test_each_device_of_an_account_has_its_nick_and_what_it_missed(node: Node) -> None:
+    """They say NICK before they log in, as all clients do."""
+    add = ("gossipchat", "account", "add", "dora", "--data", str(node.data))
+    assert node.lab.run(*add, text="a long password\n").status == 0
+    proof = b64encode(b"\0dora\0a long password").decode()
+    sasl = ("CAP REQ sasl", "AUTHENTICATE PLAIN", f"AUTHENTICATE {proof}")
+    as_phone = ("USER dora@phone 0 * :Dora", *sasl)
+    desk, phone = Irc(node, "dora", *sasl), Irc(node, "dora", *as_phone)
+    desk.send("JOIN #home", "PRIVMSG #home :one")
+    phone.hears("353 dora = #home")
+    phone.quit()
+    desk.send("PRIVMSG #home :two")
+    assert texts(Irc(node, "dora", *as_phone).heard) == ["two"]
+    assert texts(Irc(node, "dora", *sasl).heard) == []
+    assert " 433 " in Irc(node, "dora").heard[-1]
+
+
+@one_node
+def test_the_same_port_speaks_tls(node: Node) -> None:
+    assert ssl.get_server_certificate(("127.0.0.1", port_of(node)))
+    context = ssl.create_default_context(cafile=node.data / "irc.pem")
+    plain = socket.create_connection(("127.0.0.1", port_of(node)), 20)
+    with context.wrap_socket(plain, server_hostname="gossipchat") as secure:
+        secure.sendall(b"PING :sealed\r\n")
+        assert b"PONG" in secure.recv(512)

@@ -97,6 +97,8 @@ class App {
     const isSeen = isLooking() && room.place === null;
     const { anew, called } = this.chat.said(line, isSeen ? room : null);
     if (anew) this.history.refresh(anew);
+    // After a split the topic that comes last need not be the one that counts.
+    if (line.kind === "topic") this.listRoomsSoon();
     if (called && !isLooking()) notify(this, line, called.name);
   }
 
@@ -112,6 +114,13 @@ class App {
     const room = this.chat.room(this.room);
     if (!this.hasMarks) room.newAfter = (room.unread && room.read) || null;
     this.set({ hasMarks: true });
+  }
+
+  listRoomsSoon() {
+    this.listing ??= setTimeout(() => {
+      this.listing = null;
+      this.listRooms();
+    }, 100);
   }
 
   async listRooms() {

@@ -58,9 +58,22 @@ export const COMMANDS = {
     run: (app, why) => app.ask("away", { text: why || null }),
   },
   "/mode": {
-    needs: "MODES",
-    what: "change the rules of the room, as on IRC: +m, +o NICK",
-    run: (app, text) => app.ask("mode", { room: app.room, text }),
+    takes: "[MODES]",
+    what: "the rules of the room, or change them as on IRC: +m, +o NICK",
+    async run(app, text) {
+      const rules = await app.ask("mode", { room: app.room, text: text || null });
+      if (!rules || text) return;
+      const { room, modes, ...more } = rules;
+      const told = Object.entries(more).map(
+        ([name, value]) => `${name}: ${[value].flat().join(", ")}`,
+      );
+      app.tell([`${room} ${modes}`, ...told].join(" · "));
+    },
+  },
+  "/invite": {
+    needs: "NICK",
+    what: "let somebody into the room",
+    run: (app, who) => app.ask("invite_to", { room: app.room, who }),
   },
   "/kick": {
     needs: "NICK [WHY]",

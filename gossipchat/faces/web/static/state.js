@@ -150,7 +150,6 @@ export class Chat {
     if (line.target)
       return { anew: isHeld(line.target) || line.kind === "redact" ? room : null };
     if (isHeld(line.id) || line.kind === "tagmsg") return {}; // for IRC clients alone
-    if (line.kind === "topic") room.topic = line.text;
     if (this.isMine(line)) line = this.arrived(line, name);
     room.newest = line.n;
     room.add(line);
