@@ -1,19 +1,19 @@
 """
 Many IRC clients at one node: what is lost of their talk, and how late it is.
 
-    python bench/irc.py                             # 500 clients in 50 rooms
-    python bench/irc.py --server 127.0.0.1:6668     # the same at another IRC server
+    python bench/irc.py     # 500 clients in 50 rooms; then the same at Debian's ngircd
 
 All clients are in this process; each is in one room, and one of them at a time says
-something there. It prints one JSON object.
+something there. ngircd, left out where it is not installed, keeps no log.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
-import json
 import re
+import shutil
+import socket
 import subprocess
 import sys
 import tempfile
@@ -22,13 +22,31 @@ from contextlib import suppress
 from pathlib import Path
 from random import Random
 
+from lab import paper
+
 UP_WITHIN = 60.0
 ENTER_WITHIN = 120.0
 ARRIVES_WITHIN = 20.0
 """Seconds."""
 
-TOGETHER = 25
-"""Clients that connect at the same time."""
+TOGETHER = 10
+"""Clients that connect at the same time: ngircd lets no more wait."""
+
+NGIRCD = shutil.which("ngircd") or shutil.which("/usr/sbin/ngircd")
+NGIRCD_SETTINGS = """
+[Global]
+Name = irc.bench
+Info = bench
+Listen = 127.0.0.1
+Ports = {port}
+[Limits]
+MaxConnectionsIP = 0
+MaxPenaltyTime = 0
+[Options]
+DNS = no
+Ident = no
+PAM = no
+"""
 
 
 class Crowd:
@@ -98,13 +116,13 @@ class Crowd:
         return wanted
 
 
-async def measure(where: str, given: argparse.Namespace) -> dict[str, object]:
-    """What the clients saw."""
-    host, _, port = where.rpartition(":")
-    crowd = Crowd(host, int(port), given.rooms)
+async def measure(port: int, pid: int, given: argparse.Namespace) -> dict[str, object]:
+    """What the clients saw of the server *pid*."""
+    crowd = Crowd("127.0.0.1", port, given.rooms)
     began = time.monotonic()
     await crowd.enter(given.clients)
     entered = time.monotonic() - began
+    before = most_memory(pid)
     wanted = await crowd.talk(given.rate, given.seconds, Random(given.seed))
     delays = sorted(crowd.delays) or [float("nan")]
     return {
@@ -114,50 +132,62 @@ async def measure(where: str, given: argparse.Namespace) -> dict[str, object]:
         "lost": wanted - len(crowd.delays),
         "p50_ms": round(delays[len(delays) // 2] * 1000),
         "p99_ms": round(delays[len(delays) * 99 // 100] * 1000),
+        "mib_before_talk": before,
+        "mib_at_most": most_memory(pid),
     }
 
 
+def most_memory(pid: int) -> int:
+    """Mebibytes that were resident at once, so far."""
+    status = Path(f"/proc/{pid}/status").read_text(encoding="ascii")
+    return int(re.findall(r"VmHWM:\s+(\d+)", status)[0]) // 1024
+
+
 def main() -> None:
-    """Start a node if no server was named, and print what came of it."""
+    """One server after the other."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").strip().split("\n")[0])
     parser.add_argument("--clients", type=int, default=500)
     parser.add_argument("--rooms", type=int, default=50)
     parser.add_argument("--rate", type=float, default=100.0, help="lines a second")
     parser.add_argument("--seconds", type=float, default=60.0)
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--server", help="HOST:PORT of a server that runs already")
     given = parser.parse_args()
-    if given.server:
-        print(json.dumps(asyncio.run(measure(given.server, given))))
-        return
-    with tempfile.TemporaryDirectory(prefix="gc-irc-") as folder:
-        node, where = start_node(Path(folder))
-        try:
-            found = asyncio.run(measure(where, given))
-            status = Path(f"/proc/{node.pid}/status").read_text(encoding="ascii")
-            memory = re.search(r"VmHWM:\s+(\d+)", status)
-            found["memory_mib"] = int(memory[1]) // 1024 if memory else None
-            print(json.dumps(found))
-        finally:
-            node.terminate()
-            node.wait()
+    found = {}
+    for name in ("gossipchat", "ngircd") if NGIRCD else ("gossipchat",):
+        with tempfile.TemporaryDirectory(prefix="gc-irc-") as folder:
+            server, port = start(name, Path(folder))
+            try:
+                found[name] = asyncio.run(measure(port, server.pid, given))
+            finally:
+                server.terminate()
+                server.wait()
+    head = ["server", *(name.replace("_", " ") for name in found["gossipchat"])]
+    rows = [[name, *map(str, row.values())] for name, row in found.items()]
+    print(text := paper.table(head, rows))
+    paper.write("irc", found, text)
 
 
-def start_node(folder: Path) -> tuple[subprocess.Popen[bytes], str]:
-    """A node of its own, and where its IRC clients connect."""
-    log = folder / "log"
-    words = ("-m", "gossipchat.cli", "node", "--data", str(folder / "node"))
-    options = ("--listen", "127.0.0.1:0", "--irc", "tcp:0", "--web", "none")
-    with log.open("wb") as output:
+def start(name: str, folder: Path) -> tuple[subprocess.Popen[bytes], int]:
+    """That server, and the port at which it listens by now."""
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    if name == "ngircd":
+        (folder / "settings").write_text(NGIRCD_SETTINGS.format(port=port))
+        command = [str(NGIRCD), "--nodaemon", "--config", str(folder / "settings")]
+    else:
+        words = ("-m", "gossipchat.cli", "node", "--data", str(folder / "node"))
+        options = ("--listen", "127.0.0.1:0", "--irc", f"tcp:{port}", "--web", "none")
         command = [sys.executable, *words, *options]
-        node = subprocess.Popen(command, stdout=output, stderr=subprocess.STDOUT)
+    log = folder / "log"
+    with log.open("wb") as output:
+        server = subprocess.Popen(command, stdout=output, stderr=subprocess.STDOUT)
     ends = time.monotonic() + UP_WITHIN
-    while time.monotonic() < ends and node.poll() is None:
-        if found := re.search(r" irc=(\S+:\d+)", log.read_text()):
-            return node, found[1]
+    while time.monotonic() < ends and server.poll() is None:
+        with suppress(OSError), socket.create_connection(("127.0.0.1", port)):
+            return server, port
         time.sleep(0.1)
-    node.kill()
-    raise SystemExit(f"the node did not start: {log.read_text()}")
+    server.kill()
+    raise SystemExit(f"{name} did not start: {log.read_text()}")
 
 
 if __name__ == "__main__":
