@@ -86,6 +86,7 @@ bench-full: .venv/benched
 	$(BENCH)/broadcast.py --sizes 16,32,128
 	$(BENCH)/hot_path.py
 	$(BENCH)/turns.py
+	$(BENCH)/irc.py
 	$(REAL)/idle.py --real $(SERF) --with kinship --apart
 	$(REAL)/scale.py --real --members 4,8,16,32 --settle 40 $(SERF) --with kinship
 	$(REAL)/crash_detection.py --real --members 16 --seeds 5 $(SERF) --with kinship
@@ -119,6 +120,12 @@ clean:
 
 .venv/linted: .venv/tested requirements/lint.txt
 	$(BIN)/python -m pip install -q -r requirements/lint.txt
+	@touch $@
+
+# The IRC clients that come from npm; without them, tests take those of Debian alone.
+.venv/irc-clients/installed: .venv/made requirements/irc-clients.json
+	mkdir -p $(@D) && cp requirements/irc-clients.json $(@D)/package.json
+	cd $(@D) && npm install --loglevel=error --ignore-scripts --omit=optional --no-audit
 	@touch $@
 
 .venv/benched: .venv/tested requirements/bench.txt
