@@ -4,9 +4,12 @@ Names to addresses, and which of a machine's addresses to tell others.
 
 from __future__ import annotations
 
+import fcntl
 import ipaddress
 import socket
+import struct
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from threading import Thread
 from typing import Any
 
@@ -18,6 +21,12 @@ from gossipchat.types import Address
 
 NOWHERE = {4: "192.0.2.1", 6: "2001:db8::1"}
 """Addresses of nobody (RFC 5737, RFC 3849): by which way would they be reached?"""
+
+INNER_INTERFACES = ("docker", "br-", "podman", "virbr", "lxcbr", "lxdbr")
+"""How the names of those begin that lead to this machine's own guests only."""
+
+SIOCGIFFLAGS, SIOCGIFADDR, IFF_LOOPBACK, IFF_RUNNING = 0x8913, 0x8915, 0x8, 0x40
+"""See netdevice(7)."""
 
 RouteTo = Callable[[str], str | None]
 """The own address from which the system would reach a host; None: no way there."""
@@ -141,15 +150,37 @@ def route_to(host: str) -> str | None:
     return ip_address(str(name[0]))
 
 
+def interface_addresses() -> list[str]:
+    """The IPv4 address of each interface that is connected to other machines."""
+    found = []
+    with suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as probe:
+        for _, name in socket.if_nameindex():
+            request = struct.pack("40s", name.encode(errors="surrogateescape"))
+            try:
+                state = fcntl.ioctl(probe, SIOCGIFFLAGS, request)
+                address = fcntl.ioctl(probe, SIOCGIFADDR, request)[20:24]
+            except OSError:  # it has no address
+                continue
+            (flags,) = struct.unpack_from("H", state, 16)
+            is_inner = flags & IFF_LOOPBACK or name.startswith(INNER_INTERFACES)
+            if flags & IFF_RUNNING and not is_inner:
+                found.append(socket.inet_ntoa(address))
+    return found
+
+
 def advertised(
-    bound: Address, wanted: Address | None = None, route: RouteTo = route_to
+    bound: Address,
+    wanted: Address | None = None,
+    route: RouteTo = route_to,
+    interfaces: Callable[[], Sequence[str]] = interface_addresses,
 ) -> Address:
     """
     The address to tell others.
 
     *wanted* if given (its port 0 means the bound one); else *bound*, unless that is
     all addresses (``0.0.0.0``, ``::``): then the one by which this machine reaches
-    the outside. Raises NoAddress when there is no such.
+    the outside or, on a network without a router, the only one that it has. Raises
+    NoAddress when there is no such.
     """
     if wanted is not None:
         host, port = wanted.host, wanted.port or bound.port
@@ -166,6 +197,8 @@ def advertised(
         own = route(NOWHERE[version])
         if own is not None and not ipaddress.ip_address(own).is_loopback:
             return Address(own, bound.port)
+    if len(hosts := interfaces()) == 1:
+        return Address(hosts[0], bound.port)
     raise NoAddress(
         f"listening on {bound}, and which address others can reach is not obvious:"
         f" name it with --advertise HOST:{bound.port}"

@@ -1,11 +1,9 @@
 """Two people who know nothing of keys and ports get their machines together."""
 
-import subprocess
-
 import pytest
 
 from tests.processes.lab.programs import found
-from tests.processes.lab.wires import CARD, WiredLab
+from tests.processes.lab.wires import WiredLab
 
 pytestmark = pytest.mark.processes
 
@@ -21,9 +19,7 @@ def test_a_second_machine_comes_in_by_one_line(wired: WiredLab) -> None:
         return ran.output
 
     for name in ("anna", "bert"):
-        wired.host_of(name)
-        way = ("ip", "route", "add", "default", "dev", CARD)
-        subprocess.run([*wired.inside(name), *way], check=True)
+        wired.host_of(name)  # on a network without a router
     on("anna", "chat", "--name", "anna", text="is anybody there?\n")
     line = on("anna", "invite", "--yes")
     assert line == on("anna", "invite")

@@ -82,12 +82,21 @@ def test_without_ipv6_outside_the_ipv4_address_is_told() -> None:
     assert advertised(Address("::", 7), None, routes.get) == ("10.0.0.5", 7)
 
 
+def test_without_a_router_the_only_address_is_told() -> None:
+    """Two laptops and a cable."""
+    told = advertised(Address(ALL, 7), None, no_route, lambda: ["169.254.3.4"])
+    assert told == ("169.254.3.4", 7)
+
+
+@pytest.mark.parametrize("own", [[], ["10.0.0.5", "10.1.0.5"]])
 @pytest.mark.parametrize("bound", [Address(ALL, 7946), Address("::", 7946)])
-def test_without_a_way_outside_a_person_must_say(bound: Address) -> None:
-    """A loopback address would be a lie."""
+def test_without_a_way_outside_a_person_must_say(
+    bound: Address, own: list[str]
+) -> None:
+    """A loopback address would be a lie, and one of two a guess."""
     for route in (no_route, {"192.0.2.1": "127.0.0.1"}.get):
         with pytest.raises(UsageError, match="--advertise HOST:7946"):
-            advertised(bound, None, route)
+            advertised(bound, None, route, lambda: own)
 
 
 def test_all_addresses_can_not_be_advertised() -> None:
