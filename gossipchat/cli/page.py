@@ -15,6 +15,9 @@ from gossipchat.terminal.main import OwnNode
 OPENERS = {"darwin": "open"}
 """What opens an address in the user's browser; elsewhere it is xdg-open."""
 
+FAILS_WITHIN = 2.0
+"""Seconds. What still runs then is the browser itself, which stays when we end."""
+
 
 def show_page(data: Path, options: Sequence[str], link: bool) -> list[str]:
     """
@@ -55,12 +58,17 @@ def _open(where: str) -> None:
     opener = OPENERS.get(sys.platform, "xdg-open")
     quiet = subprocess.DEVNULL
     try:
-        opened = subprocess.run(  # noqa: S603
-            [opener, where], stdin=quiet, stdout=quiet, stderr=quiet, timeout=20
+        opened = subprocess.Popen(  # noqa: S603
+            [opener, where],
+            stdin=quiet,
+            stdout=quiet,
+            stderr=quiet,
+            start_new_session=True,
         )
+        opened.wait(FAILS_WITHIN)
     except OSError:
         raise Refused(f"{opener}, which opens it, is not installed") from None
     except subprocess.TimeoutExpired:
-        return  # the browser itself runs, and is the user's
+        return
     if opened.returncode:
         raise Refused(f"{opener} could not open it")
