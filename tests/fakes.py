@@ -505,6 +505,10 @@ class FakeUsers(FakeSelf):
         known = (author, nick) in self.marked
         return f"{nick}~{author.hex()[:4]}" if known else nick
 
+    def exact_place(self, author: AuthorKey, nick: str) -> str | None:
+        """See ``IChatNode``; nodes have no names here."""
+        return None
+
 
 @implementer(ISession)
 class FakeSession:

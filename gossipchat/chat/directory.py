@@ -163,6 +163,14 @@ class Directory:
         meant = [author for author in users if marked(nick, author) == shown]
         return RoomName(f"@{nick}@{self._name(meant[0])}") if len(meant) == 1 else place
 
+    def exact_place(self, author: AuthorKey, nick: str) -> RoomName | None:
+        """``@NICK@NODE`` for *nick* at *author*; None: no other node has that nick."""
+        users = self._nicks.get(folded(nick), ())
+        others = (one for one in users if one != author and not self._is_replaced(one))
+        if not any(others) or self._is_replaced(author):
+            return None
+        return RoomName(f"@{folded(nick)}@{folded(self._name(author))}")
+
     def find(self, place: RoomName) -> Addressee:
         """
         Whom ``@NICK``, ``@NODE`` or ``@NICK@NODE`` means.

@@ -80,6 +80,12 @@ def shown_object(node: IChatNode, line: Line) -> Object:
     seen = line_object(line)
     if shown != line.nick:
         seen["shown"] = shown
+    if (
+        line.peer
+        and line.room
+        and (place := node.exact_place(line.peer, line.room[1:]))
+    ):
+        seen["place"] = place
     if muted := node.muted.hides(line, shown):
         seen["muted"] = muted
     return seen
@@ -153,8 +159,10 @@ def receipt_object(receipt: Receipt) -> Object:
     }
 
 
-def user_object(user: User) -> Object:
+def user_object(node: IChatNode, user: User) -> Object:
     """One user; ``away`` null unless they are, ``id`` that of the node."""
+    nick = user.nick.removesuffix(f"~{user.author.hex()[:4]}")
+    place = node.exact_place(user.author, nick)
     return {
         "nick": user.nick,
         "node": user.node,
@@ -166,6 +174,7 @@ def user_object(user: User) -> Object:
         "real": user.real or None,
         "bot": user.bot,
         "since": iso_time(user.since_ms),
+        **({"place": place} if place else {}),
     }
 
 

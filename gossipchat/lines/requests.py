@@ -380,15 +380,14 @@ class ClientRequests:
     def do_users(self, follow: Flag = False) -> ItemStream:
         def changed(user: User) -> Object:
             news = {"here": user.here, "reason": user.reason}
-            return self._now(user_object(user) | news)
+            return self._now(show(user) | news)
 
         def key(user: User) -> Hashable:
             return user.author, user.account
 
+        show = partial(user_object, self._node)
         watch = self._node.watch_users if follow else None
-        return Listing(
-            self._node.users, user_object, watch=watch, tell=changed, key=key
-        )
+        return Listing(self._node.users, show, watch=watch, tell=changed, key=key)
 
     def do_mute(self, room: Place | None = None) -> Answer:
         """Mute a room or ``@NICK``; all that is muted then."""

@@ -416,6 +416,12 @@ class IChatNode(IMembership):
         while an earlier claim keeps it.
         """
 
+    def exact_place(author: AuthorKey, nick: str) -> str | None:
+        """
+        Where one writes to *nick* at *author* if ``@NICK`` could be several:
+        ``@NICK@NODE``. Else None.
+        """
+
     def rules(room: str) -> RoomRules:
         """
         What holds in *room* now, to be read alone: ``say`` changes it, with the kinds

@@ -676,6 +676,10 @@ class ChatNode(MemberNode):
         """See ``IChatNode``."""
         return self._peer.chat.presence.shown_nick(author, nick)
 
+    def exact_place(self, author: AuthorKey, nick: str) -> str | None:
+        """See ``IChatNode``."""
+        return self._peer.chat.directory.exact_place(author, nick)
+
     # --- how it is ----------------------------------------------------------
 
     async def _look(self) -> NodeStatus:
