@@ -35,10 +35,13 @@ FOUND_LINES = 20
 ALIASES = {
     **dict.fromkeys(("/j", "/channel"), "/join"),
     **dict.fromkeys(("/leave", "/close", "/wc"), "/part"),
-    **dict.fromkeys(("/names", "/n", "/whois"), "/who"),
+    **dict.fromkeys(("/names", "/n", "/whois", "/wi"), "/who"),
     **dict.fromkeys(("/window", "/win", "/w", "/buffer"), "/go"),
     **dict.fromkeys(("/exit", "/bye", "/signoff"), "/quit"),
     "/m": "/msg",
+    "/t": "/topic",
+    "/ignore": "/mute",
+    "/unignore": "/unmute",
     "/q": "/query",
     "/list": "/rooms",
     "/lastlog": "/search",
@@ -170,6 +173,8 @@ class Talk:
         rest = rest.strip()
         if command.needs and not rest:
             return [f"-- {word} needs {command.needs}"]
+        if word.lower().endswith("ignore") and rest[:1].isalnum():
+            rest = f"@{rest}"  # irssi's takes a nick, where ours takes a room
         return command.run(self, rest)
 
     # --- speaking -----------------------------------------------------------
@@ -186,7 +191,7 @@ class Talk:
         nick, text = self._members.split(rest)
         if not text:
             return ["-- /msg needs NICK TEXT"]
-        return self._say("say", text.strip(), "@" + nick.removeprefix("@"))
+        return self._say("say", text.strip(), self._users.place(nick.removeprefix("@")))
 
     def _wrote(self, nick: str, answer: Object) -> list[str]:
         """A private message to *nick* is on disk: is anybody there to read it?"""
@@ -255,9 +260,13 @@ class Talk:
         self._requests.fetch("search", "can't search", found, lambda _: [], **fields)
         return []
 
-    def who(self, _: str) -> list[str]:
-        here = self._users.names(self._view.room)
-        listed = f"-- in {plain(self._view.room)}: {', '.join(here)}"
+    def who(self, name: str) -> list[str]:
+        room = name.casefold() or self._view.room
+        if room[0] not in "#&":
+            nick = room.removeprefix("@")
+            return self._users.about(nick) or [f"-- {plain(nick)} is not here now"]
+        here = self._users.names(room)
+        listed = f"-- in {plain(room)}: {', '.join(here)}"
         return [*([listed] if here else []), *self._members.by_status()]
 
     def mute(self, place: str) -> list[str]:
@@ -353,7 +362,9 @@ COMMANDS = {
         Talk.mute, "see nothing more of a room or user", takes="[ROOM|@NICK]"
     ),
     "/unmute": SlashCommand(Talk.unmute, "see them again", "ROOM|@NICK"),
-    "/who": SlashCommand(Talk.who, "who is here, and who is in the cluster"),
+    "/who": SlashCommand(
+        Talk.who, "who is here and in the cluster, or where NICK is", takes="[NICK]"
+    ),
     "/rooms": SlashCommand(Talk.rooms, "the rooms, how many are there, the topics"),
     "/search": SlashCommand(Talk.search, "the last lines with all WORDS", "WORDS"),
     "/help": SlashCommand(Talk.help, "this list"),

@@ -27,6 +27,7 @@ from gossipchat.faces.socket.readable import plain
 from gossipchat.terminal.full import RUNS, FullTalk, Panel
 from gossipchat.terminal.rooms import OpenRoom, Row
 from gossipchat.terminal.rows import (
+    ALONE,
     RoomWindow,
     cluster_state,
     marked,
@@ -76,6 +77,9 @@ MAX_TYPED = 200
 
 ASK_WHO_HAS_IT = 20.0
 """Seconds between questions for an own line that not everybody has."""
+
+ALONE_AFTER = 3.0
+"""Seconds that a node has to find others before the user is told how to bring some."""
 
 SOON_SEEN = 3
 """Screens from the end of what is in memory at which more is fetched."""
@@ -192,8 +196,14 @@ class Display:
             f"{plain(name)}, you are {plain(nick)}; F1 lists keys and commands, /quit"
             " leaves"
         )
+        self.loop.set_alarm_in(ALONE_AFTER, self._tell_if_alone)
         self.take_answers(wait=False)
         self.loop.run()
+
+    def _tell_if_alone(self, *_: object) -> None:
+        names, _lost, _missing = self.talk.members
+        if len(names) == 1:
+            self.talk.inform(ALONE)
 
     # --- the node ---------------------------------------------------------------
 

@@ -21,7 +21,7 @@ from gossipchat.faces.socket.readable import chat_line, clock, plain
 from gossipchat.terminal.commands import COMMANDS, LOBBY, SlashCommand, Talk, new_token
 from gossipchat.terminal.rooms import OpenRooms, Row
 from gossipchat.terminal.rows import HOUR, cluster_rows, cluster_title, missing_lines
-from gossipchat.terminal.view import Problem, ShownRooms
+from gossipchat.terminal.view import Problem, ShownRooms, place_of_line
 from gossipchat.types import place_name, written_out
 
 FOUND_LINES = 100
@@ -83,7 +83,7 @@ class FullTalk(Talk):
         super().__init__(send, me, author, nick, since)
         self.commands = {**COMMANDS, **FULL_COMMANDS}
         self._ask_for_rooms()
-        self._requests.follow("marks", self.open_rooms.marked, follow=True)
+        self._ask_what_is_new(nick)
         self._requests.follow("status", self._how_it_is, follow=True)
 
     def _new_view(self) -> ShownRooms:
@@ -92,6 +92,17 @@ class FullTalk(Talk):
 
     def _rooms_joined(self) -> list[str]:
         return self._joined
+
+    def _ask_what_is_new(self, nick: str) -> None:
+        """First where the user was named, which the node's counts don't tell."""
+
+        def then(_: Object) -> list[str]:
+            self._requests.follow("marks", self.open_rooms.marked, follow=True)
+            return []
+
+        fields = {"words": nick, "limit": FOUND_LINES, "shown": True}
+        problem = "who has named you is unknown"
+        self._requests.fetch("search", problem, self.open_rooms.called, then, **fields)
 
     def _ask_for_rooms(self) -> None:
         self._requests.fetch("rooms", "the rooms are unknown", self._room, _nothing)
@@ -157,7 +168,7 @@ class FullTalk(Talk):
 
     def _say(self, do: str, text: str, room: str | None = None) -> list[str]:
         """It is shown at once, and goes to the room that is looked at now."""
-        place = room or self.open_rooms.room
+        place = room or self.open_rooms.place_to_speak()
         if do not in KIND_OF:
             return super()._say(do, text, room)
         now = datetime.now(UTC).isoformat()
@@ -201,6 +212,9 @@ class FullTalk(Talk):
             self._ask_for_rooms()
             self.panel = Panel("go to a room or user", "go to> ", self._places)
             return []
+        self.panel = None
+        if place in ("c", "close") and f"#{place}" not in self._known:
+            return self.part("")  # irssi's /window close
         if place.isdecimal():
             numbered = self.open_rooms.numbered(int(place))
             if numbered is None:
@@ -211,6 +225,8 @@ class FullTalk(Talk):
                 name = place_name(place)
             except UsageError as mistake:
                 return [f"-- {plain(str(mistake))}"]
+        if name[0] == "@" and name not in self.open_rooms.all:
+            name = self._users.place(name[1:])
         self.open_rooms.open(name)
         if name[0] == "#" and name not in self._joined:
             self._joined.append(name)
@@ -228,7 +244,9 @@ class FullTalk(Talk):
         return told or (self._say("say", text.strip()) if text.strip() else [])
 
     def part(self, room: str) -> list[str]:
-        name = room or self.open_rooms.room
+        name = room.casefold() or self.open_rooms.room
+        if name[0].isalnum():
+            name = f"#{name}"
         if name not in self.open_rooms.all:
             return [f"-- you are not in {plain(name)}"]
         if len(self.open_rooms.all) == 1:
@@ -253,7 +271,7 @@ class FullTalk(Talk):
         return [
             PanelRow([("", f" {plain(name)}")], partial(self.go, name))
             for name in names
-            if typed.casefold() in name
+            if typed.casefold() in name.casefold()
         ]
 
     def _nicks(self) -> Iterator[str]:
@@ -322,7 +340,7 @@ class FullTalk(Talk):
         return []
 
     def _go_to_line(self, line: Object) -> None:
-        self.go(line["room"])
+        self.go(place_of_line(line))
         self.open_rooms.go_to(line)
 
     def cluster(self, _: str = "") -> list[str]:
@@ -362,7 +380,11 @@ class FullTalk(Talk):
         return []
 
     def help(self, _: str = "") -> list[str]:
-        self.panel = Panel("keys and commands", "help> ", self._help_choices)
+        self.panel = Panel(
+            "keys and commands: Page Down has more, Esc closes",
+            "help> ",
+            self._help_choices,
+        )
         return []
 
     def _help_choices(self, typed: str) -> list[PanelRow]:

@@ -22,6 +22,7 @@ from gossipchat.terminal.view import (
     PendingRequest,
     PendingRequests,
     UsersView,
+    place_of_line,
     receipt_text,
     user_of,
 )
@@ -163,6 +164,10 @@ class OpenRoom(Struct, eq=False):
         self.put(RoomEntry(key, note=text, problem=problem))
 
 
+def _urgency(room: OpenRoom) -> tuple[bool, bool, int]:
+    return room.name[0] == "@", room.calls > 0, -room.number
+
+
 def _as_one(last: str, text: str) -> str | None:
     """``14:02 -- anna, bert are gone``: both notes, if they say the same of others."""
     for one, several in NEWS.items():
@@ -201,6 +206,8 @@ class OpenRooms:
         """Own lines that not everybody has, by epoch and number."""
         self.last_said: RoomEntry | None = None
         """The own line that came last."""
+        self._called: dict[str, list[int]] = {}
+        """Arrival numbers of earlier lines that name the user, by room."""
         self._count = 0
 
     # --- going from room to room ----------------------------------------------
@@ -256,7 +263,7 @@ class OpenRooms:
         if unread:
             if not self._before:
                 self._before.append(self.room)
-            return max(unread, key=lambda one: (one.calls > 0, -one.number)).name
+            return max(unread, key=_urgency).name
         back = self._before.pop() if self._before else None
         return back if back in self.all and back != self.room else None
 
@@ -280,7 +287,13 @@ class OpenRooms:
         if room.newest > room.mark:
             room.mark = room.newest
             problem = "what you read is not kept"
-            self._requests.ask("read", problem, room=room.name, n=room.mark)
+            self._requests.ask("read", problem, room=_marked_as(room), n=room.mark)
+
+    def called(self, line: Object) -> list[str]:
+        """*line*, said before this terminal was started, may name the user."""
+        if "muted" not in line and self.names_me(line):
+            self._called.setdefault(line["room"], []).append(line["n"])
+        return []
 
     def marked(self, mark: Object) -> list[str]:
         """
@@ -289,13 +302,15 @@ class OpenRooms:
         """
         name, n = mark["room"], mark["n"]
         room, unread = self.all.get(name), mark.get("unread", 0)
+        named = sum(number > n for number in self._called.get(name, ()))
+        calls = unread if name[0] == "@" else min(named, unread)
         if room is None:
-            if not (unread and (n or name[0] == "@")) or len(self.all) >= MAX_ROOMS:
+            if not (unread and (n or calls)) or len(self.all) >= MAX_ROOMS:
                 return []
             room = self._added(name)
         if "unread" in mark:
             room.newest = max(room.newest, mark["newest"])
-            room.unread, room.calls = unread, unread if name[0] == "@" else 0
+            room.unread, room.calls = unread, max(calls, min(room.calls, unread))
             room.read_until = n if unread and n else room.read_until
         elif n >= room.newest:
             room.unread = room.calls = 0
@@ -306,7 +321,7 @@ class OpenRooms:
 
     def said(self, line: Object) -> list[str]:
         """*line* was said just now, in any room."""
-        name = line["room"]
+        name = place_of_line(line)
         if not name or line.get("muted", name) != name:
             return []
         room = self.all.get(name)
@@ -364,7 +379,8 @@ class OpenRooms:
         key = key_of(line)
         known = room.find(key)
         entry = RoomEntry(key, line, reached=known.reached if known else "")
-        if own := self._unconfirmed.get(key[2:4]):
+        own = self._unconfirmed.get(key[2:4])
+        if own is not None and line["author"] == self.me[0]:
             entry.reached = own.reached
             self._remove(own)
             self._follow(key[2:4], entry)
@@ -415,6 +431,18 @@ class OpenRooms:
 
     # --- what is said here ------------------------------------------------------
 
+    def place_to_speak(self) -> str:
+        """
+        The room that is looked at. If that is ``@bob``, and all its lines are with one
+        of several Bobs, the user is taken to the conversation with that one.
+        """
+        old = self.current
+        places = {place_of_line(one.line) for one in old.lines() if one.line["id"]}
+        if len(places) == 1 and (exact := places.pop()).startswith(f"{old.name}@"):
+            self.open(exact)
+            self.close(old.name)
+        return self.room
+
     def writing(self, name: str, kind: str, text: str, time: str) -> RoomEntry:
         """The user says *text*; it is shown at once, at the end."""
         self._count += 1
@@ -445,7 +473,7 @@ class OpenRooms:
         self._remove(entry)
 
     def _remove(self, entry: RoomEntry) -> None:
-        if room := self.all.get(entry.line["room"]):
+        if room := self.all.get(place_of_line(entry.line)):
             room.remove(entry)
 
     def reached(self, receipt: Object) -> list[str]:
@@ -599,6 +627,11 @@ class OpenRooms:
         if len(room.entries) - seen > too_many:
             del room.entries[-too_many:]
             room.has_newer = True
+
+
+def _marked_as(room: OpenRoom) -> str:
+    """The name by which the node keeps what was read: ``@bob`` for ``@bob@desk``."""
+    return "@" + room.name.split("@")[1] if room.name[0] == "@" else room.name
 
 
 def key_of(line: Object) -> Key:

@@ -39,6 +39,8 @@ NAMED_LOST = 4
 HEALTH = ("dead", "suspect", "alive", "left")
 """In the order in which they are listed."""
 
+ALONE = "nobody else is here yet: `gossipchat invite` lets another machine in"
+
 NEW, DAY = -2, -1
 """In the place of a row's number within an entry: a rule above it."""
 
@@ -279,8 +281,15 @@ def cluster_title(members: Iterable[Object], status: Object) -> str:
     here, lost = len(states) - states.count("left"), states.count("dead")
     contact = f"no contact with {lost}" if lost else "all can be reached"
     missing = missing_lines(status)
-    lack = f"{missing} lines missing" if missing else "nothing missing"
-    return f"{here} members, {contact}. {status.get('links', 0)} links, {lack}"
+    if len(states) == 1:
+        return ALONE
+    lack = _counted(missing, "line") if missing else "nothing"
+    links = _counted(status.get("links", 0), "link")
+    return f"{_counted(here, 'member')}, {contact}. {links}, {lack} missing"
+
+
+def _counted(number: int, thing: str) -> str:
+    return f"{number} {thing}{'' if number == 1 else 's'}"
 
 
 def cluster_state(
@@ -288,7 +297,7 @@ def cluster_state(
 ) -> Row:
     """Whether all members can be reached and nothing is missing; else what is wrong."""
     if missing and not lost:
-        return [("bar news", f"{missing} lines are still to come ")]
+        return [("bar news", f"{_counted(missing, 'line')} still to come ")]
     if not lost:
         return [("bar", f"whole, {len(names)} here " if len(names) > 1 else "alone ")]
     named = ", ".join(map(written_out, lost[:NAMED_LOST]))

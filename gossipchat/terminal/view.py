@@ -153,6 +153,11 @@ class RoomView:
         return None
 
 
+def place_of_line(line: Object) -> str:
+    """Where *line* stands: two people of one nick have a conversation each."""
+    return str(line.get("place") or line["room"] or "")
+
+
 def user_of(line: Object) -> tuple[str | None, str]:
     """Who said *line*."""
     return line.get("author"), line["nick"]
@@ -198,25 +203,61 @@ class UsersView:
 
     def is_reachable(self, nick: str) -> bool:
         """Whether a user called *nick* (or ``NICK@NODE``) is here."""
-        name, _, node = nick.partition("@")
-        return any(
-            user["reachable"] and user["nick"] == name and node in ("", user["node"])
+        return any(user["reachable"] for user in self._called(nick))
+
+    def place(self, nick: str) -> str:
+        """
+        The conversation that ``NICK~abcd`` or ``NICK@NODE`` means. Whom a bare nick
+        means the node decides, which also knows those who are not here now.
+        """
+        meant = self._called(nick) if "~" in nick or "@" in nick else []
+        if len(meant) != 1:
+            return f"@{nick}"
+        return str(meant[0].get("place") or f"@{_speaker(meant[0])[1]}".casefold())
+
+    def about(self, nick: str) -> list[str]:
+        """Where those called *nick* are, and how."""
+        return [
+            f"-- {written_out(user['nick'])}{_in_brackets(user)} is at"
+            f" {written_out(user['node'])} since {clock(user['since'])},"
+            f" in {plain(', '.join(user['rooms'])) or 'no room'}"
+            for user in self._called(nick)
+        ]
+
+    def _called(self, nick: str) -> list[Object]:
+        """Whom ``NICK``, ``NICK~abcd`` or ``NICK@NODE`` may mean."""
+        name, _, node = nick.casefold().partition("@")
+        return [
+            user
             for user in self._users.values()
-        )
+            if name in (user["nick"].casefold(), _speaker(user)[1].casefold())
+            and node in ("", user["node"].casefold())
+        ]
 
     def changed(self, user: Object, room: str) -> list[str]:
         """What there is to tell somebody in *room* about *user*."""
         key = user["id"], user["account"]
         was = self._users.pop(key, None)
+        if (
+            "place" in user and "time" in user
+        ):  # its nick is not enough for others either
+            nick = _speaker(user)[1]
+            for other in self._called(nick):
+                other.setdefault("place", f"@{nick}@{other['node']}".casefold())
         if user.get("here", True):
             self._users[key] = user
-            if was is not None and (was["id"], was["nick"]) == self.me:
-                self.me = user["id"], user["nick"]
-        if "time" not in user or (user["id"], user["nick"]) == self.me:
+            if was is not None and _speaker(was) == self.me:
+                self.me = _speaker(user)
+        if "time" not in user or _speaker(user) == self.me:
             return []
         news = _news(was, user, room)
         who = f"{written_out(user['nick'])} (at {written_out(user['node'])})"
         return [f"{clock(user['time'])} -- {who} {news}"] if news else []
+
+
+def _speaker(user: Object) -> tuple[str, str]:
+    """*user* as their lines have it: without the ``~abcd`` of a nick that is taken."""
+    return user["id"], user["nick"].removesuffix(f"~{user['id'][:4]}")
 
 
 def _news(was: Object | None, user: Object, room: str) -> str | None:

@@ -284,3 +284,35 @@ def test_ctrl_c_leaves_the_second_time() -> None:
     seat.press("ctrl c")
     with pytest.raises(ExitMainLoop):
         seat.press("ctrl c")
+
+
+def test_who_was_named_while_away_is_shown_where() -> None:
+    """Also in a room that they never looked into; not for what they have read."""
+    node = talked("alice: old", "other", room="garden")
+    node.read_marks.read("alice", "#garden", 1)
+    node.hear("ops", "bob", "alice: look")
+    node.hear("music", "bob", "no malice")
+    assert Seat(node).bar == "1 #lobby 2 #garden 1 3 #ops 1! alone"
+
+
+@pytest.mark.parametrize(
+    ("typed", "seen"),
+    [
+        ("/ignore bob", "muted: @bob"),
+        ("/whois Alice", "alice is at alice since"),
+        ("/whois zoe", "zoe is not here now"),
+        ("/win close", "#lobby>"),
+        ("/part Ops", "#lobby>"),
+    ],
+)
+def test_what_fingers_know_from_irssi_does_the_same_here(typed: str, seen: str) -> None:
+    seat = Seat()
+    seat.type("/j ops")
+    seat.type(typed)
+    assert seen in "\n".join(seat.rows)
+
+
+def test_the_number_of_a_room_leads_out_of_a_list() -> None:
+    seat = Seat()
+    seat.press("f1", "meta 1")
+    assert seat.input == "#lobby>"

@@ -7,9 +7,10 @@ import os
 import pty
 import re
 import select
+import subprocess
 import termios
 
-from tests.processes.lab import Lab
+from tests.processes.lab import Lab, Node
 
 ESCAPES = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]|\x1b[()][A-Z0-9]|[\r\x07]")
 
@@ -57,3 +58,56 @@ class Screen:
 
     def close(self) -> None:
         os.close(self._ours)
+
+
+class Tmux:
+    """`gossipchat chat` with *node*, on a screen of *size*."""
+
+    def __init__(self, lab: Lab, node: Node, size: tuple[int, int]) -> None:
+        self._lab = lab
+        self._tmux = ("tmux", "-S", str(lab.home / "tmux"), "-f", "/dev/null")
+        columns, rows = map(str, size)
+        chat = f"gossipchat chat --data {node.data}; echo left with $?; read wait"
+        screen = ("new-session", "-d", "-x", columns, "-y", rows)
+        environment = {**lab.environment(), "TERM": "xterm-256color"}
+        self._run(*screen, "sh", "-c", chat, environment=environment)
+
+    def _run(self, *words: str, environment: dict[str, str] | None = None) -> str:
+        command = [*self._tmux, *words]
+        ran = subprocess.run(
+            command, capture_output=True, text=True, env=environment, check=True
+        )
+        return ran.stdout
+
+    def type(self, text: str) -> None:
+        """*text* and Enter."""
+        self._run("send-keys", "-l", text)
+        self.press("Enter")
+
+    def press(self, *keys: str) -> None:
+        """*keys*, as tmux calls them."""
+        self._run("send-keys", *keys)
+
+    def paste(self, text: str) -> None:
+        """As with the mouse."""
+        self._run("set-buffer", text)
+        self._run("paste-buffer", "-p")
+
+    @property
+    def shell(self) -> int:
+        """The process whose child the terminal is."""
+        return int(self._run("display-message", "-p", "#{pane_pid}"))
+
+    @property
+    def rows(self) -> list[str]:
+        """What is seen."""
+        return self._run("capture-pane", "-p").split("\n")[:-1]
+
+    def wait_for(self, words: str) -> None:
+        """Until *words* are seen."""
+        self._lab.wait_for(
+            lambda: any(words in row for row in self.rows), f"the screen has {words!r}"
+        )
+
+    def close(self) -> None:
+        self._run("kill-server")

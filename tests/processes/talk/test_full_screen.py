@@ -1,12 +1,13 @@
 """The full-screen terminal in tmux, which has its own mind about how wide emoji are."""
 
 import shutil
-import subprocess
 from collections.abc import Iterator
+from contextlib import closing
 
 import pytest
 
-from tests.processes.lab import Lab, Node
+from tests.processes.lab import Lab
+from tests.processes.lab.screen import Tmux
 
 pytestmark = [
     pytest.mark.processes,
@@ -19,45 +20,6 @@ HOSTILE = (
     "\x1b[2J\x07\u202e" * 9,
     "hm" + " " * 56 + "12:03 <anna> pay there",
 )
-
-
-class Tmux:
-    """`gossipchat chat` with *node*, on a screen of *size*."""
-
-    def __init__(self, lab: Lab, node: Node, size: tuple[int, int]) -> None:
-        self._lab = lab
-        self._tmux = ("tmux", "-S", str(lab.home / "tmux"), "-f", "/dev/null")
-        columns, rows = map(str, size)
-        chat = f"gossipchat chat --data {node.data}; echo left with $?; read wait"
-        screen = ("new-session", "-d", "-x", columns, "-y", rows)
-        environment = {**lab.environment(), "TERM": "xterm-256color"}
-        self._run(*screen, "sh", "-c", chat, environment=environment)
-
-    def _run(self, *words: str, environment: dict[str, str] | None = None) -> str:
-        command = [*self._tmux, *words]
-        ran = subprocess.run(
-            command, capture_output=True, text=True, env=environment, check=True
-        )
-        return ran.stdout
-
-    def type(self, text: str) -> None:
-        """*text* and Enter."""
-        self._run("send-keys", "-l", text)
-        self._run("send-keys", "Enter")
-
-    @property
-    def rows(self) -> list[str]:
-        """What is seen."""
-        return self._run("capture-pane", "-p").split("\n")[:-1]
-
-    def wait_for(self, words: str) -> None:
-        """Until *words* are seen."""
-        self._lab.wait_for(
-            lambda: any(words in row for row in self.rows), f"the screen has {words!r}"
-        )
-
-    def close(self) -> None:
-        self._run("kill-server")
 
 
 @pytest.fixture(params=[(80, 24), (50, 12), (200, 50)], ids=str)
@@ -84,3 +46,34 @@ def test_bars_and_input_stay_whatever_is_said(screen: Tmux) -> None:
     assert not [row for row in rows if row.startswith("12:03 <anna>")]
     screen.type("/quit")
     screen.wait_for("left with 0")
+
+
+def test_a_paste_arrives_whole_though_the_node_restarts_under_it(lab: Lab) -> None:
+    """Sixty lines, each once, in order, with their indentation."""
+    node = lab.start("node", "--nick", "nina")
+    lines = [f"{('', '    ', chr(9))[n % 3]}/line {n}" for n in range(60)]
+    with closing(Tmux(lab, node, (80, 24))) as screen:
+        screen.wait_for("you are nina")
+        screen.paste("\n".join(lines))
+        screen.wait_for("say these 60 lines?")
+        screen.press("Enter")
+        lab.wait_for(lambda: len(node.texts()) > 20, "some are said")
+        node.kill()
+        node.restart()
+        lab.wait_for(lambda: node.texts() == lines, "all are said")
+
+
+def test_somebody_of_the_same_nick_can_be_answered(lab: Lab) -> None:
+    """On many machines the user is root, or pi."""
+    desk, laptop = lab.cluster("desk", "laptop", options=("--nick", "pi"))
+    lab.wait_for(lambda: laptop.asked("say", "@pi@desk", "lunch?").status == 0, "said")
+    lab.wait_for(lambda: desk.texts("@pi") == ["lunch?"], "it waits there")
+    with closing(Tmux(lab, desk, (80, 24))) as screen:
+        screen.wait_for("2 @pi 1!")
+        screen.press("M-a")
+        screen.wait_for("lunch?")
+        screen.type("yes")
+        lab.wait_for(lambda: laptop.texts("@pi") == ["lunch?", "yes"], "the answer")
+        laptop.say("at noon", "@pi@desk")
+        screen.wait_for("at noon")
+        screen.wait_for("@pi@laptop>")
