@@ -216,3 +216,43 @@ test("links are http and https, without what closes the sentence", () => {
   const joined = words.withLinks(text).map((part) => part.href ?? part);
   assert.equal(joined.join(""), text);
 });
+
+test("rooms are spelled as the node spells them", () => {
+  const { chat } = chatting();
+  const typed = ["Straße", "#ΟΔΟΣ", "ırmak", "Cafe\u0301"];
+  const names = typed.map((text) => chat.named(text));
+  assert.deepEqual(names, ["#strasse", "#οδοσ", "#ırmak", "#caf\u00e9"]);
+});
+
+test("two of one nick have a conversation each, and the bare nick is neither", () => {
+  const { chat } = chatting();
+  chat.userChanged({ id: OTHER, nick: "Bob", node: "desk" });
+  assert.equal(chat.named("@bob@desk"), "@bob");
+  chat.userChanged({ id: "cccc", nick: "bob~cccc", node: "pi", place: "@bob@pi" });
+  const names = ["@bob@desk", "@bob~cccc", "@bob"].map((text) => chat.named(text));
+  assert.deepEqual(names, ["@bob@desk", "@bob@pi", "@bob"]);
+});
+
+test("who was named while the page was closed is called", () => {
+  const { chat } = chatting();
+  const found = ["anna: old", "anna: new", "annals"].map((text, n) => line(n + 1, { text }));
+  chat.marked({ room: "#lobby", n: 1, unread: 2, newest: 3 }, found);
+  assert.equal(chat.calls, 1);
+});
+
+test("a link ends where something in it can't be seen", () => {
+  for (const hidden of ["\u200f", "\u200b", "\u202e"]) {
+    const [link] = words.withLinks(words.plain(`https://a.example${hidden}@b.example`));
+    assert.equal(link.href, "https://a.example");
+  }
+});
+
+test("a line counts once, whether it or the node's count comes first", () => {
+  const { chat, lobby } = chatting();
+  chat.said(line(2));
+  chat.marked({ room: "#lobby", n: 1, unread: 0, newest: 1 });
+  assert.equal(lobby.unread, 1);
+  chat.marked({ room: "#lobby", n: 1, unread: 2, newest: 3 });
+  chat.said(line(3));
+  assert.equal(lobby.unread, 2);
+});

@@ -68,7 +68,7 @@ class Browser:
         def holds() -> bool:
             try:
                 return bool(condition())
-            except WebDriverException:
+            except (WebDriverException, IndexError):
                 return False
 
         self.node.lab.wait_for(holds, f"{self.node.name}'s page: {what}")
@@ -109,6 +109,19 @@ class Browser:
     def say(self, text: str) -> None:
         """Type *text* and Enter."""
         self.box.send_keys(text, Keys.ENTER)
+
+    def press(self, *keys: str) -> None:
+        """*keys*, wherever the focus is."""
+        self.driver.switch_to.active_element.send_keys(*keys)
+
+    def resize(self, width: int, height: int) -> None:
+        """Have a window of so many pixels."""
+        size = {"width": width, "height": height, "deviceScaleFactor": 1}
+        self.driver.execute_cdp_cmd(
+            "Emulation.setDeviceMetricsOverride", {**size, "mobile": False}
+        )
+        run = self.driver.execute_script
+        self.wait(lambda: run("return innerWidth") == width, f"{width} pixels wide")
 
     def mistakes(self) -> list[str]:
         """What the browser complains of, but for connections that a test has cut."""

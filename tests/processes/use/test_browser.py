@@ -1,6 +1,9 @@
 """People in browsers, on real nodes."""
 
+from functools import partial
+
 import pytest
+from selenium.webdriver.common.keys import Keys
 
 from tests.processes.lab import Lab, Node
 from tests.processes.lab.browser import PAGE, all_see, browsers
@@ -47,6 +50,11 @@ def test_three_people_talk_through_a_death_a_freeze_and_a_cut(wired: WiredLab) -
         at_cleo.wait(lambda: "alone" in at_cleo.summary, "so are the others from it")
         at_anna.say("can you hear me?")
         at_anna.wait(lambda: "2/3" in at_anna.find(".got"), "two of three have it")
+        at_anna.open()
+        at_anna.wait(lambda: "2/3" in at_anna.find(".got"), "after a reload, too")
+        at_anna.wait(
+            lambda: len(at_anna.find("td [role=img]")) == 2, "and in the table"
+        )
         at_cleo.say("nobody here")
         wired.heal()
         all_see(pages, lambda page: "whole" in page.summary, "the cut is healed")
@@ -56,7 +64,7 @@ def test_three_people_talk_through_a_death_a_freeze_and_a_cut(wired: WiredLab) -
 
 
 def test_what_strangers_write_is_text_wherever_it_is_shown(lab: Lab) -> None:
-    """As a line, a nick, a room, a topic, a tag or a member's name."""
+    """As a line, a nick, a room, a topic, a tag, a member's name, and so on."""
     anna = lab.start("anna", *PAGE)
     evil = lab.start("<b>evil", "--tag", f"role={TRICK}", seeds=[anna])
     lab.wait_for_all_alive([anna, evil])
@@ -74,6 +82,24 @@ def test_what_strangers_write_is_text_wherever_it_is_shown(lab: Lab) -> None:
         assert page.find(".nick")[1:] == ["<b>bold</b>"] * 2
         page.click(".cluster tr:last-child button")
         page.wait(lambda: TRICK in page.find(".cluster p.soft")[0], "its tag is shown")
+        with evil.socket() as client:
+            client.ask("login", nick="<img>", real=TRICK)
+            client.ask("away", text=TRICK + TURNED)
+            line = client.ask("say", room="@anna", text="psst")["id"]
+            client.ask("edit", target=line, text=TRICK + TURNED)
+            client.ask("react", target=line, text="<img>")
+            page.wait(lambda: page.find(".rooms .hot"), "a private line waits")
+            page.press(Keys.ALT, "a")
+            page.wait(lambda: page.find(".reactions") == ["<img> 1"], "the reaction")
+            page.wait(lambda: TRICK in page.rows[0], "the edit")
+            page.wait(lambda: TRICK in page.find(".about")[0], "why they are away")
+            assert "\u202e" not in page.find("body")[0]
+            assert not page.find("img")
+        page.say("/join lobby")
+        page.wait(lambda: len(page.rows) == 3, "the lobby again")
+        page.click(".find")
+        page.type(".finder input", "onerror")
+        page.wait(lambda: page.find(".finder small"), "and as what is found")
         assert not page.find("img, iframe, .log b, [onerror]")
         links = "return [...document.links].map((one) => one.protocol)"
         assert set(page.driver.execute_script(links)) == {"https:"}
@@ -116,6 +142,12 @@ def test_a_long_past_is_scrolled_and_searched(lab: Lab) -> None:
     with browsers(anna) as (page,):
         page.wait(lambda: page.rows and page.rows[-1] == "line 599", "the last lines")
         up = "document.querySelector('.log').scrollTop = 0"
+        first = "window.first = document.querySelector('.line')"
+        where = "return first.getBoundingClientRect().top"
+        held = len(page.rows)
+        before = page.driver.execute_script(f"{up}; {first}; {where}")
+        page.wait(lambda: len(page.rows) > held, "older lines came")
+        assert page.driver.execute_script(where) == pytest.approx(before, abs=2)
 
         def reached_the_top() -> bool:
             page.driver.execute_script(up)
@@ -132,6 +164,57 @@ def test_a_long_past_is_scrolled_and_searched(lab: Lab) -> None:
         page.type(".finder input", "\n")
         page.wait(lambda: page.find("li.found"), "it is shown in its place")
         assert "line 123" in page.find("li.found")[0]
+
+
+def test_the_keyboard_alone_corrects_reacts_and_takes_back(lab: Lab) -> None:
+    """And what was mistyped is neither lost nor becomes a room."""
+    anna = lab.start("anna", *PAGE)
+    with browsers(anna) as (page,):
+        page.say("helo")
+        page.wait(lambda: page.find(".more"), "it is said")
+        page.press(Keys.UP, Keys.BACKSPACE, "lo", Keys.ENTER)
+        page.wait(lambda: page.rows == ["hello"], "it is corrected")
+        page.press(Keys.SHIFT, Keys.TAB)
+        for then in (".menu :focus", ".reactions", ".menu :focus"):
+            page.press(Keys.ENTER)
+            page.wait(partial(page.find, then), f"Enter brings {then}")
+        page.press(Keys.TAB * 7, Keys.ENTER)
+        page.wait(lambda: page.rows == ["taken back"], "it is taken back")
+        page.say("/join no such room")
+        page.wait(lambda: page.find(".problem") and "#lobby" in page.driver.title, "no")
+        assert page.find(".rooms bdi") == ["#lobby"]
+        page.say("/etc is full")
+        assert page.box.get_attribute("value") == "/etc is full"
+        assert not page.mistakes()
+
+
+def test_a_phone_comes_by_a_link_and_needs_a_new_one_after_a_restart(
+    wired: WiredLab,
+) -> None:
+    """Without TLS browsers give a page less; what its tabs hide is not read."""
+    anna = wired.start("anna", *OPEN, "--web", "tcp:8080:interface=0.0.0.0")
+    assert "without encryption" in anna.said()
+    with browsers(anna) as (page,):
+
+        def follow_the_link() -> None:
+            with anna.socket() as client:
+                link = client.ask("link")["url"]
+            page.driver.get(link.replace("127.0.0.1", wired.host_of("anna")))
+            page.wait(lambda: page.box, "the link opens it")
+
+        page.resize(360, 640)
+        follow_the_link()
+        page.say("x" * 200)
+        page.wait(lambda: page.find(".more"), "it is said")
+        assert page.driver.execute_script("return document.body.scrollWidth") == 360
+        page.click(".tabs button:nth-child(2)")
+        page.wait(lambda: page.find(".show-rooms"), "the rooms hide the chat")
+        anna.ask("say", "lobby", "lab: look", "--nick", "ben")
+        page.wait(lambda: page.find(".hot") == ["1"], "so that is unread")
+        anna.stop()
+        anna.restart()
+        page.wait(lambda: "no longer valid" in page.find("body")[0], "it says why")
+        follow_the_link()
 
 
 class PlainNode(Node):
@@ -162,3 +245,15 @@ def test_a_second_machine_comes_in_by_one_line(wired: WiredLab) -> None:
         all_see(both, lambda page: page.summary.startswith("whole"), "all are there")
         second.say("hello")
         first.wait(lambda: first.rows == ["hello"], "the first line came")
+
+        # both users have the same login name, and still can talk in private
+        first.press(Keys.ESCAPE)
+        second.wait(lambda: len(second.find(".rooms li")) == 2, "the other is listed")
+        second.click(".rooms ul:last-of-type button")
+        second.wait(lambda: "@lab@" in second.driver.title, "their conversation")
+        second.say("psst")
+        first.wait(lambda: first.find(".hot"), "a private line waits")
+        first.press(Keys.ALT, "a")
+        first.wait(lambda: first.rows == ["psst"], "it is read")
+        first.say("yes?")
+        all_see(both, lambda page: page.rows == ["psst", "yes?"], "and answered")

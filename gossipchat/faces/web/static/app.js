@@ -13,10 +13,11 @@ import { Connection } from "./connection.js";
 import { History } from "./history.js";
 import { Invite } from "./invite.js";
 import { Cluster } from "./members.js";
+import { button } from "./parts.js";
 import { html, render } from "./preact.js";
 import { Finder, Sidebar } from "./rooms.js";
 import { Speaker } from "./speaker.js";
-import { Chat, isPrivate, place } from "./state.js";
+import { Chat, isPrivate } from "./state.js";
 import { clock, nameOf, plain } from "./words.js";
 
 const LOBBY = "#lobby";
@@ -48,7 +49,7 @@ class App {
       changed: (how, why) => this.set({ how, why, changedAt: Date.now() }),
     });
     listen(this);
-    setInterval(() => this.draw(), 10000); // "4 min" becomes "5 min"
+    setInterval(() => this.draw(this.askForLast()), 10000); // "4 min" becomes "5 min"
   }
 
   // --- what the node tells ---------------------------------------------------------
@@ -62,7 +63,8 @@ class App {
     this.cluster = new Cluster(name, this.cluster.news);
     if (!this.room) this.begin();
     this.ask("login");
-    for (const { name: room } of chat.joined) this.ask("join", { room });
+    if (chat.away) this.ask("away", { text: chat.away });
+    for (const room of chat.joined) this.join(room);
     const lines = await this.ask("tail", { last: 1 });
     if (!lines) return; // lost again
     const n = lines[0]?.n ?? 0;
@@ -94,7 +96,7 @@ class App {
 
   said(line) {
     const room = this.chat.room(this.room);
-    const isSeen = isLooking() && room.place === null;
+    const isSeen = this.isReading && room.place === null;
     const { anew, called } = this.chat.said(line, isSeen ? room : null);
     if (anew) this.history.refresh(anew);
     // After a split the topic that comes last need not be the one that counts.
@@ -103,14 +105,16 @@ class App {
   }
 
   memberChanged(member) {
-    const isBack = this.cluster.memberChanged(member) === "back";
-    const line = this.shownLine;
-    if (isBack && line) setTimeout(() => this.askWhoHas(line), 1500); // it gets it now
+    if (this.cluster.memberChanged(member) !== "back") return;
+    clearTimeout(this.asking);
+    this.asking = setTimeout(() => this.askForLast(), 1500); // it gets it now
   }
 
   /** Until these are here nothing counts as read, or nobody would know what is new. */
   async readMarks() {
-    for (const mark of await this.ask("marks", {}, [])) this.chat.marked(mark);
+    const search = { words: this.chat.me.nick, limit: 100, shown: true };
+    const found = await this.connection.ask("search", search).catch(() => []);
+    for (const mark of await this.ask("marks", {}, [])) this.chat.marked(mark, found);
     const room = this.chat.room(this.room);
     if (!this.hasMarks) room.newAfter = (room.unread && room.read) || null;
     this.set({ hasMarks: true });
@@ -143,7 +147,7 @@ class App {
 
   /** Look into a room, or talk with `@NICK`. */
   go(text) {
-    const name = place(text);
+    const name = this.chat.named(text);
     const room = this.chat.room(name);
     this.set({ view: "chat" });
     if (name === this.room) return room;
@@ -152,12 +156,24 @@ class App {
     room.newAfter = (room.unread && room.read) || null;
     this.set({ room: name, menu: null, chosen: null, problem: null });
     this.memory.keep("room", name);
-    if (!isPrivate(name) && !room.joined) {
-      this.ask("join", { room: name });
-      this.keepJoined(room, true);
-    }
+    if (!isPrivate(name) && !room.joined) this.join(room);
     this.history.fetch(room, "all");
     return room;
+  }
+
+  /** Be in *room* from now on, unless the node says that no room can have its name. */
+  async join(room) {
+    this.keepJoined(room, true);
+    try {
+      await this.connection.ask("join", { room: room.name });
+    } catch ({ kind, message }) {
+      if (kind === "usage") {
+        this.keepJoined(room, false);
+        if (this.room === room.name) this.go(LOBBY);
+        this.chat.rooms.delete(room.name);
+      }
+      if (kind !== "lost") this.tell(message);
+    }
   }
 
   leave(name) {
@@ -187,11 +203,17 @@ class App {
     this.draw();
   }
 
+  /** Whether the user sees the chat: on a phone, the rooms or the cluster may hide it. */
+  get isReading() {
+    return isLooking() && (this.view === "chat" || this.box?.offsetParent !== null);
+  }
+
   /** The user has *room* before their eyes, up to its end. */
   seeEnd(room) {
     if (!this.hasMarks || !isLooking() || this.room !== room.name) return;
     if (room.unread) this.draw();
-    if (this.chat.seen(room)) this.ask("read", { room: room.name, n: room.read });
+    const name = room.name.replace(/^(@[^@]+)@.*/, "$1"); // marks are kept by nick
+    if (this.chat.seen(room)) this.ask("read", { room: name, n: room.read });
   }
 
   /** What comes from now on is new to who looks at something else. */
@@ -207,12 +229,6 @@ class App {
     this.box.focus();
   }
 
-  /** Take a member that is gone off everybody's list. */
-  async forget(name) {
-    if (await this.ask("forget", { name })) this.cluster.forget(name);
-    this.draw();
-  }
-
   // --- who has a line --------------------------------------------------------------
 
   get shownLine() {
@@ -226,8 +242,16 @@ class App {
     if (line) this.askWhoHas(line);
   }
 
+  /** How far has the chosen line got, or the last own one, unless all have it? */
+  askForLast() {
+    const line = this.chosen ?? (this.room && this.chat.lastOwn(this.room));
+    const receipt = line && this.chat.receiptOf(line);
+    const haveAll = receipt?.members > 1 && receipt.have.length >= receipt.of;
+    if (line && !haveAll && !document.hidden) this.askWhoHas(line);
+  }
+
   async askWhoHas({ id }) {
-    const receipt = await this.ask("receipt", { target: id });
+    const receipt = await this.connection.ask("receipt", { target: id }).catch(() => {});
     if (receipt) this.chat.got({ id, ...receipt });
     this.draw();
   }
@@ -264,14 +288,15 @@ const DIALOGS = { finder: Finder, help: Help, invite: Invite };
 function Page({ app }) {
   const { chat, cluster, dialog, how, view } = app;
   const { calls, me } = chat;
-  if (!app.room)
+  if (!app.room || how === "closed")
     return html`<p class="wait" role="status">
       ${how === "lost" && "No gossipchat answers here. Is the node running?"}${app.why}
     </p>`;
-  document.title = `${calls ? `(${calls}) ` : ""}${app.room} · ${nameOf(me.nick)}`;
+  document.title = `${calls ? `(${calls}) ` : ""}${nameOf(app.room)} · ${nameOf(me.nick)}`;
   const summary = AWAY[how]
     ? { isBad: true, text: `this node ${AWAY[how]} (${clock(app.changedAt)})` }
     : cluster.summary(Date.now());
+  const isAlone = cluster.members.size === 1;
   const tab = (name, title) =>
     html`<button
       aria-current=${view === name ? "page" : null}
@@ -284,6 +309,8 @@ function Page({ app }) {
       <header class=${summary.isBad ? "bad" : ""}>
         <b><bdi>${nameOf(me.nick)}</bdi></b>
         <p role="status">${plain(summary.text)}</p>
+        ${chat.away && button("Away: be back", () => app.ask("away"), "act")}
+        ${isAlone && button("Invite or join", () => app.set({ dialog: "invite" }), "send")}
         <button class="find" onClick=${() => app.set({ dialog: "finder" })}>
           Search<span>, or go to a room <kbd>Ctrl K</kbd></span>
         </button>

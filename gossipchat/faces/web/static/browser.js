@@ -88,7 +88,7 @@ function pressed(app, event) {
     Escape: () => !app.dialog && app.escape(),
   }[ctrlKey || metaKey ? `Ctrl ${name}` : name];
   if (act && act() !== false) event.preventDefault();
-  else if (key.length === 1 && key !== " " && target === document.body && !ctrlKey)
+  else if (key.length === 1 && key !== " " && !isTyping && !ctrlKey && !metaKey)
     app.box?.focus(); // and the character goes there
 }
 
@@ -97,6 +97,7 @@ const NO_FILES =
 
 export function listen(app) {
   addEventListener("keydown", (event) => pressed(app, event));
+  addEventListener("hashchange", () => location.reload()); // a new link, in the same tab
   addEventListener("focus", () => app.draw());
   addEventListener("blur", () => app.lookAway());
   for (const kind of ["dragover", "drop", "paste"])

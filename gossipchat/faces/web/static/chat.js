@@ -23,8 +23,10 @@ const AT_END = 30;
 
 export function RoomView({ app, room }) {
   const { name, topic } = room;
-  const isMuted = app.chat.muted.has(name);
-  const person = isPrivate(name) && app.chat.people.find((one) => one.name === name);
+  const isIt = (one) => one.name === name;
+  const person = isPrivate(name) && (app.chat.people.find(isIt) ?? {});
+  const muted = person?.user ? `@${person.nick.toLowerCase()}` : name;
+  const isMuted = app.chat.muted.has(muted);
   const about = person ? `private${whereabouts(person)}` : topic;
   return html`
     <main class="chat" aria-label=${`Chat in ${nameOf(name)}`}>
@@ -33,7 +35,7 @@ export function RoomView({ app, room }) {
         <p class="about" dir="auto">${written(about)}</p>
         ${!person && button("Topic", () => app.speaker.begin(`/topic ${topic}`), "")}
         ${room.joined && name !== "#lobby" && button("Leave", () => app.leave(name), "")}
-        <button aria-pressed=${isMuted} onClick=${() => app.mute(name, !isMuted)}>
+        <button aria-pressed=${isMuted} onClick=${() => app.mute(muted, !isMuted)}>
           ${isMuted ? "Muted" : "Mute"}
         </button>
       </div>
@@ -96,8 +98,11 @@ class Log extends Component {
   look() {
     const { app, room } = this.props;
     const { scrollTop, scrollHeight, clientHeight } = this.box;
+    if (!clientHeight) return; // on a phone, behind another view
     const below = scrollHeight - scrollTop - clientHeight;
-    const isSeen = (row) => row.offsetTop + row.offsetHeight > scrollTop;
+    // days and the "new" line move when older lines are put in: they can't be held on to
+    const isSeen = (row) =>
+      row.offsetTop + row.offsetHeight > scrollTop && !row.matches(".day, .new");
     const isAbove = below > AT_END || !room.atEnd;
     const row = isAbove && [...this.list.children].find(isSeen);
     const place = row && { key: row.dataset.key, offset: row.offsetTop - scrollTop };
@@ -177,6 +182,7 @@ class Line extends Pure {
   render({ app, id, line, receipt, isSame, isMine, isChosen, isLast, isOpen }) {
     const { kind, late, redacted, reactions, edited, fork, gap } = line;
     const nick = nameOf(line.shown ?? line.nick);
+    const call = app.chat.namesMe(line) ? " call" : "";
     const notes = [
       edited && "edited",
       late && `came at ${clock(line.arrived)}`,
@@ -191,9 +197,10 @@ class Line extends Pure {
       onClick=${() => app.set({ menu: isOpen ? null : line.id })}
     >⋯</button>`;
     return html`
-      <li data-key=${id} class=${`line ${redacted ? "gone" : kind}`}>
+      <li data-key=${id} class=${`line ${redacted ? "gone" : kind}${call}`}>
         <time datetime=${line.time} aria-hidden=${isSame}>${clock(line.time)}</time>
-        <bdi class=${`nick ${isMine ? "me" : colour(line.nick)}`}>${nick}</bdi>
+        <bdi class=${`nick ${isMine ? "me" : colour(line.nick)}`} title=${nick}
+        >${nick}</bdi>
         <div class="said">
           <p dir="auto">${this.text(line, nick)}</p>
           ${notes.map((note) => html`<small>${note}</small>`)}
@@ -260,7 +267,8 @@ const focusFirst = (menu) => menu?.firstElementChild.focus();
 function Menu({ app, line, isMine, nick }) {
   const { speaker } = app;
   const act = (text, then, label) => {
-    const clicked = () => {
+    const clicked = ({ target }) => {
+      target.closest("li").querySelector(".more").focus();
       app.set({ menu: null });
       then();
     };

@@ -6,7 +6,7 @@ import { CENTRE, WIDTH, layout } from "./layout.js";
 import { health } from "./members.js";
 import { Pure, button } from "./parts.js";
 import { html } from "./preact.js";
-import { clock, count, duration, nameOf, several, since } from "./words.js";
+import { clock, count, duration, nameOf, since } from "./words.js";
 
 const MOST_ROWS = 12;
 /** Of the table; a button shows all. */
@@ -22,7 +22,7 @@ export function ClusterView({ app }) {
   const receipt = line && chat.receiptOf(line);
   const whose = line && chat.isMine(line) ? "your" : "the";
   const about = receipt ? `✓ has ${whose} line of ${clock(line.time)} · ` : "";
-  const seen = { members, receipt, linked: status.linked };
+  const seen = { by: cluster.by, receipt, links: status.linked.join("\n") };
   return html`
     <aside class="cluster" aria-label="Cluster">
       ${members.size > 0 && html`<${Picture} ...${{ cluster, ...seen }} />`}
@@ -32,10 +32,10 @@ export function ClusterView({ app }) {
       </p>
       ${status.warnings.map(warning)}
       ${members.size > MOST_ROWS && html`<${Filter} app=${app} />`}
-      <${Table} app=${app} cluster=${cluster} />
+      <${Table} ...${{ app, cluster, receipt }} />
       <p class="foot">
         ${members.size === 1 && "Nobody else is here yet. "}
-        ${button("Another machine …", () => app.set({ dialog: "invite" }))}
+        ${button("Invite another machine", () => app.set({ dialog: "invite" }))}
       </p>
     </aside>
   `;
@@ -46,7 +46,8 @@ const warning = ({ member, what }) =>
 
 /** The picture. Its label is one sentence; the table says the same in words. */
 class Picture extends Pure {
-  render({ cluster, receipt, linked }) {
+  render({ cluster, receipt }) {
+    const { linked } = cluster.status;
     const { dots, tears, height, middle, radius, isNamed } = layout(cluster);
     const [me] = dots;
     const { well, slow } = cluster.by;
@@ -67,7 +68,7 @@ class Picture extends Pure {
     const tear = ({ y, time, length }) => html`
       <path class="tear" d=${`M13 ${y + 6}${TEAR}`} />
       <text class="lost" x=${CENTRE} y=${y + 26}>
-        no contact ${since(time, Date.now())} with ${length}
+        no contact with ${length} ${since(time, Date.now())}
       </text>
     `;
     const link = (to) => html`<path class="link" d=${curve(me, to, middle, radius)} />`;
@@ -89,7 +90,7 @@ function curve(me, { x, y }, middle, radius) {
   const isAcross = Math.abs(x - CENTRE) < radius * 0.75 && y > middle;
   const inwards = (a, b, centre) => ((a + b) / 2) * 0.7 + centre * 0.3;
   const [bendX, bendY] = isAcross
-    ? [CENTRE + side * radius * 0.95, middle]
+    ? [CENTRE + side * Math.max(90, radius * 0.95), middle]
     : [inwards(me.x, x, CENTRE), inwards(me.y, y, middle)];
   return `M${me.x} ${me.y}Q${bendX} ${bendY} ${x} ${y}`;
 }
@@ -102,7 +103,7 @@ function dot({ member, x, y, cos, sin, dot: size }, { isMe, hasIt, isPale, name 
   const cross = `M${x - arm} ${y - arm}l${a} ${a}m0 ${b}l${b} ${a}`;
   const radius = how === "well" ? size : size - 1;
   const circle = html`<circle class="dot" cx=${x} cy=${y} r=${radius} />`;
-  const away = size + (isMe ? 8 : 6);
+  const away = size + (isMe ? 11 : 6);
   const anchor = Math.abs(cos) < 0.1 ? "middle" : cos > 0 ? "start" : "end";
   const label = html`<text
     x=${x + away * cos}
@@ -138,20 +139,24 @@ const Filter = ({ app }) =>
   />`;
 
 /** Everybody, the unwell first; many who were lost together are one row. */
-function Table({ app, cluster }) {
+function Table({ app, cluster, receipt }) {
   const { filter, isUnfolded } = app;
   const { well, slow, ended } = cluster.by;
   const isMe = ({ name }) => name === cluster.me;
   const fits = ({ name, address, tags }) =>
+    !filter ||
     [name, address, ...Object.values(tags)].some((text) =>
       text.toLowerCase().includes(filter),
     );
   const unfold = () => app.set({ isUnfolded: true });
-  const row = (how, name, state, more) => html`
+  const has = new Set(receipt?.have);
+  const tick = html`<span role="img" aria-label="has the line">✓</span>`;
+  const row = (how, name, state, more, hasIt) => html`
     <tr key=${name} class=${how}>
       <td aria-hidden="true">${SIGN[how]}</td>
       <td>${more}</td>
       <td>${state}</td>
+      <td>${hasIt && tick}</td>
     </tr>
   `;
   const one = (member) => {
@@ -161,27 +166,27 @@ function Table({ app, cluster }) {
         <bdi>${nameOf(member.name)}</bdi>
       </button>
       ${isOpen && html`<${Member} ...${{ app, member, isMe: isMe(member) }} />`}`;
-    return row(health(member), member.name, stateOf(member, isMe(member)), name);
+    const state = stateOf(member, isMe(member));
+    return row(health(member), member.name, state, name, has.has(member.name));
   };
-  const group = ({ members }) => {
-    if (members.length < 4 || filter || isUnfolded)
-      return members.filter(fits).map(one);
-    const names = several(members.map(({ name }) => name));
-    return [
-      row("lost", members[0].name, stateOf(members[0]), button(names, unfold, "")),
-    ];
+  const many = ({ members }) => {
+    const names = button(count(members.length, "member"), unfold, "");
+    return row("lost", members[0].name, stateOf(members[0]), names);
   };
+  const group = (lost) =>
+    lost.members.length < 4 || filter || isUnfolded ? lost.members.filter(fits) : lost;
   const others = [
     ...slow,
     ...ended,
     ...well.filter(isMe),
     ...well.filter((each) => !isMe(each)),
   ];
-  const rows = [...cluster.groups.flatMap(group), ...others.filter(fits).map(one)];
+  const rows = [...cluster.groups.flatMap(group), ...others.filter(fits)];
   const more = isUnfolded ? 0 : rows.length - MOST_ROWS;
+  const shown = more > 0 ? rows.slice(0, MOST_ROWS) : rows;
   return html`
     <table aria-label="Members">
-      <tbody>${more > 0 ? rows.slice(0, MOST_ROWS) : rows}</tbody>
+      <tbody>${shown.map((each) => (each.members ? many : one)(each))}</tbody>
     </table>
     ${more > 0 && button(`and ${more} more`, unfold)}
     ${!rows.length && html`<p class="foot">Nobody fits.</p>`}
@@ -192,13 +197,14 @@ function Table({ app, cluster }) {
 function Member({ app, member, isMe }) {
   const { name, id, address, tags, status } = member;
   const told = Object.entries(tags).filter(([tag]) => tag !== "gc");
-  const isGone = status === "dead" || status === "left";
+  const isGone = status === "dead";
+  const there = app.chat.people.find(({ user }) => user?.node === name);
   return html`
     <p class="soft">
       ${address}${app.cluster.status.linked.includes(name) && ", linked with this node"}
       ${told.map(([tag, value]) => html`<br />${nameOf(`${tag} = ${value}`)}`)}
     </p>
-    ${id && !isMe && button("Write", () => app.go(`@${name}`), "act")}
-    ${isGone && button("Forget", () => app.forget(name), "act")}
+    ${id && !isMe && button("Write", () => app.go(there?.name ?? `@${name}`), "act")}
+    ${isGone && html`<p class="soft">Gone for good? <code>gossipchat forget</code></p>`}
   `;
 }

@@ -133,7 +133,7 @@ export function Help({ app }) {
       <dl>${Object.entries(KEYS).map(row)}</dl>
       <h2>Typed into the box</h2>
       <dl>${Object.entries(COMMANDS).map(typed)}</dl>
-      <p>What else begins with a slash is said; // at the beginning says one slash.</p>
+      <p>Two slashes at the beginning say one: //etc says /etc.</p>
     <//>
   `;
 }

@@ -33,9 +33,9 @@ export class Composer extends Component {
 
   pressed(event) {
     const { app } = this.props;
-    const { key, shiftKey, isComposing } = event;
+    const { key, shiftKey, altKey, isComposing } = event;
     const isEmpty = !this.box.value;
-    if (isComposing || shiftKey) return;
+    if (isComposing || shiftKey || altKey) return;
     if (key === "Enter") this.send(event);
     else if (key === "Tab" && this.complete()) event.preventDefault();
     else if (key === "ArrowUp" && isEmpty && app.chat.lastOwn(app.room)) {

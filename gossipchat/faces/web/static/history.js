@@ -26,16 +26,19 @@ export class History {
     const { lines } = room;
     const isHere = { all: room.asked, older: room.atStart, newer: room.atEnd }[side];
     const isReady = side === "all" ? this.app.chat.newest !== null : lines.length > 0;
-    if (isHere || !isReady || room.isBusy) return;
-    room.isBusy = room.asked = true;
+    if (isHere || !isReady || this.app.how === "lost" || room.fetching) return;
+    const fetching = (room.fetching = Symbol());
+    room.asked = true;
     const { [side]: from } = {
       older: { before: lines[0]?.id },
       newer: { after: lines.at(-1)?.id },
     };
     const page = await this.page(room, { limit: PAGE_LINES, ...from });
-    room.isBusy = false;
+    if (room.fetching !== fetching) return; // the user has leapt elsewhere meanwhile
+    room.fetching = null;
     if (page) room.addPage(page, side, page.length < PAGE_LINES);
     else room.asked = side !== "all";
+    if (page && side === "all") this.app.askForLast();
     this.isPast = true;
     this.app.draw();
   }
@@ -51,6 +54,8 @@ export class History {
       const before = room.atEnd ? null : room.lines.at(-1)?.id;
       const page = await this.page(room, { limit, before });
       if (page) room.replace(page);
+      const after = before && page?.at(-1)?.id; // the last one is not before itself
+      if (after) room.replace((await this.page(room, { limit: 1, after })) ?? []);
       this.app.draw();
       await new Promise((done) => setTimeout(done, REFRESH_MS));
     }
@@ -65,17 +70,18 @@ export class History {
       const older = await this.page(room, { limit, before: line.id });
       const newer = await this.page(room, { limit, after: line.id });
       if (!older || !newer) return;
-      Object.assign(room, { asked: true, lines: [line] });
+      Object.assign(room, { asked: true, lines: [line], fetching: null });
       room.addPage(older, "older", older.length < limit);
       room.addPage(newer, "newer", newer.length < limit);
     }
-    this.goal = line.id;
+    this.goal = room.lines.find(({ id }) => id === line.id)?.key ?? line.id;
     this.app.draw();
   }
 
   toEnd(room) {
     if (!room.atEnd) {
       Object.assign(room, { lines: [], asked: false, atEnd: true, atStart: false });
+      room.fetching = null;
       this.fetch(room, "all");
     }
     this.isLeaping = true;

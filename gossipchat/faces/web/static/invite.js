@@ -21,11 +21,12 @@ export class Invite extends Component {
     try {
       const { line, restarts } = await connection.ask(what, fields);
       if (what === "accept") return this.props.app.set({ dialog: null });
-      this.setState({ line, why: restarts && "The node starts again …" });
+      this.setState({ line, isClosed: false, why: restarts && "The node starts again …" });
       if (restarts) setTimeout(() => this.ask("invite"), 2 * LOOK_MS);
     } catch (refusal) {
       if (refusal.kind === "lost") setTimeout(() => this.ask("invite"), LOOK_MS);
-      else this.setState({ why: refusal.message, isClosed: what === "invite" });
+      else if (what === "accept") this.setState({ refused: refusal.message });
+      else this.setState({ why: refusal.message, isClosed: true });
     }
   }
 
@@ -34,25 +35,28 @@ export class Invite extends Component {
     this.ask("accept", { line: event.target.elements.line.value });
   }
 
-  render({ app }, { line, why, isClosed }) {
+  render({ app }, { line, why, isClosed, isCopied, refused }) {
     const select = (event) => event.target.select();
+    const copy = () =>
+      navigator.clipboard.writeText(line).then(() => this.setState({ isCopied: true }));
     const given = html`
       <p>
-        On the other machine, paste this line into the same window of its page, or say${" "}
+        On the other machine, paste this line under “Invite or join”, or give it to${" "}
         <code>gossipchat accept</code>. Whoever has it can join, and read everything but
         private messages.
       </p>
       <input readonly aria-label="The invitation" value=${line} onFocus=${select} />
-      ${button("Copy", () => navigator.clipboard.writeText(line), "act")}
+      ${button(isCopied ? "Copied" : "Copy", copy, "send")}
     `;
     const open = () => this.ask("invite", { open: true });
-    const opening = button("Open it to the network, and start it again", open, "act");
+    const opening = button("Open it to the network, and start it again", open, "send");
     return html`
       <${Dialog} app=${app} name="invite" label="Another machine">
         <form method="dialog"><button>Close</button></form>
         <h2>Let another machine in</h2>
         ${why && html`<p role="status">${why}</p>`} ${isClosed && !line && opening} ${line && given}
-        <h2>Join others</h2>
+        <h2>Or join others, by the line that they gave you</h2>
+        ${refused && html`<p class="problem" role="alert">${refused}</p>`}
         <form onSubmit=${(event) => this.join(event)}>
           <input
             name="line"

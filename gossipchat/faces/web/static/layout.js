@@ -48,7 +48,7 @@ export function layout(cluster) {
   const near = [...well, ...slow, ...ended].sort(order);
   const isNamed = cluster.members.size <= FEW;
   const radius = near.length < 5 ? 58 : isNamed ? 88 : 132;
-  const middle = radius + 36;
+  const middle = radius + 42;
   const dots = [];
   const tears = [];
   const stand = (members, places) =>

@@ -34,7 +34,8 @@ export class Cluster {
   /** Take in what the node says of *member*; the news that it is. */
   memberChanged(member) {
     const before = this.members.get(member.name);
-    this.members = new Map(this.members).set(member.name, member);
+    this.members.set(member.name, member);
+    this.sorted = null;
     let what = null;
     if (isGone(member)) what = health(member);
     else if (before && isGone(before)) what = "back";
@@ -42,10 +43,6 @@ export class Cluster {
     if (member.name === this.me || (before && health(before) === what)) return null;
     if (what) this.tell(what, member.name, Date.parse(member.since));
     return what;
-  }
-
-  forget(name) {
-    this.members = new Map([...this.members].filter(([other]) => other !== name));
   }
 
   tell(what, name, time) {
@@ -58,19 +55,20 @@ export class Cluster {
       .slice(-MOST_NEWS);
   }
 
-  /** Everybody, by how they are and by name. */
+  /** Everybody, by how they are and by name: the same object until somebody changes. */
   get by() {
+    if (this.sorted) return this.sorted;
     const by = { well: [], slow: [], lost: [], ended: [] };
     for (const member of [...this.members.values()].sort(byName))
       by[health(member)].push(member);
-    return by;
+    return (this.sorted = by);
   }
 
   /** Those without contact, `{time, members}`: who was lost together. The latest first. */
   get groups() {
     const groups = [];
     const moment = (member) => Date.parse(member.since);
-    for (const member of this.by.lost.sort((a, b) => moment(b) - moment(a))) {
+    for (const member of [...this.by.lost].sort((a, b) => moment(b) - moment(a))) {
       const last = groups.at(-1);
       const isTogether = last?.time - moment(member) < TOGETHER_MS;
       if (isTogether || groups.length === MOST_GROUPS) last.members.push(member);
@@ -87,6 +85,7 @@ export class Cluster {
     const here = well.length + slow.length;
     const missing = Object.values(this.status.behind).reduce((a, b) => a + b, 0);
     const names = (members) => several(members.map(({ name }) => name));
+    const all = here === 2 ? "both" : `all ${here}`;
     const told = [];
     if (here === 1) told.push("alone");
     if (lost.length)
@@ -94,7 +93,7 @@ export class Cluster {
     else if (here > 1 && ended.length)
       told.push(`${here} of ${this.members.size} members are here`);
     else if (here > 1)
-      told.push(`${missing ? "" : "whole: "}all ${here} members are here`);
+      told.push(`${missing ? "" : "whole: "}${all} members are here`);
     if (ended.length)
       told.push(`${names(ended)} ${ended.length > 1 ? "are" : "is"} offline`);
     if (missing) told.push(`${count(missing, "line")} still on the way`);

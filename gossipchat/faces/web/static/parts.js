@@ -28,9 +28,18 @@ export class Dialog extends Component {
     this.base.showModal();
   }
 
+  /** Closed before it goes, it gives the focus back to what had it. */
+  componentWillUnmount() {
+    this.isGone = true;
+    this.base.close();
+  }
+
   render({ app, label, name, children }) {
-    const close = () => app.set({ dialog: null });
-    const clicked = (event) => event.target === this.base && close();
+    const close = () => this.isGone || app.set({ dialog: null });
+    const clicked = ({ target, x, y }) => {
+      const { left, right, top, bottom } = this.base.getBoundingClientRect();
+      if (target === this.base && (x < left || x > right || y < top || y > bottom)) close();
+    };
     return html`<dialog
       class=${name}
       aria-label=${label}

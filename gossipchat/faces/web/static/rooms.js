@@ -16,7 +16,7 @@ export function Sidebar({ app }) {
   const { listed, joined, people } = app.chat;
   const entry = (name, room, text, note) => {
     const isMuted = app.chat.muted.has(name);
-    const waiting = !isMuted && (room?.joined || isPrivate(name)) ? room?.unread : 0;
+    const waiting = !isMuted && (room?.joined ? room.unread : room?.hot);
     const news = waiting && html`<b class=${room.hot ? "hot" : ""}>${waiting}</b>`;
     return html`<li key=${name}>
       <button
@@ -30,24 +30,20 @@ export function Sidebar({ app }) {
     </li>`;
   };
   const find = (text) => button(text, () => app.set({ dialog: "finder" }));
-  const list = (title, entries) =>
+  const list = (title, entries, draw) =>
     entries.length > 0 &&
     html`<h2>${title}</h2>
       <ul>
-        ${entries.slice(0, MOST_LISTED)}
+        ${entries.slice(0, MOST_LISTED).map(draw)}
       </ul>
       ${entries.length > MOST_LISTED && find(`${entries.length - MOST_LISTED} more`)}`;
   const one = (room) => entry(room.name, room, room.name);
+  const person = ({ name, room, nick, user }) => entry(name, room, nick, state(user));
   return html`
     <nav class="rooms" aria-label="Rooms and people">
-      ${list("Rooms", joined.map(one))}
-      ${list("Other rooms", listed.filter((room) => !room.joined).map(one))}
-      ${list(
-        "People",
-        people.map(({ name, room, nick, user }) =>
-          entry(name, room, nick, state(user)),
-        ),
-      )}
+      ${list("Rooms", joined, one)}
+      ${list("Other rooms", listed.filter((room) => !room.joined), one)}
+      ${list("People", people, person)}
       ${find("Find or make a room")}
     </nav>
   `;
@@ -67,13 +63,15 @@ export class Finder extends Component {
   }
 
   typed(words) {
-    this.setState({ words, at: 0, lines: [] });
+    const isSearching = words.trim().length > 1;
+    this.setState({ words, at: 0, lines: [], isSearching });
     clearTimeout(this.timer);
-    if (words.trim().length < 2) return;
+    if (!isSearching) return;
     const look = async () => {
       const fields = { words, limit: 40, shown: true };
       const lines = await this.props.app.ask("search", fields, []);
-      if (this.state.words === words) this.setState({ lines: lines.reverse() });
+      if (this.state.words === words)
+        this.setState({ lines: lines.reverse(), isSearching: false });
     };
     this.timer = setTimeout(look, 150);
   }
@@ -102,7 +100,10 @@ export class Finder extends Component {
     const known = names.filter((name) => name.includes(part)).slice(0, MOST_FOUND);
     const isName = /^#?[^\s,#@]+$/u.test(part) && !names.includes(place(part));
     const made = isName ? [room(place(part), "a new room")] : [];
-    return [...known.map((name) => room(name)), ...found, ...made];
+    const rooms = known.map((name) => room(name));
+    if (part.startsWith("#")) return [...rooms, ...made, ...found];
+    // who presses Enter before anything is found does not mean to make a room
+    return this.state.isSearching ? rooms : [...rooms, ...found, ...made];
   }
 
   pressed(event, choices) {
@@ -116,8 +117,9 @@ export class Finder extends Component {
   }
 
   choose(choice) {
+    if (!choice) return;
     this.props.app.set({ dialog: null });
-    choice?.open();
+    choice.open();
   }
 
   componentDidUpdate() {
@@ -128,7 +130,8 @@ export class Finder extends Component {
 
   render({ app }) {
     const { choices } = this;
-    const { at, lines } = this.state;
+    const { at, lines, words, isSearching } = this.state;
+    const hasLooked = words.trim().length > 1 && !isSearching;
     const option = ({ key, show }, place) =>
       html`<li
         key=${key}
@@ -160,7 +163,7 @@ export class Finder extends Component {
         >
           ${choices.map(option)}
         </ul>
-        <p role="status">${lines.length > 0 && count(lines.length, "line")}</p>
+        <p role="status">${hasLooked && `${count(lines.length, "line")} found`}</p>
       <//>
     `;
   }

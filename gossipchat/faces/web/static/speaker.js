@@ -4,8 +4,11 @@
 
 import { COMMANDS } from "./commands.js";
 
-/** With it the node says a thing once, however often it is asked to. */
-const newToken = () => crypto.randomUUID();
+/**
+ * With it the node says a thing once, however often it is asked to. No `randomUUID`:
+ * pages lack it that come from another machine without TLS.
+ */
+const newToken = () => crypto.getRandomValues(new Uint32Array(3)).join("-");
 
 export class Speaker {
   constructor(app) {
@@ -18,16 +21,28 @@ export class Speaker {
   /** The user has ended a text: it is said, unless it is a command. */
   typed(text) {
     const { app, editing } = this;
-    if (editing) {
-      this.edit(null);
-      return this.refer("edit", editing, { text });
-    }
+    if (editing) return this.correct(editing, text);
+    const mistake = (why) => {
+      this.putBack(app.room, text);
+      app.tell(why);
+    };
     const [, word, rest] = text.match(/^(\/[^/\W]\S*)\s*([^]*)$/u) ?? [];
     const command = COMMANDS[word?.toLowerCase()];
     if (!word) this.say("say", text.replace(/^\/\//, "/"));
-    else if (!command) app.tell(`There is no ${word}; /help lists what there is.`);
-    else if (command.needs && !rest) app.tell(`${word} needs ${command.needs}.`);
+    else if (!command) mistake(`There is no ${word}: see /help, or say /${word}.`);
+    else if (command.needs && !rest) mistake(`${word} needs ${command.needs}.`);
     else command.run(app, rest);
+  }
+
+  /** Put *text* in the place of *line*; what the node does not take is in the box again. */
+  async correct(line, text) {
+    const { app } = this;
+    const { room } = app;
+    this.edit(null);
+    if (await this.refer("edit", line, { text })) return;
+    if (app.room !== room) return this.putBack(room, text);
+    this.editing = line;
+    this.begin(text);
   }
 
   /** What was said, but not on the node's disk, when this page was closed. */
@@ -37,7 +52,8 @@ export class Speaker {
   }
 
   say(kind, text) {
-    const { chat, memory, history, room } = this.app;
+    const { chat, memory, history } = this.app;
+    const { name: room } = this.app.go(chat.placeToSpeak(chat.room(this.app.room)));
     const { nick } = chat.me;
     const one = { token: newToken(), kind, text, room, nick, time: Date.now() };
     chat.outbox.push(one);
@@ -83,6 +99,7 @@ export class Speaker {
   /** "edit", "redact" or "react", to *line*. */
   refer(what, line, more) {
     if (!line) return this.app.tell("There is no such line here.");
+    if (this.app.how === "lost") return this.app.tell("Not done: the node is not there.");
     return this.app.ask(what, { target: line.id, token: newToken(), ...more });
   }
 

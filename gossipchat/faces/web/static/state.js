@@ -29,7 +29,17 @@ export const isPrivate = (room) => room.startsWith("@");
 
 /** The name under which the node knows a room, or a private conversation. */
 export const place = (text) =>
-  (isPrivate(text) ? text : `#${text.replace(/^#/, "")}`).toLowerCase();
+  folded(isPrivate(text) ? text : `#${text.replace(/^#/, "")}`);
+
+/** Unicode's case folding, which browsers lack: `Straße` is `strasse`; `ı` stays. */
+const folded = (text) =>
+  text
+    .toLowerCase()
+    .replace(/[^ -~ı]/gu, (one) => one.toUpperCase().toLowerCase())
+    .normalize();
+
+/** Without the `~abcd` that is shown behind a nick which somebody else had first. */
+const unmarked = (nick) => nick.replace(/~\w+$/, "");
 
 /** A room or private conversation, with a part of its history that has no gaps. */
 class Room {
@@ -109,6 +119,8 @@ class Room {
 /** All that concerns talking. */
 export class Chat {
   me = { name: "", id: "", nick: "" };
+  away = null;
+  /** Why the user is, if they are. */
   rooms = new Map();
   users = new Map();
   muted = new Set();
@@ -131,10 +143,30 @@ export class Chat {
   isMine = (line) => line.author === this.me.id && line.nick === this.me.nick;
 
   /** The room that *line* stands in: two people of one nick have two conversations. */
-  placeOf({ room, author, shown }) {
-    const isTheirs = room && isPrivate(room) && author !== this.me.id && shown;
-    return isTheirs ? `@${shown.toLowerCase()}` : room;
+  placeOf = (line) => line.place ?? line.room;
+
+  /**
+   * The room that *text* means; a person may be `@NICK~abcd` or `@NICK@NODE`. Whom a bare
+   * nick means the node decides, which also knows those who are not here now.
+   */
+  named(text) {
+    const name = this.rooms.has(text) ? text : place(text);
+    if (!/^@.+[~@]/.test(name) || this.rooms.get(name)?.newest) return name;
+    const spellings = ({ id, short, node }) =>
+      [`${short}~${id.slice(0, 4)}`, `${short}@${node}`].map(place);
+    const meant = this.people.filter(({ user }) => user && spellings(user).includes(name));
+    return meant.length === 1 ? meant[0].name : name;
   }
+
+  /** Where to speak in *room*: if all of `@bob` is with one of several Bobs, to that one. */
+  placeToSpeak({ name, lines }) {
+    const [exact, other] = new Set(lines.map(this.placeOf));
+    return !other && exact?.startsWith(`${name}@`) ? exact : name;
+  }
+
+  /** Whether somebody else names the user in *line*. */
+  namesMe = (line) =>
+    !line.muted && !this.isMine(line) && mentions(line.edited ?? line.text, this.me.nick);
 
   /**
    * *line* has arrived; *seen* is the room whose end the user has before their eyes. What
@@ -149,13 +181,14 @@ export class Chat {
     const isHeld = (id) => room.lines.some((one) => one.id === id);
     if (line.target)
       return { anew: isHeld(line.target) || line.kind === "redact" ? room : null };
-    if (isHeld(line.id) || line.kind === "tagmsg") return {}; // for IRC clients alone
+    if (line.kind === "tagmsg") return {}; // for IRC clients alone
     if (this.isMine(line)) line = this.arrived(line, name);
-    room.newest = line.n;
-    room.add(line);
+    const isCounted = line.n <= room.newest; // by the node, see `marked`
+    room.newest = Math.max(room.newest, line.n);
+    if (!isHeld(line.id)) room.add(line);
     const isNews = !line.muted && !this.isMine(line) && TALK.includes(line.kind);
-    if (!isNews || seen === room) return {};
-    const isCalled = isPrivate(name) || mentions(line.text, this.me.nick);
+    if (!isNews || isCounted || seen === room) return {};
+    const isCalled = isPrivate(name) || this.namesMe(line);
     room.unread += 1;
     room.hot += isCalled;
     room.below += room.place !== null;
@@ -201,14 +234,20 @@ export class Chat {
 
   /**
    * How far the user has read a room, in whichever face. First of every room, with what is
-   * `unread` there; then whenever a mark moves.
+   * `unread` there, and the last lines that were *found* by the user's nick; then whenever
+   * a mark moves.
    */
-  marked({ room: name, n, unread, newest }) {
+  marked({ room: name, n, unread, newest }, found = []) {
     const room = this.room(name);
     room.read = n;
-    if (unread !== undefined)
-      Object.assign(room, { unread, newest, hot: isPrivate(name) ? unread : 0 });
-    else if (n >= room.newest) Object.assign(room, { unread: 0, hot: 0 });
+    const isCall = (line) => line.room === name && line.n > n && this.namesMe(line);
+    const hot = isPrivate(name) ? unread : found.filter(isCall).length;
+    if (unread === undefined) {
+      if (n >= room.newest) Object.assign(room, { unread: 0, hot: 0 });
+    } else if (room.newest > newest) {
+      room.unread = Math.max(room.unread, unread); // more came since the node counted
+      room.hot = Math.max(room.hot, hot);
+    } else Object.assign(room, { unread, newest, hot });
   }
 
   /** Members have told who has a line. */
@@ -233,16 +272,20 @@ export class Chat {
   }
 
   /** Whether *user* is who looks at this page; `nick~abcd` is shown for a nick taken. */
-  isMe = ({ id, nick }) =>
-    id === this.me.id && nick.replace(/~\w+$/, "") === this.me.nick;
+  isMe = ({ id, nick }) => id === this.me.id && unmarked(nick) === this.me.nick;
 
   userChanged(user) {
     const key = `${user.id} ${user.account}`;
     const before = this.users.get(key);
     if (before && this.isMe(before))
-      this.me = { ...this.me, nick: user.nick.replace(/~\w+$/, "") }; // renamed anywhere
+      this.me = { ...this.me, nick: unmarked(user.nick) }; // renamed anywhere
+    if (this.isMe(user)) this.away = user.away;
+    const short = place(`@${unmarked(user.nick)}`);
+    if (user.place)
+      for (const other of this.users.values())
+        if (other.short === short) other.place ??= place(`${short}@${other.node}`);
     if (user.here === false) this.users.delete(key);
-    else this.users.set(key, user);
+    else this.users.set(key, { ...user, short });
   }
 
   /** The rooms, by name: all, and those that the user is in. */
@@ -259,10 +302,10 @@ export class Chat {
   get people() {
     const people = new Map();
     for (const [name, room] of this.rooms)
-      if (isPrivate(name) && (room.newest || room.asked))
+      if (isPrivate(name) && (room.newest || room.lines.length))
         people.set(name, { name, nick: name.slice(1), room });
     for (const user of this.users.values()) {
-      const name = `@${user.nick.toLowerCase()}`;
+      const name = user.place ?? user.short;
       if (!this.isMe(user))
         people.set(name, { ...people.get(name), name, nick: user.nick, user });
     }
@@ -300,7 +343,8 @@ export class Chat {
     const rows = [];
     const { lines } = room;
     const from = room.atStart ? 0 : Date.parse(lines[0]?.time);
-    const events = news.filter(({ time }) => time >= from);
+    const isTold = ({ what }) => what !== "new" || !isPrivate(room.name);
+    const events = news.filter((one) => one.time >= from && isTold(one));
     let [today, minute, isNew] = ["", 0, room.newAfter === null];
     const put = (row, time, isFirstNew = false) => {
       const day = new Date(time).toDateString();

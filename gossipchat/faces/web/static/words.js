@@ -7,7 +7,7 @@
 
 const STEERING = /[^\P{Cc}\n\t]|[\p{Cs}\p{Zl}\p{Zp}\u202a-\u202e\u2066-\u2069]/gu;
 const UNSEEN = /(?! )[\p{Cc}\p{Cf}\p{Cs}\p{Z}\p{DI}\u2800\u{1d159}]/gu;
-const LINK = /https?:\/\/[^\s<>"'`]+/giu;
+const LINK = /https?:\/\/[^\s<>"'`\\\p{C}\p{DI}]+/giu;
 
 const escaped = (character) =>
   `\\u${character.codePointAt(0).toString(16).padStart(4, "0")}`;
