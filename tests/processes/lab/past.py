@@ -4,7 +4,7 @@ as much while a test waits.
 """
 
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from queue import SimpleQueue
 
@@ -29,17 +29,17 @@ SECOND_MS = 1000
 TEXT = "line {} of a long past: nothing much, but it was said and must be kept"
 
 
-def write_past(data: Path, lines: int) -> None:
+def write_past(data: Path, lines: int, rooms: Sequence[str] = ROOMS) -> None:
     """
-    Fill the database of the node at *data* with *lines* lines: by 20 authors in 5
-    rooms, one a second until now.
+    Fill the database of the node at *data* with *lines* lines: by 20 authors in
+    *rooms*, one a second until now.
     """
     data.mkdir(mode=0o700, exist_ok=True)
     store = Store(data / "gossipchat.db")
     store.open()
     answers: SimpleQueue[Persisted | StoreError] = SimpleQueue()
     asked = 0
-    for batch in batches(lines):
+    for batch in batches(lines, rooms):
         store.persist(batch, answers.put)
         asked += 1
     for _ in range(asked):
@@ -48,7 +48,7 @@ def write_past(data: Path, lines: int) -> None:
     store.close()
 
 
-def batches(lines: int) -> Iterator[Persist]:
+def batches(lines: int, rooms: Sequence[str] = ROOMS) -> Iterator[Persist]:
     """All of it, as a node would hand it to its store."""
     pens = [pen(number) for number in range(AUTHORS)]
     began_ms = int(time.time() * 1000) - lines * SECOND_MS
@@ -57,7 +57,7 @@ def batches(lines: int) -> Iterator[Persist]:
         turn = first // RUN
         author = pens[turn % AUTHORS]
         numbers = range(first, min(first + RUN, lines))
-        room = RoomName(ROOMS[turn % len(ROOMS)])
+        room = RoomName(rooms[turn % len(rooms)])
         runs.append(written(author, numbers, room, began_ms))
         if len(runs) == BATCH:
             yield Persist(1, tuple(runs), False, began_ms + first * SECOND_MS)
