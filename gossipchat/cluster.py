@@ -88,6 +88,7 @@ class Cluster:
         chat: keep what people and programs say, in *data*, and pass it on. Without it
             there are no broadcasts.
         advertise: HOST:PORT that others are told, if not *listen*.
+        discover: find members of the same key on the LAN, without seeds.
         label: memberlist's label.
         profile: timings: ``lan``, ``wan`` or ``local``.
         overrides: single settings by table and name (docs/settings.md).
@@ -109,6 +110,7 @@ class Cluster:
         *,
         chat: bool = False,
         advertise: str | None = None,
+        discover: bool = False,
         label: str = "",
         profile: str = "lan",
         overrides: Mapping[str, Mapping[str, object]] | None = None,
@@ -136,6 +138,7 @@ class Cluster:
             seeds=tuple(map(split_host_port, seeds)),
             keyring=keyring_file,
             open=open,
+            discover=discover,
             label=label,
             profile=profile,
             no_chat=not chat,

@@ -105,6 +105,8 @@ class Options(usage.Options):
          " free one. [default: 127.0.0.1:7946]"],
         ["advertise", None, None, "HOST:PORT that others are told. [default: what"
          " --listen says]"],
+        ["discover", None, None, "yes or no: find members of the same key on the LAN."
+         " [default: yes with a key beyond loopback]"],
         ["name", None, None, "The member's name, unique in the cluster."
          " [default: HOST-xxxx]"],
         ["data", None, None, "Directory of identity, log and sockets."
@@ -299,6 +301,12 @@ def _flag(name: str, value: object) -> bool:
     return value
 
 
+def _yes_or_no(name: str, value: object) -> bool:
+    if not isinstance(value, bool) and value not in ("yes", "no"):
+        raise UsageError(f"--{name} {value}: write yes or no")
+    return value in ("yes", True)
+
+
 def _address(name: str, value: object) -> tuple[str, int]:
     text = _text(name, value)
     try:
@@ -335,6 +343,7 @@ READERS: Mapping[str, Callable[[str, object], Any]] = {
     "seed": _addresses,
     "listen": _address,
     "advertise": _address,
+    "discover": _yes_or_no,
     "name": _text,
     "data": _path,
     "keyring": _path,

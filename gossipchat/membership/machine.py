@@ -186,6 +186,11 @@ class Membership:
             "query_queue": len(state.broadcasts.queries),
         }
 
+    def living_keys(self) -> list[AuthorKey | None]:
+        """Of the others that are alive or suspected; None for each Serf agent."""
+        own = self.name
+        return [one.key for one in self.state.members if one.lives and one.name != own]
+
     def lives_at(self, address: Address) -> bool:
         """Whether a member there, or this node itself, is alive or suspected."""
         held = (one for one in self.state.members if one.address == address)

@@ -6,14 +6,16 @@ from __future__ import annotations
 
 import fcntl
 import ipaddress
+import os
 import socket
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from threading import Thread
 from typing import Any
 
-from twisted.internet.defer import Deferred, fail, succeed
+from msgspec import Struct
+from twisted.internet.defer import Deferred, execute, fail
 from twisted.internet.interfaces import IReactorFromThreads
 
 from gossipchat.errors import NoAddress, UsageError
@@ -24,9 +26,6 @@ NOWHERE = {4: "192.0.2.1", 6: "2001:db8::1"}
 
 INNER_INTERFACES = ("docker", "br-", "podman", "virbr", "lxcbr", "lxdbr")
 """How the names of those begin that lead to this machine's own guests only."""
-
-SIOCGIFFLAGS, SIOCGIFADDR, IFF_LOOPBACK, IFF_RUNNING = 0x8913, 0x8915, 0x8, 0x40
-"""See netdevice(7)."""
 
 RouteTo = Callable[[str], str | None]
 """The own address from which the system would reach a host; None: no way there."""
@@ -71,7 +70,7 @@ def resolve(
     """
     literal = ip_address(host)
     if literal is not None:
-        return succeed((Address(literal, port),))
+        return execute(lambda: (_reachable(literal, port),))
     fires: Deferred[tuple[Address, ...]] = Deferred()
 
     def work() -> None:
@@ -97,7 +96,7 @@ def resolve_now(host: str, port: int) -> Address:
     Raises UsageError when the name has none.
     """
     literal = ip_address(host)
-    found = [Address(literal, port)] if literal else _found(host, port, getaddrinfo)
+    found = [_reachable(literal, port)] if literal else _found(host, port, getaddrinfo)
     if not found:
         raise unknown_host(host)
     return found[0]
@@ -108,7 +107,23 @@ def _found(host: str, port: int, look_up: LookUp) -> tuple[Address, ...]:
         texts = [ip_address(text) for text in look_up(host, port)]
     except Exception:  # unanswered, this name would never be looked up again
         return ()
-    return tuple(dict.fromkeys(Address(text, port) for text in texts if text))
+    hosts = [text for text in texts if text and not _is_link_local(text)]
+    return tuple(dict.fromkeys(Address(text, port) for text in hosts))
+
+
+def _reachable(host: str, port: int) -> Address:
+    if _is_link_local(host):
+        raise UsageError(
+            f"{host} is link-local: it counts only with the name of a network card,"
+            " which members can't tell each other; take another address of that"
+            " machine, or give it one of fd00::/8"
+        )
+    return Address(host, port)
+
+
+def _is_link_local(host: str) -> bool:
+    """Of IPv6. Those of IPv4 (169.254.0.0/16) need no card's name, and will do."""
+    return ":" in host and ipaddress.ip_address(host).is_link_local
 
 
 def unknown_host(host: str) -> NoAddress:
@@ -147,32 +162,92 @@ def route_to(host: str) -> str | None:
             name: Sequence[Any] = probe.getsockname()
     except OSError:
         return None
-    return ip_address(str(name[0]))
+    return None if _is_link_local(name[0]) else ip_address(name[0])
 
 
-def interface_addresses() -> list[str]:
-    """The IPv4 address of each interface that is connected to other machines."""
-    found = []
-    with suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as probe:
-        for _, name in socket.if_nameindex():
-            request = struct.pack("40s", name.encode(errors="surrogateescape"))
-            try:
-                state = fcntl.ioctl(probe, SIOCGIFFLAGS, request)
-                address = fcntl.ioctl(probe, SIOCGIFADDR, request)[20:24]
-            except OSError:  # it has no address
-                continue
-            (flags,) = struct.unpack_from("H", state, 16)
-            is_inner = flags & IFF_LOOPBACK or name.startswith(INNER_INTERFACES)
-            if flags & IFF_RUNNING and not is_inner:
-                found.append(socket.inet_ntoa(address))
-    return found
+class Card(Struct, frozen=True):
+    """A network card, by the system's number and name, and one address of it."""
+
+    number: int
+    name: str
+    host: str
+
+
+def cards_of(bound: str) -> list[Card]:
+    """
+    The cards that are up and lead to who listens on *bound*. If that is all addresses:
+    the first address of each card in each family, but for loopback and link-local ones.
+    None where the system does not tell, as only Linux does.
+    """
+    address = ipaddress.ip_address(bound)
+    found: dict[tuple[int, int], Card] = {}
+    with suppress(OSError):
+        for card in _own_addresses():
+            own = ipaddress.ip_address(card.host)
+            if own == address or (own.is_loopback and address.is_loopback):
+                return [Card(card.number, card.name, bound)]
+            is_local = own.is_loopback or _is_link_local(card.host)
+            if (
+                address.is_unspecified
+                and own.version <= address.version
+                and not is_local
+            ):
+                found.setdefault((card.number, own.version), card)
+    return list(found.values())
+
+
+RTM_NEWADDR, RTM_GETADDR, NLM_F_REQUEST_DUMP = 20, 22, 0x301
+IFA_ADDRESS, IFA_LOCAL, IFA_F_TENTATIVE = 1, 2, 0x40
+SIOCGIFFLAGS, IFF_RUNNING = 0x8913, 0x40
+
+
+def _own_addresses() -> Iterator[Card]:
+    """What ``ip address`` lists of cards that run (rtnetlink(7)). Raises OSError."""
+    if not hasattr(socket, "AF_NETLINK"):
+        return
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW) as kernel:
+        kernel.send(struct.pack("=IHH16x", 24, RTM_GETADDR, NLM_F_REQUEST_DUMP))
+        while True:
+            for kind, message in _records(kernel.recv(32768), "=IH10x"):
+                if kind != RTM_NEWADDR:  # the end, or an error
+                    return
+                flags, number = struct.unpack_from("=2xBxI", message)
+                told = dict(_records(message[8:], "=HH"))
+                packed = told.get(IFA_LOCAL) or told.get(IFA_ADDRESS, b"")
+                is_ready = len(packed) in (4, 16) and not flags & IFA_F_TENTATIVE
+                if is_ready and _runs(kernel, name := socket.if_indextoname(number)):
+                    yield Card(number, name, str(ipaddress.ip_address(packed)))
+
+
+def _records(data: bytes, head: str) -> Iterator[tuple[int, bytes]]:
+    """Kind and body of netlink's messages or attributes, which begin with *head*."""
+    while data:
+        length, kind = struct.unpack_from(head, data)
+        yield kind, data[struct.calcsize(head) : length]
+        data = data[length + -length % 4 :]
+
+
+def _runs(kernel: socket.socket, card: str) -> bool:
+    """Whether *card* is up, and its cable plugged in (netdevice(7))."""
+    request = struct.pack("40s", os.fsencode(card))
+    (flags,) = struct.unpack_from("=16xH", fcntl.ioctl(kernel, SIOCGIFFLAGS, request))
+    return bool(flags & IFF_RUNNING)
+
+
+def interface_addresses(bound: str) -> list[str]:
+    """One address of each of the ``cards_of`` *bound* that lead to other machines."""
+    found: dict[int, str] = {}
+    for card in cards_of(bound):
+        if not card.name.startswith(INNER_INTERFACES):
+            found.setdefault(card.number, card.host)
+    return list(found.values())
 
 
 def advertised(
     bound: Address,
     wanted: Address | None = None,
     route: RouteTo = route_to,
-    interfaces: Callable[[], Sequence[str]] = interface_addresses,
+    interfaces: Callable[[str], Sequence[str]] = interface_addresses,
 ) -> Address:
     """
     The address to tell others.
@@ -197,11 +272,17 @@ def advertised(
         own = route(NOWHERE[version])
         if own is not None and not ipaddress.ip_address(own).is_loopback:
             return Address(own, bound.port)
-    if len(hosts := interfaces()) == 1:
+    if len(hosts := interfaces(bound.host)) == 1:
         return Address(hosts[0], bound.port)
+    if not hosts:
+        raise NoAddress(
+            f"listening on {bound}, but this machine has no address that others can"
+            " reach (link-local IPv6 won't do): connect it, or name one with"
+            f" --advertise HOST:{bound.port}"
+        )
     raise NoAddress(
-        f"listening on {bound}, and which address others can reach is not obvious:"
-        f" name it with --advertise HOST:{bound.port}"
+        f"listening on {bound}, and it is not obvious whether others reach"
+        f" {' or '.join(hosts)}: say which with --advertise HOST:{bound.port}"
     )
 
 

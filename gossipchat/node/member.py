@@ -55,14 +55,15 @@ from gossipchat.membership.machine import Membership
 from gossipchat.membership.members import LocalNode
 from gossipchat.net.addresses import advertised, is_own, resolve, route_to
 from gossipchat.net.connections import TransportEvent
+from gossipchat.net.discovery import Discovery
 from gossipchat.net.transport import Transport, wall_ms
 from gossipchat.node.data_dir import DATABASE, DataDir, Identity
 from gossipchat.node.driver import Driver
 from gossipchat.node.keys import KeyKeeper
 from gossipchat.node.log_events import EventLog, StoreSetAside
 from gossipchat.node.member_file import MemberFile
-from gossipchat.node.seeds import OwnAddress, Seeds
-from gossipchat.node.settings import NO_FOLDER, NodeSettings
+from gossipchat.node.seeds import OwnAddress, Seeds, watch_bound_address
+from gossipchat.node.settings import NO_FOLDER, NodeSettings, is_loopback
 from gossipchat.node.upkeep import (
     ClockWarnings,
     check_database,
@@ -119,6 +120,8 @@ class RunningMember:
         self._aside: StoreSetAside | None = None
         self._jobs: list[Job] = []
         """What goes on beside the peer from the start on."""
+        self._finders: list[Seeds | Discovery] = []
+        """What looks for the others, from the start until the leave."""
         self._joining: dict[Address, list[Deferred[str | None]]] = {}
         """Whom we have asked, and who waits for that: for why there was no answer, or
         None."""
@@ -198,7 +201,26 @@ class RunningMember:
             self.peer.membership.lives_at,
             self._happened,
         )
-        self._closers.append(self._seeds.stop)
+        self._finders.append(self._seeds)
+        if keyring is not None and settings.discovers:
+            discovery = Discovery(
+                self._reactor,
+                SystemRandom(),
+                keyring,
+                settings.label.encode(),
+                identity.key,
+                bound,
+                address if is_known else None,
+                self.peer.membership.living_keys,
+                self.join,
+            )
+            self._finders.append(discovery)
+        elif settings.discover:
+            raise Refused(
+                "members discover each other by their key, and there is none: make one"
+                " with `gossipchat keygen --write` and copy it to every node"
+            )
+        self._closers += [finder.stop for finder in self._finders]
         if not settings.no_chat:
             self._plan_jobs(stored)
         if not is_known:
@@ -206,6 +228,8 @@ class RunningMember:
             self._jobs.append(
                 partial(self._own_address.watch, self._reactor, is_own, guess)
             )
+        elif not is_loopback(bound.host):
+            self._plan(watch_bound_address, name, bound, is_own, self._happened)
 
     def _plan_jobs(self, stored: StoredState) -> None:
         store, peer, feed = self.store, self.peer, self.driver.feed
@@ -226,7 +250,8 @@ class RunningMember:
     def start(self) -> None:
         """Be a member, and look for the others. The reactor runs."""
         self.driver.feed(Started())
-        self._seeds.start()
+        for finder in self._finders:
+            finder.start()
         for job in self._jobs:
             running = Deferred.fromCoroutine(job())
             running.addErrback(_job_ended)
@@ -266,7 +291,8 @@ class RunningMember:
             return told
         self._waiting_to_leave.append(told)
         if len(self._waiting_to_leave) == 1:
-            self._seeds.stop()
+            for finder in self._finders:
+                finder.stop()
             late = self._reactor.callLater(LONGEST_LEAVE, self._has_left)
             told.addCallback(lambda _: (late.active() and late.cancel()) or None)
             grace = JOIN_GRACE if self._joining else 0.0

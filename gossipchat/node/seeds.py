@@ -17,9 +17,10 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.task import deferLater
 
+from gossipchat.effects import Warned, WarningOver
 from gossipchat.errors import GossipChatError, UsageError
 from gossipchat.node.settings import is_loopback
-from gossipchat.types import Address
+from gossipchat.types import Address, NodeName
 
 FIRST_WAIT = 0.5
 LONGEST_WAIT = 15.0
@@ -239,3 +240,26 @@ class OwnAddress:
                 self._guess = guess()
                 self._has_met = self._is_settled = False
                 self._tell(self._guess)
+
+
+async def watch_bound_address(
+    reactor: IReactorTime,
+    name: NodeName,
+    bound: Address,
+    is_own: Callable[[str], bool],
+    told: Callable[[Warned | WarningOver], None],
+) -> None:
+    """Warn while this machine lacks the one address that the node *name* listens on."""
+    what = (
+        f"{bound.host} is no address of this machine any more, so nobody reaches this"
+        " node: start it again with another --listen; one that listens on 0.0.0.0"
+        " follows such changes"
+    )
+    is_gone = False
+    while True:
+        await deferLater(reactor, ADDRESS_CHECK)
+        was_gone, is_gone = is_gone, not is_own(bound.host)
+        if is_gone != was_gone:
+            told(
+                Warned(name, what, "listen") if is_gone else WarningOver(name, "listen")
+            )

@@ -145,6 +145,10 @@ class NodeSettings:
     seeds: tuple[HostPort, ...] = ()
     """Members to join by. Tried for ever, their names looked up anew each time."""
 
+    discover: bool | None = None
+    """Find members of the same key on the LAN. Left out: yes with a key beyond
+    loopback, unless ``open``."""
+
     keyring: Path | None = None
     """Absolute path of the cluster's keys, if not DIR/keyring.json."""
 
@@ -237,6 +241,13 @@ class NodeSettings:
         """Where the cluster's keys are: the one given, DIR/keyring.json, or nowhere."""
         beside = self.data / "keyring.json"
         return self.keyring or (beside if beside.exists() else None)
+
+    @property
+    def discovers(self) -> bool:
+        """Whether members are looked for on the LAN, if there is a key."""
+        if self.discover is None:
+            return not (self.open or is_loopback(self.listen[0]))
+        return self.discover
 
     def require_key(self) -> None:
         """

@@ -14,7 +14,8 @@ from functools import cache
 from random import SystemRandom
 from typing import Any
 
-from tests.processes.lab import Lab
+from gossipchat.wire.keyring import format_keyring_file
+from tests.processes.lab import NO_FACES, Lab, Node
 
 CARD = "card0"
 TABLE = "bridge gossipchat"
@@ -61,6 +62,22 @@ class WiredLab(Lab):
         """See ``Lab``."""
         there = ("ip", "netns", "exec", self._namespace(name))
         return (*there, *super().inside(name))
+
+    def start_with_key(
+        self,
+        name: str,
+        *options: str,
+        key: bytes = bytes(32),
+        listen: str = "0.0.0.0:7946",
+    ) -> Node:
+        """A node that is up, and knows nothing of its cluster but the *key*."""
+        node = Node(self, name, (*NO_FACES, *options))
+        node.listen = listen
+        node.data.mkdir(mode=0o700)
+        (node.data / "keyring.json").write_text(format_keyring_file([key]))
+        node.begin()
+        node.wait_until_up()
+        return node
 
     def connect(self, name: str) -> None:
         """Let the machine of *name* believe that the world lies behind its card."""

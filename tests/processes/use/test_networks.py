@@ -1,6 +1,7 @@
-"""A machine whose network comes late, or that has two."""
+"""Machines find each other, though networks come late, change, or are two."""
 
 import subprocess
+from pathlib import Path
 
 import pytest
 
@@ -45,3 +46,53 @@ def test_members_beside_the_way_to_the_outside_call_nobody_dead(
     wired.wait_for_all_alive([anna, ben])
     (row,) = [row for row in ben.ask("members") if row["name"] == "anna"]
     assert row["address"] == f"{host}:7946"
+
+
+def test_a_member_is_discovered_by_the_second_card(wired: WiredLab) -> None:
+    """Anna's second card comes while she runs, and ben has nothing but that one."""
+    anna = wired.start_with_key("anna")
+    wired.host_of("ben")
+    ip(wired, "ben", "link", "set", CARD, "down")
+    peer = ("peer", "name", "card1", "netns", str(anna.pid))
+    ip(wired, "ben", "link", "add", "card1", "type", "veth", *peer)
+    for name, host in (("anna", "172.30.0.1"), ("ben", "172.30.0.2")):
+        ip(wired, name, "address", "add", f"{host}/24", "dev", "card1")
+        ip(wired, name, "link", "set", "card1", "up")
+    ben = wired.start_with_key("ben")
+    wired.wait_for_all_alive([anna, ben])
+    assert addresses(ben) == {"anna": "172.30.0.1:7946", "ben": "172.30.0.2:7946"}
+
+
+def test_members_are_discovered_where_there_is_only_ipv6(wired: WiredLab) -> None:
+    """Each card has a link-local address, too, which nobody must be told."""
+    if not Path("/proc/net/if_inet6").exists():
+        pytest.skip("this kernel has no IPv6")
+    for name in "ab":
+        ip(wired, name, "address", "delete", f"{wired.host_of(name)}/16", "dev", CARD)
+        ip(wired, name, "address", "add", f"fd00::{name}/64", "dev", CARD)
+        ip(wired, name, "-6", "route", "add", "default", "dev", CARD)
+    nodes = [wired.start_with_key(name, listen="[::]:7946") for name in "ab"]
+    wired.wait_for_all_alive(nodes)
+    assert addresses(nodes[0]) == {"a": "[fd00::a]:7946", "b": "[fd00::b]:7946"}
+
+
+def test_a_changed_address_is_followed_or_named(wired: WiredLab) -> None:
+    """The whole LAN gets new numbers, so what each remembers of the others is wrong."""
+    anna, ben = wired.start_with_key("anna"), wired.start_with_key("ben")
+    cleo = wired.start_with_key("cleo", listen=f"{wired.host_of('cleo')}:7946")
+    wired.wait_for_all_alive([anna, ben, cleo])
+    for number, name in enumerate(("anna", "ben", "cleo"), 1):
+        ip(wired, name, "address", "delete", f"{wired.host_of(name)}/16", "dev", CARD)
+        ip(wired, name, "address", "add", f"172.30.0.{number}/24", "dev", CARD)
+    moved = {"anna": "172.30.0.1:7946", "ben": "172.30.0.2:7946"}
+    wired.wait_for_each([anna, ben], lambda one: addresses(one) == moved, "moved", 120)
+    warning = "is no address of this machine any more"
+    wired.wait_for(lambda: warning in str(cleo.ask("status")), "cleo says why")
+    ip(wired, "cleo", "address", "add", f"{wired.host_of('cleo')}/16", "dev", CARD)
+    wired.wait_for(lambda: warning not in str(cleo.ask("status")), "and no longer")
+
+
+def addresses(node: Node) -> dict[str, str]:
+    """Of the members that *node* holds alive."""
+    rows = node.ask("members")
+    return {row["name"]: row["address"] for row in rows if row["status"] == "alive"}

@@ -84,7 +84,7 @@ def test_without_ipv6_outside_the_ipv4_address_is_told() -> None:
 
 def test_without_a_router_the_only_address_is_told() -> None:
     """Two laptops and a cable."""
-    told = advertised(Address(ALL, 7), None, no_route, lambda: ["169.254.3.4"])
+    told = advertised(Address(ALL, 7), None, no_route, lambda _: ["169.254.3.4"])
     assert told == ("169.254.3.4", 7)
 
 
@@ -96,7 +96,17 @@ def test_without_a_way_outside_a_person_must_say(
     """A loopback address would be a lie, and one of two a guess."""
     for route in (no_route, {"192.0.2.1": "127.0.0.1"}.get):
         with pytest.raises(UsageError, match="--advertise HOST:7946"):
-            advertised(bound, None, route, lambda: own)
+            advertised(bound, None, route, lambda _: own)
+
+
+@pytest.mark.parametrize("host", ["fe80::1", "fe80::1%eth0"])
+def test_a_link_local_address_is_refused_by_that_name(host: str) -> None:
+    """To listen on, to advertise and as a seed."""
+    with pytest.raises(UsageError, match="is link-local"):
+        resolve_now(host, 7946)
+    refused: list[object] = []
+    resolve(cast(Any, None), host, 7946).addErrback(refused.append)
+    assert "is link-local" in str(refused[0])
 
 
 def test_all_addresses_can_not_be_advertised() -> None:
@@ -146,7 +156,7 @@ class LookUpTests(SynchronousTestCase):
 
     def test_addresses_come_in_order_and_once(self) -> None:
         """By a thread that does not outlive the process."""
-        self.known["a"] = ["10.0.0.2", "10.0.0.1", "10.0.0.2"]
+        self.known["a"] = ["10.0.0.2", "10.0.0.1", "fe80::1%eth0", "10.0.0.2"]
         found = self.resolve("a", 7)
         self.assertNoResult(found)  # type: ignore[no-untyped-call]
         self.calls.take_one()

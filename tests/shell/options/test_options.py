@@ -251,3 +251,17 @@ def test_makeservice_refuses_a_node_that_would_be_open(tmp_path: Path) -> None:
     assert (made.returncode, made.stdout) == (1, "")
     assert made.stderr.count("\n") == 1
     assert "keygen --write" in made.stderr and "--open" in made.stderr
+
+
+@pytest.mark.parametrize(
+    ("words", "discovers"),
+    [
+        ("", False),
+        ("--discover yes", True),
+        ("--listen 0.0.0.0:1", True),
+        ("--listen 0.0.0.0:1 --open", False),
+        ("--listen 0.0.0.0:1 --discover no", False),
+    ],
+)
+def test_members_are_discovered_beyond_loopback(words: str, discovers: bool) -> None:
+    assert parsed("--data", "/data", *words.split()).discovers is discovers

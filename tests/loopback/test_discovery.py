@@ -1,0 +1,124 @@
+"""Beacons over real multicast on loopback, in virtual time."""
+
+import os
+import select
+from collections.abc import Iterator
+from contextlib import suppress
+from random import Random
+from typing import Any
+
+import pytest
+from twisted.internet.testing import MemoryReactorClock
+
+from gossipchat.errors import DecodeError
+from gossipchat.net.addresses import cards_of
+from gossipchat.net.discovery import (
+    DOMAIN,
+    MAX_NEWCOMERS,
+    Beacon,
+    Discovery,
+    MulticastGroup,
+)
+from gossipchat.types import Address, AuthorKey
+from gossipchat.wire.keyring import KeyRing
+
+# one after the other: each would hear the floods of the others
+pytestmark = [pytest.mark.loopback, pytest.mark.xdist_group("discovery")]
+
+ANNA = Beacon(AuthorKey(b"a" * 32), Address("127.0.0.1", 1))
+BEN = Beacon(AuthorKey(b"b" * 32), Address("fd00::b", 2))
+
+
+class Lan:
+    """Anna's discovery, and somebody beside her who hears and sends."""
+
+    def __init__(self) -> None:
+        self.reactor: Any = MemoryReactorClock()
+        self.ring = KeyRing([os.urandom(32)])
+        self.living: list[AuthorKey | None] = []
+        self.joined: list[Address] = []
+        self.beacons_at: list[float] = []
+        self._heard: list[bytes] = []
+        (card,) = cards_of("127.0.0.1")
+        self.other = MulticastGroup(self.reactor, card, self._hear)
+        self.anna = Discovery(
+            *(self.reactor, Random(1), self.ring, b"", ANNA.key, ANNA.address, None),
+            *(lambda: self.living, self.joined.append),
+        )
+        self.anna.start()
+
+    def send(self, datagram: bytes) -> None:
+        """Returns when all have read it, and so what was sent before."""
+        self._heard.clear()
+        self.other.send(datagram)
+        readers = self.reactor.getReaders()
+        while ready := select.select(
+            readers, [], [], 30 * (datagram not in self._heard)
+        )[0]:
+            for reader in ready:
+                reader.doRead()
+
+    def run(self, seconds: int) -> None:
+        for _ in range(seconds):
+            self.send(os.urandom(8))
+            self.reactor.advance(1)
+
+    def _hear(self, datagram: bytes) -> None:
+        self._heard.append(datagram)
+        with suppress(DecodeError):
+            if Beacon.decrypted(datagram, self.ring, b"") == ANNA:
+                self.beacons_at.append(self.reactor.seconds())
+
+
+@pytest.fixture
+def lan() -> Iterator[Lan]:
+    made = Lan()
+    yield made
+    made.anna.stop()
+    made.other.close()
+    assert made.reactor.getReaders() == made.reactor.getDelayedCalls() == []
+
+
+def test_who_is_alone_asks_ever_more_rarely_and_never_joins_itself(lan: Lan) -> None:
+    lan.run(200)
+    assert lan.beacons_at == [0, 1, 3, 7, 15, 31, 63, 123, 183]
+    assert lan.joined == []
+
+
+def test_a_member_of_a_cluster_is_silent_until_it_is_alone_again(lan: Lan) -> None:
+    lan.living = [None]
+    lan.run(100)
+    lan.living = []
+    lan.run(5)
+    assert lan.beacons_at == [0, 101, 102, 104]
+
+
+def test_a_beacon_that_is_played_again_and_again_is_answered_once(lan: Lan) -> None:
+    for _ in range(50):
+        lan.send(BEN.encrypted(lan.ring, b""))
+    lan.run(5)
+    assert lan.joined == [BEN.address]
+
+
+def test_whom_another_member_has_brought_in_is_left_in_peace(lan: Lan) -> None:
+    lan.send(BEN.encrypted(lan.ring, b""))
+    lan.living = [BEN.key]
+    lan.run(5)
+    assert lan.joined == []
+
+
+def test_other_keys_other_labels_and_nonsense_get_no_answer(lan: Lan) -> None:
+    lan.send(BEN.encrypted(KeyRing([bytes(32)]), b""))
+    lan.send(BEN.encrypted(lan.ring, b"other"))
+    lan.send(lan.ring.encrypt(b"short", DOMAIN))
+    lan.send(lan.ring.encrypt(b"a packet of memberlist" * 9))
+    lan.send(b"")
+    lan.run(5)
+    assert lan.joined == []
+
+
+def test_a_flood_of_newcomers_is_bounded(lan: Lan) -> None:
+    for port in range(2 * MAX_NEWCOMERS):
+        lan.send(Beacon(BEN.key, Address("10.0.0.1", port)).encrypted(lan.ring, b""))
+    lan.run(5)
+    assert len(lan.joined) == MAX_NEWCOMERS
