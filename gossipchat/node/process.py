@@ -13,6 +13,7 @@ from __future__ import annotations
 import atexit
 import os
 import signal
+import socket
 import sys
 import time
 from collections.abc import Callable
@@ -115,6 +116,24 @@ def say_up(line: str) -> None:
     sys.stdout.flush()
     with suppress(OSError):  # a closed pipe must not stop a node
         os.write(1, _bytes(line) + b"\n")
+
+
+def notify_systemd(*lines: str) -> None:
+    """Tell systemd *lines* (sd_notify(3)), if it has started this process."""
+    if not (where := os.environ.get("NOTIFY_SOCKET")):
+        return
+    address = "\0" + where[1:] if where.startswith("@") else where
+    with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.sendto(_bytes("\n".join(lines)), socket.MSG_DONTWAIT, address)
+
+
+def feed_watchdog(reactor: IReactorTime) -> None:
+    """Keep telling systemd that *reactor* runs, if the unit has a ``WatchdogSec``."""
+    limit, own = os.environ.get("WATCHDOG_USEC", ""), str(os.getpid())
+    if limit.isdecimal() and int(limit) and os.environ.get("WATCHDOG_PID", own) == own:
+        feeding = LoopingCall(notify_systemd, "WATCHDOG=1")
+        feeding.clock = reactor
+        feeding.start(int(limit) / 1e6 / 3)
 
 
 def end_badly(why: str) -> None:

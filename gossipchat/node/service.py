@@ -36,7 +36,9 @@ from gossipchat.node.process import (
     end_badly,
     end_on_signals,
     end_unused,
+    feed_watchdog,
     has_terminal,
+    notify_systemd,
     say_up,
     start_again,
 )
@@ -160,6 +162,7 @@ class NodeService(Service):
                 if not is_told:
                     is_told = True
                     log.warn("waiting for the network: {why}", why=str(why))
+                    notify_systemd(f"STATUS=waiting for the network: {why}")
             time.sleep(NETWORK_CHECK)
 
     def _up(self) -> None:
@@ -173,6 +176,8 @@ class NodeService(Service):
         places = " ".join(f"{face}={place}" for face, place in sorted(others.items()))
         say_up(f"gossipchat up: {name} {where} {places}")
         self._launch.succeeded()
+        notify_systemd("READY=1", f"STATUS={places}")
+        feed_watchdog(self._reactor)
         # what is there now stays: looking through it all would take 40 ms each time
         gc.freeze()
 

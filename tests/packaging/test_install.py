@@ -15,6 +15,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.processes.lab.programs import command_of
+from tests.processes.lab.wires import WiredLab
+
 pytestmark = pytest.mark.full
 
 ROOT = Path(__file__).parents[2]
@@ -99,6 +102,28 @@ def test_a_wheel_installs_whole(workshop: Workshop) -> None:
     assert not [name for name in names if name.startswith("tests/")]
     workshop.install(wheel)
     workshop.assert_works()
+
+
+def test_two_machines_with_the_wheel_and_one_key_find_each_other_and_talk(
+    wired: WiredLab, workshop: Workshop
+) -> None:
+    """No seed, no default route. Eve has another key; dora wants no discovery."""
+    workshop.install(workshop.build("wheel"))
+    installed = ("env", f"PATH={workshop.environment / 'bin'}")
+    wired.before = dict.fromkeys(("anna", "ben", "dora", "eve"), installed)
+    eve = wired.start_with_key("eve", key=b"e" * 32)
+    dora = wired.start_with_key("dora", "--discover", "no")
+    anna, ben = wired.start_with_key("anna"), wired.start_with_key("ben")
+    assert str(workshop.environment) in command_of(anna.pid)
+    anna.say("anybody?")
+    wired.wait_for(lambda: ben.texts() == ["anybody?"], "ben reads anna")
+    ben.say("here")
+    wired.wait_for(lambda: anna.texts() == ["anybody?", "here"], "anna reads ben")
+    assert anna.names("alive") == {"anna", "ben"}
+    for other in (eve, dora):
+        assert (other.names("alive"), other.texts()) == ({other.name}, [])
+        assert wired.host_of("anna") not in other.said()
+        assert wired.host_of(other.name) not in anna.said()
 
 
 def test_an_sdist_installs_whole(workshop: Workshop) -> None:

@@ -68,10 +68,17 @@ def test_beyond_loopback_with_a_key(lab: Lab) -> None:
     """The key keeps others out."""
     data = lab.home / "anna"
     assert lab.run("gossipchat", "keygen", "--write", "--data", str(data)).status == 0
-    node = Node(lab, "anna", (*NO_FACES, "--advertise", f"{lab.host}:7946"))
+    silent = ("--discover", "no")  # a beacon would leave this machine
+    node = Node(lab, "anna", (*NO_FACES, *silent, "--advertise", f"{lab.host}:7946"))
     node.listen = "0.0.0.0:0"
     node.begin()
     node.wait_until_up()
+
+
+def test_discovery_without_a_key(lab: Lab) -> None:
+    """Anybody on the LAN would be taken in."""
+    options = ("--listen", f"{lab.host}:0", "--discover", "yes")
+    assert_refused(start_badly(lab, *options), "discover", "keygen")
 
 
 def test_a_folder_below_a_file(lab: Lab) -> None:

@@ -1,0 +1,24 @@
+# One node; compose.yaml runs three.
+#
+#   docker build -t gossipchat .
+#   docker run --rm -v chat:/data gossipchat keygen --write
+#   docker run -d -v chat:/data --network host gossipchat
+
+FROM docker.io/library/python:3.13-slim AS build
+COPY . /src
+RUN python3 -m venv /opt/gossipchat \
+    && /opt/gossipchat/bin/pip install --no-cache-dir -c /src/requirements/test.txt /src
+
+FROM docker.io/library/python:3.13-slim
+COPY --from=build /opt/gossipchat /opt/gossipchat
+ENV PATH=/opt/gossipchat/bin:$PATH GOSSIPCHAT_DATA=/data
+# Python's own library comes uncompiled here, and each start would compile it again.
+RUN python3 -m compileall -q /usr/local/lib \
+    && useradd --uid 7946 --home-dir /data --no-create-home gossipchat \
+    && install -d -o gossipchat -g gossipchat -m 700 /data
+USER 7946
+VOLUME /data
+EXPOSE 7946/tcp 7946/udp
+HEALTHCHECK CMD ["gossipchat", "status"]
+ENTRYPOINT ["gossipchat"]
+CMD ["node", "--listen", "0.0.0.0:7946"]

@@ -1,0 +1,51 @@
+# Three nodes with one key, each with a volume of its own.
+#
+#   docker compose up -d
+#   docker compose exec anna gossipchat chat
+#   docker compose kill bert        # and later: docker compose start bert
+
+x-node: &node
+  build: .
+  depends_on:
+    key:
+      condition: service_completed_successfully
+  restart: unless-stopped
+  read_only: true
+  tmpfs: [/tmp]
+  cap_drop: [ALL]
+  security_opt: [no-new-privileges]
+
+services:
+  # Makes the key at the first start, and gives it to each node that has none.
+  key:
+    build: .
+    user: root
+    network_mode: none
+    volumes: ["anna:/nodes/anna", "bert:/nodes/bert", "clara:/nodes/clara"]
+    entrypoint: [sh, -ec]
+    command:
+      - |
+        ls /nodes/*/keyring.json 2>/dev/null || gossipchat keygen --write --data /nodes/anna
+        set -- /nodes/*/keyring.json
+        for node in /nodes/*; do
+          [ -e $$node/keyring.json ] || cp $$1 $$node
+          chown gossipchat: $$node $$node/keyring.json
+        done
+
+  anna:
+    <<: *node
+    command: node --listen 0.0.0.0:7946 --name anna --nick anna --seed bert:7946
+    volumes: ["anna:/data"]
+  bert:
+    <<: *node
+    command: node --listen 0.0.0.0:7946 --name bert --nick bert --seed clara:7946
+    volumes: ["bert:/data"]
+  clara:
+    <<: *node
+    command: node --listen 0.0.0.0:7946 --name clara --nick clara --seed anna:7946
+    volumes: ["clara:/data"]
+
+volumes:
+  anna:
+  bert:
+  clara:
