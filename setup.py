@@ -53,6 +53,8 @@ setup(
         "cryptography>=50",
         "PyNaCl>=1.6",
         "click>=8.1",
+        "h11>=0.16",
+        "prometheus_client>=0.26",
         "urwid>=5.3,<6",
     ],
     extras_require={"bench": ["matplotlib>=3.9"]},

@@ -16,6 +16,7 @@ import asyncio
 from base64 import b64decode, b64encode
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from importlib import import_module
 from inspect import isawaitable
 from itertools import count
 from pathlib import Path
@@ -25,6 +26,7 @@ from msgspec import Struct
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
+from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -209,8 +211,9 @@ class Cluster:
                 self._keyring,
             )
             member.open(listen, advertise)
+            store = None if settings.no_chat else member.store
             self._membership = NodeMembership(
-                self._reactor, member.peer, member.driver, wall_ms
+                self._reactor, member.peer, member.driver, wall_ms, store
             )
             self._membership.watch_events(self._events.tell)
             member.start()
@@ -325,6 +328,18 @@ class Cluster:
     def status(self) -> Deferred[NodeStatus]:
         """How this member is doing: whom it can't reach, and what is wrong."""
         return self.membership.status()
+
+    @public
+    def metrics(self) -> Deferred[str]:
+        """
+        The same in Prometheus' text format, as a node's ``--metrics`` has it. All names
+        begin with ``gossipchat_``, so it can follow what the program itself serves.
+        """
+        membership, pool = self.membership, self._reactor.getThreadPool()
+        # the first import takes a tenth of a second
+        module = "gossipchat.node.metrics"
+        loaded = deferToThreadPool(self._reactor, pool, import_module, module)
+        return loaded.addCallback(lambda _: membership.metrics())
 
     @public
     def subscribe(self, watcher: Callable[[Change], None]) -> Stop:

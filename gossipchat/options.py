@@ -73,11 +73,18 @@ def makeService(options: Options) -> IService:
         take_over = irc_faces[0].take_over if irc_faces else None
         return WebFace(node, settings.web, settings.data, reactor, irc=take_over)
 
+    def metrics_face(node: IChatNode) -> IService:
+        from gossipchat.faces.metrics import MetricsFace
+
+        return MetricsFace(node, settings.metrics, settings.data, reactor)
+
     faces: list[Callable[[IChatNode], IService]] = [socket_face]
     if settings.irc != "none" and not settings.no_chat:
         faces.append(irc_face)
     if settings.web != "none" and not settings.no_chat:
         faces.append(web_face)
+    if settings.metrics != "none":
+        faces.append(metrics_face)
     return NodeService(settings, reactor, faces, options.read, options.parent)
 
 
@@ -122,6 +129,8 @@ class Options(usage.Options):
          " or a free port, on this machine alone]"],
         ["web", None, None, "Where browsers find the page, or none. [default: tcp:8080,"
          " or a free port, on this machine alone]"],
+        ["metrics", None, None, "Where /metrics, /livez and /readyz are served, such as"
+         " tcp:9746. [default: none]"],
         ["socket-group", None, None, "A group whose members may use this node as its"
          " own user does."],
         ["log-level", None, None, "debug, info, warn or error. [default: info]"],
@@ -354,6 +363,7 @@ READERS: Mapping[str, Callable[[str, object], Any]] = {
     "nick": _text,
     "irc": _endpoint,
     "web": _endpoint,
+    "metrics": _endpoint,
     "socket-group": _text,
     "event-handler": _handlers,
     "log-level": lambda name, value: log_level(_text(name, value)),

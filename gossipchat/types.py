@@ -4,6 +4,7 @@ What things are called: members, addresses, authors, feeds, entries, rooms.
 
 import ipaddress
 import unicodedata
+from bisect import bisect_left
 from functools import lru_cache
 from typing import NamedTuple, NewType
 
@@ -230,3 +231,21 @@ def log_level(text: str) -> str:
     if level not in LOG_LEVELS:
         raise UsageError(f"{text!r} is no log level; there are {', '.join(LOG_LEVELS)}")
     return level
+
+
+DURATION_BOUNDS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0)
+
+
+class Durations(NamedTuple):
+    """A histogram of how long something took."""
+
+    counts: tuple[int, ...] = (0,) * (len(DURATION_BOUNDS) + 1)
+    """How many fell into the span up to each of ``DURATION_BOUNDS``, and beyond."""
+    seconds: float = 0.0
+    """The sum of all."""
+
+    def plus(self, seconds: float) -> "Durations":
+        """With one more."""
+        counts = list(self.counts)
+        counts[bisect_left(DURATION_BOUNDS, seconds)] += 1
+        return Durations(tuple(counts), self.seconds + seconds)

@@ -41,6 +41,7 @@ from gossipchat.node.api import (
 )
 from gossipchat.node.invitations import Invitations
 from gossipchat.node.log_output import LogOutput
+from gossipchat.node.metrics import StatusMetrics
 from gossipchat.node.muted import MutedPlaces
 from gossipchat.node.read_marks import ReadMarks
 from gossipchat.node.settings import NO_FOLDER, NodeSettings
@@ -651,6 +652,10 @@ class FakeNode(FakeLines, FakeMembers, FakeUsers):
     def info(self) -> dict[str, object]:
         """See ``IChatNode``."""
         return {"agent": {"name": self.name}}
+
+    def metrics(self) -> Deferred[str]:
+        """See ``IChatNode``."""
+        return self.status().addCallback(lambda now: StatusMetrics(now, True).text())
 
     def join_any(self, seeds: Sequence[str]) -> Deferred[int]:
         """See ``IChatNode``: all answer but those on port 1."""

@@ -110,6 +110,7 @@ def probe_acked(
             if entry.key is not None:
                 effects.append(RoundTrip(entry.key, entry.rtt))
         effects += state.diagnosis.answered_by_udp(entry.name)
+    state.probing.durations = state.probing.durations.plus(now - running.started)
     state.health.mend()
     return effects + _end_round(state, now)
 

@@ -34,7 +34,7 @@ from gossipchat.membership.serf.clock import LamportClock, RecentIntents
 from gossipchat.membership.serf.coordinates import Coordinates
 from gossipchat.membership.serf.user_events import UserEvents
 from gossipchat.membership.suspicion import LocalHealth
-from gossipchat.types import Address, AuthorKey, NodeName
+from gossipchat.types import Address, AuthorKey, Durations, NodeName
 from gossipchat.wire.frames import Heal
 from gossipchat.wire.memberlist import Alive, Dead, Suspect
 from gossipchat.wire.serf import Query
@@ -78,6 +78,8 @@ class Probing(Struct):
     """When it last did."""
     predecessor_missed: int = 0
     """How often in a row it did not."""
+    durations: Durations = Durations()
+    """From ping to ack, for those who watch this node."""
 
 
 class RelayedPing(Struct, frozen=True):

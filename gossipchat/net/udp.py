@@ -61,11 +61,12 @@ class Datagrams:
         if self._speaks_v6 and ":" not in host:
             host = f"::ffff:{host}"
         try:
-            self._socket.sendto(self._packets.pack(parts, crc), (host, to.port))
+            sent = self._socket.sendto(self._packets.pack(parts, crc), (host, to.port))
         except (OSError, OverflowError):  # OverflowError: a port above 65535
             self._counters["packets.unsent"] += 1
         else:
             self._counters["packets.sent"] += 1
+            self._counters["packet_bytes.sent"] += sent
 
     def drain(self) -> None:
         """Read and hand over all that has arrived by now."""
@@ -110,6 +111,7 @@ class Datagrams:
 
     def _received(self, datagram: bytes, where: tuple[Any, ...]) -> None:
         self._counters["packets.received"] += 1
+        self._counters["packet_bytes.received"] += len(datagram)
         source = Address(ip_address(where[0]) or where[0], where[1])
         try:
             opened = self._packets.unpack(datagram)

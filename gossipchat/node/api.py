@@ -50,6 +50,7 @@ from gossipchat.node.read_marks import ReadMarks
 from gossipchat.node.settings import is_loopback as is_loopback
 from gossipchat.store.reader import Conversation as Conversation
 from gossipchat.types import AuthorKey as AuthorKey
+from gossipchat.types import Durations
 from gossipchat.types import EntryId as EntryId
 from gossipchat.types import NodeName as NodeName
 from gossipchat.types import place_name as place_name
@@ -124,6 +125,17 @@ class NodeStatus(Struct, frozen=True):
     store_bytes: int = 0
     refused_name: NodeName | None = None
     """This node's own name, while another member has it; it goes on under another."""
+    is_leaving: bool = False
+    started_ms: int = 0
+    """Wall time of the start."""
+    health_score: int = 0
+    """How much this node doubts itself (Lifeguard); 0 is healthy."""
+    traffic: dict[str, int] = field(default_factory=dict)
+    """Packets, their bytes, streams and frames since the start, by name."""
+    probes: Durations = Durations()
+    """From ping to ack."""
+    commits: Durations = Durations()
+    """Until a batch of entries was on disk."""
 
     @property
     def links(self) -> int:
@@ -437,6 +449,9 @@ class IChatNode(IMembership):
 
     def status() -> Deferred[NodeStatus]:
         """How this node is doing."""
+
+    def metrics() -> Deferred[str]:
+        """The same in Prometheus' text format."""
 
     def watch_status(watcher: Callable[[NodeStatus], None]) -> Stop:
         """

@@ -58,6 +58,7 @@ from gossipchat.membership.events import (
     TagsAsked,
     UserEventHeard,
 )
+from gossipchat.membership.state import LeavePhase
 from gossipchat.node.api import (
     MOST_UNREAD,
     IChatNode,
@@ -104,6 +105,23 @@ MAX_QUERY_SECONDS = 3600.0
 KEY_OPERATIONS = ("list", "install", "use", "remove")
 
 
+FEEDS_AT_ONCE = 256
+"""Looked at in one turn of the reactor for ``status``: some 2 ms."""
+
+STORE_FAILS = "; until then what is said here is refused, and nothing of others is kept"
+TOO_MANY_AUTHORS = (
+    "more authors (or starts of them) than this node may know have spoken, and what"
+    " they say is not taken: raise max_authors, max_vouched and max_feeds in"
+    " [replication] of its --config FILE"
+)
+SILENCED = (
+    "so many copies of {} have run at once (more than {} branches of what it said) that"
+    " what it says is passed on no longer: give it a new identity"
+)
+MAX_SILENCED = 8
+"""So many are named."""
+
+
 @implementer(IMembership)
 class NodeMembership:
     """
@@ -111,6 +129,7 @@ class NodeMembership:
 
     Args:
         wall_ms: the machine's clock, in milliseconds since 1970.
+        store: where the log is kept, if it is; the status tells of that then.
     """
 
     def __init__(
@@ -119,18 +138,21 @@ class NodeMembership:
         peer: Peer,
         driver: Driver,
         wall_ms: Callable[[], int],
+        store: Store | None = None,
     ) -> None:
         self.key: AuthorKey = peer.membership.me.key
         self._reactor = reactor
         self._peer = peer
         self._driver = driver
         self._wall_ms = wall_ms
+        self._log_store = store
         self._asks = count(1)
         self._members: Watchers[Member] = Watchers()
         self._event_watchers: Watchers[UserEvent] = Watchers()
         self._events: deque[UserEvent] = deque(maxlen=MAX_EVENTS)
         self._troubles = Troubles(reactor.seconds)
         self._up_since = reactor.seconds()
+        self._started_ms = wall_ms()
         self._status_watch = StatusWatch(reactor, self.status)
 
     @property
@@ -203,17 +225,64 @@ class NodeMembership:
         """See ``IChatNode``."""
         return Deferred.fromCoroutine(self._look())
 
+    def metrics(self) -> Deferred[str]:
+        """See ``IChatNode``."""
+        from gossipchat.node.metrics import StatusMetrics
+
+        return self.status().addCallback(
+            lambda status: StatusMetrics(status, self._log_store is not None).text()
+        )
+
     def watch_status(self, watcher: Callable[[NodeStatus], None]) -> Stop:
         """See ``IChatNode``."""
         return self._status_watch.add(watcher)
 
     async def _look(self) -> NodeStatus:
-        return self._status()
+        store = self._log_store
+        if store is None:
+            return self._status()
+        behind = await self._behind()
+        try:
+            store_bytes = await _ask_store(
+                self._reactor, store, lambda reader: reader.bytes_on_disk()
+            )
+            store_ok = store.ok
+        except GossipChatError:
+            store_ok, store_bytes = False, 0
+        replication = self._peer.replication
+        return replace(
+            self._status(
+                *[store.failure + STORE_FAILS] * bool(store.failure),
+                *[TOO_MANY_AUTHORS] * replication.turned_away,
+                *map(self._silenced, replication.silenced[:MAX_SILENCED]),
+            ),
+            behind=behind,
+            store_ok=store_ok,
+            store_bytes=store_bytes,
+        )
+
+    async def _behind(self) -> dict[AuthorKey, int]:
+        """A few feeds a turn: a node that has just joined may lack thousands."""
+        behind: Counter[AuthorKey] = Counter()
+        feeds = self._peer.replication.offered()
+        for first in range(0, len(feeds), FEEDS_AT_ONCE):
+            if first:
+                await deferLater(self._reactor, 0)
+            some = feeds[first : first + FEEDS_AT_ONCE]
+            behind.update(self._peer.replication.behind(some))
+        return dict(behind)
+
+    def _silenced(self, author: AuthorKey) -> str:
+        if author == self.key:
+            return SILENCED.format("this node", MAX_BRANCHES)
+        name = self._peer.name_of(author) or f"the node {author.hex()[:8]}"
+        return SILENCED.format(name, MAX_BRANCHES)
 
     def _status(self, *troubles: str) -> NodeStatus:
         """What is known without the log; *troubles*: what else is wrong."""
         members = self._peer.membership.statuses()
         dead = [name for name, status in members.items() if status is Status.DEAD]
+        state = self._peer.membership.state
         return NodeStatus(
             members={**dict.fromkeys(Status, 0), **Counter(members.values())},
             cut=tuple(sorted(dead)),
@@ -223,6 +292,12 @@ class NodeMembership:
             uptime_s=self._reactor.seconds() - self._up_since,
             counts=dict(sorted(self._driver.counts.items())),
             refused_name=self._peer.membership.refused_name,
+            is_leaving=state.leave_phase is not LeavePhase.STAYING,
+            started_ms=self._started_ms,
+            health_score=state.health.score,
+            traffic=self._driver.traffic,
+            probes=state.probing.durations,
+            commits=self._driver.commits,
         )
 
     def _linked(self) -> tuple[NodeName, ...]:
@@ -314,12 +389,31 @@ class NodeMembership:
         self._troubles.note(happening)
         self._status_watch.happened()
         match happening:
-            case MemberChanged(member):
+            case MemberChanged(member, was):
+                if member.status is not was:
+                    self._driver.counts[f"members.{member.status.value}"] += 1
                 self._members.tell(member)
             case UserEventHeard(ltime, name, payload):
                 event = UserEvent(ltime, name, payload, self._wall_ms())
                 self._events.append(event)
                 self._event_watchers.tell(event)
+
+
+def _ask_store(
+    reactor: IReactorTime, store: Store, question: Callable[[Reader], Result]
+) -> Deferred[Result]:
+    """Ask the store; fires in the reactor's thread."""
+    fires: Deferred[Result] = Deferred()
+
+    def answered(outcome: Result | GossipChatError) -> None:
+        if isinstance(outcome, GossipChatError):
+            fires.errback(outcome)
+        else:
+            fires.callback(outcome)
+
+    threads = IReactorFromThreads(reactor)
+    store.ask(question, partial(threads.callFromThread, answered))
+    return fires
 
 
 def _check_timeout(timeout: float | None) -> None:
@@ -365,9 +459,6 @@ class MemberNode(NodeMembership):
         return self._leave()
 
 
-FEEDS_AT_ONCE = 256
-"""Looked at in one turn of the reactor for ``status``: some 2 ms."""
-
 MAX_PAGE = 10_000
 """The most lines that one question brings; who wants more asks again."""
 
@@ -379,19 +470,6 @@ PAGE_STALLED = 0.7
 
 PAGE_INTERVAL = 0.05
 """Seconds from one look at the page to the next."""
-
-STORE_FAILS = "; until then what is said here is refused, and nothing of others is kept"
-TOO_MANY_AUTHORS = (
-    "more authors (or starts of them) than this node may know have spoken, and what"
-    " they say is not taken: raise max_authors, max_vouched and max_feeds in"
-    " [replication] of its --config FILE"
-)
-SILENCED = (
-    "so many copies of {} have run at once (more than {} branches of what it said) that"
-    " what it says is passed on no longer: give it a new identity"
-)
-MAX_SILENCED = 8
-"""So many are named."""
 
 
 @implementer(IChatNode)
@@ -425,7 +503,7 @@ class ChatNode(MemberNode):
         self.read_marks = user.read_marks
         self._user = user
         self._sessions: list[UserSession] = []
-        self._store = store
+        self._store = self._log_store = store
         self._lines: Watchers[Line] = Watchers(self._tell_who_watches)
         self._users: Watchers[User] = Watchers()
         self._receipts: Watchers[ReceiptChanged] = Watchers(self._tell_who_watches)
@@ -680,44 +758,6 @@ class ChatNode(MemberNode):
         """See ``IChatNode``."""
         return self._peer.chat.directory.exact_place(author, nick)
 
-    # --- how it is ----------------------------------------------------------
-
-    async def _look(self) -> NodeStatus:
-        behind = await self._behind()
-        try:
-            store_bytes = await self._read(lambda reader: reader.bytes_on_disk())
-            store_ok = self._store.ok
-        except GossipChatError:
-            store_ok, store_bytes = False, 0
-        replication = self._peer.replication
-        return replace(
-            self._status(
-                *[self._store.failure + STORE_FAILS] * bool(self._store.failure),
-                *[TOO_MANY_AUTHORS] * replication.turned_away,
-                *map(self._silenced, replication.silenced[:MAX_SILENCED]),
-            ),
-            behind=behind,
-            store_ok=store_ok,
-            store_bytes=store_bytes,
-        )
-
-    async def _behind(self) -> dict[AuthorKey, int]:
-        """A few feeds a turn: a node that has just joined may lack thousands."""
-        behind: Counter[AuthorKey] = Counter()
-        feeds = self._peer.replication.offered()
-        for first in range(0, len(feeds), FEEDS_AT_ONCE):
-            if first:
-                await deferLater(self._reactor, 0)
-            some = feeds[first : first + FEEDS_AT_ONCE]
-            behind.update(self._peer.replication.behind(some))
-        return dict(behind)
-
-    def _silenced(self, author: AuthorKey) -> str:
-        if author == self.key:
-            return SILENCED.format("this node", MAX_BRANCHES)
-        name = self._peer.name_of(author) or f"the node {author.hex()[:8]}"
-        return SILENCED.format(name, MAX_BRANCHES)
-
     # --- what happens -------------------------------------------------------
 
     def happened(self, happening: object) -> None:
@@ -739,18 +779,7 @@ class ChatNode(MemberNode):
     # --- the store ----------------------------------------------------------
 
     def _read(self, question: Callable[[Reader], Result]) -> Deferred[Result]:
-        """Ask the store; fires in the reactor's thread."""
-        fires: Deferred[Result] = Deferred()
-
-        def answered(outcome: Result | GossipChatError) -> None:
-            if isinstance(outcome, GossipChatError):
-                fires.errback(outcome)
-            else:
-                fires.callback(outcome)
-
-        threads = IReactorFromThreads(self._reactor)
-        self._store.ask(question, partial(threads.callFromThread, answered))
-        return fires
+        return _ask_store(self._reactor, self._store, question)
 
     def _read_room(
         self,

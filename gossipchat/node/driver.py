@@ -41,7 +41,7 @@ from gossipchat.node.member_file import MemberFile
 from gossipchat.peer import Effect, Event, Peer
 from gossipchat.replication import events as replication
 from gossipchat.store.store import Store
-from gossipchat.types import EntryId
+from gossipchat.types import Durations, EntryId
 from gossipchat.wire.memberlist import Message
 
 log = Logger()
@@ -133,6 +133,8 @@ class Driver:
         self._askers: dict[Hashable, Asker] = {}
         self._logged: set[tuple[str, type, type | None]] = set()
         self.counts: Counter[str] = Counter()
+        self.commits = Durations()
+        """From handing a batch to the store until it is on disk."""
 
     def connect(
         self,
@@ -216,6 +218,11 @@ class Driver:
     def has_keys(self) -> bool:
         """Whether there is a key ring that could be changed."""
         return self._keys.has_keys
+
+    @property
+    def traffic(self) -> dict[str, int]:
+        """What the transport has counted, by name."""
+        return dict(self._transport.counters)
 
     def settled(self) -> Deferred[None]:
         """Fires when all that was said until now is answered (or SETTLING is over)."""
@@ -417,17 +424,22 @@ class Driver:
         if gap > STALL and due >= self._awake_since:
             self._awake_since = now
             self.counts["stalls"] += 1
+            self.counts["stalls.ms"] += round(gap * 1000)
             self._transport.drain_udp()
             self.feed(Stalled(gap))
 
     # disk and network, whose answers are events
 
     def _persist(self, batch: chat.Persist) -> None:
+        began = self._reactor.seconds()
+
         def done(outcome: chat.Persisted | GossipChatError) -> None:
             if isinstance(outcome, GossipChatError):
                 failed = chat.PersistFailed(batch.number, str(outcome))
                 self.feed_from_thread(failed)
             else:
+                # in the writer's thread, and in no other
+                self.commits = self.commits.plus(self._reactor.seconds() - began)
                 self.feed_from_thread(outcome)
 
         self._store.persist(batch, done)

@@ -173,6 +173,7 @@ class NodeService(Service):
         name, where = self.node.name, self._member.address
         others = {"api": self._settings.data / SOCKET, **self.node.faces}
         others.pop("socket", None)
+        others.pop("metrics", None)  # the line keeps its form; `status` has it
         places = " ".join(f"{face}={place}" for face, place in sorted(others.items()))
         say_up(f"gossipchat up: {name} {where} {places}")
         self._launch.succeeded()

@@ -180,6 +180,10 @@ class NodeSettings:
     machine alone unless it says ``interface=``; or ``none``. Left out: port 8080, or a
     free one."""
 
+    metrics: str = "none"
+    """Where /metrics, /livez and /readyz are served (``tcp:9746``), on this machine
+    alone unless it says ``interface=``."""
+
     socket_group: str | None = None
     """A group, by name or number, whose members may do all that the command can."""
 

@@ -10,6 +10,7 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.python.failure import Failure
 
 from gossipchat.node.api import NodeStatus, Stop
+from gossipchat.types import Durations
 
 LOOK_EVERY = 1.0
 """Seconds from one look to the next, while somebody watches."""
@@ -86,4 +87,14 @@ class StatusWatch:
 
 def _for_people(status: NodeStatus) -> NodeStatus:
     """*status* without what changes all the time."""
-    return replace(status, uptime_s=0.0, counts={}, entries=0, store_bytes=0)
+    return replace(
+        status,
+        uptime_s=0.0,
+        counts={},
+        entries=0,
+        store_bytes=0,
+        health_score=0,
+        traffic={},
+        probes=Durations(),
+        commits=Durations(),
+    )

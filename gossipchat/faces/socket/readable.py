@@ -271,6 +271,8 @@ def status_lines(status: Object) -> list[str]:
     ]
     names = {"web": "page", "irc": "IRC"}
     rows += [(names[one], status["faces"][one]) for one in names]
+    if "metrics" in status["faces"]:
+        rows.append(("metrics", status["faces"]["metrics"]))
     if status["cut"]:
         rows.append(("cut off", f"from {', '.join(status['cut'])}"))
     if status["whole"]:
