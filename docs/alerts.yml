@@ -21,8 +21,9 @@ groups:
           summary: "{{ $labels.instance }} sees {{ $value }} alive, but more nodes run"
           description: "The network is cut, or a node has other seeds or another key."
 
+      # The median: a scrape may see entries that are just on their way, or being tried again.
       - alert: GossipchatEntriesMissing
-        expr: gossipchat_entries_missing > 0
+        expr: quantile_over_time(0.5, gossipchat_entries_missing[3m]) > 0
         for: 10m
         labels: {severity: warning}
         annotations:

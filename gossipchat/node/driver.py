@@ -55,6 +55,9 @@ SETTLING = 2.0
 REVEAL_AGAIN_MS = 60_000
 """After the disk has failed, what is due is looked for again after this time."""
 
+DISK_LOGGED_EVERY = 600.0
+"""Seconds until a disk that fails is logged again."""
+
 FROM_NETWORK = (
     membership.PacketReceived,
     membership.StreamReceived,
@@ -130,6 +133,7 @@ class Driver:
         self._stopped = False
         self._timers: set[IDelayedCall] = set()
         self._awake_since = 0.0
+        self._disk_logged = float("-inf")
         self._askers: dict[Hashable, Asker] = {}
         self._logged: set[tuple[str, type, type | None]] = set()
         self.counts: Counter[str] = Counter()
@@ -437,6 +441,9 @@ class Driver:
             if isinstance(outcome, GossipChatError):
                 failed = chat.PersistFailed(batch.number, str(outcome))
                 self.feed_from_thread(failed)
+                if began - self._disk_logged >= DISK_LOGGED_EVERY:
+                    self._disk_logged = began
+                    log.error("nothing can be kept: {why}", why=str(outcome))
             else:
                 # in the writer's thread, and in no other
                 self.commits = self.commits.plus(self._reactor.seconds() - began)

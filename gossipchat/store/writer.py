@@ -13,6 +13,7 @@ write-ahead log ("WAL") folded into the database before it gets long.
 
 from __future__ import annotations
 
+import os
 import sqlite3
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -45,6 +46,10 @@ MAX_GROUP = 1024
 
 PROBE_SECONDS = 5.0
 """After a failure, with nothing to write, the disk is tried this often."""
+
+ROOM_BYTES = 64 * 1024
+"""A failure is over only with so much free: on a full disk a small write still works
+now and then, and health checks would go up and down with it."""
 
 REST_SECONDS = 1.0
 """After so long without writing, the words of the last few entries are indexed."""
@@ -213,7 +218,8 @@ class Writer:
                     repair.note_damage(self.database)
             self.note_failure(problem)
             raise
-        self.failure = ""
+        if self.failure and _has_room(self._path):
+            self.failure = ""
         self.tables.commit()
         self._overdue.clear()
         written_bytes = self.tables.written_bytes - written_bytes
@@ -339,6 +345,16 @@ class Writer:
         """
         row = self.database.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
         return bool(row[0] == 0)
+
+
+def _has_room(path: Path) -> bool:
+    """Whether the disk of *path* has ``ROOM_BYTES`` for this user, or does not tell."""
+    try:
+        disk = os.statvfs(path)
+    except OSError:
+        return True
+    free = disk.f_bavail if os.geteuid() else disk.f_bfree
+    return not disk.f_blocks or free * disk.f_frsize >= ROOM_BYTES
 
 
 def _probe(writer: Writer) -> None:

@@ -199,7 +199,7 @@ def test_a_flood_of_nonsense_fires_its_alert_and_one_of_talk_none(
     seen.record(1, nonsense)  # a burst is no flood
     seen.record(5, talk)
     until_whole(lab, nodes)
-    seen.record(1)
+    seen.record(4)
     seen.fire()
     seen.record(7, lambda: [flood() for flood in (nonsense, talk)])
     seen.fire(Flooded=[bert])
@@ -227,14 +227,16 @@ def test_a_full_disk_fires_two_alerts_for_that_node_alone(
         lab.wait_for(lambda: metric(bert, "entries_missing"), "bert lacks it", 90)
         seen.record(3)
         seen.fire(StoreFailing=[bert])
-        seen.record(9)
+        seen.record(11)
         seen.fire(StoreFailing=[bert], EntriesMissing=[bert])
         assert [get(one, "/readyz")[0] for one in nodes] == [200, 503]
         assert get(bert, "/livez")[0] == 200
         assert "disk" in bert.asked("status", "--check").last_line
+        lab.wait_through(lambda: not metric(bert, "store_up"), "it stays down", 6)
+        assert bert.said().count("[error] nothing can be kept: the disk") == 1
         filler.unlink()
         until_whole(lab, nodes)
-        seen.record(1)
+        seen.record(4)
         seen.fire()
         assert get(bert, "/readyz")[0] == 200
     seen.check()
