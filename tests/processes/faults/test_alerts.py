@@ -16,7 +16,12 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred
 
+from gossipchat.faces.metrics import MetricsFace
+from gossipchat.node.api import NodeStatus
+from tests.fakes import FakeNode
 from tests.processes.lab import Lab, Node
 from tests.processes.lab.waiting import pause
 from tests.processes.lab.wires import OPEN, WiredLab
@@ -283,6 +288,17 @@ def test_strangers_keep_no_probe_out(lab: Lab) -> None:
         assert get(anna, "/metrics", "POST")[0] == 405
         assert get(anna, "/")[0] == 404
         assert anna.stop() == 0
+
+
+def test_a_node_that_leaves_is_not_ready() -> None:
+    class Leaving(FakeNode):
+        def status(self) -> Deferred[NodeStatus]:
+            return super().status().addCallback(replace, is_leaving=True)
+
+    face, answers = MetricsFace(Leaving(), "tcp:0", DOCS, None), list[object]()
+    for path in (b"/readyz", b"/livez"):
+        Deferred.fromCoroutine(face.answer(b"GET", path)).addBoth(answers.append)
+    assert answers == [(503, "this node is leaving\n"), (200, "ok\n")]
 
 
 def test_what_is_off_is_not_imported(lab: Lab) -> None:
