@@ -78,7 +78,7 @@ from gossipchat.membership.state import (
     ProcessTest,
     RelayedPing,
 )
-from gossipchat.types import Address, AuthorKey, NodeName
+from gossipchat.types import Address, AuthorKey, Durations, NodeName
 from gossipchat.wire.datagrams import DatagramReceived
 from gossipchat.wire.frames import (
     Claims,
@@ -151,6 +151,21 @@ class Membership:
     def refused_name(self) -> NodeName | None:
         """Its own name, while another member has that."""
         return self.state.names.wanted
+
+    @property
+    def is_leaving(self) -> bool:
+        """Whether this node has begun to say goodbye."""
+        return self.state.leave_phase is not LeavePhase.STAYING
+
+    @property
+    def health_score(self) -> int:
+        """See ``LocalHealth``."""
+        return self.state.health.score
+
+    @property
+    def probe_durations(self) -> Durations:
+        """From ping to ack, since the start."""
+        return self.state.probing.durations
 
     def members(self) -> list[Member]:
         """All that are known or remembered, this node included, sorted by name."""

@@ -58,7 +58,6 @@ from gossipchat.membership.events import (
     TagsAsked,
     UserEventHeard,
 )
-from gossipchat.membership.state import LeavePhase
 from gossipchat.node.api import (
     MOST_UNREAD,
     IChatNode,
@@ -282,7 +281,6 @@ class NodeMembership:
         """What is known without the log; *troubles*: what else is wrong."""
         members = self._peer.membership.statuses()
         dead = [name for name, status in members.items() if status is Status.DEAD]
-        state = self._peer.membership.state
         return NodeStatus(
             members={**dict.fromkeys(Status, 0), **Counter(members.values())},
             cut=tuple(sorted(dead)),
@@ -292,11 +290,11 @@ class NodeMembership:
             uptime_s=self._reactor.seconds() - self._up_since,
             counts=dict(sorted(self._driver.counts.items())),
             refused_name=self._peer.membership.refused_name,
-            is_leaving=state.leave_phase is not LeavePhase.STAYING,
+            is_leaving=self._peer.membership.is_leaving,
             started_ms=self._started_ms,
-            health_score=state.health.score,
+            health_score=self._peer.membership.health_score,
             traffic=self._driver.traffic,
-            probes=state.probing.durations,
+            probes=self._peer.membership.probe_durations,
             commits=self._driver.commits,
         )
 

@@ -27,7 +27,7 @@ from gossipchat.node.chat_node import (
 from gossipchat.node.user_files import UserFiles
 from gossipchat.node.watchers import Watchers
 from gossipchat.replication.events import Hole, PageWanted
-from gossipchat.types import AuthorKey, FeedId, NodeName
+from gossipchat.types import AuthorKey, Durations, FeedId, NodeName
 
 FEED = FeedId(AuthorKey(b"a" * 32), 7)
 OTHER = FeedId(AuthorKey(b"b" * 32), 7)
@@ -54,6 +54,9 @@ def chat_node(
         me=SimpleNamespace(name=NodeName("me"), key=AUTHOR),
         name=NodeName("me"),
         refused_name=None,
+        is_leaving=False,
+        health_score=0,
+        probe_durations=Durations(),
         statuses=lambda: {NodeName("me"): Status.ALIVE, **dead},
     )
     chat = SimpleNamespace(receipts=SimpleNamespace(), directory=None)
@@ -205,7 +208,12 @@ class Fetching:
             silenced=[AUTHOR],
         )
         self.reactor = Reactor()
-        driver = SimpleNamespace(feed=lambda event: None, counts=Counter(stalls=1))
+        driver = SimpleNamespace(
+            feed=lambda event: None,
+            counts=Counter(stalls=1),
+            traffic={},
+            commits=Durations(),
+        )
         node = chat_node(self.reactor, replication, driver, Store())
         node.status().addCallback(self.told.append)
 
