@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from gossipchat.log.document import Document
 from gossipchat.log.run import Run
-from gossipchat.types import Address, AuthorKey, FeedId, NodeName
+from gossipchat.types import Address, AuthorKey, EntryId, FeedId, NodeName
 from gossipchat.wire.frames import MembershipFrame
 
 What = TypeVar("What")
@@ -217,6 +217,12 @@ class PublishDocuments(Struct, frozen=True):
     """Documents of local users, each in the place of an older one: let them travel."""
 
     documents: tuple[Document, ...]
+
+
+class EntryWanted(Struct, frozen=True):
+    """Lines can't be read without the entry *id*: ask for it before all else."""
+
+    id: EntryId
 
 
 class Kept(Struct, frozen=True):

@@ -28,6 +28,7 @@ from gossipchat.chat.machine import Chat
 from gossipchat.effects import (
     Count,
     DocumentsReceived,
+    EntryWanted,
     Kept,
     LeaveAsked,
     LinkLost,
@@ -169,6 +170,9 @@ class Peer:
                 return [SendPacket(member.address, (encode(own),))]
             case Publish() | PublishDocuments() | Kept() | NotKept():
                 return self._tell_replication(effect, moment)
+            case EntryWanted(id):
+                hole = replication.Hole(id.feed, id.seq, id.seq)
+                return self._tell_replication(replication.PageWanted((hole,)), moment)
             case RunsArrived() | DocumentsReceived():
                 return self._tell_chat(effect, moment)
             case Rename():

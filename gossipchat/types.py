@@ -17,7 +17,7 @@ AuthorKey = NewType("AuthorKey", bytes)
 """A node's identity: its Ed25519 public key, 32 bytes. In text, 64 hex digits."""
 
 RoomName = NewType("RoomName", str)
-"""A room's canonical name, with its ``#``: made by :func:`room_name` only."""
+"""A room's canonical name, with its ``#``, ``&`` or ``@``: see :func:`place_name`."""
 
 _UNSEEN = ("Cc", "Cf", "Cs", "Zl", "Zp", "Zs")
 """Categories of spaces, controls and marks of format."""
@@ -35,6 +35,7 @@ _BLANK = frozenset(
 Default_Ignorable_Code_Point that are not ``_UNSEEN`` anyway, and blank symbols."""
 
 MAX_ROOM_CHARACTERS = 64
+MAX_NEW_PRIVATE_ROOM_CHARACTERS = 48
 MAX_PRIVATE_CHARACTERS = 200
 MAX_EPOCH = 2**64 - 1
 
@@ -175,6 +176,8 @@ def room_name(text: str) -> RoomName:
     NFC, case-folded, 1 to 64 characters without comma or anything invisible. Raises
     UsageError otherwise.
     """
+    if text.startswith("&"):
+        raise UsageError(f"{written_out(text)} is a private room, not an open one")
     if len(text) > 4 * MAX_ROOM_CHARACTERS:
         return _folded_room(text)  # nothing long is remembered
     return _known_room(text)
@@ -199,6 +202,29 @@ def _known_room(text: str) -> RoomName:
     return _folded_room(text)
 
 
+def any_room_name(text: str) -> RoomName:
+    """The same of an open room, or with ``&`` in front of a private one."""
+    if text.startswith("&"):
+        return RoomName("&" + room_name("#" + text[1:])[1:])
+    return room_name(text)
+
+
+def new_private_room(text: str) -> RoomName:
+    """
+    ``&family``, for ``family`` too. Raises UsageError unless ``~abcd`` can be put
+    behind it, by which two of one name are told apart.
+    """
+    if text.startswith("#"):
+        raise UsageError(f"{text} is an open room, and can't become private")
+    name = any_room_name("&" + text.removeprefix("&"))
+    if "~" in name or len(name[1:]) > MAX_NEW_PRIVATE_ROOM_CHARACTERS:
+        most = MAX_NEW_PRIVATE_ROOM_CHARACTERS
+        raise UsageError(
+            f"{name}: a private room's name has 1 to {most} characters, no ~"
+        )
+    return name
+
+
 def private_name(text: str) -> RoomName:
     """
     The canonical name of a private conversation: ``@bob``, or ``@bob@node``.
@@ -217,7 +243,7 @@ def private_name(text: str) -> RoomName:
 
 def place_name(text: str) -> RoomName:
     """A room's canonical name, or with ``@`` in front a private conversation's."""
-    return private_name(text) if text.startswith("@") else room_name(text)
+    return private_name(text) if text.startswith("@") else any_room_name(text)
 
 
 LOG_LEVELS = {"debug": 7, "info": 6, "warn": 4, "error": 3, "critical": 2}

@@ -29,10 +29,12 @@ from gossipchat.node.api import (
     ISession,
     KeysOutcome,
     NodeStatus,
+    PrivateRoom,
     QueryEnd,
     QueryReply,
     Reachability,
     Room,
+    RoomMember,
     RoomRules,
     Stop,
     Unread,
@@ -125,6 +127,36 @@ class FakeLines(FakeSelf):
     def invitations(self, user: UserId) -> list[str]:
         """See ``IChatNode``."""
         return []
+
+    def make_private_room(self, name: str, nick: str | None) -> Deferred[str]:
+        """See ``IChatNode``: private rooms are tested with real nodes."""
+        return fail(Refused("this node has no key for private rooms"))
+
+    def private_rooms(self, account: str) -> list[str]:
+        """See ``IChatNode``."""
+        return []
+
+    def private_room(self, room: str, account: str) -> PrivateRoom | None:
+        """See ``IChatNode``."""
+        return None
+
+    def room_member(self, room: str, account: str, who: str) -> RoomMember:
+        """See ``IChatNode``."""
+        raise Refused(f"you are no member of {room}")
+
+    def may_read(self, room: str | None, account: str) -> bool:
+        """See ``IChatNode``."""
+        return not (room or "").startswith("&")
+
+    def watch_private_rooms(self, watcher: Callable[[str], None]) -> Stop:
+        """See ``IChatNode``."""
+        return lambda: None
+
+    def topic(self, room: str) -> Deferred[str]:
+        """See ``IChatNode``."""
+        return self.rooms().addCallback(
+            lambda rooms: next((one.topic for one in rooms if one.name == room), "")
+        )
 
     def line(self, target: EntryId) -> Deferred[Line | None]:
         """See ``IChatNode``."""

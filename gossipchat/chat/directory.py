@@ -161,7 +161,7 @@ class Directory:
             return place
         users = self._nicks.get(folded(nick), ())
         meant = [author for author in users if marked(nick, author) == shown]
-        return RoomName(f"@{nick}@{self._name(meant[0])}") if len(meant) == 1 else place
+        return RoomName(f"@{nick}@{self.name(meant[0])}") if len(meant) == 1 else place
 
     def exact_place(self, author: AuthorKey, nick: str) -> RoomName | None:
         """``@NICK@NODE`` for *nick* at *author*; None: no other node has that nick."""
@@ -169,7 +169,7 @@ class Directory:
         others = (one for one in users if one != author and not self._is_replaced(one))
         if not any(others) or self._is_replaced(author):
             return None
-        return RoomName(f"@{folded(nick)}@{folded(self._name(author))}")
+        return RoomName(f"@{folded(nick)}@{folded(self.name(author))}")
 
     def find(self, place: RoomName) -> Addressee:
         """
@@ -181,7 +181,7 @@ class Directory:
         nick, _, node = place[1:].partition("@")
         found = self._nodes(node) if node else self._called(nick)
         if len(found) > 1:
-            ways = sorted(f"@{nick}@{self._name(author)}" for author in found)
+            ways = sorted(f"@{nick}@{self.name(author)}" for author in found)
             listed = ", ".join(ways[:8])
             raise Refused(f"{place} could be several: write one of {listed}")
         if not found:
@@ -200,7 +200,7 @@ class Directory:
 
     def _has_new_key(self, author: AuthorKey) -> bool:
         """Whether somebody else had the name of *author* before."""
-        name, (since, _) = folded(self._name(author)), self._openings[author]
+        name, (since, _) = folded(self.name(author)), self._openings[author]
         return any(
             hlc < since and folded(opening.name) == name and self._is_replaced(one)
             for one, (hlc, opening) in self._openings.items()
@@ -246,7 +246,12 @@ class Directory:
         named = [self._named[one] for one in self._named if folded(one) == wanted]
         return list(dict.fromkeys(named))
 
-    def _name(self, author: AuthorKey) -> str:
+    def owner(self, author: AuthorKey) -> str:
+        """The nick with which the node *author* was started; empty: it is unknown."""
+        return self._openings[author][1].nick if author in self._openings else ""
+
+    def name(self, author: AuthorKey) -> str:
+        """What the node *author* is called; its key begins so if that is unknown."""
         for name, key in reversed(self._named.items()):
             if key == author:
                 return name

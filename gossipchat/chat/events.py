@@ -6,13 +6,17 @@ What it says to replication, and hears from the others, is in ``gossipchat.effec
 
 from __future__ import annotations
 
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable, Iterable, Mapping
+from typing import NamedTuple
 
 from msgspec import Struct
 
+from gossipchat.chat.room_members import HashChain, HeldSpan
+from gossipchat.chat.rules import RuleEntry, UserId, as_word, named
 from gossipchat.effects import (
     Count,
     DocumentsReceived,
+    EntryWanted,
     Kept,
     LeaveAsked,
     MemberForgotten,
@@ -28,7 +32,7 @@ from gossipchat.effects import (
     TimerFired,
 )
 from gossipchat.log.run import Run
-from gossipchat.types import AuthorKey, EntryId, NodeName, Reference, RoomName
+from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, Reference, RoomName
 from gossipchat.wire.datagrams import DatagramReceived, SendDatagram
 
 # --- what people see ----------------------------------------------------------
@@ -98,6 +102,44 @@ class User(Struct, frozen=True):
     """As on IRC: ``i`` is invisible to searches, ``o`` their node's operator."""
 
 
+class RoomMember(Struct, frozen=True):
+    """Somebody who can read a private room."""
+
+    id: UserId
+    nick: str
+    node: NodeName
+    founder: bool
+    operator: bool
+    joined: bool
+    """They have taken the invitation; their node can read the room either way."""
+
+    @property
+    def who(self) -> str:
+        """A word that means this user and no other, wherever a nick is asked for."""
+        return as_word(named(self.nick, self.id))
+
+
+class PrivateRoom(Struct, frozen=True):
+    """A private room as one user of this node sees it."""
+
+    name: RoomName
+    id: bytes
+    state: str
+    """``invited``, ``joined``, ``left`` or ``removed``."""
+    invited_by: RoomMember
+    members: tuple[RoomMember, ...] = ()
+    """None are told to who is none."""
+    not_invited: tuple[RoomMember, ...] = ()
+    not_removed: tuple[RoomMember, ...] = ()
+    """Of whom that was tried by somebody who had lost the right: it can be repeated."""
+
+
+class PrivateRoomChanged(Struct, frozen=True):
+    """In ``Notify``: the members of *room* may be others, or one has joined."""
+
+    room: RoomName
+
+
 class Receipt(Struct, frozen=True):
     """Who has an entry on disk, as the members say themselves."""
 
@@ -129,6 +171,8 @@ class ReceiptChanged(Struct, frozen=True):
 
     id: EntryId
     receipt: Receipt
+    room: RoomName | None = None
+    """The private room whose lines it is about; None: all other lines."""
 
 
 # --- what the store keeps -----------------------------------------------------
@@ -156,6 +200,15 @@ class Row(Struct, frozen=True):
     """Not shown before our clock and the neighbours' say this; None: shown at once."""
 
 
+class RoomRecord(NamedTuple):
+    """A change or a key of a private room: it is kept when its run is not."""
+
+    id: EntryId
+    """As it was signed, whatever branch it is in."""
+    kind: str
+    body: bytes
+
+
 class StoredRun(Struct, frozen=True):
     """A run with a row for each of its entries, in order."""
 
@@ -163,6 +216,7 @@ class StoredRun(Struct, frozen=True):
     tip: bytes
     """The hash of its last entry, 32 bytes."""
     rows: tuple[Row, ...]
+    records: tuple[RoomRecord, ...] = ()
 
 
 # --- events -------------------------------------------------------------------
@@ -177,7 +231,8 @@ class SayAsked(Struct, frozen=True):
     *target*: what an ``edit``, ``redact`` or ``react`` is about; whoever asks has
     made sure that it is there and may be treated so. *peer*: in a private
     conversation, the node at its other end, when it is known to whoever asks.
-    *tags*: see ``Line``.
+    *tags*: see ``Line``. *topic*: of a private room, for who is invited to it.
+    *account*: of who speaks in one; chat fills that in.
     """
 
     ask: Hashable
@@ -189,6 +244,14 @@ class SayAsked(Struct, frozen=True):
     target: Reference | None = None
     peer: AuthorKey | None = None
     tags: str = ""
+    topic: str = ""
+    account: str = ""
+
+
+class OwnerRenamed(Struct, frozen=True):
+    """The user who runs this node is called *nick*."""
+
+    nick: str
 
 
 class SessionOpened(Struct, frozen=True):
@@ -223,6 +286,8 @@ class ReceiptAsked(Struct, frozen=True):
 
     ask: Hashable
     id: EntryId
+    room: RoomName | None = None
+    """Where it stands: in a private room, members alone are asked."""
 
 
 class Watched(Struct, frozen=True):
@@ -265,6 +330,18 @@ class Revealed(Struct, frozen=True):
     next_due_ms: int | None
 
 
+class RereadDone(Struct, frozen=True):
+    """Answers ``Reread``."""
+
+    lines: tuple[Line, ...]
+    """Those that are others than before, under new arrival numbers."""
+    rest: Reread | None
+    """What is left to do."""
+    rules: tuple[tuple[RoomName, tuple[RuleEntry, ...]], ...] = ()
+    """All rules of the rooms in which some count no more."""
+    failed: bool = False
+
+
 Event = (
     Started
     | MemberNamed
@@ -281,6 +358,8 @@ Event = (
     | Persisted
     | PersistFailed
     | Revealed
+    | RereadDone
+    | OwnerRenamed
     | ClocksCompared
     | Watched
     | TimerFired
@@ -300,6 +379,37 @@ class Persist(Struct, frozen=True):
     runs: tuple[StoredRun, ...]
     own: bool
     arrived_ms: int
+    unsettles: bool = False
+    """Lines may have to be read again for it: the disk notes that until ``Settled``."""
+
+
+class Reread(Struct, frozen=True):
+    """
+    Let the store *read* some runs that were signed for *feed*, from entry *first* on,
+    and keep the rows that it gets; ``RereadDone`` follows.
+
+    *read* is given a run, its last hash, and the chain of each of *spans*.
+    """
+
+    feed: FeedId
+    first: int
+    spans: tuple[HeldSpan, ...]
+    read: Callable[[Run, bytes, Mapping[HeldSpan, HashChain]], Iterable[Row]]
+    wall_ms: int
+    last: int | None = None
+    chains: Mapping[HeldSpan, HashChain] | None = None
+    """The store finds both out in the first step."""
+
+
+class Settled(Struct, frozen=True):
+    """Nothing is left to be read again."""
+
+
+class RememberRoom(Struct, frozen=True):
+    """The private room *id* is called *name* on this node."""
+
+    id: bytes
+    name: RoomName
 
 
 class Answer(Struct, frozen=True):
@@ -352,6 +462,10 @@ Effect = (
     | Answer
     | Refuse
     | Reveal
+    | Reread
+    | Settled
+    | RememberRoom
+    | EntryWanted
     | Deliver
     | StartTimer
     | Notify

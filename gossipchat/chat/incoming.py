@@ -20,9 +20,17 @@ from msgspec.structs import replace
 
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.directory import Directory
-from gossipchat.chat.events import Line, Row, StoredRun
-from gossipchat.chat.messages import PRIVATE, meaning, private_meaning, read_opening
+from gossipchat.chat.events import Line, RoomRecord, Row, StoredRun
+from gossipchat.chat.messages import (
+    PRIVATE,
+    ROOM_LINE,
+    VOID,
+    meaning,
+    private_meaning,
+    read_opening,
+)
 from gossipchat.chat.private import PrivateCipher
+from gossipchat.chat.private_rooms import PrivateRooms
 from gossipchat.effects import Moment
 from gossipchat.errors import UsageError
 from gossipchat.log.clock import SKEW_MS, WRITTEN_MS, HybridClock, milliseconds
@@ -44,6 +52,7 @@ class ArrivedRun(Struct, eq=False):
     entries: tuple[Entry, ...]
     live: bool = True
     """It was said just now: what it lacks may be on its way."""
+    records: tuple[RoomRecord, ...] = ()
     deadline: float = 0.0
     missing: dict[EntryId, None] = field(default_factory=dict)
     """What it lacks; once it goes on, what had not come by then."""
@@ -198,7 +207,9 @@ class RunReader:
         heads: Heads,
         directory: Directory,
         cipher: PrivateCipher | None,
+        rooms: PrivateRooms,
     ) -> None:
+        self._rooms = rooms
         self._config = config
         self._clock = clock
         self._heads = heads
@@ -217,7 +228,7 @@ class RunReader:
         entries = run.entries()
         behind_ms = milliseconds(self._clock.read) - milliseconds(entries[-1].hlc)
         live = behind_ms < self._config.late_after * 1000
-        return ArrivedRun(run, tip, entries, live)
+        return ArrivedRun(run, tip, entries, live, self._rooms.take(run))
 
     def read(self, came: ArrivedRun, moment: Moment) -> StoredRun:
         """*came* with a row for each entry, as the store keeps it."""
@@ -225,10 +236,12 @@ class RunReader:
             self._row(came, seq, entry, moment)
             for seq, entry in enumerate(came.entries, came.run.first)
         ]
-        return StoredRun(came.run, came.tip, tuple(rows))
+        return StoredRun(came.run, came.tip, tuple(rows), came.records)
 
     def _row(self, came: ArrivedRun, seq: int, entry: Entry, moment: Moment) -> Row:
-        row = read_row(came.run.feed, seq, entry, self._cipher)
+        is_sealed = entry.kind == ROOM_LINE
+        opened = self._rooms.read(came.run, came.tip, seq, entry) if is_sealed else None
+        row = opened or read_row(came.run.feed, seq, entry, self._cipher)
         due = None
         sent_ms = milliseconds(entry.hlc)
         ahead_ms = sent_ms - self.reference_ms(moment.wall_ms)
@@ -263,7 +276,7 @@ class RunReader:
                 opening = read_opening(entry.body)
                 if opening is not None:
                     self._directory.introduce(author, opening, entry.hlc)
-            elif row.room is not None and row.due_ms is None:
+            elif row.room is not None and row.due_ms is None and row.kind != VOID:
                 place = OrderKey(row.hlc, author, epoch, row.seq)
                 self._heads.add(row.room, place, entry.after)
                 self._directory.met(author, row.nick)
@@ -271,7 +284,7 @@ class RunReader:
     def reveal(self, line: Line) -> None:
         """*line*, which was dated ahead, counts as seen, and moves the clock."""
         self._clock.witness(line.hlc)
-        if line.room is not None:
+        if line.room is not None and line.kind != VOID:
             self._heads.add(line.room, OrderKey(line.hlc, *line.id), ())
 
     def reference_ms(self, wall_ms: int) -> int:

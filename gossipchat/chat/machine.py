@@ -4,12 +4,13 @@ Chat as one machine: what is said goes to disk first, then to others and to the 
 ``Chat.handle`` says what follows from each event. A message of a user here is signed
 (``outgoing``), written, and only then answered and published. What others said is read
 and put in order (``incoming``), written, and only then shown. Who is logged in is known
-to ``presence``, how far messages got to ``receipts``.
+to ``presence``, how far messages got to ``receipts``, who can read a private room to
+``private_rooms``.
 """
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Iterator, Mapping
+from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 from msgspec.structs import replace
@@ -22,16 +23,22 @@ from gossipchat.chat.events import (
     Effect,
     Event,
     Line,
+    OwnerRenamed,
     Persist,
     Persisted,
     PersistFailed,
+    PrivateRoomChanged,
     ReceiptAsked,
     Refuse,
+    RememberRoom,
+    RereadDone,
     Reveal,
     Revealed,
+    RoomRecord,
     SayAsked,
     SessionClosed,
     SessionOpened,
+    Settled,
     StoredRun,
     Watched,
 )
@@ -43,15 +50,31 @@ from gossipchat.chat.incoming import (
     RunReader,
     lines_of,
 )
-from gossipchat.chat.messages import CAST, AuthorIntroduction
+from gossipchat.chat.messages import (
+    CAST,
+    OF_PRIVATE_ROOMS,
+    ROOM_LINE,
+    AuthorIntroduction,
+    folded,
+)
 from gossipchat.chat.moderation import Moderation
 from gossipchat.chat.outgoing import OwnFeed
 from gossipchat.chat.presence import GraceOver, LingerOver, Presence, PublishDue
 from gossipchat.chat.private import PrivateCipher
-from gossipchat.chat.receipts import AnswerDue, Receipts, ReportsDue, TallyDue
+from gossipchat.chat.private_rooms import PrivateRooms, records_in
+from gossipchat.chat.receipts import (
+    MAX_TALLIES,
+    AnswerDue,
+    Receipts,
+    ReportsDue,
+    TallyDue,
+)
+from gossipchat.chat.room_actions import RoomActions
+from gossipchat.chat.room_keys import RoomCipher
 from gossipchat.chat.rules import KINDS, RuleEntry, Rules, addressed
 from gossipchat.effects import (
     DocumentsReceived,
+    EntryWanted,
     Kept,
     LeaveAsked,
     MemberForgotten,
@@ -72,7 +95,7 @@ from gossipchat.errors import UsageError
 from gossipchat.log.clock import HybridClock
 from gossipchat.log.document import Document
 from gossipchat.log.entry import Entry
-from gossipchat.log.feed import Author
+from gossipchat.log.feed import Author, Feed
 from gossipchat.log.run import Run
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, RoomName
 from gossipchat.wire.datagrams import DatagramReceived
@@ -84,6 +107,16 @@ it asks."""
 CLOCK_CHECK = 60.0
 """Seconds after which the wall clock is read again while something is dated ahead: it
 may have been set."""
+
+REREAD_PAUSE = 5.0
+"""Seconds until lines are read again after the disk has failed at that."""
+
+MAX_KEYS_WANTED = 3
+"""Of one feed that are asked for out of turn: each leaves a gap, and few gaps fit."""
+
+
+class RereadDue(NamedTuple):
+    """Timer: the disk may work again."""
 
 
 class SignDue(NamedTuple):
@@ -110,6 +143,9 @@ class HeldLog(Protocol):
     def named(self, run: Run) -> Run:
         """*run*, on its way to disk, with the feed that it belongs to by now."""
 
+    def feeds_of(self, signed: FeedId) -> Sequence[Feed]:
+        """What is held of the feed *signed*, and of its branches."""
+
     def documents_of(self, author: AuthorKey) -> tuple[Document, ...]:
         """The documents that are held of *author*'s users."""
 
@@ -128,6 +164,7 @@ class Chat:
         next_due_ms: when the first entry that is not shown yet may be, at start.
         cipher: encrypts and opens private messages; None: there are none here.
         rules: what the disk knows of the rules of rooms, at start.
+        records, room_names, is_unsettled: the same of ``PrivateRooms``.
         log: what is held of all that was said.
     """
 
@@ -144,6 +181,9 @@ class Chat:
         next_due_ms: int | None = None,
         cipher: PrivateCipher | None = None,
         rules: Iterable[RuleEntry] = (),
+        records: Iterable[RoomRecord] = (),
+        room_names: Iterable[RememberRoom] = (),
+        is_unsettled: bool = False,
         log: HeldLog,
     ) -> None:
         me, name = author.feed.author, NodeName(opening.name)
@@ -158,14 +198,34 @@ class Chat:
         self.presence = Presence(
             author, name, clock, config, self.directory, log.documents_of
         )
-        self.moderation = Moderation(me, name, self.rules, self.presence)
+        sealing = (
+            RoomCipher(me, author.exchange_key(), cipher.chance) if cipher else None
+        )
+        self.private_rooms = rooms = PrivateRooms(
+            me, sealing, self.rules, records, room_names, is_unsettled
+        )
+        self.room_actions = actions = RoomActions(
+            author,
+            folded(opening.nick),
+            sealing,
+            rooms,
+            rules=self.rules,
+            presence=self.presence,
+            directory=self.directory,
+            clock=clock,
+            feeds_of=log.feeds_of,
+        )
+        self._is_unsettled = is_unsettled
+        """What the disk has noted: see ``Persist.unsettles``."""
+        self._keys_wanted: dict[FeedId, list[int]] = {}
+        self.moderation = Moderation(me, name, self.rules, self.presence, actions)
         self._me = me
-        self.receipts = Receipts(me, name, self._on_disk)
-        self.reader = RunReader(config, clock, heads, self.directory, cipher)
+        self.receipts = Receipts(me, name, self._on_disk, actions.nodes)
+        self.reader = RunReader(config, clock, heads, self.directory, cipher, rooms)
         self._is_watched = True
         """Whether anybody looks at lines; else none are made of what comes."""
         self._own_feed = OwnFeed(
-            author, opening, config, clock, heads, self.directory, cipher
+            author, opening, config, clock, heads, self.directory, cipher, actions
         )
         self._is_new = opening.last is None
         self._causal_buffer = CausalBuffer(config.after_wait, config.max_held_runs)
@@ -187,7 +247,8 @@ class Chat:
             case RunsArrived():
                 return self._read(event, moment)
             case Persisted(number) if number in self._writing:
-                return self._written(self._writing.pop(number), event, moment)
+                written = self._written(self._writing.pop(number), event, moment)
+                return [*written, *self._reread(moment)]
             case PersistFailed(number, why) if number in self._writing:
                 return self._not_written(self._writing.pop(number), why)
             case TimerFired(key):
@@ -195,6 +256,11 @@ class Chat:
                 return self._timer(key, moment)
             case Revealed():
                 return self._show_revealed(event, moment)
+            case RereadDone():
+                return self._show_reread(event, moment)
+            case OwnerRenamed(nick):
+                self.room_actions.owner_nick = nick
+                return []
             case ClocksCompared(ahead_ms):
                 self.reader.ahead_ms = ahead_ms
                 return self._reveal(moment)
@@ -226,7 +292,14 @@ class Chat:
                 self.reader.set_clock_right(moment.wall_ms)
                 if self._is_new:
                     self._own_feed.introduce()
-                return [*self._sign(moment), *self._reveal_later(moment)]
+                for room in self.private_rooms.named:
+                    self._own_feed.add(self.room_actions.closings(room))
+                return [
+                    *self._sign(moment),
+                    *self._reveal_later(moment),
+                    *self.private_rooms.unremembered,
+                    *self._reread(moment),
+                ]
             case LeaveAsked():
                 return self.presence.log_all_out(moment)
             case _:
@@ -251,6 +324,8 @@ class Chat:
                 return self._admit([], moment)
             case RevealDue():
                 return self._reveal(moment) or self._reveal_later(moment)
+            case RereadDue():
+                return self._reread(moment)
             case PublishDue():
                 return self.presence.publish_due(moment)
             case GraceOver(author, since):
@@ -282,7 +357,7 @@ class Chat:
             return [Refuse(asked.ask, str(refusal))]
         answered = self._own_feed.take(asked, moment.now)
         refused = any(isinstance(one, Refuse) for one in answered)
-        speaks = asked.kind != CAST and not refused
+        speaks = asked.kind != CAST and not refused and not asked.room.startswith("&")
         here = self.presence.speak(asked, moment) if speaks else []
         return [*answered, *self._sign(moment), *here]
 
@@ -294,8 +369,11 @@ class Chat:
         if wait > 0:
             return self._start_timer(SignDue(), wait)
         self.reader.set_clock_right(moment.wall_ms)
-        stored = self._own_feed.sign(moment.now, moment.wall_ms)
-        return [self._write((stored,), True, moment)]
+        stored, refused = self._own_feed.sign(moment.now, moment.wall_ms)
+        if stored is None:
+            return [*refused]
+        stored = replace(stored, records=records_in(stored.run))
+        return [self._write((stored,), True, moment), *refused]
 
     # --- what others say ------------------------------------------------------
 
@@ -305,7 +383,10 @@ class Chat:
         came, failed = sifted(
             arrived.runs, lambda run: self.reader.decode(run, next(tips))
         )
-        return [*failed, *self._admit(came, moment)]
+        changed = self._settle()
+        wanted = [want for one in came for want in self._want_key(one.run)]
+        signed = self._sign(moment) if changed else []
+        return [*failed, *changed, *wanted, *self._admit(came, moment), *signed]
 
     def _admit(self, came: list[ArrivedRun], moment: Moment) -> list[Effect]:
         """Write what need not wait, or has waited long enough, for what it answers."""
@@ -324,10 +405,69 @@ class Chat:
         run = self._log.named(stored.run)
         return stored if run is stored.run else replace(stored, run=run)
 
+    # --- private rooms ----------------------------------------------------------
+
+    def _settle(self) -> list[Effect]:
+        """Changes and keys were taken in."""
+        effects = self.private_rooms.settle()
+        for effect in effects:
+            match effect:
+                case Notify(PrivateRoomChanged(room)):
+                    self._own_feed.add(self.room_actions.closings(room))
+        return effects
+
+    def _want_key(self, run: Run) -> list[Effect]:
+        reach = self._log.reach(run.feed)
+        if reach >= run.first or not self.private_rooms.named:
+            return []  # as nearly always
+        wanted = [seq for seq in self._keys_wanted.get(run.feed, ()) if seq > reach]
+        missing = dict.fromkeys(self.private_rooms.missing_keys(run))
+        new = [seq for seq in missing if seq not in wanted]
+        del new[MAX_KEYS_WANTED - len(wanted) :]
+        if new:
+            self._keys_wanted[run.feed] = wanted + new
+        return [EntryWanted(EntryId(*run.feed, seq)) for seq in new]
+
+    def _reread(self, moment: Moment) -> list[Effect]:
+        """Go on with the lines that are to be read again, or note that none are."""
+        if RereadDue in self._timers:
+            return []
+        if step := self.private_rooms.next_reread(moment.wall_ms):
+            return [step]
+        if not (self._is_unsettled and self.private_rooms.is_settled):
+            return []
+        self._is_unsettled = any(one.unsettles for one in self._writing.values())
+        return [] if self._is_unsettled else [Settled()]
+
+    def _show_reread(self, done: RereadDone, moment: Moment) -> list[Effect]:
+        self.private_rooms.reread(done.rest)
+        if done.failed:
+            return self._start_timer(RereadDue(), REREAD_PAUSE)
+        self._count_as_seen(done.lines)
+        for room, rules in done.rules:
+            self.rules.replace(room, [*self.private_rooms.named[room].rules, *rules])
+        return [Deliver(done.lines), *self._reread(moment)]
+
+    def _tallies(self, stored: StoredRun, now: float) -> Iterator[Effect]:
+        """Follow how far an own run gets: among the members, in a private room."""
+        private = self.private_rooms.named
+        ends = {
+            row.room if row.room in private else None: row.seq
+            for row in stored.rows
+            if row.kind not in OF_PRIVATE_ROOMS
+        }
+        for room, seq in list(ends.items())[-MAX_TALLIES:]:
+            yield from self.receipts.published(
+                EntryId(*stored.run.feed, seq), now, room
+            )
+
     # --- the disk ---------------------------------------------------------------
 
     def _write(self, runs: Iterable[StoredRun], own: bool, moment: Moment) -> Persist:
-        batch = Persist(self._next_batch, tuple(runs), own, moment.wall_ms)
+        runs, rooms = tuple(runs), self.private_rooms
+        unsettles = any(one.records or rooms.may_prove(one.run) for one in runs)
+        self._is_unsettled |= unsettles
+        batch = Persist(self._next_batch, runs, own, moment.wall_ms, unsettles)
         self._next_batch += 1
         self._writing[batch.number] = batch
         return batch
@@ -339,8 +479,10 @@ class Chat:
         if batch.own:
             (stored,) = batch.runs
             answers = self._own_feed.written()
-            last = EntryId(*stored.run.feed, stored.run.last)
-            tally = self.receipts.published(last, moment.now)
+            if stored.records:
+                self.private_rooms.take(stored.run)
+                ruled += self._settle()
+            tally = list(self._tallies(stored, moment.now))
             publish = Publish(stored.run, stored.tip)
             return [publish, *answers, shown, *ruled, *self._sign(moment), *tally]
         rows = [row for stored in batch.runs for row in stored.rows]
@@ -348,6 +490,8 @@ class Chat:
         kept = Kept(tuple(stored.run for stored in batch.runs))
         since_ms = batch.arrived_ms - RECENT_MS
         live = [one for one in batch.runs if one.rows[-1].wall_ms >= since_ms]
+        # lines of a private room are reported by its members alone
+        live = [one for one in live if any(row.kind != ROOM_LINE for row in one.rows)]
         feeds = dict.fromkeys(stored.run.feed for stored in live)
         reports = self.receipts.kept(feeds, moment.now)
         return [kept, shown, *ruled, *self._reveal_later(moment), *reports]
@@ -373,6 +517,7 @@ class Chat:
         next_n = done.first_n
         for place, stored in enumerate(map(self._named, batch.runs)):
             self.reader.place(stored)
+            self.private_rooms.written(stored.run)
             if place not in done.again and self._is_watched:
                 lines = lines_of(stored, next_n, batch.arrived_ms)
                 is_doubtful = not batch.own and batch.number <= self._doubtful
@@ -434,10 +579,13 @@ class Chat:
         return [Reveal(now_ms, moment.wall_ms)]
 
     def _show_revealed(self, revealed: Revealed, moment: Moment) -> list[Effect]:
-        for line in revealed.lines:
+        self._count_as_seen(revealed.lines)
+        self._next_due_ms = revealed.next_due_ms
+        return [Deliver(revealed.lines), *self._reveal_later(moment)]
+
+    def _count_as_seen(self, lines: Iterable[Line]) -> None:
+        for line in lines:
             self.reader.reveal(line)
             if line.kind in KINDS and line.room is not None:
                 said = (line.wall_ms, line.room, line.nick, line.kind, line.text)
                 self.rules.add(RuleEntry(line.id, line.hlc, *said))
-        self._next_due_ms = revealed.next_due_ms
-        return [Deliver(revealed.lines), *self._reveal_later(moment)]

@@ -13,6 +13,8 @@ body makes no sense is kept and passed on like any other, it only shows nothing.
     open                 {name, nick, x25519, last: [epoch, seq, hash] | nil, program}
     private              see ``private``; in it
                          {kind, nick, peer, text, target?, of?, token?, tags?}
+    sealed               see ``room_keys``; in it
+                         {kind?, nick, text, target?, of?, token?, tags?}
 
 *of* is the hybrid time of *target*.
 """
@@ -54,6 +56,16 @@ SEALED = ("emote", "notice", TAGS_ALONE, *REFERRING)
 
 PRIVATE = "private"
 """The kind of an encrypted entry, and of a plain message that was in one."""
+
+ROOM_CHANGE, ROOM_KEY, ROOM_WELCOME = "room-change", "room-key", "room-welcome"
+ROOM_LINE = "sealed"
+OF_PRIVATE_ROOMS = (ROOM_LINE, ROOM_CHANGE, ROOM_KEY, ROOM_WELCOME)
+
+IN_PRIVATE_ROOMS = (*SPOKEN, *REFERRING, TAGS_ALONE, "mode", "invite", "kick")
+"""The kinds that a line of a private room can have once it is opened."""
+
+VOID = "void"
+"""Its kind instead when it does not count, since its author was removed before."""
 
 CAST = "x-cast"
 """The kind of what a program tells all others through the log; people see nothing."""
@@ -129,6 +141,19 @@ def private_text(
     return _packed({**fields, **_extras(token, target, tags)})
 
 
+def sealed_text(
+    kind: str,
+    nick: str,
+    text: str,
+    token: str | None,
+    target: Reference | None,
+    tags: str,
+) -> bytes:
+    """What is encrypted in a line of a private room."""
+    fields = {"nick": nick, "text": text, **_extras(token, target, tags)}
+    return _packed(fields if kind == "say" else {**fields, "kind": kind})
+
+
 def _extras(
     token: str | None, target: Reference | None, tags: str
 ) -> dict[str, object]:
@@ -163,7 +188,7 @@ def opening_body(opening: AuthorIntroduction) -> bytes:
 
 def meaning(kind: str, body: bytes) -> Meaning:
     """What *body* says to everybody, as far as it can be read. Never raises."""
-    if kind == PRIVATE:
+    if kind in (PRIVATE, VOID) or kind in OF_PRIVATE_ROOMS:
         return NOTHING
     fields = _fields(body)
     if fields is None:
@@ -200,6 +225,22 @@ def private_meaning(plain: bytes) -> Meaning:
         kind if kind in SEALED else PRIVATE,
         clean_nick(peer),
         _tags(fields.get("tags")),
+    )
+
+
+def sealed_meaning(plain: bytes) -> Meaning | None:
+    """What an opened line of a private room says; None: nothing that we know."""
+    fields = _fields(plain)
+    if fields is None or fields.get("kind", "say") not in IN_PRIVATE_ROOMS:
+        return None
+    return Meaning(
+        None,
+        clean_nick(fields.get("nick")),
+        _text(fields.get("text")),
+        _token_or_none(fields.get("token")),
+        _target_or_none(fields),
+        fields.get("kind", "say"),
+        tags=_tags(fields.get("tags")),
     )
 
 

@@ -13,24 +13,27 @@ from msgspec.structs import replace
 from gossipchat.chat.events import SayAsked, SessionOpened, User
 from gossipchat.chat.messages import folded
 from gossipchat.chat.presence import Presence
+from gossipchat.chat.room_actions import RoomActions
 from gossipchat.chat.rules import (
     KINDS,
     LISTS,
     MAX_MASK_CHARACTERS,
     MAX_MASKS,
+    OF_PRIVATE,
     RANKS,
     ModeChange,
     Person,
     RoomRules,
     Rules,
     UserId,
+    as_word,
     asked_changes,
     full_mask,
     mask_of,
     named,
 )
 from gossipchat.errors import NotAdmitted, Refused, UsageError
-from gossipchat.types import AuthorKey, NodeName, RoomName, room_name
+from gossipchat.types import AuthorKey, NodeName, RoomName, any_room_name, room_name
 
 MAX_REASON_BYTES = 400
 
@@ -58,8 +61,14 @@ class Moderation:
     """Lets the users of this node do what the rules of a room allow."""
 
     def __init__(
-        self, me: AuthorKey, name: NodeName, rules: Rules, presence: Presence
+        self,
+        me: AuthorKey,
+        name: NodeName,
+        rules: Rules,
+        presence: Presence,
+        private: RoomActions,
     ) -> None:
+        self._private = private
         self._me = me
         self._name = name
         self._rules = rules
@@ -70,13 +79,23 @@ class Moderation:
         mask = mask_of(nick, account, self._name, self._me)
         return Person(UserId(self._me, account), mask)
 
+    def rules(self, room: str) -> RoomRules:
+        """What holds in *room*, be it open or private."""
+        name = any_room_name(room)
+        return self._private.rules(name) if name[0] == "&" else self._rules.of(name)
+
     def is_operator(self, room: RoomName, nick: str) -> bool:
         """Whether *nick*, a user of this node, is operator of *room*."""
         account = self._presence.account_of(nick) or folded(nick)
-        return "@" in self._rules.of(room).ranks(UserId(self._me, account))
+        if room.startswith("&"):
+            account = self._private.account_of(nick)
+        return "@" in self.rules(room).ranks(UserId(self._me, account))
 
     def check_join(self, session: SessionOpened, room: str, key: str | None) -> None:
         """Raises NotAdmitted when *session* may not enter *room*, with *key*."""
+        if room.startswith("&"):
+            self._private.member(any_room_name(room), session.account)
+            return
         name = room_name(room)
         self._check_entry(name, self.person(session.nick, session.account), key)
 
@@ -97,6 +116,8 @@ class Moderation:
             if asked.kind in KINDS:
                 raise UsageError(f"{asked.room}: only rooms have rules")
             return asked
+        if asked.room.startswith("&"):
+            return self._checked_private(asked)
         room = room_name(asked.room)
         rules = self._rules.of(room)
         if rules.created_ms is None and asked.kind not in KINDS:
@@ -114,6 +135,38 @@ class Moderation:
         if asked.kind == "hide" or (asked.kind == "topic" and rules.has("t")):
             self._check_operator(room, rules, person)
         return asked
+
+    def _checked_private(self, asked: SayAsked) -> SayAsked:
+        """Who may change its members is asked later, by ``RoomActions``."""
+        room, account = any_room_name(asked.room), self._private.account_of(asked.nick)
+        asked = replace(asked, room=room, account=account)
+        if asked.kind in ("found", "join", "leave", "invite"):
+            return asked
+        if asked.kind == "kick":
+            _check_reason(asked.text.partition(" ")[2])
+            return asked
+        if asked.kind == "say" and self._rules.of(room).created_ms is None:
+            return asked  # as nearly always
+        _, seat = self._private.member(room, account)
+        rules, person = self.rules(room), self.person(asked.nick, account)
+        if mode := rules.objection_to_say(person, is_in=True):
+            raise Refused(f"{room}: {WHY_SILENT[mode]} (+{mode})")
+        is_topic = asked.kind == "topic" and rules.has("t")
+        if (is_topic or asked.kind in ("mode", "hide")) and not seat.is_operator:
+            raise Refused(f"{room}: you are no operator there")
+        if asked.kind != "mode":
+            return asked
+        changes = []
+        for change in asked_changes(asked.text):
+            if change.mode in RANKS:
+                member = self._private.find(room, account, change.value)
+                changes.append(change._replace(value=named(member.nick, member.id)))
+            elif change.mode in OF_PRIVATE:
+                changes.append(self._full(change, Who(asked.nick, person.id)))
+            else:
+                why = "a private room is always secret, and for who is invited"
+                raise Refused(f"{room}: {change.mode} can't be changed: {why}")
+        return replace(asked, text=_mode_text(room, rules, changes))
 
     def _check_operator(self, room: RoomName, rules: RoomRules, who: Person) -> None:
         if "@" in rules.ranks(who.id):
@@ -138,22 +191,15 @@ class Moderation:
             takes = any(one.on and one.register == taken for one in changes)
             if not takes or self._has_operator(room, rules):
                 self._check_operator(room, rules, person)
-            for mode in LISTS:
-                new = sum(change.on and change.mode == mode for change in changes)
-                if new and len(rules.masks(mode)) + new > MAX_MASKS:
-                    raise Refused(
-                        f"{room}: +{mode} has {MAX_MASKS} masks, which is all"
-                    )
-            return " ".join(map(str, changes))
+            return _mode_text(room, rules, changes)
         if asked.kind == "kick" or rules.has("i"):
             self._check_operator(room, rules, person)
         nick, _, why = asked.text.partition(" ")
         found = named(*self._who(nick, Who(asked.nick, person.id)))
-        who = found.replace("%", "%25").replace(" ", "%20")
+        who = as_word(found)
         if asked.kind == "invite":
             return who
-        if len(why.encode()) > MAX_REASON_BYTES:
-            raise UsageError(f"a reason has at most {MAX_REASON_BYTES} bytes")
+        _check_reason(why)
         return f"{who} {why}".rstrip()
 
     def _full(self, change: ModeChange, own: Who) -> ModeChange:
@@ -181,6 +227,19 @@ class Moderation:
         if folded(nick) != folded(own.nick):
             raise Refused(f"nobody called {nick} is here")
         return own
+
+
+def _mode_text(room: RoomName, rules: RoomRules, changes: list[ModeChange]) -> str:
+    for mode in LISTS:
+        new = sum(change.on and change.mode == mode for change in changes)
+        if new and len(rules.masks(mode)) + new > MAX_MASKS:
+            raise Refused(f"{room}: +{mode} has {MAX_MASKS} masks, which is all")
+    return " ".join(map(str, changes))
+
+
+def _check_reason(why: str) -> None:
+    if len(why.encode()) > MAX_REASON_BYTES:
+        raise UsageError(f"a reason has at most {MAX_REASON_BYTES} bytes")
 
 
 def user_id(user: User) -> UserId:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from base64 import b64decode
 from collections import OrderedDict, deque
-from collections.abc import Hashable
+from collections.abc import Hashable, Iterable
 from math import exp
 from typing import NamedTuple
 
@@ -26,6 +26,9 @@ from gossipchat.chat.messages import (
     CAST,
     PRIVATE,
     REFERRING,
+    ROOM_CHANGE,
+    ROOM_KEY,
+    ROOM_LINE,
     SPOKEN,
     TAGS_ALONE,
     AuthorIntroduction,
@@ -37,9 +40,11 @@ from gossipchat.chat.messages import (
     checked_token,
     opening_body,
     private_text,
+    sealed_text,
     spoken_body,
 )
 from gossipchat.chat.private import PrivateCipher
+from gossipchat.chat.room_actions import ACTIONS, Body, RoomActions
 from gossipchat.chat.rules import KINDS
 from gossipchat.errors import Refused, UsageError
 from gossipchat.log.clock import HybridClock
@@ -59,6 +64,12 @@ from gossipchat.types import (
 MAX_BATCH_BODY_BYTES = 160 * 1024
 """Bodies in one run: with their bookkeeping it stays below the 256 KiB of a run."""
 
+MAX_BATCH_KEY_BYTES = 4096
+"""Keys of private rooms in one run: sealing for some 50 nodes takes milliseconds."""
+
+ACTION = "action"
+"""In the place of a kind: what it is made of is decided when its turn has come."""
+
 LONE = 0.8
 """What the signature of a single message takes from the bucket: who speaks as often as
 it may sign gains a little with each, so it is not fast, and does not wait for ever."""
@@ -73,6 +84,8 @@ class Utterance(NamedTuple):
     body: bytes
     row: Row
     """As it is shown; its number and times follow."""
+    asked: SayAsked | None = None
+    """In a private room, as long as *body* is not sealed."""
 
 
 class OwnFeed:
@@ -94,7 +107,9 @@ class OwnFeed:
         heads: Heads,
         directory: Directory,
         cipher: PrivateCipher | None,
+        rooms: RoomActions,
     ) -> None:
+        self._rooms = rooms
         self._author = author
         self._opening = opening
         self._config = config
@@ -138,7 +153,11 @@ class OwnFeed:
             why = f"{len(self._waiting)} messages already wait for the disk: try again"
             return [Refuse(asked.ask, why)]
         nick, rate = said.row.nick, self._config.say_rate
-        wait = self._user_wait(nick, now) if rate else 0.0
+        # a room that is made again invites all at once; that has its own bound
+        is_paced = rate and (
+            said.kind != ACTION or asked.kind not in ("invite", "leave")
+        )
+        wait = self._user_wait(nick, now) if is_paced else 0.0
         if wait > 0:
             why = (
                 f"{nick} speaks too fast: {rate:g} messages a second are taken, and"
@@ -149,6 +168,10 @@ class OwnFeed:
             self._same_token[token] = []
         self._waiting.append(said)
         return []
+
+    def add(self, bodies: Iterable[Body]) -> None:
+        """Let entries wait that nobody has asked for."""
+        self._waiting.extend(map(_unasked, bodies))
 
     def _user_wait(self, nick: str, now: float) -> float:
         """
@@ -179,9 +202,11 @@ class OwnFeed:
             return None
         return self._pace.wait(now)
 
-    def sign(self, now: float, wall_ms: int) -> StoredRun:
-        """The next run, on its way to the disk from now on."""
-        self._writing = self._next_said()
+    def sign(self, now: float, wall_ms: int) -> tuple[StoredRun | None, list[Refuse]]:
+        """The next run, on its way to the disk from now on; and what is refused."""
+        self._writing, refused = self._next_said(wall_ms)
+        if not self._writing and not self._introduces:
+            return None, refused
         self._pace.spend(now, LONE if len(self._writing) == 1 else 1.0)
         entries: list[Entry] = []
         rows: list[Row] = []
@@ -203,17 +228,60 @@ class OwnFeed:
             entries.append(Entry(hlc, wall_ms, tuple(after), said.kind, said.body))
             rows.append(replace(said.row, seq=seq, hlc=hlc, wall_ms=wall_ms))
         self._run = self._author.compose(entries)
-        return StoredRun(self._run, self._author.tip, tuple(rows))
+        return StoredRun(self._run, self._author.tip, tuple(rows)), refused
 
-    def _next_said(self) -> list[Utterance]:
+    def _next_said(self, wall_ms: int) -> tuple[list[Utterance], list[Refuse]]:
+        """
+        A change of a private room counts when it is on disk: so what may depend on it,
+        or it on what was said before, waits for the next run.
+        """
         said: list[Utterance] = []
-        size = 0
+        refused: list[Refuse] = []
+        size, key_bytes, has_change = 0, 0, False
         while self._waiting and len(said) < MAX_RUN_ENTRIES - 1:
-            size += len(self._waiting[0].body)
-            if said and size > MAX_BATCH_BODY_BYTES:
+            one = self._waiting[0]
+            size += len(one.body)
+            if said and (size > MAX_BATCH_BODY_BYTES or one.kind == ACTION):
                 break
-            said.append(self._waiting.popleft())
-        return said
+            if one.asked is None:
+                said.append(self._waiting.popleft())
+                has_change |= one.kind == ROOM_CHANGE
+                continue
+            is_full = key_bytes > MAX_BATCH_KEY_BYTES or len(said) > MAX_RUN_ENTRIES - 3
+            if has_change or is_full:
+                break
+            self._waiting.popleft()
+            try:
+                if one.kind == ACTION:
+                    self._waiting.extendleft(reversed(self._steps(one.asked, wall_ms)))
+                    continue
+                seq = max(self._author.next_seq, 2) + len(said)  # 1 is the opening
+                id = EntryId(*self._author.feed, seq)
+                bodies = self._rooms.seal(one.asked, one.body, id)
+            except UsageError as mistake:
+                refused += self._refusals(one, str(mistake))
+                continue
+            if bodies[0][0] == ROOM_KEY:
+                key_bytes += len(bodies[0][1])
+                said += map(_unasked, bodies[:-1])
+                self.add(self._rooms.repeated(one.asked.room))
+            said.append(Utterance(one.ask, *bodies[-1], one.row))
+        return said, refused
+
+    def _steps(self, asked: SayAsked, wall_ms: int) -> list[Utterance]:
+        """What an action in a private room consists of; the last step answers it."""
+        *steps, last = (
+            _to_seal(replace(step, ask=None, token=None))
+            if isinstance(step, SayAsked)
+            else _unasked(step)
+            for step in self._rooms.plan(asked, wall_ms)
+        )
+        row = replace(last.row, token=asked.token)
+        return [*steps, last._replace(ask=asked.ask, row=row)]
+
+    def _refusals(self, said: Utterance, why: str) -> list[Refuse]:
+        asks = [said.ask, *self._same_token.pop(said.row.token or "", [])]
+        return [Refuse(ask, why) for ask in asks if ask is not None]
 
     def written(self) -> list[Answer]:
         """The run is on disk: `say` is answered, with the id of each message."""
@@ -221,7 +289,8 @@ class OwnFeed:
         answers: list[Answer] = []
         for seq, said in enumerate(self._writing, run.last + 1 - len(self._writing)):
             id, token = EntryId(*run.feed, seq), said.row.token
-            answers.append(Answer(said.ask, id))
+            if said.ask is not None:
+                answers.append(Answer(said.ask, id))
             if token is not None:
                 answers += [Answer(ask, id) for ask in self._same_token.pop(token, [])]
                 self._tokens[token] = id
@@ -235,10 +304,8 @@ class OwnFeed:
         self._clock.take_back(self._clock_before)
         refused = [*self._writing, *self._waiting]
         self._waiting.clear()
-        asks = [said.ask for said in refused]
-        for said in refused:
-            asks += self._same_token.pop(said.row.token or "", [])
-        return [Refuse(ask, why) for ask in asks]
+        self._rooms.not_written()
+        return [one for said in refused for one in self._refusals(said, why)]
 
     def _taken_run(self) -> Run:
         run, self._run = self._run, None
@@ -252,7 +319,14 @@ class OwnFeed:
         if asked.kind == CAST:
             return self._cast(asked)
         nick, token = checked_nick(asked.nick), checked_token(asked.token)
-        text = self._checked_text(asked)
+        is_action = asked.room.startswith("&") and asked.kind in ACTIONS
+        text = (
+            "" if is_action and asked.kind not in KINDS else self._checked_text(asked)
+        )
+        if asked.room.startswith("&"):
+            tags = checked_tags(asked.tags)
+            said = _to_seal(replace(asked, nick=nick, text=text, tags=tags))
+            return said._replace(kind=ACTION) if is_action else said
         if asked.room.startswith("@"):
             return self._private(asked, nick, text, token)
         room, kind = room_name(asked.room), asked.kind
@@ -309,6 +383,22 @@ class OwnFeed:
         room = RoomName("@" + name)
         row = _row(room, nick, kind, text, token, target, to.author, name, tags)
         return Utterance(asked.ask, PRIVATE, body, row)
+
+
+def _to_seal(asked: SayAsked) -> Utterance:
+    """A line of a private room; who joins one makes a key, and says nothing."""
+    nick, kind, text, tags = asked.nick, asked.kind, asked.text, asked.tags
+    if kind == "join":
+        row = _row(None, "?", ROOM_KEY, "", asked.token)
+        return Utterance(asked.ask, ROOM_KEY, b"", row, asked)
+    plain = sealed_text(kind, nick, text, asked.token, asked.target, tags)
+    room = RoomName(asked.room)
+    row = _row(room, nick, kind, text, asked.token, asked.target, tags=tags)
+    return Utterance(asked.ask, ROOM_LINE, plain, row, asked)
+
+
+def _unasked(body: Body) -> Utterance:
+    return Utterance(None, *body, _row(None, "?", body[0], ""))
 
 
 def _row(

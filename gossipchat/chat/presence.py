@@ -112,6 +112,10 @@ class Presence:
         """Who is in *room*."""
         return [user for user in self._roster.shown() if room in user.rooms]
 
+    def user(self, author: AuthorKey, account: str) -> User | None:
+        """That user, if they are listed."""
+        return self._roster.get((author, account))
+
     def user_called(self, nick: str) -> User | None:
         """Who is shown as *nick*."""
         wanted = folded(nick)
@@ -343,6 +347,10 @@ class Roster:
         self._holders: dict[str, Key] = {}
         """Whose each claimed nick is."""
         self._shown: dict[Key, User] = {}
+
+    def get(self, key: Key) -> User | None:
+        """That user, if they are shown."""
+        return self._shown.get(key)
 
     def shown(self) -> Iterable[User]:
         """Who is shown, in no order that means anything."""

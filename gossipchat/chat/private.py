@@ -57,7 +57,7 @@ class PrivateCipher:
         self.me = me
         self._key = key
         self._public = key.public_key().public_bytes_raw()
-        self._chance = chance
+        self.chance = chance
 
     def encrypt(self, to: AuthorKey, x25519: bytes, plain: bytes) -> bytes:
         """
@@ -66,13 +66,13 @@ class PrivateCipher:
         Raises UsageError when *plain* is too long, Refused when the key is none.
         """
         padded = _padded(plain)
-        key = self._chance(KEY_BYTES)
-        pen = X25519PrivateKey.from_private_bytes(self._chance(KEY_BYTES))
+        key = self.chance(KEY_BYTES)
+        pen = X25519PrivateKey.from_private_bytes(self.chance(KEY_BYTES))
         readers = [x25519] if to == self.me else [x25519, self._public]
         bound = DOMAIN + self.me + to
         try:
             wrapped = [
-                _wrapping(pen, reader, pen.public_key().public_bytes_raw(), reader)
+                wrapping(pen, reader, pen.public_key().public_bytes_raw(), reader)
                 for reader in readers
             ]
         except ValueError:
@@ -97,8 +97,8 @@ class PrivateCipher:
             return None
         bound = DOMAIN + author + parts.to
         try:
-            wrapping = _wrapping(self._key, parts.pen, parts.pen, self._public)
-            key = wrapping.decrypt(ONCE, parts.keys[place], bound)
+            wrapped = wrapping(self._key, parts.pen, parts.pen, self._public)
+            key = wrapped.decrypt(ONCE, parts.keys[place], bound)
             plain = _unpadded(ChaCha20Poly1305(key).decrypt(ONCE, parts.box, bound))
         except (InvalidTag, ValueError):
             return None
@@ -136,7 +136,7 @@ def _is_bytes(value: Any, size: int | None = None) -> bool:
     return isinstance(value, bytes) and size in (None, len(value))
 
 
-def _wrapping(
+def wrapping(
     own: X25519PrivateKey, other: bytes, pen: bytes, reader: bytes
 ) -> ChaCha20Poly1305:
     """What encrypts the message key for *reader*. Raises ValueError for a bad key."""

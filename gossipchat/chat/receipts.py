@@ -23,7 +23,7 @@ from gossipchat.chat.events import (
     ReceiptTold,
 )
 from gossipchat.effects import MemberNamed, Notify, StartTimer
-from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName
+from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, RoomName
 from gossipchat.wire.datagrams import DatagramReceived, HasAsked, HasUpTo, SendDatagram
 
 FIRST_REPORT = 0.125
@@ -51,6 +51,10 @@ TIMER_SLACK = 1e-6
 """Seconds: a timer may come by so much too early."""
 
 
+Among = frozenset[AuthorKey] | None
+"""The only nodes that count; None: all members do."""
+
+
 class ReportsDue(NamedTuple):
     """Timer: authors that had to wait may be told, all together."""
 
@@ -72,6 +76,8 @@ class Tally(Struct):
     id: EntryId
     since: float
     have: dict[AuthorKey, None] = field(default_factory=dict)
+    room: RoomName | None = None
+    """The private room that it stands in."""
 
 
 class ReceiptQuestion(Struct):
@@ -80,6 +86,7 @@ class ReceiptQuestion(Struct):
     id: EntryId
     have: dict[AuthorKey, None] = field(default_factory=dict)
     answered: dict[AuthorKey, None] = field(default_factory=dict)
+    room: RoomName | None = None
 
 
 class Receipts:
@@ -88,11 +95,17 @@ class Receipts:
 
     Args:
         reach: up to which entry a feed is on disk here without a gap.
+        nodes: those of the members of a private room; None of any other room.
     """
 
     def __init__(
-        self, me: AuthorKey, name: NodeName, reach: Callable[[FeedId], int]
+        self,
+        me: AuthorKey,
+        name: NodeName,
+        reach: Callable[[FeedId], int],
+        nodes: Callable[[RoomName | None], Among] = lambda room: None,
     ) -> None:
+        self._nodes = nodes
         self._me = me
         self._reach = reach
         self.reporters = Reporters(me, name)
@@ -176,11 +189,16 @@ class Receipts:
 
     # --- what was said here: followed until all have it, for half a minute ---------
 
-    def published(self, id: EntryId, now: float) -> list[Effect]:
-        """The own entry *id*, the last of its batch, is on its way to the others."""
+    def published(
+        self, id: EntryId, now: float, room: RoomName | None = None
+    ) -> list[Effect]:
+        """
+        The own entry *id* is on its way to the others: the last of its batch in the
+        private *room*, or outside of such rooms.
+        """
         if self.reporters.counted(self._me) == [self._me]:
             return []
-        tally = self.tallies[id] = Tally(id, now, {self._me: None})
+        tally = self.tallies[id] = Tally(id, now, {self._me: None}, room)
         if len(self.tallies) > MAX_TALLIES:
             del self.tallies[next(iter(self.tallies))]
         return [*self._changed(tally), *self._tally_later()]
@@ -198,7 +216,9 @@ class Receipts:
         if waited:
             newest = waited[-1]
             ask = HasAsked(newest.id.feed, newest.id.seq)
-            asked = [SendDatagram(key, ask) for key in self._lacking(newest)]
+            last = {tally.room: tally for tally in waited}.values()
+            lacking = dict.fromkeys(key for one in last for key in self._lacking(one))
+            asked = [SendDatagram(key, ask) for key in lacking]
         return [*asked, *self._tally_later()]
 
     def _tally_later(self) -> list[Effect]:
@@ -208,7 +228,9 @@ class Receipts:
         return [StartTimer(TallyDue(), ASK_EVERY)]
 
     def _lacking(self, tally: Tally) -> list[AuthorKey]:
-        return self.reporters.silent(tally.id.author, tally.have)
+        return self.reporters.silent(
+            tally.id.author, tally.have, self._nodes(tally.room)
+        )
 
     def _count(self, sender: AuthorKey, told: HasUpTo) -> list[Effect]:
         """*sender* has a feed up to there."""
@@ -223,8 +245,9 @@ class Receipts:
     def _changed(self, tally: Tally) -> list[Effect]:
         if not self.is_watched:
             return []
-        receipt = self.reporters.receipt(tally.id.author, tally.have)
-        return [Notify(ReceiptChanged(tally.id, receipt))]
+        among = self._nodes(tally.room)
+        receipt = self.reporters.receipt(tally.id.author, tally.have, among)
+        return [Notify(ReceiptChanged(tally.id, receipt, tally.room))]
 
     # --- on demand: all that are counted are asked, three times --------------------
 
@@ -232,7 +255,9 @@ class Receipts:
         """``ReceiptTold`` follows, with None if too many ask at once."""
         if len(self.questions) >= MAX_QUESTIONS:
             return [ReceiptTold(asked.ask, None)]
-        question = self.questions[asked.ask] = ReceiptQuestion(asked.id)
+        question = self.questions[asked.ask] = ReceiptQuestion(
+            asked.id, room=asked.room
+        )
         if self._reach(asked.id.feed) >= asked.id.seq:
             question.have[self._me] = None
         question.answered[self._me] = None
@@ -265,11 +290,13 @@ class Receipts:
         return effects
 
     def _silent(self, question: ReceiptQuestion) -> list[AuthorKey]:
-        return self.reporters.silent(question.id.author, question.answered)
+        among = self._nodes(question.room)
+        return self.reporters.silent(question.id.author, question.answered, among)
 
     def _answer(self, ask: Hashable, question: ReceiptQuestion) -> ReceiptTold:
         del self.questions[ask]
-        receipt = self.reporters.receipt(question.id.author, question.have)
+        among = self._nodes(question.room)
+        receipt = self.reporters.receipt(question.id.author, question.have, among)
         return ReceiptTold(ask, receipt)
 
 
@@ -337,16 +364,24 @@ class Reporters:
             others = others[:MAX_REPORTERS]
         return [author, *others] if author in self._nodes else others
 
-    def silent(self, author: AuthorKey, heard: Container[AuthorKey]) -> list[AuthorKey]:
+    def silent(
+        self, author: AuthorKey, heard: Container[AuthorKey], among: Among = None
+    ) -> list[AuthorKey]:
         """Who could tell of what *author* said, and is not among those *heard*."""
         return [
             key
-            for key in self.counted(author)
-            if key not in heard and self._nodes[key].reachable
+            for key in (self.counted(author) if among is None else sorted(among))
+            if key not in heard and key in self._nodes and self._nodes[key].reachable
         ]
 
-    def receipt(self, author: AuthorKey, have: Container[AuthorKey]) -> Receipt:
+    def receipt(
+        self, author: AuthorKey, have: Container[AuthorKey], among: Among = None
+    ) -> Receipt:
         """How far a message of *author* got, if it is on the disks of *have*."""
+        if among is not None:
+            nodes = [self._nodes[key] for key in among if key in have and key in self]
+            names = tuple(sorted(node.name for node in nodes))
+            return Receipt(names, len(among), len(among))
         counted = self.counted(author)
         names = tuple(self._nodes[key].name for key in counted if key in have)
         return Receipt(names, len(counted), len(self._nodes))

@@ -41,6 +41,9 @@ LISTS = "beI"
 RANKS = {"o": "@", "v": "+"}
 """Operators, and who may speak in a moderated room."""
 
+OF_PRIVATE = "mtbev"
+"""The modes that the operators of a private room can change."""
+
 MAX_MASKS = 100
 """In each list of a room."""
 MAX_MASK_CHARACTERS = 200
@@ -125,7 +128,7 @@ class ModeChange(NamedTuple):
 
     def __str__(self) -> str:
         word = f"{'+' if self.on else '-'}{self.mode}"
-        return f"{word}:{_quoted(self.value)}" if self.value else word
+        return f"{word}:{as_word(self.value)}" if self.value else word
 
     @property
     def register(self) -> str:
@@ -142,7 +145,8 @@ class ModeChange(NamedTuple):
         return _nick_and_id(self.value)[0] if self.mode in RANKS else self.value
 
 
-def _quoted(value: str) -> str:
+def as_word(value: str) -> str:
+    """*value* without spaces, as entries have it."""
     return value.replace("%", "%25").replace(" ", "%20")
 
 
@@ -279,6 +283,28 @@ class RoomRules:
         """Whether *person* is banned, and no exception is made."""
         return self.listed("b", person) and not self.listed("e", person)
 
+    def private(self, operators: Iterable[UserId]) -> RoomRules:
+        """These as a private room has them, where no entry says who may come in."""
+        rules = RoomRules()
+        rules.created_ms = self.created_ms
+        held = Register((0, EntryId(AuthorKey(b""), 0, 0)), "", "", 0)
+        rules._registers = {
+            name: register
+            for name, register in self._registers.items()
+            if name[0] in OF_PRIVATE
+        } | dict.fromkeys([*"ins", *(f"o {id}" for id in operators)], held)
+        return rules
+
+    def as_changes(self) -> list[ModeChange]:
+        """What somebody needs who comes into a private room; flags first."""
+        return [
+            ModeChange(register.value is not None, name[0], register.value or "")
+            for name, register in sorted(
+                self._registers.items(), key=lambda r: len(r[0])
+            )
+            if name[0] in OF_PRIVATE and (len(name) == 1 or register.value)
+        ]
+
     # --- who may do what -------------------------------------------------------
 
     def objection_to_join(self, person: Person, key: str | None, users: int) -> str:
@@ -355,8 +381,15 @@ class Rules:
         return self._rooms.get(room, NO_RULES)
 
     def invitations(self, user: UserId) -> list[str]:
-        """The rooms that *user* is invited to."""
-        return sorted(room for room, one in self._rooms.items() if one.is_invited(user))
+        """The open rooms that *user* is invited to."""
+        rooms = [room for room, one in self._rooms.items() if one.is_invited(user)]
+        return sorted(room for room in rooms if room.startswith("#"))
+
+    def replace(self, room: RoomName, entries: Iterable[RuleEntry]) -> None:
+        """*entries* are all that counts in *room*."""
+        self._rooms.pop(room, None)
+        for entry in entries:
+            self.add(entry)
 
     def add(self, entry: RuleEntry) -> None:
         """*entry* is on disk: it counts from now on."""
@@ -394,7 +427,7 @@ def asked_changes(text: str) -> list[ModeChange]:
     ``+mo-b bert *!*@host`` as single changes, values still as they were typed. Raises
     UsageError with what is wrong with it.
     """
-    letters, *values = text.split()
+    letters, *values = text.split() or [""]
     changes, sign = [], "+"
     for letter in letters:
         if letter in "+-":

@@ -14,6 +14,7 @@ import json
 import os
 import re
 import select
+import shlex
 import shutil
 import signal
 import sys
@@ -49,6 +50,8 @@ from gossipchat.faces.socket.readable import (
     member_change,
     members_table,
     plain,
+    private_room_rows,
+    reader_name,
     reply_line,
     rooms_table,
     rules_rows,
@@ -265,7 +268,50 @@ speaking(
 )
 
 
-# --- Rules of rooms.
+# --- Rooms and their rules.
+
+
+@asking(
+    "room",
+    ROOM,
+    click.argument("nicks", metavar="[NICK]...", nargs=-1),
+    click.option("--private", is_flag=True, help="Its members alone can read it."),
+    click.option("--topic", metavar="TEXT", callback=_proper, help="What it is about."),
+    click.option("--join", is_flag=True, help="Take an invitation to a private room."),
+    click.option("--leave", is_flag=True, help="Decline it, or be a member no more."),
+    click.option(
+        "--again", is_flag=True, help="Leave it for a new one with the NICKs."
+    ),
+)
+def room(session: Session, nicks: tuple[str, ...], again: bool, **given: Any) -> None:
+    """Make ROOM, or see who can read a private one.
+
+    A private room is written '&family', with quotes for the shell.
+    """
+    if nicks and not again:
+        raise click.UsageError("NICKs go with --again; invite-to invites them")
+    if again and not nicks:
+        members = session.client.ask("room", room=given["room"]).get("members", [])
+        names = " ".join(shlex.quote(reader_name(one)) for one in members)
+        raise click.UsageError(f"--again needs those who come along, of: {names}")
+    answer = session.client.ask("room", again=nicks if again else None, **given)
+    name = shlex.quote(plain(answer["room"]))
+    commands = {
+        "join": f"gossipchat room {name} --join",
+        "leave": "--leave",
+        "invite": f"gossipchat invite-to {name}",
+        "kick": f"gossipchat kick {name}",
+    }
+    rows = [f"{plain(answer['room'])} can be read on every node"]
+    if "members" in answer:
+        rows = private_room_rows(answer, commands)
+    if answer["topic"]:
+        rows.append(f"topic: {plain(answer['topic'])}")
+    if given["private"]:
+        rows.append(f"to let somebody in: {commands['invite']} NICK")
+    if again:
+        rows.append(f"you have left {plain(given['room'])}; the new room is {name}")
+    session.show(answer, "\n".join(rows))
 
 
 @asking(
@@ -298,7 +344,16 @@ def kick(session: Session, **given: str | None) -> None:
 
 
 @asking(
-    "invite-to", ROOM, WHO, NICK, help="Let NICK into ROOM, whatever its rules are."
+    "invite-to",
+    ROOM,
+    WHO,
+    click.option(
+        "--history",
+        is_flag=True,
+        help="They may read what was said in a private room before.",
+    ),
+    NICK,
+    help="Let NICK into ROOM, whatever its rules are.",
 )
 def invite_to(session: Session, **given: str | None) -> None:
     """Where +i holds, only operators may."""

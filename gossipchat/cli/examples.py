@@ -32,6 +32,7 @@ EXAMPLES = {
     "react": 'gossipchat react "$ID" 👍',
     "receipt": 'gossipchat receipt "$ID"',
     "redact": 'gossipchat redact "$ID"',
+    "room": 'gossipchat room family --private --topic "Sunday"',
     "rooms": "gossipchat rooms",
     "rtt": "gossipchat rtt anna bert",
     "say": 'gossipchat say @bert "the password is on your desk"',

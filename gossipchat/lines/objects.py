@@ -9,21 +9,24 @@ from datetime import UTC, datetime
 
 from gossipchat.lines.protocol import Object
 from gossipchat.node.api import (
+    VOID,
     EntryId,
     IChatNode,
     KeysOutcome,
     Line,
     Member,
     NodeStatus,
+    PrivateRoom,
     QueryReply,
     Reachability,
     Receipt,
     Room,
+    RoomMember,
     Status,
     Unread,
     User,
     UserEvent,
-    room_name,
+    any_room_name,
     user_id,
 )
 
@@ -71,6 +74,8 @@ def line_object(line: Line) -> Object:
 def tail_object(node: IChatNode, line: Line) -> Object:
     """The same with what is this node's own view: a history is alike on all."""
     shown = shown_object(node, line)
+    if line.kind == VOID:
+        shown["text"] = ""  # it is told so that screens take the line away
     return {**shown, "gap": True} if line.gap else shown
 
 
@@ -120,6 +125,31 @@ def room_object(room: Room) -> Object:
     }
 
 
+def private_room_object(room: PrivateRoom) -> Object:
+    """Who can read a private room, and what could be repeated there."""
+    return {
+        "room": room.name,
+        "id": room.id.hex(),
+        "state": room.state,
+        "invited_by": _reader_object(room.invited_by),
+        "members": list(map(_reader_object, room.members)),
+        "not_invited": list(map(_reader_object, room.not_invited)),
+        "not_removed": list(map(_reader_object, room.not_removed)),
+    }
+
+
+def _reader_object(member: RoomMember) -> Object:
+    rank = "operator" if member.operator else "member"
+    return {
+        "nick": member.nick,
+        "node": member.node,
+        "id": member.id.author.hex(),
+        "who": member.who,
+        "rank": "founder" if member.founder else rank,
+        "joined": member.joined,
+    }
+
+
 def unread_object(unread: Unread) -> Object:
     """What is new in one room; ``n`` 0 when it was never read."""
     return {
@@ -147,7 +177,7 @@ def rules_object(node: IChatNode, room: str) -> Object:
         "invited": [one.value for one in rules.masks("I")],
     }
     held = {name: value for name, value in found.items() if value}
-    return {"room": room_name(room), "modes": f"+{rules.flags}", **held}
+    return {"room": any_room_name(room), "modes": f"+{rules.flags}", **held}
 
 
 def receipt_object(receipt: Receipt) -> Object:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterator
 from functools import partial
-from typing import Annotated, Any
+from typing import Annotated, Any, TypeVar
 
 from msgspec.structs import asdict
 from twisted.internet.defer import Deferred
@@ -41,6 +41,7 @@ from gossipchat.lines.objects import (
     keys_object,
     line_object,
     member_object,
+    private_room_object,
     reachability_object,
     receipt_object,
     reply_object,
@@ -62,13 +63,18 @@ from gossipchat.node.api import (
     ReadMark,
     ReceiptChanged,
     Refused,
+    Room,
     Stop,
+    Unread,
     UsageError,
     User,
+    any_room_name,
+    new_private_room,
 )
 from gossipchat.types import log_level
 
 Answer = Object | Deferred[Object]
+InRoom = TypeVar("InRoom", Line, Unread)
 Limit = Annotated[int, whole(1, 1000)]
 Last = Annotated[int, whole(0, 1000)]
 
@@ -82,7 +88,7 @@ WITHOUT_CHAT = (
 FOR_PAGES = frozenset(
     (
         *("say", "me", "notice", "topic", "edit", "react", "redact"),
-        *("mode", "kick", "invite_to"),
+        *("mode", "kick", "invite_to", "room", "private_rooms"),
         *("tail", "history", "search", "rooms", "read", "marks", "receipt", "receipts"),
         *("login", "logout", "nick", "join", "part", "away", "mute", "unmute"),
         *("users", "members", "status", "version", "stop"),
@@ -189,6 +195,7 @@ class ClientRequests:
     ) -> Answer:
         """Change the rules of *room* if there is a *text*; what holds there then."""
         if text is None:
+            self._check_reader(room)
             return rules_object(self._node, room)
         said = self._node.say(room, text, "mode", self._speaker(nick), token)
         return said.addCallback(lambda _: rules_object(self._node, room))
@@ -212,9 +219,13 @@ class ClientRequests:
         who: Text,
         nick: Text | None = None,
         token: Text | None = None,
+        history: Flag = False,
     ) -> Answer:
-        """Let *who* into *room*, whatever its rules are."""
-        said = self._node.say(room, who, "invite", self._speaker(nick), token)
+        """Let *who* into *room*; *history*: with the older keys of a private one."""
+        if " " in who:
+            raise UsageError(f"{who!r}: name one user, by their nick")
+        words = f"{who} history" if history else who
+        said = self._node.say(room, words, "invite", self._speaker(nick), token)
         return said.addCallback(id_object)
 
     do_edit = _refer("edit")
@@ -230,6 +241,109 @@ class ClientRequests:
         """Who speaks: *nick*, or who is logged in here. None: the node's user."""
         return self._session.nick if nick is None and self._session else nick
 
+    # --- making rooms, and private ones -------------------------------------
+
+    def do_room(
+        self,
+        room: Text,
+        private: Flag = False,
+        topic: Text | None = None,
+        join: Flag = False,
+        leave: Flag = False,
+        again: Texts | None = None,
+    ) -> Answer:
+        """
+        Make *room*; or *join*, *leave* or look at a private one, or make it *again*
+        with those of its members.
+        """
+        wishes = private + join + leave + (again is not None)
+        if wishes > 1:
+            raise UsageError("say one of private, join, leave and again")
+        name: str = new_private_room(room) if private else any_room_name(room)
+        if room.startswith("@") or (wishes and not name.startswith("&")):
+            raise UsageError(f"{room} is no private room: those are written &NAME")
+        node, (account, nick) = self._node, self._who()
+
+        async def carry_out(name: str) -> Object:
+            if private:
+                known = node.private_room(name, account)
+                if known is not None and known.state == "joined":
+                    raise Refused(f"you have a room {name} already: take another name")
+                name = await node.make_private_room(name, nick)
+            elif again is not None:
+                name = await self._make_again(name, again)
+            elif join or leave:
+                await node.say(name, "", "join" if join else "leave", nick, None)
+            elif name.startswith("&"):
+                self._check_reader(name)
+            elif not await node.history(name, None, 1, True):
+                await node.say(name, f"+o {nick}", "mode", nick, None)
+            if topic is not None:
+                await node.say(name, topic, "topic", nick, None)
+            found = self._private_room(name) if name.startswith("&") else {"room": name}
+            return {
+                **found,
+                "topic": await node.topic(name) if self._may_read(name) else "",
+            }
+
+        return Deferred.fromCoroutine(carry_out(name))
+
+    async def _make_again(self, old: str, picked: tuple[str, ...]) -> str:
+        """The old room is left, so that nothing more is typed into it by habit."""
+        node, (account, nick) = self._node, self._who()
+        known = node.private_room(old, account)
+        if known is None or not known.members:
+            raise Refused(f"you are no member of {old}")
+        guests = dict.fromkeys(node.room_member(old, account, who) for who in picked)
+        new = await node.make_private_room(old.partition("~")[0], nick)
+        if topic := await node.topic(old):
+            await node.say(new, topic, "topic", nick, None)
+        for guest in guests:
+            if guest.id != (node.key, account):
+                await node.say(new, guest.who, "invite", nick, None)
+        await node.say(old, "", "leave", nick, None)
+        return new
+
+    def do_private_rooms(self, follow: Flag = False) -> ItemStream:
+        """Those of the user, with their members; *follow*: then each that changes."""
+        known = dict.fromkeys(self._node.private_rooms(self._who()[0]))
+
+        def watch(watcher: Callable[[str], None]) -> Stop:
+            def changed(room: str) -> None:
+                if room in known or self._may_read(room):
+                    known[room] = None
+                    watcher(room)
+
+            return self._node.watch_private_rooms(changed)
+
+        return Listing(
+            lambda: list(known),
+            self._private_room,
+            watch=watch if follow else None,
+            key=str,
+        )
+
+    def _private_room(self, room: str) -> Object:
+        found = self._node.private_room(room, self._who()[0])
+        if found is None:  # it goes on for another account of this node
+            nobody: Object = dict.fromkeys(
+                ("members", "not_invited", "not_removed"), ()
+            )
+            return {"room": room, "state": "removed", **nobody}
+        return private_room_object(found)
+
+    def _may_read(self, room: str | None) -> bool:
+        return self._node.may_read(room, self._who()[0])
+
+    def _check_reader(self, room: str | None) -> None:
+        if not self._may_read(room):
+            raise Refused(
+                f"you are no member of {room}: one of its members can invite you"
+            )
+
+    def _readable(self, found: list[InRoom]) -> list[InRoom]:
+        return [one for one in found if self._may_read(one.room)]
+
     # --- reading what was said ----------------------------------------------
 
     def do_tail(
@@ -242,7 +356,7 @@ class ClientRequests:
         """Lines in order of arrival at this node; *follow*: those to come, too."""
         if last is None:
             last = 0 if follow else 20
-        return Tail(self._node, room, since, last, follow)
+        return Tail(self._node, room, since, last, follow, self._may_read)
 
     def do_history(
         self,
@@ -256,6 +370,7 @@ class ClientRequests:
         """A page in the one order that all nodes show."""
         if before is not None and after is not None:
             raise UsageError("say before or after, not both")
+        self._check_reader(room)
 
         def fetch() -> Deferred[list[Line]]:
             return self._node.history(room, before, limit, all, after)
@@ -272,7 +387,9 @@ class ClientRequests:
         """The newest lines that hold all *words*."""
 
         def fetch() -> Deferred[list[Line]]:
-            return self._node.search(words, room, limit)
+            return self._node.search(words, room, limit).addCallback(
+                lambda lines: self._readable(lines)
+            )
 
         return Listing(fetch, self._line(shown))
 
@@ -281,7 +398,10 @@ class ClientRequests:
         return partial(shown_object, self._node) if shown else line_object
 
     def do_rooms(self) -> ItemStream:
-        return Listing(self._node.rooms, room_object)
+        def readable(rooms: list[Room]) -> list[Room]:
+            return [room for room in rooms if self._may_read(room.name)]
+
+        return Listing(lambda: self._node.rooms().addCallback(readable), room_object)
 
     def do_read(self, room: Place, n: Number) -> Answer:
         """The user has read *room* up to line number *n*, whichever face shows it."""
@@ -300,7 +420,7 @@ class ClientRequests:
             return self._node.read_marks.watch(moved)
 
         return Listing[Any](
-            partial(self._node.unread, account, nick),
+            lambda: self._node.unread(account, nick).addCallback(self._readable),
             unread_object,
             watch=watch if follow else None,
             tell=lambda mark: {"room": mark.room, "n": mark.n},
@@ -320,7 +440,10 @@ class ClientRequests:
         """How far what is said at this node gets, as it gets there."""
 
         def told(changed: ReceiptChanged) -> Object:
-            return {"id": str(changed.id), **receipt_object(changed.receipt)}
+            item = {"id": str(changed.id), **receipt_object(changed.receipt)}
+            if changed.room is not None:
+                item["room"] = changed.room if self._may_read(changed.room) else "&"
+            return item
 
         return Listing(
             _nothing,

@@ -137,6 +137,7 @@ class Tail(ItemStream):
     Args:
         since: lines with a greater number; None: see *last*.
         last: without *since*, so many of the newest lines first.
+        may_read: whether the client may see the lines of a room.
     """
 
     def __init__(
@@ -146,7 +147,9 @@ class Tail(ItemStream):
         since: int | None,
         last: int,
         follow: bool,
+        may_read: Callable[[str | None], bool] = lambda room: True,
     ) -> None:
+        self._may_read = may_read
         self.endless = follow
         self._node = node
         self._room = room
@@ -171,7 +174,7 @@ class Tail(ItemStream):
         self._wake()
 
     def _came(self, line: Line) -> None:
-        if line.n <= self._newest:
+        if line.n <= self._newest or not self._may_read(line.room):
             return
         if self._room is not None and not self._node.belongs(line, self._room):
             return
@@ -202,7 +205,7 @@ class Tail(ItemStream):
         self._reading = False
         if lines:
             self._newest = lines[-1].n
-        self._waiting.extend(lines)
+        self._waiting.extend(line for line in lines if self._may_read(line.room))
         self._behind = self._missed or not (whole or len(lines) < PAGE_LINES)
         self.over = not (self.endless or self._behind)
         self._wake()

@@ -16,9 +16,10 @@ import struct
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 from enum import Enum
-from hashlib import sha256
+from hashlib import sha256, sha512
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec import Struct
 from msgspec.structs import astuple
 
@@ -34,6 +35,7 @@ MAX_SEGMENTS = 8
 MAX_BRANCHES = 8
 """Of one author. With more, the author is kept but relayed no longer."""
 
+CHANGE_DOMAIN = b"gossipchat room change 1\0"
 _EPOCH_DOMAIN = b"gossipchat epoch 1\0"
 _BRANCH = struct.Struct(">20s32sQQ32s")
 _BRANCH_DOMAIN = b"gossipchat branch 1\0"
@@ -267,6 +269,15 @@ class Author:
     def document(self, account: str, born: int, edition: int, body: bytes) -> Document:
         """A sealed page about the local user *account*; UsageError if too long."""
         return seal_document(self._key, account, born, edition, body)
+
+    def sign_change(self, change: bytes) -> bytes:
+        """The signature of a change of a private room's members."""
+        return self._key.sign(CHANGE_DOMAIN + change)
+
+    def exchange_key(self) -> X25519PrivateKey:
+        """Our key in its X25519 form: the same scalar (RFC 8032, 5.1.5)."""
+        scalar = sha512(self._key.private_bytes_raw()).digest()[:32]
+        return X25519PrivateKey.from_private_bytes(scalar)
 
     def begin_anew(self, other_tip: bytes) -> None:
         """

@@ -27,6 +27,8 @@ MAX_RUN_ENTRIES = 256
 MAX_RUN_BYTES = 262144
 """Of the whole encoding."""
 SIGNATURE_BYTES = 64
+PREV_OFFSET = 51
+"""Where the hash before stands in the encoding."""
 
 _HEADER = struct.Struct(">B32sQQH32s64s")
 _LENGTH = struct.Struct(">I")

@@ -10,10 +10,13 @@ from twisted.internet.defer import Deferred
 from zope.interface import Attribute, Interface
 
 from gossipchat.chat.events import Line as Line
+from gossipchat.chat.events import PrivateRoom as PrivateRoom
 from gossipchat.chat.events import Receipt as Receipt
 from gossipchat.chat.events import ReceiptChanged as ReceiptChanged
+from gossipchat.chat.events import RoomMember as RoomMember
 from gossipchat.chat.events import User as User
 from gossipchat.chat.messages import TAGS_ALONE as TAGS_ALONE
+from gossipchat.chat.messages import VOID as VOID
 from gossipchat.chat.messages import folded as folded
 from gossipchat.chat.moderation import user_id as user_id
 from gossipchat.chat.rules import RoomRules as RoomRules
@@ -53,6 +56,8 @@ from gossipchat.types import AuthorKey as AuthorKey
 from gossipchat.types import Durations
 from gossipchat.types import EntryId as EntryId
 from gossipchat.types import NodeName as NodeName
+from gossipchat.types import any_room_name as any_room_name
+from gossipchat.types import new_private_room as new_private_room
 from gossipchat.types import place_name as place_name
 from gossipchat.types import room_name as room_name
 
@@ -262,6 +267,8 @@ class IChatNode(IMembership):
 
     Where a *room* is asked for, ``@NICK``, ``@NODE`` and ``@NICK@NODE`` mean the
     private conversation with that user; its lines have the room ``@nick``.
+    ``&NAME`` is a private room. What is read here has those of all accounts of this
+    node: a face asks ``may_read`` before it shows them.
     """
 
     name: str = Attribute("The member's name.")
@@ -443,6 +450,33 @@ class IChatNode(IMembership):
 
     def invitations(user: UserId) -> list[str]:
         """The rooms that *user* is invited to."""
+
+    def make_private_room(name: str, nick: str | None) -> Deferred[str]:
+        """
+        A new private room of which *nick* is the founder. Fires with what it is called
+        here: ``&name``, or ``&name~abcd`` if that is another one.
+
+        ``say`` does the rest: ``join`` and ``leave`` (no text), ``mode``, ``kick``,
+        and ``invite`` (``bert``, or with the older keys ``bert history``).
+        """
+
+    def private_rooms(account: str) -> list[str]:
+        """The names of those that *account* may read."""
+
+    def private_room(room: str, account: str) -> PrivateRoom | None:
+        """*room* as *account* sees it; None: they may not read it."""
+
+    def room_member(room: str, account: str, who: str) -> RoomMember:
+        """Whom *account* means by *who* in the private *room*. Raises Refused."""
+
+    def may_read(room: str | None, account: str) -> bool:
+        """False of a private room that is not one of *account*."""
+
+    def watch_private_rooms(watcher: Callable[[str], None]) -> Stop:
+        """Call *watcher* with the name of each whose members may have changed."""
+
+    def topic(room: str) -> Deferred[str]:
+        """Of *room*, be it one that came with an invitation; empty: it has none."""
 
     def rooms() -> Deferred[list[Room]]:
         """The rooms, by name."""

@@ -25,9 +25,13 @@ from gossipchat.chat.directory import Directory
 from gossipchat.chat.events import (
     Kicked,
     Line,
+    OwnerRenamed,
+    PrivateRoom,
+    PrivateRoomChanged,
     Receipt,
     ReceiptAsked,
     ReceiptChanged,
+    RoomMember,
     SayAsked,
     SessionClosed,
     SessionOpened,
@@ -90,6 +94,8 @@ from gossipchat.types import (
     NodeName,
     Reference,
     RoomName,
+    any_room_name,
+    new_private_room,
     private_name,
     room_name,
 )
@@ -469,6 +475,11 @@ PAGE_STALLED = 0.7
 PAGE_INTERVAL = 0.05
 """Seconds from one look at the page to the next."""
 
+CATCH_UP_TIMEOUT = 30.0
+CATCH_UP_STALLED = 6.0
+"""Seconds that a removal waits for the log of who is removed: in all, and while nothing
+comes. Not for ever, or they could put it off by telling of entries and keeping them."""
+
 
 @implementer(IChatNode)
 class ChatNode(MemberNode):
@@ -506,6 +517,8 @@ class ChatNode(MemberNode):
         self._users: Watchers[User] = Watchers()
         self._receipts: Watchers[ReceiptChanged] = Watchers(self._tell_who_watches)
         self._tell_who_watches()
+        self._private_rooms: Watchers[str] = Watchers()
+        driver.feed(OwnerRenamed(self.nick))
 
     def _tell_who_watches(self) -> None:
         self._driver.feed(Watched(len(self._lines) > 0, len(self._receipts) > 0))
@@ -528,7 +541,10 @@ class ChatNode(MemberNode):
     ) -> Deferred[EntryId]:
         """See ``IChatNode``."""
         ask, who = next(self._asks), self._who(nick)
-        return self._say_once(SayAsked(ask, kind, room, who, text, token, tags=tags))
+        asked = SayAsked(ask, kind, room, who, text, token, tags=tags)
+        if room.startswith("&") and kind in ("invite", "kick", "mode", "leave"):
+            return Deferred.fromCoroutine(self._change_members(asked))
+        return self._say_once(asked)
 
     def refer(
         self,
@@ -594,7 +610,7 @@ class ChatNode(MemberNode):
     ) -> Deferred[list[Line]]:
         """See ``IChatNode``."""
         most = min(limit, MAX_PAGE)
-        where = place if isinstance(place, Conversation) else room_name(place)
+        where = place if isinstance(place, Conversation) else any_room_name(place)
         return self._read(
             lambda reader: reader.span(where, after, before, most, oldest, kinds)
         )
@@ -668,7 +684,7 @@ class ChatNode(MemberNode):
 
     def rules(self, room: str) -> RoomRules:
         """See ``IChatNode``."""
-        return self._peer.chat.rules.of(room_name(room))
+        return self._peer.chat.moderation.rules(room)
 
     def invitations(self, user: UserId) -> list[str]:
         """See ``IChatNode``."""
@@ -676,8 +692,18 @@ class ChatNode(MemberNode):
 
     def rooms(self) -> Deferred[list[Room]]:
         """See ``IChatNode``."""
-        counts = self._peer.chat.presence.counts()
-        return self._read(lambda reader: _rooms(reader, counts))
+        private = self._peer.chat.private_rooms.named
+        counts = dict(self._peer.chat.presence.counts())
+        counts |= {name: len(room.members.members) for name, room in private.items()}
+        told = {name: room.topic for name, room in private.items() if room.topic[1]}
+        return self._read(lambda reader: _rooms(reader, counts, told))
+
+    def topic(self, room: str) -> Deferred[str]:
+        """See ``IChatNode``."""
+        name = any_room_name(room)
+        private = self._peer.chat.private_rooms.named.get(name)
+        told = private.topic if private else (0, "")
+        return self._read(lambda reader: _topic(reader, name, told))
 
     def watch_lines(self, watcher: Callable[[Line], None]) -> Stop:
         """See ``IChatNode``."""
@@ -686,6 +712,63 @@ class ChatNode(MemberNode):
     def _who(self, nick: str | None) -> str:
         """Who speaks; an empty nick is nobody, and refused as any that can't be one."""
         return self.nick if nick is None else nick
+
+    # --- private rooms ------------------------------------------------------
+
+    def make_private_room(self, name: str, nick: str | None) -> Deferred[str]:
+        """See ``IChatNode``."""
+        room = execute(new_private_room, name)
+        said = room.addCallback(self.say, "", "found", nick, None)
+        return said.addCallback(
+            lambda id: str(self._peer.chat.room_actions.founded(id))
+        )
+
+    def private_rooms(self, account: str) -> list[str]:
+        """See ``IChatNode``."""
+        names = sorted(self._peer.chat.private_rooms.named)
+        return [name for name in names if self.may_read(name, account)]
+
+    def private_room(self, room: str, account: str) -> PrivateRoom | None:
+        """See ``IChatNode``."""
+        return self._peer.chat.room_actions.view(RoomName(room), account)
+
+    def room_member(self, room: str, account: str, who: str) -> RoomMember:
+        """See ``IChatNode``."""
+        return self._peer.chat.room_actions.find(room, account, who)
+
+    def may_read(self, room: str | None, account: str) -> bool:
+        """See ``IChatNode``."""
+        if room is None or not room.startswith("&"):
+            return True
+        return self._peer.chat.room_actions.may_read(room, account)
+
+    def watch_private_rooms(self, watcher: Callable[[str], None]) -> Stop:
+        """See ``IChatNode``."""
+        return self._private_rooms.add(watcher)
+
+    async def _change_members(self, asked: SayAsked) -> EntryId:
+        if asked.kind == "invite":
+            asked = replace(asked, topic=await self.topic(asked.room))
+        else:
+            nodes = self._peer.chat.room_actions.nodes(any_room_name(asked.room))
+            await self._catch_up(nodes or frozenset())
+        return await self._say_once(asked)
+
+    async def _catch_up(self, authors: frozenset[AuthorKey]) -> None:
+        """
+        Until all is here that neighbours have of *authors* now: what a removal does not
+        name counts no more.
+        """
+        replication = self._peer.replication
+        holes = [hole for hole in replication.holes() if hole.feed.author in authors]
+        ends = {hole.feed: hole.last for hole in holes}
+        began = changed = now = self._reactor.seconds()
+        while holes and now < min(began + CATCH_UP_TIMEOUT, changed + CATCH_UP_STALLED):
+            entries = replication.entries
+            await deferLater(self._reactor, PAGE_INTERVAL)
+            now = self._reactor.seconds()
+            changed = changed if replication.entries == entries else now
+            holes = [h for h in replication.holes() if h.first <= ends.get(h.feed, 0)]
 
     # --- who is there -------------------------------------------------------
 
@@ -713,6 +796,7 @@ class ChatNode(MemberNode):
         now = presence.check(SessionOpened(object(), self.account, nick)).nick
         self._user.keep_nick(now)
         self.nick = now
+        self._driver.feed(OwnerRenamed(now))
         own = [one for one in self._sessions if one.account == self.account]
         for session in own[:1]:
             session.rename(now)
@@ -739,10 +823,12 @@ class ChatNode(MemberNode):
 
     def receipt(self, target: EntryId) -> Deferred[Receipt]:
         """See ``IChatNode``."""
-        found = self._read(lambda reader: reader.current_id(target))
-        return found.addCallback(
-            lambda id: self._driver.ask(ReceiptAsked(next(self._asks), id))
-        )
+
+        def ask(line: Line | None) -> Deferred[Receipt]:
+            id, room = (line.id, line.room) if line else (target, None)
+            return self._driver.ask(ReceiptAsked(next(self._asks), id, room))
+
+        return self.line(target).addCallback(ask)
 
     def watch_receipts(self, watcher: Callable[[ReceiptChanged], None]) -> Stop:
         """See ``IChatNode``."""
@@ -769,6 +855,8 @@ class ChatNode(MemberNode):
             for session in self._sessions:
                 if session.account == happening.account:
                     session.kicked(happening.room)
+        elif isinstance(happening, PrivateRoomChanged):
+            self._private_rooms.tell(happening.room)
         elif isinstance(happening, ReceiptChanged):
             self._receipts.tell(happening)
         else:
@@ -791,7 +879,11 @@ class ChatNode(MemberNode):
         )
 
 
-def _rooms(reader: Reader, counts: Mapping[RoomName, int]) -> list[Room]:
+def _rooms(
+    reader: Reader,
+    counts: Mapping[RoomName, int],
+    told: Mapping[RoomName, tuple[int, str]],
+) -> list[Room]:
     """Those that somebody has spoken in, and those that somebody is in."""
     rooms = {
         room.name: Room(room.name, counts.get(room.name, 0), room.topic, room.last_ms)
@@ -799,7 +891,15 @@ def _rooms(reader: Reader, counts: Mapping[RoomName, int]) -> list[Room]:
     }
     for name, users in counts.items():
         rooms.setdefault(name, Room(name, users, "", None))
+    for name, topic in told.items():
+        rooms[name] = replace(rooms[name], topic=_topic(reader, name, topic))
     return [rooms[name] for name in sorted(rooms)]
+
+
+def _topic(reader: Reader, room: RoomName, told: tuple[int, str]) -> str:
+    """*told*: hybrid time and text of the topic that an invitation has brought."""
+    lines = reader.span(room, None, None, 1, False, ["topic"])
+    return max([told, *((line.hlc, line.text) for line in lines)])[1]
 
 
 @implementer(ISession)
@@ -857,14 +957,16 @@ class UserSession:
 
     def join(self, room: str, key: str | None = None) -> None:
         """See ``ISession``."""
-        if room_name(room) not in self._session.rooms:
+        if any_room_name(room) not in self._session.rooms:
             self._moderation.check_join(self._session, room, key)
+        if room.startswith("&"):
+            return  # presence never names a private room
         rooms = dict.fromkeys([*self._session.rooms, room_name(room)])
         self._put(replace(self._session, rooms=tuple(rooms)))
 
     def part(self, room: str, reason: str | None = None) -> None:
         """See ``ISession``."""
-        rooms = tuple(one for one in self._session.rooms if one != room_name(room))
+        rooms = tuple(one for one in self._session.rooms if one != any_room_name(room))
         self._put(replace(self._session, rooms=rooms), reason)
 
     def away(self, why: str | None) -> None:
@@ -898,7 +1000,7 @@ def place_of(
     Raises UsageError for what is no room's name, Refused for an unknown ``@NODE``.
     """
     if room is None or not room.startswith("@"):
-        return (None if room is None else room_name(room)), None
+        return (None if room is None else any_room_name(room)), None
     place = directory.spelled_out(private_name(room))
     nick, _, node = place.removeprefix("@").partition("@")
     peer = directory.peer_of(place)

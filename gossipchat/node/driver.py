@@ -355,6 +355,10 @@ class Driver:
                 self._reply(ask, reply)
             case chat.Reveal():
                 self._reveal(effect)
+            case chat.Reread():
+                self._reread(effect)
+            case chat.RememberRoom() | chat.Settled():
+                self._store.remember((effect,))
             case membership.OpenStream():
                 self._open_stream(effect)
             case membership.AnswerStream(stream, message):
@@ -458,6 +462,14 @@ class Driver:
             self.feed_from_thread(due)
 
         self._store.reveal(wish, done)
+
+    def _reread(self, wish: chat.Reread) -> None:
+        def done(outcome: chat.RereadDone | GossipChatError) -> None:
+            if isinstance(outcome, GossipChatError):
+                outcome = chat.RereadDone((), wish, failed=True)
+            self.feed_from_thread(outcome)
+
+        self._store.reread(wish, done)
 
     def _load(self, load: replication.Load) -> None:
         where = (load.feed, load.first, load.last)

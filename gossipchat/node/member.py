@@ -463,6 +463,9 @@ def make_peer(
         known=stored.known,
         next_due_ms=stored.next_due_ms,
         rules=stored.rules,
+        records=stored.records,
+        room_names=stored.room_names,
+        is_unsettled=stored.is_unsettled,
         cipher=PrivateCipher(identity.key, identity.sealing, os.urandom),
         log=replication,
     )

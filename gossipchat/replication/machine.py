@@ -166,6 +166,12 @@ class Replication:
         """*run*, on its way to disk, with the feed that it belongs to by now."""
         return self.state.holdings.named(run)
 
+    def feeds_of(self, signed: FeedId) -> list[Feed]:
+        """What is held of the feed *signed* and of its branches; to be read only."""
+        holdings = self.state.holdings
+        held = holdings.feed(signed)
+        return holdings.branches.of(signed) or ([held] if held else [])
+
     def documents_of(self, author: AuthorKey) -> tuple[Document, ...]:
         """The documents that are held of *author*'s users."""
         return self.state.documents.table.page(author)

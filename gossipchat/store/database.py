@@ -162,7 +162,7 @@ def _prepare(database: sqlite3.Connection, path: Path) -> None:
 APPLICATION = 0x67636874
 """``PRAGMA application_id``, the letters gcht: this file is ours."""
 
-FORMAT = 12
+FORMAT = 13
 """``PRAGMA user_version``. Whoever changes the tables counts on: a file with others is
 set aside, and what was said is read from it (``repair``)."""
 
@@ -276,7 +276,7 @@ TABLES = f"""
         tags TEXT
     ) STRICT;
     CREATE INDEX future_by_due ON future (due);
-    -- an entry whose time has come is shown under a new n
+    -- an entry whose time, or whose key, has come is shown under a new n
     CREATE TABLE revealed (
         n INTEGER PRIMARY KEY,
         shown INTEGER NOT NULL
@@ -302,6 +302,21 @@ TABLES = f"""
         text TEXT NOT NULL,
         PRIMARY KEY (author, epoch, seq)
     ) STRICT, WITHOUT ROWID;
+
+    -- changes and keys of private rooms, which outlive their runs
+    CREATE TABLE room_records (
+        hash BLOB NOT NULL UNIQUE,
+        author BLOB NOT NULL,
+        epoch INTEGER NOT NULL,  -- less 2**63; as it was signed
+        seq INTEGER NOT NULL,
+        kind TEXT NOT NULL,
+        body BLOB NOT NULL
+    ) STRICT;
+    -- what those are called here that somebody here was invited to
+    CREATE TABLE room_names (
+        id BLOB NOT NULL UNIQUE,
+        name TEXT NOT NULL
+    ) STRICT;
 
     CREATE TABLE members (
         name BLOB PRIMARY KEY,

@@ -11,6 +11,7 @@ from pathlib import Path
 from msgspec import Struct, field
 
 from gossipchat.chat.directory import MAX_USERS, Acquaintance
+from gossipchat.chat.events import RememberRoom, RoomRecord
 from gossipchat.chat.incoming import OrderKey
 from gossipchat.chat.messages import AuthorIntroduction, read_opening
 from gossipchat.chat.rules import RuleEntry
@@ -21,7 +22,13 @@ from gossipchat.log.run import Run
 from gossipchat.membership.events import RememberMember
 from gossipchat.store.database import column, unsigned
 from gossipchat.store.reader import MAX_ROOMS, NEWEST_FIRST
-from gossipchat.store.tables import counters, members, next_due
+from gossipchat.store.tables import (
+    counters,
+    members,
+    next_due,
+    room_names,
+    rule_entries,
+)
 from gossipchat.types import AuthorKey, EntryId, FeedId, RoomName
 
 
@@ -57,6 +64,10 @@ class StoredState(Struct, frozen=True):
     """Of own ones then: but for those dated more than a day ahead."""
     rules: tuple[RuleEntry, ...] = ()
     """All that was said about the rules of rooms, in the one order."""
+    records: tuple[RoomRecord, ...] = ()
+    room_names: tuple[RememberRoom, ...] = ()
+    is_unsettled: bool = False
+    """These three are what ``PrivateRooms`` begins with."""
     aside: Path | None = None
     """Where the file is that was damaged, or old; this one began anew."""
     is_old: bool = False
@@ -95,7 +106,10 @@ def read_state(
         ),
         known=_acquaintances(database, own),
         next_due_ms=next_due(database),
-        rules=tuple(_rules(database)),
+        rules=tuple(rule_entries(database)),
+        records=tuple(_records(database)),
+        room_names=room_names(database),
+        is_unsettled="unsettled" in dict(database.execute("SELECT * FROM marks")),
     )
 
 
@@ -168,19 +182,11 @@ def _run(database: sqlite3.Connection, feed: int, first: int) -> tuple[bytes, by
     return encoded, tip
 
 
-def _rules(database: sqlite3.Connection) -> Iterator[RuleEntry]:
-    rows = database.execute(
-        """
-        SELECT author, epoch, seq, hlc, wall, rooms.name, nick, kind, text
-        FROM entries INDEXED BY rules
-        JOIN feeds ON feeds.id = feed JOIN rooms ON rooms.id = room
-        WHERE kind IN ('mode', 'invite', 'kick')
-        UNION SELECT * FROM old_rules ORDER BY hlc, author, epoch, seq
-        """
-    )
-    for author, epoch, seq, hlc, wall_ms, room, *said in rows:
-        id = EntryId(AuthorKey(author), unsigned(epoch), seq)
-        yield RuleEntry(id, unsigned(hlc), wall_ms, RoomName(room), *said)
+def _records(database: sqlite3.Connection) -> Iterator[RoomRecord]:
+    for author, epoch, seq, kind, body in database.execute(
+        "SELECT author, epoch, seq, kind, body FROM room_records ORDER BY rowid"
+    ):
+        yield RoomRecord(EntryId(AuthorKey(author), unsigned(epoch), seq), kind, body)
 
 
 def _rooms(database: sqlite3.Connection) -> dict[RoomName, OrderKey]:

@@ -285,7 +285,7 @@ class Reader:
                  WHERE room = rooms.id AND kind = 'topic' {NEWEST_FIRST} LIMIT 1),
                 (SELECT wall FROM entries JOIN feeds ON feeds.id = feed
                  WHERE room = rooms.id AND {_SHOWN} {NEWEST_FIRST} LIMIT 1)
-            FROM rooms WHERE name LIKE '#%' ORDER BY id LIMIT {MAX_ROOMS}
+            FROM rooms WHERE name NOT LIKE '@%' ORDER BY id LIMIT {MAX_ROOMS}
             """  # noqa: S608
         )
         return [

@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from gossipchat.chat.events import Row
-from gossipchat.chat.messages import PRIVATE
+from gossipchat.chat.messages import PRIVATE, ROOM_LINE
 from gossipchat.errors import DecodeError
 from gossipchat.log.entry import GENESIS
 from gossipchat.log.run import Run, check
@@ -35,7 +35,14 @@ from gossipchat.store import errors
 from gossipchat.store.database import column, reference_column, unsigned
 from gossipchat.store.reader import Reader
 from gossipchat.store.search import empty_index, is_index_incomplete
-from gossipchat.store.tables import Fact, LogTables, counters, members, remember
+from gossipchat.store.tables import (
+    Fact,
+    LogTables,
+    counters,
+    members,
+    remember,
+    room_names,
+)
 from gossipchat.types import AuthorKey, FeedId
 
 # --- At the start: is the file whole?
@@ -140,6 +147,8 @@ def _take_over(aside: Path, fresh: sqlite3.Connection, wall_ms: int) -> None:
     with closing(sqlite3.connect(aside)) as old:
         with suppress(sqlite3.Error, ValueError):
             found += members(old)
+        with suppress(sqlite3.Error, ValueError):
+            found += room_names(old)
         with suppress(sqlite3.Error, ValueError):
             found += [RememberCounter(*counter) for counter in counters(old).items()]
         with suppress(sqlite3.Error, ValueError):
@@ -420,7 +429,7 @@ def _is_match(held: tuple[object, ...] | None, id: int, row: Row) -> bool:
         return False
     if held[:4] != (id, row.seq, column(row.hlc), row.wall_ms):
         return False
-    if row.kind == PRIVATE and row.peer is None:
+    if row.kind in (PRIVATE, ROOM_LINE) and row.peer is None:
         return True  # nobody can open it here, now: what was read once is kept
     if row.kind == "open" and held[6:8] == (b"open", b""):
         return True  # its author's own row has the whole name of the node

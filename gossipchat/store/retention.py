@@ -14,6 +14,8 @@ from collections.abc import Iterable
 from heapq import heapify, heappop, heappush
 from itertools import pairwise
 
+from gossipchat.chat.messages import ROOM_CHANGE
+from gossipchat.chat.private_rooms import MAX_RECORD_BYTES, RECORD_BYTES
 from gossipchat.log.clock import milliseconds
 from gossipchat.log.entry import Entry
 from gossipchat.log.run import Run
@@ -52,6 +54,16 @@ _UP_TO = """
     UNION ALL SELECT damaged.n, last - first + 1 FROM damaged JOIN entries USING (n)
         WHERE feed = ?1 AND last <= ?2
 """
+_OLDEST_KEYS = """
+    DELETE FROM room_records WHERE rowid IN (
+        SELECT id FROM (
+            SELECT rowid AS id, sum(length(body) + ?2)
+                OVER (PARTITION BY author, kind ORDER BY rowid DESC) AS newer
+            FROM room_records WHERE kind != ?1
+        ) WHERE newer > ?3
+    )
+"""
+"""Keys of private rooms that chat would not remember anyway. Changes always stay."""
 
 
 class Trimmer:
@@ -78,6 +90,10 @@ class Trimmer:
             self._by_age()
         if self._config.max_bytes:
             self._by_size()
+        if self._floors:
+            self._database.execute(
+                _OLDEST_KEYS, (ROOM_CHANGE, RECORD_BYTES, MAX_RECORD_BYTES)
+            )
         return tuple(self._floors.values())
 
     def _by_quota(self, quotas: Quotas) -> None:

@@ -21,7 +21,14 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from gossipchat.chat.events import Persist, Persisted, Reveal, Revealed
+from gossipchat.chat.events import (
+    Persist,
+    Persisted,
+    Reread,
+    RereadDone,
+    Reveal,
+    Revealed,
+)
 from gossipchat.effects import Rename
 from gossipchat.errors import (
     GossipChatError,
@@ -194,6 +201,12 @@ class Store:
     ) -> None:
         """Show what was dated ahead and is due by now."""
         self._put(lambda writer: writer.tables.reveal(asked), done)
+
+    def reread(
+        self, asked: Reread, done: Callable[[RereadDone | StoreError], None]
+    ) -> None:
+        """Read some lines of private rooms again."""
+        self._put(lambda writer: writer.tables.reread(asked), done)
 
     def rename(self, change: Rename) -> None:
         """Keep runs under another feed's id, before anything that follows."""

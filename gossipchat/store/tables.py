@@ -10,30 +10,41 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from hashlib import sha256
 from itertools import chain
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from gossipchat.chat.events import (
     Line,
     Persist,
     Persisted,
+    RememberRoom,
+    Reread,
+    RereadDone,
     Reveal,
     Revealed,
+    RoomRecord,
     Row,
+    Settled,
     StoredRun,
 )
 from gossipchat.chat.incoming import line_of
-from gossipchat.chat.messages import SHOWN
+from gossipchat.chat.messages import ROOM_CHANGE, SHOWN
+from gossipchat.chat.room_members import chain_of, change_id
+from gossipchat.chat.rules import KINDS, RuleEntry
 from gossipchat.effects import Rename
-from gossipchat.errors import StoreError
+from gossipchat.errors import DecodeError, StoreError
 from gossipchat.log.clock import milliseconds
+from gossipchat.log.entry import MAX_SEQ
 from gossipchat.log.ranges import Ranges
-from gossipchat.log.run import MAX_RUN_ENTRIES, Run
+from gossipchat.log.run import MAX_RUN_ENTRIES, PREV_OFFSET, Run
 from gossipchat.membership.events import ForgetMember, RememberCounter, RememberMember
 from gossipchat.store.database import column, reference_column, reference_in, unsigned
 from gossipchat.store.retention import Quotas, delete_run
-from gossipchat.store.search import words_apart
+from gossipchat.store.search import unindex, words_apart
 from gossipchat.types import Address, AuthorKey, EntryId, FeedId, NodeName, RoomName
 
 MAX_FEEDS_KNOWN = 8192
@@ -64,6 +75,14 @@ _DUE = """
     FROM future JOIN feeds ON feeds.id = feed
     WHERE due <= ? ORDER BY due, n LIMIT ?
 """
+_SIGNED = """
+    FROM feeds CROSS JOIN runs ON feed = feeds.id
+    WHERE author = ? AND coalesce(signed, epoch) = ? AND first BETWEEN ? AND ?
+"""
+"""The runs that were signed for one feed, in whatever branch they are."""
+
+LATE_MS = 10_000
+"""A line that is opened so long after it was said is marked as late."""
 
 
 class _KnownFeed(Struct):
@@ -155,10 +174,14 @@ class LogTables:
                 else:
                     again.append(place)
                 self._count(stored, batch)
+                for record in stored.records:
+                    _keep_record(self._database, record)
             self.next_n += run.count
         self._insert("runs", runs)
         self._insert("entries", entries)
         self._insert("future", future)
+        if batch.unsettles:
+            self._database.execute("REPLACE INTO marks VALUES ('unsettled', 1)")
         return Persisted(batch.number, first_n, tuple(again))
 
     def reveal(self, asked: Reveal) -> Revealed:
@@ -194,6 +217,86 @@ class LogTables:
             self.next_n += 1
         self._insert("entries", entries)
         return Revealed(tuple(revealed), next_due(self._database))
+
+    def reread(self, asked: Reread) -> RereadDone:
+        """Read the next few runs again, by what is known of private rooms now."""
+
+        def select(what: str, first: int, last: int, order: str = "") -> sqlite3.Cursor:
+            where = (asked.feed.author, column(asked.feed.epoch), first, last)
+            return self._database.execute(f"SELECT {what} {_SIGNED} {order}", where)
+
+        first, last, chains = asked.first, asked.last, asked.chains
+        if last is None or chains is None:
+            around = (first - MAX_RUN_ENTRIES, first, f"AND last >= {first}")
+            first = select("min(first)", *around).fetchone()[0] or first
+            last = select("max(first)", first, MAX_SEQ).fetchone()[0] or 0
+            links = f"first, substr(encoded, {PREV_OFFSET + 1}, 32), tip"
+            down = "ORDER BY first DESC"
+            chains = {
+                span: chain_of(span, select(links, span.first, span.last, down))
+                for span in asked.spans
+            }
+        end = min(first + MAX_REVEALED, last)
+        lines: list[Line] = []
+        ruled: dict[RoomName, None] = {}
+        runs = select("n, feed, epoch, tip, encoded", first, end, "ORDER BY first")
+        for n, feed, epoch, tip, encoded in runs.fetchall():
+            with suppress(DecodeError):  # it is damaged, and will come again
+                run = Run.parse(encoded).named(
+                    asked.feed._replace(epoch=unsigned(epoch))
+                )
+                for row in asked.read(run, tip, chains):
+                    place = n + row.seq - run.first
+                    lines += self._rewrite(place, feed, run, row, asked.wall_ms, ruled)
+        rest = None
+        if end < last and (
+            more := select("first", end + 1, last, "ORDER BY first LIMIT 1").fetchone()
+        ):
+            rest = replace(asked, first=more[0], last=last, chains=chains)
+        rules = tuple(
+            (room, tuple(rule_entries(self._database, room))) for room in ruled
+        )
+        return RereadDone(tuple(lines), rest, rules)
+
+    def _rewrite(
+        self,
+        n: int,
+        feed: int,
+        run: Run,
+        row: Row,
+        wall_ms: int,
+        ruled: dict[RoomName, None],
+    ) -> list[Line]:
+        """
+        Put *row* in the place of the entry that came as number *n*, if that is another;
+        it has a new number then. Its room is added to *ruled* if it was a rule.
+        """
+        execute = self._database.execute
+        waits = execute("DELETE FROM future WHERE n = ? RETURNING due", (n,)).fetchall()
+        if waits:
+            self._insert(
+                "future", [*_future(feed, [replace(row, due_ms=waits[0][0])], n)]
+            )
+            return []
+        moved = execute("SELECT shown FROM revealed WHERE n = ?", (n,)).fetchone()
+        shown = moved[0] if moved else n
+        was = execute("SELECT kind FROM entries WHERE n = ?", (shown,)).fetchone()
+        if was is None or was[0] == row.kind:
+            return []
+        if was[0] in KINDS and row.room is not None:
+            ruled[row.room] = None
+        unindex(self._database, shown, shown)
+        execute("DELETE FROM entries WHERE n = ?", (shown,))
+        new, self.next_n = self.next_n, self.next_n + 1
+        execute("REPLACE INTO revealed VALUES (?, ?)", (n, new))
+        id = EntryId(*run.feed, row.seq)
+        row = replace(row, late=wall_ms - row.wall_ms > LATE_MS)
+        token = row.token if id.author == self._owner else None
+        self._insert(
+            "entries", [self.columns(new, feed, id.author, row, wall_ms, token)]
+        )
+        self.written_bytes += ROW_BYTES
+        return [line_of(row, new, id, wall_ms, run.feed != run.signed)]
 
     def rename(self, change: Rename) -> None:
         """Keep under another feed's id what *change* is about."""
@@ -360,6 +463,39 @@ def _future(
             )
 
 
+def _keep_record(database: sqlite3.Connection, record: RoomRecord) -> None:
+    """A change is kept once, however often it is repeated."""
+    (author, epoch, seq), kind, body = record
+    hash = (
+        change_id(body)
+        if kind == ROOM_CHANGE
+        else sha256(f"{record.id} {kind} ".encode() + body).digest()
+    )
+    database.execute(
+        "REPLACE INTO room_records VALUES (?, ?, ?, ?, ?, ?)",
+        (hash, author, column(epoch), seq, kind, body),
+    )
+
+
+def rule_entries(
+    database: sqlite3.Connection, room: RoomName | None = None
+) -> Iterator[RuleEntry]:
+    """All that was said about the rules of *room*, or of all, in the one order."""
+    rows = database.execute(
+        """
+        SELECT author, epoch, seq, hlc, wall, rooms.name, nick, kind, text
+        FROM entries INDEXED BY rules
+        JOIN feeds ON feeds.id = feed JOIN rooms ON rooms.id = room
+        WHERE kind IN ('mode', 'invite', 'kick')
+        UNION SELECT * FROM old_rules ORDER BY hlc, author, epoch, seq
+        """
+    )
+    for author, epoch, seq, hlc, wall_ms, name, *said in rows:
+        if room in (None, name):
+            id = EntryId(AuthorKey(author), unsigned(epoch), seq)
+            yield RuleEntry(id, unsigned(hlc), wall_ms, RoomName(name), *said)
+
+
 def next_due(database: sqlite3.Connection) -> int | None:
     """When the next entry dated ahead may be shown, in milliseconds; None: none is."""
     (due_ms,) = database.execute("SELECT min(due) FROM future").fetchone()
@@ -492,10 +628,10 @@ def put_back(database: sqlite3.Connection, stored: StoredRun, feed: int) -> int 
     return None
 
 
-# --- Members and counters, which membership remembers.
+# --- Small facts: members, counters, and what private rooms are called.
 
 
-Fact = RememberMember | ForgetMember | RememberCounter
+Fact = RememberMember | ForgetMember | RememberCounter | RememberRoom | Settled
 
 MAX_MEMBERS = 10_000
 REMEMBERED_MS = 30 * 24 * 3600 * 1000
@@ -515,6 +651,10 @@ def remember(database: sqlite3.Connection, fact: Fact) -> None:
             database.execute(
                 "DELETE FROM members WHERE name = ?", (_name_column(name),)
             )
+        case RememberRoom(id, room):
+            database.execute("REPLACE INTO room_names VALUES (?, ?)", (id, room))
+        case Settled():
+            database.execute("DELETE FROM marks WHERE what = 'unsettled'")
         case RememberCounter(what, value):
             database.execute(
                 "INSERT OR REPLACE INTO counters VALUES (?, ?)", (what, str(value))
@@ -556,6 +696,12 @@ def counters(database: sqlite3.Connection) -> dict[str, int]:
     """As ``RememberCounter`` left them."""
     rows = database.execute("SELECT what, value FROM counters ORDER BY what")
     return {what: int(value) for what, value in rows}
+
+
+def room_names(database: sqlite3.Connection) -> tuple[RememberRoom, ...]:
+    """As ``RememberRoom`` left them."""
+    rows = database.execute("SELECT id, name FROM room_names ORDER BY rowid")
+    return tuple(RememberRoom(*row) for row in rows)
 
 
 def _name_column(name: NodeName) -> bytes:

@@ -7,9 +7,10 @@ Nothing that comes from the network can steer a terminal or fake a line.
 from __future__ import annotations
 
 import re
+import shlex
 import unicodedata
 from base64 import b64decode
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 
 from gossipchat.faces.socket.client import Object
@@ -51,6 +52,48 @@ def rules_rows(rules: Object) -> list[str]:
             said = ", ".join(map(plain, value)) if isinstance(value, list) else value
             rows.append(f"  {name}: {plain(str(said))}")
     return rows
+
+
+LOCK = "🔒"
+"""Only the nodes of a room's members can read it."""
+
+
+def reader_name(member: Object) -> str:
+    """A member of a private room, with the node if that is called otherwise."""
+    nick, node = written_out(member["nick"]), written_out(member["node"])
+    return nick if nick == node else f"{nick}@{node}"
+
+
+def private_room_rows(room: Object, commands: Mapping[str, str]) -> list[str]:
+    """
+    Who can read a private room, and what the user may want to do there. *commands*:
+    what they type to ``join``, ``leave``, ``invite`` and ``kick``.
+    """
+    name = plain(room["room"])
+    if not room["members"]:
+        how = "have left" if room["state"] == "left" else "were removed from"
+        return [f"you {how} {name}: you can't read what is said there from now on"]
+    rows = [f"{LOCK} {name} can be read by these, and by who runs their nodes:"]
+    for one in room["members"]:
+        notes = [one["rank"]] * (one["rank"] != "member")
+        notes += ["invited"] * (not one["joined"])
+        rows.append(f"  {reader_name(one)}" + "".join(f", {note}" for note in notes))
+    if room["state"] == "invited":
+        host = reader_name(room["invited_by"])
+        rows.append(
+            f"{host} has invited you: {commands['join']}, or {commands['leave']}"
+        )
+    return rows + undone_rows(room, commands)
+
+
+def undone_rows(room: Object, commands: Mapping[str, str]) -> list[str]:
+    """The changes of a private room that don't count, and how to repeat them."""
+    return [
+        f"{reader_name(one)} was {done} by somebody who had lost that right; to repeat"
+        f" it: {commands[do]} {shlex.quote(reader_name(one))}"
+        for do, done in (("invite", "invited"), ("kick", "removed"))
+        for one in room[f"not_{done}"]
+    ]
 
 
 USER_IDS = re.compile("=[0-9a-f]{64}/[^ ]*")
@@ -100,6 +143,10 @@ def chat_line(line: Object, room: bool = False, about: str | None = None) -> str
             who, _, why = text.partition(" ")
             because = f": {why}" if why else ""
             said = f"-- {nick} puts {USER_IDS.sub('', who)} out{because}"
+        case "void" if text:
+            said = (
+                f"-- does not count, {nick} had no right to: {USER_IDS.sub('', text)}"
+            )
         case _ if text:
             said = f"-- {nick} ({plain(line['kind'])}) {text}"
         case _:

@@ -16,7 +16,7 @@ from gossipchat.chat.private import PrivateCipher
 from gossipchat.effects import Moment
 from gossipchat.log.document import Document
 from gossipchat.log.entry import GENESIS, Entry
-from gossipchat.log.feed import Author
+from gossipchat.log.feed import Author, Feed
 from gossipchat.log.run import Run, check, seal_run
 from gossipchat.types import Address, AuthorKey, EntryId, FeedId, Reference, RoomName
 
@@ -62,6 +62,9 @@ class Log:
 
     def reach(self, feed: FeedId) -> int:
         return 0
+
+    def feeds_of(self, signed: FeedId) -> list[Feed]:
+        return []
 
     def named(self, run: Run) -> Run:
         return run

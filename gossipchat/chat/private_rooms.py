@@ -1,0 +1,504 @@
+"""
+Private rooms as this node knows them: their members, their keys, what can be read.
+
+Changes and keys are taken in as they come, in any order (``PrivateRooms.take``). A line
+is read by what is known at that moment. When more is known, because its key or its
+author's removal has come, the store reads that part of the feed again (``Reread``).
+
+``room_members`` has the rules, ``room_keys`` the ciphers, and ``room_actions`` what
+users of this node do.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from hashlib import sha256
+from typing import Annotated, NamedTuple
+
+from msgspec import Meta, Struct, field, msgpack
+from msgspec.structs import replace
+
+from gossipchat.chat.events import (
+    Effect,
+    PrivateRoomChanged,
+    RememberRoom,
+    Reread,
+    RoomRecord,
+    Row,
+)
+from gossipchat.chat.messages import (
+    ROOM_CHANGE,
+    ROOM_KEY,
+    ROOM_LINE,
+    ROOM_WELCOME,
+    VOID,
+    sealed_meaning,
+)
+from gossipchat.chat.room_keys import (
+    Bytes32,
+    Envelope,
+    LineCipher,
+    RoomCipher,
+    RoomKey,
+    decoded,
+    key_seq,
+)
+from gossipchat.chat.room_members import (
+    HashChain,
+    HeldSpan,
+    MemberList,
+    RoomChange,
+    Seat,
+    change_id,
+    is_in_spans,
+    read_change,
+)
+from gossipchat.chat.rules import RuleEntry, Rules
+from gossipchat.effects import Notify
+from gossipchat.errors import UsageError
+from gossipchat.log.clock import milliseconds
+from gossipchat.log.entry import Entry
+from gossipchat.log.run import Run
+from gossipchat.types import AuthorKey, EntryId, FeedId, RoomName, new_private_room
+
+MAX_RECORD_BYTES = 8 << 20
+"""Of each kind of entry by one author that are remembered. Beyond that its oldest keys
+and welcomes are forgotten, and its further changes are not taken."""
+
+RECORD_BYTES = 800
+"""About what one takes in memory beside its body."""
+
+MAX_WELCOMES = 1000
+"""Entries that are read of those for one room."""
+
+MAX_READABLE = 4096
+"""Keys that are kept ready for use."""
+
+OF_OPERATORS = ("mode", "kick", "hide")
+"""Lines that don't count unless their author is, or was, an operator."""
+
+_Short = Annotated[str, Meta(max_length=256)]
+
+
+class SeatNote(Struct, frozen=True, omit_defaults=True):
+    """What is sealed in an invitation, or beside a key: who that member is."""
+
+    nick: _Short = ""
+    account: _Short = ""
+    """Empty: the user who runs that node."""
+    name: _Short = ""
+    """Of the room."""
+
+
+class RoomWelcome(Struct, frozen=True, omit_defaults=True):
+    """What a new member is told by who invites them, in one or several entries."""
+
+    topic: str = ""
+    rules: str = ""
+    """As the text of a ``mode``."""
+    people: dict[bytes, SeatNote] = field(default_factory=dict)
+    keys: tuple[Bytes32, ...] = ()
+
+
+class KnownRoom(Struct, eq=False):
+    """All that is known of one private room."""
+
+    id: bytes
+    name: RoomName | None = None
+    """What it is called on this node, for ever; None: nobody here was invited."""
+    is_ours: bool = False
+    """Whether an invitation names this node. If not, nothing is worked out."""
+    changes: dict[bytes, RoomChange] = field(default_factory=dict)
+    records: dict[bytes, RoomRecord] = field(default_factory=dict)
+    """The entry in which each of those came last."""
+    keys: dict[tuple[bytes, AuthorKey], dict[RoomRecord, RoomKey]] = field(
+        default_factory=dict
+    )
+    """By the invitation that they name, and their author."""
+    welcomes: dict[RoomRecord, RoomKey] = field(default_factory=dict)
+    """Those for this node that were not opened yet."""
+    members: MemberList = field(default_factory=lambda: MemberList({}))
+    secrets: dict[bytes, bytes] = field(default_factory=dict)
+    """Older keys that welcomes have brought, by their SHA-256."""
+    notes: dict[bytes, SeatNote | None] = field(default_factory=dict)
+    """What was found out about each seat."""
+    people: dict[bytes, SeatNote] = field(default_factory=dict)
+    rules: list[RuleEntry] = field(default_factory=list)
+    topic: tuple[int, str] = (0, "")
+    """These three as welcomes have told them; the topic with its hybrid time."""
+
+    def keys_of(self, seat: Seat) -> dict[RoomRecord, RoomKey]:
+        """The keys that this member has made; who has none has not joined."""
+        return self.keys.get((seat.id, seat.node), {})
+
+
+class ReadableKey(NamedTuple):
+    """A key that this node has, and the member whose it is."""
+
+    room: RoomName
+    cipher: LineCipher
+    seat: Seat
+
+
+class PrivateRooms:
+    """
+    Args:
+        rules: learns those that a welcome tells of.
+        records, names: what the disk has, at start.
+        is_unsettled: the node has ended before all was read again that had to be.
+    """
+
+    def __init__(
+        self,
+        me: AuthorKey,
+        cipher: RoomCipher | None,
+        rules: Rules,
+        records: Iterable[RoomRecord] = (),
+        names: Iterable[RememberRoom] = (),
+        is_unsettled: bool = False,
+    ) -> None:
+        self._me = me
+        self._cipher = cipher
+        self._rules = rules
+        self.named = {one.name: KnownRoom(one.id, one.name) for one in names}
+        """Those that somebody here was ever invited to."""
+        self._rooms = {room.id: room for room in self.named.values()}
+        self._keys: dict[EntryId, list[RoomKey]] = {}
+        """By the ids that they were signed under: several, where a feed has forked."""
+        self._readable: dict[EntryId, list[ReadableKey]] = {}
+        """Those of them that were needed lately."""
+        self._oldest: dict[tuple[bytes, str], dict[RoomRecord, RoomKey]] = {}
+        self.bytes: Counter[tuple[bytes, str]] = Counter()
+        """What is remembered, by author and kind of entry."""
+        self._removed: dict[FeedId, tuple[int, set[int]]] = {}
+        """Feeds that removals name: up to which entry, and the keys concerned."""
+        self._touched: dict[KnownRoom, bool] = {}
+        """Rooms with news since ``settle``, and whether there are changes among it."""
+        self._stale: dict[FeedId, tuple[set[int], Reread | None]] = {}
+        """Keys whose lines are to be read again, and how far that has got."""
+        self._rereading: tuple[FeedId, set[int]] | None = None
+        for record in records:
+            self._add(record, is_checked=True)
+        self.unremembered = [e for e in self.settle() if isinstance(e, RememberRoom)]
+        """Names that the disk lacked at start."""
+        if not is_unsettled and not self.unremembered:
+            self._stale.clear()
+
+    # --- changes and keys ---------------------------------------------------------
+
+    def take(self, run: Run) -> tuple[RoomRecord, ...]:
+        """Learn what *run* has of them; what the store shall keep. Then ``settle``."""
+        records = map(self._add, records_in(run))
+        return tuple(record for record in records if record is not None)
+
+    def _add(self, record: RoomRecord, is_checked: bool = False) -> RoomRecord | None:
+        if record.kind == ROOM_CHANGE:
+            return self._add_change(record, is_checked)
+        told = decoded(record.body, RoomKey)
+        if told is None:
+            return None
+        told = replace(told, envelope=told.envelope.only_for(self._me))
+        if record.kind == ROOM_WELCOME and not told.envelope.keys:
+            return None
+        record = record._replace(body=msgpack.encode(told))
+        share = record.id.author, record.kind
+        oldest = self._oldest.setdefault(share, {})
+        if record in oldest:
+            return record
+        oldest[record] = told
+        room = self._touch(told.room)
+        if record.kind == ROOM_WELCOME:
+            room.welcomes[record] = told
+        else:
+            room.keys.setdefault((told.by, record.id.author), {})[record] = told
+            self._keys.setdefault(record.id, []).append(told)
+            room.notes.pop(told.by, None)
+            self._read_again(room, record.id, told)
+        self.bytes[share] += len(record.body) + RECORD_BYTES
+        while self.bytes[share] > MAX_RECORD_BYTES:
+            first = next(iter(oldest))
+            self.bytes[share] -= len(first.body) + RECORD_BYTES
+            self._forget(first, oldest.pop(first))
+        return record
+
+    def _add_change(self, record: RoomRecord, is_checked: bool) -> RoomRecord | None:
+        change, id = read_change(record.body, is_checked), change_id(record.body)
+        if change is None:
+            return None
+        room = self._rooms.get(change.room)
+        if room is None or id not in room.changes:
+            # by who brings it: keys to sign with cost nothing, authors of logs do
+            share = record.id.author, ROOM_CHANGE
+            if self.bytes[share] > MAX_RECORD_BYTES and not is_checked:
+                return None
+            self.bytes[share] += len(record.body) + RECORD_BYTES
+            room = self._touch(change.room)
+            note = change.note and change.note.only_for(self._me)
+            room.changes[id] = replace(change, note=note)
+            room.is_ours |= change.to == self._me
+            self._touched[room] = True
+        room.records[id] = record
+        return record
+
+    def _touch(self, id: bytes) -> KnownRoom:
+        room = self._rooms.get(id) or self._rooms.setdefault(id, KnownRoom(id))
+        self._touched.setdefault(room, False)
+        return room
+
+    def _forget(self, record: RoomRecord, told: RoomKey) -> None:
+        """Lines that were read with it stay as they are."""
+        room = self._touch(told.room)
+        room.welcomes.pop(record, None)
+        if record.kind == ROOM_KEY:
+            place = told.by, record.id.author
+            del room.keys[place][record]
+            self._keys[record.id].remove(told)
+            self._readable.pop(record.id, None)
+            if not room.keys[place]:
+                del room.keys[place]
+            if not self._keys[record.id]:
+                del self._keys[record.id]
+        if not (room.changes or room.keys or room.welcomes or room.name):
+            del self._rooms[room.id]
+
+    def settle(self) -> list[Effect]:
+        """Work out what follows from all that was taken."""
+        effects: list[Effect] = []
+        touched, self._touched = self._touched, {}
+        for room, has_changes in touched.items():
+            if room.is_ours and has_changes:
+                effects += self._list_members(room)
+            if room.name is not None:
+                self._open_welcomes(room, room.name)
+                effects.append(Notify(PrivateRoomChanged(room.name)))
+        return effects
+
+    def _list_members(self, room: KnownRoom) -> list[Effect]:
+        effects: list[Effect] = []
+        before, room.members = room.members.seats, MemberList(room.changes)
+        if room.name is None and (name := self._free_name(room)):
+            room.name, self.named[name], before = name, room, {}
+            effects.append(RememberRoom(room.id, name))
+        for seat in room.members.seats.values():
+            if seat != before.get(seat.id):
+                for record, told in room.keys_of(seat).items():
+                    self._read_again(room, record.id, told)
+        return effects
+
+    def _free_name(self, room: KnownRoom) -> RoomName | None:
+        """
+        The room that came here first keeps a name, whatever its date, and even when it
+        is left: what somebody types into ``&family`` never goes to other people.
+        """
+        for seat in room.members.seats.values():
+            if seat.node == self._me and (note := self._invitation_note(room, seat)):
+                with suppress(UsageError):
+                    name, mark = (
+                        new_private_room(note.name),
+                        sha256(room.id).hexdigest(),
+                    )
+                    for one in (name, f"{name}~{mark[:4]}", f"{name}~{mark[:15]}"):
+                        if one not in self.named:
+                            return RoomName(one)
+        return None
+
+    def _open_welcomes(self, room: KnownRoom, name: RoomName) -> None:
+        """Only who has made an invitation is listened to about it."""
+        for record, told in list(room.welcomes.items()):
+            seat = room.members.seats.get(told.by)
+            if seat is None:
+                continue
+            del room.welcomes[record]
+            author, hlc = record.id.author, seat.invitation.hlc
+            if (seat.node, seat.invitation.author) != (self._me, author):
+                continue
+            welcome = decoded(self._note_in(room, author, told.envelope), RoomWelcome)
+            if welcome is None or len(room.rules) > MAX_WELCOMES:
+                continue
+            entry = RuleEntry(
+                record.id, hlc, milliseconds(hlc), name, "?", "mode", welcome.rules
+            )
+            room.rules.append(entry)
+            self._rules.add(entry)
+            if welcome.topic:
+                room.topic = max(room.topic, (hlc, welcome.topic))
+            room.people = welcome.people | room.people
+            room.notes.clear()
+            secrets = {sha256(key).digest(): key for key in welcome.keys}
+            room.secrets |= secrets
+            for keys in room.keys.values() if secrets else ():
+                for one, key in keys.items():
+                    if key.envelope.sum in secrets:
+                        self._read_again(room, one.id, key)
+
+    def _note_in(self, room: KnownRoom, author: bytes, envelope: Envelope) -> bytes:
+        opened = self._cipher.open(room.id, author, envelope) if self._cipher else None
+        return opened.note if opened else b""
+
+    def _invitation_note(self, room: KnownRoom, seat: Seat) -> SeatNote | None:
+        author, envelope = seat.invitation.author, seat.invitation.note
+        if envelope is None:
+            return None
+        return decoded(self._note_in(room, author, envelope), SeatNote)
+
+    def note_of(self, room: KnownRoom, seat: Seat) -> SeatNote | None:
+        """
+        Who has *seat*; None: nobody has told us. What members say of themselves counts
+        last, unless they are at this node.
+        """
+        if seat.id not in room.notes:
+            note = self._invitation_note(room, seat) or room.people.get(seat.id)
+            keys = room.keys_of(seat)
+            if keys and (note is None or seat.node == self._me):
+                envelope = next(reversed(keys.values())).envelope
+                own = decoded(self._note_in(room, seat.node, envelope), SeatNote)
+                note = own or note
+            room.notes[seat.id] = note
+        return room.notes[seat.id]
+
+    def secret_of(self, room: KnownRoom, id: EntryId, told: RoomKey) -> bytes | None:
+        """The key of which the entry *id* has *told*; None: we were not given it."""
+        opened = self._cipher and self._cipher.open(room.id, id.author, told.envelope)
+        return opened.key if opened else room.secrets.get(told.envelope.sum)
+
+    # --- lines --------------------------------------------------------------------
+
+    def read(self, run: Run, tip: bytes, seq: int, entry: Entry) -> Row | None:
+        """The sealed line *entry*, number *seq* of *run*; None: it stays closed."""
+        keys = self._readable_keys(EntryId(*run.signed, key_seq(entry.body)))
+        return _read_line(keys, run, tip, {}, seq, entry)
+
+    def _readable_keys(self, id: EntryId) -> Sequence[ReadableKey]:
+        found = self._readable.get(id)
+        if found is None:
+            if len(self._readable) >= MAX_READABLE:
+                self._readable.clear()
+            found = self._readable[id] = []
+            for told in sorted(self._keys.get(id, ()), key=msgpack.encode):
+                room = self._rooms[told.room]
+                seat = room.members.seats.get(told.by)
+                if room.name is None or seat is None or seat.node != id.author:
+                    continue
+                if secret := self.secret_of(room, id, told):
+                    cipher = LineCipher(secret, id, told)
+                    found.append(ReadableKey(room.name, cipher, seat))
+        return found
+
+    def missing_keys(self, run: Run) -> Iterator[int]:
+        """The numbers of the keys that lines of *run* need, and that are not here."""
+        for entry in reversed(run.entries()):
+            if entry.kind == ROOM_LINE:
+                seq = key_seq(entry.body)
+                if 0 < seq < run.first and EntryId(*run.signed, seq) not in self._keys:
+                    yield seq
+
+    # --- lines that are on disk are read again --------------------------------------
+
+    def _read_again(self, room: KnownRoom, id: EntryId, told: RoomKey) -> None:
+        """More is known of the key *id*, or of its author."""
+        self._readable.pop(id, None)
+        seat = room.members.seats.get(told.by)
+        if room.name is None or seat is None or seat.node != id.author:
+            return
+        self._begin(id.feed, {id.seq})
+        for span in _spans(seat, id.epoch):
+            last, keys = self._removed.get(id.feed, (0, set()))
+            self._removed[id.feed] = max(last, span.last), keys | {id.seq}
+
+    def _begin(self, feed: FeedId, keys: set[int]) -> None:
+        known, _ = self._stale.get(feed, (set(), None))
+        known |= keys
+        self._stale[feed] = known, None
+
+    def may_prove(self, run: Run) -> bool:
+        """Whether *run* may show that lines of somebody who was removed count."""
+        return run.signed in self._removed and run.first <= self._removed[run.signed][0]
+
+    def written(self, run: Run) -> None:
+        """*run* is on disk."""
+        if self.may_prove(run):
+            self._begin(run.signed, self._removed[run.signed][1])
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether all lines on disk are as they would be read now."""
+        return not self._stale and self._rereading is None
+
+    def next_reread(self, wall_ms: int) -> Reread | None:
+        """The next step, unless one is under way; feeds take turns."""
+        if self._rereading is not None or not self._stale:
+            return None
+        feed = next(iter(self._stale))
+        seqs, begun = self._stale.pop(feed)
+        self._rereading = feed, seqs
+        keys = {seq: self._readable_keys(EntryId(*feed, seq)) for seq in sorted(seqs)}
+        read = partial(_read_run, keys)
+        if begun is not None:
+            return replace(begun, read=read, wall_ms=wall_ms)
+        seats = [key.seat for some in keys.values() for key in some]
+        spans = {span for seat in seats for span in _spans(seat, feed.epoch)}
+        return Reread(feed, min(seqs), tuple(sorted(spans)), read, wall_ms)
+
+    def reread(self, rest: Reread | None) -> None:
+        """That step is over; *rest*: what is left of its feed."""
+        if self._rereading is not None and rest is not None:
+            feed, seqs = self._rereading
+            if feed in self._stale:
+                self._begin(feed, seqs)
+            else:
+                self._stale[feed] = seqs, rest
+        self._rereading = None
+
+
+def records_in(run: Run) -> tuple[RoomRecord, ...]:
+    """The changes, keys and welcomes in *run*."""
+    return tuple(
+        RoomRecord(EntryId(*run.signed, seq), entry.kind, entry.body)
+        for seq, entry in enumerate(run.entries(), run.first)
+        if entry.kind in (ROOM_CHANGE, ROOM_KEY, ROOM_WELCOME)
+    )
+
+
+def _spans(seat: Seat, epoch: int) -> Iterator[HeldSpan]:
+    return (span for one in seat.removals for span in one.spans if span.epoch == epoch)
+
+
+def _read_run(
+    keys: Mapping[int, Sequence[ReadableKey]],
+    run: Run,
+    tip: bytes,
+    chains: Mapping[HeldSpan, HashChain],
+) -> Iterator[Row]:
+    """The lines of *run* that *keys* open. From any thread: nothing of it changes."""
+    for seq, entry in enumerate(run.entries(), run.first):
+        its = keys.get(key_seq(entry.body), ()) if entry.kind == ROOM_LINE else ()
+        if row := _read_line(its, run, tip, chains, seq, entry):
+            yield row
+
+
+def _read_line(
+    keys: Iterable[ReadableKey],
+    run: Run,
+    tip: bytes,
+    chains: Mapping[HeldSpan, HashChain],
+    seq: int,
+    entry: Entry,
+) -> Row | None:
+    """None: it can't be opened, or it is not known yet whether it counts."""
+    for room, cipher, seat in keys:
+        plain = cipher.open(entry.body) if cipher.id.seq < seq else None
+        meant = None if plain is None else sealed_meaning(plain)
+        if meant is None:
+            continue
+        kept = [is_in_spans(run, tip, one.spans, chains) for one in seat.removals]
+        may = seat.was_operator or meant.kind not in OF_OPERATORS
+        said = (seq, entry.hlc, entry.wall_ms, room, meant.nick)
+        if not seat.counts or not may or False in kept:
+            return Row(*said, VOID, meant.text, late=False)
+        if None not in kept:
+            more = (meant.kind, meant.text, False, meant.token, meant.target)
+            return Row(*said, *more, tags=meant.tags)
+    return None

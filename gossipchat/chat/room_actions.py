@@ -1,0 +1,542 @@
+"""
+What users of this node do in private rooms, and what they see of them.
+
+Nothing is decided when it is typed. ``OwnFeed`` asks here when something gets its
+number: then it is looked who is a member, who may do it, and whether the last key went
+to exactly these members.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import NamedTuple, TypeVar
+
+from msgspec import msgpack
+from msgspec.structs import replace
+
+from gossipchat.chat.directory import Directory, marked
+from gossipchat.chat.events import PrivateRoom, RoomMember, SayAsked
+from gossipchat.chat.messages import (
+    ROOM_CHANGE,
+    ROOM_KEY,
+    ROOM_LINE,
+    ROOM_WELCOME,
+    clean_nick,
+    folded,
+)
+from gossipchat.chat.presence import Presence
+from gossipchat.chat.private_rooms import (
+    MAX_RECORD_BYTES,
+    RECORD_BYTES,
+    KnownRoom,
+    PrivateRooms,
+    RoomWelcome,
+    SeatNote,
+)
+from gossipchat.chat.room_keys import (
+    MAX_MEMBERS,
+    NONCE_BYTES,
+    LineCipher,
+    RoomCipher,
+    RoomKey,
+)
+from gossipchat.chat.room_members import (
+    TIP_BYTES,
+    Act,
+    HeldSpan,
+    RoomChange,
+    Seat,
+    change_body,
+    change_id,
+)
+from gossipchat.chat.rules import (
+    RoomRules,
+    Rules,
+    UserId,
+    addressed,
+    as_word,
+    named,
+    read_changes,
+)
+from gossipchat.errors import NotAdmitted, Refused
+from gossipchat.log.clock import HybridClock
+from gossipchat.log.feed import Author, Feed
+from gossipchat.types import (
+    AuthorKey,
+    EntryId,
+    FeedId,
+    NodeName,
+    RoomName,
+    new_private_room,
+    private_name,
+)
+
+Item = TypeVar("Item")
+
+ACTIONS = ("found", "join", "leave", "invite", "kick", "mode")
+"""Kinds of ``SayAsked`` that may be more, or less, than a line."""
+
+WITH_HISTORY = "history"
+"""Behind the nick in an ``invite``: the older keys go along."""
+
+MAX_KEPT = 400
+MAX_NAMED_BYTES = 30_000
+"""A removal is one entry: it keeps so many changes, and the newest epochs that fit."""
+
+MAX_UNDONE = 10
+
+Body = tuple[str, bytes]
+"""Kind and body of an entry."""
+
+
+class OwnKey(NamedTuple):
+    """The key with which a member at this node seals lines."""
+
+    cipher: LineCipher
+    readers: tuple[int, tuple[bytes, ...]]
+    """``MemberList.readers``, when it was made."""
+
+
+class RoomActions:
+    """
+    All methods raise UsageError or Refused with a sentence, and change nothing then.
+
+    Args:
+        owner: the account of the user who runs this node.
+        feeds_of: what is held of a feed, and of its branches.
+    """
+
+    def __init__(
+        self,
+        author: Author,
+        owner: str,
+        cipher: RoomCipher | None,
+        rooms: PrivateRooms,
+        *,
+        rules: Rules,
+        presence: Presence,
+        directory: Directory,
+        clock: HybridClock,
+        feeds_of: Callable[[FeedId], Sequence[Feed]],
+    ) -> None:
+        self._author = author
+        self._me = author.feed.author
+        self._owner = self.owner_nick = owner
+        self._room_cipher = cipher
+        self._rooms = rooms
+        self._rules = rules
+        self._presence = presence
+        self._directory = directory
+        self._clock = clock
+        self._feeds_of = feeds_of
+        self._keys: dict[bytes, OwnKey] = {}
+        """By seat. None is kept from one start to the next."""
+        self._under_way: set[EntryId | bytes] = set()
+        """Changes that were repeated, and seats that were closed."""
+        self._unasked_bytes = rooms.bytes[self._me, ROOM_CHANGE]
+
+    @property
+    def _cipher(self) -> RoomCipher:
+        if self._room_cipher is None:
+            raise Refused("this node has no key for private rooms")
+        return self._room_cipher
+
+    # --- who is who -----------------------------------------------------------------
+
+    def account_of(self, nick: str) -> str:
+        """Of who speaks at this node as *nick*."""
+        if folded(nick) == folded(self.owner_nick):
+            return self._owner
+        return self._presence.account_of(nick) or folded(nick)
+
+    def _user(self, room: KnownRoom, seat: Seat) -> UserId:
+        note = self._rooms.note_of(room, seat)
+        account = note.account if note else ""
+        if seat.node != self._me:
+            return UserId(
+                seat.node, account or folded(self._directory.owner(seat.node))
+            )
+        is_owner = account in ("", folded(self.owner_nick))
+        return UserId(self._me, self._owner if is_owner else account)
+
+    def _seats(
+        self, room: KnownRoom, user: UserId, among: Iterable[Seat]
+    ) -> list[Seat]:
+        """Two members may have invited the same user; the highest in rank is first."""
+        seats = [
+            seat
+            for seat in among
+            if seat.node == user.author and self._user(room, seat) == user
+        ]
+        if len(seats) > 1:
+            seats.sort(key=lambda seat: (not seat.is_founder, not seat.is_operator))
+        return seats
+
+    def member(self, name: str, account: str) -> tuple[KnownRoom, Seat]:
+        """The room *name*, and the seat of the local *account* there."""
+        room = self._rooms.named.get(RoomName(name))
+        if room is not None:
+            for seat in self._seats(
+                room, UserId(self._me, account), room.members.members
+            ):
+                return room, seat
+        same = [
+            other
+            for other in self._rooms.named
+            if other.partition("~")[0] == name != other
+            and self.may_read(other, account)
+        ]
+        hint = (
+            f"do you mean {same[-1]}?" if same else "one of its members can invite you"
+        )
+        raise NotAdmitted(f"you are no member of {name}: {hint}", "i")
+
+    def may_read(self, name: str, account: str) -> bool:
+        """
+        Members may; and who runs the node keeps what was said while they were one,
+        unless it goes on for another account here.
+        """
+        room = self._rooms.named.get(RoomName(name))
+        if room is None:
+            return False
+        here = [seat for seat in room.members.members if seat.node == self._me]
+        if not here and account == self._owner:
+            here = list(room.members.seats.values())
+        return bool(self._seats(room, UserId(self._me, account), here))
+
+    def nodes(self, name: str | None) -> frozenset[AuthorKey] | None:
+        """The nodes of the members of *name*; None: that is no private room."""
+        room = self._rooms.named.get(RoomName(name or ""))
+        return None if room is None else room.members.nodes
+
+    def founded(self, id: EntryId) -> RoomName:
+        """The name of the room that the own entry *id* has made."""
+        return next(
+            name
+            for name, room in reversed(self._rooms.named.items())
+            if any(record.id == id for record in room.records.values())
+        )
+
+    def rules(self, name: RoomName) -> RoomRules:
+        """What holds in *name*; its operators are those whom the founder has made."""
+        room = self._rooms.named.get(name) or KnownRoom(b"")
+        operators = [seat for seat in room.members.members if seat.is_operator]
+        return self._rules.of(name).private(self._user(room, one) for one in operators)
+
+    def view(self, name: RoomName, account: str) -> PrivateRoom | None:
+        """*name* as *account* sees it; None: not at all."""
+        if not self.may_read(name, account):
+            return None
+        room = self._rooms.named[name]
+        listed, me = room.members, UserId(self._me, account)
+        own = self._seats(room, me, listed.seats.values())
+        seat = max(own, key=lambda one: (one.is_member, one.invitation.hlc))
+        members = self._shown(room, listed.members)
+        state = "left" if seat.leaves else "removed"
+        if seat.is_member:
+            has_joined = any(one.joined for one in members if one.id == me)
+            state = "joined" if has_joined else "invited"
+        host = self._shown(room, [listed.seats.get(seat.invitation.by, seat)])[0]
+        if not seat.is_member:
+            return PrivateRoom(name, room.id, state, host)
+        counted = {one.node for one in listed.seats.values() if one.counts}
+        void = [one for one in listed.seats.values() if one.node not in counted]
+        spared = [
+            one for one in listed.spared if one.is_member and seat.may_remove(one)
+        ]
+        undone = (self._shown(room, some[-MAX_UNDONE:]) for some in (void, spared))
+        return PrivateRoom(name, room.id, state, host, members, *undone)
+
+    def _shown(self, room: KnownRoom, seats: Iterable[Seat]) -> tuple[RoomMember, ...]:
+        users: dict[UserId, list[Seat]] = {}
+        for seat in seats:
+            users.setdefault(self._user(room, seat), []).append(seat)
+        nicks = {id: self._nick(room, id, its[0]) for id, its in users.items()}
+        taken = Counter(map(folded, nicks.values()))
+        return tuple(
+            RoomMember(
+                id,
+                marked(nick, id.author) if taken[folded(nick)] > 1 else nick,
+                NodeName(self._directory.name(id.author)),
+                any(seat.is_founder for seat in users[id]),
+                any(seat.is_operator for seat in users[id]),
+                any(seat.is_founder or room.keys_of(seat) for seat in users[id]),
+            )
+            for id, nick in nicks.items()
+        )
+
+    def _nick(self, room: KnownRoom, id: UserId, seat: Seat) -> str:
+        if user := self._presence.user(*id):
+            return user.nick
+        note = self._rooms.note_of(room, seat)
+        nick = clean_nick(note.nick if note else self._directory.owner(id.author))
+        return self._presence.shown_nick(id.author, nick)
+
+    def find(self, name: str, account: str, who: str) -> RoomMember:
+        """The member of *name* whom *who* means: a nick, a node, or NICK@NODE."""
+        room, _ = self.member(name, account)
+        id, wanted = addressed(who)[1], folded(who.removeprefix("@"))
+        found = []
+        for one in self._shown(room, room.members.members):
+            nick = one.nick.partition("~")[0]
+            names = map(folded, (one.nick, nick, f"{nick}@{one.node}"))
+            if one.id == id or wanted in names or wanted == folded(one.node):
+                found.append(one)
+        if len({one.id.author for one in found}) == 1:  # a node is named as its user
+            found = [one for one in found if folded(one.nick) == wanted] or found
+        if len(found) > 1:
+            ways = [f"{one.nick.partition('~')[0]}@{one.node}" for one in found[:8]]
+            if len(set(ways)) < len(ways):
+                ways = [one.who for one in found[:8]]
+            raise Refused(f"{who} could be several: write one of {', '.join(ways)}")
+        if not found:
+            raise Refused(f"{who} is no member of {name}")
+        return found[0]
+
+    def _guest(self, who: str) -> tuple[str, UserId]:
+        """Whom a private message to *who* would reach, be they here or not."""
+        nick, id, _ = addressed(who)
+        if id is not None and len(id.author) == 32:
+            return clean_nick(nick.partition("~")[0]), id
+        place = self._directory.spelled_out(private_name(who))
+        node, nick = self._directory.find(place).author, place[1:].partition("@")[0]
+        for user in self._presence.users():
+            if (user.author, folded(user.nick.partition("~")[0])) == (node, nick):
+                return user.nick.partition("~")[0], UserId(node, user.account)
+        if nick == folded(self._directory.name(node)):
+            nick = self._directory.owner(node)
+        return clean_nick(nick), UserId(node, folded(nick))
+
+    def _note(self, nick: str, user: UserId, name: str = "") -> bytes:
+        is_owner = user.account == folded(self._directory.owner(user.author))
+        account = "" if is_owner else user.account[:256]
+        return msgpack.encode(SeatNote(nick, account, name.partition("~")[0]))
+
+    # --- lines ----------------------------------------------------------------------
+
+    def seal(self, asked: SayAsked, plain: bytes, id: EntryId) -> list[Body]:
+        """
+        The line *plain*, and before it a new key if one is needed; the first of them
+        will be the entry *id*. Without *plain*, a key alone.
+        """
+        room, seat = self.member(asked.room, asked.account)
+        key, bodies = self._keys.get(seat.id), []
+        if (
+            key is None
+            or not plain
+            or key.readers != room.members.readers
+            or key.cipher.id.feed != id.feed
+            or self._is_trimmed(key.cipher.id)
+        ):
+            if len(room.members.nodes) > MAX_MEMBERS:
+                raise Refused(
+                    f"{room.name} has more than {MAX_MEMBERS} members: nothing can be"
+                    " said there until an operator has removed some"
+                )
+            note = self._note(asked.nick, UserId(self._me, asked.account))
+            secret, envelope = self._cipher.seal(room.id, room.members.nodes, note)
+            told = RoomKey(room.id, seat.id, envelope)
+            key = OwnKey(LineCipher(secret, id, told), room.members.readers)
+            self._keys[seat.id] = key
+            bodies.append((ROOM_KEY, msgpack.encode(told)))
+        if plain:
+            nonce = self._cipher.chance(NONCE_BYTES)
+            bodies.append((ROOM_LINE, key.cipher.seal(plain, nonce)))
+        return bodies
+
+    def not_written(self) -> None:
+        """What was made last is not on disk, and nobody will have it."""
+        self._keys.clear()
+        self._under_way.clear()
+
+    def repeated(self, name: str) -> Iterator[Body]:
+        """Changes that newcomers can't fetch from here, for retention has had them."""
+        room = self._rooms.named[RoomName(name)]
+        for id in room.members.needed():
+            record = room.records[id]
+            is_due = record.id not in self._under_way and self._is_trimmed(record.id)
+            if is_due and self._can_spare(record.body):
+                self._under_way.add(record.id)
+                yield ROOM_CHANGE, record.body
+
+    def _can_spare(self, body: bytes) -> bool:
+        """
+        Whether to write a change that no user has asked for: others must not use up
+        what this node needs for its own removals.
+        """
+        self._unasked_bytes += len(body) + RECORD_BYTES
+        return self._unasked_bytes <= MAX_RECORD_BYTES // 3
+
+    def _is_trimmed(self, id: EntryId) -> bool:
+        return any(id.seq <= feed.floor for feed in self._feeds_of(id.feed))
+
+    # --- changes --------------------------------------------------------------------
+
+    def plan(self, asked: SayAsked, wall_ms: int) -> list[Body | SayAsked]:
+        """What *asked*, one of ``ACTIONS``, consists of: entries, and lines to seal."""
+        self._clock.tick(wall_ms)
+        used = self._rooms.bytes[self._me, ROOM_CHANGE]
+        may = MAX_RECORD_BYTES * (0.9 if asked.kind in ("kick", "leave") else 0.5)
+        if used > may and asked.kind != "join":
+            raise Refused(
+                "this node has made more changes of private rooms than others remember"
+            )
+        me = UserId(self._me, asked.account)
+        if asked.kind == "found":
+            id = self._me + self._cipher.chance(16)
+            note = self._note(asked.nick, me, new_private_room(asked.room))
+            _, envelope = self._cipher.seal(id, [self._me], note)
+            hlc = self._clock.value
+            found = RoomChange(id, self._me, "found", hlc, self._me, note=envelope)
+            return [self._signed(found)]
+        room, seat = self.member(asked.room, asked.account)
+        match asked.kind:
+            case "invite":
+                return self._invite(room, seat, asked)
+            case "kick":
+                return self._kick(room, seat, asked)
+            case "mode":
+                return [*self._ranks(room, seat, asked.text), asked]
+            case "leave":
+                own = self._seats(room, me, room.members.members)
+                return [self._signed(self._end(room, one, "leave", one)) for one in own]
+        return [asked]
+
+    def _change(self, room: KnownRoom, by: Seat, act: Act, to: bytes) -> RoomChange:
+        return RoomChange(room.id, self._me, act, self._clock.value, to, by.id)
+
+    def _signed(self, change: RoomChange) -> Body:
+        return ROOM_CHANGE, change_body(self._author, change)
+
+    def _invite(
+        self, room: KnownRoom, by: Seat, asked: SayAsked
+    ) -> list[Body | SayAsked]:
+        who, _, more = asked.text.partition(" ")
+        (nick, guest), members = self._guest(who), room.members.members
+        if self._seats(room, guest, members):
+            raise Refused(f"{nick} is a member of {room.name} already")
+        if len(members) >= MAX_MEMBERS:
+            raise Refused(f"{room.name} has {MAX_MEMBERS} members: no more fit")
+        readers = [*room.members.nodes, guest.author]
+        _, note = self._cipher.seal(
+            room.id, readers, self._note(nick, guest, asked.room)
+        )
+        change = self._change(room, by, "invite", guest.author)
+        invitation = self._signed(replace(change, note=note))
+        bodies = [invitation]
+        for welcome in self._welcomes(room, asked, more == WITH_HISTORY):
+            _, sealed = self._cipher.seal(
+                room.id, [guest.author], msgpack.encode(welcome)
+            )
+            told = RoomKey(room.id, change_id(invitation[1]), sealed)
+            bodies.append((ROOM_WELCOME, msgpack.encode(told)))
+        return [*bodies, replace(asked, text=as_word(named(nick, guest)))]
+
+    def _welcomes(
+        self, room: KnownRoom, asked: SayAsked, with_history: bool
+    ) -> Iterator[RoomWelcome]:
+        """Each is small enough for an entry, whatever members have made of the room."""
+        if topic := asked.topic.encode()[:16384].decode(errors="ignore"):
+            yield RoomWelcome(topic=topic)
+        rules = self._rules.of(RoomName(asked.room)).as_changes()
+        for changes in _parts(rules[: 4 * MAX_MEMBERS], 8):
+            yield RoomWelcome(rules=" ".join(map(str, changes)))
+        for seats in _parts(room.members.members, 12):
+            notes = {seat.id: self._rooms.note_of(room, seat) for seat in seats}
+            people = {id: replace(one, name="") for id, one in notes.items() if one}
+            yield RoomWelcome(people=people)
+        secrets = [
+            secret
+            for seat in (room.members.seats.values() if with_history else ())
+            for record, told in room.keys_of(seat).items()
+            if (secret := self._rooms.secret_of(room, record.id, told))
+        ]
+        for keys in _parts(secrets, 800):
+            yield RoomWelcome(keys=tuple(keys))
+
+    def _kick(
+        self, room: KnownRoom, by: Seat, asked: SayAsked
+    ) -> list[Body | SayAsked]:
+        if not by.is_operator:
+            raise Refused(f"{room.name}: you are no operator there")
+        who, _, why = asked.text.partition(" ")
+        member = self.find(asked.room, asked.account, who)
+        seats = self._seats(room, member.id, room.members.members)
+        if member.founder:
+            raise Refused(f"{room.name}: nobody can remove its founder")
+        if not all(map(by.may_remove, seats)):
+            raise Refused(f"{room.name}: only its founder can remove {member.nick}")
+        # the line goes first, so that who is removed reads why
+        line = replace(asked, text=f"{member.who} {why}".rstrip())
+        lines = [line] if len(room.members.nodes) <= MAX_MEMBERS else []
+        ends = [self._signed(self._end(room, by, "remove", seat)) for seat in seats]
+        return [*lines, *ends]
+
+    def _ranks(self, room: KnownRoom, by: Seat, text: str) -> Iterator[Body]:
+        for mode in read_changes(text):
+            user = addressed(as_word(mode.value))[1]
+            if mode.mode != "o" or user is None:
+                continue
+            if not by.is_founder:
+                raise Refused(f"{room.name}: only its founder says who is operator")
+            for seat in self._seats(room, user, room.members.members):
+                if seat.is_founder and not mode.on:
+                    raise Refused(f"{room.name}: its founder is always an operator")
+                if mode.on and not seat.is_operator:
+                    yield self._signed(self._change(room, by, "op", seat.id))
+                for rank in () if mode.on else seat.ranks:
+                    end = self._end(room, by, "deop", seat)
+                    yield self._signed(replace(end, to=rank, spans=()))
+
+    def closings(self, name: RoomName) -> Iterator[Body]:
+        """
+        Operators remove who has left, keeping all that either has seen. Leaving can't
+        draw that line itself, or who leaves could undo what they did; and without one
+        they could go on to speak and to invite.
+        """
+        room = self._rooms.named[name]
+        own = [seat for seat in room.members.members if seat.node == self._me]
+        for seat in room.members.seats.values():
+            is_open = seat.leaves and seat.counts and not seat.removals
+            if is_open and seat.id not in self._under_way:
+                for by in [one for one in own if one.may_remove(seat)][:1]:
+                    self._under_way.add(seat.id)
+                    kind, body = self._signed(self._end(room, by, "remove", seat))
+                    if not self._can_spare(body):
+                        return
+                    yield kind, body
+
+    def _end(self, room: KnownRoom, by: Seat, act: Act, seat: Seat) -> RoomChange:
+        """A change that names all that this node holds of what *seat* has done."""
+        kept = [id for id, _ in room.members.done_by(seat, "remove", "invite")]
+        feeds = dict.fromkeys(one.id.feed for one in reversed(room.keys_of(seat)))
+        spans = [span for feed in feeds for span in self._held(feed)]
+        for leave in seat.leaves[:1]:
+            kept += leave.kept
+            spans += leave.spans
+        kept = list(dict.fromkeys(kept))[:MAX_KEPT]
+        left, fitting = MAX_NAMED_BYTES - len(msgpack.encode(kept)), []
+        for span in dict.fromkeys(spans):
+            left -= len(msgpack.encode(span))
+            if left >= 0:
+                fitting.append(span)
+        change = self._change(room, by, act, seat.id)
+        rank = min(by.ranks, default=b"")
+        return replace(change, rank=rank, kept=tuple(kept), spans=tuple(fitting))
+
+    def _held(self, signed: FeedId) -> Iterator[HeldSpan]:
+        if signed == self._author.feed:  # replication hears of the last run later
+            last, tip = self._author.next_seq - 1, self._author.tip
+            yield HeldSpan(signed.epoch, 1, last, tip[:TIP_BYTES])
+            return
+        for feed in self._feeds_of(signed):
+            if feed.floor and not feed.holds(feed.floor + 1):
+                yield HeldSpan(signed.epoch, 1, feed.floor, b"")
+            for one in feed.segments:
+                first = 1 if one.first == feed.floor + 1 else one.first
+                yield HeldSpan(signed.epoch, first, one.last, one.tip[:TIP_BYTES])
+
+
+def _parts(items: Sequence[Item], size: int) -> Iterator[Sequence[Item]]:
+    return (items[first : first + size] for first in range(0, len(items), size))

@@ -1,0 +1,261 @@
+"""
+Who is a member of a private room, and which of their lines count.
+
+Both follow from the *set* of a room's changes, never from their order or their dates
+(``MemberList``). A change is known by its SHA-256, and an invitation's is the name of
+that membership. No rule depends on one that comes after it here, so there is no circle:
+
+1. All that the founder does counts. Who was ever made an operator needs no other
+   invitation, and can be removed by the founder alone.
+2. A removal by an operator counts unless the founder has ended that membership or rank
+   without keeping it.
+3. An invitation counts if that of its author does, and every removal of its author has
+   kept it.
+
+A removal names what it keeps by hashes, since who is removed can sign other entries
+under old numbers and dates.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from hashlib import sha256
+from itertools import islice
+from typing import Annotated, Literal, NamedTuple
+
+from msgspec import Meta, Struct, field, msgpack
+
+from gossipchat.chat.room_keys import Bytes32, Envelope, RoomId, decoded
+from gossipchat.log.feed import CHANGE_DOMAIN, Author
+from gossipchat.log.run import SIGNATURE_BYTES, Run, is_signed
+from gossipchat.types import AuthorKey
+
+TIP_BYTES = 16
+
+Act = Literal["found", "invite", "op", "deop", "remove", "leave"]
+_Seq = Annotated[int, Meta(ge=1, le=2**63 - 1)]
+
+
+class HeldSpan(NamedTuple):
+    """Entries of one epoch that a node holds without a gap."""
+
+    epoch: int
+    first: _Seq
+    last: _Seq
+    tip: bytes
+    """How the hash of the last one begins; empty: retention has let go of them."""
+
+
+class RoomChange(Struct, frozen=True, omit_defaults=True):
+    """
+    What somebody does to the members of a room.
+
+    It has a signature of its own, so that any member can repeat it for newcomers when
+    retention has let go of the run that it came in.
+    """
+
+    room: RoomId
+    author: Bytes32
+    act: Act
+    hlc: Annotated[int, Meta(ge=0)]
+    """Orders lists for people; it decides nothing."""
+    to: Bytes32
+    """``found``, ``invite``: a node's key. ``deop``: an ``op``. Else: an invitation."""
+    by: bytes = b""
+    """The invitation of who does it."""
+    rank: bytes = b""
+    """In a removal: the ``op`` that made its author an operator."""
+    note: Envelope | None = None
+    """``found``, ``invite``: what the room and the new member are called."""
+    kept: tuple[Bytes32, ...] = ()
+    """Where something ends: that member's changes which go on to count."""
+    spans: tuple[HeldSpan, ...] = ()
+    """The same of their lines."""
+
+
+def change_body(author: Author, change: RoomChange) -> bytes:
+    """The body of ``room-change``: a signature, then the change."""
+    packed = msgpack.encode(change)
+    return author.sign_change(packed) + packed
+
+
+def change_id(body: bytes) -> bytes:
+    """By what other changes name the one in *body*."""
+    return sha256(body[SIGNATURE_BYTES:]).digest()
+
+
+def read_change(body: bytes, is_checked: bool = False) -> RoomChange | None:
+    """What *body* says; None: nothing, or its author has not signed it."""
+    signature, packed = body[:SIGNATURE_BYTES], body[SIGNATURE_BYTES:]
+    change = decoded(packed, RoomChange)
+    if change is None or is_checked:
+        return change
+    return (
+        change if is_signed(change.author, signature, CHANGE_DOMAIN + packed) else None
+    )
+
+
+class Seat(Struct):
+    """One invitation, and what has become of it."""
+
+    id: bytes
+    invitation: RoomChange
+    counts: bool = False
+    ranks: list[bytes] = field(default_factory=list)
+    """The ``op`` changes that hold now."""
+    was_operator: bool = False
+    """Now or ever."""
+    removals: list[RoomChange] = field(default_factory=list)
+    leaves: list[RoomChange] = field(default_factory=list)
+
+    @property
+    def node(self) -> AuthorKey:
+        return AuthorKey(self.invitation.to)
+
+    @property
+    def is_founder(self) -> bool:
+        return self.invitation.act == "found"
+
+    @property
+    def is_operator(self) -> bool:
+        return self.is_founder or bool(self.ranks)
+
+    @property
+    def is_member(self) -> bool:
+        return self.counts and not self.removals and not self.leaves
+
+    def may_remove(self, other: Seat) -> bool:
+        """Whether a removal of *other* by this member would count."""
+        if other.was_operator:
+            return self.is_founder and not other.is_founder
+        return self.is_operator
+
+
+class MemberList:
+    """What *changes*, all of one room and by their ids, come to."""
+
+    def __init__(self, changes: Mapping[bytes, RoomChange]) -> None:
+        self._by: dict[tuple[bytes, bytes], dict[bytes, RoomChange]] = {}
+        for id, change in sorted(changes.items(), key=lambda one: (one[1].hlc, one[0])):
+            self._by.setdefault((change.by, change.author), {})[id] = change
+        self.seats = {seat.id: seat for seat in self._invited(changes)}
+        """All whose invitations lead back to the founder, be they void or over."""
+        self.spared: list[Seat] = []
+        """Those of whom a removal does not count."""
+        self._ranks: dict[bytes, tuple[Seat, list[RoomChange]]] = {}
+        """Of each ``op``: whose rank it is, and what has ended it."""
+        self._apply_founder()
+        self._apply_operators()
+        self._apply_members()
+        self.members = [seat for seat in self.seats.values() if seat.is_member]
+        self.nodes = frozenset(seat.node for seat in self.members)
+        self.readers = len(self.seats), tuple(seat.id for seat in self.members)
+        """When this is another, keys are made anew. Who came and went meanwhile counts
+        for that, too: they may have been given the last key with the older ones."""
+
+    def needed(self) -> Iterator[bytes]:
+        """The changes from which somebody else comes to the same members."""
+        for seat in self.seats.values():
+            yield seat.id
+            yield from (id for id, _ in islice(self.done_by(seat, "leave"), 1))
+            if seat.was_operator:
+                yield from (id for id, _ in self.done_by(seat, "op", "deop", "remove"))
+
+    def done_by(self, seat: Seat, *acts: Act) -> Iterator[tuple[bytes, RoomChange]]:
+        """The changes that name *seat* and are signed by its node, act by act."""
+        changes = self._by.get((seat.id, seat.node), {}).items()
+        return ((id, one) for act in acts for id, one in changes if one.act == act)
+
+    def _invited(self, changes: Mapping[bytes, RoomChange]) -> list[Seat]:
+        """Each comes after who has invited it."""
+        seats = [
+            Seat(id, one, counts=True, was_operator=True)
+            for id, one in sorted(changes.items())
+            if one.act == "found" and one.author == one.to == one.room[:32]
+        ]
+        for seat in seats:  # grows while it is walked
+            seats.extend(Seat(*one) for one in self.done_by(seat, "invite"))
+        return seats
+
+    def _apply_founder(self) -> None:
+        for founder in [seat for seat in self.seats.values() if seat.is_founder]:
+            for id, change in self.done_by(founder, "op", "deop", "remove"):
+                seat = self.seats.get(change.to)
+                if change.act == "deop" and change.to in self._ranks:
+                    self._ranks[change.to][1].append(change)
+                elif change.act == "op" and seat:
+                    seat.counts = seat.was_operator = True
+                    self._ranks[id] = seat, []
+                elif change.act == "remove" and seat and not seat.is_founder:
+                    seat.removals.append(change)
+
+    def _apply_operators(self) -> None:
+        for rank, (operator, ends) in self._ranks.items():
+            if not ends:
+                operator.ranks.append(rank)
+            for id, change in self.done_by(operator, "remove"):
+                seat = self.seats.get(change.to)
+                if seat is None or seat.is_founder or change.rank != rank:
+                    continue
+                if not seat.was_operator and _is_kept(id, ends + operator.removals):
+                    seat.removals.append(change)
+                else:
+                    self.spared.append(seat)
+
+    def _apply_members(self) -> None:
+        for seat in self.seats.values():
+            seat.leaves = [change for _, change in self.done_by(seat, "leave")]
+            if not seat.counts:
+                host = self.seats[seat.invitation.by]
+                seat.counts = host.counts and _is_kept(seat.id, host.removals)
+
+
+def _is_kept(id: bytes, ends: Iterable[RoomChange]) -> bool:
+    return all(id in end.kept for end in ends)
+
+
+# --- Which lines of somebody who was removed count.
+
+
+class HashChain(NamedTuple):
+    """The runs that lead up to the end of a span, as far down as they are held."""
+
+    tips: frozenset[bytes]
+    first: int
+    """Where the lowest of them begins."""
+
+
+def chain_of(span: HeldSpan, runs: Iterable[tuple[int, bytes, bytes]]) -> HashChain:
+    """
+    *runs*: first number, hash before and last hash of those that are held in *span*, of
+    whatever branch; the highest first.
+    """
+    tips, lowest, wanted = set(), span.last + 1, span.tip
+    for first, prev, tip in runs:
+        if wanted in (tip, tip[:TIP_BYTES]):
+            tips.add(tip)
+            lowest, wanted = first, prev
+    return HashChain(frozenset(tips), lowest)
+
+
+def is_in_spans(
+    run: Run,
+    tip: bytes,
+    spans: Iterable[HeldSpan],
+    chains: Mapping[HeldSpan, HashChain],
+) -> bool | None:
+    """
+    Whether *run*, whose last hash is *tip*, is one of those that *spans* mean; None:
+    that can't be told until more of its feed is here.
+    """
+    found: bool | None = False
+    for span in spans:
+        if span.epoch == run.signed.epoch and span.first <= run.last <= span.last:
+            chain = chains.get(span)
+            if (chain and tip in chain.tips) or not (
+                span.tip or run.feed != run.signed
+            ):
+                return True
+            if chain is None or run.last < chain.first:
+                found = None
+    return found

@@ -1,0 +1,551 @@
+"""
+Private rooms: chat, replication's intake and the real tables, with no network.
+
+Runs are carried from node to node by hand, so that a test says what comes when.
+"""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+from collections import deque
+from collections.abc import Iterable
+from itertools import count
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from msgspec import msgpack
+from msgspec.structs import replace
+
+from gossipchat import effects
+from gossipchat.chat import events
+from gossipchat.chat.config import ChatConfig
+from gossipchat.chat.machine import Chat
+from gossipchat.chat.messages import AuthorIntroduction, sealed_text
+from gossipchat.chat.private_rooms import PrivateRooms
+from gossipchat.chat.room_keys import RoomCipher, RoomKey
+from gossipchat.chat.room_members import Act, RoomChange, chain_of, change_body
+from gossipchat.chat.rules import Rules
+from gossipchat.errors import Refused
+from gossipchat.log.entry import Entry
+from gossipchat.log.feed import Author, Feed
+from gossipchat.log.run import Run, hashes, seal_run
+from gossipchat.replication.config import ReplicationConfig
+from gossipchat.replication.events import Load, Loaded, Salvaged
+from gossipchat.replication.machine import Replication
+from gossipchat.store import opening
+from gossipchat.store.config import StoreConfig
+from gossipchat.store.database import TABLES
+from gossipchat.store.reader import Reader
+from gossipchat.store.repair import check_runs
+from gossipchat.store.retention import Quotas, Trimmer
+from gossipchat.store.search import index_words, search
+from gossipchat.store.tables import LogTables, remember
+from gossipchat.types import EntryId, RoomName
+from tests.pure.chat.builders import WALL, at, cipher_of, key_of, public_of
+
+ROOM = RoomName("&family")
+CONFIG = ChatConfig(say_rate=0, seal_interval=0, after_wait=0, speaker_linger=0)
+TICKS = count(1)
+
+
+class Home:
+    """The node of one user."""
+
+    def __init__(self, nick: str) -> None:
+        self.nick = nick
+        self.signing = Ed25519PrivateKey.from_private_bytes(nick.encode().ljust(32))
+        self.key = key_of(self.signing)
+        self.database = sqlite3.connect(":memory:", isolation_level=None)
+        self.database.executescript(TABLES)
+        self.reader = Reader(self.database, Path())
+        self.tables = LogTables(self.database, 1, self.key)
+        self.effects: list[Any] = []
+        self.is_full = False
+        self.start()
+
+    def __del__(self) -> None:
+        self.database.close()
+
+    def start(self) -> None:
+        """As after kill -9: only the database is left."""
+        self.rereads = True
+        found = opening.read_state(self.database, WALL, 0, self.key)
+        feeds = {
+            id: Feed(
+                id,
+                found.feeds.get(id, ()),
+                found.floors.get(id, 0),
+                found.signed.get(id),
+            )
+            for id in [*found.feeds, *found.floors]
+        }
+        self.author = Author(self.signing, next(TICKS))
+        self.log = Replication(
+            self.key, ReplicationConfig(), Random(1), feeds, self.author
+        )
+        told = AuthorIntroduction(
+            self.nick, public_of(self.signing), None, "", self.nick
+        )
+        self.chat = Chat(
+            self.author,
+            told,
+            CONFIG,
+            found.rooms,
+            found.highest_hlc,
+            known=found.known,
+            cipher=cipher_of(self.signing),
+            rules=found.rules,
+            records=found.records,
+            room_names=found.room_names,
+            is_unsettled=found.is_unsettled,
+            log=self.log,
+        )
+        self.feed(effects.Started())
+
+    def feed(self, *first: Any) -> None:
+        """Events for chat, and effects, until nothing more follows."""
+        waiting = deque(first)
+        while waiting:
+            self.effects.append(waiting.popleft())
+            waiting += self._follow(self.effects[-1])
+
+    def _follow(self, what: Any) -> Iterable[Any]:
+        match what:
+            case events.Persist(number) if self.is_full:
+                return [events.PersistFailed(number, "the disk is full")]
+            case events.Persist():
+                return [self.tables.put(what)]
+            case events.Reread() if self.rereads:
+                return [self.tables.reread(what)]
+            case events.RememberRoom() | events.Settled():
+                remember(self.database, what)
+            case effects.Rename():
+                self.tables.rename(what)
+            case Load(link, feed, first, last, most):
+                runs = tuple(self.reader.runs(feed, first, last, most))
+                return self.log.handle(Loaded(link, feed, first, last, runs), 0)
+            case effects.Publish() | effects.Kept() | Salvaged():
+                return self.log.handle(what, 0)
+            case effects.Notify(effects.HandlingFailed(_, problem)):
+                raise problem
+        return self.chat.handle(what, at(next(TICKS) / 1000))
+
+    def asked(self, kind: str, text: str = "", room: str = ROOM) -> events.SayAsked:
+        return events.SayAsked(object(), kind, room, self.nick, text)
+
+    def do(self, kind: str, text: str = "", room: str = ROOM) -> None:
+        asked = self.asked(kind, text, room)
+        self.feed(asked)
+        _, answer = (e for e in self.effects if getattr(e, "ask", 0) is asked.ask)
+        if isinstance(answer, events.Refuse):
+            raise Refused(answer.why)
+
+    def forge(self, *bodies: tuple[str, bytes]) -> Run:
+        """What a changed program signs next, dated before all else."""
+        return self.author.compose([Entry(1, WALL, (), *body) for body in bodies])
+
+    def change(self, act: Act, to: bytes) -> tuple[str, bytes]:
+        room, seat = self.chat.room_actions.member(ROOM, self.nick)
+        rank = min(seat.ranks, default=b"")
+        change = RoomChange(room.id, self.key, act, 1, to, seat.id, rank)
+        return "room-change", change_body(self.author, change)
+
+    def sealed(self, text: str, kind: str = "say") -> list[tuple[str, bytes]]:
+        asked = replace(self.asked(kind), account=self.nick)
+        id = EntryId(*self.author.feed, self.author.next_seq)
+        plain = sealed_text(kind, self.nick, text, None, None, "")
+        return self.chat.room_actions.seal(asked, plain, id)
+
+    @property
+    def seat(self) -> bytes:
+        return self.chat.room_actions.member(ROOM, self.nick)[1].id
+
+    def runs(self) -> list[Run]:
+        rows = self.database.execute("SELECT encoded FROM runs ORDER BY n")
+        return [Run.parse(encoded) for (encoded,) in rows]
+
+    def get(self, runs: Iterable[Run]) -> None:
+        for run in runs:
+            self.feed(Salvaged((run.encoded,)))
+
+    def texts(self, kind: str = "say", room: str = ROOM) -> list[str]:
+        lines = self.reader.history(RoomName(room), None, 5000, True)
+        return [line.text for line in lines if line.kind == kind]
+
+    def shown(self) -> list[str]:
+        """What screens were told, in that order."""
+        told = [one for one in self.effects if isinstance(one, events.Deliver)]
+        return [line.text for one in told for line in one.lines if line.kind == "say"]
+
+    def view(self) -> events.PrivateRoom:
+        view = self.chat.room_actions.view(ROOM, self.nick)
+        assert view is not None
+        return view
+
+    def members(self) -> str:
+        return " ".join(sorted(one.nick for one in self.view().members))
+
+
+def sync(*homes: Home) -> None:
+    for _ in range(2):
+        runs = dict.fromkeys(run for home in homes for run in home.runs())
+        for home in homes:
+            home.get(runs)
+
+
+def family() -> list[Home]:
+    """Ann's room with Bob and Cat; Dan and Eve are outside."""
+    homes = [Home(nick) for nick in ("ann", "bob", "cat", "dan", "eve")]
+    sync(*homes)
+    homes[0].do("found")
+    homes[0].do("invite", "bob")
+    homes[0].do("invite", "cat")
+    sync(*homes)
+    return homes
+
+
+def test_who_is_invited_sees_by_whom_and_joins_or_not() -> None:
+    ann, bob, cat, dan, _ = family()
+    assert (bob.view().state, bob.view().invited_by.nick) == ("invited", "ann")
+    bob.do("join")
+    cat.do("leave")
+    sync(ann, bob, cat, dan)
+    assert (bob.view().state, cat.view().state) == ("joined", "left")
+    assert ann.members() == "ann bob"
+    assert not dan.chat.private_rooms.named
+    for home in (ann, bob, cat, dan):
+        assert not check_runs(home.reader, 0, 99, home.chat.reader.rows_of).mismatched
+
+
+def test_an_invitation_brings_the_rules_and_the_past_only_if_that_is_said() -> None:
+    ann, bob, _, dan, eve = homes = family()
+    ann.do("say", "before")
+    ann.do("mode", "+m")
+    sync(*homes)
+    bob.do("invite", "dan")
+    bob.do("invite", "eve history")
+    sync(*homes)
+    ann.do("say", "after")
+    sync(*homes)
+    assert (dan.texts(), eve.texts()) == (["after"], ["before", "after"])
+    dan.start()
+    with pytest.raises(Refused, match=r"\+m"):
+        dan.do("say", "hello")
+
+
+@pytest.mark.parametrize(
+    ("who", "kind", "text", "why"),
+    [
+        (2, "kick", "bob", "no operator"),
+        (2, "mode", "+o cat", "no operator"),
+        (1, "mode", "+o cat", "only its founder"),
+        (1, "kick", "ann", "nobody can remove"),
+        (1, "kick", "bob", "only its founder"),
+        (0, "mode", "-o ann", "always"),
+        (0, "mode", "-i", "always secret"),
+        (0, "invite", "bob", "already"),
+        (3, "say", "hello", "no member"),
+        (3, "invite", "dan", "no member"),
+    ],
+)
+def test_who_may_not_is_told_why(who: int, kind: str, text: str, why: str) -> None:
+    homes = family()
+    homes[0].do("mode", "+o bob")
+    sync(*homes)
+    with pytest.raises(Refused, match=why):
+        homes[who].do(kind, text)
+
+
+def test_a_changed_program_gains_no_right() -> None:
+    ann, bob, cat, dan, _ = homes = family()
+    ann.do("mode", "+o bob")
+    sync(*homes)
+    room = ann.view().id
+    as_ann = RoomChange(room, ann.key, "invite", 1, dan.key, ann.seat)
+    forged = [
+        as_ann,
+        replace(as_ann, author=dan.key),
+        RoomChange(room, dan.key, "found", 1, dan.key),
+    ]
+    ann.get(
+        [dan.forge(*(("room-change", change_body(dan.author, one)) for one in forged))]
+    )
+    ann.get([bob.forge(bob.change("remove", ann.seat), bob.change("op", cat.seat))])
+    ann.get([cat.forge(*cat.sealed("+m", "mode"), cat.change("op", cat.seat))])
+    ann.get([cat.forge(cat.change("remove", bob.seat))])
+    ranks = {one.nick: one.operator for one in ann.view().members}
+    assert ranks == {"ann": True, "bob": True, "cat": False}
+    assert not ann.chat.moderation.rules(ROOM).has("m")
+
+
+def test_a_line_is_sealed_for_who_is_a_member_when_it_gets_its_number() -> None:
+    ann, bob, cat, *_ = family()
+    ann.feed(ann.asked("say", "one"), ann.asked("kick", "bob"), ann.asked("say", "two"))
+    sync(ann, bob, cat)
+    assert (bob.texts(), cat.texts()) == (["one"], ["one", "two"])
+
+
+def test_who_came_and_went_with_the_older_keys_reads_nothing_later() -> None:
+    ann, bob, _, dan, _ = homes = family()
+    bob.do("say", "one")
+    sync(*homes)
+    ann.do("invite", "dan history")
+    ann.do("kick", "dan")
+    sync(*homes)
+    bob.do("say", "two")
+    sync(*homes)
+    assert dan.texts() == ["one"]
+
+
+def test_a_key_that_could_not_be_written_is_not_used() -> None:
+    ann, bob, *_ = family()
+    bob.is_full = True
+    with pytest.raises(Refused, match="full"):
+        bob.do("say", "one")
+    bob.is_full = False
+    bob.do("say", "two")
+    sync(ann, bob)
+    assert ann.texts() == ["two"]
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_lines_wait_for_their_key_which_is_asked_for_first(is_killed: bool) -> None:
+    ann, bob, *_ = family()
+    before, texts = len(bob.runs()), [f"line {number}" for number in range(700)]
+    bob.do("join")
+    bob.feed(*(bob.asked("say", text) for text in texts))
+    key, *lines = bob.runs()[before:]
+    ann.get(lines)
+    assert ann.texts() == []
+    assert ann.effects.count(effects.EntryWanted(EntryId(*key.feed, key.first))) == 1
+    ann.rereads = not is_killed
+    ann.get([key])
+    if is_killed:
+        ann.start()
+    assert ann.texts() == ann.shown() == texts
+    assert not opening.read_state(ann.database, WALL, 0, ann.key).is_unsettled
+
+
+def test_a_key_that_is_not_the_one_of_its_hash_opens_nothing() -> None:
+    ann, bob, *_ = family()
+    (kind, body), line = bob.sealed("for you alone")
+    told = msgpack.decode(body, type=RoomKey)
+    told = replace(told, envelope=replace(told.envelope, sum=bytes(32)))
+    ann.get([bob.forge((kind, msgpack.encode(told)), line)])
+    assert ann.texts() == []
+
+
+def test_entries_that_make_no_sense_do_no_harm() -> None:
+    ann, bob, cat, *_ = family()
+    chance = Random(1)
+    key, line = bob.sealed("hello")
+    ann.get([bob.forge(key, bob.change("invite", bytes(32)))])
+    for kind, body in (
+        key,
+        line,
+        bob.change("leave", bob.seat),
+        ("room-welcome", key[1]),
+    ):
+        for place in range(0, len(body), 3):
+            changed = bytearray(body)
+            changed[place] ^= chance.randint(1, 255)
+            ann.get([bob.forge((kind, body[:place]), (kind, bytes(changed)))])
+    plain = msgpack.encode({"room": ROOM, "nick": "bob", "text": "in the open"})
+    ann.get([bob.forge(("say", plain))])
+    ann.start()
+    ann.do("say", "still here")
+    sync(ann, cat)
+    assert cat.texts() == ["still here"]
+
+
+def betrayed() -> tuple[list[Home], list[Run]]:
+    """Bob, an operator, is removed; and all that his changed node makes up."""
+    ann, bob, cat, *_ = homes = family()
+    ann.do("mode", "+o bob")
+    sync(*homes)
+    bob.do("say", "honest one")
+    bob.do("say", "honest two")
+    second = bob.runs()[-1]
+    cat.do("say", "of cat")
+    sync(*homes)
+    ann.do("kick", "bob")
+    ann.do("say", "without bob")
+    before = len(bob.runs())
+    (line,) = bob.sealed("forged under an old number")
+    content = Entry(1, WALL, (), *line).encode()
+    fork = seal_run(bob.signing, second.feed, second.first, second.prev, [content])
+    bob.do("mode", "+b cat")
+    bob.do("invite", "eve history")
+    bob.do("kick", "cat")
+    kept_back = bob.runs()[before:]
+    old = bob.forge(*bob.sealed("forged in the old epoch"))
+    bob.start()
+    new = [bob.runs()[-1], bob.forge(*bob.sealed("forged in a new epoch"))]
+    return homes, [*kept_back, old, *new, fork]
+
+
+HONEST = ["honest one", "honest two", "of cat", "without bob"]
+
+
+@pytest.mark.parametrize("forged_first", [False, True])
+def test_nothing_that_a_removed_member_backdates_counts(forged_first: bool) -> None:
+    (ann, bob, cat, _, eve), forged = betrayed()
+    if forged_first:
+        cat.get(forged)
+        assert "forged under an old number" in cat.texts()
+        index_words(cat.database, 0)
+    ann.get(forged)
+    eve.get(forged)
+    eve.do("say", "forged by his guest")
+    sync(ann, cat, eve)
+    cat.do("say", "cat knows")
+    sync(ann, cat, eve, bob)
+    for home in (ann, cat):
+        assert home.texts() == [*HONEST, "cat knows"]
+        assert home.members() == "ann cat"
+        assert search(home.reader, "forged", None, 9) == []
+        assert home.shown().count("honest two") == 1
+    assert sum(text.startswith("forged") for text in ann.texts("void")) == 4
+    assert [one.nick for one in ann.view().not_invited] == ["eve"]
+    assert [one.nick for one in ann.view().not_removed] == ["cat"]
+    for home in (bob, eve):
+        assert not {"without bob", "cat knows"} & {*home.texts(), *home.texts("void")}
+
+
+@pytest.mark.parametrize("orders", [1000, pytest.param(10_000, marks=pytest.mark.soak)])
+def test_any_order_gives_the_same_members_and_lines(orders: int) -> None:
+    """Of the pure code alone; a dictionary is its disk."""
+    (ann, _, cat, *_), forged = betrayed()
+    runs = [(run, hashes(run)[-1]) for run in [*ann.runs(), *forged] if run.last > 1]
+    open_ = RoomCipher(ann.key, ann.author.exchange_key(), os.urandom).open
+
+    class Remembering(RoomCipher):
+        """Most of the time would go into opening the same envelopes."""
+
+        opened: dict[bytes, Any] = {}  # noqa: RUF012
+
+        def open(self, room: bytes, author: bytes, envelope: Any) -> Any:
+            if envelope.pen not in self.opened:
+                self.opened[envelope.pen] = open_(room, author, envelope)
+            return self.opened[envelope.pen]
+
+    cipher, chance = (
+        Remembering(ann.key, ann.author.exchange_key(), os.urandom),
+        Random(20),
+    )
+    for _ in range(orders):
+        chance.shuffle(runs)
+        rooms = PrivateRooms(ann.key, cipher, Rules(9))
+        rows: dict[tuple[bytes, int], events.Row | None] = {}
+        for held, (run, tip) in enumerate(runs, 1):
+            rooms.take(run)
+            rooms.settle()
+            for seq, entry in enumerate(run.entries(), run.first):
+                if entry.kind == "sealed":
+                    rows[tip, seq] = rooms.read(run, tip, seq, entry)
+            rooms.written(run)
+            while step := rooms.next_reread(WALL):
+                its = [one for one in runs[:held] if one[0].signed == step.feed]
+                links = sorted(((r.first, r.prev, t) for r, t in its), reverse=True)
+                chains = {span: chain_of(span, links) for span in step.spans}
+                rows |= {
+                    (t, row.seq): row for r, t in its for row in step.read(r, t, chains)
+                }
+                rooms.reread(None)
+        assert rooms.named[ROOM].members.nodes == {ann.key, cat.key}
+        assert sorted(r.text for r in rows.values() if r and r.kind == "say") == HONEST
+
+
+def test_the_founder_confirms_an_invitation_by_making_an_operator() -> None:
+    ann, bob, cat, *_ = homes = family()
+    ann.do("mode", "+o cat")
+    sync(*homes)
+    bob.do("invite", "dan")
+    bob.do("invite", "eve")
+    sync(ann, bob)
+    ann.do("mode", "+o dan")
+    cat.do("kick", "bob")
+    sync(*homes)
+    assert ann.members() == cat.members() == "ann cat dan"
+
+
+def test_who_is_operator_no_more_removes_nobody_more() -> None:
+    ann, bob, *_ = homes = family()
+    ann.do("mode", "+o bob")
+    ann.do("invite", "dan")
+    sync(*homes)
+    bob.do("kick", "cat")
+    sync(*homes)
+    ann.do("mode", "-o bob")
+    bob.do("kick", "dan")
+    ann.do("mode", "+o bob")
+    sync(*homes)
+    assert ann.members() == "ann bob dan"
+
+
+def test_who_has_left_undoes_nothing_and_does_nothing_more() -> None:
+    ann, bob, cat, _, eve = homes = family()
+    bob.do("invite", "dan")
+    bob.do("say", "goodbye")
+    sync(*homes)
+    ann.get([bob.forge(bob.change("leave", bob.seat))])
+    cat.get([bob.forge(*bob.sealed("and more"), bob.change("invite", eve.key))])
+    sync(ann, cat)
+    assert (cat.members(), cat.texts()) == ("ann cat dan", ["goodbye"])
+
+
+def test_who_comes_back_is_invited_anew_and_lacks_what_was_between() -> None:
+    ann, bob, *_ = family()
+    ann.do("kick", "bob")
+    bob.do("say", "too late")
+    ann.do("say", "between")
+    ann.do("invite", "bob")
+    sync(ann, bob)
+    bob.do("say", "back")
+    sync(ann, bob)
+    assert (ann.texts(), bob.texts()) == (["between", "back"], ["back"])
+
+
+def test_a_name_never_goes_to_another_room() -> None:
+    _, bob, _, _, eve = family()
+    bob.do("leave")
+    eve.do("found")
+    eve.do("invite", "bob")
+    sync(bob, eve)
+    bob.start()
+    with pytest.raises(Refused, match=r"do you mean &family~[0-9a-f]{4}\?"):
+        bob.do("say", "a secret")
+
+
+def test_members_outlive_retention_and_newcomers_learn_them() -> None:
+    ann, bob, cat, *_ = homes = family()
+    ann.do("kick", "cat")
+    sync(*homes)
+    for home in (ann, bob):
+        Trimmer(home.database, StoreConfig(max_age=86_400), 2 * WALL).trim(Quotas())
+        assert home.runs() == []
+        home.start()
+    new = Home("new")
+    sync(ann, bob, new)
+    bob.do("invite", "new")
+    sync(ann, bob, new)
+    new.do("say", "hello")
+    sync(ann, new, cat)
+    assert new.members() == ann.members() == "ann bob new"
+    assert (ann.texts(), cat.texts()) == (["hello"], [])
+
+
+def test_a_hundred_members_fit() -> None:
+    ann, bob, *_ = family()
+    guests = [key_of(Ed25519PrivateKey.generate()).hex() for _ in range(98)]
+    for guest in guests[1:]:
+        ann.do("invite", f"guest={guest}/guest")
+    with pytest.raises(Refused, match="100 members"):
+        ann.do("invite", f"guest={guests[0]}/guest")
+    ann.do("say", "all here")
+    bob.get(ann.runs())
+    assert bob.texts() == ["all here"]
