@@ -17,10 +17,12 @@ from typing import Any
 import pytest
 
 from gossipchat.chat.config import ChatConfig
+from gossipchat.chat.events import SessionOpened
 from gossipchat.log.document import seal_document
 from gossipchat.log.entry import Entry
 from gossipchat.log.run import Run, check
 from gossipchat.peer import Peer
+from gossipchat.types import RoomName
 from tests.sim.disk import Disk
 from tests.sim.world import World
 
@@ -169,3 +171,33 @@ def test_a_seal_is_checked_once_a_node(counts: Counter[str]) -> None:
     """However often a run comes, its seal is looked at once."""
     runs = counts["writer hops"] / NODES
     assert counts["seals checked"] <= runs * (NODES - 1)
+
+
+def cost_of_changes(as_entries: bool) -> tuple[int, int]:
+    """Bytes and writes of all nodes for 80 changes of users, or lines of their size."""
+    world = World(1)
+    names = world.start_all(NODES)
+    assert world.wait(world.all_see_all, 20)
+
+    def change(rounds: int) -> None:
+        for number, name in enumerate(names * rounds):
+            if as_entries:
+                world.say(name, f"{number:060}", ask=object())
+            else:
+                rooms, away = (RoomName("#lobby"),), f"away {number}"
+                world.nodes[name].feed(SessionOpened(1, name, name, rooms, away))
+            world.run(0.5)
+
+    change(3)  # so that trees grow
+    before = world.sent()
+    with counting() as counted:
+        change(10)
+    sent = world.sent().since(before)
+    return sent.link_bytes + sent.packet_bytes, counted["writer hops"]
+
+
+def test_who_is_logged_in_costs_no_disk_anything() -> None:
+    """That is what documents are there for, beside the log; they pay in bytes."""
+    (sent, writes), (log_sent, log_writes) = map(cost_of_changes, (False, True))
+    assert (writes, log_writes) == (0, 80 * NODES)
+    assert sent < 2 * log_sent
