@@ -340,7 +340,7 @@ async def _change(call: Call, room: str, letters: str, values: list[str]) -> Non
 def _is_fit(letter: str, value: str) -> bool:
     if letter == "l" and value:
         return value.isascii() and value.isdigit() and int(value[:9]) > 0
-    return " " not in value and len(value) <= 100
+    return not any(map(str.isspace, value)) and len(value) <= 100
 
 
 def _is_member(call: Call, room: str, nick: str) -> bool:

@@ -8,9 +8,11 @@ import ssl
 from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
+from random import Random
 
 import pytest
 
+from gossipchat.faces.irc.connection import COMMANDS
 from tests.processes.lab import Lab, Node
 from tests.processes.lab.browser import PAGE, browsers
 from tests.processes.talk.test_full_screen import Tmux
@@ -286,3 +288,52 @@ def test_the_same_port_speaks_tls(node: Node) -> None:
     with context.wrap_socket(plain, server_hostname="gossipchat") as secure:
         secure.sendall(b"PING :sealed\r\n")
         assert b"PONG" in secure.recv(512)
+
+
+ODD_WORDS = (
+    *(
+        "#odd",
+        "#odd",
+        "#odd",
+        "odd",
+        "odd",
+        "#",
+        "*",
+        "0",
+        "-1",
+        "9" * 30,
+        "²",
+        ",",
+        ":",
+    ),
+    *(
+        "+",
+        "-",
+        "+o",
+        "+b",
+        "+l",
+        "-k",
+        "+kl",
+        "+x",
+        "%a,",
+        "\1ACTION",
+        "\u00a0",
+        "a@b",
+    ),
+    *("LATEST", "AROUND", "BETWEEN", "TARGETS", "LS", "draft/multiline", "*status"),
+    *("timestamp=0001-01-01", "timestamp=9999-12-31T23:59:59Z", "x" * 150),
+    *(f"msgid={'0' * 64}/{'f' * 16}/{'9' * 19}", f"{'0' * 64}/{'f' * 16}/{'9' * 19}"),
+)
+
+
+def test_no_command_with_odd_words_meets_a_mistake(lab: Lab) -> None:
+    """One would cost the connection, and stand in the log."""
+    node = lab.start("one", "--irc", "tcp:0", *lab.settings("chat.say_rate = 0"))
+    more = "CAP REQ :draft/multiline draft/read-marker draft/message-redaction"
+    odd, chance = Irc(node, "odd", MODERN, more), Random(1)
+    history = [f"CHATHISTORY {how} #odd" for how in ("BEFORE", "AROUND", "BETWEEN")]
+    names = sorted(COMMANDS.keys() - {"QUIT", "POST", "OPER"})
+    in_room = ("MODE #odd", "MODE #odd +k", "MARKREAD #odd", "REDACT #odd")
+    for begin in (*names, *history, *in_room):
+        words = [chance.choices(ODD_WORDS, k=chance.randrange(4)) for _ in range(150)]
+        odd.send("NICK odd", "JOIN #odd", *(" ".join([begin, *one]) for one in words))
