@@ -13,7 +13,7 @@ groups:
       # Fewer, not "other than": Serf agents and programs are members that nobody scrapes.
       - alert: GossipchatClusterSplit
         expr: >
-          gossipchat_cluster_members{status="alive"}
+          sum without (status) (gossipchat_cluster_members{status=~"alive|suspect"})
           < on (job) group_left count by (job) (gossipchat_build_info)
         for: 5m
         labels: {severity: critical}
