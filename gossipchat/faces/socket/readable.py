@@ -392,7 +392,9 @@ def reply_line(reply: Object) -> str:
 
 
 def _payload_text(payload: str) -> str:
-    return plain(b64decode(payload).decode("utf-8", "backslashreplace"))
+    """Without the newline that ends all that a handler prints."""
+    text = b64decode(payload).decode("utf-8", "backslashreplace")
+    return plain(text.removesuffix("\n"))
 
 
 def tags_text(tags: dict[str, str]) -> str:

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from gossipchat.faces.socket.readable import reply_line
 from tests.processes.lab import Lab, Node
 
 pytestmark = pytest.mark.processes
@@ -63,6 +64,10 @@ def test_a_handler_that_hangs_holds_up_later_events_but_no_query(lab: Lab) -> No
     (lab.home / "go").touch()
     lab.wait_for(lambda: order.exists() and order.read_text() == "1\n2\n3\n", "all ran")
     assert anna.stop() == 0
+
+
+def test_an_answer_is_shown_without_its_last_newline() -> None:
+    assert reply_line({"from": "anna", "ack": False, "payload": "dXAK"}) == "anna: up"
 
 
 def test_what_a_handler_leaves_running_is_not_waited_for(lab: Lab) -> None:
