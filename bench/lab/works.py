@@ -27,7 +27,7 @@ from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.user_files import UserFiles
 from gossipchat.replication.events import FrameReceived, LinkOpened
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName
-from gossipchat.wire.frames import Holding, Vector
+from gossipchat.wire.frames import Have, Holding
 from gossipchat.wire.memberlist import OUR_VSN, NodeState, PushPull, State
 from gossipchat.wire.serf import SerfState, encode_serf, encode_tags
 from gossipchat.wire.streams import encode_stream
@@ -77,7 +77,7 @@ def status(node: Cluster) -> Begin:
     driver.feed(LinkOpened(-1, peer, True))
     for lot in lots:
         held = tuple(Holding(feed, ((1, 100),)) for feed in lot)
-        driver.feed(FrameReceived(-1, Vector(held, last=lot is lots[-1])))
+        driver.feed(FrameReceived(-1, Have(held)))
     return lambda: asked(node, "status")
 
 

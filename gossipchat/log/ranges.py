@@ -80,6 +80,14 @@ class Ranges:
         """The lowest *most* ranges of it."""
         return Ranges._of(self.bounds[:most])
 
+    def first_numbers(self, most: int) -> "Ranges":
+        """The lowest *most* numbers of it."""
+        for low, high in self.bounds:
+            if most <= high - low:
+                return self.within(self.lowest, low + most - 1)
+            most -= high - low + 1
+        return self
+
     @property
     def count(self) -> int:
         """How many numbers."""
@@ -109,6 +117,29 @@ class Ranges:
 
     def __repr__(self) -> str:
         return f"Ranges({self.bounds})"
+
+
+NONE = Ranges._of(())
+
+
+def span(first: int, last: int) -> Ranges:
+    """*first* to *last*."""
+    return Ranges(((first, last),))
+
+
+def covers(ranges: Ranges, wanted: Ranges) -> bool:
+    """Whether all of *wanted* is in *ranges*; quick when both are one stretch."""
+    if ranges.bounds == wanted.bounds or not wanted.bounds:
+        return True
+    if len(ranges.bounds) == 1:
+        low, high = ranges.bounds[0]
+        return low <= wanted.bounds[0][0] and wanted.bounds[-1][1] <= high
+    return bool(ranges.bounds) and not wanted.minus(ranges)
+
+
+def common(one: Ranges, other: Ranges) -> Ranges:
+    """What is in both."""
+    return one.minus(one.minus(other))
 
 
 def _merged(bounds: Bounds) -> Bounds:

@@ -8,8 +8,7 @@ given more to write.
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from math import exp
 
 from twisted.internet.interfaces import IPushProducer
@@ -18,24 +17,16 @@ from zope.interface import implementer
 from gossipchat.errors import DecodeError
 from gossipchat.net.connections import DelayedCalls
 from gossipchat.wire.frames import (
-    MAX_RUNS_IN_FRAME,
+    MAX_FIRST_FRAME_BYTES,
+    MAX_FRAME_BYTES,
     Documents,
     Frame,
-    FrameReader,
     Runs,
+    take_frame,
 )
 
-DECODED_AT_ONCE = 8192
-"""Bytes: 1,400 of the smallest frames, a few milliseconds."""
-
 MAX_UNDECODED = 16_384
-"""While more bytes than these wait to be decoded, nothing more is read."""
-
-MAX_RUNS_BYTES = 8192
-"""Of runs in one frame as it is passed on, or one run. Nodes send no more in one."""
-
-MAX_DOCUMENTS = 16
-"""The same of documents, each of which has a signature to check."""
+"""While more bytes than these wait for their turn, nothing more is read."""
 
 
 class ReadBuffer:
@@ -62,11 +53,9 @@ class ReadBuffer:
         self._received = received
         self._undecodable = undecodable
         self._pause = pause
-        self._reader = FrameReader()
-        self._is_proven = False
-        self._may_open_up = False
-        self._bytes: deque[bytes] = deque()
-        self._frames: deque[Frame] = deque()
+        self._limit = MAX_FIRST_FRAME_BYTES
+        self._bytes = bytearray()
+        self._may_have_frame = False
         self._is_paused = False
         self._waits_for_turn = False
         """Paused with all other links."""
@@ -76,8 +65,7 @@ class ReadBuffer:
     @property
     def has_more(self) -> bool:
         """Whether another turn is needed."""
-        waits = self._frames or self._bytes or self._may_open_up or self._when_empty
-        return bool(waits) and not self._closed
+        return bool(self._may_have_frame or self._when_empty) and not self._closed
 
     def feed(self, data: bytes) -> None:
         """
@@ -86,8 +74,9 @@ class ReadBuffer:
         """
         if self._closed:
             return
-        self._bytes.append(data)
-        if not self._is_proven:
+        self._bytes += data
+        self._may_have_frame = True
+        if self._limit == MAX_FIRST_FRAME_BYTES:
             self.deliver()
         if self.has_more:
             self._pause_or_resume()
@@ -95,8 +84,7 @@ class ReadBuffer:
 
     def open_up(self) -> None:
         """The peer has proven itself: frames may have their full size from now on."""
-        self._may_open_up = True
-        self._is_proven = True
+        self._limit = MAX_FRAME_BYTES
         self._scheduler.add(self)
 
     def close(self) -> None:
@@ -104,7 +92,7 @@ class ReadBuffer:
         self._closed = True
         self._waits_for_turn = False
         self._bytes.clear()
-        self._frames.clear()
+        self._may_have_frame = False
         self._when_empty = None
         self._scheduler.remove(self)
         self._pause_or_resume()
@@ -124,63 +112,26 @@ class ReadBuffer:
         if self._closed:
             return None
         try:
-            self._decode()
+            frame = take_frame(self._bytes, self._limit)
         except DecodeError as problem:
             self.close()
             self._undecodable(problem)
             return None
-        frame = self._frames.popleft() if self._frames else None
+        self._may_have_frame = frame is not None and bool(self._bytes)
         if frame is not None:
             self._received(frame)
         self._pause_or_resume()
-        if self._when_empty and not (self._frames or self._bytes):
+        if self._when_empty and not self._may_have_frame:
             when_empty, self._when_empty = self._when_empty, None
             when_empty()
         return frame
 
-    def _decode(self) -> None:
-        """Feed the reader until at least one frame is whole or nothing is left."""
-        if self._may_open_up:
-            self._may_open_up = False
-            self._frames.extend(self._reader.trust())
-        while self._bytes and not self._frames:
-            data = self._bytes.popleft()
-            if len(data) > DECODED_AT_ONCE:
-                self._bytes.appendleft(data[DECODED_AT_ONCE:])
-            for frame in self._reader.feed(data[:DECODED_AT_ONCE]):
-                self._frames.extend(split_frame(frame))
-
     def _pause_or_resume(self) -> None:
-        on = self._waits_for_turn or sum(map(len, self._bytes)) > MAX_UNDECODED
+        much_waits = self._may_have_frame and len(self._bytes) > MAX_UNDECODED
+        on = self._waits_for_turn or much_waits
         if on != self._is_paused:
             self._is_paused = on
             self._pause(on)
-
-
-def split_frame(frame: Frame) -> list[Frame]:
-    """
-    *frame* as several that say the same, if it holds more than should be checked in
-    one go: 64 runs of 256 tiny entries take a tenth of a second.
-    """
-    match frame:
-        case Runs(runs) if 1 < len(runs) <= MAX_RUNS_IN_FRAME:  # more are a fault
-            return [Runs(some) for some in _split_runs(runs)]
-        case Documents(documents):
-            starts = range(0, len(documents) or 1, MAX_DOCUMENTS)
-            return [Documents(documents[at : at + MAX_DOCUMENTS]) for at in starts]
-    return [frame]
-
-
-def _split_runs(runs: tuple[bytes, ...]) -> Iterator[tuple[bytes, ...]]:
-    some: list[bytes] = []
-    left = MAX_RUNS_BYTES
-    for run in runs:
-        if some and len(run) > left:
-            yield tuple(some)
-            some, left = [], MAX_RUNS_BYTES
-        some.append(run)
-        left -= len(run)
-    yield tuple(some)
 
 
 COST_A_TURN = 16

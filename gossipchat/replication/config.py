@@ -9,7 +9,14 @@ from gossipchat.errors import ConfigError
 
 MIB = 1 << 20
 
-LONG_AGO, NEVER = float("-inf"), float("inf")
+PART = 256
+"""Feeds, or authors, that are named in one frame: a few milliseconds of work."""
+
+MAX_PAIRS = 16
+"""Ranges that are remembered, read or said of one feed. A node holds at most 8, but
+what is due to a link may have more gaps."""
+
+LONG_AGO = float("-inf")
 SOON = 1e-6
 """Seconds: a timer may come by so much too early."""
 
@@ -46,9 +53,6 @@ class ReplicationConfig:
     batch_bytes: int = 64 * 1024
     """Handed to a link at a time. More lets new lines wait behind old ones."""
 
-    quantum_bytes: int = 16 * 1024
-    """What one author may send over a link in its turn."""
-
     cache_bytes: int = 16 * MIB
     """Kept in memory for links that are nearly up to date."""
 
@@ -61,9 +65,6 @@ class ReplicationConfig:
     max_wanted_bytes: int = 2 * MIB
     """Asked of one link at a time: 20 MiB/s at 100 ms of round trip."""
 
-    max_askers: int = 4
-    """Links of which one log is asked at a time, each for a part."""
-
     want_patience: float = 5.0
     """Seconds that a link may bring nothing of what was asked; then others are
     asked."""
@@ -71,32 +72,14 @@ class ReplicationConfig:
     want_longest: float = 30.0
     """The same for one log, of a link that brings other things."""
 
-    note_interval: float = 0.02
-    """Seconds for which news is collected for links that get notes only."""
+    announce_delay: float = 0.02
+    """Seconds until lazy links hear of what was said after a silence."""
 
-    note_pause: float = 0.5
-    """Seconds between two such notes in calm talk: spares frames."""
-
-    note_need: float = 30.0
-    """Seconds without such pauses after a note was needed."""
-
-    calm_rate: float = 25.0
-    """New entries a second up to which talk counts as calm."""
-
-    graft_patience_calm: float = 0.05
-    """``graft_patience`` while talk is calm."""
-
-    graft_patience: float = 0.15
-    """Seconds, at least, to wait for what a note announced before it is asked for."""
+    announce_pause: float = 0.5
+    """Seconds between two announcements: waking a node costs more than they say."""
 
     graft_longest: float = 3.0
-    """Seconds that this wait may grow to."""
-
-    keep_pause: float = 5.0
-    """Seconds without requests after the disk took nothing; doubled each time."""
-
-    keep_pause_longest: float = 30.0
-    """Seconds that this pause may grow to."""
+    """Seconds that what was announced is waited for, at most."""
 
     max_unkept_bytes: int = 32 * MIB
     """Waiting for the disk; above it what comes is dropped, and fetched later."""
@@ -106,9 +89,6 @@ class ReplicationConfig:
 
     digest_interval: float = 15.0
     """Seconds between digests to a link that may lack something."""
-
-    vector_pause: float = 2.0
-    """Seconds between two lists of what a side has, on a link."""
 
     max_authors: int = 4096
     """Authors whose entries are taken."""

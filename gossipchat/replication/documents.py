@@ -1,16 +1,15 @@
 """
 What is no history: small documents, of which the last counts.
 
-A link that opens, and a timer where something has changed, bring a digest (32
-bytes). Who finds that it differs answers with the short hashes of all it holds, and
-is sent what is not among them. Nothing is queued but names: what is sent is what is
-held when the link takes it.
+A document that is new here goes to all neighbours. Where digests differ, the documents
+of those buckets are sent. Nothing is queued but names: what is sent is what is held
+when the link takes it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Iterable, Iterator
-from hashlib import sha256
+from collections.abc import Container, Iterable, Iterator
+from itertools import islice
 
 from msgspec import Struct
 
@@ -18,18 +17,12 @@ from gossipchat.effects import Count, DocumentsReceived, StartTimer
 from gossipchat.errors import DecodeError
 from gossipchat.log.document import Document, check_document
 from gossipchat.replication.config import SOON, ReplicationConfig
+from gossipchat.replication.digests import Buckets
 from gossipchat.replication.events import Effect
-from gossipchat.replication.neighbours import DocumentKey, Neighbour, Neighbours
+from gossipchat.replication.neighbours import DocumentKey, Neighbour
 from gossipchat.types import AuthorKey
-from gossipchat.wire.frames import (
-    DOCUMENT_HASH_BYTES,
-    DocumentDigest,
-    Documents,
-    DocumentsHeld,
-    Frame,
-)
+from gossipchat.wire.frames import MAX_DOCUMENTS_IN_FRAME, Digest, Documents
 
-FRAME_BYTES = 16 * 1024
 PACE = 1.0
 """Seconds between two batches of news over one link."""
 
@@ -46,11 +39,10 @@ class DocumentSync:
         me: AuthorKey,
         config: ReplicationConfig,
         members: Container[AuthorKey],
-        neighbours: Neighbours,
+        neighbours: list[Neighbour],
     ) -> None:
         self.table = DocumentTable(config, members)
         self._me = me
-        self._pause = config.vector_pause
         self._most_due = 2 * config.max_documents
         self._neighbours = neighbours
         self._timed = False
@@ -62,67 +54,29 @@ class DocumentSync:
                 self._spread(document, None)
         return self._release(now)
 
-    def receive(self, near: Neighbour, frame: Frame, now: float) -> list[Effect]:
-        """Follow *frame*; what must not be sets ``near.fault``."""
-        due = near.documents
-        match frame:
-            case Documents(encoded):
-                return [*self._receive_documents(near, encoded), *self._release(now)]
-            case DocumentDigest(digest) if digest != self.table.digest:
-                self._tell_held(near, now)
-                due.digest = due.told != self.table.digest
-            case DocumentsHeld(hashes):
-                size = DOCUMENT_HASH_BYTES
-                starts = range(0, len(hashes), size)
-                theirs = {hashes[at : at + size] for at in starts}
-                due.documents.update(dict.fromkeys(self.table.missing_in(theirs)))
-                if self.table.lacks_any(theirs):
-                    self._tell_held(near, now)
-        return []
-
-    def compare(self) -> None:
-        """Send digests where something has changed since the last one."""
-        for near in self._neighbours:
-            told = near.documents.told
-            if told != self.table.digest and (told or len(self.table)):
-                near.documents.digest = True
+    def compare(self, near: Neighbour, digest: Digest) -> None:
+        """Send *near* the documents of the buckets in which its *digest* differs."""
+        differing = dict.fromkeys(near.documents_compared.compare(digest))
+        near.documents = self._bounded(near.documents | differing)
 
     def due(self, now: float) -> list[Effect]:
         """That timer has fired."""
         self._timed = False
         return self._release(now)
 
-    def frames(self, near: Neighbour) -> list[Frame]:
-        """What to tell *near* now."""
-        due, frames = near.documents, list[Frame]()
-        documents: list[bytes] = []
-        room = FRAME_BYTES
-        while due.documents and room > 0:
-            key = next(iter(due.documents))
-            del due.documents[key]
-            document = self.table.get(key)
-            if document is not None:
-                documents.append(document.encoded)
-                room -= len(document.encoded)
-        if documents:
-            frames.append(Documents(tuple(documents)))
-        if due.held:
-            due.held = False
-            frames.append(DocumentsHeld(self.table.hashes()))
-        if due.digest:
-            due.digest = False
-            due.told = self.table.digest
-            frames.append(DocumentDigest(due.told))
-        return frames
+    def frames(self, near: Neighbour) -> list[Documents]:
+        """The next of those that are due to *near*."""
+        encoded = []
+        for key in list(islice(near.documents, MAX_DOCUMENTS_IN_FRAME)):
+            del near.documents[key]
+            if document := self.table.get(key):
+                encoded.append(document.encoded)
+        return [Documents(tuple(encoded))] if encoded else []
 
-    def _tell_held(self, near: Neighbour, now: float) -> None:
-        if now - near.documents.held_at >= self._pause:
-            near.documents.held = True
-            near.documents.held_at = now
-
-    def _receive_documents(
-        self, near: Neighbour, encoded: tuple[bytes, ...]
+    def receive(
+        self, near: Neighbour, encoded: tuple[bytes, ...], now: float
     ) -> list[Effect]:
+        """Take what is new of these; a forged one sets ``near.fault``."""
         came = []
         for each in encoded:
             try:
@@ -134,11 +88,12 @@ class DocumentSync:
                 continue
             came.append(document)
             if document.author != self._me:
-                near.documents.news.pop(_key(document), None)
+                near.new_documents.pop(_key(document), None)
                 self._spread(document, near)
         if not came:
             return []
-        return [Count("documents.came", len(came)), DocumentsReceived(tuple(came))]
+        count = Count("documents.came", len(came))
+        return [count, DocumentsReceived(tuple(came)), *self._release(now)]
 
     def _read(self, encoded: bytes) -> Document | None:
         """News, which is held now; or an own one, of another life or a copy; or
@@ -157,8 +112,8 @@ class DocumentSync:
     def _spread(self, document: Document, source: Neighbour | None) -> None:
         for near in self._neighbours:
             if near is not source:
-                near.documents.news[_key(document)] = None
-                near.documents.news = self._bounded(near.documents.news)
+                near.new_documents[_key(document)] = None
+                near.new_documents = self._bounded(near.new_documents)
 
     def _bounded(self, due: dict[DocumentKey, None]) -> dict[DocumentKey, None]:
         """*due*; without what is not held any more, when that must be most of it."""
@@ -170,13 +125,12 @@ class DocumentSync:
         """News go to each link at once, but once a second at most."""
         waits = []
         for near in self._neighbours:
-            due = near.documents
-            if due.news and now + SOON >= due.news_at + PACE:
-                due.news_at = now
-                due.documents = self._bounded({**due.documents, **due.news})
-                due.news.clear()
-            elif due.news:
-                waits.append(due.news_at + PACE - now)
+            if near.new_documents and now + SOON >= near.new_documents_at + PACE:
+                near.new_documents_at = now
+                near.documents = self._bounded(near.documents | near.new_documents)
+                near.new_documents.clear()
+            elif near.new_documents:
+                waits.append(near.new_documents_at + PACE - now)
         if not waits or self._timed:
             return []
         self._timed = True
@@ -193,9 +147,6 @@ def _key(document: Document) -> DocumentKey:
 # rule is a maximum (latest birth, greatest rank, the greatest ranks of an author).
 
 
-HASH_BYTES = 32
-
-
 class DocumentTable:
     """
     Checked documents by author and account.
@@ -210,20 +161,11 @@ class DocumentTable:
         self._most = config.max_documents
         self._most_of_one = config.max_documents_of_one
         self._pages: dict[AuthorKey, dict[str, Document]] = {}
-        self._hashes: dict[DocumentKey, bytes] = {}
-        self._sum = 0
-
-    def __len__(self) -> int:
-        return len(self._hashes)
+        self.buckets = Buckets[DocumentKey]()
 
     def __iter__(self) -> Iterator[Document]:
         for page in self._pages.values():
             yield from page.values()
-
-    @property
-    def digest(self) -> bytes:
-        """32 bytes that are equal where the same documents are held."""
-        return self._sum.to_bytes(HASH_BYTES)
 
     def get(self, key: DocumentKey) -> Document | None:
         """The document held under *key*."""
@@ -251,31 +193,15 @@ class DocumentTable:
                 self._drop(one)
         page = self._pages.setdefault(author, {})
         page[document.account] = document
-        whole = sha256(document.encoded).digest()
-        self._hashes[author, document.account] = whole
-        self._sum ^= int.from_bytes(whole)
+        self._hash(document, document.encoded)
         if len(page) > self._most_of_one:
             least = min(page.values(), key=lambda one: one.rank)
             self._drop(least)
             return least is not document
         return True
 
-    def hashes(self) -> bytes:
-        """The short hashes of all that is held, one behind the other."""
-        return b"".join(h[:DOCUMENT_HASH_BYTES] for h in self._hashes.values())
-
-    def missing_in(self, hashes: Collection[bytes]) -> list[DocumentKey]:
-        """What is held here and not among the short *hashes*."""
-        short = DOCUMENT_HASH_BYTES
-        return [key for key, h in self._hashes.items() if h[:short] not in hashes]
-
-    def lacks_any(self, hashes: Collection[bytes]) -> bool:
-        """Whether one of the short *hashes* is of nothing that is held here."""
-        own = {h[:DOCUMENT_HASH_BYTES] for h in self._hashes.values()}
-        return any(one not in own for one in hashes)
-
     def _has_space(self, author: AuthorKey) -> bool:
-        if len(self._hashes) < self._most or author in self._pages:
+        if self.buckets.size < self._most or author in self._pages:
             return True
         if author not in self._members:
             return False
@@ -291,5 +217,8 @@ class DocumentTable:
         del page[document.account]
         if not page:
             del self._pages[document.author]
-        whole = self._hashes.pop((document.author, document.account))
-        self._sum ^= int.from_bytes(whole)
+        self._hash(document, b"")
+
+    def _hash(self, document: Document, content: bytes) -> None:
+        name = document.author + document.account.encode()
+        self.buckets.put(_key(document), name, content)

@@ -11,11 +11,10 @@ comes to the same names.
 from __future__ import annotations
 
 from gossipchat.effects import Notify, Rename
-from gossipchat.log.ranges import Ranges
-from gossipchat.replication.events import ForkSeen
+from gossipchat.log.ranges import Ranges, common, span
+from gossipchat.replication.events import Effect, ForkSeen
 from gossipchat.replication.intake import CheckedRun, IntakeResult
 from gossipchat.replication.neighbours import Neighbour
-from gossipchat.replication.ranges import common, span
 from gossipchat.replication.state import ReplicationState
 from gossipchat.types import AuthorKey, FeedId
 from gossipchat.wire.frames import Holding
@@ -41,9 +40,22 @@ def believe(
         _prove_too_many(state, near, feed.author)
         return False
     ours = holdings.tip(feed, ranges.highest)
-    if holding.tip and ours and holding.tip != ours and len(near.gaps) < MAX_WALKS:
-        near.gaps[feed] = span(ranges.highest, ranges.highest)
+    if holding.tip and ours and holding.tip != ours:
+        near.want(feed, span(ranges.highest, ranges.highest))
     return True
+
+
+def follow(state: ReplicationState, result: IntakeResult) -> list[Effect]:
+    """Act on what *result* says of forks: nearly always nothing."""
+    for rename in result.renames:
+        _renamed(state, rename)
+    for came in result.below:
+        if came.link is not None and came.link in state.links:
+            _ask_below(state, state.links[came.link], came)
+    for branch in result.branches:
+        for near in state.neighbours:
+            near.tell_of(branch)
+    return [*_to_notify(state, result), *result.renames, *result.loads]
 
 
 def _prove_too_many(
@@ -56,7 +68,7 @@ def _prove_too_many(
             near.outbox.push(branch, span(first, first))
 
 
-def ask_below(state: ReplicationState, near: Neighbour, came: CheckedRun) -> None:
+def _ask_below(state: ReplicationState, near: Neighbour, came: CheckedRun) -> None:
     """*came* is of another branch than ours: ask for what comes before it."""
     run = came.run
     if state.holdings.branches.of(run.signed):
@@ -68,10 +80,10 @@ def ask_below(state: ReplicationState, near: Neighbour, came: CheckedRun) -> Non
     low = max(state.holdings.floor(run.signed) + 1, run.first - STRIDE)
     if low < run.first:
         near.fork_searches[run.signed] = low
-        near.gaps[run.signed] = span(low, run.first - 1)
+        near.want(run.signed, span(low, run.first - 1))
 
 
-def renamed(state: ReplicationState, rename: Rename) -> None:
+def _renamed(state: ReplicationState, rename: Rename) -> None:
     """What was known as *old* has another name: nobody knows it by that yet."""
     moved = state.holdings.ranges(rename.new)
     for near in state.neighbours:
@@ -82,15 +94,7 @@ def renamed(state: ReplicationState, rename: Rename) -> None:
         near.fork_searches.clear()
 
 
-def tell_of_branch(state: ReplicationState, feed: FeedId) -> None:
-    """Let everybody know of the branch *feed*."""
-    ranges = state.holdings.ranges(feed)
-    for near in state.neighbours:
-        near.announcements.offer(feed, ranges)
-    state.wake_all()
-
-
-def to_notify(state: ReplicationState, result: IntakeResult) -> list[Notify]:
+def _to_notify(state: ReplicationState, result: IntakeResult) -> list[Notify]:
     """
     The forks that *result* shows. When somebody else writes the feed that this node
     writes now (a copy of it, or a thief of its key) its next entry begins a new epoch.

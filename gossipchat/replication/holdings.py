@@ -5,63 +5,50 @@ What this node holds: its feeds, the digest over them, and the newest runs.
 from __future__ import annotations
 
 import struct
-from bisect import bisect_left, bisect_right, insort
+from bisect import bisect_right, insort
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
-from hashlib import sha256
+from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from gossipchat.log.feed import MAX_BRANCHES, Feed
-from gossipchat.log.ranges import Ranges
+from gossipchat.log.ranges import NONE, Ranges, covers, span
 from gossipchat.log.run import Run
 from gossipchat.replication.config import ReplicationConfig
+from gossipchat.replication.digests import Buckets
 from gossipchat.replication.events import EntriesLost, FloorRaised
-from gossipchat.replication.ranges import NONE, covers, span
 from gossipchat.types import AuthorKey, EntryId, FeedId
+from gossipchat.wire.frames import Holding
 
 _FEED = struct.Struct(">32sQ")
 _PAIR = struct.Struct(">QQ32s")
 TIP_BYTES = 8
-_MODULUS = 1 << 256
 
 
 class Holdings:
-    """
-    All feeds that are held, including runs that are still on their way to disk.
-
-    The digest is the sum, modulo 2**256, of a SHA-256 over each feed, its
-    ranges and the hash at the end of each: it does not depend on any order and a
-    change costs one hash (an incremental hash as in Bellare and Micciancio, 1997).
-    """
+    """All feeds that are held, including runs that are still on their way to disk."""
 
     def __init__(self, config: ReplicationConfig, feeds: Mapping[FeedId, Feed]) -> None:
         self._config = config
         self._feeds = dict(feeds)
-        self._order = list(self._feeds)
-        self._ordered = sorted(self._feeds)
         self._ranges = {feed: held.ranges for feed, held in self._feeds.items()}
         self._hints: dict[FeedId, FeedId] = {}
         self.members: dict[AuthorKey, None] = {}
         """Authors that were seen as members, the last ``max_authors`` of them."""
         self._epochs = Counter(feed.author for feed in self._feeds)
-        self._changed = dict.fromkeys(self._feeds, 0)
-        self._shares: dict[FeedId, int] = {}
-        self._stale = dict.fromkeys(self._feeds)
-        self._sum = 0
+        self.buckets = Buckets[FeedId]()
         self.cache = RunCache(config.cache_bytes)
         self.entries = sum(ranges.count for ranges in self._ranges.values())
         """How many entries."""
         self.turned_away = False
         """Something was not taken because its author, or its feed, is one too many."""
-        self.changes = 0
-        """Counts up with every change."""
         for branch in feeds.values():
             self._open(branch.signed, branch.signed)
         self.branches = Branches(self._feeds.values())
-        self.digest()
+        for held in self._feeds.values():
+            self._hash(held)
 
     # --- questions --------------------------------------------------------------------
 
@@ -127,6 +114,16 @@ class Holdings:
         """How the hash of entry *seq* begins, if that is the end of a range."""
         held = self._feeds.get(feed)
         return ((held and held.tip_at(seq)) or b"")[:TIP_BYTES]
+
+    def holding(self, feed: FeedId, ranges: Ranges) -> Holding:
+        """How others are told that *ranges* of *feed* are held."""
+        signed, tip = self.signed(feed), self.tip(feed, ranges.highest)
+        epoch = None if signed == feed else signed.epoch
+        return Holding(feed, ranges.bounds, self.floor(feed), tip, epoch)
+
+    def digest(self) -> bytes:
+        """32 bytes that are equal where feeds, ranges and hashes are."""
+        return self.buckets.hashes(2)
 
     def lacking(self, feed: FeedId, claimed: Ranges) -> Ranges:
         """What of *claimed* this node would like to have."""
@@ -203,9 +200,9 @@ class Holdings:
         self.branches.trunk(self._open(branch.signed, branch.signed))
         self.branches.join(branch, root)
         if self.branches.is_full(branch.id.author):
-            for feed in self._feeds:  # none of them counts in the digest any more
-                if feed.author == branch.id.author:
-                    self._stale[feed] = None
+            for held in self._feeds.values():
+                if held.id.author == branch.id.author:
+                    self._hash(held)
 
     def move(self, old: FeedId, new: FeedId, root: Root) -> Ranges:
         """
@@ -263,70 +260,25 @@ class Holdings:
         if held is None:
             held = self._feeds[feed] = Feed(feed, signed=signed)
             self._ranges[feed] = NONE
-            self._changed[feed] = self.changes
-            self._order.append(feed)
-            insort(self._ordered, feed)
             self._epochs[feed.author] += 1
             self._hints.pop(feed, None)
         return held
-
-    # --- to be compared with others ---------------------------------------------------
-
-    def digest(self) -> bytes:
-        """32 bytes that are equal where feeds, ranges and hashes are."""
-        for feed in self._stale:
-            share = self._share(self._feeds[feed])
-            self._sum += share - self._shares.get(feed, 0)
-            self._shares[feed] = share
-        self._stale.clear()
-        self._sum %= _MODULUS
-        return self._sum.to_bytes(32, "big")
-
-    def between(self, low: FeedId, high: FeedId) -> list[FeedId]:
-        """The feeds from *low* on and below *high*, by author and epoch."""
-        ordered = self._ordered
-        return ordered[bisect_left(ordered, low) : bisect_left(ordered, high)]
-
-    def sum_of(self, feeds: Iterable[FeedId]) -> int:
-        """What *feeds* add to the digest together."""
-        self.digest()
-        shares = self._shares
-        return sum(shares.get(feed, 0) for feed in feeds) % _MODULUS
-
-    def __len__(self) -> int:
-        return len(self._feeds)
-
-    def changed_since(self, changes: int, place: int) -> Iterator[tuple[int, FeedId]]:
-        """
-        Feeds that changed after change number *changes* (-1: all), from *place* on.
-
-        With each comes the place to go on from. Feeds never lose their place, so
-        a walk may be interrupted and misses nothing that was there when it began.
-        """
-        for index in range(place, len(self._order)):
-            feed = self._order[index]
-            if self._changed[feed] > changes and not self.branches.is_full(feed.author):
-                yield index + 1, feed
 
     def _change(self, held: Feed) -> None:
         feed = held.id
         before = self.ranges(feed)
         after = self._ranges[feed] = held.ranges
         self.entries += after.count - before.count
-        self.changes += 1
-        self._changed[feed] = self.changes
-        self._stale[feed] = None
+        self._hash(held)
 
-    def _share(self, held: Feed) -> int:
-        """What *held* adds to the digest."""
-        if not held.segments or self.branches.is_full(held.id.author):
-            return 0
-        parts = [_FEED.pack(*held.id)]
-        for segment in held.segments:
+    def _hash(self, held: Feed) -> None:
+        """Let digests tell of *held* as it is now, unless it is relayed no more."""
+        content = b""
+        for segment in () if self.branches.is_full(held.id.author) else held.segments:
             # who keeps less has nothing to ask of who keeps more, nor the other way
             first = 1 if segment.first == held.floor + 1 else segment.first
-            parts.append(_PAIR.pack(first, segment.last, segment.tip))
-        return int.from_bytes(sha256(b"".join(parts)).digest(), "big")
+            content += _PAIR.pack(first, segment.last, segment.tip)
+        self.buckets.put(held.id, _FEED.pack(*held.id), content)
 
 
 # --- forks: which feeds are branches of which -----------------------------------------

@@ -8,7 +8,6 @@ already is recognised by its bytes and dropped before that.
 from __future__ import annotations
 
 from collections import Counter
-from enum import Enum
 
 from msgspec import Struct, field
 
@@ -75,6 +74,11 @@ class IntakeResult(Struct):
         self.unfit.append(sealed)
         self.counts[why] += 1
 
+    def parts_below(self, came: CheckedRun) -> None:
+        """*came* is of a branch that parts from what we hold further below."""
+        self.below.append(came)
+        self.refuse(came.run, "dropped.fork")
+
 
 class Intake:
     """Takes runs into *holdings*."""
@@ -114,12 +118,7 @@ class Intake:
         waited = self._waiting.pop((loaded.feed, loaded.first), [])
         self._waiting_bytes -= sum(len(came.run.encoded) for came in waited)
         for came in waited:
-            place = find_place(self._holdings, came.run, came.tip)
-            if place.find is Find.COMPARE and loaded.feed in place.holders:
-                held = loaded.runs[0] if loaded.runs else None
-                self._compare(came, place, loaded.feed, held, result)
-            else:
-                self._put(came, place, result)
+            self._place(came, result, loaded)
         return result
 
     def _read_one(self, run: Run, link: Link, result: IntakeResult) -> None:
@@ -131,27 +130,51 @@ class Intake:
         else:
             self._place(CheckedRun(run, check(run), link), result)
 
-    def _place(self, came: CheckedRun, result: IntakeResult) -> None:
-        self._put(came, find_place(self._holdings, came.run, came.tip), result)
+    def _place(
+        self, came: CheckedRun, result: IntakeResult, loaded: Loaded | None = None
+    ) -> None:
+        """
+        Put *came* into the feed that it is sealed for, or into a branch of that.
 
-    def _put(self, came: CheckedRun, place: RunPlace, result: IntakeResult) -> None:
-        """Do with *came* what its *place* says."""
-        match place.find:
-            case Find.NEW:
-                if place.evict:
-                    self._evict(place.feed, came.run.first, result)
-                self._take(came, place.feed, result)
-            case Find.BRANCH:
-                self._begin_branch(came, place.feed, result)
-            case Find.KNOWN:
-                result.repeated(Sealed.of(came.run).named(place.feed))
-            case Find.COMPARE:
-                self._look_closer(came, place, result)
-            case Find.BELOW:
-                result.below.append(came)
-                result.refuse(came.run, "dropped.fork")
-            case Find.SCATTERED:
+        Which one is told from what the run chains to, never from what a neighbour
+        calls it, so all nodes that hold the same runs name them alike.
+        """
+        run, tip = came.run, came.tip
+        branches = self._holdings.branches.of(run.signed)
+        feeds = branches or [self._holdings.feed(run.signed) or Feed(run.signed)]
+        followed = next((feed for feed in feeds if _follows(run, feed)), None)
+        holders = [feed for feed in feeds if feed.holds(run.first)]
+        if not branches and feeds[0].signed != run.signed:
+            return result.repeated(Sealed.of(run))  # a name drawn to clash
+        root = Root(run.first, run.prev)
+        if branches and (
+            siblings := self._holdings.branches.children(run.signed, root)
+        ):
+            name = branch_of(run.signed, run.first, tip)
+            if any(feed.id == name and feed in holders for feed in siblings):
+                return result.repeated(Sealed.of(run).named(name))
+            if run.first == 1 or followed:
+                return self._begin_branch(came, name, result)
+        if holders and not followed:
+            return self._look_closer(came, holders, result, loaded)
+        if branches and not followed:  # only what comes before it can show its branch
+            return result.refuse(run, "dropped.scattered")
+        return self._add(came, followed or feeds[0], result)
+
+    def _add(self, came: CheckedRun, feed: Feed, result: IntakeResult) -> None:
+        """*came* belongs to *feed*, which holds nothing where it begins."""
+        match feed.status_of(came.run, came.tip):
+            case RunStatus.NEW:
+                self._take(came, feed.id, result)
+            case RunStatus.KNOWN:
+                result.repeated(Sealed.of(came.run).named(feed.id))
+            case RunStatus.TOO_SCATTERED:
                 result.refuse(came.run, "dropped.scattered")
+            case RunStatus.FORKED if _follows(came.run, feed):
+                self._evict(feed.id, came.run.first, result)
+                self._take(came, feed.id, result)
+            case RunStatus.FORKED:
+                result.parts_below(came)
 
     def _take(self, came: CheckedRun, feed: FeedId, result: IntakeResult) -> None:
         run = came.run.named(feed)
@@ -168,23 +191,36 @@ class Intake:
     # --- forks ------------------------------------------------------------------------
 
     def _look_closer(
-        self, came: CheckedRun, place: RunPlace, result: IntakeResult
+        self,
+        came: CheckedRun,
+        holders: list[Feed],
+        result: IntakeResult,
+        loaded: Loaded | None = None,
     ) -> None:
-        """Compare *came* with what is held there, in memory or on disk."""
-        result.seen.append(Sealed.of(came.run))
-        for feed in place.holders:
-            held = self._holdings.cache.find(feed, came.run.first)
-            if held is not None:
-                run = Run.parse(held.encoded).named(feed)
-                self._compare(came, place, feed, run, result)
-                return
+        """Compare *came* with what *holders* have there, in memory or on disk."""
+        run, tip = came.run, came.tip
+        for feed in holders:
+            if feed.status_of(run, tip) is RunStatus.KNOWN and feed.proves(run, tip):
+                return result.repeated(Sealed.of(run).named(feed.id))
+        result.seen.append(Sealed.of(run))
+        if loaded and any(feed.id == loaded.feed for feed in holders):
+            held = loaded.runs[0] if loaded.runs else None
+            return self._compare(came, holders, loaded.feed, held, result)
+        for feed in holders:
+            if cached := self._holdings.cache.find(feed.id, run.first):
+                held = Run.parse(cached.encoded).named(feed.id)
+                return self._compare(came, holders, feed.id, held, result)
+        return self._load(came, holders[0].id, result)
+
+    def _load(self, came: CheckedRun, feed: FeedId, result: IntakeResult) -> None:
+        """Let *came* wait until what *feed* has at its place is read from disk."""
         size = len(came.run.encoded)
         if len(self._waiting) >= MAX_COMPARED or (
             self._waiting_bytes + size > MAX_COMPARED_BYTES
         ):
             result.counts["dropped.not_compared"] += 1
             return
-        where = place.feed, came.run.first
+        where = feed, came.run.first
         waiting = self._waiting.setdefault(where, [])
         if not waiting:
             result.loads.append(Load(FROM_DISK, *where, came.run.first, 1))
@@ -195,7 +231,7 @@ class Intake:
     def _compare(
         self,
         came: CheckedRun,
-        place: RunPlace,
+        holders: list[Feed],
         feed: FeedId,
         held: Run | None,
         result: IntakeResult,
@@ -207,13 +243,13 @@ class Intake:
         elif (held.first, held.prev) == (run.first, run.prev):
             tip = hashes(held)[-1]
             if held.last == run.last and tip == came.tip:
-                self._put(came, RunPlace(Find.KNOWN, feed), result)
+                result.repeated(Sealed.of(run).named(feed))
             else:
                 self._part(came, feed, Root(held.first, held.prev), tip, result)
-        elif others := tuple(other for other in place.holders if other != feed):
-            self._look_closer(came, RunPlace(Find.COMPARE, others[0], others), result)
+        elif others := [other for other in holders if other.id != feed]:
+            self._look_closer(came, others, result)
         else:
-            self._put(came, RunPlace(Find.BELOW, feed), result)
+            result.parts_below(came)
 
     def _part(
         self,
@@ -274,91 +310,8 @@ class Intake:
             result.renames.append(Rename(parts[0].id, feed.id, *root))
 
 
-# --- where a run belongs: in the feed it is sealed for, or in which branch of that ----
-#
-# It is told from what the run chains to, never from what a neighbour calls it, so every
-# node that holds the same runs names them alike (docs/protocol.md, "Forks").
-
-
-class Find(Enum):
-    """What a run is to us."""
-
-    NEW = "new"
-    KNOWN = "known"
-    BRANCH = "another branch at a known fork"
-    COMPARE = "to be compared with what is held"
-    BELOW = "of a branch that parts further below"
-    SCATTERED = "to be taken when what is before it is here"
-
-
-class RunPlace(Struct, frozen=True):
-    """Where a run belongs."""
-
-    find: Find
-    feed: FeedId
-    """NEW and BRANCH: what it will be kept under."""
-    holders: tuple[FeedId, ...] = ()
-    """COMPARE: feeds that hold something at its place."""
-    evict: bool = False
-    """NEW: what is held right above it does not chain to it."""
-
-
-def find_place(holdings: Holdings, run: Run, tip: bytes) -> RunPlace:
-    """Where *run*, whose seal is good and whose last hash is *tip*, belongs."""
-    branches = holdings.branches.of(run.signed)
-    if not branches:
-        return _place_without_forks(holdings, run, tip)
-    root = Root(run.first, run.prev)
-    siblings = holdings.branches.children(run.signed, root)
-    name = branch_of(run.signed, run.first, tip)
-    if any(feed.id == name and feed.holds(run.first) for feed in siblings):
-        return RunPlace(Find.KNOWN, name)
-    followed = next((feed for feed in branches if _follows(run, feed)), None)
-    if siblings and (run.first == 1 or followed):
-        return RunPlace(Find.BRANCH, name)
-    if followed:
-        return _place_behind(followed, run, tip)
-    inside = [feed for feed in branches if feed.holds(run.first)]
-    return _place_inside(inside, run, tip) or RunPlace(Find.SCATTERED, run.signed)
-
-
-def _place_without_forks(holdings: Holdings, run: Run, tip: bytes) -> RunPlace:
-    feed = holdings.feed(run.signed) or Feed(run.signed)
-    if feed.signed != run.signed:
-        return RunPlace(Find.KNOWN, run.signed)  # a name drawn to clash
-    if _follows(run, feed):
-        return _place_behind(feed, run, tip)
-    inside = _place_inside([feed], run, tip) if feed.holds(run.first) else None
-    if inside:
-        return inside
-    match feed.status_of(run, tip):
-        case RunStatus.NEW:
-            return RunPlace(Find.NEW, feed.id)
-        case RunStatus.KNOWN:
-            return RunPlace(Find.KNOWN, feed.id)
-        case RunStatus.TOO_SCATTERED:
-            return RunPlace(Find.SCATTERED, feed.id)
-    return RunPlace(Find.BELOW, feed.id)
-
-
 def _follows(run: Run, feed: Feed) -> bool:
     """Whether *run* chains to a segment of *feed*, and nothing else does."""
     if run.first == 1:
         return feed.id == run.signed and not feed.holds(1)
     return feed.tip_at(run.first - 1) == run.prev and not feed.holds(run.first)
-
-
-def _place_behind(feed: Feed, run: Run, tip: bytes) -> RunPlace:
-    status = feed.status_of(run, tip)
-    if status is RunStatus.KNOWN:
-        return RunPlace(Find.KNOWN, feed.id)
-    return RunPlace(Find.NEW, feed.id, evict=status is RunStatus.FORKED)
-
-
-def _place_inside(feeds: list[Feed], run: Run, tip: bytes) -> RunPlace | None:
-    for feed in feeds:
-        if feed.status_of(run, tip) is RunStatus.KNOWN and feed.proves(run, tip):
-            return RunPlace(Find.KNOWN, feed.id)
-    if feeds:
-        return RunPlace(Find.COMPARE, feeds[0].id, tuple(feed.id for feed in feeds))
-    return None

@@ -9,52 +9,70 @@ are ended, for another neighbour may do better.
 from __future__ import annotations
 
 from gossipchat.effects import Count, LinkLost, LinkMade, Notify, SendOverLinks
-from gossipchat.replication import push
+from gossipchat.replication import pull, push
+from gossipchat.replication.digests import DOCUMENTS, FEEDS, DigestExchange
 from gossipchat.replication.events import Effect, EndLink, LinkOpened, SendFrames
 from gossipchat.replication.neighbours import Neighbour
+from gossipchat.replication.outbox import Outbox
 from gossipchat.replication.state import ReplicationState
-
-MAX_PRUNED_AT_ONCE = 256
-"""Authors, the last to speak, whom a new link may spare us: one frame of 8 KiB."""
 
 
 def link_opened(state: ReplicationState, event: LinkOpened, now: float) -> list[Effect]:
     """It is refused, or is its peer's link from now on."""
-    new = Neighbour.on(event, state.config, state.holdings, now, state.has_log)
-    refusal = _refusal(state, new)
+    new = Neighbour(
+        event.link,
+        event.peer,
+        event.dialled,
+        event.has_log and state.has_log,
+        now,
+        Outbox(state.holdings.cache, state.config.batch_bytes),
+        DigestExchange(FEEDS, state.holdings.buckets),
+        DigestExchange(DOCUMENTS, state.documents.table.buckets),
+    )
+    old = state.link_to(new.peer)
+    refusal = _refusal(state, new, old)
     effects = _make_room(state, new, now) if refusal == "full" else []
     if refusal and not effects:
         if new.dialled:
             state.overlay.refused(new.peer)
         return [EndLink(new.link, refusal), Count(f"links.refused.{refusal}")]
-    old = state.neighbours.of(new.peer)
     if old:
-        forget_link(state, old, now)
+        _forget(state, old)
         effects.append(EndLink(old.link, "replaced"))
-    state.neighbours.add(new)
-    if new.has_log != state.has_log:  # it has links with us, we don't seek any with it
+    state.links[new.link] = new
+    if new.has_log:
+        state.neighbours.append(new)
+        push.link_opened(state, new)
+    if new.has_log == state.has_log:
+        state.overlay.linked(new.peer, new.dialled)
+    else:  # it has links with us, we don't seek any with it
         state.overlay.refused(new.peer)
-        return [*effects, Notify(LinkMade(new.peer))]
-    state.overlay.linked(new.peer, new.dialled)
-    for author in state.plumtree.latest(MAX_PRUNED_AT_ONCE):
-        if author != new.peer:
-            new.branch.prune(author)
-    state.wake(new)
-    new.documents.digest = len(state.documents.table) > 0
     return [*effects, Notify(LinkMade(new.peer))]
 
 
-def _refusal(state: ReplicationState, new: Neighbour) -> str | None:
-    """Why the new link ends at once, if it does."""
+def _refusal(
+    state: ReplicationState, new: Neighbour, old: Neighbour | None
+) -> str | None:
+    """
+    Why the link *new* ends at once, if it does. *old*: the one that its peer has.
+
+    When both sides dialled at once, the smaller key keeps the one it dialled: both
+    come to the same. Otherwise the newer stays. Nobody dials whom it is linked with,
+    so the other side has lost the older one; or another process has its key, and each
+    must have its turn.
+    """
     if new.peer == state.me:
         return "self"
     if state.overlay.leaving:
         return "leaving"
-    if state.neighbours.loser(new) is new:
-        return "replaced"
-    if new.dialled or state.neighbours.of(new.peer) is not None:
+    if old is not None:
+        at_once = new.since - old.since < state.config.settled_after
+        crossed = at_once and old.dialled != new.dialled
+        smaller_dialled = new.dialled == (state.me < new.peer)
+        return "replaced" if crossed and not smaller_dialled else None
+    if new.dialled:
         return None
-    inbound = state.neighbours.dialled_by_others(new.has_log)
+    inbound = _inbound(state, new.has_log)
     unheard = 0
     if new.has_log and not state.holdings.has_author(new.peer):
         unheard = sum(not state.holdings.has_author(near.peer) for near in inbound)
@@ -74,11 +92,15 @@ def _make_room(state: ReplicationState, new: Neighbour, now: float) -> list[Effe
     def rank(near: Neighbour) -> tuple[bool, int]:
         return not state.overlay.knows(near.peer), heard.get(near.peer, len(heard))
 
-    inbound = state.neighbours.dialled_by_others(new.has_log)
-    last = max(inbound, key=rank, default=new)
+    last = max(_inbound(state, new.has_log), key=rank, default=new)
     if rank(last) <= rank(new):
         return []
     return [*end_link(state, last, "full", now), Count("links.refused.full")]
+
+
+def _inbound(state: ReplicationState, has_log: bool) -> list[Neighbour]:
+    links = state.links.values()
+    return [near for near in links if near.has_log == has_log and not near.dialled]
 
 
 def end_link(
@@ -92,18 +114,18 @@ def link_ended(
     state: ReplicationState, near: Neighbour, reason: str | None, now: float
 ) -> list[Effect]:
     """It has ended, by whomever. *reason*: of a CLOSE frame; None: it just broke."""
-    forget_link(state, near, now)
+    _forget(state, near)
     redials = state.overlay.unlinked(near.peer, reason, now - near.since)
     return [Notify(LinkLost(near.peer, reason)), *redials]
 
 
-def forget_link(state: ReplicationState, near: Neighbour, now: float) -> None:
+def _forget(state: ReplicationState, near: Neighbour) -> None:
     """What *near* was asked for, or brought by itself, others shall bring."""
-    state.neighbours.remove(near)
-    state.ready.pop(near.link, None)
-    state.requests.forget_link(near.link)
-    push.link_ended(state, near.link, now)
-    state.wake_those_with_offers()
+    del state.links[near.link]
+    if near.has_log:
+        state.neighbours.remove(near)
+        push.link_ended(state, near)
+        pull.ask_again(state)
 
 
 def link_silent(state: ReplicationState, near: Neighbour, now: float) -> list[Effect]:
@@ -122,8 +144,7 @@ def end_stalled(state: ReplicationState, now: float) -> list[Effect]:
     stalled = [
         near
         for near in state.neighbours
-        if now - near.moved >= state.config.stall_after
-        and (near.busy or state.requests.waits_for(near.link))
+        if now - near.moved >= state.config.stall_after and (near.busy or near.requests)
     ]
     effects: list[Effect] = []
     for near in stalled:
@@ -133,9 +154,8 @@ def end_stalled(state: ReplicationState, now: float) -> list[Effect]:
 
 def end_spare(state: ReplicationState, now: float) -> list[Effect]:
     """End one link of too many, while nothing is fetched over it."""
-    peer = state.overlay.spare()
-    near = state.neighbours.of(peer) if peer else None
-    if near is None or near.outbox or state.requests.outstanding():
+    near = state.link_to(state.overlay.spare())
+    if near is None or near.outbox or any(one.requests for one in state.neighbours):
         return []
     return end_link(state, near, "spare", now)
 
@@ -144,7 +164,7 @@ def leave(state: ReplicationState, now: float) -> list[Effect]:
     """End all links, and dial and take no more."""
     state.overlay.leaving = True
     effects: list[Effect] = []
-    for near in state.neighbours.all():
+    for near in list(state.links.values()):
         effects += end_link(state, near, "leaving", now)
     return effects
 
@@ -153,6 +173,6 @@ def send_over_links(state: ReplicationState, wish: SendOverLinks) -> list[Effect
     """Membership's frames go at once, whatever is under way on a link."""
     return [
         SendFrames(near.link, (wish.frame,))
-        for peer in wish.to or state.neighbours.peers()
-        if peer != wish.but and (near := state.neighbours.of(peer))
+        for near in state.links.values()
+        if near.peer != wish.but and (not wish.to or near.peer in wish.to)
     ]

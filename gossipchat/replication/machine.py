@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from functools import partial
-from itertools import chain
+from itertools import chain, islice
 from random import Random
 
 from msgspec import Struct
@@ -37,10 +37,11 @@ from gossipchat.effects import (
 )
 from gossipchat.log.document import Document
 from gossipchat.log.feed import Author, Feed
-from gossipchat.log.ranges import Ranges
+from gossipchat.log.ranges import NONE, Ranges
 from gossipchat.log.run import Run
 from gossipchat.replication import links, pull, push
-from gossipchat.replication.config import NEVER, ReplicationConfig
+from gossipchat.replication.config import ReplicationConfig
+from gossipchat.replication.digests import DOCUMENTS, FEEDS
 from gossipchat.replication.documents import DocumentsDue
 from gossipchat.replication.events import (
     DialFailed,
@@ -67,8 +68,7 @@ from gossipchat.replication.intake import FROM_DISK
 from gossipchat.replication.neighbours import Neighbour
 from gossipchat.replication.outbox import in_frames
 from gossipchat.replication.overlay import AntiEntropyDue, LookDue, RedialDue
-from gossipchat.replication.push import GraftDue, NotesDue
-from gossipchat.replication.ranges import NONE
+from gossipchat.replication.push import AnnounceDue, GraftDue
 from gossipchat.replication.state import ReplicationState
 from gossipchat.types import AuthorKey, EntryId, FeedId
 from gossipchat.wire.datagrams import (
@@ -78,25 +78,25 @@ from gossipchat.wire.datagrams import (
     SendDatagram,
 )
 from gossipchat.wire.frames import (
-    MAX_HOLDINGS_IN_FRAME,
-    MAX_RUNS_IN_FRAME,
     Digest,
-    DocumentDigest,
     Documents,
-    DocumentsHeld,
     Frame,
     Graft,
-    Note,
+    Have,
     Prune,
     Runs,
-    Summary,
     UnknownFrame,
-    Vector,
     Want,
 )
 
 LOOK_INTERVAL = 1.0
 """How often outstanding requests are looked at, in seconds."""
+
+QUIET = 1.0
+"""Seconds after the last new run by which that has mostly arrived everywhere."""
+
+MAX_HOLES = 512
+"""That are looked for at a time: a few milliseconds of work."""
 
 
 class DigestDue(Struct, frozen=True):
@@ -178,11 +178,11 @@ class Replication:
 
     def links(self) -> tuple[AuthorKey, ...]:
         """The peers linked, the oldest link first."""
-        return self.state.neighbours.peers()
+        return tuple(near.peer for near in self.state.links.values())
 
     def peer_on(self, link: Link) -> AuthorKey | None:
         """Whom *link* leads to, unless it has ended."""
-        near = self.state.neighbours.get(link)
+        near = self.state.links.get(link)
         return near.peer if near else None
 
     def behind(self, feeds: Collection[FeedId] | None = None) -> dict[AuthorKey, int]:
@@ -192,13 +192,9 @@ class Replication:
         It is their word: a peer that lies keeps us "behind" while it is linked.
         *feeds*: only of these; 7 µs for each.
         """
-        known: dict[FeedId, Ranges] = {}
-        for near in self.state.neighbours:
-            for feed in near.offers if feeds is None else feeds:
-                known[feed] = known.get(feed, NONE).union(near.knows(feed))
         lacking: Counter[AuthorKey] = Counter()
-        for feed, ranges in known.items():
-            lacking[feed.author] += self.state.holdings.lacking(feed, ranges).count
+        for feed in self.offered() if feeds is None else feeds:
+            lacking[feed.author] += self._lacking(feed).count
         return {author: count for author, count in lacking.items() if count}
 
     def offered(self) -> list[FeedId]:
@@ -209,38 +205,39 @@ class Replication:
 
     def holes(self) -> list[Hole]:
         """What is lacking here and linked peers are known to have."""
-        return pull.holes(self.state)
+        offers = (islice(near.offers, MAX_HOLES) for near in self.state.neighbours)
+        feeds = dict.fromkeys(chain(*offers))
+        holes = (Hole(f, *pair) for f in feeds for pair in self._lacking(f).bounds)
+        return list(islice(holes, MAX_HOLES))
+
+    def _lacking(self, feed: FeedId) -> Ranges:
+        known = NONE
+        for near in self.state.neighbours:
+            known = known.union(near.knows(feed))
+        return self.state.holdings.lacking(feed, known)
 
     # --- events -----------------------------------------------------------------------
 
     def handle(self, event: Event, now: float) -> list[Effect]:
         """What follows from *event*; sends come first, the disk can wait."""
-        state = self.state
-        effects: list[Effect] = []
-        match event:
-            case SendOverLinks():
-                return links.send_over_links(state, event)
-            case Kept(runs):
-                if not pull.runs_kept(state, runs):
-                    return []  # as nearly always: nothing waits for that
-            case Drained(link):
-                if not self._drained(link):
-                    return []
-            case FramesReceived(frames):
-                # as if one came after the other, but runs come before notes: what has
-                # just come need not be waited for
-                for each in sorted(frames, key=_tells_only):
-                    effects += guarded(each, partial(self._react, each, now))
-                effects = together(effects)
-            case _:
-                effects = self._react(event, now)
+        effects = self._react(event, now)
         return [*self._serve(now), *effects]
 
     def _react(self, event: Event, now: float) -> list[Effect]:
         state = self.state
         match event:
+            case Drained(link) if link in state.links:
+                state.links[link].busy = False
+            case Kept(runs):
+                pull.runs_kept(state, runs)
+            case FramesReceived(frames):
+                # runs first: what has just come need not be waited for
+                effects: list[Effect] = []
+                for each in sorted(frames, key=_tells_only):
+                    effects += guarded(each, partial(self._react, each, now))
+                return together(effects)
             case FrameReceived(link, frame):
-                near = state.neighbours.get(link)
+                near = state.links.get(link)
                 if near is None or not near.has_log:
                     return []
                 return self._frame(near, frame, now)
@@ -249,9 +246,9 @@ class Replication:
             case Publish(run, tip):
                 return push.pass_on(state, state.intake.publish(run, tip), now)
             case PublishDocuments(documents):
-                effects = state.documents.publish(documents, now)
-                state.wake_all()
-                return effects
+                return state.documents.publish(documents, now)
+            case SendOverLinks():
+                return links.send_over_links(state, event)
             case MemberNamed(_, peer, address, reachable=True) if (
                 event.has_log or not state.has_log
             ):
@@ -265,27 +262,20 @@ class Replication:
                     state.round_trips[peer] = seconds
             case LinkOpened():
                 return links.link_opened(state, event, now)
-            case LinkSilent(link):
-                near = state.neighbours.get(link)
-                return links.link_silent(state, near, now) if near else []
-            case LinkEnded(link, reason):
-                near = state.neighbours.get(link)
-                return links.link_ended(state, near, reason, now) if near else []
+            case LinkSilent(link) if link in state.links:
+                return links.link_silent(state, state.links[link], now)
+            case LinkEnded(link, reason) if link in state.links:
+                return links.link_ended(state, state.links[link], reason, now)
             case DialFailed(peer):
                 return [Count("dials.failed"), *state.overlay.dial_failed(peer)]
-            case WantLink(peer, address):
-                linked = state.neighbours.of(peer)
-                return [] if linked else [*state.overlay.wanted(peer, address)]
+            case WantLink(peer, address) if state.link_to(peer) is None:
+                return [*state.overlay.wanted(peer, address)]
             case DatagramReceived(sender, _, datagram):
                 return self._datagram(sender, datagram, now)
             case Loaded(link) if link == FROM_DISK:
                 return push.pass_on(state, state.intake.compare(event), now)
-            case Loaded(link):
-                near = state.neighbours.get(link)
-                if near is not None:
-                    runs = [Sealed.of(run) for run in event.runs]
-                    near.outbox.loaded(event.feed, event.first, event.last, runs)
-                    state.wake(near)
+            case Loaded(link, feed, first, last, runs) if link in state.links:
+                state.links[link].outbox.loaded(feed, first, last, map(Sealed.of, runs))
             case NotKept(runs):
                 pull.runs_not_kept(state, runs, now)
             case EntriesLost():
@@ -303,9 +293,7 @@ class Replication:
                 ]
             case Stalled():
                 for near in state.neighbours:
-                    near.moved = now
-                state.requests.slept(now)
-                push.slept(state, now)
+                    near.wait_anew(now)
             case LeaveAsked():
                 return links.leave(state, now)
         return []
@@ -316,37 +304,32 @@ class Replication:
         near.moved = now
         effects: list[Effect] = []
         match frame:
-            case Runs(runs) if len(runs) <= MAX_RUNS_IN_FRAME:
+            case Runs(runs):
                 effects = push.receive_runs(state, near, runs, now)
-            case Runs():
-                near.fault = "bad frame"
-            case Vector() | Note() | Want() | Graft() if (
-                len(frame.holdings) > MAX_HOLDINGS_IN_FRAME
-            ):
-                near.fault = "bad frame"
-            case Note(holdings):
-                push.receive_notes(state, near, holdings, now)
-            case Graft():
-                push.receive_graft(state, near, frame, now)
-            case Prune(authors):
-                push.receive_prune(state, near, authors)
-            case Vector():
-                pull.receive_vector(state, near, frame)
+            case Have(fresh=True):
+                for feed in pull.receive_have(state, near, frame):
+                    effects += push.expect(state, near, feed, now)
+            case Have():
+                for feed in pull.receive_have(state, near, frame):
+                    near.offer(feed)
             case Want():
                 pull.receive_want(state, near, frame)
-            case Digest(digest):
-                near.announcements.compare(digest, now)
-            case Summary():
-                near.told_all = True
-                near.announcements.answer(frame)
-            case Documents() | DocumentDigest() | DocumentsHeld():
-                effects = state.documents.receive(near, frame, now)
-                state.wake_all()  # who has not heard of it yet
-            case UnknownFrame():
+            case Graft():
+                push.receive_graft(state, near, frame)
+            case Prune(authors):
+                near.lazy.update(filter(state.holdings.has_author, authors))
+            case Documents(documents):
+                effects = state.documents.receive(near, documents, now)
+            case Digest() if frame.topic == FEEDS:
+                for feed in near.feeds_compared.compare(frame):
+                    near.tell_of(feed)
+            case Digest() if frame.topic == DOCUMENTS:
+                state.documents.compare(near, frame)
+            case Digest() | UnknownFrame():
                 pass  # a newer peer may say more
             case _:
                 return [Count("dropped.frame")]
-        state.wake(near)
+        self._bound(near)
         if near.fault is not None:
             gone = links.end_link(state, near, near.fault, now)
             return [*effects, *gone, Count("links.faulty")]
@@ -359,7 +342,7 @@ class Replication:
         state = self.state
         match datagram:
             case DigestTold() if state.has_log:
-                ours, quiet = state.holdings.digest(), state.rate.is_quiet(now)
+                ours, quiet = state.holdings.digest(), now > state.news_at + QUIET
                 answers, link = state.anti_entropy.told(sender, datagram, ours, quiet)
                 return [*answers, *(state.overlay.dial_back(sender) if link else [])]
             case DialBack(asker, target) if target == state.me:
@@ -370,19 +353,21 @@ class Replication:
 
     def _timer(self, key: object, now: float) -> list[Effect]:
         state = self.state
+        state.timers.discard(key)
         match key:
-            case NotesDue():
-                return push.send_notes(state, now)
+            case AnnounceDue():
+                return push.announce(state, now)
             case GraftDue():
-                state.graft_timer = NEVER  # what is overdue is grafted after each event
+                return push.graft_overdue(state, now)
             case WantsDue():
-                state.requests_timer = False
-                state.requests.look(state.neighbours, now)
-                state.wake_those_with_offers()
+                pull.expire_requests(state, now)
                 return links.end_stalled(state, now)
             case DigestDue():
-                state.documents.compare()
-                self._compare_digests()
+                for near in state.neighbours:
+                    near.feeds_compared.tick()
+                    near.documents_compared.tick()
+                    near.graft(near.peer)  # its own link may be the fastest by now
+                    self._bound(near)
                 stalled = links.end_stalled(state, now)
                 return [self._start_timer(key), *stalled, *links.end_spare(state, now)]
             case AntiEntropyDue():
@@ -390,19 +375,19 @@ class Replication:
                 others = state.overlay.unlinked_members() if state.has_log else []
                 return [self._start_timer(key), *state.anti_entropy.ask(others, digest)]
             case DocumentsDue():
-                state.wake_all()
                 return state.documents.due(now)
             case RedialDue():
                 return [*state.overlay.redial_due(key)]
             case LookDue():
-                self._compare_digests()  # members have come: they may have brought news
+                for near in state.neighbours:
+                    near.feeds_compared.tick()  # new members may have brought news
                 return [*state.overlay.look_due()]
         return []
 
-    def _compare_digests(self) -> None:
-        for near in self.state.neighbours:
-            near.announcements.tick()
-        self.state.wake_all()
+    def _bound(self, near: Neighbour) -> None:
+        """All links share one bound: they cost nothing to who makes up members."""
+        share = self.state.config.max_link_ranges // len(self.state.links)
+        near.bound(max(1, share), self.state.holdings)
 
     def _start_timer(self, key: DigestDue | AntiEntropyDue) -> StartTimer:
         around = self.state.chance.uniform(0.8, 1.2)
@@ -410,52 +395,30 @@ class Replication:
 
     # --- frames out -------------------------------------------------------------------
 
-    def _drained(self, link: Link) -> bool:
-        """*link* can take more frames. Returns whether any may wait for that."""
-        near = self.state.neighbours.get(link)
-        if near is None:
-            return False
-        near.busy = False
-        self.state.wake(near)
-        return near.may_send()
-
     def _serve(self, now: float) -> list[Effect]:
         """
         Send the next batch over each link that is ready for one. This runs after each
         event, as nearly any may have made something due to somebody.
         """
-        state = self.state
-        push.graft_overdue(state, now)
         effects: list[Effect] = []
-        ready, state.ready = state.ready, {}
-        for link in ready:
-            near = state.neighbours.get(link)
-            if near is None:
-                continue
-            state.bound(near)
-            if not near.busy and near.may_send():
+        for near in self.state.neighbours:
+            if not near.busy and near.is_owed():
                 effects += self._next_batch(near, now)
-        if not state.requests_timer and (
-            state.requests.outstanding() or pull.has_offers(state)
-        ):
-            state.requests_timer = True
-            effects.append(StartTimer(WantsDue(), LOOK_INTERVAL))
-        return [*effects, *push.start_graft_timer(state, now)]
+            if near.requests or near.offers:
+                effects += self.state.start_timer(WantsDue(), LOOK_INTERVAL)
+        return effects
 
     def _next_batch(self, near: Neighbour, now: float) -> list[Effect]:
         effects: list[Effect] = []
-        frames: list[Frame] = []
-        for told in near.branch.frames():
-            what = "authors.pruned" if isinstance(told, Prune) else "authors.grafted"
-            effects.append(Count(what, len(told.authors)))
-            frames.append(told)
-        frames += self.state.documents.frames(near)
-        frames += near.announcements.frames(now)
-        frames += near.want_pages()
-        want = self.state.requests.ask(near, now)
-        if want:
-            frames.append(want)
-        frames += near.want_gaps()
+        compared = (near.feeds_compared, near.documents_compared)
+        frames: list[Frame] = [
+            # before grafts, so that what is missing comes before what follows it
+            *pull.next_wants(self.state, near, now),
+            *push.next_tree_changes(near),
+            *pull.next_haves(self.state, near),
+            *self.state.documents.frames(near),
+            *[each.digest() for each in compared if each.is_due],
+        ]
         if near.outbox:
             runs = near.outbox.next_batch()
             for run in runs:
@@ -475,7 +438,8 @@ class Replication:
 
 
 def _tells_only(event: FrameReceived) -> bool:
-    return isinstance(event.frame, Note | Digest)
+    frame = event.frame
+    return isinstance(frame, Digest) or (isinstance(frame, Have) and frame.fresh)
 
 
 def together(effects: Iterable[Effect]) -> list[Effect]:

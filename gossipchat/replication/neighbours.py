@@ -1,42 +1,37 @@
 """
 Neighbours are members that a link leads to: what each is known to have, and is owed.
+
+Nothing is queued for a neighbour but names and ranges. Frames are made of these when
+its link takes more, so one that reads nothing costs no more than one that keeps up.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 from msgspec import Struct, field
 
-from gossipchat.log.ranges import Ranges
-from gossipchat.replication.announcements import Announcements
-from gossipchat.replication.config import LONG_AGO, ReplicationConfig
-from gossipchat.replication.events import Link, LinkOpened
+from gossipchat.log.ranges import NONE, Ranges, covers
+from gossipchat.replication.config import LONG_AGO, MAX_PAIRS
+from gossipchat.replication.digests import DigestExchange
+from gossipchat.replication.events import Link
 from gossipchat.replication.holdings import Holdings
 from gossipchat.replication.outbox import Outbox
-from gossipchat.replication.plumtree import Branch, LinkLag
-from gossipchat.replication.ranges import MAX_PAIRS, NONE, covers, span
 from gossipchat.types import AuthorKey, FeedId
-from gossipchat.wire.frames import Holding, Want
+from gossipchat.wire.frames import MAX_HOLDINGS_IN_FRAME
 
 DocumentKey = tuple[AuthorKey, str]
 """Whose document: author and account."""
 
 
-class DueDocuments(Struct):
-    """What one link is to be told about documents."""
+class Request(Struct):
+    """Ranges of one feed that a neighbour was asked for, and that have not come."""
 
-    documents: dict[DocumentKey, None] = field(default_factory=dict)
-    news: dict[DocumentKey, None] = field(default_factory=dict)
-    """To be due with the next batch of news."""
-    news_at: float = LONG_AGO
-    """When the last such batch was due."""
-    digest: bool = False
-    told: bytes = b""
-    """The digest that it was last sent."""
-    held: bool = False
-    """Whether hashes of all that is held are due."""
-    held_at: float = LONG_AGO
+    ranges: Ranges
+    since: float
+    """When it was asked, or last brought some of them."""
+    fresh: bool
+    """They were said just now, and are pushed on when they come."""
+    urgent: Ranges = NONE
+    """What of them was asked for before all else."""
 
 
 class Neighbour(Struct, eq=False):
@@ -50,109 +45,127 @@ class Neighbour(Struct, eq=False):
     """Whether logs travel over it: both sides keep one."""
     since: float
     outbox: Outbox
-    announcements: Announcements
-    branch: Branch
+    feeds_compared: DigestExchange[FeedId]
+    documents_compared: DigestExchange[DocumentKey]
     busy: bool = False
     """A batch is under way; ``Drained`` ends that."""
     moved: float = 0.0
     """When a batch was last handed over, or a frame came."""
-    told_all: bool = False
-    """The last part of its first vector has come."""
-    lag: LinkLag = field(default_factory=LinkLag)
-    """How late it brings what it is the parent for."""
-    notes_until: float = LONG_AGO
-    """Until then it is told of what is new without a rest."""
-    documents: DueDocuments = field(default_factory=DueDocuments)
     fault: str | None = None
     """What it did that must not be done: the link ends."""
+
+    # --- for ``pull``
     has: dict[FeedId, Ranges] = field(default_factory=dict)
     """What it holds, as far as we know: what it told, what it sent, what we sent.
-    Rather too little than too much, for what is in here is not sent to it."""
+    Rather too little than too much, for what is in here is not pushed to it."""
     ranges: int = 0
-    """How many ranges there are in that; a log with none counts as one."""
-    offers: dict[FeedId, None] = field(default_factory=dict)
-    """Feeds of which it may have what we lack, in the order of asking."""
-    gaps: dict[FeedId, Ranges] = field(default_factory=dict)
-    """Holes below what it sent, of which nobody else is known to have anything."""
-    pages: dict[FeedId, Ranges] = field(default_factory=dict)
-    """What somebody waits for and it is asked for, before all else."""
-    floors: dict[FeedId, int] = field(default_factory=dict)
-    """What it keeps nothing at or below of."""
+    """How many ranges there are in that; a feed with none counts as one."""
+    offers: dict[FeedId, bool] = field(default_factory=dict)
+    """Feeds of which it may have what we lack, and whether that is fresh."""
+    may_ask: bool = False
+    """Whether it is worth looking through these again."""
+    requests: dict[FeedId, Request] = field(default_factory=dict)
+    answered: float = LONG_AGO
+    """When it last brought something of these."""
+    wants: dict[tuple[FeedId, bool], Ranges] = field(default_factory=dict)
+    """What the next ``Want`` names, by feed and by whether it is urgent."""
+    haves: dict[FeedId, bool] = field(default_factory=dict)
+    """The feeds that the next ``Have`` names, and whether as fresh."""
+
+    # --- for ``push``
+    lazy: set[AuthorKey] = field(default_factory=set)
+    """Authors for whom it has pruned us."""
+    pruned: set[AuthorKey] = field(default_factory=set)
+    """Authors for whom we have pruned it."""
+    tree_changes: dict[AuthorKey, None] = field(default_factory=dict)
+    """Authors for whom it has yet to hear that it was pruned or grafted."""
+    unannounced: dict[FeedId, Ranges] = field(default_factory=dict)
+    """What others should push to it; it is told of that at the next tick."""
+    deferred: dict[FeedId, Ranges] = field(default_factory=dict)
+    """The same, which the last tick has passed over."""
+    awaited: dict[FeedId, tuple[int, float]] = field(default_factory=dict)
+    """Up to which entry it has announced what others should push to us, and when."""
+
+    # --- for ``documents``
+    documents: dict[DocumentKey, None] = field(default_factory=dict)
+    """Those that are due to it."""
+    new_documents: dict[DocumentKey, None] = field(default_factory=dict)
+    """Those that become due together, a second after the last such."""
+    new_documents_at: float = LONG_AGO
+
+    # --- for ``forks``
     fork_searches: dict[FeedId, int] = field(default_factory=dict)
-    """Forked feeds: how far down it was asked for where the branches part."""
+    """How far down it was asked for where the branches of a feed part."""
     warned: set[AuthorKey] = field(default_factory=set)
     """Authors with too many branches of whom it was told."""
 
-    @classmethod
-    def on(
-        cls,
-        opened: LinkOpened,
-        config: ReplicationConfig,
-        holdings: Holdings,
-        now: float,
-        has_log: bool = True,
-    ) -> Neighbour:
-        """The state of a link that is new. *has_log*: we keep one."""
-        outbox = Outbox(holdings.cache, config)
-        announcements = Announcements(config, holdings, outbox.due)
-        return cls(
-            *(opened.link, opened.peer, opened.dialled, opened.has_log and has_log),
-            *(now, outbox, announcements),
-            Branch(config.max_authors),
-        )
+    def is_owed(self) -> bool:
+        """Whether there may be anything to send to it."""
+        digests = self.feeds_compared.is_due or self.documents_compared.is_due
+        words = self.may_ask or self.wants or self.haves or self.tree_changes
+        runs = self.outbox.urgent or self.outbox.normal
+        return bool(digests or words or runs or self.documents)
 
-    def may_send(self) -> bool:
-        """Whether anything may be due to it."""
-        due = self.announcements.is_due() or self.branch.is_due()
-        wanted = self.offers or self.gaps or self.pages
-        documents = self.documents
-        told = documents.documents or documents.held or documents.digest
-        return bool(due or self.outbox or wanted or told)
-
-    def want_gaps(self) -> list[Want]:
-        """Ask for the holes, once, but for what it keeps nothing of."""
-        gaps, self.gaps = self.gaps, {}
-        above = (
-            (f, gap.minus(span(1, self.floors.get(f, 0)))) for f, gap in gaps.items()
-        )
-        holdings = tuple(Holding(feed, gap.bounds) for feed, gap in above if gap)
-        return [Want(holdings)] if holdings else []
-
-    def want_pages(self) -> list[Want]:
-        """Ask for what somebody waits for, once."""
-        pages, self.pages = self.pages, {}
-        holdings = tuple(Holding(feed, page.bounds) for feed, page in pages.items())
-        return [Want(holdings, urgent=True)] if holdings else []
+    def knows(self, feed: FeedId) -> Ranges:
+        """What it holds of *feed*, as far as we know."""
+        return self.has.get(feed, NONE)
 
     def learn(self, feed: FeedId, ranges: Ranges) -> None:
-        """It holds *ranges* too."""
-        known = self.has.get(feed)
-        if known is None:
-            self._remember(feed, ranges)
-        elif not covers(known, ranges):
-            self._remember(feed, known.union(ranges))
-
-    def learn_floor(self, feed: FeedId, floor: int) -> None:
-        """It keeps nothing up to *floor*, and is not asked for that."""
-        if feed in self.has:
-            self.floors[feed] = floor
-            self.unlearn(feed, span(1, floor))
+        """It holds *ranges* too, so they are due to it no more."""
+        self._remember(feed, self.has.get(feed, NONE).union(ranges))
+        self.outbox.remove(feed, ranges)
 
     def unlearn(self, feed: FeedId, ranges: Ranges) -> None:
         """It does not hold *ranges* after all."""
         if feed in self.has:
             self._remember(feed, self.has[feed].minus(ranges))
 
-    def knows(self, feed: FeedId) -> Ranges:
-        """What it holds of *feed*, as far as we know."""
-        return self.has.get(feed, NONE)
+    def offer(self, feed: FeedId, fresh: bool = False) -> None:
+        """It may be asked for what it has of *feed* and we lack."""
+        self.offers[feed] = fresh
+        self.may_ask = True
 
-    def forget(self, most: int, holdings: Holdings) -> None:
+    def want(self, feed: FeedId, ranges: Ranges, urgent: bool = False) -> None:
+        """Name *ranges* in the next ``Want``, if there is room."""
+        if len(self.wants) < MAX_HOLDINGS_IN_FRAME:
+            wanted = self.wants.get((feed, urgent), NONE).union(ranges)
+            self.wants[feed, urgent] = wanted.first_pairs(MAX_PAIRS)
+
+    def tell_of(self, feed: FeedId) -> None:
+        """Tell it what we hold of *feed*, so that it asks for what it lacks."""
+        self.haves[feed] = False
+
+    def prune(self, author: AuthorKey) -> None:
+        """It shall only announce what *author* says."""
+        self.pruned.add(author)
+        self.tree_changes[author] = None
+
+    def graft(self, author: AuthorKey) -> None:
+        """It shall push what *author* says."""
+        if author in self.pruned:
+            self.pruned.remove(author)
+            self.tree_changes[author] = None
+
+    def wait_anew(self, now: float) -> None:
+        """This process has stood still: the neighbour is not to blame for that."""
+        self.moved = now
+        self.awaited = {feed: (up_to, now) for feed, (up_to, _) in self.awaited.items()}
+        for request in self.requests.values():
+            request.since = now
+
+    def bound(self, most: int, holdings: Holdings) -> None:
         """
-        Remember at most *most* ranges: forget what this node has as well, then what is
-        claimed of authors whom nobody knows, then the oldest. Digests bring back what
-        matters.
+        Remember at most *most* ranges that it has, and as many feeds that are due.
+
+        What this node has as well is forgotten first, then what is claimed of authors
+        whom nobody knows, then the oldest. Digests bring back what matters.
         """
+        if len(self.outbox.urgent) + len(self.outbox.normal) > most:
+            self.outbox.urgent.clear()
+            self.outbox.normal.clear()
+            self.feeds_compared.in_doubt = True
+        if self.ranges <= most:
+            return
 
         def worth(feed: FeedId) -> int:
             if covers(holdings.ranges(feed), self.has[feed]):
@@ -160,11 +173,10 @@ class Neighbour(Struct, eq=False):
             return 2 if holdings.knows(feed.author) else 1
 
         for feed in sorted(self.has, key=worth):
-            if self.ranges <= most:
+            if self.ranges <= most * 3 // 4:  # or the next frame would sort all again
                 break
             self.ranges -= len(self.has.pop(feed).bounds) or 1
             self.offers.pop(feed, None)
-            self.floors.pop(feed, None)
 
     def _remember(self, feed: FeedId, ranges: Ranges) -> None:
         if len(ranges.bounds) > MAX_PAIRS:
@@ -173,78 +185,3 @@ class Neighbour(Struct, eq=False):
             self.ranges -= len(self.has[feed].bounds) or 1
         self.ranges += len(ranges.bounds) or 1
         self.has[feed] = ranges
-
-
-class Neighbours:
-    """
-    All links, one to a peer. To go through them is to go through those with logs.
-
-    Args:
-        settled_after: seconds after which a link has not just been made.
-    """
-
-    def __init__(self, me: AuthorKey, settled_after: float) -> None:
-        self._me = me
-        self._settled_after = settled_after
-        self._by_link: dict[Link, Neighbour] = {}
-        self._by_peer: dict[AuthorKey, Neighbour] = {}
-        self._with_log: dict[Link, Neighbour] = {}
-
-    def __len__(self) -> int:
-        return len(self._by_link)
-
-    def __iter__(self) -> Iterator[Neighbour]:
-        return iter(self._with_log.values())
-
-    def all(self, has_log: bool | None = None) -> list[Neighbour]:
-        """Those with logs or without; None: both."""
-        links = self._by_link.values()
-        return [near for near in links if has_log in (None, near.has_log)]
-
-    def get(self, link: Link) -> Neighbour | None:
-        """The state of *link*, unless it has ended."""
-        return self._by_link.get(link)
-
-    def of(self, peer: AuthorKey) -> Neighbour | None:
-        """The link to *peer*."""
-        return self._by_peer.get(peer)
-
-    def peers(self) -> tuple[AuthorKey, ...]:
-        """Those linked, the oldest link first."""
-        return tuple(near.peer for near in self._by_link.values())
-
-    def dialled_by_others(self, has_log: bool = True) -> list[Neighbour]:
-        """The links that others dialled, with logs or without."""
-        return [near for near in self.all(has_log) if not near.dialled]
-
-    def loser(self, new: Neighbour) -> Neighbour | None:
-        """
-        Of *new* and the link that its peer has already: the one to end.
-
-        When both sides dialled at once, the smaller key keeps the one it dialled: both
-        come to the same. Otherwise the newer stays. Nobody dials whom it is linked
-        with, so the other side lost the older one and we have not noticed; or another
-        process has its key, and each must have its turn.
-        """
-        old = self._by_peer.get(new.peer)
-        if old is None:
-            return None
-        crossed = new.since - old.since < self._settled_after
-        smaller_dialled = new.dialled == (self._me < new.peer)
-        if crossed and old.dialled != new.dialled and not smaller_dialled:
-            return new
-        return old
-
-    def add(self, near: Neighbour) -> None:
-        """*near* is its peer's link from now on."""
-        self._by_link[near.link] = near
-        self._by_peer[near.peer] = near
-        if near.has_log:
-            self._with_log[near.link] = near
-
-    def remove(self, near: Neighbour) -> None:
-        """*near* has ended."""
-        self._by_link.pop(near.link, None)
-        self._with_log.pop(near.link, None)
-        if self._by_peer.get(near.peer) is near:
-            del self._by_peer[near.peer]

@@ -34,7 +34,7 @@ all of them."""
 
 Effects = list[Dial | StartTimer | SendDatagram]
 
-UNWELCOME = ("full", "key", "self", "stalled", "bad run", "bad frame", "error")
+UNWELCOME = ("full", "key", "self", "stalled", "bad run", "error")
 """Reasons of a CLOSE after which asking again soon is of no use."""
 
 

@@ -1,174 +1,277 @@
 """
-How a node learns what it lacks, and whom it asks for it.
+How a node says what it has (``Have``), and asks for what it lacks (``Want``).
 
-A neighbour that links with us, and every 15 s one whose digest differs from ours, tells
-what it has (``Vector``, made in ``announcements``). What of it we lack it *offers*.
-Whenever its link takes more, a share of what it offers is asked of it (``Want``, chosen
-in ``requests``). What nobody is known to have is asked of whoever may have it.
+What a neighbour has and we lack, it *offers*. Whenever its link takes more, it is asked
+for a share of that. Each missing range is asked of one neighbour at a time; what does
+not come in time, or whose link ends, is asked of another.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from itertools import islice
-from operator import attrgetter
 
 from gossipchat.log.feed import MAX_SEGMENTS
-from gossipchat.log.ranges import Ranges
+from gossipchat.log.ranges import NONE, Ranges, common, span
 from gossipchat.log.run import Run
 from gossipchat.replication import forks
+from gossipchat.replication.config import MAX_PAIRS, PART
 from gossipchat.replication.events import EntriesLost, FloorRaised, Hole
-from gossipchat.replication.neighbours import Neighbour
-from gossipchat.replication.ranges import NONE, common, read, span
+from gossipchat.replication.holdings import Sealed
+from gossipchat.replication.neighbours import Neighbour, Request
 from gossipchat.replication.state import ReplicationState
 from gossipchat.types import FeedId
-from gossipchat.wire.frames import Holding, Vector, Want
+from gossipchat.wire.frames import Have, Holding, Want
 
-MAX_GAPS = 64
-"""Feeds whose holes one link is asked about in one batch."""
+MAX_ENTRIES = 16384
+"""Asked of one link at a time, however small they seem."""
 
-ASKED = 2
-"""Links that are asked at once for what a disk has lost; then digests find it."""
+MAX_ASKED = MAX_SEGMENTS // 2
+"""Links of which one feed is asked at a time: each one's part begins a segment."""
 
-MAX_HOLES = 512
-"""Feeds of a link that are looked at for one page: what a few milliseconds allow,
-and one frame holds."""
-
-OFFERS = attrgetter("offers")
-
-# --- what neighbours have -------------------------------------------------------------
+# --- saying what one has --------------------------------------------------------------
 
 
-def receive_vector(state: ReplicationState, near: Neighbour, vector: Vector) -> None:
-    """*near* has these: what of them is lacking here it offers."""
-    for holding in vector.holdings:
-        if learn(state, near, holding):
-            known = near.knows(holding.feed)
-            if state.holdings.lacking(holding.feed, known):
-                near.offers[holding.feed] = None
-    near.told_all = near.told_all or vector.last
-
-
-def learn(state: ReplicationState, near: Neighbour, holding: Holding) -> bool:
-    """Note what *near* has; False: it is not to be believed."""
-    ranges = read(holding)
-    if not forks.believe(state, near, holding, ranges):
-        return False
-    near.learn(holding.feed, ranges)
-    if holding.floor:
-        near.learn_floor(holding.feed, holding.floor)
-    near.outbox.remove(holding.feed, ranges)
-    return True
-
-
-# --- what a person waits for: asked for before all else -------------------------------
-
-
-def holes(state: ReplicationState) -> list[Hole]:
-    """What is lacking and neighbours have, as far as they have said."""
-    known: dict[FeedId, Ranges] = {}
-    for near in state.neighbours:
-        for feed in islice(near.offers, MAX_HOLES):
-            known[feed] = known.get(feed, NONE).union(near.knows(feed))
-    return [
-        Hole(feed, first, last)
-        for feed, ranges in known.items()
-        for first, last in state.holdings.lacking(feed, ranges).bounds
-    ][:MAX_HOLES]
-
-
-def ask_for_page(state: ReplicationState, wanted: Iterable[Hole], now: float) -> None:
+def next_haves(state: ReplicationState, near: Neighbour) -> list[Have]:
     """
-    Ask for the newest entries of each hole that is *wanted*, as many as are asked for
-    first when one joins. Being next to what is held, they make no new hole.
+    The next feeds of which *near* is to be told. What is on its way there, from us or
+    from others, is left out: it would ask for that as well.
     """
-    for feed, first, last in wanted:
-        first = max(first, last - state.config.newest_first + 1)
-        left = state.holdings.lacking(feed, span(first, last))
-        for near in state.neighbours:
-            its = common(left, near.knows(feed))
-            hurried = state.requests.hurry(near.link, feed, its, now)
-            if hurried:
-                near.pages[feed] = near.pages.get(feed, NONE).union(hurried)
-                state.wake(near)
-                left = left.minus(hurried)
+    told: dict[bool, list[Holding]] = {}
+    ours = state.holdings
+    for feed in list(islice(near.haves, PART)):
+        fresh = near.haves.pop(feed)
+        ranges = ours.ranges(feed).minus(near.outbox.due(feed))
+        for waiting in (near.unannounced, near.deferred):
+            ranges = ranges.minus(waiting.get(feed, NONE))
+        if ranges or ours.floor(feed):
+            holding = ours.holding(feed, ranges.first_pairs(MAX_PAIRS))
+            told.setdefault(fresh, []).append(holding)
+    return [Have(tuple(holdings), fresh) for fresh, holdings in told.items()]
 
 
-# --- what nobody is known to have: asked on the chance --------------------------------
-#
-# Such asks don't count as requests: who is asked may lack the same.
+def receive_have(state: ReplicationState, near: Neighbour, have: Have) -> list[FeedId]:
+    """Remember what *near* has. Returns the feeds of which we lack some of that."""
+    lacking = []
+    for holding in have.holdings:
+        feed, ranges = holding.feed, Ranges(holding.ranges[:MAX_PAIRS])
+        if forks.believe(state, near, holding, ranges):
+            near.learn(feed, ranges)
+            if holding.floor:
+                near.unlearn(feed, span(1, holding.floor))
+            if state.holdings.lacking(feed, near.knows(feed)):
+                lacking.append(feed)
+    return lacking
 
 
-def ask_below(state: ReplicationState, near: Neighbour, run: Run) -> None:
-    """
-    Who sends a run by itself has what comes before it, or believes that we do.
-
-    Where nobody is known to have it the sender is asked at once.
-    """
-    if state.holdings.branches.of(run.signed):
-        return  # its branches are asked for by their names
-    if near.told_all and run.first > 1 and len(near.gaps) < MAX_GAPS:
-        below = state.holdings.ranges(run.feed).within(1, run.first - 1)
-        if below.highest == run.first - 1:
-            return  # as nearly always
-        gap = span(below.highest + 1, run.first - 1)
-        gap = state.holdings.lacking(run.feed, gap)
-        for other in state.neighbours:
-            gap = gap.minus(other.knows(run.feed))
-        if gap:
-            near.gaps[run.feed] = gap.first_pairs(MAX_SEGMENTS)
+# --- asking ---------------------------------------------------------------------------
 
 
-def entries_lost(state: ReplicationState, lost: EntriesLost) -> None:
-    """What was damaged on disk is held no more: ask for it again."""
-    gap = span(lost.first, lost.last)
-    state.holdings.lose(lost)
-    for near in state.neighbours:
-        near.outbox.remove(lost.feed, gap)
-    for near in islice(state.neighbours, ASKED):
-        if len(near.gaps) < MAX_GAPS:
-            known = near.gaps.get(lost.feed, gap)
-            near.gaps[lost.feed] = known.union(gap).first_pairs(MAX_SEGMENTS)
-    state.wake_all()
-
-
-# --- what neighbours ask of us --------------------------------------------------------
+def next_wants(state: ReplicationState, near: Neighbour, now: float) -> list[Want]:
+    """What *near* is asked for now."""
+    if near.may_ask:
+        near.may_ask = False
+        _fill_window(state, near, now)
+    wanted: dict[bool, list[Holding]] = {}
+    for (feed, urgent), ranges in near.wants.items():
+        wanted.setdefault(urgent, []).append(Holding(feed, ranges.bounds))
+    near.wants.clear()
+    return [Want(tuple(holdings), urgent) for urgent, holdings in wanted.items()]
 
 
 def receive_want(state: ReplicationState, near: Neighbour, want: Want) -> None:
     """What of it is held here is due to *near* from now on."""
     ours = state.holdings
     for holding in want.holdings:
-        wanted = common(ours.ranges(holding.feed), read(holding))
-        floor = ours.floor(holding.feed)
-        if floor and read(holding).lowest <= floor:
-            near.announcements.tell_floor(holding.feed)
-        if wanted and not ours.branches.is_full(holding.feed.author):
-            near.unlearn(holding.feed, wanted)
-            near.outbox.want(holding.feed, wanted, want.urgent)
+        feed, asked = holding.feed, Ranges(holding.ranges[:MAX_PAIRS])
+        if asked.within(1, ours.floor(feed)):
+            near.tell_of(feed)  # it has not heard of our floor
+        wanted = common(ours.ranges(feed), asked)
+        if wanted and not ours.branches.is_full(feed.author):
+            near.unlearn(feed, wanted)
+            near.outbox.add(feed, wanted, want.urgent)
+
+
+def ask_for_page(state: ReplicationState, wanted: Iterable[Hole], now: float) -> None:
+    """
+    Somebody waits for the newest entries of these holes: ask for them out of turn.
+    Who has been asked for them already is asked again, and then sends them first.
+    """
+    for feed, first, last in wanted:
+        first = max(first, last - state.config.newest_first + 1)
+        page = state.holdings.lacking(feed, span(first, last))
+        for near in state.neighbours:
+            chosen = _unasked(state, near, feed, common(page, near.knows(feed)))
+            if request := near.requests.get(feed):
+                queued = request.ranges.minus(request.urgent)
+                chosen = chosen.union(common(page, queued))
+            if chosen:
+                _request(near, feed, chosen, now, urgent=True)
+
+
+def _fill_window(state: ReplicationState, near: Neighbour, now: float) -> None:
+    """Ask for more when half of what was asked has come, and the disk keeps up."""
+    config, unkept = state.config, state.holdings.cache.unkept_bytes
+    if now < state.paused_until or 2 * unkept > config.max_unkept_bytes:
+        return
+    most = min(MAX_ENTRIES, max(1, int(config.max_wanted_bytes / state.entry_bytes)))
+    room = most - sum(request.ranges.count for request in near.requests.values())
+    slots = config.max_wanted_feeds - len(near.requests)
+    if room < most / 2 or slots < config.max_wanted_feeds / 2:
+        return
+    wanted, urgent = _choose(state, near, slots)
+    for feed, ranges in wanted.items():
+        if chosen := ranges.first_pairs(MAX_SEGMENTS).first_numbers(room):
+            _request(near, feed, chosen, now, urgent)
+            room -= chosen.count
+
+
+def _choose(
+    state: ReplicationState, near: Neighbour, slots: int
+) -> tuple[dict[FeedId, Ranges], bool]:
+    """
+    What to ask of *near*, of at most *slots* feeds, and whether it is urgent.
+
+    The newest entries of every feed come first, since people read these first; then
+    the past, from its beginning. A feed that has forked is read in order, for only
+    what follows what is held shows its branch.
+    """
+    newest: dict[FeedId, Ranges] = {}
+    rest: dict[FeedId, Ranges] = {}
+    settled = []
+    urgent = False
+    for feed, fresh in near.offers.items():
+        if slots in (len(newest), len(rest)):
+            break
+        missing = state.holdings.lacking(feed, near.knows(feed))
+        if not missing:
+            settled.append(feed)
+        elif free := _unasked(state, near, feed, missing):
+            end = max(missing.highest, state.holdings.ranges(feed).highest)
+            page = (1 if fresh else end - state.config.newest_first + 1, end)
+            if state.holdings.has_forked(feed):
+                rest[feed] = free
+            elif free.within(*page):
+                newest[feed] = free.within(*page)
+                urgent |= missing.lowest < page[0]  # or it has nothing to overtake
+            elif not missing.within(*page):
+                rest[feed] = free  # not sooner: the run at the border would come twice
+    for feed in settled:
+        del near.offers[feed]
+    return newest or rest, urgent
+
+
+def _unasked(
+    state: ReplicationState, near: Neighbour, feed: FeedId, missing: Ranges
+) -> Ranges:
+    """What of *missing* nobody was asked for, if *near* may be asked at all."""
+    asked = [other for other in state.neighbours if feed in other.requests]
+    most = 1 if state.holdings.has_forked(feed) else MAX_ASKED
+    if len(asked) >= most and near not in asked:
+        return NONE
+    for other in asked:
+        missing = missing.minus(other.requests[feed].ranges)
+    return missing
+
+
+def _request(
+    near: Neighbour, feed: FeedId, ranges: Ranges, now: float, urgent: bool
+) -> None:
+    request = near.requests.setdefault(feed, Request(NONE, now, fresh=True))
+    request.fresh &= near.offers.get(feed, False)
+    request.ranges = request.ranges.union(ranges)
+    if urgent:
+        request.urgent = request.urgent.union(ranges)
+    near.want(feed, ranges, urgent)
+
+
+# --- what comes, and what does not ----------------------------------------------------
+
+
+def arrived(
+    state: ReplicationState, sender: Neighbour | None, run: Sealed, now: float
+) -> bool:
+    """*run* is waited for no more. Returns whether it was asked for as history."""
+    is_history = False
+    for near in state.neighbours:
+        request = near.requests.get(run.feed)
+        if request is None or not common(request.ranges, run.span):
+            continue
+        is_history |= not request.fresh
+        request.ranges = request.ranges.minus(run.span)
+        near.may_ask = True
+        if not request.ranges:
+            del near.requests[run.feed]
+        if near is sender:
+            near.answered = request.since = now
+            size = len(run.encoded) / run.span.count
+            state.entry_bytes += (size - state.entry_bytes) / 16
+    return is_history
+
+
+def expire_requests(state: ReplicationState, now: float) -> None:
+    """
+    Take back requests that bring nothing. A link is not taken at its word again when
+    another claims the same; if none does, it is asked again.
+    """
+    config = state.config
+    for near in state.neighbours:
+        for feed, request in list(near.requests.items()):
+            waited, quiet = now - request.since, now - max(request.since, near.answered)
+            if quiet < config.want_patience and waited < config.want_longest:
+                continue
+            del near.requests[feed]
+            for other in state.neighbours:
+                if other is not near and common(other.knows(feed), request.ranges):
+                    near.unlearn(feed, request.ranges)
+                    near.feeds_compared.in_doubt = True
+            near.offers.pop(feed, None)
+            near.offer(feed)  # behind what has not been tried
+    ask_again(state)
+
+
+def ask_again(state: ReplicationState) -> None:
+    """What could not be asked for until now perhaps can be."""
+    for near in state.neighbours:
+        near.may_ask = bool(near.offers)
 
 
 # --- what the disk says ---------------------------------------------------------------
 
 
-def runs_kept(state: ReplicationState, runs: Iterable[Run]) -> bool:
-    """*runs* are on disk; whether anything may be asked for."""
+def runs_kept(state: ReplicationState, runs: Iterable[Run]) -> None:
+    """*runs* are on disk, so the disk works and has room for more."""
     for run in runs:
         state.holdings.cache.kept(run.encoded)
-    state.requests.could_keep()
-    state.wake_those_with_offers()
-    return has_offers(state)
+    state.pause = state.paused_until = 0.0
+    ask_again(state)
 
 
 def runs_not_kept(state: ReplicationState, runs: Iterable[Run], now: float) -> None:
-    """They are not, and could be served to nobody: ask again later."""
+    """They are not, and can be served to nobody: ask again after a pause."""
     for run in runs:
         feed = state.holdings.drop(run)
         for near in state.neighbours:
             near.outbox.remove(feed, span(run.first, run.last))
-            if state.holdings.lacking(feed, near.knows(feed)):
-                near.offers[feed] = None
-    state.requests.could_not_keep(now)
+            if feed in near.has:
+                near.offer(feed)
+    if now >= state.paused_until:
+        longer = min(2 * state.pause, state.config.want_longest)
+        state.pause = max(state.config.want_patience, longer)
+        state.paused_until = now + state.pause
+
+
+def entries_lost(state: ReplicationState, lost: EntriesLost) -> None:
+    """
+    What was damaged on disk is held no more. Two links are asked for it, though they
+    may lack it as well; then digests find who has it.
+    """
+    gap = span(lost.first, lost.last)
+    state.holdings.lose(lost)
+    for near in state.neighbours:
+        near.outbox.remove(lost.feed, gap)
+    for near in state.neighbours[:2]:
+        near.want(lost.feed, gap)
 
 
 def floor_raised(state: ReplicationState, raised: FloorRaised) -> None:
@@ -176,10 +279,4 @@ def floor_raised(state: ReplicationState, raised: FloorRaised) -> None:
     state.holdings.raise_floor(raised)
     for near in state.neighbours:
         near.outbox.remove(raised.feed, span(1, raised.floor))
-        near.announcements.tell_floor(raised.feed)
-    state.wake_all()
-
-
-def has_offers(state: ReplicationState) -> bool:
-    """Whether any neighbour may have what we lack."""
-    return any(map(OFFERS, state.neighbours))
+        near.tell_of(raised.feed)

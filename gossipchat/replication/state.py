@@ -9,35 +9,27 @@ number.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Hashable, Mapping
 from random import Random
+from typing import NamedTuple
 
-from msgspec import Struct
-
+from gossipchat.effects import StartTimer
 from gossipchat.log.feed import Author, Feed
-from gossipchat.replication.config import LONG_AGO, NEVER, ReplicationConfig
+from gossipchat.replication.config import LONG_AGO, ReplicationConfig
 from gossipchat.replication.documents import DocumentSync
-from gossipchat.replication.events import Link
+from gossipchat.replication.events import Effect, Link
 from gossipchat.replication.holdings import Holdings
 from gossipchat.replication.intake import Intake
-from gossipchat.replication.neighbours import Neighbour, Neighbours
+from gossipchat.replication.neighbours import Neighbour
 from gossipchat.replication.overlay import AntiEntropy, Overlay
-from gossipchat.replication.plumtree import EntryRate, Noted, Plumtree
-from gossipchat.replication.requests import RangeRequests
 from gossipchat.types import AuthorKey, FeedId
 
 
-class NoteTicks(Struct):
-    """When lazy links are told what is new, all of it at once."""
+class Parent(NamedTuple):
+    """Who pushes what an author says, and when it last did."""
 
-    due_at: float = NEVER
-    """When the next tick comes."""
-    told_at: float = LONG_AGO
-    """When all lazy links were last told."""
-    feeds: int = 0
-    """In one frame of that tick."""
-    after_silence: bool = True
-    """Whether that tick was the first for long."""
+    near: Neighbour
+    at: float
 
 
 class ReplicationState:
@@ -65,51 +57,36 @@ class ReplicationState:
 
         self.overlay = Overlay(me, config, chance)
         self.anti_entropy = AntiEntropy(chance)
-        self.neighbours = Neighbours(me, config.settled_after)
+        self.links: dict[Link, Neighbour] = {}
+        """All links, one to a peer, the oldest first."""
+        self.neighbours: list[Neighbour] = []
+        """Those of them over which logs travel."""
         self.documents = DocumentSync(
             me, config, self.holdings.members, self.neighbours
         )
-        self.ready: dict[Link, None] = {}
-        """Links that may have something to be sent."""
+        self.timers: set[Hashable] = set()
+        """Those of ``start_timer`` that run."""
 
-        self.plumtree = Plumtree(me, config.max_authors)
-        self.rate = EntryRate(config.calm_rate)
-        self.ticks = NoteTicks()
-        self.noted: dict[FeedId, Noted] = {}
-        """What neighbours have told of, and should come by itself."""
-        self.overtaken: dict[FeedId, Noted] = {}
-        """What somebody else brought first: how late the parent is, is yet to see."""
-        self.graft_due = NEVER
-        """Nothing of *noted* is overdue before."""
-        self.graft_timer = NEVER
+        self.parents: dict[AuthorKey, Parent] = {}
+        """Of authors whose entries are held; who spoke last is at the end."""
+        self.news_at = LONG_AGO
+        """When the last run was taken."""
+        self.announced_at = LONG_AGO
 
-        self.requests = RangeRequests(config, self.holdings, self.noted)
-        self.requests_timer = False
+        self.entry_bytes = 512.0
+        """The mean size of the entries that were pulled lately; at first a guess."""
+        self.paused_until = 0.0
+        """Until then nothing is asked for, since the disk took nothing."""
+        self.pause = 0.0
+        """Seconds of the last such pause; the next one is twice as long."""
 
-    def bound(self, near: Neighbour) -> None:
-        """
-        Keep what is remembered of *near* within its share of what all links may take:
-        links cost nothing to who makes up members.
-        """
-        share = max(1, self.config.max_link_ranges // max(1, len(self.neighbours)))
-        near.branch.most = min(self.config.max_authors, share)
-        if near.ranges > share:
-            near.forget(share * 3 // 4, self.holdings)
-        if near.outbox.feeds > share:
-            near.outbox.clear()  # its requests, or the next digests, bring it up again
+    def link_to(self, peer: AuthorKey | None) -> Neighbour | None:
+        """The link to *peer*, if there is one."""
+        return next((near for near in self.links.values() if near.peer == peer), None)
 
-    def wake(self, near: Neighbour) -> None:
-        """*near* may have something to be sent."""
-        if near.has_log:
-            self.ready[near.link] = None
-
-    def wake_all(self) -> None:
-        """Everyone may."""
-        for near in self.neighbours:
-            self.wake(near)
-
-    def wake_those_with_offers(self) -> None:
-        """What they offer may be asked for."""
-        for near in self.neighbours:
-            if near.offers:
-                self.wake(near)
+    def start_timer(self, key: Hashable, delay: float) -> list[Effect]:
+        """Start the timer *key*, unless it runs."""
+        if key in self.timers:
+            return []
+        self.timers.add(key)
+        return [StartTimer(key, delay)]

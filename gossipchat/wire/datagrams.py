@@ -38,7 +38,7 @@ from gossipchat.wire.frames import (
 
 
 class DigestTold(Struct, frozen=True):
-    """A hash over all that I have (``frames.Digest``), to a member without a link."""
+    """A hash over all that I have, to a member without a link."""
 
     digest: bytes
     """32 bytes."""

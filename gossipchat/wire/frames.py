@@ -2,7 +2,7 @@
 What gossipchat's nodes say to each other over links, as values and as bytes.
 
 A link is a TLS connection on the cluster's port. On it a frame is ``length u32be |
-msgpack array [type, *fields]``. A new frame needs its class, its row in ``_FORMS``
+msgpack array [type, *fields]``. A new frame needs its class, its row in ``FORMS``
 (its type, and how each of its fields is read) and its place in ``Frame``. Replication
 handles it, or membership, if it is in ``MembershipFrame``, too.
 
@@ -15,7 +15,7 @@ on the way in as on the way out, so that nobody else has to.
 from __future__ import annotations
 
 from collections.abc import Callable
-from itertools import chain, pairwise
+from itertools import chain
 from operator import call
 from typing import Any
 
@@ -34,21 +34,18 @@ MAX_FIRST_FRAME_BYTES = 4096
 """All that is read of a peer that has not proved to be of this cluster."""
 
 MAX_RUNS_IN_FRAME = 64
-"""Each costs a signature check; more end the link."""
+MAX_RUNS_BYTES = 8192
+"""Of the runs in a frame that has more than one. A frame is checked in one go, each
+seal and each entry, and that must take no more than a few milliseconds."""
+
+MAX_DOCUMENTS_IN_FRAME = 16
+"""Each new one costs a signature check."""
 
 MAX_HOLDINGS_IN_FRAME = 512
-"""Of a vector's part, a want, a note or a graft; more end the link."""
+"""And as many authors."""
 
-SUMMARY_HASH_BYTES = 16
-MAX_STRETCHES_IN_FRAME = 64
-"""Of a summary; more end the link."""
-
-MAX_DOCUMENTS_IN_FRAME = 256
-"""Each new one costs a signature check; a frame of ours has 16 KiB of them."""
-
-DOCUMENT_HASH_BYTES = 16
-MAX_DOCUMENTS = 16_384
-"""That anyone may say to hold."""
+MAX_BUCKETS = 256
+BUCKET_HASH_BYTES = 16
 
 NONCE_BYTES = 8
 DIGEST_BYTES = 8
@@ -61,14 +58,11 @@ MAX_TOLD_BYTES = 2048
 """Of one message: a name and tags of 512 bytes each, and what is around them."""
 
 LENGTH_BYTES = 4
-MAX_SEQ = 2**63
+MAX_SEQ = 2**63 - 1
 MAX_RANGES = 64
 """In one holding. We keep at most 8, newer nodes may keep more."""
-MAX_HOLDINGS = 4_096
-"""In one frame; as many authors, and as many runs. As many authors as a node relays;
-more holdings come in several frames."""
-MAX_CONTAINERS = 2 * MAX_HOLDINGS + 64
-"""Arrays in one frame: a holding has two. Or a megabyte of empty ones would need 64."""
+MAX_ITEMS = 4_096
+"""Of one array, and arrays in one frame: a megabyte of empty ones would need 64."""
 
 Bounds = tuple[tuple[int, int], ...]
 """Sequence numbers as inclusive (low, high) pairs, ascending, not touching."""
@@ -98,11 +92,11 @@ class Holding(Struct, frozen=True):
     """Of a branch: the epoch that its runs are sealed for."""
 
 
-class Vector(Struct, frozen=True):
-    """What I have; a long one comes in parts, *last* marks the end."""
+class Have(Struct, frozen=True):
+    """I have these. *fresh*: since just now, and others should push them to you."""
 
     holdings: tuple[Holding, ...]
-    last: bool = True
+    fresh: bool = False
 
 
 class Want(Struct, frozen=True):
@@ -118,48 +112,34 @@ class Runs(Struct, frozen=True):
     runs: tuple[bytes, ...]
 
 
-class Note(Struct, frozen=True):
-    """I have these, you may ask (lazy push)."""
-
-    holdings: tuple[Holding, ...]
-
-
 class Graft(Struct, frozen=True):
-    """Send me these authors' new runs at once from now on, and these now."""
+    """Push me what these authors say from now on."""
 
     authors: tuple[AuthorKey, ...]
-    holdings: tuple[Holding, ...] = ()
 
 
 class Prune(Struct, frozen=True):
-    """Of these authors send me notes only."""
+    """Only announce what these authors say: I get it from others."""
 
     authors: tuple[AuthorKey, ...]
 
 
 class Digest(Struct, frozen=True):
-    """A hash over all that I have, 32 bytes: equal ones need no vector."""
+    """Hashes over what I hold, bucket by bucket: tell me where you differ."""
 
-    digest: bytes
-
-
-class Summary(Struct, frozen=True):
-    """
-    What I have in stretches of all feeds, ordered by author and epoch: from each of
-    *bounds* on and below the next, how many feeds and a hash over them, 16 bytes.
-    An empty hash asks for all that the other side has there.
-    """
-
-    bounds: tuple[FeedId, ...]
-    digests: tuple[bytes, ...]
-    counts: tuple[int, ...]
+    hashes: bytes
+    """One behind the other, 16 bytes each."""
+    asks: bool = False
+    """If you do, send me yours as well."""
+    topic: int = 0
+    """Over what: 0 for feeds, 1 for documents."""
 
 
 class Close(Struct, frozen=True):
     """
     The link ends on purpose: ``replaced``, ``full``, ``spare``, ``stalled``,
-    ``leaving``, ``key``; or for what this side did: ``self``, ``bad frame``,
-    ``bad run``, ``error``.
+    ``leaving``, ``key``; or for what this side did: ``self``, ``bad run``,
+    ``bad document``, ``error``.
     """
 
     reason: str
@@ -182,18 +162,6 @@ class Documents(Struct, frozen=True):
     """Sealed documents as their authors made them (``log.document``)."""
 
     documents: tuple[bytes, ...]
-
-
-class DocumentDigest(Struct, frozen=True):
-    """A hash over all documents that I hold, 32 bytes: equal ones need no list."""
-
-    digest: bytes
-
-
-class DocumentsHeld(Struct, frozen=True):
-    """How the hashes of all my documents begin, 16 bytes each: send me others."""
-
-    hashes: bytes
 
 
 class Heal(Struct, frozen=True):
@@ -262,19 +230,15 @@ MembershipFrame = Heal | Claims | ClaimsWanted | Told | Verify | Verified
 
 Frame = (
     Proof
-    | Vector
+    | Have
     | Want
     | Runs
-    | Note
     | Graft
     | Prune
     | Digest
     | Close
-    | Summary
     | Clock
     | Documents
-    | DocumentDigest
-    | DocumentsHeld
     | MembershipFrame
     | UnknownFrame
 )
@@ -305,61 +269,24 @@ def decode_frame(body: bytes) -> Frame:
     return frame
 
 
-class FrameReader:
+def take_frame(buffer: bytearray, limit: int = MAX_FRAME_BYTES) -> Frame | None:
     """
-    Frames from a link's bytes, however these are cut.
+    Take the first frame out of *buffer*, the bytes of a link; None: it is not whole.
 
-    Of a peer that has not proved to be of this cluster one frame is read, a short
-    one. Whoever has checked it calls :meth:`trust`.
+    Raises DecodeError, also as soon as it says to have more than *limit* bytes. Then
+    the link is beyond repair and must be closed.
     """
-
-    def __init__(self) -> None:
-        self.limit = MAX_FIRST_FRAME_BYTES
-        """What a frame may have, its length not counted."""
-        self._is_trusted = False
-        self._has_begun = False
-        self._buffer = bytearray()
-
-    def feed(self, data: bytes) -> list[Frame]:
-        """
-        The frames that are whole now; before :meth:`trust`, at most the first.
-
-        Raises DecodeError: the link is beyond repair and must be closed.
-        """
-        if self._has_begun and not self._is_trusted and len(self._buffer) > self.limit:
-            raise DecodeError("frame", "more bytes", "to be trusted first")
-        self._buffer += data
-        frames: list[Frame] = []
-        while self._is_trusted or not self._has_begun:
-            body = self._next_body()
-            if body is None:
-                break
-            self._has_begun = True
-            frames.append(decode_frame(body))
-        return frames
-
-    def trust(self) -> list[Frame]:
-        """
-        The peer has proved itself: read on, with larger frames.
-
-        Returns those that came right behind its first one. Raises DecodeError.
-        """
-        self._is_trusted = True
-        self.limit = MAX_FRAME_BYTES
-        return self.feed(b"")
-
-    def _next_body(self) -> bytes | None:
-        if len(self._buffer) < LENGTH_BYTES:
-            return None
-        length = int.from_bytes(self._buffer[:LENGTH_BYTES])
-        if length > self.limit:
-            raise DecodeError("frame", f"{length} bytes", f"at most {self.limit}")
-        end = LENGTH_BYTES + length
-        if len(self._buffer) < end:
-            return None
-        body = bytes(self._buffer[LENGTH_BYTES:end])
-        del self._buffer[:end]
-        return body
+    if len(buffer) < LENGTH_BYTES:
+        return None
+    length = int.from_bytes(buffer[:LENGTH_BYTES])
+    if length > limit:
+        raise DecodeError("frame", f"{length} bytes", f"at most {limit}")
+    end = LENGTH_BYTES + length
+    if len(buffer) < end:
+        return None
+    body = bytes(buffer[LENGTH_BYTES:end])
+    del buffer[:end]
+    return decode_frame(body)
 
 
 Read = Callable[[Any], Any]
@@ -419,7 +346,7 @@ class Form:
 
 def unpack_array(body: bytes) -> tuple[Any, ...]:
     """The one array in *body*, never an empty one. Raises DecodeError."""
-    left = MAX_CONTAINERS
+    left = MAX_ITEMS
 
     def count(container: Any) -> Any:
         nonlocal left
@@ -435,7 +362,7 @@ def unpack_array(body: bytes) -> tuple[Any, ...]:
             list_hook=count,
             object_hook=count,
             ext_hook=lambda code, content: None,
-            max_array_len=MAX_HOLDINGS,
+            max_array_len=MAX_ITEMS,
             unicode_errors="surrogateescape",
         )
     except (ValueError, TypeError):
@@ -522,18 +449,25 @@ def _read_name(value: object) -> NodeName:
 
 
 def _read_hashes(value: object) -> bytes:
-    """Hashes of documents, one after the other."""
-    most = MAX_DOCUMENTS * DOCUMENT_HASH_BYTES
-    if type(value) is bytes and len(value) <= most and not len(value) % 16:
+    """Hashes of buckets, one behind the other."""
+    size = BUCKET_HASH_BYTES
+    if type(value) is bytes and len(value) in range(size, MAX_BUCKETS * size + 1, size):
         return value
-    raise DecodeError("hashes", value, f"{DOCUMENT_HASH_BYTES} bytes each")
+    raise DecodeError("hashes", value, f"1 to {MAX_BUCKETS} of {size} bytes each")
+
+
+def _runs(runs: tuple[bytes, ...]) -> Runs:
+    size = sum(map(len, runs))
+    if len(runs) > 1 and size > MAX_RUNS_BYTES:
+        raise DecodeError("runs", f"{size} bytes", f"one run, or {MAX_RUNS_BYTES}")
+    return Runs(runs)
 
 
 def _read_holding(value: Any) -> Holding:
     """``[author, epoch, floor, [low, high, low, high, ...]]``, then tip and signed."""
     if not isinstance(value, tuple) or len(value) < 4:
         raise DecodeError("holding", value, "author, epoch, floor, ranges")
-    if len(value) < 6:  # older nodes leave out the last two
+    if len(value) < 6:  # the last two may be left out
         value += (b"", None)[len(value) - 4 :]
     author, epoch, floor, ranges, tip, signed = value[:6]
     return Holding(
@@ -579,17 +513,6 @@ def _read_bounds(value: Any) -> Bounds:
     return tuple(bounds)
 
 
-def _summary(
-    bounds: tuple[FeedId, ...], digests: tuple[bytes, ...], counts: tuple[int, ...]
-) -> Summary:
-    """Stretches that ascend, one bound more than there are of them."""
-    if len(bounds) < 2 or any(low >= high for low, high in pairwise(bounds)):
-        raise DecodeError("bounds", len(bounds), "two or more that ascend")
-    if not len(digests) == len(counts) == len(bounds) - 1:
-        raise DecodeError("summary", len(digests), "as many hashes as stretches")
-    return Summary(bounds, digests, counts)
-
-
 read_type = integer("type", 0, 2**32)
 read_key = fixed("key", 32)
 """An author's key, a hash, a mac."""
@@ -598,41 +521,29 @@ _read_floor = integer("floor", 0, MAX_SEQ)
 _read_tip = fixed("tip", 0, 8)
 _read_nonce = fixed("nonce", NONCE_BYTES)
 _read_incarnation = integer("incarnation", 0, 2**32 - 1)
-_read_holdings = _many("holdings", _read_holding, MAX_HOLDINGS)
-_read_authors = _many("authors", read_key, MAX_HOLDINGS)
-_read_stretch = fixed("digest", 0, SUMMARY_HASH_BYTES)
+_read_holdings = _many("holdings", _read_holding, MAX_HOLDINGS_IN_FRAME)
+_read_authors = _many("authors", read_key, MAX_HOLDINGS_IN_FRAME)
 
 _NAMED = Form(tuple, _read_name, _read_incarnation, make=lambda *pair: pair)
 _BRIEF = Form(Brief, _read_name, _read_incarnation, fixed("digest", DIGEST_BYTES))
-_BOUND = Form(FeedId, read_key, read_epoch)
 
 FORMS = {
     0: Form(
         Proof, integer("version", 0, 2**32), read_key, _read_name, boolean("has_log")
     ),
-    1: Form(Vector, _read_holdings, boolean("last"), take=_flat),
+    1: Form(Have, _read_holdings, boolean("fresh"), take=_flat),
     2: Form(Want, _read_holdings, boolean("urgent"), take=_flat),
-    3: Form(Runs, _many("runs", _some_bytes("run"), MAX_HOLDINGS)),
-    4: Form(Note, _read_holdings, take=_flat),
-    5: Form(Graft, _read_authors, _read_holdings, take=_flat),
+    3: Form(Runs, _many("runs", _some_bytes("run"), MAX_RUNS_IN_FRAME), make=_runs),
+    5: Form(Graft, _read_authors),
     6: Form(Prune, _read_authors),
-    7: Form(Digest, read_key),
+    7: Form(Digest, _read_hashes, boolean("asks"), read_type),
     8: Form(Close, _text("reason", 64)),
-    16: Form(
-        Summary,
-        _many("bounds", _BOUND.read, MAX_STRETCHES_IN_FRAME + 1),
-        _many("digests", _read_stretch, MAX_STRETCHES_IN_FRAME),
-        _many("counts", integer("count", 0, 2**32), MAX_STRETCHES_IN_FRAME),
-        make=_summary,
-    ),
     24: Form(
         Clock, integer("asked", 0, 2**63), integer("wall", 0, 2**53), boolean("answers")
     ),
     26: Form(
         Documents, _many("documents", _some_bytes("document"), MAX_DOCUMENTS_IN_FRAME)
     ),
-    27: Form(DocumentDigest, read_key),
-    28: Form(DocumentsHeld, _read_hashes),
     32: Form(
         Heal,
         _read_nonce,

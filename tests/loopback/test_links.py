@@ -8,7 +8,7 @@ import pytest
 from gossipchat.net.config import NetConfig
 from gossipchat.replication.events import LinkOpened
 from gossipchat.types import Address, NodeName
-from gossipchat.wire.frames import Frame, FrameReader, Proof
+from gossipchat.wire.frames import Frame, Proof, take_frame
 from tests.loopback.frames import KEY, LARGE, MALLORY, OTHER_KEY, SHORT, numbered
 from tests.loopback.net import Net, Node, public, turn, until
 
@@ -157,7 +157,7 @@ async def test_a_proof_says_the_name_of_now(net: Net) -> None:
     bob.transport.name = NodeName("renamed")
     caller = net.caller(bob, MALLORY)
     await until(lambda: caller.received)
-    proof = FrameReader().feed(bytes(caller.received))[0]
+    proof = take_frame(bytearray(caller.received))
     assert isinstance(proof, Proof)
     assert proof.name == "renamed"
 

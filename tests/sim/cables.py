@@ -20,7 +20,7 @@ from gossipchat.replication.events import (
     LinkSilent,
 )
 from gossipchat.types import AuthorKey
-from gossipchat.wire.frames import Close, Frame, FrameReader, encode_frame
+from gossipchat.wire.frames import Close, Frame, encode_frame, take_frame
 from tests.sim.network import Network
 
 BREAKS_AFTER = 10.0
@@ -72,8 +72,6 @@ class End:
         self.number = number
         self.other: End
         self.open = True
-        self.reader = FrameReader()
-        self.reader.trust()
         self.last_arrival = 0.0
         self.sent_bytes = 0
         self.under_way = 0
@@ -233,7 +231,8 @@ class Cables:
     def _land(self, end: End, packed: bytes) -> None:
         came: list[FrameReceived] = []
         reason: str | None = None
-        for frame in end.reader.feed(packed):
+        unread = bytearray(packed)
+        while frame := take_frame(unread):
             if isinstance(frame, Close):
                 reason = frame.reason
                 break

@@ -20,9 +20,9 @@ from gossipchat.types import Address, AuthorKey, FeedId, NodeName
 from gossipchat.wire.frames import (
     MAX_HOLDINGS_IN_FRAME,
     Frame,
+    Have,
     Holding,
     Proof,
-    Vector,
     encode_frame,
 )
 from gossipchat.wire.keyring import KeyRing
@@ -136,16 +136,16 @@ def meta_of(name: NodeName, key: Ed25519PrivateKey) -> bytes:
     return encode_tags({TAG: identity_tag(key, name, b"")})
 
 
-def claims(number: int) -> Iterator[Vector]:
+def claims(number: int) -> Iterator[Have]:
     """As much as one link can say to have."""
     chance = Random(number)
-    for first in range(0, CLAIMED, MAX_HOLDINGS_IN_FRAME):
+    for _ in range(0, CLAIMED, MAX_HOLDINGS_IN_FRAME):
         author = AuthorKey(chance.randbytes(32))
         holdings = tuple(
             Holding(FeedId(author, chance.getrandbits(62)), HOLES)
             for _ in range(MAX_HOLDINGS_IN_FRAME)
         )
-        yield Vector(holdings, last=first + MAX_HOLDINGS_IN_FRAME >= CLAIMED)
+        yield Have(holdings)
 
 
 def send(link: SSL.Connection, frame: Frame) -> None:

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gossipchat.log.ranges import Ranges
+from gossipchat.log.ranges import Ranges, common, covers
 
 pairs = st.lists(st.tuples(st.integers(1, 40), st.integers(1, 40)), max_size=8)
 
@@ -36,6 +36,16 @@ def test_union_and_minus_are_those_of_sets(
 ) -> None:
     assert members(Ranges(one).union(Ranges(other))) == numbers(one) | numbers(other)
     assert members(Ranges(one).minus(Ranges(other))) == numbers(one) - numbers(other)
+    assert members(common(Ranges(one), Ranges(other))) == numbers(one) & numbers(other)
+    assert covers(Ranges(one), Ranges(other)) == (numbers(one) >= numbers(other))
+
+
+@given(pairs, st.integers(0, 50))
+def test_the_first_numbers_are_the_lowest(
+    bounds: list[tuple[int, int]], most: int
+) -> None:
+    taken = Ranges(bounds).first_numbers(most)
+    assert sorted(members(taken)) == sorted(numbers(bounds))[:most]
 
 
 @given(pairs, pairs)

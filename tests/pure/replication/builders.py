@@ -11,17 +11,16 @@ from msgspec.structs import replace
 
 from gossipchat.effects import MemberNamed, Started
 from gossipchat.log.entry import Entry
-from gossipchat.log.feed import Author
+from gossipchat.log.feed import Author, Feed
+from gossipchat.log.ranges import span
 from gossipchat.log.run import Run, hashes
 from gossipchat.replication import events as happened
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import Effect, Event, SendFrames
 from gossipchat.replication.holdings import Holdings, Sealed
 from gossipchat.replication.machine import Replication
-from gossipchat.replication.neighbours import Neighbour
-from gossipchat.replication.ranges import span
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName
-from gossipchat.wire.frames import Frame, Holding, Note, Runs, Vector
+from gossipchat.wire.frames import Frame, Have, Holding, Runs
 
 Kind = TypeVar("Kind")
 
@@ -83,12 +82,6 @@ def take(holdings: Holdings, run: Run, kept: bool = True) -> None:
     holdings.take(run, tip(run), Sealed.of(run), kept)
 
 
-def neighbour(holdings: Holdings, link: int = 1, dialled: bool = True) -> Neighbour:
-    """The link number *link*, to peer number *link*."""
-    opened = happened.LinkOpened(link, key(link), dialled)
-    return Neighbour.on(opened, ReplicationConfig(), holdings, 0.0)
-
-
 def member(number: int, reachable: bool = True) -> MemberNamed:
     """The member that has the key *number* lives, or (not *reachable*) does not."""
     return MemberNamed(NodeName(f"n{number}"), key(number), HERE, reachable)
@@ -101,9 +94,15 @@ def down(number: int) -> MemberNamed:
 class Machine:
     """A Replication, and all that it has wanted so far."""
 
-    def __init__(self, config: ReplicationConfig | None = None) -> None:
+    def __init__(
+        self,
+        config: ReplicationConfig | None = None,
+        feeds: dict[FeedId, Feed] | None = None,
+    ) -> None:
         self.now = 1000.0
-        self.core = Replication(ME, config or ReplicationConfig(), Random(1), {})
+        self.core = Replication(
+            ME, config or ReplicationConfig(), Random(1), feeds or {}
+        )
         self.effects: list[Effect] = []
         self.feed(Started())
 
@@ -126,12 +125,10 @@ class Machine:
         """The effects of that kind, in order."""
         return [effect for effect in self.effects if isinstance(effect, kind)]
 
-    def open(self, link: int, dialled: bool = True, vector: bool = True) -> None:
-        """A link to peer number *link* opens and both have told what they have."""
+    def open(self, link: int, dialled: bool = True) -> None:
+        """A link to peer number *link* opens, and takes our digests."""
         self.feed(happened.LinkOpened(link, key(link), dialled))
         self.feed(happened.Drained(link))
-        if vector:
-            self.hear(link, Vector(()))
 
     def up(self, *numbers: int) -> list[Effect]:
         """These members are alive."""
@@ -150,6 +147,16 @@ class Machine:
     def drain(self, link: int) -> list[Effect]:
         return self.feed(happened.Drained(link))
 
+    def flush(self) -> list[tuple[int, Frame]]:
+        """Let all links take what is due: all frames so far, which are forgotten."""
+        sent = []
+        for effect in self.effects:  # grows meanwhile
+            if isinstance(effect, SendFrames):
+                sent += [(effect.link, bare(frame)) for frame in effect.frames]
+                self.drain(effect.link)
+        self.effects.clear()
+        return sent
+
     def sent(self, link: int) -> list[Frame]:
         """All frames that went over *link*."""
         return frames_to(link, self.effects)
@@ -167,7 +174,7 @@ def frames_to(link: int, effects: Iterable[Effect]) -> list[Frame]:
 
 def bare(frame: Frame) -> Frame:
     """*frame* without the hashes in its holdings."""
-    if not isinstance(frame, Vector | Note):
+    if not isinstance(frame, Have):
         return frame
     holdings = tuple(replace(each, tip=b"") for each in frame.holdings)
     return replace(frame, holdings=holdings)

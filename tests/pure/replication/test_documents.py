@@ -18,11 +18,11 @@ from gossipchat.replication import events as happened
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.documents import DocumentsDue, DocumentTable
 from gossipchat.replication.machine import DigestDue
-from gossipchat.wire.frames import DocumentDigest, Documents, DocumentsHeld, Frame
+from gossipchat.wire.frames import Digest, Documents, Frame
 from tests.pure.replication.builders import Machine, frames_to
 from tests.pure.replication.document_builders import document
 
-ABOUT = (Documents, DocumentDigest, DocumentsHeld)
+ABOUT = (Documents, Digest)
 
 
 def about(machine: Machine, link: int) -> list[Frame]:
@@ -75,27 +75,6 @@ def test_the_second_batch_goes_when_its_timer_fires() -> None:
     assert len(about(machine, 2)) == 2
 
 
-def test_a_link_that_opens_compares() -> None:
-    """And is sent what it lacks; where nothing is held, nothing is said."""
-    assert about(Machine.linked(1), 1) == []
-    machine = Machine.linked(1)
-    held, known = document(7), document(8)
-    hear(machine, 1, held.encoded, known.encoded)
-    machine.effects.clear()
-    machine.open(2)
-    (digest,) = about(machine, 2)
-    assert isinstance(digest, DocumentDigest)
-    other = Machine.linked(9)
-    hear(other, 9, known.encoded)
-    other.open(5)
-    other.hear(5, digest)
-    other.drain(5)
-    (lists,) = [f for f in other.sent(5) if isinstance(f, DocumentsHeld)]
-    machine.drain(2)
-    machine.hear(2, lists)
-    assert about(machine, 2)[1:] == [Documents((held.encoded,))]
-
-
 def test_a_forged_document_ends_its_link() -> None:
     """A neighbour's word is worth nothing."""
     machine = Machine.linked(1, 2)
@@ -124,7 +103,7 @@ def test_a_change_is_compared_once_and_silence_costs_nothing() -> None:
     hear(machine, 1, document(7).encoded)
     effects = machine.feed(TimerFired(DigestDue()))
     machine.drain(1)
-    assert any(isinstance(f, DocumentDigest) for f in frames_to(1, effects))
+    assert any(isinstance(f, Digest) for f in frames_to(1, effects))
     effects = machine.feed(TimerFired(DigestDue()))
     assert not any(isinstance(f, ABOUT) for f in frames_to(1, effects))
 
@@ -159,7 +138,7 @@ def test_any_order_of_arrival_ends_in_one_table(
     chance.shuffle(other)  # type: ignore[attr-defined]
     one, two = table(*came, of_one=2), table(*other, of_one=2)
     assert sorted(d.encoded for d in one) == sorted(d.encoded for d in two)
-    assert one.digest == two.digest
+    assert one.buckets.hashes(1) == two.buckets.hashes(1)
 
 
 def test_a_later_birth_voids_all_before() -> None:
@@ -170,10 +149,13 @@ def test_a_later_birth_voids_all_before() -> None:
 
 
 def test_the_digest_tells_what_is_held() -> None:
-    """Nothing held is zero; what goes leaves no trace."""
-    assert table().digest == bytes(32)
+    """What goes leaves no trace."""
     first, second = document(1), document(1, edition=2)
-    assert table(first, second).digest == table(second).digest != table(first).digest
+    assert (
+        table(first, second).buckets.hashes(1)
+        == table(second).buckets.hashes(1)
+        != table(first).buckets.hashes(1)
+    )
 
 
 def test_strangers_make_way_for_members_and_nobody_for_strangers() -> None:
@@ -185,12 +167,3 @@ def test_strangers_make_way_for_members_and_nobody_for_strangers() -> None:
     assert not held.put(document(3))
     assert held.put(member)
     assert [one.author for one in held] == [document(1).author, member.author]
-
-
-def test_what_the_other_lacks_is_named() -> None:
-    """By short hashes."""
-    one, two = table(document(1), document(2)), table(document(2), document(3))
-    theirs = {two.hashes()[at : at + 16] for at in range(0, 32, 16)}
-    assert one.missing_in(theirs) == [(document(1).author, "ann")]
-    assert one.lacks_any(theirs)
-    assert not table(document(2), document(3)).lacks_any(theirs)

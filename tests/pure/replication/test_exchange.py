@@ -48,18 +48,14 @@ from gossipchat.replication.machine import DigestDue, Replication, WantsDue, tog
 from gossipchat.replication.push import GraftDue
 from gossipchat.types import FeedId, NodeName
 from gossipchat.wire.frames import (
-    MAX_HOLDINGS_IN_FRAME,
-    MAX_RUNS_IN_FRAME,
     Digest,
     Frame,
-    Graft,
+    Have,
     Holding,
-    Note,
     Proof,
     Prune,
     Runs,
     UnknownFrame,
-    Vector,
     Want,
 )
 from tests.pure.replication.builders import (
@@ -127,7 +123,7 @@ def test_who_has_a_run_is_not_sent_it() -> None:
     machine = Machine()
     machine.open(1)
     machine.open(2)
-    machine.hear(2, Note((holding(FEED, (1, 3)),)))
+    machine.hear(2, Have((holding(FEED, (1, 3)),), fresh=True))
     machine.feed(happened.LinkOpened(3, FEED.author, True))
     machine.drain(3)
     machine.effects.clear()
@@ -157,11 +153,11 @@ def test_a_link_gets_one_batch_at_a_time() -> None:
 def test_what_was_pulled_others_are_told_of_only() -> None:
     """Or several neighbours of one that comes back would push it all to it."""
     machine = Machine.linked(1, 2)
-    machine.hear(1, Vector((holding(FEED, (1, 2)),)))
+    machine.hear(1, Have((holding(FEED, (1, 2)),)))
     assert machine.sent(1) == [Want((holding(FEED, (1, 2)),))]
     machine.hear_runs(1, *RUNS[:3])
     assert machine.sent(2) == [
-        Vector((holding(FEED, (1, 2)),), last=False),
+        Have((holding(FEED, (1, 2)),)),
         Runs((RUNS[2].encoded,)),  # that one nobody had asked for
     ]
 
@@ -169,13 +165,10 @@ def test_what_was_pulled_others_are_told_of_only() -> None:
 # --- pulling ----------------------------------------------------------------
 
 
-@pytest.mark.parametrize(
-    "frame", [Want((holding(FEED, (2, 3)),)), Graft((), (holding(FEED, (2, 3)),))]
-)
-def test_who_asks_gets_what_we_hold(frame: Frame) -> None:
+def test_who_asks_gets_what_we_hold() -> None:
     """From the cache, and nothing else."""
     machine = holding_runs(1)
-    machine.hear(1, frame)
+    machine.hear(1, Want((holding(FEED, (2, 3)),)))
     assert pushed(machine, 1) == [RUNS[1].encoded, RUNS[2].encoded]
 
 
@@ -214,28 +207,11 @@ def test_who_asks_again_does_not_have_it_after_all() -> None:
     assert pushed(machine, 1) == [RUNS[0].encoded] * 2
 
 
-def test_a_vector_is_answered_with_wants() -> None:
-    """Of what it has and we lack, of one link at a time; the rest is known."""
-    machine = Machine()
-    machine.open(1, vector=False)
-    machine.open(2, vector=False)
-    machine.effects.clear()
-    machine.hear(1, Vector((holding(FEED, (1, 5)),)))
-    machine.hear(2, Vector((holding(FEED, (1, 5)),)))
-    assert machine.sent(1) == [Want((holding(FEED, (1, 5)),))]
-    assert machine.sent(2) == []
-    assert machine.core.behind() == {FEED.author: 5}
-    machine.feed(happened.LinkEnded(1, None))
-    assert machine.sent(2) == [Want((holding(FEED, (1, 5)),))]
-    machine.hear_runs(2, *RUNS)
-    assert machine.core.behind() == {}
-
-
 def test_what_does_not_come_is_asked_of_another() -> None:
     """After want_patience; the timer runs only while something is outstanding."""
     machine = Machine.linked(1, 2)
     for link in (1, 2):
-        machine.hear(link, Vector((holding(FEED, (1, 5)),)))
+        machine.hear(link, Have((holding(FEED, (1, 5)),)))
     machine.drain(1)
     (timer,) = machine.all(StartTimer)
     machine.now += 5
@@ -248,35 +224,6 @@ def test_what_does_not_come_is_asked_of_another() -> None:
     machine.effects.clear()
     machine.feed(TimerFired(timer.key))
     assert machine.all(StartTimer) == []
-
-
-def test_a_hole_that_nobody_is_known_to_fill_is_asked_of_the_sender() -> None:
-    """It believes that we have what comes before."""
-    machine = Machine.linked(1)
-    machine.hear_runs(1, RUNS[3])
-    assert machine.sent(1) == [Want((holding(FEED, (1, 3)),))]
-
-
-def test_the_hole_below_what_was_asked_for_is_no_mistake() -> None:
-    """Who sends it fetches the rest itself, perhaps, and tells of it in time."""
-    machine = Machine.linked(1)
-    machine.hear(1, Vector((holding(FEED, (4, 4)),), last=False))
-    assert machine.sent(1) == [Want((holding(FEED, (4, 4)),))]
-    machine.drain(1)
-    machine.effects.clear()
-    machine.hear_runs(1, RUNS[3])
-    assert machine.sent(1) == []
-    machine.hear(1, Vector((holding(FEED, (1, 3)),), last=False))
-    assert machine.sent(1) == [Want((holding(FEED, (1, 3)),))]
-
-
-def test_a_hole_is_not_asked_about_where_the_vector_will_tell() -> None:
-    """Nor where another link offers it."""
-    machine = Machine()
-    machine.open(1, vector=False)
-    machine.effects.clear()
-    machine.hear_runs(1, RUNS[3])
-    assert machine.sent(1) == []
 
 
 # --- disks ------------------------------------------------------------------
@@ -324,38 +271,7 @@ def test_after_changes_each_link_gets_a_digest() -> None:
     assert frames_to(1, effects) == frames_to(2, effects)
 
 
-def test_a_digest_that_differs_brings_our_vector() -> None:
-    """And our digest, so that the other side sends its own."""
-    machine = holding_runs(1)
-    machine.now += 60
-    machine.hear(1, Digest(bytes(32)))
-    vector, digest = machine.sent(1)
-    assert bare(vector) == Vector((holding(FEED, (1, 5)),))
-    assert isinstance(digest, Digest)
-
-
 # --- What is read: frames that break the rules, and what was saved of a wreck.
-
-
-@pytest.mark.parametrize(
-    "frame",
-    [
-        Runs((RUNS[0].encoded,) * (MAX_RUNS_IN_FRAME + 1)),
-        *(
-            kind((holding(FEED, (1, 1)),) * (MAX_HOLDINGS_IN_FRAME + 1))
-            for kind in (Vector, Want, Note)
-        ),
-        Graft((), (holding(FEED, (1, 1)),) * (MAX_HOLDINGS_IN_FRAME + 1)),
-    ],
-    ids=lambda frame: type(frame).__name__,
-)
-def test_a_frame_without_bounds_ends_the_link(frame: Frame) -> None:
-    """Honest nodes send parts."""
-    machine = Machine.linked(1)
-    machine.hear(1, frame)
-    assert machine.all(EndLink) == [EndLink(1, "bad frame")]
-    assert Notify(LinkLost(key(1), "bad frame")) in machine.effects
-    assert machine.core.links() == ()
 
 
 def test_a_bad_run_ends_the_link() -> None:
@@ -381,7 +297,12 @@ def test_a_fork_is_told_once() -> None:
 
 @pytest.mark.parametrize(
     "frame",
-    [Prune((key(1),)), UnknownFrame(99), Proof(1, b"", NodeName("x"))],
+    [
+        Prune((key(1),)),
+        UnknownFrame(99),
+        Digest(bytes(16), True, topic=9),
+        Proof(1, b"", NodeName("x")),
+    ],
     ids=lambda frame: type(frame).__name__,
 )
 def test_what_means_nothing_here_is_passed_over(frame: Frame) -> None:
@@ -400,7 +321,7 @@ def test_what_was_salvaged_is_taken_and_offered() -> None:
     effects = machine.feed(happened.Salvaged(found))
     assert RunsArrived(tuple(RUNS[:3]), tuple(map(tip, RUNS[:3]))) in effects
     assert [bare(frame) for frame in frames_to(1, effects)] == [
-        Vector((holding(FEED, (1, 3)),), last=False)
+        Have((holding(FEED, (1, 3)),))
     ]
     assert machine.feed(happened.Salvaged(found)) == [
         Count("runs.duplicate", 3),
@@ -411,10 +332,10 @@ def test_what_was_salvaged_is_taken_and_offered() -> None:
 def test_what_was_salvaged_is_not_fetched_as_well() -> None:
     """A neighbour that has it may be asked for the rest."""
     machine = Machine.linked(1)
-    machine.hear(1, Vector((holding(FEED, (1, 3)),)))
+    machine.hear(1, Have((holding(FEED, (1, 3)),)))
     assert any(isinstance(frame, Want) for frame in machine.sent(1))
     machine.feed(happened.Salvaged(tuple(run.encoded for run in RUNS[:3])))
-    assert not machine.core.state.requests.outstanding()
+    assert not any(near.requests for near in machine.core.state.neighbours)
 
 
 # --- Two tails of one feed: the same names on every node, in whatever order they come.
@@ -557,7 +478,7 @@ def test_a_node_that_knows_the_fork_has_the_digest_of_any_other_that_does() -> N
 
 
 def test_equal_lengths_are_told_apart_by_the_hash_at_their_end() -> None:
-    """A vector says how the last hash begins; who has another one asks for the run."""
+    """A holding says how the last hash begins; who has another one asks for the run."""
     trunk, ours, theirs = tails(2, 2, 2)
     machine = Machine.linked(1)
     machine.hear_runs(1, *trunk, *ours)
@@ -565,7 +486,7 @@ def test_equal_lengths_are_told_apart_by_the_hash_at_their_end() -> None:
     for tail, wanted in ((ours, []), (theirs, [holding(SIGNED, (6, 6))])):
         machine.effects.clear()
         held = Holding(SIGNED, ((1, 6),), tip=tip(tail[-1])[:8])
-        machine.hear(1, Vector((held,)))
+        machine.hear(1, Have((held,)))
         assert _wanted(machine) == wanted
 
 
@@ -582,10 +503,11 @@ def test_an_author_with_too_many_branches_is_kept_but_not_relayed() -> None:
     relayed = runs_in(machine.sent(2))
     assert len(relayed) == MAX_BRANCHES
     machine.open(3)
+    machine.hear(3, Digest(bytes(16)))
     machine.drain(3)
     assert runs_in(machine.sent(3)) == []
     assert all(not _feeds(frame) for frame in machine.sent(3))
-    machine.hear(3, Note((holding(SIGNED, (1, 2)),)))
+    machine.hear(3, Have((holding(SIGNED, (1, 2)),), fresh=True))
     machine.drain(3)
     assert len(runs_in(machine.sent(3))) == MAX_BRANCHES + 1
 
@@ -633,10 +555,10 @@ def test_what_several_links_bring_leaves_as_one_batch() -> None:
     assert set(runs_in(machine.sent(3))) == {ANNAS[0].encoded, BERTS[0].encoded}
 
 
-def test_a_note_of_what_comes_along_is_not_waited_for() -> None:
+def test_an_announcement_of_what_comes_along_is_not_waited_for() -> None:
     """Whichever link is read first."""
     machine = Machine.linked(1, 2)
-    told = Note((holding(ANNAS[0].feed, (1, 1)),))
+    told = Have((holding(ANNAS[0].feed, (1, 1)),), fresh=True)
     hear(machine, (2, told), (1, Runs((ANNAS[0].encoded,))))
     assert not [one for one in machine.all(StartTimer) if one.key == GraftDue()]
 
@@ -728,11 +650,13 @@ def test_who_leaves_dials_nobody() -> None:
 
 
 def test_a_new_link_asks_for_what_the_cut_one_should_have_brought() -> None:
-    """From the vector on: once, as after any cut."""
+    """From the digests on: once, as after any cut."""
     machine = linked_members()
     speak(machine)
     machine.feed(LinkSilent(NEAR))
     machine.feed(happened.LinkOpened(1, key(NEAR), True))
+    machine.drain(1)
+    machine.hear(1, Digest(bytes(16)))
     first = machine.sent(1)
     assert not any(isinstance(frame, Runs) for frame in first)
-    assert any(isinstance(frame, Vector) and frame.holdings for frame in first)
+    assert any(isinstance(frame, Have) and frame.holdings for frame in first)

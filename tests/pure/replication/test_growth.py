@@ -9,20 +9,18 @@ from msgspec import Struct
 
 from gossipchat.effects import MemberNamed
 from gossipchat.log.document import Document
+from gossipchat.log.ranges import span
 from gossipchat.replication.config import ReplicationConfig
-from gossipchat.replication.ranges import span
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName
 from gossipchat.wire.frames import (
+    Digest,
     Documents,
-    DocumentsHeld,
     Frame,
     Graft,
+    Have,
     Holding,
-    Note,
     Prune,
     Runs,
-    Summary,
-    Vector,
     Want,
 )
 from tests.pure.replication.builders import (
@@ -101,16 +99,13 @@ def paper(number: int) -> bytes:
 FLOODS: dict[str, Callable[[int], Frame]] = {
     "wants of nothing": lambda n: Want((nowhere(n),)),
     "wants": lambda n: Want((some(n),)),
-    "vectors": lambda n: Vector((some(n),)),
-    "notes": lambda n: Note((some(n),)),
-    "grafts": lambda n: Graft((stranger(n),), (some(n),)),
+    "haves": lambda n: Have((some(n),)),
+    "announcements": lambda n: Have((some(n),), fresh=True),
+    "grafts": lambda n: Graft((stranger(n),)),
     "prunes": lambda n: Prune((stranger(n),)),
     "runs": lambda n: Runs((run(n),)),
     "documents": lambda n: Documents((paper(n),)),
-    "held": lambda n: DocumentsHeld(n.to_bytes(16)),
-    "summaries": lambda n: Summary(
-        (FeedId(stranger(n), n), FeedId(stranger(n + 1), n)), (b"",), (1,)
-    ),
+    "digests": lambda n: Digest(n.to_bytes(16), True, topic=n % 2),
 }
 
 
@@ -128,7 +123,7 @@ def test_what_a_peer_says_is_remembered_up_to_a_bound(kind: str) -> None:
     assert grown[2] <= grown[1] + 20, grown
 
 
-@pytest.mark.parametrize("kind", ["vectors", "notes", "wants"])
+@pytest.mark.parametrize("kind", ["haves", "announcements", "wants"])
 def test_many_links_are_remembered_no_more_than_few(kind: str) -> None:
     """All of them together have one bound: links are cheap for who invents members."""
     grown = []
@@ -147,10 +142,10 @@ def test_of_what_a_link_claims_the_invented_is_forgotten_first() -> None:
     """What it has of members and of authors who have spoken here may be needed."""
     machine = Machine.linked(1, config=SMALL)
     machine.up(2)
-    machine.hear(1, Vector((holding(feed_of(2), (1, 9)),)))
+    machine.hear(1, Have((holding(feed_of(2), (1, 9)),)))
     for number in range(FLOOD):
-        machine.hear(1, FLOODS["vectors"](number))
-    near = machine.core.state.neighbours.get(1)
+        machine.hear(1, FLOODS["haves"](number))
+    near = machine.core.state.links.get(1)
     assert near
     assert near.knows(feed_of(2)) == span(1, 9)
     assert near.ranges <= SMALL.max_link_ranges

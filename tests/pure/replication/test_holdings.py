@@ -16,7 +16,7 @@ from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import FloorRaised
 from gossipchat.replication.holdings import Holdings, RunCache
 from gossipchat.types import EntryId, FeedId
-from gossipchat.wire.frames import Frame, Holding, Vector, Want
+from gossipchat.wire.frames import Frame, Have, Holding, Want
 from tests.pure.replication.builders import (
     Machine,
     bare,
@@ -91,20 +91,6 @@ def test_authors_epochs_and_feeds_are_bounded() -> None:
     feeds = {feed: Feed(feed) for feed in (other, RUNS[0].feed)}
     full = Holdings(config, feeds)
     assert not full.has_room_for(other._replace(author=known, epoch=8))
-
-
-def test_a_walk_over_changes_can_be_interrupted() -> None:
-    """It goes on where it was, and sees what has come meanwhile."""
-    holdings = holdings_with(RUNS[:6])
-    walk = holdings.changed_since(-1, 0)
-    place, first = next(walk)
-    take(holdings, RUNS[6])
-    rest = [feed for _, feed in holdings.changed_since(-1, place)]
-    assert [first, *rest] == [RUNS[0].feed, RUNS[3].feed, RUNS[6].feed]
-    changes = holdings.changes
-    take(holdings, RUNS[7])
-    newer = [feed for _, feed in holdings.changed_since(changes, 0)]
-    assert newer == [RUNS[6].feed]
 
 
 @given(st.integers(0, 2**32))
@@ -225,7 +211,7 @@ def test_a_raised_floor_is_told_to_all() -> None:
     assert machine.core.entries == 2
     for link in (1, 9):
         assert [bare(frame) for frame in machine.sent(link)] == [
-            Vector((Holding(TRIMMED_FEED, ((4, 5),), 3),), last=False)
+            Have((Holding(TRIMMED_FEED, ((4, 5),), 3),))
         ]
 
 
@@ -236,7 +222,7 @@ def test_who_asks_below_the_floor_is_told_and_gets_the_rest() -> None:
     machine.effects.clear()
     machine.hear(1, Want((holding(TRIMMED_FEED, (1, 5)),)))
     frames: list[Frame] = [bare(frame) for frame in machine.sent(1)]
-    assert frames[0] == Vector((Holding(TRIMMED_FEED, ((4, 5),), 3),), last=False)
+    assert frames[0] == Have((Holding(TRIMMED_FEED, (), 3),))
     assert runs_in(frames) == [run.encoded for run in TRIMMED_RUNS[3:]]
 
 
@@ -255,7 +241,7 @@ def test_what_is_below_the_own_floor_is_not_wanted() -> None:
     floored(machine)
     machine.drain(1)
     machine.effects.clear()
-    machine.hear(1, Vector((holding(TRIMMED_FEED, (1, 5)),)))
+    machine.hear(1, Have((holding(TRIMMED_FEED, (1, 5)),)))
     machine.hear_runs(1, *TRIMMED_RUNS[:3])
     assert not any(isinstance(frame, Want) for frame in machine.sent(1))
     assert machine.core.entries == 2
@@ -265,7 +251,7 @@ def test_what_is_below_the_own_floor_is_not_wanted() -> None:
 def test_nobody_is_asked_for_what_is_below_its_floor() -> None:
     """Not even when a hole is found, and nobody else has it either."""
     machine = Machine.linked(1)
-    machine.hear(1, Vector((Holding(TRIMMED_FEED, ((4, 4),), 3),)))
+    machine.hear(1, Have((Holding(TRIMMED_FEED, ((4, 4),), 3),)))
     machine.drain(1)
     machine.hear_runs(1, TRIMMED_RUNS[3])
     machine.drain(1)

@@ -15,20 +15,20 @@ from gossipchat.effects import (
     StartTimer,
     TimerFired,
 )
+from gossipchat.log.ranges import Ranges
 from gossipchat.log.run import Run
 from gossipchat.replication import events as happened
-from gossipchat.replication.announcements import PART
-from gossipchat.replication.config import ReplicationConfig
+from gossipchat.replication.config import PART, ReplicationConfig
 from gossipchat.replication.events import Event, Load, SendFrames
 from gossipchat.types import FeedId
 from gossipchat.wire.frames import (
     Digest,
     Frame,
     Graft,
+    Have,
     Holding,
-    Note,
+    Prune,
     Runs,
-    Vector,
     Want,
     encode_frame,
 )
@@ -52,14 +52,12 @@ FORKS = [say(author_of(number), entries=3, size=9) for number in (1, 2, 3)]
 FEEDS: list[FeedId] = [*(run.feed for run in FORKS), feed_of(9), feed_of(9, 2**64 - 1)]
 LINKS = st.integers(1, 4)
 
-bounds = st.tuples(
-    st.integers(-2, 50) | st.just(2**63), st.integers(-2, 60) | st.just(2**64)
-)
+bounds = st.tuples(st.integers(1, 50), st.integers(1, 60) | st.just(2**63 - 1))
 holdings = st.lists(
     st.builds(
         Holding,
         st.sampled_from(FEEDS),
-        st.lists(bounds, max_size=12).map(tuple),
+        st.lists(bounds, max_size=12).map(lambda pairs: Ranges(pairs).bounds),
         st.integers(0, 9),
     ),
     max_size=5,
@@ -68,11 +66,10 @@ ALL = POOL + FORKS
 encoded = st.integers(0, len(ALL) - 1).map(lambda place: ALL[place].encoded)
 spoilt = st.binary(max_size=200) | encoded.map(lambda run: run[:-1] + b"?")
 frames = st.one_of(
-    st.builds(Vector, holdings, st.booleans()),
+    st.builds(Have, holdings, st.booleans()),
     st.builds(Want, holdings, st.booleans()),
-    st.builds(Note, holdings),
-    st.builds(Graft, st.just((key(1),)), holdings),
-    st.builds(Digest, st.binary(min_size=32, max_size=32)),
+    st.sampled_from([kind((f.author,)) for kind in (Graft, Prune) for f in FEEDS]),
+    st.builds(Digest, st.binary(min_size=32, max_size=32), st.booleans()),
     st.builds(Runs, st.lists(encoded, max_size=20).map(tuple)),
     st.builds(Runs, st.lists(encoded | spoilt, max_size=5).map(tuple)),
 )

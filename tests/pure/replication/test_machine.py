@@ -19,20 +19,21 @@ from gossipchat.effects import (
     TimerFired,
 )
 from gossipchat.replication import events as happened
-from gossipchat.replication.events import Dial, EndLink, Loaded, SendFrames
+from gossipchat.replication.events import Dial, EndLink, Loaded
 from gossipchat.replication.machine import WantsDue
-from gossipchat.wire.frames import Digest, Note, Runs, Vector
+from gossipchat.wire.frames import Digest, Have, Runs
 from tests.pure.replication.builders import ME, Machine, down, key, some_runs
 
 RUNS = some_runs(1, 5)
 FEED = RUNS[0].feed
 
 
-def test_a_new_link_is_told_what_we_have() -> None:
+def test_a_new_link_is_sent_our_digests() -> None:
     """And whoever watches that it is there."""
     machine = Machine()
     effects = machine.feed(happened.LinkOpened(1, key(1), True))
-    assert effects == [SendFrames(1, (Vector(()),)), Notify(LinkMade(key(1)))]
+    assert [type(frame) for frame in machine.sent(1)] == [Digest, Digest]
+    assert Notify(LinkMade(key(1))) in effects
     assert machine.core.links() == (key(1),)
 
 
@@ -124,7 +125,7 @@ def test_a_frame_that_breaks_the_room_takes_no_other_with_it() -> None:
     """What came before it would be held, and never be written."""
     machine = Machine.linked(1, 2, 3)
     good = Runs(tuple(run.encoded for run in RUNS))
-    bad = happened.FrameReceived(2, Note(cast(Any, None)))
+    bad = happened.FrameReceived(2, Have(cast(Any, None)))
     later = Runs((some_runs(2, 1)[0].encoded,))
     frames = happened.FrameReceived(1, good), bad, happened.FrameReceived(3, later)
     effects = machine.feed(happened.FramesReceived(frames))

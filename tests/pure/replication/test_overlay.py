@@ -9,11 +9,10 @@ from random import Random
 import pytest
 
 from gossipchat.effects import MemberNamed, StartTimer
+from gossipchat.log.ranges import span
 from gossipchat.replication import events as happened
-from gossipchat.replication.config import ReplicationConfig
+from gossipchat.replication.config import MAX_PAIRS, ReplicationConfig
 from gossipchat.replication.events import Dial, LinkOpened
-from gossipchat.replication.holdings import Holdings
-from gossipchat.replication.neighbours import Neighbour, Neighbours
 from gossipchat.replication.overlay import (
     IN_TALK,
     MAX_ASKED_BACK,
@@ -23,7 +22,6 @@ from gossipchat.replication.overlay import (
     Overlay,
     RedialDue,
 )
-from gossipchat.replication.ranges import MAX_PAIRS, span
 from gossipchat.types import AuthorKey, NodeName
 from gossipchat.wire.datagrams import (
     DatagramReceived,
@@ -303,10 +301,14 @@ FEED = feed_of(1)
 SETTLED = 5.0
 
 
-def near(link: int, peer: AuthorKey, dialled: bool, since: float = 0.0) -> Neighbour:
-    config = ReplicationConfig(max_authors=1)
-    holdings = Holdings(config, {})
-    return Neighbour.on(LinkOpened(link, peer, dialled), config, holdings, since)
+def stays(peer: AuthorKey, dialled: dict[int, bool], apart: float = 0.0) -> int:
+    """Which of the links to *peer* stays, that open in the order of *dialled*."""
+    machine = Machine()
+    for link, by_us in dialled.items():
+        machine.feed(LinkOpened(link, peer, by_us))
+        machine.now += apart
+    (kept,) = filter(machine.core.peer_on, dialled)
+    return kept
 
 
 @pytest.mark.parametrize(
@@ -326,13 +328,9 @@ def test_both_sides_keep_the_same_of_two_links(
     """The one the smaller key dialled; of two that one side dialled the newer."""
     dialled = {1: first_dialled, 2: second_dialled}  # by the smaller key
     kept = []
-    for me, peer, mine in ((key(3), key(7), True), (key(7), key(3), False)):
+    for peer, mine in ((key(200), True), (key(3), False)):
         order = (1, 2) if same_order or mine else (2, 1)
-        old, new = (near(link, peer, dialled[link] == mine) for link in order)
-        table = Neighbours(me, SETTLED)
-        table.add(old)
-        loser = table.loser(new)
-        kept.append(old.link if loser is new else new.link)
+        kept.append(stays(peer, {link: dialled[link] == mine for link in order}))
     assert kept[0] == kept[1]
     if first_dialled != second_dialled:
         assert dialled[kept[0]]
@@ -341,36 +339,13 @@ def test_both_sides_keep_the_same_of_two_links(
 @pytest.mark.parametrize("dialled", [True, False])
 def test_a_link_that_comes_long_after_replaces_the_old_one(dialled: bool) -> None:
     """Its peer has lost that, or is two: a copy of it must not be shut out for good."""
-    for me, peer in ((key(3), key(7)), (key(7), key(3))):
-        table = Neighbours(me, SETTLED)
-        old = near(1, peer, not dialled)
-        table.add(old)
-        assert table.loser(near(2, peer, dialled, since=SETTLED)) is old
-
-
-def test_the_first_link_of_a_peer_loses_to_nobody() -> None:
-    """Others don't matter."""
-    table = Neighbours(key(1), SETTLED)
-    table.add(near(1, key(2), True))
-    assert table.loser(near(2, key(3), True)) is None
-    assert table.peers() == (key(2),)
-
-
-def test_a_link_that_was_replaced_takes_nothing_along() -> None:
-    """Its end does not end the one that took its place."""
-    table = Neighbours(key(1), SETTLED)
-    old, new = near(1, key(2), True), near(2, key(2), False)
-    table.add(old)
-    table.add(new)
-    table.remove(old)
-    assert table.of(key(2)) is new
-    assert [each.link for each in table] == [2]
-    assert table.dialled_by_others() == [new]
+    for peer in (key(200), key(3)):
+        assert stays(peer, {1: not dialled, 2: dialled}, SETTLED) == 2
 
 
 def test_of_one_log_so_many_ranges_are_remembered() -> None:
     """Told, or left by what is taken back: what is forgotten is only sent again."""
-    link = near(1, key(2), True)
+    link = Machine.linked(1).core.state.links[1]
     for number in range(1, 1000, 2):
         link.learn(FEED, span(number, number))
     assert len(link.knows(FEED).bounds) <= MAX_PAIRS
@@ -382,7 +357,7 @@ def test_of_one_log_so_many_ranges_are_remembered() -> None:
 
 def test_knowledge_is_taken_back() -> None:
     """A peer that asks for something does not hold it."""
-    link = near(1, key(2), True)
+    link = Machine.linked(1).core.state.links[1]
     link.learn(FEED, span(1, 9))
     link.unlearn(FEED, span(3, 4))
     link.unlearn(feed_of(2), span(3, 4))

@@ -165,7 +165,7 @@ holdings = st.builds(
     frames.Holding,
     st.builds(FeedId, authors, u64),
     bounds,
-    st.integers(0, 2**63),
+    st.integers(0, 2**63 - 1),
     st.sampled_from([b"", b"\x01" * 8]),
     st.none() | u64,
 )
@@ -173,25 +173,16 @@ held = st.lists(holdings, max_size=4).map(tuple)
 many_authors = st.lists(authors, max_size=4).map(tuple)
 
 
-def summary(bounds: set[FeedId]) -> frames.Summary:
-    parts = len(bounds) - 1
-    return frames.Summary(tuple(sorted(bounds)), (bytes(16),) * parts, (7,) * parts)
-
-
 link_frames = (
     st.builds(frames.Proof, u32, keys, names)
-    | st.builds(frames.Vector, held, st.booleans())
+    | st.builds(frames.Have, held, st.booleans())
     | st.builds(frames.Want, held, st.booleans())
     | st.builds(
         frames.Runs, st.lists(st.binary(min_size=1, max_size=90), max_size=4).map(tuple)
     )
-    | st.builds(frames.Note, held)
-    | st.builds(frames.Graft, many_authors, held)
+    | st.builds(frames.Graft, many_authors)
     | st.builds(frames.Prune, many_authors)
-    | st.builds(frames.Digest, keys)
+    | st.builds(frames.Digest, keys, st.booleans(), u8)
     | st.builds(frames.Close, st.text(max_size=20))
     | st.builds(frames.Clock, u32, u32, st.booleans())
-    | st.builds(
-        summary, st.sets(st.builds(FeedId, authors, u64), min_size=2, max_size=5)
-    )
 )

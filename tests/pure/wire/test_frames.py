@@ -1,5 +1,5 @@
 """
-Link frames: bounds, newer versions, peers that have not proved themselves.
+Link frames: bounds, newer versions.
 """
 
 from contextlib import suppress
@@ -13,28 +13,24 @@ from hypothesis import strategies as st
 from gossipchat.errors import DecodeError, UsageError
 from gossipchat.types import AuthorKey, FeedId, NodeName
 from gossipchat.wire.frames import (
-    MAX_FIRST_FRAME_BYTES,
     MAX_FRAME_BYTES,
-    MAX_HOLDINGS,
+    MAX_HOLDINGS_IN_FRAME,
     MAX_RANGES,
-    Bounds,
     Clock,
     Close,
     Digest,
     Frame,
-    FrameReader,
     Graft,
+    Have,
     Holding,
-    Note,
     Proof,
     Prune,
     Runs,
-    Summary,
     UnknownFrame,
-    Vector,
     Want,
     decode_frame,
     encode_frame,
+    take_frame,
 )
 from tests.pure.wire import strategies
 
@@ -48,25 +44,24 @@ def packed(*fields: object) -> bytes:
 
 
 def holding(*ranges: int, author: bytes = KEY, epoch: int = 1, floor: int = 0) -> bytes:
-    return packed(4, [[author, epoch, floor, ranges]])
+    return packed(1, [[author, epoch, floor, ranges]])
 
 
-def note(*bounds: tuple[int, int]) -> Note:
-    return Note((Holding(FeedId(AuthorKey(KEY), 1), bounds),))
+def have(*bounds: tuple[int, int]) -> Have:
+    return Have((Holding(FeedId(AuthorKey(KEY), 1), bounds),))
 
 
 @given(st.lists(strategies.link_frames, max_size=5), st.randoms(use_true_random=False))
 def test_what_goes_out_comes_back_in_any_pieces(
     sent: list[Frame], chance: Random
 ) -> None:
-    """Behind a proof, of a peer that is trusted."""
     stream = b"".join(map(encode_frame, sent))
-    reader = FrameReader()
-    assert reader.feed(encode_frame(PROOF)) == [PROOF]
-    frames = reader.trust()
+    buffer, frames = bytearray(), list[Frame]()
     while stream:
         cut = chance.randint(1, len(stream))
-        frames += reader.feed(stream[:cut])
+        buffer += stream[:cut]
+        while frame := take_frame(buffer):
+            frames.append(frame)
         stream = stream[cut:]
     assert frames == sent
 
@@ -94,18 +89,13 @@ def test_frames_are_what_the_documentation_says() -> None:
     ]
     shapes: list[tuple[Frame, list[object]]] = [
         (Proof(1, KEY, NodeName("é\udcff")), [0, 1, KEY, "é\udcff", True]),
-        (Vector(held, False), [1, written, False]),
+        (Have(held, False), [1, written, False]),
         (Want(held, True), [2, written, True]),
         (Runs((b"a", b"bc")), [3, [b"a", b"bc"]]),
-        (Note(held), [4, written]),
-        (Graft((AuthorKey(KEY),), held), [5, [KEY], written]),
+        (Graft((AuthorKey(KEY),)), [5, [KEY]]),
         (Prune((AuthorKey(KEY),)), [6, [KEY]]),
-        (Digest(KEY), [7, KEY]),
+        (Digest(KEY, True, 1), [7, KEY, True, 1]),
         (Close("full"), [8, "full"]),
-        (
-            Summary((FeedId(AuthorKey(KEY), 1), feed), (KEY[:16],), (3,)),
-            [16, [[KEY, 1], [KEY, 7]], [KEY[:16]], [3]],
-        ),
         (Clock(3, 1_800_000_000_000, True), [24, 3, 1_800_000_000_000, True]),
     ]
     for frame, shape in shapes:
@@ -117,9 +107,9 @@ def test_frames_of_newer_nodes_are_skipped_or_read_as_far_as_known() -> None:
     """So a cluster can be updated node by node."""
     assert decode_frame(packed(9, "new", {"x": [1]})) == UnknownFrame(9)
     assert decode_frame(packed(77)) == UnknownFrame(77)
-    assert decode_frame(packed(7, KEY, "new", {"x": 1})) == Digest(KEY)
-    newer = packed(4, [[KEY, 1, 0, [1, 2], b"", None, "new"]])
-    assert decode_frame(newer) == note((1, 2))
+    assert decode_frame(packed(7, KEY, False, 0, "new", {"x": 1})) == Digest(KEY)
+    newer = packed(1, [[KEY, 1, 0, [1, 2], b"", None, "new"]])
+    assert decode_frame(newer) == have((1, 2))
 
 
 def test_what_older_nodes_did_not_know_has_a_default() -> None:
@@ -130,13 +120,13 @@ def test_what_older_nodes_did_not_know_has_a_default() -> None:
 
 
 @pytest.mark.parametrize(
-    "ranges", [(), (1, 1), (1, 2, 4, 9), (2**63, 2**63), tuple(range(1, 257, 2))[:128]]
+    "ranges", [(), (1, 1), (1, 2, 4, 9), (1, 2**63 - 1), tuple(range(1, 257, 2))[:128]]
 )
 def test_ranges_that_ascend_are_read(ranges: tuple[int, ...]) -> None:
-    """Up to 64 of them, though we send 8; 2**63 is the last number."""
+    """Up to 64 of them, though we send 8; 2**63 - 1 is the last number."""
     decoded = decode_frame(holding(*ranges))
     bounds = tuple(zip(ranges[::2], ranges[1::2], strict=True))
-    assert decoded == note(*bounds)
+    assert decoded == have(*bounds)
 
 
 @pytest.mark.parametrize(
@@ -148,7 +138,7 @@ def test_ranges_that_ascend_are_read(ranges: tuple[int, ...]) -> None:
         (1, 2, 2, 3),
         (1, 2, 3, 4),
         (5, 6, 1, 2),
-        (1, 2**63 + 1),
+        (1, 2**63),
         (-1, 1),
         (1.0, 2.0),
         tuple(range(1, 262, 2)),
@@ -183,14 +173,20 @@ def test_ranges_that_touch_or_turn_back_are_refused(ranges: tuple[int, ...]) -> 
         packed(3, ["run"]),
         packed(3, [b""]),
         packed(3, b"run"),
+        packed(3, [b"run"] * 65),
+        packed(3, [bytes(5000)] * 2),
+        packed(26, [b"document"] * 17),
+        packed(7, b""),
+        packed(7, bytes(17)),
+        packed(7, bytes(16 * 257)),
         packed(6, [KEY + b"x"]),
         packed(7, "x" * 32),
         packed(8, "x" * 65),
         packed(8, b"full"),
         holding(author=KEY[1:]),
-        holding(epoch=2**64 - 1, floor=2**63 + 1),
+        holding(epoch=2**64 - 1, floor=2**63),
         holding(floor=-1),
-        packed(4, [[KEY, 1, 0, []]] * (MAX_HOLDINGS + 1)),
+        packed(1, [[KEY, 1, 0, []]] * (MAX_HOLDINGS_IN_FRAME + 1)),
         b"\x91" * 2000,
         b"\xdd\xff\xff\xff\xff",
         packed(7, KEY) + b"\xc0",
@@ -202,9 +198,8 @@ def test_nonsense_is_refused(body: bytes) -> None:
         decode_frame(body)
 
 
-def test_a_full_vector_is_read() -> None:
-    """4,096 holdings of one range each need a fifth of a frame."""
-    full = Vector(note((1, 2**40)).holdings * MAX_HOLDINGS)
+def test_a_full_have_is_read() -> None:
+    full = Have(have((1, 2**40)).holdings * MAX_HOLDINGS_IN_FRAME)
     assert len(encode_frame(full)) < MAX_FRAME_BYTES / 4
     assert decode_frame(encode_frame(full)[4:]) == full
 
@@ -222,10 +217,10 @@ def test_a_megabyte_of_lists_is_not_made() -> None:
         UnknownFrame(9),
         Proof(1, b"short", NodeName("alice")),
         Proof(1, KEY, NodeName("\ud800")),
-        note((1, 2), (3, 4)),
-        Note((Holding(FeedId(AuthorKey(KEY), 2**64), ()),)),
-        note(*((low, low) for low in range(1, 4 * MAX_RANGES, 2))),
-        Vector(note().holdings * (MAX_HOLDINGS + 1)),
+        have((1, 2), (3, 4)),
+        Have((Holding(FeedId(AuthorKey(KEY), 2**64), ()),)),
+        have(*((low, low) for low in range(1, 4 * MAX_RANGES, 2))),
+        Have(have().holdings * (MAX_HOLDINGS_IN_FRAME + 1)),
         Runs((b"",)),
         Runs((bytes(MAX_FRAME_BYTES),)),
         Prune((AuthorKey(b"short"),)),
@@ -238,39 +233,8 @@ def test_what_the_other_side_would_refuse_never_goes_out(frame: Frame) -> None:
         encode_frame(frame)
 
 
-def test_before_a_peer_is_trusted_one_short_frame_is_read() -> None:
-    """Then it waits until it is trusted."""
-    reader = FrameReader()
-    assert reader.feed(encode_frame(PROOF) + encode_frame(Close("full"))) == [PROOF]
-    assert reader.feed(encode_frame(Digest(KEY))) == []
-    assert reader.trust() == [Close("full"), Digest(KEY)]
-    assert reader.limit == MAX_FRAME_BYTES
-
-
-def test_a_peer_that_is_not_trusted_can_t_fill_the_memory() -> None:
-    """Neither with a long frame, nor with what it sends behind its first."""
-    reader = FrameReader()
-    with pytest.raises(DecodeError):
-        reader.feed((MAX_FIRST_FRAME_BYTES + 1).to_bytes(4))
-    reader = FrameReader()
-    reader.feed(encode_frame(PROOF))
-    reader.feed(bytes(MAX_FIRST_FRAME_BYTES + 1))
-    with pytest.raises(DecodeError):
-        reader.feed(b"x")
-
-
 def test_a_frame_that_is_too_long_ends_the_link() -> None:
     """By its length alone."""
-    reader = FrameReader()
-    reader.trust()
-    assert reader.feed(MAX_FRAME_BYTES.to_bytes(4)) == []
-    reader = FrameReader()
-    reader.trust()
+    assert take_frame(bytearray(MAX_FRAME_BYTES.to_bytes(4))) is None
     with pytest.raises(DecodeError):
-        reader.feed((MAX_FRAME_BYTES + 1).to_bytes(4))
-
-
-def test_bounds_are_pairs() -> None:
-    """As the strategies of these tests make them."""
-    bounds: Bounds = strategies.as_bounds([(0, 0), (0, 0), (3, 1)])
-    assert bounds == ((1, 1), (3, 3), (8, 9))
+        take_frame(bytearray((MAX_FRAME_BYTES + 1).to_bytes(4)))

@@ -21,14 +21,14 @@ from gossipchat.wire.frames import (
     Close,
     Digest,
     Frame,
-    FrameReader,
     Graft,
+    Have,
     Holding,
     Proof,
     Runs,
-    Vector,
     Want,
     encode_frame,
+    take_frame,
 )
 from gossipchat.wire.keyring import KeyRing
 from gossipchat.wire.memberlist import (
@@ -66,13 +66,13 @@ EXTREMES = (
 
 def frame_samples() -> list[bytes]:
     key = AuthorKey(bytes(range(32)))
-    held = (Holding(FeedId(key, 2**64 - 1), ((1, 9), (11, 2**63)), 3),) * 3
+    held = (Holding(FeedId(key, 2**64 - 1), ((1, 9), (11, 2**63 - 1)), 3),) * 3
     frames: tuple[Frame, ...] = (
         Proof(1, key, NodeName("alice")),
-        Vector(held),
+        Have(held),
         Want(held, True),
         Runs((b"run" * 50, b"r")),
-        Graft((key,), held),
+        Graft((key,)),
         Digest(key),
         Close("full"),
     )
@@ -180,12 +180,11 @@ class Doors:
         self._read(StreamReader(RING), sealed)
 
     def link(self, raw: bytes) -> None:
-        reader = FrameReader()
-        if self._chance.random() < 0.5:
-            reader.trust()
+        buffer = bytearray()
         for piece in self._pieces(raw):
-            reader.feed(piece)
-        reader.trust()
+            buffer += piece
+            while take_frame(buffer):
+                pass
 
     def serf(self, raw: bytes) -> None:
         message = decode_serf(raw[1:] if raw[:1] == b"\x08" else raw)

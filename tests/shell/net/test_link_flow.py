@@ -16,7 +16,6 @@ from gossipchat.net.link_flow import (
     BYTES_PER_COST,
     COST_A_TURN,
     LARGE_WRITE,
-    MAX_RUNS_BYTES,
     MAX_UNDECODED,
     READ_PAUSE,
     WRITE_INTERVAL,
@@ -27,7 +26,6 @@ from gossipchat.net.link_flow import (
 from gossipchat.types import NodeName
 from gossipchat.wire.frames import (
     MAX_FIRST_FRAME_BYTES,
-    MAX_RUNS_IN_FRAME,
     Close,
     Digest,
     Documents,
@@ -205,38 +203,20 @@ def test_the_end_of_an_empty_buffer_comes_in_the_next_turn(reader: Reader) -> No
     assert ended == [True]
 
 
-def test_a_frame_of_many_runs_comes_in_pieces(reader: Reader) -> None:
-    """Their entries are all looked at: in one go, that would hold up the node."""
-    runs = tuple(bytes([number + 1]) * 5_000 for number in range(MAX_RUNS_IN_FRAME))
+@pytest.mark.parametrize(
+    "frame",
+    [
+        Runs((b"run",) * COST_A_TURN),
+        Runs((bytes(COST_A_TURN * BYTES_PER_COST),)),
+        Documents((b"document",) * COST_A_TURN),
+    ],
+)
+def test_a_frame_with_much_to_check_takes_a_turn(reader: Reader, frame: Frame) -> None:
+    """Several in one go would hold up the node."""
     before = reader.turns
-    reader.feed(Runs(runs))
+    reader.feed(frame, frame, frame)
     reader.all_turns()
-    pieces = [frame.runs for frame in reader.received if isinstance(frame, Runs)]
-    assert [run for piece in pieces for run in piece] == list(runs)
-    assert all(sum(map(len, piece)) <= MAX_RUNS_BYTES for piece in pieces)
-    price_of_one = 1 + 5_000 // BYTES_PER_COST
-    assert reader.turns - before > len(runs) * price_of_one // (
-        COST_A_TURN + price_of_one
-    )
-
-
-def test_documents_come_a_few_at_a_time(reader: Reader) -> None:
-    """Each has a signature, too."""
-    documents = tuple(bytes([number]) * 200 for number in range(100))
-    before = reader.turns
-    reader.feed(Documents(documents))
-    reader.all_turns()
-    pieces = [one.documents for one in reader.received if isinstance(one, Documents)]
-    assert [one for piece in pieces for one in piece] == list(documents)
-    assert reader.turns - before == len(pieces) == 7
-
-
-def test_what_nodes_send_stays_whole(reader: Reader) -> None:
-    """A large run, or small ones in 8 KiB: what comes together goes on together."""
-    small = Runs(tuple(bytes([number + 1]) * 160 for number in range(51)))
-    reader.feed(LARGE, small, Documents(()))
-    reader.all_turns()
-    assert reader.received == [LARGE, small, Documents(())]
+    assert reader.turns - before == len(reader.received) == 3
 
 
 # --- When a link may be given more.

@@ -19,7 +19,7 @@ from gossipchat.net.connections import DelayedCalls, NetContext
 from gossipchat.net.link_tls import ALL_ACKED, TcpInfo
 from gossipchat.net.links import DELIVERY_CHECK, REDIAL_AFTER, DeliveryWatch, Links
 from gossipchat.types import Address, AuthorKey, NodeName
-from gossipchat.wire.frames import Note
+from gossipchat.wire.frames import Have
 from tests.shell.net.recorded import Recorded
 
 PEER = AuthorKey(bytes(32))
@@ -77,7 +77,7 @@ def test_a_dial_ends_when_the_old_link_goes_on(tcp: TcpInfo, ends: int) -> None:
     dialler.links.dial(PEER, THERE)
     old: Any = SimpleNamespace(number=1, peer=PEER, tcp_info=lambda: tcp)
     dialler.links._open[old.number] = old
-    dialler.links.received(old, Note(()))
+    dialler.links.received(old, Have(()))
     assert len(dialler.seen.failed) == ends
     assert dialler.reactor.connectors[-1]._disconnected == bool(ends)
 

@@ -25,7 +25,7 @@ from gossipchat.replication import events as replication
 from gossipchat.replication.machine import Replication
 from gossipchat.types import AuthorKey, EntryId, FeedId
 from gossipchat.wire.datagrams import DigestTold, SendDatagram
-from gossipchat.wire.frames import Digest, Frame, Runs, Vector
+from gossipchat.wire.frames import Digest, Frame, Have, Runs
 from gossipchat.wire.memberlist import Ack, Dead, PushPull, Suspect
 from tests.sim.cables import Cables
 from tests.sim.world import Species
@@ -252,7 +252,7 @@ def sending(change: Change) -> type[Replication]:
 
 def not_the_past(node: Replication, frame: Frame) -> Frame | None:
     """Tells nobody what it has."""
-    return None if isinstance(frame, Vector) else frame
+    return None if isinstance(frame, Have) and not frame.fresh else frame
 
 
 def no_runs_of_others(node: Replication, frame: Frame) -> Frame | None:
@@ -273,7 +273,7 @@ class ComparesNoDigests(Replication):
     def _compares(self, effect: replication.Effect) -> bool:
         match effect:
             case replication.SendFrames(_, frames):
-                return any(isinstance(frame, Digest) for frame in frames)
+                return any(isinstance(one, Digest) and one.asks for one in frames)
             case SendDatagram(_, datagram):
                 return isinstance(datagram, DigestTold)
         return False

@@ -7,7 +7,7 @@ from collections.abc import Hashable
 import pytest
 
 from gossipchat.replication.config import ReplicationConfig
-from gossipchat.wire.frames import Frame, Note, Runs
+from gossipchat.wire.frames import Frame, Have, Runs
 from tests.sim.world import Node, World
 from tests.simulated.builders import cluster
 from tests.simulated.seeds import seeds
@@ -48,7 +48,7 @@ def test_what_links_have_lost_is_found_out_by_digests(seed: int) -> None:
 
     def part(source: Hashable, target: Hashable, frame: Frame) -> Frame | None:
         across = (source in here) != (target in here)
-        return None if across and isinstance(frame, Runs | Note) else frame
+        return None if across and isinstance(frame, Runs | Have) else frame
 
     world.cables.tamper = part
     world.say("n1", "heard by half")

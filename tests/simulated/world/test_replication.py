@@ -12,7 +12,7 @@ from gossipchat.effects import LinkLost
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import PageWanted
 from gossipchat.types import EntryId
-from gossipchat.wire.frames import Frame, Holding, Runs, Vector
+from gossipchat.wire.frames import Frame, Have, Holding, Runs
 from tests.sim.network import Weather
 from tests.sim.world import Node, World
 from tests.simulated.builders import cluster
@@ -67,7 +67,7 @@ def test_once_trees_have_grown_hardly_anything_comes_twice(size: int) -> None:
 
 @pytest.mark.parametrize("seed", seeds(2))
 def test_a_broken_branch_mends_within_the_graft_timer(seed: int) -> None:
-    """Whom a run doesn't reach learns of it by a note, and asks for it: once."""
+    """Whom a run doesn't reach hears of it from others, and asks for it: once."""
     world = cluster(seed, size=5, weather=Weather(latency=0.004, jitter=0.0))
     talk(world, ["n0"], 5, pause=0.3)
 
@@ -179,7 +179,7 @@ def test_a_flood_slows_its_author_alone(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", seeds(4))
-def test_a_lying_vector_only_delays(seed: int) -> None:
+def test_a_lying_neighbour_only_delays(seed: int) -> None:
     """What it claims and does not send is asked of another after a while."""
     world = cluster(seed, size=3)
     talk(world, list(world.nodes), 15)
@@ -190,8 +190,8 @@ def test_a_lying_vector_only_delays(seed: int) -> None:
     def lie(source: Hashable, target: Hashable, frame: Frame) -> Frame | None:
         if "liar" in (source, target) and isinstance(frame, Runs):
             return None
-        told = source == "liar" and isinstance(frame, Vector)
-        return Vector(claims) if told else frame
+        told = source == "liar" and isinstance(frame, Have)
+        return Have(claims) if told else frame
 
     world.cables.tamper = lie
     world.start("liar", ["n0"])

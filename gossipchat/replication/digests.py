@@ -1,0 +1,140 @@
+"""
+Anti-entropy: how two nodes find out where they differ without listing all they hold.
+
+What a node holds (its feeds, or its documents) is spread over buckets by name. A
+``Digest`` has a hash for each bucket. Whoever has another hash for a bucket tells what
+it holds in there. So what is equal costs 4 KiB at most, however much it is.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from hashlib import sha256
+from typing import Generic, TypeVar
+from zlib import crc32
+
+from gossipchat.wire.frames import BUCKET_HASH_BYTES, MAX_BUCKETS, Digest
+
+Key = TypeVar("Key", bound=Hashable)
+
+FEEDS, DOCUMENTS = 0, 1
+"""The topics of digests."""
+
+IN_A_BUCKET = 4
+"""So many things share a hash, while there are buckets enough."""
+
+IN_FULL = 4
+"""While things change all the time, one in so many differences is told in full."""
+
+
+class Buckets(Generic[Key]):
+    """
+    Hashes over a set of things that change.
+
+    A bucket's hash is made from the sum of a SHA-256 over each thing in it: that
+    depends on no order, and a change costs one hash (Bellare and Micciancio, 1997).
+    """
+
+    def __init__(self) -> None:
+        self._things: dict[int, dict[Key, tuple[int, int]]] = {}
+        """By bucket: each thing's hash, and the number of its last change."""
+        self._sums: dict[int, int] = {}
+        self.size = 0
+        """How many things there are."""
+        self.changes = 0
+        """Counts up with every change."""
+
+    def put(self, key: Key, name: bytes, content: bytes) -> None:
+        """*key*, which is *name* in bytes, has *content* now; empty: it is gone."""
+        bucket = crc32(name) % MAX_BUCKETS
+        things = self._things.setdefault(bucket, {})
+        self.changes += 1
+        self.size += bool(content) - (key in things)
+        before, _ = things.pop(key, (0, 0))
+        after = int.from_bytes(sha256(name + content).digest()) if content else 0
+        self._sums[bucket] = self._sums.get(bucket, 0) + after - before
+        if content:
+            things[key] = after, self.changes
+        elif not things:
+            del self._things[bucket], self._sums[bucket]
+
+    def hashes(self, count: int) -> bytes:
+        """*count* hashes in a row; bucket *n* is part of hash number ``n % count``."""
+        sums = [0] * count
+        for bucket, added in self._sums.items():
+            sums[bucket % count] += added
+        hashed = (sha256((added % 2**256).to_bytes(32)).digest() for added in sums)
+        return b"".join(each[:BUCKET_HASH_BYTES] for each in hashed)
+
+    def differing(self, theirs: bytes, since: int) -> list[Key] | None:
+        """
+        What is in the buckets for which *theirs* has other hashes, and has changed
+        after change number *since*. None: all hashes are equal.
+        """
+        size = BUCKET_HASH_BYTES
+        ours = self.hashes(len(theirs) // size)
+        if ours == theirs:
+            return None
+        starts = range(0, len(ours), size)
+        differs = [ours[at : at + size] != theirs[at : at + size] for at in starts]
+        return [
+            key
+            for bucket, things in self._things.items()
+            if differs[bucket % len(differs)]
+            for key, (_, changed) in things.items()
+            if changed > since
+        ]
+
+
+class DigestExchange(Generic[Key]):
+    """
+    When one link is sent a digest of *buckets*, and what is made of its own.
+
+    Both sides send one when the link opens, and later only after changes: an idle link
+    is silent. That holds for nodes that differ for good, too, as when one keeps less.
+    """
+
+    def __init__(self, topic: int, buckets: Buckets[Key]) -> None:
+        self._topic = topic
+        self._buckets = buckets
+        self.is_due = True
+        """Whether a digest is to be sent."""
+        self.in_doubt = False
+        """Whether the next tick sends one even though nothing has changed."""
+        self._asks = False
+        self._differences = 0
+        self._sent = 0
+        """The number of the last change before our last digest."""
+        self._told = 0
+        """The same before the peer was last told where we differ."""
+
+    def tick(self) -> None:
+        """It is time to compare, if there is a reason."""
+        if self.in_doubt or self._sent != self._buckets.changes:
+            self.is_due = self._asks = True
+            self.in_doubt = False
+
+    def digest(self) -> Digest:
+        """The one that is due."""
+        count = min(1 + self._buckets.size // IN_A_BUCKET, MAX_BUCKETS)
+        digest = Digest(self._buckets.hashes(count), self._asks, self._topic)
+        self.is_due = self._asks = False
+        self._sent = self._buckets.changes
+        return digest
+
+    def compare(self, theirs: Digest) -> list[Key]:
+        """
+        Of what the peer must be told. Mostly what has changed since it was last told
+        explains a difference; whether it did shows at the next tick.
+        """
+        changes = self._buckets.changes
+        in_full = self._told == changes or self._differences % IN_FULL == 0
+        keys = self._buckets.differing(theirs.hashes, 0 if in_full else self._told)
+        if keys is None:
+            self._differences = 0
+            return []
+        self._differences += 1
+        self._told = changes
+        self.in_doubt |= not in_full
+        self.is_due |= theirs.asks
+        return keys

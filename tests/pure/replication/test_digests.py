@@ -1,0 +1,148 @@
+"""How two nodes find out where they differ, and what that costs."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from gossipchat.effects import TimerFired
+from gossipchat.log.feed import Feed, Segment
+from gossipchat.replication.digests import IN_FULL
+from gossipchat.replication.events import LinkOpened
+from gossipchat.replication.machine import DigestDue
+from gossipchat.types import AuthorKey, FeedId
+from gossipchat.wire.frames import Digest, Documents, Frame, Have, Want, encode_frame
+from tests.pure.replication.builders import Machine, feed_of, key, some_runs
+from tests.pure.replication.document_builders import document
+
+OTHER = Digest(bytes(16), asks=True)
+
+
+def holder(lengths: dict[FeedId, int]) -> Machine:
+    """A machine that has started with feeds of these lengths."""
+    feeds = {
+        feed: Feed(feed, [Segment(1, last, bytes(32), bytes([last]) * 32)])
+        for feed, last in lengths.items()
+    }
+    return Machine(feeds=feeds)
+
+
+def meet(one: Machine, other: Machine) -> list[Frame]:
+    """Link the two, and let them talk."""
+    for machine in (one, other):
+        machine.feed(LinkOpened(1, key(1), dialled=machine is one))
+    return talk(one, other)
+
+
+def talk(one: Machine, other: Machine) -> list[Frame]:
+    """All that the two say until they are silent; what they ask for is lost."""
+    said: list[Frame] = []
+    while one.sent(1) or other.sent(1):
+        frames = [frame for frame in one.sent(1) if not isinstance(frame, Want)]
+        one.effects.clear()
+        one.drain(1)
+        for frame in frames:
+            other.hear(1, frame)
+        said += frames
+        one, other = other, one
+    return said
+
+
+def listed(frames: list[Frame]) -> set[FeedId]:
+    haves = [frame for frame in frames if isinstance(frame, Have)]
+    return {holding.feed for have in haves for holding in have.holdings}
+
+
+lengths = st.dictionaries(st.integers(0, 60).map(feed_of), st.integers(1, 3))
+
+
+@given(lengths, lengths, lengths)
+def test_each_hears_of_all_that_it_lacks(
+    both: dict[FeedId, int], ours: dict[FeedId, int], theirs: dict[FeedId, int]
+) -> None:
+    ours, theirs = both | ours, both | theirs
+    one, other = holder(ours), holder(theirs)
+    meet(one, other)
+    for machine, has, may_have in ((one, ours, theirs), (other, theirs, ours)):
+        lacks = {f.author: last - has.get(f, 0) for f, last in may_have.items()}
+        assert machine.core.behind() == {who: n for who, n in lacks.items() if n > 0}
+
+
+@pytest.mark.parametrize("differences", [0, 1, 50])
+def test_among_11000_feeds_only_differences_cost(differences: int) -> None:
+    """To list them all would take 1.3 MB."""
+    chance = Random(7)
+    keys = [AuthorKey(chance.randbytes(32)) for _ in range(1000)]
+    feeds = [FeedId(who, chance.getrandbits(64)) for who in keys + keys[:1] * 10_000]
+    ours = dict.fromkeys(feeds, 3)
+    one = holder(ours)
+    said = meet(one, holder(ours | dict.fromkeys(chance.sample(feeds, differences), 4)))
+    assert sum(one.core.behind().values()) == differences
+    assert sum(len(encode_frame(frame)) for frame in said) < 8500 + 7000 * differences
+
+
+def test_a_newcomer_is_told_everything_in_parts() -> None:
+    newcomer = Machine()
+    said = meet(newcomer, holder({feed_of(1, epoch): 3 for epoch in range(2000)}))
+    assert newcomer.core.behind() == {key(1): 6000}
+    assert all(map(encode_frame, said))
+
+
+def test_a_new_link_brings_the_documents_that_each_side_lacks() -> None:
+    machines = Machine.linked(9), Machine.linked(9)
+    documents = [document(number) for number in range(1, 41)]
+    for machine, some in zip(machines, (documents[:22], documents[18:]), strict=True):
+        machine.hear(9, Documents(tuple(one.encoded for one in some)))
+    assert all(map(encode_frame, meet(*machines)))
+    for machine in machines:
+        assert all(machine.core.documents_of(one.author) for one in documents)
+
+
+def test_what_a_link_has_lost_is_found_at_the_next_tick_and_then_all_is_quiet() -> None:
+    """Even though the two still differ."""
+    one, other = Machine.linked(9), Machine()
+    meet(one, other)
+    one.hear_runs(9, *some_runs(1, 2))
+    one.drain(1)
+    one.effects.clear()
+    one.feed(TimerFired(DigestDue()))
+    talk(one, other)
+    assert sum(other.core.behind().values()) == 2
+    for machine in (one, other):
+        machine.feed(TimerFired(DigestDue()))
+    assert talk(one, other) == []
+
+
+def test_a_difference_that_stays_is_told_in_full_now_and_then() -> None:
+    """While things change, and once more when they have stopped to."""
+    machine = holder({feed_of(7): 3})
+    machine.open(1)
+
+    def is_told_in_full() -> bool:
+        machine.drain(1)
+        machine.effects.clear()
+        machine.hear(1, OTHER)
+        return feed_of(7) in listed(machine.sent(1))
+
+    for number, run in enumerate(some_runs(1, IN_FULL + 2)):
+        machine.hear_runs(1, run)
+        assert is_told_in_full() == (number % IN_FULL == 0)
+    machine.drain(1)
+    machine.effects.clear()
+    machine.feed(TimerFired(DigestDue()))
+    assert [type(frame) for frame in machine.sent(1)] == [Digest]
+    assert is_told_in_full()
+
+
+def test_what_is_on_its_way_to_the_peer_is_not_listed() -> None:
+    """Or it would be asked for as well."""
+    machine = Machine.linked(1, 2)
+    first, second = some_runs(1, 1) + some_runs(2, 1)
+    machine.hear_runs(2, first)
+    machine.hear_runs(2, second)  # waits, for the link is busy
+    machine.hear(1, OTHER)
+    machine.drain(1)
+    assert listed(machine.sent(1)) == {first.feed}
