@@ -222,21 +222,6 @@ class Links:
                 self._end_dial(link.peer)
             self._frames.append(FrameReceived(link.number, frame))
 
-    def clock_read(self, link: Link, ahead: float) -> None:
-        """The peer's clock is *ahead* seconds before ours."""
-        if link.number in self._open and link.peer is not None:
-            self.net.tell(ClockRead(link.peer, ahead))
-
-    def drained(self, link: Link) -> None:
-        """It takes more again."""
-        if link.number in self._open:
-            self.net.tell(Drained(link.number))
-
-    def undecodable(self, link: Link, problem: DecodeError) -> None:
-        """An open link brought what is no frame; ``ended`` follows."""
-        self.net.counters["frames.dropped"] += 1
-        self.net.refuse(link.address, problem)
-
     def ended(self, link: Link, reason: str | None) -> None:
         """An open link ended without our ``end``. Said once."""
         if self._open.pop(link.number, None) is not None:
@@ -278,8 +263,6 @@ class Links:
         self._unproven.remove(link)
 
 
-MAX_REASON_CHARACTERS = 80
-
 HANDED_OVER = ("replaced", "silent")
 """Why a link ends when another takes over, or shall."""
 
@@ -320,13 +303,15 @@ class Link(Protocol):
         self._reads = ReadBuffer(
             links.reads, self._received, self._undecodable, self._pause
         )
-        self._writes = WriteWindow(net.calls, net.reactor.seconds, self._drained)
+        self._writes = WriteWindow(
+            net.calls, net.reactor.seconds, lambda: net.tell(Drained(number))
+        )
         self._clock_sync = ClockSync(
             net.calls,
             net.reactor.seconds,
             net.wall_ms,
             lambda frame: self._write([frame]),
-            lambda ahead: links.clock_read(self, ahead),
+            self._clock_read,
         )
         self._exported = b""
         self._cancel = net.calls.later(net.config.proof_timeout, self._too_slow)
@@ -335,7 +320,7 @@ class Link(Protocol):
         self._lost = False
 
     def send(self, frames: Iterable[Frame]) -> bool:
-        """Write *frames*, if open. True: it takes more; else ``drained`` follows."""
+        """Write *frames*, if open. True: it takes more; else ``Drained`` follows."""
         if self.phase is not LinkPhase.OPEN:
             return False
         takes_more = self._writes.wrote(self._write(frames))
@@ -437,7 +422,7 @@ class Link(Protocol):
                     self._cut()  # nobody listens any more
                 else:
                     self._hang_up()
-                self._links.ended(self, reason[:MAX_REASON_CHARACTERS])
+                self._links.ended(self, reason)
             case Clock() if self.phase is LinkPhase.OPEN:
                 self._clock_sync.received(frame)
             case _ if self.phase is LinkPhase.OPEN:
@@ -451,9 +436,14 @@ class Link(Protocol):
             case _:
                 pass  # it came too late
 
+    def _clock_read(self, ahead: float) -> None:
+        if self.peer is not None:
+            self._net.tell(ClockRead(self.peer, ahead))
+
     def _undecodable(self, problem: DecodeError) -> None:
         if self.phase is LinkPhase.OPEN:
-            self._links.undecodable(self, problem)
+            self._net.counters["frames.dropped"] += 1
+            self._net.refuse(self.address, problem)
             self.end_and_tell("error")
         else:
             self.give_up(problem)
@@ -559,10 +549,6 @@ class Link(Protocol):
         written = b"".join(encode_frame(frame) for frame in frames)
         self.transport.write(written)
         return len(written)
-
-    def _drained(self) -> None:
-        if self.phase is LinkPhase.OPEN:
-            self._links.drained(self)
 
 
 DELIVERY_CHECK = 0.5
