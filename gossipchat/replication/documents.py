@@ -41,7 +41,7 @@ class DocumentSync:
         members: Container[AuthorKey],
         neighbours: list[Neighbour],
     ) -> None:
-        self.table = DocumentTable(config, members)
+        self.table = DocumentTable(config, members, me)
         self._me = me
         self._most_due = 2 * config.max_documents
         self._neighbours = neighbours
@@ -151,12 +151,17 @@ class DocumentTable:
     """
     Checked documents by author and account.
 
-    When space runs short, those of authors who are no *members* make way.
+    When space runs short, those of authors who are no *members* make way. Those of
+    *me*, this node, always have space.
     """
 
     def __init__(
-        self, config: ReplicationConfig, members: Container[AuthorKey] = ()
+        self,
+        config: ReplicationConfig,
+        members: Container[AuthorKey] = (),
+        me: AuthorKey | None = None,
     ) -> None:
+        self._me = me
         self._members = members
         self._most = config.max_documents
         self._most_of_one = config.max_documents_of_one
@@ -185,11 +190,11 @@ class DocumentTable:
 
     def put(self, document: Document) -> bool:
         """Keep *document*; whether it is held now and was not before."""
-        if not self.is_news(document) or not self._has_space(document.author):
+        if not self.is_news(document) or not self._has_space(document):
             return False
         author = document.author
         for one in list(self._pages.get(author, {}).values()):
-            if one.born < document.born or one.account == document.account:
+            if _replaces(document, one):
                 self._drop(one)
         page = self._pages.setdefault(author, {})
         page[document.account] = document
@@ -200,13 +205,16 @@ class DocumentTable:
             return least is not document
         return True
 
-    def _has_space(self, author: AuthorKey) -> bool:
-        if self.buckets.size < self._most or author in self._pages:
+    def _has_space(self, document: Document) -> bool:
+        author = document.author
+        if self.buckets.size < self._most or author == self._me:
+            return True
+        if any(_replaces(document, one) for one in self.page(author)):
             return True
         if author not in self._members:
             return False
         for other in list(self._pages):
-            if other not in self._members:
+            if other not in self._members and other != self._me:
                 for one in list(self._pages[other].values()):
                     self._drop(one)
                 return True
@@ -222,3 +230,7 @@ class DocumentTable:
     def _hash(self, document: Document, content: bytes) -> None:
         name = document.author + document.account.encode()
         self.buckets.put(_key(document), name, content)
+
+
+def _replaces(new: Document, old: Document) -> bool:
+    return old.born < new.born or old.account == new.account

@@ -167,3 +167,20 @@ def test_strangers_make_way_for_members_and_nobody_for_strangers() -> None:
     assert not held.put(document(3))
     assert held.put(member)
     assert [one.author for one in held] == [document(1).author, member.author]
+
+
+def test_in_a_full_table_known_authors_renew_their_users_and_add_none() -> None:
+    """Or each of thousands could add a thousand."""
+    held = table(document(1, "a"), document(2, "a"), most=2)
+    assert not held.put(document(1, "b"))
+    assert held.put(document(1, "a", edition=2))
+    assert held.put(document(2, "b", born=2))
+
+
+def test_own_documents_have_space_in_a_full_table_and_keep_it() -> None:
+    mine, member = document(1), document(2)
+    config = ReplicationConfig(max_documents=1)
+    held = DocumentTable(config, {member.author}, mine.author)
+    assert held.put(member) and held.put(mine)
+    assert not held.put(document(2, "another"))
+    assert list(held) == [member, mine]
