@@ -152,9 +152,9 @@ def end_on_signals(
     """
     Call *leave* on the first SIGTERM, SIGINT or SIGHUP, end at once on the second.
 
-    With *reread* that is called on SIGHUP, each time. A SIGHUP that is ignored, as
-    under ``nohup``, stays so. Call it while the reactor runs: Twisted installs its own
-    when it starts.
+    With *reread* that is called on SIGHUP, each time. Without, a SIGHUP that is
+    ignored, as under ``nohup``, stays so. Call it while the reactor runs: Twisted
+    installs its own when it starts.
     """
     signals = 0
 
@@ -169,10 +169,10 @@ def end_on_signals(
         reactor.callFromThread(reread)  # type: ignore[attr-defined]
 
     for number in ENDING_SIGNALS:
-        ignored = signal.getsignal(number) is signal.SIG_IGN
-        if number != signal.SIGHUP or not ignored:
-            rereads = number == signal.SIGHUP and reread is not None
-            signal.signal(number, on_hangup if rereads else on_signal)
+        if number == signal.SIGHUP and reread is not None:
+            signal.signal(number, on_hangup)
+        elif number != signal.SIGHUP or signal.getsignal(number) is not signal.SIG_IGN:
+            signal.signal(number, on_signal)
 
 
 def start_again() -> None:

@@ -20,15 +20,16 @@ def test_a_second_machine_comes_in_by_one_line(wired: WiredLab) -> None:
 
     for name in ("anna", "bert"):
         wired.host_of(name)  # on a network without a router
-    on("anna", "chat", "--name", "anna", text="is anybody there?\n")
-    line = on("anna", "invite", "--yes")
-    assert line == on("anna", "invite")
     try:
+        on("anna", "web", "--name", "anna")  # this node stays, however long bert takes
+        on("anna", "say", "lobby", "anybody there?")
+        line = on("anna", "invite", "--yes")
+        assert line == on("anna", "invite")
         on("bert", "accept", "--name", "bert", text=line)
         on("bert", "leave")
-        said = on("bert", "chat", text="yes!\n")
+        on("bert", "chat", text="yes!\n")
+        wired.wait_for(lambda: "anybody" in on("bert", "tail"), "bert reads anna")
         wired.wait_for(lambda: "yes!" in on("anna", "tail"), "anna reads the answer")
-        assert "is anybody there?" in said + on("bert", "tail")
     finally:
         for name in ("anna", "bert"):
-            on(name, "leave")
+            wired.run("gossipchat", "leave", "--data", str(wired.home / name))

@@ -94,6 +94,11 @@ def test_under_nohup_a_closed_terminal_is_nothing() -> None:
     assert run(HANGING_UP.format(before="SIG_IGN")).stdout == "goes on\n"
 
 
+def test_settings_are_read_again_under_nohup_too() -> None:
+    program = HANGING_UP.replace("'leaves')", "'leaves'), lambda: print('reads')")
+    assert run(program.format(before="SIG_IGN")).stdout == "reads\ngoes on\n"
+
+
 # --- A node's reactor goes by a clock that nobody can set.
 
 
