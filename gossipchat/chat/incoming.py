@@ -261,13 +261,6 @@ class RunReader:
             return row  # as nearly always, and a copy costs as much as all of this
         return replace(row, late=late, gap=gap, due_ms=due)
 
-    def rows_of(self, run: Run) -> list[Row]:
-        """What the store indexes of *run*, which is kept. From any thread."""
-        return [
-            read_row(run.feed, seq, entry, self._cipher)
-            for seq, entry in enumerate(run.entries(), run.first)
-        ]
-
     def place(self, stored: StoredRun) -> None:
         """*stored* is on disk: it counts as seen from now on."""
         author, epoch = stored.run.feed

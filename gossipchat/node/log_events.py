@@ -27,7 +27,7 @@ from gossipchat.membership.events import (
 )
 from gossipchat.node.api import Trouble
 from gossipchat.node.seeds import SeedAnswered, SeedSilent, SeedUnresolved
-from gossipchat.node.upkeep import CheckFailed, RowsMended, RunDamaged, SaidMuch
+from gossipchat.node.upkeep import CheckFailed, RunDamaged, SaidMuch
 from gossipchat.replication.events import ForkSeen
 from gossipchat.types import AuthorKey, NodeName
 
@@ -135,14 +135,6 @@ class EventLog:
                     first=run.first,
                     last=run.last,
                     author=f"{run.feed.author.hex()[:8]}/{run.feed.epoch}",
-                )
-            case RowsMended(_, indexes=True):
-                log.warn("an index of the database was damaged on disk, and is rebuilt")
-            case RowsMended(entries):
-                log.warn(
-                    "what is shown of {entries} entries was damaged on disk, and is"
-                    " rebuilt from what was signed",
-                    entries=entries,
                 )
             case CheckFailed(why):
                 log.error("the database could not be checked: {why}", why=why)

@@ -233,8 +233,7 @@ class RunningMember:
 
     def _plan_jobs(self, stored: StoredState) -> None:
         store, peer, feed = self.store, self.peer, self.driver.feed
-        rows_of = peer.chat.reader.rows_of
-        self._plan(check_database, store, stored.last_n, rows_of, feed, self._happened)
+        self._plan(check_database, store, stored.last_n, feed, self._happened)
         config = self._settings.of_table("store")
         self._plan(trim_database, store, config, wall_ms, feed, self._happened)
         if stored.salvage_from is not None:

@@ -27,7 +27,6 @@ from gossipchat.store.reader import Reader
 from gossipchat.store.repair import (
     CheckedRuns,
     DamagedRun,
-    RowsOf,
     Salvage,
     check_runs,
 )
@@ -52,16 +51,6 @@ class RunDamaged(Struct, frozen=True):
     run: DamagedRun
 
 
-class RowsMended(Struct, frozen=True):
-    """
-    What stands beside *entries* entries was damaged; it was made anew of them. So were
-    the *indexes*, if one was.
-    """
-
-    entries: int
-    indexes: bool = False
-
-
 class CheckFailed(Struct, frozen=True):
     """The database could not be read through; *why* is a sentence for people."""
 
@@ -72,26 +61,23 @@ async def check_database(
     reactor: IReactorTime,
     store: Store,
     last_n: int,
-    rows_of: RowsOf,
     feed: Callable[[EntriesLost], None],
     told: Callable[[object], None],
 ) -> None:
     """
-    Look once at every run that was kept before this start, and mend what is damaged.
+    Look once at every run that was kept before this start, and fetch damaged ones.
 
     Args:
         last_n: the last arrival number that the store had when it was opened. What
             came since was checked when it came.
-        rows_of: reads a run as the store indexes it.
         feed: takes what the peer must know.
         told: takes what a person should know.
     """
 
     def check(after_n: int, reader: Reader) -> CheckedRuns:
-        return check_runs(reader, after_n, CHECKED_RUNS, rows_of)
+        return check_runs(reader, after_n, CHECKED_RUNS)
 
     next_n: int | None = 0
-    indexes_rebuilt = False
     await deferLater(reactor, FIRST_CHECK)
     while next_n is not None and next_n < last_n:
         found = await _answer(reactor, partial(store.ask, partial(check, next_n)))
@@ -103,12 +89,6 @@ async def check_database(
             if isinstance(lost, EntriesLost):
                 told(RunDamaged(run))
                 feed(lost)
-        indexes = found.bad_index and not indexes_rebuilt
-        if found.mismatched or indexes:
-            indexes_rebuilt |= indexes  # all of them: once is enough
-            mend = partial(store.mend, found.mismatched, indexes=indexes)
-            if await _answer(reactor, mend) is None:
-                told(RowsMended(len(found.mismatched), indexes))
         next_n = found.last_n
         await deferLater(reactor, STEP_PAUSE)
 

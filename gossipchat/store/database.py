@@ -78,7 +78,7 @@ def open_reading(path: Path) -> sqlite3.Connection:
     """
     A connection that can't write; one that can must be open.
 
-    Damaged texts are read as far as that goes, until they are repaired.
+    Damaged texts are read as far as that goes.
     """
     database = _connect(path, f"{path.absolute().as_uri()}?mode=ro")
     database.text_factory = lambda text: text.decode(errors="replace")

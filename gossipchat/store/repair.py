@@ -1,30 +1,25 @@
 """
-What happens with a damaged file.
+What happens with a damaged file: check, move aside, read what reads, fetch the rest.
 
-Damage is found in three ways, and each has its answer:
+At the start the file is checked (``check_file``). When its pages don't fit together, or
+a query has met damage since the last start (``note_damage``), it is moved aside, never
+deleted, and a new one is begun (``set_aside``). The runs that can still be read of the
+old one are taken over behind the node's work (``salvage``); other nodes bring the rest.
 
-- At the start the file is checked (``check_file``). When its pages don't fit together
-  it is moved aside, never deleted, and a new one is begun (``set_aside``). What can
-  still be read of the old one is taken over behind the node's work (``salvage``).
-- While the node runs, every run that is kept is compared with what its author signed
-  (``check_runs``). One that differs is given up (``give_up``) and asked of other nodes
-  again. Rows beside a whole run, and indexes, are made anew (``replace_row``,
-  ``rebuild_indexes``).
-- When a query fails on what it reads, that is noted (``note_damage``), and the next
-  start makes all indexes anew.
+SQLite does not notice a changed byte inside a run, but neighbours would, and end each
+link over which it comes. So after a start all runs are compared with their signatures
+(``check_runs``), and one that differs is deleted and fetched again (``give_up``).
 """
 
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import closing, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import NamedTuple
 
-from gossipchat.chat.events import Row
-from gossipchat.chat.messages import PRIVATE, ROOM_LINE
 from gossipchat.errors import DecodeError
 from gossipchat.log.entry import GENESIS
 from gossipchat.log.run import Run, check
@@ -32,52 +27,39 @@ from gossipchat.membership.events import RememberCounter
 from gossipchat.replication.events import EntriesLost
 from gossipchat.store import database as sqlite
 from gossipchat.store import errors
-from gossipchat.store.database import column, reference_column, unsigned
+from gossipchat.store.database import unsigned
 from gossipchat.store.reader import Reader
-from gossipchat.store.search import empty_index, is_index_incomplete
 from gossipchat.store.tables import (
     Fact,
-    LogTables,
     counters,
     members,
     remember,
     room_names,
 )
-from gossipchat.types import AuthorKey, FeedId
+from gossipchat.types import FeedId
 
 # --- At the start: is the file whole?
 
 
 def check_file(database: sqlite3.Connection, path: Path) -> None:
     """
-    Check that the pages of *path* fit together, after making its indexes anew if
-    damage was noted.
-
-    Takes seconds of a long past. Raises StoreDamaged or sqlite3.Error.
+    Raises StoreDamaged or sqlite3.Error unless the pages of *path* fit together and no
+    damage was noted. Takes seconds of a long past.
     """
-    if database.execute("SELECT 1 FROM marks WHERE what = 'reindex'").fetchone():
-        database.execute("REINDEX")
-        with database:  # commits, or rolls back
-            database.execute("BEGIN IMMEDIATE")
-            empty_index(database)
-            database.execute("DELETE FROM marks WHERE what = 'reindex'")
-        _expect_ok(database, "PRAGMA integrity_check(1)", path)
-    _expect_ok(database, "PRAGMA quick_check(1)", path)
-
-
-def _expect_ok(database: sqlite3.Connection, check: str, path: Path) -> None:
-    (found,) = database.execute(check).fetchone()
+    if database.execute("SELECT 1 FROM marks WHERE what = 'damaged'").fetchone():
+        raise errors.damaged(path, "a query has failed on it")
+    (found,) = database.execute("PRAGMA quick_check(1)").fetchone()
     if found != "ok":
         raise errors.damaged(path, str(found).splitlines()[-1])
 
 
 def note_damage(database: sqlite3.Connection) -> None:
     """
-    Something in it does not fit together: at the next start make all indexes anew.
+    Something in it does not fit together: the next start moves it aside.
 
     ``quick_check`` compares no index with its table, so that is found in use only.
     """
-    database.execute("INSERT OR REPLACE INTO marks VALUES ('reindex', 1)")
+    database.execute("INSERT OR REPLACE INTO marks VALUES ('damaged', 1)")
 
 
 # --- A file that is not: moved aside, and read for what is left of it.
@@ -269,12 +251,6 @@ def _beyond(database: sqlite3.Connection, after_n: int) -> int | None:
 MAX_ENTRIES = 512
 """Entries checked in one step: a run may hold 256."""
 
-MAX_SPAN = 100_000
-"""Arrival numbers in one step: some were never used."""
-
-RowsOf = Callable[[Run], Sequence[Row]]
-"""What stands beside a run, as chat reads it. Called on the reading thread."""
-
 
 class DamagedRun(NamedTuple):
     """A run whose bytes are no longer what its author signed."""
@@ -285,76 +261,42 @@ class DamagedRun(NamedTuple):
     last: int
 
 
-class MismatchedRow(NamedTuple):
-    """An entry whose row is not what the entry says."""
-
-    n: int
-    """Under which it is shown."""
-    feed: FeedId
-    row: Row
-    """As it must be."""
-
-
 class CheckedRuns(NamedTuple):
     """One step of the check."""
 
     last_n: int | None
     """Where the next step goes on; None: all has been checked."""
     damaged: tuple[DamagedRun, ...]
-    mismatched: tuple[MismatchedRow, ...] = ()
-    bad_index: bool = False
-    """An index does not lead to a row that is there."""
 
 
-def check_runs(
-    reader: Reader, after_n: int, most: int, rows_of: RowsOf | None = None
-) -> CheckedRuns:
-    """
-    Check *most* runs behind arrival number *after_n*: hashes and signatures, and the
-    rows beside them, if it is known how these are read.
-    """
-    database = reader.database
+def check_runs(reader: Reader, after_n: int, most: int) -> CheckedRuns:
+    """Check hashes and signatures of *most* runs behind arrival number *after_n*."""
     last_n: int | None = None
-    last_entry = after_n
     damaged: list[DamagedRun] = []
-    mismatched: list[MismatchedRow] = []
     left = MAX_ENTRIES
-    rows = database.execute(
+    rows = reader.database.execute(
         """
-        SELECT n, feed, author, epoch, signed, first, last, tip, encoded
+        SELECT n, author, epoch, coalesce(signed, epoch), first, last, tip, encoded
         FROM runs JOIN feeds ON feeds.id = runs.feed WHERE n > ? ORDER BY n LIMIT ?
         """,
         (after_n, most),
     ).fetchall()
-    for n, id, author, epoch, signed, first, last, tip, encoded in rows:
-        last_n, last_entry = n, n + last - first
-        feed = FeedId(AuthorKey(author), unsigned(epoch))
-        signed_for = feed if signed is None else feed._replace(epoch=unsigned(signed))
-        run = _whole(encoded, signed_for, first, last, tip)
-        if run is None:
-            damaged.append(DamagedRun(n, feed, first, last))
-        elif rows_of is not None:
-            run = run.named(feed)
-            mismatched += _mismatched(database, n, id, run, rows_of(run))
+    for n, author, epoch, signed, first, last, tip, encoded in rows:
+        last_n = n
+        if not _is_whole(encoded, FeedId(author, unsigned(signed)), first, last, tip):
+            damaged.append(DamagedRun(n, FeedId(author, unsigned(epoch)), first, last))
         left -= last - first + 1
         if left <= 0:
             break
-    # what a damaged row says of its length does not make this step a long one
-    last_entry = min(last_entry, after_n + MAX_SPAN)
-    bad_index = _is_index_bad(database, after_n + 1, last_entry)
-    return CheckedRuns(last_n, tuple(damaged), tuple(mismatched), bad_index)
+    return CheckedRuns(last_n, tuple(damaged))
 
 
-def _whole(
-    encoded: bytes, signed: FeedId, first: int, last: int, tip: bytes
-) -> Run | None:
-    """What *encoded* holds, if that is the run that it should be."""
+def _is_whole(encoded: bytes, feed: FeedId, first: int, last: int, tip: bytes) -> bool:
     try:
         run = Run.parse(encoded)
-        placed = (run.signed, run.first, run.last) == (signed, first, last)
-        return run if placed and check(run) == tip else None
+        return (run.signed, run.first, run.last, check(run)) == (feed, first, last, tip)
     except DecodeError:
-        return None
+        return False
 
 
 def give_up(database: sqlite3.Connection, run: DamagedRun) -> EntriesLost | None:
@@ -386,137 +328,3 @@ def give_up(database: sqlite3.Connection, run: DamagedRun) -> EntriesLost | None
             tip = Run.parse(after[0]).prev
     prev = before[0] if before else GENESIS
     return EntriesLost(run.feed, run.first, run.last, prev, tip)
-
-
-# --- The rows beside a run.
-
-
-_STORED = """
-    SELECT n, feed, seq, hlc, wall, CAST(rooms.name AS BLOB), CAST(nick AS BLOB),
-           CAST(kind AS BLOB), CAST(text AS BLOB), target, peer
-    FROM entries LEFT JOIN rooms ON rooms.id = room WHERE n BETWEEN ? AND ?
-"""
-
-
-def _mismatched(
-    database: sqlite3.Connection, n: int, id: int, run: Run, rows: Sequence[Row]
-) -> Iterator[MismatchedRow]:
-    """
-    Those of *rows* that stand otherwise beside *run*, which is at *n*, in feed *id*.
-
-    What is dated ahead and not shown yet is not checked.
-    """
-    span = n, n + len(rows) - 1
-    moved = dict(
-        database.execute("SELECT n, shown FROM revealed WHERE n BETWEEN ? AND ?", span)
-    )
-    future = "SELECT n FROM future WHERE n BETWEEN ? AND ?"
-    waiting = {number for (number,) in database.execute(future, span)}
-    found = {held[0]: held[1:] for held in database.execute(_STORED, span)}
-    for shown in moved.values():
-        later = database.execute(_STORED, (shown, shown))
-        found |= {held[0]: held[1:] for held in later}
-    for number, row in enumerate(rows, n):
-        shown = moved.get(number, number)
-        if number in waiting and number not in moved:
-            continue
-        if not _is_match(found.get(shown), id, row):
-            yield MismatchedRow(shown, run.feed, row)
-
-
-def _is_match(held: tuple[object, ...] | None, id: int, row: Row) -> bool:
-    if held is None:
-        return False
-    if held[:4] != (id, row.seq, column(row.hlc), row.wall_ms):
-        return False
-    if row.kind in (PRIVATE, ROOM_LINE) and row.peer is None:
-        return True  # nobody can open it here, now: what was read once is kept
-    if row.kind == "open" and held[6:8] == (b"open", b""):
-        return True  # its author's own row has the whole name of the node
-    if held[5:8] != (row.nick.encode(), row.kind.encode(), row.text.encode()):
-        return False
-    if row.peer is not None:
-        return True  # its author's own row calls the addressee as its user did
-    room = None if row.room is None else row.room.encode()
-    target = row.target and reference_column(row.target)
-    return (held[4], held[8], held[9]) == (room, target, row.peer)
-
-
-def replace_row(
-    database: sqlite3.Connection, tables: LogTables, one: MismatchedRow
-) -> None:
-    """
-    Make a row of the table of entries anew, inside a transaction, unless its run is
-    gone. How the entry came here stays, as far as that can be read.
-    """
-    seq = one.row.seq
-    found = database.execute(
-        """
-        SELECT feed FROM runs JOIN feeds ON feeds.id = feed
-        WHERE author = ? AND epoch = ? AND first <= ? AND last >= ? LIMIT 1
-        """,
-        (one.feed.author, column(one.feed.epoch), seq, seq),
-    ).fetchone()
-    if found is None:
-        return
-    wall_ms = one.row.wall_ms
-    row = list(tables.columns(one.n, found[0], one.feed.author, one.row, wall_ms))
-    kept = database.execute(
-        "SELECT arrived, late, gap, token FROM entries WHERE n = ?", (one.n,)
-    ).fetchone()
-    if kept is not None:
-        row[5], row[6], row[13], row[11] = kept
-    marks = ", ".join("?" * len(row))
-    put = f"INSERT OR REPLACE INTO entries VALUES ({marks})"  # noqa: S608
-    try:
-        database.execute(put, row)
-    except sqlite3.DatabaseError:
-        # an index knows the row by what it was before: first they are to agree
-        database.execute("REINDEX entries")
-        database.execute(put, row)
-
-
-# --- Indexes: a line that one has lost would be missing from a page, or from what a
-# search finds, for ever.
-
-
-INDEXES = (
-    ("runs", "runs_by_place", ("feed", "first", "last"), "1"),
-    ("entries", "entries_by_arrival", ("room",), "1"),
-    ("entries", "entries_by_order", ("room", "hlc"), "1"),
-    ("entries", "topics", ("room", "hlc"), "kind = 'topic'"),
-    ("entries", "rules", ("room", "hlc"), "kind IN ('mode', 'invite', 'kick')"),
-    ("entries", "tokens", ("token",), "token IS NOT NULL"),
-    ("entries", "entries_by_target", ("target",), "target IS NOT NULL"),
-    ("entries", "private_by_peer", ("peer", "hlc"), "peer IS NOT NULL"),
-)
-"""Table, name, columns, and of which rows."""
-
-
-def _finds_missing(table: str, name: str, columns: Sequence[str], where: str) -> str:
-    same = " AND ".join(f"{each} IS looked.{each}" for each in columns)
-    return f"""
-        SELECT EXISTS (
-            SELECT 1 FROM {table} AS looked NOT INDEXED
-            WHERE n BETWEEN ?1 AND ?2 AND {where} AND NOT EXISTS (
-                SELECT 1 FROM {table} INDEXED BY {name}
-                WHERE {same} AND {where} AND n = looked.n
-            )
-        )
-    """  # noqa: S608
-
-
-_MISSING = tuple(_finds_missing(*index) for index in INDEXES)
-
-
-def _is_index_bad(database: sqlite3.Connection, first_n: int, last_n: int) -> bool:
-    """Whether any index misses a row of those from *first_n* to *last_n*."""
-    span = first_n, last_n
-    missing = any(database.execute(each, span).fetchone() == (1,) for each in _MISSING)
-    return missing or is_index_incomplete(database, first_n, last_n)
-
-
-def rebuild_indexes(database: sqlite3.Connection) -> None:
-    """All but that of words, inside a transaction: seconds of a long past."""
-    for table in ("runs", "entries"):
-        database.execute(f"REINDEX {table}")

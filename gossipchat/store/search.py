@@ -220,36 +220,3 @@ def _nth_after(database: sqlite3.Connection, after: int, count: int) -> int | No
         (after, count),
     ).fetchone()
     return None if last is None else int(last)
-
-
-MAX_LOOKED_FOR = 8
-"""Words of one entry, when it is checked whether the index has them."""
-
-_PLAIN = re.compile(r"(?<!\S)[A-Za-z0-9]+(?!\S)")
-_MISSING = f"""
-    SELECT 1 FROM entries WHERE {INDEXED} AND n NOT IN (
-        SELECT id FROM words_docsize WHERE id > :after AND id <= :last
-    ) LIMIT 1
-"""  # noqa: S608
-_LAST = f"SELECT n, text FROM entries WHERE {INDEXED} ORDER BY n DESC LIMIT 1"  # noqa: S608
-_FOUND = "SELECT 1 FROM words WHERE words MATCH ? AND rowid = ?"
-
-
-def is_index_incomplete(
-    database: sqlite3.Connection, first_n: int, last_n: int
-) -> bool:
-    """
-    Whether the index lacks an entry of those from *first_n* to *last_n* that it should
-    have, or the words of the last of them.
-
-    Only plain words are looked for: what else is a word, SQLite alone can say.
-    """
-    span = {"after": first_n - 1, "last": min(last_n, indexed_up_to(database))}
-    if database.execute(_MISSING, span).fetchone() is not None:
-        return True
-    last = database.execute(_LAST, span).fetchone()
-    words = [] if last is None else _PLAIN.findall(last[1])[:MAX_LOOKED_FOR]
-    if not words:
-        return False
-    query = " ".join(f'"{word}"' for word in words)
-    return database.execute(_FOUND, (query, last[0])).fetchone() is None

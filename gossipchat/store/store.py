@@ -244,15 +244,6 @@ class Store:
         """Delete the bytes of a damaged run; what is shown of it stays."""
         self._put(lambda writer: writer.give_up(run), done)
 
-    def mend(
-        self,
-        rows: Sequence[repair.MismatchedRow],
-        done: Callable[[StoreError | None], None],
-        indexes: bool,
-    ) -> None:
-        """Make *rows* anew, and before that all indexes, if *indexes*."""
-        self._put(lambda writer: writer.mend(rows, indexes), done)
-
     def end_salvage(self) -> None:
         """All that is left of the damaged file is on disk here."""
         self._put(lambda writer: repair.end_salvage(writer.database))

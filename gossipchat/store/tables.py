@@ -211,7 +211,7 @@ class LogTables:
             execute("INSERT INTO revealed VALUES (?, ?)", (n, self.next_n))
             execute("DELETE FROM future WHERE n = ?", (n,))
             entries.append(
-                self.columns(self.next_n, feed, id.author, row, asked.wall_ms)
+                self._columns(self.next_n, feed, id.author, row, asked.wall_ms)
             )
             revealed.append(line_of(row, self.next_n, id, asked.wall_ms))
             self.next_n += 1
@@ -293,7 +293,7 @@ class LogTables:
         row = replace(row, late=wall_ms - row.wall_ms > LATE_MS)
         token = row.token if id.author == self._owner else None
         self._insert(
-            "entries", [self.columns(new, feed, id.author, row, wall_ms, token)]
+            "entries", [self._columns(new, feed, id.author, row, wall_ms, token)]
         )
         self.written_bytes += ROW_BYTES
         return [line_of(row, new, id, wall_ms, run.feed != run.signed)]
@@ -305,7 +305,7 @@ class LogTables:
         for feed in (change.old, change.new):
             self._feeds.pop(feed, None)
 
-    def columns(
+    def _columns(
         self,
         n: int,
         feed: int,
@@ -362,7 +362,7 @@ class LogTables:
         for n, row in enumerate(stored.rows, self.next_n):
             if row.due_ms is None:
                 token = row.token if batch.own or author == self._owner else None
-                yield self.columns(n, feed, author, row, batch.arrived_ms, token)
+                yield self._columns(n, feed, author, row, batch.arrived_ms, token)
 
     def _count(self, stored: StoredRun, batch: Persist) -> None:
         """Count what a run of *batch* takes, for the whole and for its author."""

@@ -275,15 +275,6 @@ class Writer:
         self.tables.forget()
         return lost
 
-    def mend(self, rows: Sequence[repair.MismatchedRow], indexes: bool) -> None:
-        """Write damaged *rows* anew; if *indexes*, rebuild all indexes before that."""
-        if indexes:
-            repair.rebuild_indexes(self.database)
-            self._empty_word_index()
-            self.tables.forget()
-        for one in rows:
-            repair.replace_row(self.database, self.tables, one)
-
     def note_damage(self) -> None:
         """Something that is read does not fit together."""
         repair.note_damage(self.database)

@@ -43,7 +43,7 @@ def test_what_can_not_be_read_is_blamed_on_the_disk(tmp_path: Path) -> None:
                 kept.ask(meet_it)
     with closing(sqlite3.connect(path)) as database:
         marks = database.execute("SELECT what FROM marks").fetchall()
-    assert ("reindex",) not in marks, "to repair it at the next start would be in vain"
+    assert ("damaged",) not in marks, "to repair it at the next start would be in vain"
     told = str(StoreSetAside(Path("old.db"), is_unread=True))
     assert "dmesg" in told and "old.db" in told
     assert "dmesg" not in str(StoreSetAside(Path("old.db")))

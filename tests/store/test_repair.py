@@ -11,30 +11,24 @@ from pathlib import Path
 from queue import SimpleQueue
 
 import pytest
-from msgspec.structs import replace
 
-from gossipchat.chat.events import Line, Row
-from gossipchat.chat.incoming import read_row
-from gossipchat.chat.messages import PRIVATE
+from gossipchat.chat.events import Line
 from gossipchat.errors import StoreDamaged, StoreError
 from gossipchat.log.feed import Feed
 from gossipchat.log.run import Run
 from gossipchat.replication.events import EntriesLost
 from gossipchat.store import search as words
 from gossipchat.store.repair import CheckedRuns, DamagedRun, check_runs, salvage
-from gossipchat.types import EntryId, RoomName
+from gossipchat.types import EntryId
 from tests.store.builders import (
     BOB,
-    DUE,
     LOBBY,
     PATIENCE_S,
     Kept,
     batch,
-    dated_ahead,
     index_words,
     opened,
     pen,
-    reveal,
     said,
     stored,
 )
@@ -183,32 +177,10 @@ def test_any_difference_is_damage(tmp_path: Path, statement: str) -> None:
         assert [each.first for each in look(kept)] == [5]
 
 
-# --- What stands beside a run is made anew of it when it is damaged.
+# --- Damage beside the runs.
 
 
 BY_ORDER = "entries_by_order"
-
-
-def rows_of(run: Run) -> list[Row]:
-    """As chat reads it, without a key for what is private."""
-    return [
-        read_row(run.feed, seq, entry, None)
-        for seq, entry in enumerate(run.entries(), run.first)
-    ]
-
-
-def check(kept: Kept) -> CheckedRuns:
-    return kept.ask(lambda reader: check_runs(reader, 0, 100, rows_of))
-
-
-def mended(kept: Kept) -> int:
-    """How many rows had to be made anew."""
-    checked = check(kept)
-    assert checked.damaged == ()
-    answers: SimpleQueue[StoreError | None] = SimpleQueue()
-    kept.store.mend(checked.mismatched, answers.put, checked.bad_index)
-    assert answers.get(timeout=PATIENCE_S) is None
-    return len(checked.mismatched)
 
 
 def told(kept: Kept) -> tuple[list[Line], list[Line]]:
@@ -252,143 +224,12 @@ def unseen(path: Path, index: str) -> Iterator[None]:
         database.execute("INSERT INTO sqlite_schema VALUES (?, ?, ?, ?, ?)", row)
 
 
-@pytest.mark.parametrize(
-    "statement",
-    [
-        "UPDATE entries SET text = 'jello' WHERE n = 3",
-        "UPDATE entries SET text = CAST(x'ff41' AS TEXT) WHERE n = 3",
-        "UPDATE entries SET nick = 'eve', kind = 'emote' WHERE n = 3",
-        "UPDATE entries SET room = NULL, wall = 7, hlc = 5 WHERE n = 3",
-        "UPDATE entries SET seq = 7, feed = 9 WHERE n = 3",
-        "UPDATE entries SET target = NULL WHERE n = 5",
-        "DELETE FROM entries WHERE n = 3",
-    ],
-)
-def test_a_damaged_row_is_made_anew(tmp_path: Path, statement: str) -> None:
-    """Under its number; and until then nothing fails, whatever its bytes are."""
-    path = tmp_path / "chat.db"
-    before = some_talk(path)
-    damage(path, statement)
-    with opened(path) as kept:
-        assert told(kept) != before
-        assert mended(kept) == 1
-        assert [_signed(line) for line in told(kept)[0]] == [
-            _signed(line) for line in before[0]
-        ]
-        assert [line.id for line in told(kept)[1]] == [line.id for line in before[1]]
-        assert mended(kept) == 0
-
-
-def _signed(line: Line) -> Line:
-    """When it came is nobody's word but the row's."""
-    return replace(line, arrived_ms=0)
-
-
-def test_a_room_whose_name_is_damaged_gets_its_lines_back(tmp_path: Path) -> None:
-    path = tmp_path / "chat.db"
-    before = some_talk(path)
-    damage(path, "UPDATE rooms SET name = '#loccy'")
-    with opened(path) as kept:
-        assert mended(kept) == 5
-        assert told(kept) == before
-
-
-def test_a_row_that_its_indexes_know_otherwise_is_made_anew(tmp_path: Path) -> None:
-    """SQLite would refuse to change it; so the indexes are made anew, too."""
-    path = tmp_path / "chat.db"
-    before = some_talk(path)
-    with unseen(path, BY_ORDER):
-        damage(path, "UPDATE entries SET hlc = 77, text = 'jello' WHERE n = 3")
-    with opened(path) as kept:
-        assert mended(kept) == 1
-        assert told(kept) == before
-
-
-SILENT = ("runs_by_place", "entries_by_arrival", BY_ORDER, "tokens")
-"""Of these the row itself tells nothing."""
-
-
-@pytest.mark.parametrize(
-    ("index", "change", "back"),
-    [
-        ("runs_by_place", "runs SET last = 9", "runs SET last = 4"),
-        ("entries_by_arrival", "entries SET room = 2", "entries SET room = 1"),
-        (BY_ORDER, "entries SET hlc = hlc + 9", "entries SET hlc = hlc - 9"),
-        ("topics", "entries SET kind = 'say'", "entries SET kind = 'topic'"),
-        ("tokens", "entries SET token = NULL", "entries SET token = 't'"),
-        ("entries_by_target", "entries SET target = NULL", "entries SET target = x''"),
-        ("private_by_peer", "entries SET peer = NULL", "entries SET peer = x'07'"),
-    ],
-)
-def test_a_damaged_index_is_found_and_made_anew(
-    tmp_path: Path, index: str, change: str, back: str
-) -> None:
-    """Else a line would be missing from a page for ever: the row itself is right."""
-    path = tmp_path / "chat.db"
-    before = some_talk(path)
-    n = 1 if index == "runs_by_place" else 3
-    damage(path, f"UPDATE {change} WHERE n = {n}")
-    with unseen(path, index):
-        damage(path, f"UPDATE {back} WHERE n = {n}")
-    with opened(path) as kept:
-        looked = check(kept)
-        assert looked.bad_index
-        assert index not in SILENT or looked.mismatched == ()
-        mended(kept)
-        assert not check(kept).bad_index
-        if index in (BY_ORDER, "entries_by_arrival"):
-            assert told(kept) == before
-
-
-@pytest.mark.parametrize(
-    "damaged",
-    [
-        "INSERT INTO words (words, rowid, text) VALUES ('delete', 3, 'line 3')",
-        "DELETE FROM words_docsize WHERE id = 3",
-        "INSERT INTO words (words, rowid, text) VALUES ('delete', 4, 'line')",
-    ],
-    ids=["an entry", "its size", "a word"],
-)
-def test_words_that_the_index_has_lost_are_found_again(
-    tmp_path: Path, damaged: str
-) -> None:
-    """SQLite complains of nothing: the search would just not find them, for ever."""
+def test_a_text_that_is_no_text_any_more_hides_no_others(tmp_path: Path) -> None:
     path = tmp_path / "chat.db"
     some_talk(path)
+    damage(path, "UPDATE entries SET text = CAST(x'ff41' AS TEXT) WHERE n = 3")
     with opened(path) as kept:
-        index_words(kept)
-        assert not check(kept).bad_index
-    damage(path, damaged)
-    with opened(path) as kept:
-        assert check(kept).bad_index
-        mended(kept)
-        index_words(kept)
-        assert not check(kept).bad_index
-        assert search(kept) == [f"line {n}" for n in range(1, 5)]
-
-
-def test_what_waits_for_its_time_and_what_it_became_are_left_alone(
-    tmp_path: Path,
-) -> None:
-    run = pen().compose([said("now"), said("later"), said("later still")])
-    with opened(tmp_path / "chat.db") as kept:
-        kept.persist(dated_ahead(batch(run), [2, 3]))
-        assert mended(kept) == 0
-        reveal(kept, DUE)
-        assert mended(kept) == 0
-
-
-def test_a_private_text_outlives_the_key_that_it_was_read_with(tmp_path: Path) -> None:
-    """What was read once is not made unreadable again."""
-    path = tmp_path / "chat.db"
-    made = batch(pen().compose([said("?", kind=PRIVATE)]))
-    (stored,) = made.runs
-    row = replace(stored.rows[0], text="psst", nick="ann", room=RoomName("@ann"))
-    made = replace(made, runs=(replace(stored, rows=(row,)),))
-    with opened(path) as kept:
-        kept.persist(made)
-        assert mended(kept) == 0
-        assert kept.texts() == ["psst"]
+        assert kept.texts()[:4] == ["line 1", "line 2", "\ufffdA", "line 4"]
 
 
 def search(kept: Kept) -> list[str]:
@@ -415,18 +256,18 @@ def damage_words(path: Path) -> None:
     ],
     ids=["an index", "words"],
 )
-def test_what_quick_check_does_not_see_is_mended_at_the_next_start(
+def test_what_quick_check_does_not_see_is_moved_aside_at_the_next_start(
     tmp_path: Path, damage: Callable[[Path], None], ask: Callable[[Kept], list[str]]
 ) -> None:
-    """It is found when it is used; nothing is moved aside for it, nothing is lost."""
+    """It is found when it is used; nothing is lost."""
     path = tmp_path / "chat.db"
     some_talk(path)
     damage(path)
     with opened(path) as kept, pytest.raises(StoreDamaged, match="start this node"):
         ask(kept)
     with opened(path) as kept:
-        assert kept.opening.aside is None
-        mended(kept)
+        assert kept.opening.aside is not None
+        kept.put(*salvage(kept.opening.aside, 0, 1 << 20).runs)
         assert [text for text in ask(kept) if text.startswith("line")] == [
             f"line {n}" for n in range(1, 5)
         ]

@@ -74,10 +74,7 @@ def test_what_nobody_else_holds_is_read_from_the_damaged_database(lab: Lab) -> N
 
 
 def test_a_run_that_has_rotted_is_mended_while_the_node_runs(lab: Lab) -> None:
-    """
-    The file's pages fit together, but a bit of what was sealed has changed; and of what
-    is shown of something else.
-    """
+    """The file's pages fit together, but a bit of what was sealed has changed."""
     anna, ben = lab.cluster("anna", "ben")
     said = talk(anna, ben)
     ben.stop()
@@ -88,10 +85,6 @@ def test_a_run_that_has_rotted_is_mended_while_the_node_runs(lab: Lab) -> None:
     rotten = encoded[:-1] + bytes([encoded[-1] ^ 4])
     with database:
         database.execute("UPDATE runs SET encoded = ? WHERE n = ?", (rotten, n))
-        database.execute(
-            "UPDATE entries SET text = CAST(x'ff' AS TEXT) WHERE n ="
-            " (SELECT min(n) FROM entries WHERE kind = 'say')"
-        )
     database.close()
     ben.restart()
     before = arrived(ben)

@@ -26,7 +26,6 @@ from gossipchat.node.upkeep import (
     STEP_PAUSE,
     CheckFailed,
     ClockWarnings,
-    RowsMended,
     RunDamaged,
     SaidMuch,
     check_database,
@@ -68,7 +67,6 @@ class Disk:
         self.said_today = 0
         self.grown_bytes = 0
         self.trims = 0
-        self.mended: list[tuple[object, bool]] = []
 
     def ask(self, question: object, done: Callable[[Any], None]) -> None:
         done(self.answers.pop(0))
@@ -78,10 +76,6 @@ class Disk:
     ) -> None:
         self.trims += 1
         done(self.floors.pop(0) if self.floors else ())
-
-    def mend(self, rows: object, done: Callable[[Any], None], indexes: bool) -> None:
-        self.mended.append((rows, indexes))
-        done(None)
 
     def give_up(self, run: DamagedRun, done: Callable[[Any], None]) -> None:
         self.lost.append(run)
@@ -100,7 +94,7 @@ class UpkeepTests(SynchronousTestCase):
         disk = Disk(*answers)
         store: Any = disk
         fed, told = self.fed.append, self.told.append
-        check = check_database(self.clock, store, LAST_N, lambda run: (), fed, told)
+        check = check_database(self.clock, store, LAST_N, fed, told)
         trim = trim_database(
             self.clock, store, config or StoreConfig(), lambda: 0, fed, told
         )
@@ -125,15 +119,6 @@ class UpkeepTests(SynchronousTestCase):
         assert disk.lost == [DAMAGED]
         assert self.fed == [LOST]
         assert self.told == [RunDamaged(DAMAGED)]
-
-    def test_indexes_that_are_damaged_are_made_anew_once(self) -> None:
-        """All of them: what is found next was found before that was done."""
-        broken = CheckedRuns(9, (), (), bad_index=True)
-        disk = self.begin(broken, broken, CheckedRuns(None, ()))
-        self.clock.advance(STEP_PAUSE)
-        self.clock.advance(STEP_PAUSE)
-        assert disk.mended == [((), True)]
-        assert self.told == [RowsMended(0, indexes=True)]
 
     def test_a_store_that_cannot_be_read_is_told_once(self) -> None:
         self.begin(StoreError("the disk fails"))
