@@ -58,11 +58,12 @@ const [done] = arguments;
 const times = [];
 requestAnimationFrame(function step(time) {
   document.querySelector(".log").scrollTop -= 120;
-  if (times.push(time) < 300) requestAnimationFrame(step);
+  times.push(time);
+  if (time < times[0] + 5000) requestAnimationFrame(step);
   else done(times.slice(1).map((one, at) => one - times[at]));
 });
 """
-"""A notch of the wheel in each frame; how long the frames took."""
+"""A notch of the wheel in each frame, for 5 s; how long the frames took."""
 
 
 def page(lab: Lab, node: Node) -> Figures:
