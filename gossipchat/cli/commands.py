@@ -29,7 +29,14 @@ import click
 from msgspec import Struct
 
 from gossipchat import __version__
-from gossipchat.cli.completion import SHELLS, TakesNodeOptions, folders, places, script
+from gossipchat.cli.completion import (
+    SHELLS,
+    TakesNodeOptions,
+    folders,
+    nicks,
+    places,
+    script,
+)
 from gossipchat.cli.completion import members as members_known
 from gossipchat.cli.examples import EXAMPLES
 from gossipchat.cli.node import run_node
@@ -327,7 +334,7 @@ def mode(session: Session, room: str, modes: str, nick: str | None) -> None:
     session.show(answer, "\n".join(rules_rows(answer)))
 
 
-WHO = click.argument("who", metavar="NICK", callback=_proper)
+WHO = click.argument("who", metavar="NICK", callback=_proper, shell_complete=nicks)
 
 
 @asking(

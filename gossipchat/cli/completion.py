@@ -115,16 +115,17 @@ def _members(client: Client) -> Iterator[str]:
 
 
 def _nicks(client: Client) -> Iterator[str]:
-    return (f"@{user['nick']}" for user in client.stream("users"))
+    return (str(user["nick"]) for user in client.stream("users"))
 
 
 def _places(client: Client) -> Iterator[str]:
     # a # would begin a comment
     yield from (str(room["room"]).removeprefix("#") for room in client.stream("rooms"))
-    yield from _nicks(client)
+    yield from (f"@{nick}" for nick in _nicks(client))
 
 
 members = from_node(_members)
+nicks = from_node(_nicks)
 places = from_node(_places)
 
 

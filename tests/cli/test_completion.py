@@ -30,6 +30,7 @@ async def completed(monkeypatch: pytest.MonkeyPatch, *words: str) -> list[str]:
         (["say", "@al"], ["@alice"]),
         (["history", "--limit", "3", ""], ["@alice", "lobby", "ops"]),
         (["forget", "Carl"], ["'Carl'\"'\"'s laptop'"]),
+        (["kick", "ops", "al"], ["alice"]),
         (["forge"], ["forget"]),
         (["say", "--tok"], ["--token"]),
         (["node", "--see"], ["--seed"]),
