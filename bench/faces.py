@@ -91,6 +91,7 @@ def page(lab: Lab, node: Node) -> Figures:
             tab.click(".find")
             tab.type(".finder input", "line 777")
             search = timed(lambda: tab.find(".finder small"))
+        assert not (mistakes := tab.mistakes()), mistakes
         return {
             "says": tab.summary,
             "first_line": spread(firsts),

@@ -271,11 +271,15 @@ class Talk:
 
     def mute(self, place: str) -> list[str]:
         problem = f"could not mute {place}" if place else "what is muted is unknown"
-        return self._requests.ask("mute", problem, _muted, room=place or None)
+        return self._requests.ask("mute", problem, self._muted, room=place or None)
 
     def unmute(self, place: str) -> list[str]:
         problem = f"could not unmute {place}"
-        return self._requests.ask("unmute", problem, _muted, room=place)
+        return self._requests.ask("unmute", problem, self._muted, room=place)
+
+    def _muted(self, answer: Object) -> list[str]:
+        names = ", ".join(map(plain, answer["muted"]))
+        return [f"-- muted: {names or 'nobody, nothing'}"]
 
     def nick(self, nick: str) -> list[str]:
         def renamed(answer: Object) -> list[str]:
@@ -318,10 +322,6 @@ class Talk:
     def quit(self, _: str = "") -> list[str]:
         self.over = True
         return []
-
-
-def _muted(answer: Object) -> list[str]:
-    return [f"-- muted: {', '.join(map(plain, answer['muted'])) or 'nobody, nothing'}"]
 
 
 def new_token() -> str:

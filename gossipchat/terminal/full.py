@@ -125,6 +125,10 @@ class FullTalk(Talk):
             if one not in before
         ]
 
+    def _muted(self, answer: Object) -> list[str]:
+        self.open_rooms.load_anew()
+        return super()._muted(answer)
+
     def _got_further(self, receipt: Object) -> list[str]:
         return self.open_rooms.reached(receipt)
 

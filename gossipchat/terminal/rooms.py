@@ -516,6 +516,12 @@ class OpenRooms:
 
     # --- what was said before -----------------------------------------------------
 
+    def load_anew(self) -> None:
+        """Somebody was muted, or is no longer: all rooms look different."""
+        for room in self.all.values():
+            room.is_loaded = False
+        self._load(self.current)
+
     def _load(self, room: OpenRoom) -> None:
         """Fetch the newest page of *room*."""
         self._requests.drop(room.page)
@@ -595,18 +601,24 @@ class OpenRooms:
         **side: str | None,
     ) -> PendingRequest:
         """Get *limit* lines; *came* is told how many there were."""
-        count = 0
+        ids: list[str] = []
+        is_all_muted = True
 
         def item(line: Object) -> list[str]:
-            nonlocal count
-            count += 1
+            nonlocal is_all_muted
+            ids.append(line["id"])
             if line.get("muted", room.name) == room.name:
+                is_all_muted = False
                 room.newest = max(room.newest, line["n"])
                 self._insert(room, line)
             return []
 
         def end(_: Object) -> list[str]:
-            came(count)
+            if is_all_muted and len(ids) >= PAGE_LINES:
+                on = {"after": ids[-1]} if "after" in side else {"before": ids[0]}
+                room.page = self._fetch(room, limit, came, **on)
+            else:
+                came(len(ids))
             return []
 
         fields = {"room": room.name, "limit": limit, "shown": True, **side}

@@ -316,3 +316,12 @@ def test_the_number_of_a_room_leads_out_of_a_list() -> None:
     seat = Seat()
     seat.press("f1", "meta 1")
     assert seat.input == "#lobby>"
+
+
+def test_a_flood_that_is_muted_hides_nothing_of_what_was_before() -> None:
+    node = talked("before")
+    for _ in range(2 * PAGE_LINES):
+        node.hear("lobby", "mallory", "spam")
+    seat = Seat(node)
+    seat.type("/mute @mallory")
+    assert seat.said == ["<bob> before", "-- muted: @mallory"]

@@ -5,6 +5,8 @@ from functools import partial
 import pytest
 from selenium.webdriver.common.keys import Keys
 
+from gossipchat.wire.memberlist import OUR_VSN
+from tests.interop.stranger import Stranger
 from tests.processes.lab import Lab, Node
 from tests.processes.lab.browser import PAGE, all_see, browsers
 from tests.processes.lab.wires import OPEN, WiredLab
@@ -164,6 +166,40 @@ def test_a_long_past_is_scrolled_and_searched(lab: Lab) -> None:
         page.type(".finder input", "\n")
         page.wait(lambda: page.find("li.found"), "it is shown in its place")
         assert "line 123" in page.find("li.found")[0]
+
+
+def test_a_muted_flood_hides_nothing_and_a_dropped_file_is_answered(lab: Lab) -> None:
+    """The flood is longer than all that the page holds."""
+    anna = lab.start("anna", *PAGE, *lab.settings("[chat]\nsay_burst = 1000"))
+    anna.say("before")
+    with anna.socket() as client:
+        for _ in range(450):
+            client.ask("say", room="lobby", text="spam", nick="mallory")
+    anna.say("after")
+    with browsers(anna) as (page,):
+        page.wait(lambda: "spam" in page.rows, "the flood")
+        page.say("/mute @mallory")
+        page.wait(lambda: page.rows == ["before", "after"], "it is gone")
+        page.driver.execute_script("""
+            const dataTransfer = new DataTransfer();
+            dataTransfer.items.add(new File(["x"], "notes.txt"));
+            dispatchEvent(new DragEvent("drop", { dataTransfer }));
+        """)
+        page.wait(lambda: "Files can't be sent" in page.find(".problem")[0], "why not")
+
+
+def test_a_hundred_members_are_drawn_and_filtered(lab: Lab) -> None:
+    """Each has its dot; the table has a dozen, and those that are looked for."""
+    anna = lab.start("anna", *PAGE)
+    with browsers(anna) as (page,), Stranger() as others:
+        others.swap(
+            anna.address, *(others.member(f"db{n}", OUR_VSN) for n in range(99))
+        )
+        page.wait(lambda: len(page.find("svg .dot")) == 100, "all are drawn")
+        assert len(page.find(".cluster tr")) <= 12
+        page.type(".cluster input", "DB42")
+        page.wait(lambda: page.find(".cluster tr bdi") == ["db42"], "one fits")
+        assert not page.mistakes()
 
 
 def test_the_keyboard_alone_corrects_reacts_and_takes_back(lab: Lab) -> None:

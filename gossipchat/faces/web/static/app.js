@@ -22,6 +22,8 @@ import { clock, nameOf, plain } from "./words.js";
 
 const LOBBY = "#lobby";
 const DRAW_MS = 16;
+const NEWS_MS = 120;
+/** What the node tells is drawn no more often than that: typing comes first. */
 
 class App {
   chat = new Chat();
@@ -70,9 +72,15 @@ class App {
     const n = lines[0]?.n ?? 0;
     if (n < chat.newest) return location.reload(); // the node has another database
     chat.newest ??= n;
-    this.history.fetch(chat.room(this.room), "all");
+    const { socket } = connection;
+    await this.history.fetch(chat.room(this.room), "all");
+    this.drawNow(); // what was said is there before hundreds of members are
+    if (socket !== connection.socket) return;
     const follow = (what, fields, then) =>
-      connection.follow(what, fields, (one) => this.draw(then(one)));
+      connection.follow(what, fields, (one) => {
+        then(one);
+        this.drawNews();
+      });
     follow("tail", { follow: true, since: chat.newest }, (line) => this.said(line));
     follow("members", { follow: true }, (member) => this.memberChanged(member));
     follow("users", { follow: true }, (user) => chat.userChanged(user));
@@ -198,8 +206,10 @@ class App {
   async mute(room, isMuted = true) {
     const answer = await this.ask(isMuted ? "mute" : "unmute", { room });
     if (answer) this.chat.muted = new Set(answer.muted);
-    if (answer && room)
-      for (const one of this.chat.rooms.values()) this.history.refresh(one);
+    if (answer && room && isPrivate(room)) {
+      for (const one of this.chat.rooms.values()) one.clear();
+      this.history.fetch(this.chat.room(this.room), "all");
+    }
     this.draw();
   }
 
@@ -268,13 +278,23 @@ class App {
 
   /** Draw what has changed, together with what changes in the same moment. */
   draw() {
-    this.drawing ??= setTimeout(() => {
-      this.drawing = null;
-      render(html`<${Page} app=${this} />`, document.body);
-      if (!this.history.isPast) return;
-      this.history.isPast = false;
-      this.draw();
-    }, DRAW_MS);
+    this.drawing ??= setTimeout(() => this.drawNow(), DRAW_MS);
+  }
+
+  drawNews() {
+    const pause = Math.max(DRAW_MS, this.drawnAt + NEWS_MS - performance.now());
+    this.drawingNews ??= setTimeout(() => this.drawNow(), pause);
+  }
+
+  drawNow() {
+    clearTimeout(this.drawing);
+    clearTimeout(this.drawingNews);
+    this.drawing = this.drawingNews = null;
+    render(html`<${Page} app=${this} />`, document.body);
+    this.drawnAt = performance.now();
+    if (!this.history.isPast) return;
+    this.history.isPast = false;
+    this.drawNews();
   }
 }
 

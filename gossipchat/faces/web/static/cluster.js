@@ -63,7 +63,7 @@ class Picture extends Pure {
       isMe: place === me,
       hasIt: has.has(place.member.name),
       isPale: receipt && health(place.member) === "well" && !has.has(place.member.name),
-      name: (isNamed || place === me) && nameOf(place.member.name),
+      name: isNamed || place === me || place.isApart ? nameOf(place.member.name) : "",
     });
     const tear = ({ y, time, length }) => html`
       <path class="tear" d=${`M13 ${y + 6}${TEAR}`} />
@@ -105,9 +105,10 @@ function dot({ member, x, y, cos, sin, dot: size }, { isMe, hasIt, isPale, name 
   const circle = html`<circle class="dot" cx=${x} cy=${y} r=${radius} />`;
   const away = size + (isMe ? 11 : 6);
   const anchor = Math.abs(cos) < 0.1 ? "middle" : cos > 0 ? "start" : "end";
+  // at the very top and bottom names stand further out, or they would touch
   const label = html`<text
     x=${x + away * cos}
-    y=${y + (away + 3) * sin + 4}
+    y=${y + (away + 3) * sin + 5 * sin ** 31 + 4}
     text-anchor=${anchor}
   >${name.length > 14 ? `${name.slice(0, 13)}…` : name}</text>`;
   return html`<g class=${`${how} ${isPale ? "pale" : ""}`}>

@@ -3,6 +3,8 @@
  * scrolls, and is read again when lines in it have changed.
  */
 
+import { isPrivate } from "./state.js";
+
 const PAGE_LINES = 80;
 const REFRESH_MS = 500;
 /** Pause between two readings of a room in which lines are being changed. */
@@ -33,7 +35,11 @@ export class History {
       older: { before: lines[0]?.id },
       newer: { after: lines.at(-1)?.id },
     };
-    const page = await this.page(room, { limit: PAGE_LINES, ...from });
+    let page = await this.page(room, { limit: PAGE_LINES, ...from });
+    while (page?.length >= PAGE_LINES && !page.some(room.shows)) {
+      const on = side === "newer" ? { after: page.at(-1).id } : { before: page[0].id };
+      page = await this.page(room, { limit: PAGE_LINES, ...on }); // all of it is muted
+    }
     if (room.fetching !== fetching) return; // the user has leapt elsewhere meanwhile
     room.fetching = null;
     if (page) room.addPage(page, side, page.length < PAGE_LINES);
@@ -50,7 +56,8 @@ export class History {
     room.isRefreshing = true;
     while (room.isStale) {
       room.isStale = false;
-      const limit = Math.min(1000, room.lines.length) || 1;
+      const hasMuted = [...this.app.chat.muted].some(isPrivate); // between those held
+      const limit = hasMuted ? 1000 : Math.min(1000, room.lines.length) || 1;
       const before = room.atEnd ? null : room.lines.at(-1)?.id;
       const page = await this.page(room, { limit, before });
       if (page) room.replace(page);
@@ -80,8 +87,7 @@ export class History {
 
   toEnd(room) {
     if (!room.atEnd) {
-      Object.assign(room, { lines: [], asked: false, atEnd: true, atStart: false });
-      room.fetching = null;
+      room.clear();
       this.fetch(room, "all");
     }
     this.isLeaping = true;

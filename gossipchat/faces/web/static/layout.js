@@ -48,29 +48,29 @@ export function layout(cluster) {
   const near = [...well, ...slow, ...ended].sort(order);
   const isNamed = cluster.members.size <= FEW;
   const radius = near.length < 5 ? 58 : isNamed ? 88 : 132;
-  const middle = radius + 42;
+  const middle = radius + 46;
   const dots = [];
   const tears = [];
   const stand = (members, places) =>
     members.forEach((member, i) => dots.push({ member, ...places[i] }));
   stand(near, ring(near.length, middle, radius));
-  let height = middle + radius + (isNamed ? 30 : 20);
+  let height = middle + radius + (isNamed ? 35 : 20);
   for (const { time, members } of cluster.groups) {
     const { length } = members;
     tears.push({ y: height, time, length });
     if (length < 5) {
       const x = (i) => CENTRE + (i - (length - 1) / 2) * 80;
-      const place = { y: height + 46, cos: 0, sin: 1, dot: 8 };
+      const place = { y: height + 46, cos: 0, sin: 1, dot: 8, isApart: true };
       stand(
         members,
         members.map((_, i) => ({ x: x(i), ...place })),
       );
-      height += 84;
+      height += 88;
     } else {
-      const size = isNamed ? 40 : Math.min(110, 20 + 7 * Math.sqrt(length));
-      const top = height + (isNamed ? 60 : 44);
+      const size = isNamed ? Math.min(88, Math.max(40, 6 * length)) : Math.min(110, 20 + 7 * Math.sqrt(length));
+      const top = height + (isNamed ? 64 : 44);
       stand(members, ring(length, top + size, size));
-      height = top + 2 * size + 28;
+      height = top + 2 * size + 33;
     }
   }
   return { dots, tears, height, middle, radius, isNamed };

@@ -11,6 +11,9 @@ import { mentions } from "./words.js";
 const MOST_LINES = 400;
 /** Of a room, held at once: more comes on one side, and goes on the other. */
 
+const FOLLOWED_LINES = 140;
+/** The same while the user is at its end: each line held makes each drawing slower. */
+
 const MOST_ROOMS = 10000;
 const MOST_RECEIPTS = 200;
 
@@ -68,6 +71,15 @@ class Room {
     this.name = name;
   }
 
+  /** What muted people say is not held; who looks into a muted room sees all of it. */
+  shows = ({ muted }) => !muted || muted === this.name;
+
+  /** Hold nothing: it is fetched anew. */
+  clear() {
+    const empty = { lines: [], asked: false, fetching: null, place: null };
+    Object.assign(this, empty, { atEnd: true, atStart: false });
+  }
+
   /** Put in a line that has just come, if it belongs to what is held. */
   add(line) {
     const { lines } = this;
@@ -77,11 +89,12 @@ class Room {
       !this.asked ||
       (at === lines.length && !this.atEnd) ||
       (at === 0 && lines.length > 0 && !this.atStart);
-    if (isOutside) return;
+    if (isOutside || !this.shows(line)) return;
     if (this.place && lines.length >= 2 * MOST_LINES)
       this.atEnd = false; // what is being read stays; the rest is fetched again
     else this.lines = [...lines.slice(0, at), line, ...lines.slice(at)];
-    if (!this.place && lines.length >= 1.5 * MOST_LINES) this.shorten("atStart");
+    if (!this.place && lines.length >= 1.25 * FOLLOWED_LINES)
+      this.shorten("atStart", FOLLOWED_LINES);
   }
 
   /**
@@ -91,15 +104,16 @@ class Room {
   addPage(page, side, isLast) {
     const ids = new Set(page.map(({ id }) => id));
     const others = this.lines.filter(({ id }) => !ids.has(id));
-    this.lines = [...page, ...others].sort((a, b) => (isBefore(a, b) ? -1 : 1));
+    this.lines = [...page.filter(this.shows), ...others];
+    this.lines.sort((a, b) => (isBefore(a, b) ? -1 : 1));
     this[side === "newer" ? "atEnd" : "atStart"] = isLast;
     this.shorten(side === "newer" ? "atStart" : "atEnd");
   }
 
   /** Let go of lines at one end. */
-  shorten(end) {
-    if (this.lines.length <= MOST_LINES) return;
-    const [from, to] = end === "atStart" ? [-MOST_LINES, undefined] : [0, MOST_LINES];
+  shorten(end, most = MOST_LINES) {
+    if (this.lines.length <= most) return;
+    const [from, to] = end === "atStart" ? [-most, undefined] : [0, most];
     this.lines = this.lines.slice(from, to);
     this[end] = false;
   }
@@ -361,7 +375,7 @@ export class Chat {
     for (const line of lines) {
       const time = Date.parse(line.time);
       while (events[0]?.time < time) tell(events.shift());
-      if (line.muted && line.muted !== room.name) continue;
+      if (!room.shows(line)) continue;
       const isAfter = line.n > room.newAfter && !line.late && !this.isMine(line);
       put({ kind: "line", key: line.key ?? line.id, line }, time, !isNew && isAfter);
       isNew ||= isAfter;
