@@ -15,7 +15,7 @@ import pytest
 from gossipchat.faces.irc.connection import COMMANDS
 from tests.processes.lab import Lab, Node
 from tests.processes.lab.browser import PAGE, browsers
-from tests.processes.talk.test_full_screen import Tmux
+from tests.processes.lab.screen import Tmux
 
 pytestmark = pytest.mark.processes
 
