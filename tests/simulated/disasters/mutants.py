@@ -329,7 +329,7 @@ MUTANTS = {
     "waits for no question": Mutant(Species(chat=WaitsForNoQuestion), caught=18),
     "uses an epoch again": Mutant(Species(author=UsesOneEpoch)),
     "tells nobody of the past": Mutant(Species(replication=sending(not_the_past))),
-    "compares no digests": Mutant(Species(replication=ComparesNoDigests), caught=19),
+    "compares no digests": Mutant(Species(replication=ComparesNoDigests), caught=24),
     "passes on nothing": Mutant(
         Species(replication=sending(no_runs_of_others)), caught=1
     ),
