@@ -42,12 +42,17 @@ def same_entries(world: World) -> bool:
 
 
 def wrong_verdicts(world: World, since: float) -> list[Broken]:
-    """Who was called dead after *since* and lives (promise 2)."""
-    living = {node.name for node in world.living}
+    """
+    Who was called dead after *since* and lives there (promise 2).
+
+    A copy that has ended is dead at its address. Only the few who knew the name there
+    can notice that, when it is its turn to be probed: ten seconds later, perhaps.
+    """
+    living = {(node.name, node.address) for node in world.living}
     return [
         Broken(2, f"{who} calls {happening.member.name} dead, which lives", at)
         for at, who, happening in _told(world, MemberChanged)
-        if at > since and happening.member.name in living
+        if at > since and (happening.member.name, happening.member.address) in living
         if happening.member.status is Status.DEAD
     ]
 
