@@ -145,7 +145,9 @@ def started(programs: Path, program: str, *words: str) -> Iterator[tuple[int, Pa
     """The process and the folder of a node."""
     with tempfile.TemporaryDirectory() as folder, Path(folder, "log").open("w") as log:
         command = (str(programs.absolute() / program), *words, "--data", folder)
-        with subprocess.Popen(command, stdout=log, cwd=folder) as process:
+        with subprocess.Popen(
+            command, stdout=log, cwd=folder, start_new_session=True
+        ) as process:
             try:
                 yield process.pid, Path(folder)
             finally:

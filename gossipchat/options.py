@@ -30,6 +30,7 @@ from gossipchat.node.settings import TABLES, EventHandler, NodeSettings
 from gossipchat.types import log_level, split_host_port
 
 if TYPE_CHECKING:
+    from gossipchat.faces.irc.server import IrcFace
     from gossipchat.node.api import IChatNode
 
 SETTING_OF = {"seed": "seeds", "event-handler": "event_handlers"}
@@ -46,9 +47,7 @@ def makeService(options: Options) -> IService:
         from twisted.internet import reactor
 
         from gossipchat.faces.irc.config import irc_settings
-        from gossipchat.faces.irc.server import IrcFace
         from gossipchat.faces.socket.server import SocketFace
-        from gossipchat.faces.web.server import WebFace
         from gossipchat.node.process import steady_clock, use_clock
         from gossipchat.node.service import NodeService
 
@@ -66,10 +65,14 @@ def makeService(options: Options) -> IService:
     irc_faces: list[IrcFace] = []
 
     def irc_face(node: IChatNode) -> IService:
+        from gossipchat.faces.irc.server import IrcFace
+
         irc_faces.append(IrcFace(node, settings.irc, irc, settings.data, reactor))
         return irc_faces[0]
 
     def web_face(node: IChatNode) -> IService:
+        from gossipchat.faces.web.server import WebFace
+
         take_over = irc_faces[0].take_over if irc_faces else None
         return WebFace(node, settings.web, settings.data, reactor, irc=take_over)
 

@@ -21,10 +21,9 @@ from __future__ import annotations
 
 from collections.abc import Hashable
 from functools import partial
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from gossipchat.chat import events as chat
-from gossipchat.chat.machine import Chat
 from gossipchat.effects import (
     Count,
     DocumentsReceived,
@@ -70,6 +69,9 @@ from gossipchat.wire.datagrams import (
 )
 from gossipchat.wire.frames import Claims, Heal, MembershipFrame
 from gossipchat.wire.memberlist import encode
+
+if TYPE_CHECKING:
+    from gossipchat.chat.machine import Chat
 
 Event = membership.Event | replication.Event | chat.Event
 Effect = membership.Effect | replication.Effect | chat.Effect

@@ -19,6 +19,8 @@ from typing import Any
 from gossipchat.errors import Refused, UsageError
 
 LAZY = {
+    "calendar": (),
+    "ctypes": ("WinError",),
     "email.utils": ("parseaddr",),
     "html": ("escape",),
     "http.cookiejar": (),
@@ -29,7 +31,7 @@ LAZY = {
     "twisted.python.modules": ("getModule",),
 }
 """Modules that are imported when they are first used, and those of their functions that
-somebody imports by name. Each row saves a quarter of a MB or more."""
+somebody imports by name."""
 
 
 def run_node(words: Sequence[str]) -> None:

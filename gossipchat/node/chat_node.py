@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import count
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, execute
@@ -86,7 +86,6 @@ from gossipchat.peer import Peer
 from gossipchat.replication.events import Hole, PageWanted
 from gossipchat.store.reader import Conversation, Reader
 from gossipchat.store.search import search
-from gossipchat.store.store import Store
 from gossipchat.types import (
     AuthorKey,
     EntryId,
@@ -99,6 +98,9 @@ from gossipchat.types import (
     private_name,
     room_name,
 )
+
+if TYPE_CHECKING:
+    from gossipchat.store.store import Store
 
 Result = TypeVar("Result")
 

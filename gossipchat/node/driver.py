@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Callable, Hashable
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -40,9 +40,11 @@ from gossipchat.node.keys import KeyKeeper
 from gossipchat.node.member_file import MemberFile
 from gossipchat.peer import Effect, Event, Peer
 from gossipchat.replication import events as replication
-from gossipchat.store.store import Store
 from gossipchat.types import Durations, EntryId
 from gossipchat.wire.memberlist import Message
+
+if TYPE_CHECKING:
+    from gossipchat.store.store import Store
 
 log = Logger()
 
@@ -151,7 +153,7 @@ class Driver:
         self._peer = peer
         self._transport = transport
         self._memory = store
-        self._store = cast(Store, store)  # only what chat wants needs all of it
+        self._store = cast("Store", store)  # only what chat wants needs all of it
         self._keys = keys
 
     # --- events in ----------------------------------------------------------

@@ -27,7 +27,6 @@ from twisted.python.failure import Failure
 
 from gossipchat import __version__
 from gossipchat.chat.events import Line
-from gossipchat.chat.machine import Chat
 from gossipchat.chat.messages import AuthorIntroduction
 from gossipchat.chat.private import PrivateCipher
 from gossipchat.effects import LeaveAsked, Started
@@ -74,7 +73,6 @@ from gossipchat.peer import Peer
 from gossipchat.replication.machine import Replication
 from gossipchat.store.opening import StoredState
 from gossipchat.store.repair import salvage
-from gossipchat.store.store import Store
 from gossipchat.types import Address, AuthorKey, NodeName, split_host_port
 from gossipchat.wire.keyring import KeyRing
 from gossipchat.wire.memberlist import PushPull
@@ -159,6 +157,8 @@ class RunningMember:
             stored = memory.open()
             self._closers.append(memory.close)
         else:
+            from gossipchat.store.store import Store  # others are spared its memory
+
             memory = self.store = Store(settings.data / DATABASE, self._store_failed)
             stored = self.store.open(own=identity.key)
             self._closers.append(lambda: self._in_thread(self.store.close))
@@ -432,6 +432,8 @@ def make_peer(
     if settings.no_chat:
         links = Replication(identity.key, config, chance, {}, has_log=False)
         return Peer(membership, links, None)
+    from gossipchat.chat.machine import Chat  # others are spared its memory
+
     # fresh random bits at each start: an id that was used can't come again,
     # whatever became of the disk meanwhile
     author = Author(identity.signing, secrets.randbits(64))

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from msgspec import Struct
 from twisted.internet.defer import Deferred
@@ -30,8 +30,10 @@ from gossipchat.store.repair import (
     Salvage,
     check_runs,
 )
-from gossipchat.store.store import Store
 from gossipchat.types import AuthorKey, EntryId, NodeName
+
+if TYPE_CHECKING:
+    from gossipchat.store.store import Store
 
 Outcome = TypeVar("Outcome")
 

@@ -100,12 +100,12 @@ def _query_of(words: str) -> str:
     return " ".join(f'"{part}"' for part in quoted)
 
 
-_UNSPACED = re.compile(
+_UNSPACED = (
     "([\u0e00-\u109f\u1100-\u11ff\u1780-\u17ff\u3005-\u3007\u3040-\u31ff"
     "\u3400-\u9fff\uac00-\ud7ff\uf900-\ufaff\uff66-\uffdf\U00020000-\U0003ffff])"
 )
 """Thai, Lao, Tibetan, Burmese, Khmer, Chinese, Japanese; and Korean, whose words have
-their particles at their end."""
+their particles at their end. Compiled when it is first used: that takes 4 ms."""
 
 _POINTS = re.compile("[\u0591-\u05bd\u05bf-\u05c7\u064b-\u065f\u0670]")
 """Vowels of Hebrew and Arabic, which are nearly always left out."""
@@ -118,7 +118,7 @@ def words_apart(text: str) -> str:
     """
     if text.isascii():
         return text
-    return _UNSPACED.sub(r" \1 ", _POINTS.sub("", text))
+    return re.sub(_UNSPACED, r" \1 ", _POINTS.sub("", text))
 
 
 def _unindexed(database: sqlite3.Connection, query: str) -> list[int]:
