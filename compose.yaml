@@ -20,7 +20,6 @@ services:
   key:
     build: .
     user: root
-    network_mode: none
     volumes: ["anna:/nodes/anna", "bert:/nodes/bert", "clara:/nodes/clara"]
     entrypoint: [sh, -ec]
     command:
