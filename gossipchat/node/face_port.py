@@ -60,7 +60,7 @@ def _listen(
     port: IListeningPort | Failure = outcome[0]
     if not isinstance(port, Failure):
         return port
-    port.trap(CannotListenError)
+    port.trap(CannotListenError, OverflowError)  # the second: a port above 65535
     why = getattr(port.value, "socketError", port.value)
     raise Refused(f"{what}: {getattr(why, 'strerror', None) or why}")
 

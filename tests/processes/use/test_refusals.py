@@ -75,6 +75,11 @@ def test_beyond_loopback_with_a_key(lab: Lab) -> None:
     node.wait_until_up()
 
 
+def test_a_face_on_a_port_that_can_not_be(lab: Lab) -> None:
+    options = ("--listen", f"{lab.host}:0", "--web", "tcp:99999")
+    assert_refused(start_badly(lab, *options), "--web", "65535")
+
+
 def test_discovery_without_a_key(lab: Lab) -> None:
     """Anybody on the LAN would be taken in."""
     options = ("--listen", f"{lab.host}:0", "--discover", "yes")
