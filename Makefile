@@ -86,6 +86,7 @@ bench-full: .venv/benched
 	$(BENCH)/broadcast.py --sizes 16,32,128
 	$(BENCH)/hot_path.py
 	$(BENCH)/turns.py
+	$(BENCH)/start.py
 	$(BENCH)/irc.py
 	$(REAL)/idle.py --real $(SERF) --with kinship --apart
 	$(REAL)/scale.py --real --members 4,8,16,32 --settle 40 $(SERF) --with kinship

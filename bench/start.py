@@ -4,8 +4,7 @@ idle, and which import takes how much of both.
 
     bench/start.py [--runs 7] [--beside OTHER/.venv/bin] [--together 32]
 
-Processor time hardly depends on what else the machine does; the seconds until all of
-``--together`` list all do.
+The seconds until all of ``--together`` list all count only on a quiet machine.
 """
 
 import argparse
