@@ -306,7 +306,7 @@ class PrivateRooms:
         return None
 
     def _open_welcomes(self, room: KnownRoom, name: RoomName) -> None:
-        """Only who has made an invitation is listened to about it."""
+        """Only those that an invitation names are read."""
         for record, told in list(room.welcomes.items()):
             seat = room.members.seats.get(told.by)
             if seat is None:
@@ -314,6 +314,8 @@ class PrivateRooms:
             del room.welcomes[record]
             author, hlc = record.id.author, seat.invitation.hlc
             if (seat.node, seat.invitation.author) != (self._me, author):
+                continue
+            if sha256(told.envelope.box).digest() not in seat.invitation.welcomes:
                 continue
             welcome = decoded(self._note_in(room, author, told.envelope), RoomWelcome)
             if welcome is None or len(room.rules) > MAX_WELCOMES:

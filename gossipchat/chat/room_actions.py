@@ -10,6 +10,8 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from hashlib import sha256
+from itertools import islice
 from typing import NamedTuple, TypeVar
 
 from msgspec import msgpack
@@ -400,7 +402,7 @@ class RoomActions:
                 return [*self._ranks(room, seat, asked.text), asked]
             case "leave":
                 own = self._seats(room, me, room.members.members)
-                return [self._signed(self._end(room, one, "leave", one)) for one in own]
+                return [body for one in own for body in self._leave(room, one)]
         return [asked]
 
     def _change(self, room: KnownRoom, by: Seat, act: Act, to: bytes) -> RoomChange:
@@ -423,12 +425,16 @@ class RoomActions:
             room.id, readers, self._note(nick, guest, asked.room)
         )
         change = self._change(room, by, "invite", guest.author)
-        invitation = self._signed(replace(change, note=note))
-        bodies = [invitation]
-        for welcome in self._welcomes(room, asked, more == WITH_HISTORY):
-            _, sealed = self._cipher.seal(
-                room.id, [guest.author], msgpack.encode(welcome)
+        welcomes = [
+            self._cipher.seal(room.id, [guest.author], msgpack.encode(welcome))[1]
+            for welcome in islice(
+                self._welcomes(room, asked, more == WITH_HISTORY), MAX_KEPT
             )
+        ]
+        hashes = tuple(sha256(sealed.box).digest() for sealed in welcomes)
+        invitation = self._signed(replace(change, note=note, welcomes=hashes))
+        bodies = [invitation]
+        for sealed in welcomes:
             told = RoomKey(room.id, change_id(invitation[1]), sealed)
             bodies.append((ROOM_WELCOME, msgpack.encode(told)))
         return [*bodies, replace(asked, text=as_word(named(nick, guest)))]
@@ -467,11 +473,29 @@ class RoomActions:
             raise Refused(f"{room.name}: nobody can remove its founder")
         if not all(map(by.may_remove, seats)):
             raise Refused(f"{room.name}: only its founder can remove {member.nick}")
+        node = member.id.author
+        if node != self._me and member.id.account == folded(
+            self._directory.owner(node)
+        ):
+            # who runs a node would read on as any account that it has invited itself
+            seats += [
+                one
+                for one in room.members.members
+                if one.node == one.invitation.author == node
+                and one not in seats
+                and by.may_remove(one)
+            ]
         # the line goes first, so that who is removed reads why
         line = replace(asked, text=f"{member.who} {why}".rstrip())
         lines = [line] if len(room.members.nodes) <= MAX_MEMBERS else []
         ends = [self._signed(self._end(room, by, "remove", seat)) for seat in seats]
         return [*lines, *ends]
+
+    def _leave(self, room: KnownRoom, seat: Seat) -> Iterator[Body]:
+        """What the member has changed goes along, so that ``closings`` has it all."""
+        leave = self._end(room, seat, "leave", seat)
+        yield from ((ROOM_CHANGE, room.records[id].body) for id in leave.kept)
+        yield self._signed(replace(leave, kept=()))
 
     def _ranks(self, room: KnownRoom, by: Seat, text: str) -> Iterator[Body]:
         for mode in read_changes(text):
@@ -491,7 +515,7 @@ class RoomActions:
 
     def closings(self, name: RoomName) -> Iterator[Body]:
         """
-        Operators remove who has left, keeping all that either has seen. Leaving can't
+        Operators remove who has left, keeping all that they have seen. Leaving can't
         draw that line itself, or who leaves could undo what they did; and without one
         they could go on to speak and to invite.
         """
@@ -513,9 +537,8 @@ class RoomActions:
         feeds = dict.fromkeys(one.id.feed for one in reversed(room.keys_of(seat)))
         spans = [span for feed in feeds for span in self._held(feed)]
         for leave in seat.leaves[:1]:
-            kept += leave.kept
-            spans += leave.spans
-        kept = list(dict.fromkeys(kept))[:MAX_KEPT]
+            spans += [span for span in leave.spans if span.tip]
+        del kept[MAX_KEPT:]
         left, fitting = MAX_NAMED_BYTES - len(msgpack.encode(kept)), []
         for span in dict.fromkeys(spans):
             left -= len(msgpack.encode(span))

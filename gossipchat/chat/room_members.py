@@ -71,6 +71,8 @@ class RoomChange(Struct, frozen=True, omit_defaults=True):
     """Where something ends: that member's changes which go on to count."""
     spans: tuple[HeldSpan, ...] = ()
     """The same of their lines."""
+    welcomes: tuple[Bytes32, ...] = ()
+    """``invite``: the SHA-256 of the box of each, so that none can be added later."""
 
 
 def change_body(author: Author, change: RoomChange) -> bytes:

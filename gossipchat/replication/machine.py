@@ -154,6 +154,11 @@ class Replication:
         """Authors with too many branches: what they say is not passed on here."""
         return self.state.holdings.branches.full()
 
+    @property
+    def has_compared(self) -> bool:
+        """Whether any neighbour has told what it has, so that ``holes`` are known."""
+        return any(near.has_log and near.told_all for near in self.state.neighbours)
+
     def holds(self, entry: EntryId) -> bool:
         """Whether *entry* is on disk, or on its way there."""
         return self.state.holdings.holds(entry)

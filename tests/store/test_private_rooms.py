@@ -27,7 +27,14 @@ from gossipchat.chat.machine import Chat
 from gossipchat.chat.messages import AuthorIntroduction, sealed_text
 from gossipchat.chat.private_rooms import PrivateRooms
 from gossipchat.chat.room_keys import RoomCipher, RoomKey
-from gossipchat.chat.room_members import Act, RoomChange, chain_of, change_body
+from gossipchat.chat.room_members import (
+    Act,
+    HeldSpan,
+    RoomChange,
+    chain_of,
+    change_body,
+    change_id,
+)
 from gossipchat.chat.rules import Rules
 from gossipchat.errors import Refused
 from gossipchat.log.entry import Entry
@@ -496,6 +503,55 @@ def test_who_has_left_undoes_nothing_and_does_nothing_more() -> None:
     cat.get([bob.forge(*bob.sealed("and more"), bob.change("invite", eve.key))])
     sync(ann, cat)
     assert (cat.members(), cat.texts()) == ("ann cat dan", ["goodbye"])
+
+
+def test_who_leaves_can_reserve_nothing_for_later() -> None:
+    ann, bob, _, _, eve = family()
+    kept_back = bob.change("invite", eve.key)
+    leave = RoomChange(
+        ann.view().id,
+        bob.key,
+        "leave",
+        1,
+        bob.seat,
+        bob.seat,
+        kept=(change_id(kept_back[1]),),
+        spans=(HeldSpan(bob.author.feed.epoch, 1, 999, b""),),
+    )
+    ann.get([bob.forge(("room-change", change_body(bob.author, leave)))])
+    ann.get([bob.forge(*bob.sealed("and more"), kept_back)])
+    assert (ann.members(), ann.texts()) == ("ann cat", [])
+
+
+def test_leaving_undoes_nothing_though_it_is_heard_of_first() -> None:
+    ann, bob, *_ = family()
+    bob.do("invite", "dan")
+    bob.do("say", "goodbye")
+    bob.do("leave")
+    ann.get(reversed(bob.runs()))
+    assert (ann.members(), ann.texts()) == ("ann cat dan", ["goodbye"])
+
+
+def test_who_is_removed_does_not_stay_as_another_account_of_their_node() -> None:
+    ann, bob, *_ = family()
+    bob.do("invite", "granny@bob")
+    sync(ann, bob)
+    assert ann.members() == "ann bob cat granny"
+    ann.do("kick", "bob")
+    assert ann.members() == "ann cat"
+
+
+def test_nothing_can_be_added_to_an_invitation_later() -> None:
+    ann, bob, *_ = family()
+    cipher, room = (
+        RoomCipher(ann.key, ann.author.exchange_key(), os.urandom),
+        ann.view().id,
+    )
+    _, sealed = cipher.seal(room, [bob.key], msgpack.encode({"rules": "+m"}))
+    bob.get(
+        [ann.forge(("room-welcome", msgpack.encode(RoomKey(room, bob.seat, sealed))))]
+    )
+    assert not bob.chat.moderation.rules(ROOM).has("m")
 
 
 def test_who_comes_back_is_invited_anew_and_lacks_what_was_between() -> None:
