@@ -132,7 +132,7 @@ class FakeLines(FakeSelf):
         """See ``IChatNode``: private rooms are tested with real nodes."""
         return fail(Refused("this node has no key for private rooms"))
 
-    def private_rooms(self, account: str) -> list[str]:
+    def private_rooms(self, account: str | None) -> list[str]:
         """See ``IChatNode``."""
         return []
 

@@ -148,6 +148,8 @@ class Receipt(Struct, frozen=True):
     """Members that are counted: those that did not leave, 64 and the author at most."""
     members: int
     """All that did not leave."""
+    room: RoomName | None = None
+    """The private room whose members alone are counted."""
 
 
 class UserChanged(Struct, frozen=True):
@@ -171,8 +173,6 @@ class ReceiptChanged(Struct, frozen=True):
 
     id: EntryId
     receipt: Receipt
-    room: RoomName | None = None
-    """The private room whose lines it is about; None: all other lines."""
 
 
 # --- what the store keeps -----------------------------------------------------

@@ -14,6 +14,7 @@ from hashlib import sha256
 from typing import NamedTuple
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from gossipchat.chat.events import (
     Effect,
@@ -245,9 +246,12 @@ class Receipts:
     def _changed(self, tally: Tally) -> list[Effect]:
         if not self.is_watched:
             return []
-        among = self._nodes(tally.room)
-        receipt = self.reporters.receipt(tally.id.author, tally.have, among)
-        return [Notify(ReceiptChanged(tally.id, receipt, tally.room))]
+        return [Notify(ReceiptChanged(tally.id, self._receipt(tally)))]
+
+    def _receipt(self, of: Tally | ReceiptQuestion) -> Receipt:
+        among = self._nodes(of.room)
+        receipt = self.reporters.receipt(of.id.author, of.have, among)
+        return receipt if among is None else replace(receipt, room=of.room)
 
     # --- on demand: all that are counted are asked, three times --------------------
 
@@ -295,9 +299,7 @@ class Receipts:
 
     def _answer(self, ask: Hashable, question: ReceiptQuestion) -> ReceiptTold:
         del self.questions[ask]
-        among = self._nodes(question.room)
-        receipt = self.reporters.receipt(question.id.author, question.have, among)
-        return ReceiptTold(ask, receipt)
+        return ReceiptTold(ask, self._receipt(question))
 
 
 # --- Whose word counts: the members that tell an author how far they have its feed.

@@ -61,6 +61,7 @@ from gossipchat.node.api import (
     Member,
     QueryReply,
     ReadMark,
+    Receipt,
     ReceiptChanged,
     Refused,
     Room,
@@ -434,16 +435,17 @@ class ClientRequests:
 
     def do_receipt(self, target: Entry) -> Answer:
         """Who has the line *target* on disk."""
-        return self._node.receipt(target).addCallback(receipt_object)
+        return self._node.receipt(target).addCallback(self._receipt)
+
+    def _receipt(self, receipt: Receipt) -> Object:
+        room = receipt.room if self._may_read(receipt.room) else "&"
+        return receipt_object(receipt) | ({"room": room} if room else {})
 
     def do_receipts(self) -> ItemStream:
         """How far what is said at this node gets, as it gets there."""
 
         def told(changed: ReceiptChanged) -> Object:
-            item = {"id": str(changed.id), **receipt_object(changed.receipt)}
-            if changed.room is not None:
-                item["room"] = changed.room if self._may_read(changed.room) else "&"
-            return item
+            return {"id": str(changed.id), **self._receipt(changed.receipt)}
 
         return Listing(
             _nothing,

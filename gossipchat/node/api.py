@@ -460,8 +460,8 @@ class IChatNode(IMembership):
         and ``invite`` (``bert``, or with the older keys ``bert history``).
         """
 
-    def private_rooms(account: str) -> list[str]:
-        """The names of those that *account* may read."""
+    def private_rooms(account: str | None) -> list[str]:
+        """The names of those that *account* may read; None: all of this node."""
 
     def private_room(room: str, account: str) -> PrivateRoom | None:
         """*room* as *account* sees it; None: they may not read it."""

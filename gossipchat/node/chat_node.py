@@ -477,6 +477,9 @@ PAGE_STALLED = 0.7
 PAGE_INTERVAL = 0.05
 """Seconds from one look at the page to the next."""
 
+TOLD_WITHIN = 2.0
+"""Seconds in which a new neighbour tells what it has."""
+
 CATCH_UP_TIMEOUT = 30.0
 CATCH_UP_STALLED = 6.0
 """Seconds that a removal waits for the log of who is removed: in all, and while nothing
@@ -725,10 +728,12 @@ class ChatNode(MemberNode):
             lambda id: str(self._peer.chat.room_actions.founded(id))
         )
 
-    def private_rooms(self, account: str) -> list[str]:
+    def private_rooms(self, account: str | None) -> list[str]:
         """See ``IChatNode``."""
         names = sorted(self._peer.chat.private_rooms.named)
-        return [name for name in names if self.may_read(name, account)]
+        return [
+            name for name in names if account is None or self.may_read(name, account)
+        ]
 
     def private_room(self, room: str, account: str) -> PrivateRoom | None:
         """See ``IChatNode``."""
@@ -751,7 +756,7 @@ class ChatNode(MemberNode):
     async def _change_members(self, asked: SayAsked) -> EntryId:
         if asked.kind == "invite":
             asked = replace(asked, topic=await self.topic(asked.room))
-        else:
+        elif asked.kind != "mode" or "-" in asked.text:
             nodes = self._peer.chat.room_actions.nodes(any_room_name(asked.room))
             await self._catch_up(nodes or frozenset())
         return await self._say_once(asked)
@@ -762,6 +767,17 @@ class ChatNode(MemberNode):
         name counts no more.
         """
         replication = self._peer.replication
+        limit = self._reactor.seconds() + CATCH_UP_STALLED
+        while authors - {self.key}:  # just after a start or a cut, nobody has told us
+            linked = replication.last_linked
+            told = (
+                self._up_since + CATCH_UP_STALLED
+                if linked is None
+                else linked + TOLD_WITHIN
+            )
+            if self._reactor.seconds() >= min(told, limit):
+                break
+            await deferLater(self._reactor, PAGE_INTERVAL)
         holes = [hole for hole in replication.holes() if hole.feed.author in authors]
         ends = {hole.feed: hole.last for hole in holes}
         began = changed = now = self._reactor.seconds()

@@ -155,9 +155,9 @@ class Replication:
         return self.state.holdings.branches.full()
 
     @property
-    def has_compared(self) -> bool:
-        """Whether any neighbour has told what it has, so that ``holes`` are known."""
-        return any(near.has_log and near.told_all for near in self.state.neighbours)
+    def last_linked(self) -> float | None:
+        """When the newest link was made over which logs travel; None: there is none."""
+        return max((near.since for near in self.state.neighbours), default=None)
 
     def holds(self, entry: EntryId) -> bool:
         """Whether *entry* is on disk, or on its way there."""

@@ -20,12 +20,13 @@ from gossipchat.faces.socket.readable import chat_line, plain, rules_rows
 from gossipchat.terminal.view import (
     MembersView,
     PendingRequests,
+    PrivateRoomsView,
     ReceiptsView,
     RoomView,
     ShownRooms,
     UsersView,
 )
-from gossipchat.types import room_name
+from gossipchat.types import any_room_name
 
 LOBBY = "#lobby"
 
@@ -86,6 +87,7 @@ class Talk:
         self._requests = requests = PendingRequests(send)
         self._receipts = ReceiptsView()
         self._members = MembersView(me)
+        self._private = PrivateRoomsView()
         self._users = UsersView(author, nick)
         self._view = self._new_view()
 
@@ -99,6 +101,10 @@ class Talk:
         self._log_in()
         requests.follow("users", changed, follow=True)
         requests.follow("receipts", self._got_further)
+        requests.follow("private_rooms", self._readers_changed, follow=True)
+
+    def _readers_changed(self, room: Object) -> list[str]:
+        return self._private.changed(room)
 
     def _new_view(self) -> ShownRooms:
         return RoomView(self._requests)
@@ -236,12 +242,44 @@ class Talk:
 
     def join(self, room: str) -> list[str]:
         try:
-            name = room_name(room)
+            name = any_room_name(room)
         except UsageError as mistake:
             return [f"-- {plain(str(mistake))}"]
-        self._requests.ask("join", "others can't see that you are there", room=name)
+        if name[0] == "#":
+            self._requests.ask("join", "others can't see that you are there", room=name)
         self._view.open(name)
-        return [f"-- now in {plain(name)}"]
+        readers = self._enter_private(name) if name[0] == "&" else []
+        return [f"-- now in {plain(name)}", *readers]
+
+    def _enter_private(self, name: str) -> list[str]:
+        """Take the invitation, if there is one; tell who can read the room."""
+        if self._private.known.get(name, {}).get("state") != "invited":
+            return self._private.rows(name)
+
+        def joined(room: Object) -> list[str]:
+            return [*self._readers_changed(room), *self._private.rows(name)]
+
+        problem = f"could not join {name}"
+        return self._requests.ask("room", problem, joined, room=name, join=True)
+
+    def private(self, name: str) -> list[str]:
+        problem = "there is no new room"
+        return self._requests.ask(
+            "room", problem, self._founded, room=name, private=True
+        )
+
+    def again(self, nicks: str) -> list[str]:
+        fields = {"room": self._view.room, "again": nicks.split()}
+        return self._requests.ask(
+            "room", "there is no new room", self._founded, **fields
+        )
+
+    def _founded(self, room: Object) -> list[str]:
+        self._readers_changed(room)
+        return [*self.join(room["room"]), "-- /invite NICK lets somebody in"]
+
+    def resign(self, room: str) -> list[str]:
+        return self._requests.ask("room", "nothing has changed", room=room, leave=True)
 
     def rooms(self, _: str) -> list[str]:
         def listed(room: Object) -> list[str]:
@@ -265,6 +303,8 @@ class Talk:
         if room[0] not in "#&":
             nick = room.removeprefix("@")
             return self._users.about(nick) or [f"-- {plain(nick)} is not here now"]
+        if room[0] == "&":
+            return self._private.rows(room)
         here = self._users.names(room)
         listed = f"-- in {plain(room)}: {', '.join(here)}"
         return [*([listed] if here else []), *self._members.by_status()]
@@ -305,9 +345,19 @@ class Talk:
         room, problem = self._view.room, f"{who} stays"
         return self._requests.ask("kick", problem, room=room, who=who, text=why)
 
-    def invite(self, who: str) -> list[str]:
+    def invite(self, words: str) -> list[str]:
+        who, *more = words.split()
+        if more not in ([], ["history"]):
+            return ["-- /invite takes one NICK, and perhaps the word history"]
         problem = f"{who} is not invited"
-        return self._requests.ask("invite_to", problem, room=self._view.room, who=who)
+        return self._requests.ask(
+            "invite_to",
+            problem,
+            None,
+            room=self._view.room,
+            who=who,
+            **dict.fromkeys(more, True),
+        )
 
     # --- the rest -----------------------------------------------------------
 
@@ -357,7 +407,16 @@ COMMANDS = {
         Talk.mode, "the rules of the room, or change them: +m, +o NICK", takes="[MODES]"
     ),
     "/kick": SlashCommand(Talk.kick, "put somebody out of the room", "NICK [WHY]"),
-    "/invite": SlashCommand(Talk.invite, "let somebody into the room", "NICK"),
+    "/invite": SlashCommand(
+        Talk.invite, "let somebody in, and read a private room's past", "NICK [history]"
+    ),
+    "/private": SlashCommand(
+        Talk.private, "new private room: its members alone read it", "NAME"
+    ),
+    "/resign": SlashCommand(Talk.resign, "be its member no more, or decline", "&ROOM"),
+    "/again": SlashCommand(
+        Talk.again, "leave it for a new one with these members", "NICK..."
+    ),
     "/mute": SlashCommand(
         Talk.mute, "see nothing more of a room or user", takes="[ROOM|@NICK]"
     ),

@@ -129,6 +129,11 @@ class FullTalk(Talk):
         self.open_rooms.load_anew()
         return super()._muted(answer)
 
+    def _readers_changed(self, room: Object) -> list[str]:
+        self._known.setdefault(room["room"], {"topic": ""})
+        self.open_rooms.readers_changed(room)
+        return super()._readers_changed(room)
+
     def _got_further(self, receipt: Object) -> list[str]:
         return self.open_rooms.reached(receipt)
 
@@ -208,7 +213,10 @@ class FullTalk(Talk):
     # --- going from room to room --------------------------------------------------
 
     def join(self, room: str) -> list[str]:
-        return self.go(room if room[:1] in "#@" else f"#{room}")
+        told = self.go(room if room[:1] in "#&@" else f"#{room}")
+        if told or room[0] != "&":
+            return told
+        return self._enter_private(self.open_rooms.room)
 
     def go(self, place: str) -> list[str]:
         """To a room or user, by name or number; without one, choose."""
@@ -297,7 +305,7 @@ class FullTalk(Talk):
             return []
         if word[0] == "/" and not begin:
             names: Iterable[str] = self.commands
-        elif word[0] == "#":
+        elif word[0] in "#&":
             names = dict.fromkeys([*self.open_rooms.all, *self._known])
         elif word[0] == "@":
             names = (f"@{name}" for name in self._nicks())
@@ -310,7 +318,7 @@ class FullTalk(Talk):
         return [
             (text[:begin] + name + after + text[at:], begin + len(name + after))
             for name in names
-            if name.casefold().startswith((word, f"#{word}", f"@{word}"))
+            if name.casefold().startswith((word, f"#{word}", f"&{word}", f"@{word}"))
         ]
 
     # --- lists --------------------------------------------------------------------

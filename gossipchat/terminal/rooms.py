@@ -110,6 +110,8 @@ class OpenRoom(Struct, eq=False):
     """By which the user goes there, as long as it is open."""
     entries: list[RoomEntry] = field(default_factory=list)
     topic: str = ""
+    readers: int = 0
+    """How many can read it, if it is a private room of the user."""
     unread: int = 0
     calls: int = 0
     """Those of the unread that are private or name the user."""
@@ -198,6 +200,7 @@ class OpenRooms:
         self._requests = requests
         self._new_topics = 0
         """How many have come since the node last said which ones count."""
+        self._readers: dict[str, int] = {}
         self._left: set[str] = set()
         """Rooms that the user has closed."""
         self._before: list[str] = []
@@ -245,10 +248,21 @@ class OpenRooms:
         self._left.discard(name)
         taken = {room.number for room in self.all.values()}
         number = next(n for n in range(1, len(taken) + 2) if n not in taken)
-        room = OpenRoom(name, number)
+        room = OpenRoom(name, number, readers=self._readers.get(name, 0))
         self.all[name] = room
         self.all = dict(sorted(self.all.items(), key=lambda item: item[1].number))
         return room
+
+    def readers_changed(self, told: Object) -> None:
+        """The node has *told* of a private room; it opens unless many are open."""
+        name, readers = told["room"], len(told["members"])
+        self._readers[name] = readers
+        if name in self.all:
+            self.all[name].readers = readers
+        elif readers and len(self.all) < WITH_KEYS and name not in self._left:
+            self._added(name)
+        if told["state"] == "invited":
+            self._ask_for_topics()
 
     def numbered(self, number: int) -> OpenRoom | None:
         """The room with that number."""
@@ -325,6 +339,10 @@ class OpenRooms:
         if not name or line.get("muted", name) != name:
             return []
         room = self.all.get(name)
+        if line["kind"] == "void":
+            if room is not None and (shown := room.find(key_of(line))):
+                room.remove(shown)
+            return []
         if room is None:
             if "muted" in line or not self._opens_itself(line):
                 return []
@@ -482,6 +500,9 @@ class OpenRooms:
         text = receipt_text(receipt)
         has_all = len(receipt["have"]) >= receipt["of"]
         for place, entry in list(self._unconfirmed.items()):
+            room = entry.line["room"]
+            if receipt.get("room") != (room if room[0] == "&" else None):
+                continue  # other nodes were counted
             if place[0] == int(epoch) and place[1] <= int(seq):
                 entry.reached, entry.drawn = "✓" if has_all else text, None
                 if has_all:

@@ -14,6 +14,7 @@ from datetime import date
 
 from gossipchat.faces.socket.client import Object
 from gossipchat.faces.socket.readable import (
+    LOCK,
     chat_line,
     clock,
     plain,
@@ -184,7 +185,7 @@ def rule(word: str, columns: int) -> Row:
 
 def top_bar(room: OpenRoom) -> Row:
     """The room and its topic."""
-    name = plain(room.name)
+    name = plain(room.name) + (f" {LOCK} {room.readers}" if room.readers else "")
     return [("bar here", f" {name} "), ("bar", f" {plain(room.topic)}")]
 
 

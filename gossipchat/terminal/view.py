@@ -21,6 +21,9 @@ from gossipchat.faces.socket.readable import (
     clock,
     last_words,
     plain,
+    private_room_rows,
+    reader_name,
+    undone_rows,
 )
 from gossipchat.types import written_out
 
@@ -347,6 +350,51 @@ class MembersView:
         gone = "can't be reached" if member.get("how") == "silent" else "is gone"
         news = {DEAD: gone, LEFT: "has left"}.get(status, here)
         return [f"{clock(member['time'])} -- {written_out(name)} {news}"]
+
+
+class PrivateRoomsView:
+    """Who can read the user's private rooms. It is told whenever that changes."""
+
+    def __init__(self) -> None:
+        self.known: dict[str, Object] = {}
+
+    def rows(self, name: str) -> list[str]:
+        """Who can read the room *name*."""
+        if name not in self.known:
+            return [f"-- you have no room {plain(name)}; /private NAME makes one"]
+        rows = private_room_rows(self.known[name], _commands(name))
+        return [f" {row}" if row[0] == " " else f"-- {row}" for row in rows]
+
+    def changed(self, room: Object) -> list[str]:
+        """The node has told of *room*."""
+        name, commands = plain(room["room"]), _commands(room["room"])
+        was, self.known[room["room"]] = self.known.get(room["room"]), room
+        if not room["members"]:
+            return self.rows(room["room"]) if was and was["members"] else []
+        if not (was and was["members"]):
+            host = reader_name(room["invited_by"])
+            ways = f"{commands['join']}, or {commands['leave']}"
+            invitation = f"-- {host} invites you to a private room: {ways}"
+            return [invitation] if room["state"] == "invited" else []
+        old, new = (
+            {one["who"].rpartition("=")[2]: reader_name(one) for one in each["members"]}
+            for each in (was, room)
+        )
+        known = undone_rows(was, commands)
+        return [
+            *(f"-- {new[id]} can read {name} now" for id in new if id not in old),
+            *(f"-- {old[id]} can read {name} no more" for id in old if id not in new),
+            *(
+                f"-- in {name}, {row}"
+                for row in undone_rows(room, commands)
+                if row not in known
+            ),
+        ]
+
+
+def _commands(room: str) -> dict[str, str]:
+    ways = {"join": f"/join {plain(room)}", "leave": f"/resign {plain(room)}"}
+    return {**ways, "invite": "/invite", "kick": "/kick"}
 
 
 class ReceiptsView:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Coroutine, Mapping
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
 
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
@@ -35,6 +35,8 @@ MAX_UNREAD_BYTES = 1_048_576
 
 LINES_AT_ONCE = 20
 """Handled before others get their turn."""
+
+Said = TypeVar("Said")
 
 MAX_SPEAKING = 20
 """Messages of one client on their way to the disk: the node takes 500 times that."""
@@ -468,7 +470,7 @@ def _is_batch(replies: list[Reply]) -> bool:
     return first.params[0][1:] == last.params[0][1:]
 
 
-async def patiently(network: Network, say: Callable[[], Deferred[EntryId]]) -> EntryId:
+async def patiently(network: Network, say: Callable[[], Deferred[Said]]) -> Said:
     """What *say* brings; it is called again for as long as it is too fast."""
     while True:
         try:

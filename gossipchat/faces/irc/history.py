@@ -102,7 +102,7 @@ def _bound(text: str) -> EntryId | int | None:
 
 async def place_called(call: Call, target: str) -> str | Conversation | None:
     """Where that is: a room that the user is in, or a conversation that they had."""
-    if target.startswith("#"):
+    if target.startswith(("#", "&")):
         room = room_called(target)
         return room if room in call.user.rooms else None
     return await conversation(call.network, call.user, target)

@@ -132,6 +132,9 @@ def speech_of(network: Network, line: Line, target: str) -> Speech | None:
         case "redact" | "hide":
             why = [text] if text else []
             return _single(Reply(source, "REDACT", [target, reference, *why], tags))
+        case "void":
+            gone = [target, str(line.id), "it does not count"]
+            return _single(Reply(network.server, "REDACT", gone))
         case "kick":
             nick, _, why_out = addressed(line.text)
             params = [target, nick, why_out or line.nick]

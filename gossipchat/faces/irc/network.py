@@ -20,6 +20,7 @@ from twisted.internet.threads import deferToThreadPool
 from gossipchat.faces.irc.config import IrcSettings
 from gossipchat.faces.irc.lines import SPOKEN, Speech, heading, iso_time, speech_of
 from gossipchat.faces.irc.message import Reply
+from gossipchat.faces.irc.private_rooms import PrivateChannels
 from gossipchat.node.api import (
     AuthorKey,
     EntryId,
@@ -28,6 +29,7 @@ from gossipchat.node.api import (
     Line,
     Member,
     NodeName,
+    PrivateRoom,
     Status,
     User,
     UserId,
@@ -81,6 +83,11 @@ class IrcUser:
         self.clients: list[IrcClient] = []
         self.rooms: dict[str, None] = {}
         """Those that they have joined by IRC."""
+        self.told: dict[str, PrivateRoom] = {}
+        """The private ones among these, as their clients were told last."""
+        self.invited: set[str] = set()
+        self.quit: set[UserId] = set()
+        """Of private rooms: invitations, and QUITs of members, that they were told."""
         self.modes: set[str] = set()
         self.since_ms = now_ms
         self.active = network.now()
@@ -95,6 +102,12 @@ class IrcUser:
         node = self.network.node
         nick, account = self.session.nick, self.session.account
         return User(node.key, account, nick, NodeName(node.name), (), None, True)
+
+    @property
+    def is_proven(self) -> bool:
+        """Whether no stranger could log in as this user: private rooms need that."""
+        is_guest = self.id.account.startswith("~")
+        return not is_guest or all(client.wire.trusted for client in self.clients)
 
     def set_mode(self, letter: str, on: bool) -> None:
         """Other nodes hear of those that concern them."""
@@ -140,6 +153,7 @@ class Network:
         self.most_users = 0
         self.past: deque[User] = deque(maxlen=MAX_PAST)
         """Who has left, for WHOWAS."""
+        self.private = PrivateChannels(self)
         self.replay: Replay
         self.read_markers: ReadMarkers
         self.monitors: dict[str, dict[IrcClient, None]] = {}
@@ -174,6 +188,7 @@ class Network:
             self.node.watch_members(self._member_changed),
             self.node.watch_users(self._changed),
             self.node.watch_lines(self._said),
+            self.node.watch_private_rooms(self.private.changed),
         ]
         self.read_markers.start()
 
@@ -253,6 +268,9 @@ class Network:
 
     def in_room(self, room: str) -> list[User]:
         """Who is in *room*."""
+        if room.startswith("&"):
+            listener = next(iter(self._listeners.get(room, ())), None)
+            return self.private.readers(room, listener) if listener else []
         ids = self.members.get(room, ())
         return [self.users[id] for id in ids if id in self.users]
 
@@ -372,6 +390,7 @@ class Network:
         """*user* has come, changed, or is gone."""
         id = user_id(user)
         old = self.users.get(id)
+        self.private.user_changed(old, user)
         if not user.here:
             if old is not None:
                 self._gone(old, user)
@@ -471,7 +490,7 @@ class Network:
         age_ms = self.wall_ms() - line.wall_ms
         if is_in or place in self._early or line.late or abs(age_ms) > MAX_NEWS_MS:
             return
-        if not self.node.rules(room).has("n"):
+        if room.startswith("&") or not self.node.rules(room).has("n"):
             return  # there, one may speak from outside
         listeners = list(self._listeners.get(room, ()))
         self._early[place] = set(listeners)
@@ -567,6 +586,9 @@ class Network:
                 return
             if line.room.startswith("@"):
                 self._tell_privately(line, sent)
+            elif line.kind in ("kick", "invite") and line.room.startswith("&"):
+                kick = line if line.kind == "kick" else None
+                self.later(0, partial(self.private.tell, line.room, kick))
             elif line.kind == "kick":
                 self._kicked(line, sent)
             elif line.kind == "invite":
@@ -588,6 +610,8 @@ class Network:
         for change in read_changes(line.text):
             if self.node.rules(room).is_overruled(change, line.id):
                 continue
+            if change.mode == "o" and room.startswith("&"):
+                continue  # that is told when the members have changed
             if change.mode not in "ov":
                 changes.append(change)
                 continue

@@ -91,7 +91,7 @@ async def markread(call: Call) -> None:
         call.add(markers.reply(user, place, shown))
         return
     user.tell(markers.reply(user, place, shown), CAPABILITY)
-    if place.startswith("#"):
+    if place.startswith("#") or place in user.rooms:
         read = await network.node.span(place, None, wall_ms + 1, 1, False, ("say",))
         for line in read:
             network.node.read_marks.read(user.id.account, place, line.n)

@@ -355,6 +355,8 @@ async def _welcome_if_ready(call: Call) -> None:
         await show_room(call, room)
         await network.replay.push(call, room, missed[room])
     await network.replay.push_private(call, missed[PRIVATE])
+    for view in network.private.invitations(user):
+        network.private.invite(user, view)
 
 
 def _may_enter(client: IrcClient) -> bool:
@@ -393,8 +395,12 @@ def _account(client: IrcClient) -> str:
     if client.wire.trusted and holder is not None and holder.author == network.node.key:
         return holder.account
     if client.wire.trusted and nick == folded(network.node.nick):
-        return nick
-    name = base = f"~{client.login.lstrip('~')}/{nick}"
+        return network.node.account
+    # who only knows the password must not become a user of this machine, who may have
+    # private rooms
+    name = base = (
+        f"~{client.login.lstrip('~')}/{nick}{'' if client.wire.trusted else '!'}"
+    )
     number = 1
     taken = {
         user.account
@@ -429,13 +435,13 @@ def supported(network: Network) -> list[str]:
         f"NETWORK={network.settings.network.replace(' ', '-')}",
         *(
             "CASEMAPPING=ascii",
-            "CHANTYPES=#",
+            "CHANTYPES=#&",
             "PREFIX=(ov)@+",
             f"CHANMODES={CHANMODES}",
         ),
         *("EXCEPTS=e", "INVEX=I", "MAXLIST=beI:100", "MODES=20"),
         *(f"NICKLEN={NICK_CHARACTERS}", "CHANNELLEN=64", "TOPICLEN=390", "KICKLEN=390"),
-        *("AWAYLEN=200", "NAMELEN=150", "USERLEN=20", "HOSTLEN=64", "CHANLIMIT=#:128"),
+        *("AWAYLEN=200", "NAMELEN=150", "USERLEN=20", "HOSTLEN=64", "CHANLIMIT=#&:128"),
         "TARGMAX=PRIVMSG:4,NOTICE:4,TAGMSG:4,JOIN:,PART:,KICK:,NAMES:,WHOIS:1",
         *("ELIST=MNU", "WHOX", "MONITOR=100", "UTF8ONLY", "BOT=B", "SAFELIST"),
         *("CHATHISTORY=100", "draft/CHATHISTORY=100", "MSGREFTYPES=msgid,timestamp"),

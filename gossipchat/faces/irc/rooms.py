@@ -8,6 +8,7 @@ put into words that the node takes, and what it refuses becomes a numeric.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 
 from gossipchat.errors import GossipChatError, NotAdmitted, UsageError
 from gossipchat.faces.irc.client import Call, Command, patiently
@@ -16,10 +17,10 @@ from gossipchat.faces.irc.network import IrcUser, Network
 from gossipchat.node.api import (
     Room,
     User,
+    any_room_name,
     asked_changes,
     folded,
     matches,
-    room_name,
     user_id,
 )
 
@@ -43,13 +44,16 @@ DOORS = {"k": "key", "i": "invitations", "s": "secrecy"}
 def room_called(text: str) -> str | None:
     """The room that a client means by *text*; None: that is none."""
     try:
-        return room_name(text) if text.startswith("#") else None
+        return any_room_name(text) if text.startswith(("#", "&")) else None
     except UsageError:
         return None
 
 
-def exists(network: Network, room: str) -> bool:
+def exists(call: Call, room: str) -> bool:
     """Whether anybody is in *room*, or has ever set a rule there."""
+    network = call.network
+    if room.startswith("&"):  # for its members alone
+        return room in call.user.rooms or bool(network.private.view(call.user, room))
     return room in network.members or network.node.rules(room).created_ms is not None
 
 
@@ -81,7 +85,10 @@ async def _join(call: Call, name: str, key: str | None) -> None:
         return
     if room in user.rooms:
         return
-    if not exists(network, room):
+    if room.startswith("&"):
+        if not await _may_enter_private(call, room) or call.client.is_gone:
+            return
+    elif not exists(call, room):
         await _found(call, room)
         if call.client.is_gone:
             return
@@ -103,6 +110,25 @@ async def _join(call: Call, name: str, key: str | None) -> None:
     for one in calls:
         await show_room(one, room)
         await network.replay.push(one, room, missed[one])
+    if room.startswith("&"):
+        network.private.entered(user, room)
+
+
+async def _may_enter_private(call: Call, room: str) -> bool:
+    """Take the invitation to *room*, or make it if this node has none of that name."""
+    network, nick = call.network, call.user.session.nick
+    node, view = network.node, network.private.view(call.user, room)
+    try:
+        if not call.user.is_proven:
+            raise UsageError("Private rooms need an account: connect with one")
+        if view is not None and view.state == "invited":
+            await patiently(network, lambda: node.say(room, "", "join", nick, None))
+        elif view is None and room not in node.private_rooms(None):
+            await patiently(network, lambda: node.make_private_room(room, nick))
+    except GossipChatError as refusal:
+        call.reply("473", room, str(refusal))
+        return False
+    return True
 
 
 async def _found(call: Call, room: str) -> None:
@@ -132,7 +158,7 @@ def part(call: Call) -> None:
     reason = call.params[1] if len(call.params) > 1 else None
     for name in call.params[0].split(","):
         room = room_called(name)
-        if room is None or not exists(call.network, room):
+        if room is None or not exists(call, room):
             call.reply("403", name[:64], "No such channel")
         elif room not in call.user.rooms:
             call.reply("442", room, "You're not on that channel")
@@ -145,6 +171,7 @@ def _part(call: Call, room: str, reason: str | None) -> None:
     params = [room, reason] if reason else [room]
     user.tell(Reply(call.network.source(user.shown), "PART", params))
     call.network.leave(user, room)
+    user.told.pop(room, None)
     user.session.part(room, reason[:150] if reason else None)
 
 
@@ -198,9 +225,9 @@ def _names(call: Call, room: str) -> Iterator[str]:
 
 async def topic(call: Call) -> None:
     """TOPIC #ROOM asks for it, TOPIC #ROOM :TEXT sets it."""
-    network, name = call.network, call.params[0]
+    name = call.params[0]
     room = room_called(name)
-    if room is None or not exists(network, room):
+    if room is None or not exists(call, room):
         call.reply("403", name[:64], "No such channel")
     elif room not in call.user.rooms:
         call.reply("442", room, "You're not on that channel")
@@ -215,7 +242,10 @@ async def tell_topic(call: Call, room: str, *, is_asked: bool) -> None:
     lines = await call.network.node.span(room, None, None, 1, False, ["topic"])
     if lines and not call.network.is_topic(lines[0]) and not is_asked:
         return  # a newer one was told meanwhile
-    if lines and lines[0].text:
+    brought = await call.network.node.topic(room) if room.startswith("&") else ""
+    if brought and brought not in [line.text for line in lines]:
+        call.reply("332", room, brought)  # by an invitation
+    elif lines and lines[0].text:
         (line,) = lines
         source, _ = call.network.speaker(line.id.author, line.nick)
         call.reply("332", room, line.text)
@@ -232,7 +262,10 @@ async def list_(call: Call) -> None:
     for number, room in enumerate(await network.node.rooms(), 1):
         if number % 200 == 0:
             await network.turn()
-        if not is_hidden(network, room.name, call.user) and _is_asked(room, asked):
+        if room.name.startswith("&"):
+            if exists(call, room.name) and _is_asked(room, asked):
+                call.reply("322", room.name, str(room.users), room.topic)
+        elif not is_hidden(network, room.name, call.user) and _is_asked(room, asked):
             users = str(len(network.members.get(room.name, ())))
             call.reply("322", room.name, users, room.topic)
     call.reply("323", "End of /LIST")
@@ -259,11 +292,11 @@ def _is_asked(room: Room, asked: list[str]) -> bool:
 async def mode(call: Call) -> None:
     """MODE #ROOM or MODE NICK, alone or with changes."""
     name = call.params[0]
-    if not name.startswith("#"):
+    if not name.startswith(("#", "&")):
         _own_mode(call, name)
         return
     room = room_called(name)
-    if room is None or not exists(call.network, room):
+    if room is None or not exists(call, room):
         call.reply("403", name[:64], "No such channel")
         return
     if len(call.params) == 1:
@@ -345,6 +378,8 @@ def _is_fit(letter: str, value: str) -> bool:
 
 def _is_member(call: Call, room: str, nick: str) -> bool:
     """Whether *nick* is in *room*; the client is told if not."""
+    if room.startswith("&"):
+        return True  # members need not be here; the node knows them
     user = call.network.called(nick)
     if user is None:
         call.reply("401", nick, "No such nick")
@@ -359,7 +394,10 @@ async def say_rule(call: Call, room: str, text: str, kind: str) -> bool:
     """Say it on the node; whether that was allowed. All in the room are told by it."""
     node, nick = call.network.node, call.user.session.nick
     try:
-        await call.record(lambda: node.say(room, text, kind, nick, None))
+        say = partial(node.say, room, text, kind, nick, None)
+        # what changes the members of a private room is told apart from its lines
+        is_line = room[0] == "#" or kind == "topic"
+        await (call.record(say) if is_line else patiently(call.network, say))
     except GossipChatError as refusal:
         call.reply("482", room, str(refusal).removeprefix(f"{room}: "))
         return False
@@ -411,10 +449,12 @@ async def kick(call: Call) -> None:
     why = call.params[2] if len(call.params) > 2 else ""
     for name, nick in zip(rooms, nicks, strict=False):
         room = room_called(name)
-        if room is None or not exists(call.network, room):
+        if room is None or not exists(call, room):
             call.reply("403", name[:64], "No such channel")
         elif room not in call.user.rooms:
             call.reply("442", room, "You're not on that channel")
+        elif room[0] == "&" and folded(nick) == folded(call.user.shown.nick):
+            await say_rule(call, room, "", "leave")
         elif _is_member(call, room, nick):
             await say_rule(call, room, f"{nick} {why}".strip(), "kick")
 
@@ -423,7 +463,8 @@ async def invite(call: Call) -> None:
     """INVITE NICK #ROOM; alone it lists where one is invited to."""
     network, user = call.network, call.user
     if not call.params:
-        for room in network.node.invitations(user.id):
+        private = [view.name for view in network.private.invitations(user)]
+        for room in (*network.node.invitations(user.id), *private):
             call.reply("336", room)
         call.reply("337", "End of /INVITE list")
         return
@@ -433,9 +474,12 @@ async def invite(call: Call) -> None:
     nick, name = call.params[:2]
     to = room_called(name)
     guest: User | None = network.called(nick)
-    if guest is None:
+    if to in user.told and to is not None:  # who is not here can be invited, too
+        if await say_rule(call, to, " ".join([nick, *call.params[2:3]]), "invite"):
+            call.reply("341", nick, to)
+    elif guest is None:
         call.reply("401", nick, "No such nick")
-    elif to is None or not exists(network, to):
+    elif to is None or not exists(call, to):
         call.reply("403", name[:64], "No such channel")
     elif to not in user.rooms:
         call.reply("442", to, "You're not on that channel")

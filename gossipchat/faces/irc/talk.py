@@ -121,9 +121,9 @@ def _kept(tags: Mapping[str, str]) -> dict[str, str]:
 
 async def _say_to(call: Call, target: str, saying: Saying) -> None:
     network = call.network
-    if target.startswith("#"):
+    if target.startswith(("#", "&")):
         room = room_called(target)
-        if room is None or not exists(network, room):
+        if room is None or not exists(call, room):
             _refuse(call, saying, "403", target[:64], "No such channel")
             return
         saying.place = room
@@ -293,7 +293,7 @@ async def redact(call: Call) -> None:
     """REDACT TARGET MSGID :WHY."""
     target, id = call.params[:2]
     room = room_called(target)
-    if target.startswith("#") and (room is None or room not in call.user.rooms):
+    if target.startswith(("#", "&")) and (room is None or room not in call.user.rooms):
         call.fail("INVALID_TARGET", target, "You are not there")
         return
     node, nick = call.network.node, call.user.session.nick

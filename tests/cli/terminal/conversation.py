@@ -6,7 +6,7 @@ from gossipchat.terminal.commands import Talk
 LIVE, MEMBERS, PAGE = 1, 2, 3
 USERS = 6
 RECEIPTS = 7
-BEGUN = 7
+BEGUN = 8
 """Requests that a conversation begins with."""
 
 ME = "a1" * 32

@@ -25,6 +25,7 @@ def test_it_opens_in_the_lobby_with_the_last_20() -> None:
         ("join", {"room": "#lobby"}),
         ("users", {"follow": True}),
         ("receipts", {}),
+        ("private_rooms", {"follow": True}),
     ]
     assert chat.talk.unanswered == 1
 
@@ -197,7 +198,14 @@ def test_it_goes_on_when_the_node_was_started_again() -> None:
     chat.talk.resume()
     names = [do for do, _ in chat.node.asked]
     assert names[:2] == ["login", "join"]
-    assert sorted(names[2:]) == ["members", "receipts", "say", "tail", "users"]
+    assert sorted(names[2:]) == [
+        "members",
+        "private_rooms",
+        "receipts",
+        "say",
+        "tail",
+        "users",
+    ]
     assert asked in chat.node.asked
     assert ("tail", {"follow": True, "since": 41}) in chat.node.asked
     assert len(set(chat.node.tokens)) == 1, "it is said once, whatever was done before"

@@ -1,11 +1,18 @@
 """Private rooms on real nodes, by the commands that people type."""
 
+import shutil
+from base64 import b64encode
 from collections.abc import Sequence
+from contextlib import closing
 
 import pytest
+from selenium.webdriver.common.keys import Keys
 
 from tests.processes.lab import Lab, Node
+from tests.processes.lab.browser import PAGE, browsers
+from tests.processes.lab.screen import Tmux
 from tests.processes.lab.wires import OPEN, WiredLab
+from tests.processes.use.test_irc import Irc
 
 pytestmark = pytest.mark.processes
 
@@ -115,6 +122,25 @@ def test_members_removed_on_both_sides_of_a_split_are_both_out(wired: WiredLab) 
         assert node.asked("say", ROOM, "let me in").status != 0
 
 
+def test_who_is_still_catching_up_waits_before_removing(lab: Lab) -> None:
+    anna, bert = people(
+        lab, "anna", "bert", options=lab.settings("[chat]\nsay_rate = 0")
+    )
+    anna.ask("room", "family", "--private")
+    anna.ask("invite-to", ROOM, "bert")
+    lab.wait_for(lambda: readers(bert), "bert is invited")
+    anna.stop()
+    say = ("gossipchat", "say", ROOM, "-", "--data", str(bert.data))
+    assert lab.run(*say, text="while she was away\n" * 10_000).status == 0
+    anna.restart()
+    lab.wait_for(lambda: anna.ask("status")[0]["entries"] > 50, "the first lines")
+    anna.ask("kick", ROOM, "bert")
+    carry_the_same(lab, [anna, bert])
+    kinds = [row["kind"] for row in anna.ask("tail", ROOM, "--since", "0")]
+    assert "void" not in kinds
+    assert "say" in kinds
+
+
 def test_all_of_chat_works_in_a_private_room(lab: Lab) -> None:
     anna, bert, cleo = people(lab, "anna", "bert", "cleo")
     assert anna.asked("room", "#lobby", "--private").status != 0
@@ -129,16 +155,183 @@ def test_all_of_chat_works_in_a_private_room(lab: Lab) -> None:
     assert [row["id"] for row in bert.ask("search", "pie")] == [first]
     bert.ask("react", first, "👍")
     lab.wait_for(lambda: "👍" in repr(anna.history(ROOM)), "the reaction")
-    receipt = [{"have": ["anna", "bert"], "of": 2, "members": 2}]
+    receipt = [{"have": ["anna", "bert"], "of": 2, "members": 2, "room": ROOM}]
     lab.wait_for(lambda: anna.ask("receipt", first) == receipt, "members have it")
     anna.ask("mode", ROOM, "+m")
     lab.wait_for(lambda: bert.ask("mode", ROOM)[0]["modes"] == "+imns", "moderated")
     assert bert.asked("say", ROOM, "but").status != 0
 
     bert.ask("invite-to", ROOM, "cleo")
+    lab.wait_for(lambda: readers(cleo), "the old room comes first")
     (new,) = bert.ask("room", ROOM, "--again", "cleo")
     assert (new["room"][:8], new["topic"]) == ("&family~", "Sunday")
     ranks = {"bert": "founder", "cleo": "member"}
     lab.wait_for(lambda: readers(cleo, new["room"]) == ranks, "the new room")
     assert new["room"] not in repr(anna.ask("rooms"))
     assert new["room"] in repr(bert.asked("say", ROOM, "by habit"))
+
+
+def with_account(node: Node, name: str, *more: str) -> Irc:
+    add = ("gossipchat", "account", "add", name, "--data", str(node.data))
+    assert node.lab.run(*add, text="a long password\n").status == 0
+    proof = b64encode(f"\0{name}\0a long password".encode()).decode()
+    return Irc(
+        node, name, "CAP REQ sasl", "AUTHENTICATE PLAIN", f"AUTHENTICATE {proof}", *more
+    )
+
+
+def test_by_irc_only_the_account_that_was_invited_has_the_room(lab: Lab) -> None:
+    home, shared = people(lab, "anna", "bert", options=("--irc", "tcp:0"))
+    modern = "CAP REQ :draft/chathistory draft/message-redaction message-tags"
+    anna = Irc(home, "anna")
+    anna.send(
+        "JOIN &family", "TOPIC &family :hushed topic", "PRIVMSG &family :hushed 1"
+    )
+    anna.send("INVITE dora@bert &family history")
+    dora, emil = (with_account(shared, name, modern) for name in ("dora", "emil"))
+    dora.hears("INVITE dora &family")
+    dora.send("JOIN &family")
+    dora.hears("hushed topic", "TOPIC &family")
+    dora.hears("hushed 1", "CHATHISTORY LATEST &family * 9")
+    dora.hears("@anna dora")
+    dora.hears("&family +ins", "MODE &family")
+    dora.send("PRIVMSG &family :hushed 2")
+    anna.hears("hushed 2")
+    ids = {row["text"]: row["id"] for row in home.history(ROOM)}
+    home.ask("edit", ids["hushed 1"], "hushed one")
+    dora.hears("* hushed one")
+    dora.send(f"REDACT &family {ids['hushed 2']}")
+    have(lab, [home], "hushed one", "")
+    dora.send("NICK doro")
+    anna.hears(" NICK ")
+
+    assert "family" not in repr(emil.send("LIST", "WHOIS doro", "NAMES") + emil.heard)
+    prying = ("JOIN", "NAMES", "WHO", "TOPIC", "MODE", "INVITE emil")
+    told = emil.send(*(f"{one} &family" for one in prying), "PRIVMSG &family :hi")
+    told += emil.send("CHATHISTORY LATEST &family * 9")
+    assert " 473 " in told[0]
+    assert not [one for one in told if "hushed" in one or "anna" in one]
+    asked = (["rooms"], ["users"], ["tail"], ["search", "hushed"])
+    assert "family" not in repr([shared.ask(*words) for words in asked])
+
+    dora.send("PART &family")
+    assert " JOIN " in dora.send("JOIN &family")[0]
+    dora.send("INVITE emil &family")
+    emil.hears("353 emil @ &family", "JOIN &family")
+    anna.send("MODE &family +m")
+    dora.hears("MODE &family +m")
+    dora.hears(" 404 ", "PRIVMSG &family :but")
+    anna.send("KICK &family doro :enough", "PRIVMSG &family :hushed 3")
+    anna.hears("KICK &family doro")
+    emil.hears("hushed 3")
+    dora.hears(" 473 ", "JOIN &family")
+    assert "hushed 3" not in repr(dora.heard)
+    emil.send("KICK &family emil")
+    anna.hears("is a member no more")
+    for client in (anna, dora, emil):
+        client.leave()
+
+
+@pytest.mark.xdist_group("browser")
+@pytest.mark.skipif(shutil.which("tmux") is None, reason="there is no tmux")
+def test_a_page_and_a_terminal_share_private_rooms(lab: Lab) -> None:
+    anna, bert, _ = people(lab, "anna", "bert", "cleo", options=PAGE)
+    with browsers(anna) as (page,), closing(Tmux(lab, bert, (100, 30))) as screen:
+        page.click("button.private")
+        page.type("input[name=room]", "family" + Keys.ENTER)
+        page.type("input[name=who]", "bert" + Keys.ENTER)
+        screen.wait_for("anna invites you to a private room: /join &family")
+        page.press(Keys.ESCAPE)
+        page.wait(lambda: page.find(".lock") == ["🔒 2 members"], "the lock")
+        page.say("cake")
+        page.wait(lambda: page.find(".say [title^='2 of 2']"), "both members have it")
+        screen.type("/join &family")
+        screen.wait_for("<anna> cake")
+        page.say("/edit apple pie")
+        screen.wait_for("<anna> apple pie")
+        screen.type("tea")
+        screen.wait_for("✓")
+        screen.type("/edit coffee")
+        page.wait(lambda: "coffee" in page.rows, "the correction")
+        screen.type("/redact")
+        page.wait(lambda: "taken back" in page.rows, "it is taken back")
+        page.say("/mode +m")
+        screen.wait_for("sets the rules: +m")
+        screen.type("/search pie")
+        screen.wait_for("&family <anna> apple pie")
+        screen.press("Enter")
+        page.open()
+        page.wait(lambda: "apple pie" in page.rows and page.find(".lock"), "history")
+        page.click("header .find")
+        page.type("input[type=search]", "apple")
+        page.wait(lambda: "apple pie" in page.find("#choices")[0], "it is found")
+        page.press(Keys.ENTER)
+        page.wait(lambda: not page.find("dialog"), "the finder is closed")
+        page.click(".lock")
+        page.type(".remove", Keys.ENTER)
+        screen.press("End")
+        screen.wait_for("you were removed from &family")
+        page.click("dialog form[method] button")
+
+        screen.type("/private club")
+        screen.wait_for("&club 🔒 1")
+        screen.type("before anna")
+        screen.wait_for("<bert> before anna")
+        screen.type("/invite anna history")
+        page.wait(lambda: "invited" in page.find(".rooms")[0], "the invitation")
+        page.say("/join &club")
+        page.wait(
+            lambda: "bert has invited you" in page.find(".standing")[0], "by whom"
+        )
+        page.wait(lambda: "before anna" in page.rows, "the past")
+        page.click(".standing .send")
+        page.wait(lambda: not page.find(".standing"), "joined")
+        screen.type("/resign &club")
+        page.wait(lambda: page.find(".lock") == ["🔒 1 member"], "bert has left")
+        assert not page.mistakes()
+
+
+@pytest.mark.soak
+def test_all_faces_take_back_what_does_not_count_and_offer_to_repeat_it(
+    lab: Lab,
+) -> None:
+    options = (*PAGE, "--irc", "tcp:0")
+    anna, bert, cleo, dan = nodes = people(
+        lab, "anna", "bert", "cleo", "dan", options=options
+    )
+    anna.ask("room", "family", "--private")
+    anna.ask("invite-to", ROOM, "bert")
+    anna.ask("invite-to", ROOM, "cleo")
+    lab.wait_for_each([bert, cleo], lambda node: len(readers(node)) == 3, "invited")
+    for node in nodes[1:]:
+        node.kill()
+    anna.ask("kick", ROOM, "bert")
+    anna.kill()
+    for node in nodes[1:]:
+        node.restart()
+    with browsers(cleo) as (page,), closing(Tmux(lab, cleo, (120, 30))) as screen:
+        irc = Irc(cleo, "cleo", "CAP REQ :draft/message-redaction message-tags")
+        irc.send("JOIN &family")
+        screen.wait_for("&family")
+        screen.type("/join &family")
+        page.say("/join &family")
+        bert.ask("invite-to", ROOM, "dan")
+        id = bert.say("too late", ROOM)
+        screen.wait_for("too late")
+        page.wait(lambda: "too late" in page.rows, "the line")
+        anna.restart()
+        irc.hears(f"REDACT &family {id}")
+        irc.hears("to repeat it: /invite dan")
+        irc.leave()
+        screen.wait_for("to repeat it: /invite dan")
+        lab.wait_for(lambda: "too late" not in repr(screen.rows), "it is gone")
+        assert "to repeat it: gossipchat invite-to" in repr(cleo.asked("room", ROOM))
+        page.wait(lambda: "too late" not in page.rows, "it is gone")
+        page.wait(lambda: "1 change undone" in page.find(".lock")[0], "the offer")
+        page.click(".lock")
+        page.type("dialog li .link", Keys.ENTER)
+        lab.wait_for(lambda: "dan" in readers(anna), "it is repeated")
+        page.click("dialog summary")
+        page.click("input[value^=dan]")
+        page.click("dialog details .act")
+        lab.wait_for(lambda: "&family~" in repr(dan.ask("rooms")), "it is made again")

@@ -15,9 +15,10 @@ import { Invite } from "./invite.js";
 import { Cluster } from "./members.js";
 import { button } from "./parts.js";
 import { html, render } from "./preact.js";
+import { NewPrivateRoom, Readers } from "./private.js";
 import { Finder, Sidebar } from "./rooms.js";
 import { Speaker } from "./speaker.js";
-import { Chat, isPrivate } from "./state.js";
+import { Chat, isPrivate, isSealed } from "./state.js";
 import { clock, nameOf, plain } from "./words.js";
 
 const LOBBY = "#lobby";
@@ -85,6 +86,7 @@ class App {
     follow("members", { follow: true }, (member) => this.memberChanged(member));
     follow("users", { follow: true }, (user) => chat.userChanged(user));
     follow("status", { follow: true }, (status) => (this.cluster.status = status));
+    follow("private_rooms", { follow: true }, (readers) => this.readersChanged(readers));
     follow("receipts", {}, (receipt) => chat.got(receipt));
     await this.readMarks();
     follow("marks", { follow: true }, (mark) => chat.marked(mark));
@@ -110,6 +112,19 @@ class App {
     // After a split the topic that comes last need not be the one that counts.
     if (line.kind === "topic") this.listRoomsSoon();
     if (called && !isLooking()) notify(this, line, called.name);
+  }
+
+  readersChanged(readers) {
+    this.chat.readersChanged(readers);
+    if (readers.state === "invited") this.listRoomsSoon(); // for its topic
+  }
+
+  /** The user has made a private room, unless the node has declined. */
+  founded(readers) {
+    if (!readers) return;
+    this.readersChanged(readers);
+    this.go(readers.room);
+    this.set({ dialog: "readers" });
   }
 
   memberChanged(member) {
@@ -171,6 +186,7 @@ class App {
 
   /** Be in *room* from now on, unless the node says that no room can have its name. */
   async join(room) {
+    if (isSealed(room.name)) return; // the node says who is in those
     this.keepJoined(room, true);
     try {
       await this.connection.ask("join", { room: room.name });
@@ -193,7 +209,7 @@ class App {
   keepJoined(room, isJoined) {
     room.joined = isJoined;
     const names = this.chat.joined.map(({ name }) => name);
-    this.memory.keep("rooms", names);
+    this.memory.keep("rooms", names.filter((name) => !isSealed(name)));
   }
 
   /** To the room above or below in the list. */
@@ -303,7 +319,13 @@ const AWAY = {
   silent: "hangs",
 };
 
-const DIALOGS = { finder: Finder, help: Help, invite: Invite };
+const DIALOGS = {
+  finder: Finder,
+  help: Help,
+  invite: Invite,
+  private: NewPrivateRoom,
+  readers: Readers,
+};
 
 function Page({ app }) {
   const { chat, cluster, dialog, how, view } = app;

@@ -6,6 +6,7 @@ import { Composer } from "./composer.js";
 import { newsText } from "./members.js";
 import { Pure, button, written } from "./parts.js";
 import { Component, html } from "./preact.js";
+import { Lock, Standing } from "./private.js";
 import { isPrivate } from "./state.js";
 import { clock, colour, count, day, nameOf, plain } from "./words.js";
 
@@ -22,7 +23,7 @@ const AT_END = 30;
 /** Pixels from the end of a room at which the view follows what comes. */
 
 export function RoomView({ app, room }) {
-  const { name, topic } = room;
+  const { name, topic, readers } = room;
   const isIt = (one) => one.name === name;
   const person = isPrivate(name) && (app.chat.people.find(isIt) ?? {});
   const muted = person?.user ? `@${person.nick.toLowerCase()}` : name;
@@ -33,12 +34,14 @@ export function RoomView({ app, room }) {
       <div class="head">
         <h1><bdi>${nameOf(person?.nick ?? name)}</bdi></h1>
         <p class="about" dir="auto">${written(about)}</p>
+        ${readers && html`<${Lock} ...${{ app, readers }} />`}
         ${!person && button("Topic", () => app.speaker.begin(`/topic ${topic}`), "")}
-        ${room.joined && name !== "#lobby" && button("Leave", () => app.leave(name), "")}
+        ${room.joined && !readers && name !== "#lobby" && button("Leave", () => app.leave(name), "")}
         <button aria-pressed=${isMuted} onClick=${() => app.mute(muted, !isMuted)}>
           ${isMuted ? "Muted" : "Mute"}
         </button>
       </div>
+      ${readers && html`<${Standing} ...${{ app, readers }} />`}
       <${Log} key=${name} app=${app} room=${room} />
       <${Composer} key=${`box ${name}`} app=${app} to=${person?.nick ?? name} />
     </main>

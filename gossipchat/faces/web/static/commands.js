@@ -13,6 +13,11 @@ export const COMMANDS = {
     what: "look into ROOM, and speak there",
     run: (app, room) => app.go(room),
   },
+  "/private": {
+    needs: "NAME",
+    what: "a new private room: its members alone can read it",
+    run: async (app, room) => app.founded(await app.ask("room", { room, private: true })),
+  },
   "/msg": {
     needs: "NICK TEXT",
     what: "tell one person alone",

@@ -43,7 +43,7 @@ export class Invite extends Component {
       <p>
         On the other machine, paste this line under “Invite or join”, or give it to${" "}
         <code>gossipchat accept</code>. Whoever has it can join, and read everything but
-        private messages.
+        private messages and rooms.
       </p>
       <input readonly aria-label="The invitation" value=${line} onFocus=${select} />
       ${button(isCopied ? "Copied" : "Copy", copy, "send")}

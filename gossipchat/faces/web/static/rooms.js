@@ -3,9 +3,10 @@
  * person, or a line that was said.
  */
 
+import { COMMANDS } from "./commands.js";
 import { Dialog, button } from "./parts.js";
 import { Component, html } from "./preact.js";
-import { isPrivate, place } from "./state.js";
+import { isPrivate, isSealed, place } from "./state.js";
 import { clock, colour, count, day, nameOf, plain } from "./words.js";
 
 const MOST_LISTED = 60;
@@ -16,7 +17,7 @@ export function Sidebar({ app }) {
   const { listed, joined, people } = app.chat;
   const entry = (name, room, text, note) => {
     const isMuted = app.chat.muted.has(name);
-    const waiting = !isMuted && (room?.joined ? room.unread : room?.hot);
+    const waiting = !isMuted && note !== "invited" && (room?.joined ? room.unread : room?.hot);
     const news = waiting && html`<b class=${room.hot ? "hot" : ""}>${waiting}</b>`;
     return html`<li key=${name}>
       <button
@@ -24,7 +25,7 @@ export function Sidebar({ app }) {
         class=${(room?.joined || isPrivate(name)) && !note ? "" : "off"}
         onClick=${() => app.go(name)}
       >
-        <bdi>${nameOf(text)}</bdi>
+        <bdi>${nameOf(text)}${room?.readers && " 🔒"}</bdi>
         ${news || html`<small>${isMuted ? "muted" : note}</small>`}
       </button>
     </li>`;
@@ -37,7 +38,8 @@ export function Sidebar({ app }) {
         ${entries.slice(0, MOST_LISTED).map(draw)}
       </ul>
       ${entries.length > MOST_LISTED && find(`${entries.length - MOST_LISTED} more`)}`;
-  const one = (room) => entry(room.name, room, room.name);
+  const standing = ({ readers }) => (readers?.state === "joined" ? "" : readers?.state);
+  const one = (room) => entry(room.name, room, room.name, standing(room));
   const person = ({ name, room, nick, user }) => entry(name, room, nick, state(user));
   return html`
     <nav class="rooms" aria-label="Rooms and people">
@@ -45,6 +47,7 @@ export function Sidebar({ app }) {
       ${list("Other rooms", listed.filter((room) => !room.joined), one)}
       ${list("People", people, person)}
       ${find("Find or make a room")}
+      ${button("New private room", () => app.set({ dialog: "private" }), "link private")}
     </nav>
   `;
 }
@@ -99,9 +102,13 @@ export class Finder extends Component {
     }));
     const known = names.filter((name) => name.includes(part)).slice(0, MOST_FOUND);
     const isName = /^#?[^\s,#@]+$/u.test(part) && !names.includes(place(part));
-    const made = isName ? [room(place(part), "a new room")] : [];
+    const make = () => COMMANDS["/private"].run(app, part);
+    const fresh = isSealed(part)
+      ? { ...room(place(part), "a new private room"), open: make }
+      : room(place(part), "a new room");
+    const made = isName ? [fresh] : [];
     const rooms = known.map((name) => room(name));
-    if (part.startsWith("#")) return [...rooms, ...made, ...found];
+    if (/^[#&]/.test(part)) return [...rooms, ...made, ...found];
     // who presses Enter before anything is found does not mean to make a room
     return this.state.isSearching ? rooms : [...rooms, ...found, ...made];
   }

@@ -30,9 +30,12 @@ const isBefore = (a, b) =>
 
 export const isPrivate = (room) => room.startsWith("@");
 
+/** A private room, which its members alone can read. */
+export const isSealed = (room) => room.startsWith("&");
+
 /** The name under which the node knows a room, or a private conversation. */
 export const place = (text) =>
-  folded(isPrivate(text) ? text : `#${text.replace(/^#/, "")}`);
+  folded(isPrivate(text) || isSealed(text) ? text : `#${text.replace(/^#/, "")}`);
 
 /** Unicode's case folding, which browsers lack: `Straße` is `strasse`; `ı` stays. */
 const folded = (text) =>
@@ -193,6 +196,12 @@ export class Chat {
     if (!name) return {};
     const room = this.room(name);
     const isHeld = (id) => room.lines.some((one) => one.id === id);
+    if (line.kind === "void") {
+      // not by its id, which a fork may have changed
+      const isIt = (one) => ["author", "seq", "order"].every((by) => one[by] === line[by]);
+      room.lines = room.lines.filter((one) => !isIt(one));
+      return { anew: room };
+    }
     if (line.target)
       return { anew: isHeld(line.target) || line.kind === "redact" ? room : null };
     if (line.kind === "tagmsg") return {}; // for IRC clients alone
@@ -264,6 +273,11 @@ export class Chat {
     } else Object.assign(room, { unread, newest, hot });
   }
 
+  /** The node has told who can read a private room. */
+  readersChanged(readers) {
+    Object.assign(this.room(readers.room), { readers, joined: readers.members.length > 0 });
+  }
+
   /** Members have told who has a line. */
   got(receipt) {
     this.receipts.delete(receipt.id);
@@ -276,12 +290,14 @@ export class Chat {
    * Who has *line*, as far as that is known: who has a later line of the same feed has
    * this one, too, and members are asked about the last of several only.
    */
-  receiptOf({ id, seq }) {
+  receiptOf({ id, seq, room = "" }) {
+    const among = isSealed(room) ? room : undefined;
     const feed = id.slice(0, id.lastIndexOf("/") + 1);
     let best = null;
     for (const [other, receipt] of this.receipts)
       if (other.startsWith(feed) && Number(other.slice(feed.length)) >= seq)
-        if (!best || receipt.have.length > best.have.length) best = receipt;
+        if (receipt.room === among && !(best?.have.length >= receipt.have.length))
+          best = receipt;
     return best;
   }
 
