@@ -239,7 +239,10 @@ class PrivateRooms:
             note = change.note and change.note.only_for(self._me)
             room.changes[id] = replace(change, note=note)
             room.is_ours |= change.to == self._me
-            self._touched[room] = True
+            # what strangers sign shall cost no new list: it changes none
+            seat = room.members.seats.get(change.by)
+            known = (room.id[:32], seat and seat.node)
+            self._touched[room] |= change.author in known or not room.members.seats
         room.records[id] = record
         return record
 
