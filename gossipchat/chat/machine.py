@@ -202,7 +202,7 @@ class Chat:
             RoomCipher(me, author.exchange_key(), cipher.chance) if cipher else None
         )
         self.private_rooms = rooms = PrivateRooms(
-            me, sealing, self.rules, records, room_names, is_unsettled
+            me, sealing, records, room_names, is_unsettled
         )
         self.room_actions = actions = RoomActions(
             author,
@@ -445,7 +445,7 @@ class Chat:
             return self._start_timer(RereadDue(), REREAD_PAUSE)
         self._count_as_seen(done.lines)
         for room, rules in done.rules:
-            self.rules.replace(room, [*self.private_rooms.named[room].rules, *rules])
+            self.rules.replace(room, rules)
         return [Deliver(done.lines), *self._reread(moment)]
 
     def _tallies(self, stored: StoredRun, now: float) -> Iterator[Effect]:

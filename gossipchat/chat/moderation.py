@@ -145,7 +145,7 @@ class Moderation:
         if asked.kind == "kick":
             _check_reason(asked.text.partition(" ")[2])
             return asked
-        if asked.kind == "say" and self._rules.of(room).created_ms is None:
+        if asked.kind == "say" and not self._private.has_rules(room):
             return asked  # as nearly always
         _, seat = self._private.member(room, account)
         rules, person = self.rules(room), self.person(asked.nick, account)

@@ -56,10 +56,8 @@ from gossipchat.chat.room_members import (
     is_in_spans,
     read_change,
 )
-from gossipchat.chat.rules import RuleEntry, Rules
 from gossipchat.effects import Notify
 from gossipchat.errors import UsageError
-from gossipchat.log.clock import milliseconds
 from gossipchat.log.entry import Entry
 from gossipchat.log.run import Run
 from gossipchat.types import AuthorKey, EntryId, FeedId, RoomName, new_private_room
@@ -71,8 +69,8 @@ and welcomes are forgotten, and its further changes are not taken."""
 RECORD_BYTES = 800
 """About what one takes in memory beside its body."""
 
-MAX_WELCOMES = 1000
-"""Entries that are read of those for one room."""
+OPENED = "opened"
+"""Counted as a kind of its own: what was in welcomes stays when they are forgotten."""
 
 MAX_READABLE = 4096
 """Keys that are kept ready for use."""
@@ -126,13 +124,21 @@ class KnownRoom(Struct, eq=False):
     notes: dict[bytes, SeatNote | None] = field(default_factory=dict)
     """What was found out about each seat."""
     people: dict[bytes, SeatNote] = field(default_factory=dict)
-    rules: list[RuleEntry] = field(default_factory=list)
-    topic: tuple[int, str] = (0, "")
-    """These three as welcomes have told them; the topic with its hybrid time."""
+    """As welcomes have told of them."""
+    told: dict[bytes, dict[EntryId, RoomWelcome]] = field(default_factory=dict)
+    """The welcomes that have brought topic and rules, by their invitation."""
 
     def keys_of(self, seat: Seat) -> dict[RoomRecord, RoomKey]:
-        """The keys that this member has made; who has none has not joined."""
+        """The keys that this member has made."""
         return self.keys.get((seat.id, seat.node), {})
+
+    def has_joined(self, seat: Seat) -> bool:
+        """Whether that invitation was taken: who joins makes a key."""
+        return seat.is_founder or bool(self.keys_of(seat))
+
+    def precedence(self, seat: Seat) -> tuple[bool, ...]:
+        """Sorts the seat in use first: no mere member can put another before it."""
+        return not seat.is_founder, not seat.is_operator, not self.has_joined(seat)
 
 
 class ReadableKey(NamedTuple):
@@ -146,7 +152,6 @@ class ReadableKey(NamedTuple):
 class PrivateRooms:
     """
     Args:
-        rules: learns those that a welcome tells of.
         records, names: what the disk has, at start.
         is_unsettled: the node has ended before all was read again that had to be.
     """
@@ -155,14 +160,12 @@ class PrivateRooms:
         self,
         me: AuthorKey,
         cipher: RoomCipher | None,
-        rules: Rules,
         records: Iterable[RoomRecord] = (),
         names: Iterable[RememberRoom] = (),
         is_unsettled: bool = False,
     ) -> None:
         self._me = me
         self._cipher = cipher
-        self._rules = rules
         self.named = {one.name: KnownRoom(one.id, one.name) for one in names}
         """Those that somebody here was ever invited to."""
         self._rooms = {room.id: room for room in self.named.values()}
@@ -275,7 +278,7 @@ class PrivateRooms:
             if room.is_ours and has_changes:
                 effects += self._list_members(room)
             if room.name is not None:
-                self._open_welcomes(room, room.name)
+                self._open_welcomes(room)
                 effects.append(Notify(PrivateRoomChanged(room.name)))
         return effects
 
@@ -308,36 +311,34 @@ class PrivateRooms:
                             return RoomName(one)
         return None
 
-    def _open_welcomes(self, room: KnownRoom, name: RoomName) -> None:
+    def _open_welcomes(self, room: KnownRoom) -> None:
         """Only those that an invitation names are read."""
+        secrets: dict[bytes, bytes] = {}
         for record, told in list(room.welcomes.items()):
             seat = room.members.seats.get(told.by)
             if seat is None:
                 continue
             del room.welcomes[record]
-            author, hlc = record.id.author, seat.invitation.hlc
+            author = record.id.author
             if (seat.node, seat.invitation.author) != (self._me, author):
                 continue
             if sha256(told.envelope.box).digest() not in seat.invitation.welcomes:
                 continue
             welcome = decoded(self._note_in(room, author, told.envelope), RoomWelcome)
-            if welcome is None or len(room.rules) > MAX_WELCOMES:
+            self.bytes[author, OPENED] += len(record.body) + RECORD_BYTES
+            if welcome is None or self.bytes[author, OPENED] > MAX_RECORD_BYTES:
                 continue
-            entry = RuleEntry(
-                record.id, hlc, milliseconds(hlc), name, "?", "mode", welcome.rules
-            )
-            room.rules.append(entry)
-            self._rules.add(entry)
-            if welcome.topic:
-                room.topic = max(room.topic, (hlc, welcome.topic))
-            room.people = welcome.people | room.people
-            room.notes.clear()
-            secrets = {sha256(key).digest(): key for key in welcome.keys}
-            room.secrets |= secrets
-            for keys in room.keys.values() if secrets else ():
-                for one, key in keys.items():
-                    if key.envelope.sum in secrets:
-                        self._read_again(room, one.id, key)
+            if welcome.topic or welcome.rules:
+                room.told.setdefault(seat.id, {})[record.id] = welcome
+            for id, note in welcome.people.items():
+                room.people.setdefault(id, note)
+                room.notes.pop(id, None)
+            secrets |= {sha256(key).digest(): key for key in welcome.keys}
+        room.secrets |= secrets
+        for keys in room.keys.values() if secrets else ():
+            for one, key in keys.items():
+                if key.envelope.sum in secrets:
+                    self._read_again(room, one.id, key)
 
     def _note_in(self, room: KnownRoom, author: bytes, envelope: Envelope) -> bytes:
         opened = self._cipher.open(room.id, author, envelope) if self._cipher else None

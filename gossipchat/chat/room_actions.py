@@ -87,6 +87,7 @@ MAX_NAMED_BYTES = 30_000
 """A removal is one entry: it keeps so many changes, and the newest epochs that fit."""
 
 MAX_UNDONE = 10
+MAX_TOLD_RULES = 4 * MAX_MEMBERS
 
 Body = tuple[str, bytes]
 """Kind and body of an entry."""
@@ -165,14 +166,14 @@ class RoomActions:
     def _seats(
         self, room: KnownRoom, user: UserId, among: Iterable[Seat]
     ) -> list[Seat]:
-        """Two members may have invited the same user; the highest in rank is first."""
+        """Two members may have invited the same user; the seat in use is first."""
         seats = [
             seat
             for seat in among
             if seat.node == user.author and self._user(room, seat) == user
         ]
         if len(seats) > 1:
-            seats.sort(key=lambda seat: (not seat.is_founder, not seat.is_operator))
+            seats.sort(key=room.precedence)
         return seats
 
     def member(self, name: str, account: str) -> tuple[KnownRoom, Seat]:
@@ -224,7 +225,33 @@ class RoomActions:
         """What holds in *name*; its operators are those whom the founder has made."""
         room = self._rooms.named.get(name) or KnownRoom(b"")
         operators = [seat for seat in room.members.members if seat.is_operator]
-        return self._rules.of(name).private(self._user(room, one) for one in operators)
+        users = (self._user(room, one) for one in operators)
+        hlc, welcomes = self._told(room)
+        told = (change for one in welcomes for change in read_changes(one.rules))
+        return self._rules.of(name).private(users, islice(told, MAX_TOLD_RULES), hlc)
+
+    def has_rules(self, name: RoomName) -> bool:
+        """False: nothing keeps a member of *name* from speaking."""
+        room = self._rooms.named.get(name)
+        return bool(room and room.told) or self._rules.of(name).created_ms is not None
+
+    def told_topic(self, name: RoomName) -> tuple[int, str]:
+        """Hybrid time and text of the topic that came with an invitation."""
+        hlc, welcomes = self._told(self._rooms.named.get(name) or KnownRoom(b""))
+        topic = max((one.topic for one in welcomes), default="")
+        return hlc if topic else 0, topic
+
+    def _told(self, room: KnownRoom) -> tuple[int, list[RoomWelcome]]:
+        """
+        When this node was invited, and what came with that. Only the invitation in use
+        is believed, and no date ahead: or anybody could set rules by inviting again.
+        """
+        here = [seat for seat in room.members.members if seat.node == self._me]
+        if not here or not room.told:
+            return 0, []
+        seat = min(here, key=room.precedence)
+        hlc, told = seat.invitation.hlc, room.told.get(seat.id, {})
+        return hlc if hlc <= self._clock.value else 0, [told[id] for id in sorted(told)]
 
     def view(self, name: RoomName, account: str) -> PrivateRoom | None:
         """*name* as *account* sees it; None: not at all."""
@@ -263,7 +290,7 @@ class RoomActions:
                 NodeName(self._directory.name(id.author)),
                 any(seat.is_founder for seat in users[id]),
                 any(seat.is_operator for seat in users[id]),
-                any(seat.is_founder or room.keys_of(seat) for seat in users[id]),
+                any(map(room.has_joined, users[id])),
             )
             for id, nick in nicks.items()
         )
@@ -445,8 +472,8 @@ class RoomActions:
         """Each is small enough for an entry, whatever members have made of the room."""
         if topic := asked.topic.encode()[:16384].decode(errors="ignore"):
             yield RoomWelcome(topic=topic)
-        rules = self._rules.of(RoomName(asked.room)).as_changes()
-        for changes in _parts(rules[: 4 * MAX_MEMBERS], 8):
+        rules = self.rules(RoomName(asked.room)).as_changes()
+        for changes in _parts(rules[:MAX_TOLD_RULES], 8):
             yield RoomWelcome(rules=" ".join(map(str, changes)))
         for seats in _parts(room.members.members, 12):
             notes = {seat.id: self._rooms.note_of(room, seat) for seat in seats}

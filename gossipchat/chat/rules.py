@@ -26,6 +26,7 @@ from heapq import nsmallest
 from typing import NamedTuple
 
 from gossipchat.errors import UsageError
+from gossipchat.log.clock import milliseconds
 from gossipchat.types import AuthorKey, EntryId, NodeName, RoomName
 
 KINDS = ("mode", "invite", "kick")
@@ -283,16 +284,27 @@ class RoomRules:
         """Whether *person* is banned, and no exception is made."""
         return self.listed("b", person) and not self.listed("e", person)
 
-    def private(self, operators: Iterable[UserId]) -> RoomRules:
-        """These as a private room has them, where no entry says who may come in."""
+    def private(
+        self, operators: Iterable[UserId], told: Iterable[ModeChange], hlc: int
+    ) -> RoomRules:
+        """
+        These as a private room has them, where no entry says who may come in; with
+        those that an invitation has *told* of at the hybrid time *hlc*.
+        """
         rules = RoomRules()
         rules.created_ms = self.created_ms
-        held = Register((0, EntryId(AuthorKey(b""), 0, 0)), "", "", 0)
+        held = Register(
+            (hlc, EntryId(AuthorKey(b""), 0, 0)), "", "?", milliseconds(hlc)
+        )
         rules._registers = {
             name: register
             for name, register in self._registers.items()
             if name[0] in OF_PRIVATE
         } | dict.fromkeys([*"ins", *(f"o {id}" for id in operators)], held)
+        for change in told:
+            if change.mode in OF_PRIVATE:
+                value = change.value if change.on else None
+                rules.write(change.register, held._replace(value=value))
         return rules
 
     def as_changes(self) -> list[ModeChange]:

@@ -700,14 +700,14 @@ class ChatNode(MemberNode):
         private = self._peer.chat.private_rooms.named
         counts = dict(self._peer.chat.presence.counts())
         counts |= {name: len(room.members.members) for name, room in private.items()}
-        told = {name: room.topic for name, room in private.items() if room.topic[1]}
+        topic = self._peer.chat.room_actions.told_topic
+        told = {name: topic(name) for name, room in private.items() if room.told}
         return self._read(lambda reader: _rooms(reader, counts, told))
 
     def topic(self, room: str) -> Deferred[str]:
         """See ``IChatNode``."""
         name = any_room_name(room)
-        private = self._peer.chat.private_rooms.named.get(name)
-        told = private.topic if private else (0, "")
+        told = self._peer.chat.room_actions.told_topic(name)
         return self._read(lambda reader: _topic(reader, name, told))
 
     def watch_lines(self, watcher: Callable[[Line], None]) -> Stop:

@@ -35,7 +35,6 @@ from gossipchat.chat.room_members import (
     change_body,
     change_id,
 )
-from gossipchat.chat.rules import Rules
 from gossipchat.errors import Refused
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author, Feed
@@ -446,7 +445,7 @@ def test_any_order_gives_the_same_members_and_lines(orders: int) -> None:
     )
     for _ in range(orders):
         chance.shuffle(runs)
-        rooms = PrivateRooms(ann.key, cipher, Rules(9))
+        rooms = PrivateRooms(ann.key, cipher)
         rows: dict[tuple[bytes, int], events.Row | None] = {}
         for held, (run, tip) in enumerate(runs, 1):
             rooms.take(run)
