@@ -232,12 +232,18 @@ class PrivateRooms:
         if change is None:
             return None
         room = self._rooms.get(change.room)
-        if room is None or id not in room.changes:
+        known, bringer = room.records.get(id) if room else None, record.id.author
+        if room and known and bringer not in (change.author, *room.members.nodes):
+            return known  # newcomers must not depend on the copy of an outsider
+        if not known or known.id.author != bringer:
             # by who brings it: keys to sign with cost nothing, authors of logs do
-            share = record.id.author, ROOM_CHANGE
-            if self.bytes[share] > MAX_RECORD_BYTES and not is_checked:
-                return None
-            self.bytes[share] += len(record.body) + RECORD_BYTES
+            size = len(record.body) + RECORD_BYTES
+            if self.bytes[bringer, ROOM_CHANGE] > MAX_RECORD_BYTES and not is_checked:
+                return known
+            self.bytes[bringer, ROOM_CHANGE] += size
+            if known:
+                self.bytes[known.id.author, ROOM_CHANGE] -= size
+        if room is None or not known:
             room = self._touch(change.room)
             note = change.note and change.note.only_for(self._me)
             room.changes[id] = replace(change, note=note)

@@ -560,7 +560,10 @@ class RoomActions:
 
     def _end(self, room: KnownRoom, by: Seat, act: Act, seat: Seat) -> RoomChange:
         """A change that names all that this node holds of what *seat* has done."""
-        kept = [id for id, _ in room.members.done_by(seat, "remove", "invite")]
+        done = dict(room.members.done_by(seat, "remove", "invite"))
+        kept = list(done)
+        if len(kept) > MAX_KEPT:  # those that came first: dates can be made up
+            kept = [id for id in room.changes if id in done]
         feeds = dict.fromkeys(one.id.feed for one in reversed(room.keys_of(seat)))
         spans = [span for feed in feeds for span in self._held(feed)]
         for leave in seat.leaves[:1]:

@@ -32,6 +32,9 @@ from gossipchat.types import AuthorKey
 
 TIP_BYTES = 16
 
+MAX_CHANGE_BYTES = 32_000
+"""Less than fits an entry: a change has to fit that of whoever repeats it, too."""
+
 Act = Literal["found", "invite", "op", "deop", "remove", "leave"]
 _Seq = Annotated[int, Meta(ge=1, le=2**63 - 1)]
 
@@ -89,7 +92,7 @@ def change_id(body: bytes) -> bytes:
 def read_change(body: bytes, is_checked: bool = False) -> RoomChange | None:
     """What *body* says; None: nothing, or its author has not signed it."""
     signature, packed = body[:SIGNATURE_BYTES], body[SIGNATURE_BYTES:]
-    change = decoded(packed, RoomChange)
+    change = decoded(packed, RoomChange) if len(body) <= MAX_CHANGE_BYTES else None
     if change is None or is_checked:
         return change
     return (

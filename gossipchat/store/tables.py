@@ -464,7 +464,7 @@ def _future(
 
 
 def _keep_record(database: sqlite3.Connection, record: RoomRecord) -> None:
-    """A change is kept once, however often it is repeated."""
+    """A change is kept once, and in its place, however often it is repeated."""
     (author, epoch, seq), kind, body = record
     hash = (
         change_id(body)
@@ -472,7 +472,9 @@ def _keep_record(database: sqlite3.Connection, record: RoomRecord) -> None:
         else sha256(f"{record.id} {kind} ".encode() + body).digest()
     )
     database.execute(
-        "REPLACE INTO room_records VALUES (?, ?, ?, ?, ?, ?)",
+        "INSERT INTO room_records VALUES (?, ?, ?, ?, ?, ?) ON CONFLICT (hash)"
+        " DO UPDATE SET (author, epoch, seq)"
+        " = (excluded.author, excluded.epoch, excluded.seq)",
         (hash, author, column(epoch), seq, kind, body),
     )
 
