@@ -398,7 +398,11 @@ class RoomActions:
         return self._unasked_bytes <= MAX_RECORD_BYTES // 3
 
     def _is_trimmed(self, id: EntryId) -> bool:
-        return any(id.seq <= feed.floor for feed in self._feeds_of(id.feed))
+        feeds = self._feeds_of(id.feed)
+        if id.feed == self._author.feed:  # replication hears of the last run later
+            return any(id.seq <= feed.floor for feed in feeds)
+        # a database that was set aside has left no floors
+        return not any(id.seq > feed.floor and feed.holds(id.seq) for feed in feeds)
 
     # --- changes --------------------------------------------------------------------
 

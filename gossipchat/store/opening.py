@@ -27,9 +27,10 @@ from gossipchat.store.tables import (
     members,
     next_due,
     room_names,
+    room_records,
     rule_entries,
 )
-from gossipchat.types import AuthorKey, EntryId, FeedId, RoomName
+from gossipchat.types import AuthorKey, FeedId, RoomName
 
 
 class StoredState(Struct, frozen=True):
@@ -107,7 +108,7 @@ def read_state(
         known=_acquaintances(database, own),
         next_due_ms=next_due(database),
         rules=tuple(rule_entries(database)),
-        records=tuple(_records(database)),
+        records=tuple(room_records(database)),
         room_names=room_names(database),
         is_unsettled="unsettled" in dict(database.execute("SELECT * FROM marks")),
     )
@@ -180,13 +181,6 @@ def _run(database: sqlite3.Connection, feed: int, first: int) -> tuple[bytes, by
         "SELECT encoded, tip FROM runs WHERE feed = ? AND first = ?", (feed, first)
     ).fetchone()
     return encoded, tip
-
-
-def _records(database: sqlite3.Connection) -> Iterator[RoomRecord]:
-    for author, epoch, seq, kind, body in database.execute(
-        "SELECT author, epoch, seq, kind, body FROM room_records ORDER BY rowid"
-    ):
-        yield RoomRecord(EntryId(AuthorKey(author), unsigned(epoch), seq), kind, body)
 
 
 def _rooms(database: sqlite3.Connection) -> dict[RoomName, OrderKey]:

@@ -20,6 +20,9 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import NamedTuple
 
+from gossipchat.chat.events import RoomRecord
+from gossipchat.chat.messages import ROOM_CHANGE, ROOM_KEY, ROOM_WELCOME
+from gossipchat.chat.room_members import read_change
 from gossipchat.errors import DecodeError
 from gossipchat.log.entry import GENESIS
 from gossipchat.log.run import Run, check
@@ -32,9 +35,11 @@ from gossipchat.store.reader import Reader
 from gossipchat.store.tables import (
     Fact,
     counters,
+    keep_record,
     members,
     remember,
     room_names,
+    room_records,
 )
 from gossipchat.types import FeedId
 
@@ -75,8 +80,8 @@ def set_aside(path: Path, wall_ms: int, what: str = "damaged") -> Path:
     """
     Rename *path* and what belongs to it, and begin a new store in its place.
 
-    What can still be read of members, counters and arrival numbers is taken over.
-    Returns where the damaged one is now. Raises StoreError.
+    What can still be read of members, private rooms, counters and arrival numbers is
+    taken over. Returns where the damaged one is now. Raises StoreError.
     """
     aside = _free_name(path, wall_ms, what)
     try:
@@ -126,11 +131,16 @@ def _take_over(aside: Path, fresh: sqlite3.Connection, wall_ms: int) -> None:
     """
     last_n = wall_ms // 1000
     found: list[Fact] = []
+    records: list[RoomRecord] = []
     with closing(sqlite3.connect(aside)) as old:
         with suppress(sqlite3.Error, ValueError):
             found += members(old)
         with suppress(sqlite3.Error, ValueError):
             found += room_names(old)
+        # retention may have had their runs; and nothing is sealed to the removed while
+        # the rest is read
+        with suppress(sqlite3.Error, TypeError, ValueError):
+            records += filter(_is_sound, room_records(old))
         with suppress(sqlite3.Error, ValueError):
             found += [RememberCounter(*counter) for counter in counters(old).items()]
         with suppress(sqlite3.Error, ValueError):
@@ -140,8 +150,21 @@ def _take_over(aside: Path, fresh: sqlite3.Connection, wall_ms: int) -> None:
         fresh.execute("BEGIN IMMEDIATE")
         for fact in found:
             remember(fresh, fact)
+        for record in records:
+            keep_record(fresh, record)
         marks = ("n", last_n), (SALVAGED_FROM, aside.name)
         fresh.executemany("INSERT OR REPLACE INTO marks VALUES (?, ?)", marks)
+
+
+def _is_sound(record: RoomRecord) -> bool:
+    """A change proves itself by its signature; a damaged key only opens nothing."""
+    (author, epoch, seq), kind, body = record
+    types = list(map(type, (author, epoch, seq, body)))
+    if types != [bytes, int, int, bytes] or seq < 1:
+        return False
+    if kind == ROOM_CHANGE:
+        return read_change(body) is not None
+    return kind in (ROOM_KEY, ROOM_WELCOME)
 
 
 AT_ONCE = 32

@@ -175,7 +175,7 @@ class LogTables:
                     again.append(place)
                 self._count(stored, batch)
                 for record in stored.records:
-                    _keep_record(self._database, record)
+                    keep_record(self._database, record)
             self.next_n += run.count
         self._insert("runs", runs)
         self._insert("entries", entries)
@@ -463,7 +463,7 @@ def _future(
             )
 
 
-def _keep_record(database: sqlite3.Connection, record: RoomRecord) -> None:
+def keep_record(database: sqlite3.Connection, record: RoomRecord) -> None:
     """A change is kept once, and in its place, however often it is repeated."""
     (author, epoch, seq), kind, body = record
     hash = (
@@ -698,6 +698,14 @@ def counters(database: sqlite3.Connection) -> dict[str, int]:
     """As ``RememberCounter`` left them."""
     rows = database.execute("SELECT what, value FROM counters ORDER BY what")
     return {what: int(value) for what, value in rows}
+
+
+def room_records(database: sqlite3.Connection) -> Iterator[RoomRecord]:
+    """The changes and keys of private rooms, in the order in which they came."""
+    for author, epoch, seq, kind, body in database.execute(
+        "SELECT author, epoch, seq, kind, body FROM room_records ORDER BY rowid"
+    ):
+        yield RoomRecord(EntryId(AuthorKey(author), unsigned(epoch), seq), kind, body)
 
 
 def room_names(database: sqlite3.Connection) -> tuple[RememberRoom, ...]:
