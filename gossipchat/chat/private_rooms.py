@@ -250,8 +250,8 @@ class PrivateRooms:
             room.is_ours |= change.to == self._me
             # what strangers sign shall cost no new list: it changes none
             seat = room.members.seats.get(change.by)
-            known = (room.id[:32], seat and seat.node)
-            self._touched[room] |= change.author in known or not room.members.seats
+            inside = (room.id[:32], seat and seat.node)
+            self._touched[room] |= change.author in inside or not room.members.seats
         room.records[id] = record
         return record
 
@@ -416,9 +416,10 @@ class PrivateRooms:
         if room.name is None or seat is None or seat.node != id.author:
             return
         self._begin(id.feed, {id.seq})
-        for span in _spans(seat, id.epoch):
+        if ends := [span.last for span in _spans(seat, id.epoch)]:
             last, keys = self._removed.get(id.feed, (0, set()))
-            self._removed[id.feed] = max(last, span.last), keys | {id.seq}
+            keys.add(id.seq)
+            self._removed[id.feed] = max(last, *ends), keys
 
     def _begin(self, feed: FeedId, keys: set[int]) -> None:
         known, _ = self._stale.get(feed, (set(), None))
@@ -450,8 +451,8 @@ class PrivateRooms:
         read = partial(_read_run, keys)
         if begun is not None:
             return replace(begun, read=read, wall_ms=wall_ms)
-        seats = [key.seat for some in keys.values() for key in some]
-        spans = {span for seat in seats for span in _spans(seat, feed.epoch)}
+        seats = {key.seat.id: key.seat for some in keys.values() for key in some}
+        spans = {span for seat in seats.values() for span in _spans(seat, feed.epoch)}
         return Reread(feed, min(seqs), tuple(sorted(spans)), read, wall_ms)
 
     def reread(self, rest: Reread | None) -> None:

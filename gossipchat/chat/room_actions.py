@@ -552,10 +552,12 @@ class RoomActions:
         """
         room = self._rooms.named[name]
         own = [seat for seat in room.members.members if seat.node == self._me]
+        # not in a stranger's room, which would use up what ``_can_spare``
+        own = sorted(filter(room.has_joined, own), key=room.precedence)[:1]
         for seat in room.members.seats.values():
             is_open = seat.leaves and seat.counts and not seat.removals
             if is_open and seat.id not in self._under_way:
-                for by in [one for one in own if one.may_remove(seat)][:1]:
+                for by in [one for one in own if one.may_remove(seat)]:
                     self._under_way.add(seat.id)
                     kind, body = self._signed(self._end(room, by, "remove", seat))
                     if not self._can_spare(body):

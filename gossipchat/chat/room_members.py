@@ -35,6 +35,10 @@ TIP_BYTES = 16
 MAX_CHANGE_BYTES = 32_000
 """Less than fits an entry: a change has to fit that of whoever repeats it, too."""
 
+MAX_ENDS = 8
+"""Removals of one member that have a say in what is kept, the founder's first: each of
+that member's lines is held against all of them."""
+
 Act = Literal["found", "invite", "op", "deop", "remove", "leave"]
 _Seq = Annotated[int, Meta(ge=1, le=2**63 - 1)]
 
@@ -140,9 +144,9 @@ class MemberList:
     """What *changes*, all of one room and by their ids, come to."""
 
     def __init__(self, changes: Mapping[bytes, RoomChange]) -> None:
-        self._by: dict[tuple[bytes, bytes], dict[bytes, RoomChange]] = {}
+        self._by: dict[tuple[bytes, bytes, Act], dict[bytes, RoomChange]] = {}
         for id, change in sorted(changes.items(), key=lambda one: (one[1].hlc, one[0])):
-            self._by.setdefault((change.by, change.author), {})[id] = change
+            self._by.setdefault((change.by, change.author, change.act), {})[id] = change
         self.seats = {seat.id: seat for seat in self._invited(changes)}
         """All whose invitations lead back to the founder, be they void or over."""
         self.spared: list[Seat] = []
@@ -168,8 +172,8 @@ class MemberList:
 
     def done_by(self, seat: Seat, *acts: Act) -> Iterator[tuple[bytes, RoomChange]]:
         """The changes that name *seat* and are signed by its node, act by act."""
-        changes = self._by.get((seat.id, seat.node), {}).items()
-        return ((id, one) for act in acts for id, one in changes if one.act == act)
+        for act in acts:
+            yield from self._by.get((seat.id, seat.node, act), {}).items()
 
     def _invited(self, changes: Mapping[bytes, RoomChange]) -> list[Seat]:
         """Each comes after who has invited it."""
@@ -187,23 +191,25 @@ class MemberList:
             for id, change in self.done_by(founder, "op", "deop", "remove"):
                 seat = self.seats.get(change.to)
                 if change.act == "deop" and change.to in self._ranks:
-                    self._ranks[change.to][1].append(change)
+                    _add_end(self._ranks[change.to][1], change)
                 elif change.act == "op" and seat:
                     seat.counts = seat.was_operator = True
                     self._ranks[id] = seat, []
                 elif change.act == "remove" and seat and not seat.is_founder:
-                    seat.removals.append(change)
+                    _add_end(seat.removals, change)
 
     def _apply_operators(self) -> None:
         for rank, (operator, ends) in self._ranks.items():
             if not ends:
                 operator.ranks.append(rank)
+        for operator in [seat for seat in self.seats.values() if seat.was_operator]:
             for id, change in self.done_by(operator, "remove"):
                 seat = self.seats.get(change.to)
-                if seat is None or seat.is_founder or change.rank != rank:
+                whose, ends = self._ranks.get(change.rank, (None, []))
+                if seat is None or seat.is_founder or whose is not operator:
                     continue
                 if not seat.was_operator and _is_kept(id, ends + operator.removals):
-                    seat.removals.append(change)
+                    _add_end(seat.removals, change)
                 else:
                     self.spared.append(seat)
 
@@ -213,6 +219,11 @@ class MemberList:
             if not seat.counts:
                 host = self.seats[seat.invitation.by]
                 seat.counts = host.counts and _is_kept(seat.id, host.removals)
+
+
+def _add_end(ends: list[RoomChange], end: RoomChange) -> None:
+    if len(ends) < MAX_ENDS:
+        ends.append(end)
 
 
 def _is_kept(id: bytes, ends: Iterable[RoomChange]) -> bool:
