@@ -184,16 +184,30 @@ class RoomActions:
                 room, UserId(self._me, account), room.members.members
             ):
                 return room, seat
-        same = [
+        same = self._namesakes(name, account)
+        hint = (
+            f"do you mean {same[-1]}?" if same else "one of its members can invite you"
+        )
+        raise NotAdmitted(f"you are no member of {name}: {hint}", "i")
+
+    def _namesakes(self, name: str, account: str) -> list[RoomName]:
+        return [
             other
             for other in self._rooms.named
             if other.partition("~")[0] == name != other
             and self.may_read(other, account)
         ]
-        hint = (
-            f"do you mean {same[-1]}?" if same else "one of its members can invite you"
-        )
-        raise NotAdmitted(f"you are no member of {name}: {hint}", "i")
+
+    def _check_meant(self, room: KnownRoom, seat: Seat, asked: SayAsked) -> None:
+        """Anybody can take a name first, by inviting to a room that is called so."""
+        if room.has_joined(seat) or asked.kind in ("join", "leave"):
+            return
+        for other in self._namesakes(asked.room, asked.account)[-1:]:
+            (host,) = self._shown(room, [room.members.seats[seat.invitation.by]])
+            raise Refused(
+                f"{host.nick} has invited you to {asked.room}, and there is {other},"
+                f" too: write that, or join {asked.room} first"
+            )
 
     def may_read(self, name: str, account: str) -> bool:
         """
@@ -351,6 +365,8 @@ class RoomActions:
         """
         room, seat = self.member(asked.room, asked.account)
         key, bodies = self._keys.get(seat.id), []
+        if key is None:
+            self._check_meant(room, seat, asked)
         if (
             key is None
             or not plain
@@ -424,6 +440,7 @@ class RoomActions:
             found = RoomChange(id, self._me, "found", hlc, self._me, note=envelope)
             return [self._signed(found)]
         room, seat = self.member(asked.room, asked.account)
+        self._check_meant(room, seat, asked)
         match asked.kind:
             case "invite":
                 return self._invite(room, seat, asked)
