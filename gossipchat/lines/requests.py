@@ -177,8 +177,26 @@ class ClientRequests:
                 "this node was started with --no-chat: it keeps nothing that people"
                 " say; ask another one, or start it without that option"
             )
-        answer: Answer | ItemStream = request(self, **arguments(request, given))
+        fields = arguments(request, given)
+        if "room" in fields and not fields.get("private"):
+            self._check_sign(given["room"])
+        answer: Answer | ItemStream = request(self, **fields)
         return answer
+
+    def _check_sign(self, room: str) -> None:
+        """``family`` is short for ``#family``, but not for who has a ``&family``."""
+        if room.startswith(("#", "&", "@")):
+            return
+        bare, account = any_room_name(room)[1:], self._who()[0]
+        for name in reversed(self._node.private_rooms(account)):
+            is_same = bare in (name[1:], name[1:].partition("~")[0])
+            known = self._node.private_room(name, account) if is_same else None
+            # not for a mere invitation, or a stranger's &lobby would break scripts
+            if known is not None and known.state == "joined":
+                raise UsageError(
+                    f"write '{name}' for your private room, or '#{bare}' for the one"
+                    " that everybody reads"
+                )
 
     # --- saying something ---------------------------------------------------
 

@@ -564,6 +564,9 @@ class ChatNode(MemberNode):
         ask, who = next(self._asks), self._who(nick)
 
         def refer(line: Line | None) -> Deferred[EntryId]:
+            account = self._peer.chat.room_actions.account_of(who)
+            if line and not self.may_read(line.room, account):
+                line = None  # a refusal would tell its room, and who has said it
             hides = kind == "redact" and line and self._may_hide(line, who)
             what = "hide" if hides else kind
             room, peer = place_to_refer(self.key, target, what, who, line)

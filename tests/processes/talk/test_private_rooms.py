@@ -146,6 +146,8 @@ def test_all_of_chat_works_in_a_private_room(lab: Lab) -> None:
     assert anna.asked("room", "#lobby", "--private").status != 0
     assert anna.ask("room", "ops", "--topic", "on") == [{"room": "#ops", "topic": "on"}]
     anna.ask("room", "family", "--private", "--topic", "Sunday")
+    assert "'&family'" in anna.asked("say", "family", "a secret").errors
+    anna.say("no secret", "#family")
     first, second = anna.say("cake", ROOM), anna.say("oops", ROOM)
     anna.ask("invite-to", ROOM, "bert", "--history")
     anna.ask("edit", first, "apple pie")
@@ -210,6 +212,12 @@ def test_by_irc_only_the_account_that_was_invited_has_the_room(lab: Lab) -> None
     told = emil.send(*(f"{one} &family" for one in prying), "PRIVMSG &family :hi")
     told += emil.send("CHATHISTORY LATEST &family * 9")
     assert " 473 " in told[0]
+    guessed = ids["hushed 1"]  # ids count up
+    pried = emil.send(f"REDACT emil {guessed}")
+    emil.hears(" 404 ", f"@+draft/react=x;+draft/reply={guessed} TAGMSG emil")
+    pried += [one for one in emil.heard if " 404 " in one]
+    assert pried
+    assert not [one for one in pried if "family" in one or "anna" in one]
     assert not [one for one in told if "hushed" in one or "anna" in one]
     asked = (["rooms"], ["users"], ["tail"], ["search", "hushed"])
     assert "family" not in repr([shared.ask(*words) for words in asked])
