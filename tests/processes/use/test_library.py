@@ -122,6 +122,10 @@ def test_workers_share_jobs_and_never_keep_two_owners_of_one(lab: Lab) -> None:
             workers[name] = lab.spawn(
                 *line, f"{lab.host}:{7951 + number}", *seeds, output=output
             )
+    # the seed alone has each job once, too; killed then, it would have let nobody in
+    lab.wait_for_each(
+        workers, lambda name: bool(_last_line(lab.home / f"{name}.log")), "all joined"
+    )
     shared_since = time.monotonic()
 
     def each_has_one() -> bool:
