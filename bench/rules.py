@@ -80,19 +80,22 @@ def main() -> None:
     asked.add_sim(parser)
     parser.add_argument("--size", type=asked.count(4), default=16, help="members")
     parser.add_argument("--alone", action="store_true", help="membership without links")
+    parser.add_argument(
+        "--only", nargs="+", choices=WHAT, default=list(WHAT), help="what is played"
+    )
     asked.add_sweep(parser)
     options = asked.read(parser)
     runs = [
         Run(variant, what, options.size, options.first_seed + seed, options.alone)
         for variant in VARIANTS
-        for what in WHAT
+        for what in options.only
         for seed in range(options.seeds)
     ]
     found = sweep.sweep(play, runs, options.workers, options.dask)
     played = list(zip(runs, found, strict=True))
-    head = ["median / most, s; wrong verdicts", *WHAT.values()]
+    head = ["median / most, s; wrong verdicts", *(WHAT[what] for what in options.only)]
     rows = [
-        [variant, *(_cell(_runs(played, variant, what)) for what in WHAT)]
+        [variant, *(_cell(_runs(played, variant, what)) for what in options.only)]
         for variant in VARIANTS
     ]
     text = table(head, rows)
@@ -105,8 +108,12 @@ def main() -> None:
             for variant in VARIANTS
         ]
         for what, words in TIMED.items()
+        if what in options.only
     }
-    draw_bars(name, "The slowest run, rule by rule", list(VARIANTS), bars, "seconds")
+    if bars:
+        draw_bars(
+            name, "The slowest run, rule by rule", list(VARIANTS), bars, "seconds"
+        )
     print(text, end="")
 
 

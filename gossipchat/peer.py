@@ -67,7 +67,7 @@ from gossipchat.wire.datagrams import (
     OwnDatagram,
     SendDatagram,
 )
-from gossipchat.wire.frames import Claims, Heal, MembershipFrame
+from gossipchat.wire.frames import MembershipFrame
 from gossipchat.wire.memberlist import encode
 
 if TYPE_CHECKING:
@@ -293,7 +293,8 @@ class Peer:
                 effects.append(Count("dropped.datagram_of_unknown_sender"))
             else:
                 came = DatagramReceived(each.sender, packet.source, each.datagram)
-                effects += self._tell[machine](came, moment)
+                tell = self._tell_chat if machine == CHAT else self._tell_replication
+                effects += tell(came, moment)
         return effects
 
 
@@ -302,8 +303,6 @@ MACHINE_OF: dict[type, str] = {
     DialBack: REPLICATION,
     HasUpTo: CHAT,
     HasAsked: CHAT,
-    Heal: MEMBERSHIP,
-    Claims: MEMBERSHIP,
 }
 """For whom each datagram of gossipchat's own is."""
 

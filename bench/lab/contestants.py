@@ -25,8 +25,7 @@ RULES: dict[str, Callable[[MembershipConfig], MembershipConfig]] = {
     "no proof of death": lambda lan: replace(lan, proof_of_death=False),
     "the dead are not contacted": lambda lan: replace(lan, reconnect_pings=0.0),
     "no one-phase heal": lambda lan: replace(lan, heal=False),
-    "no claims over links": lambda lan: replace(lan, claims_by_link=False),
-    "the living are not asked": lambda lan: replace(lan, ask_the_living=False),
+    "no catching up": lambda lan: replace(lan, catch_up=False),
     "none (memberlist's)": lambda lan: lan.as_memberlist(),
 }
 """Our membership with one of its rules left out, and with none of them."""

@@ -10,8 +10,7 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections.abc import Callable, Sequence
 from math import ceil, log10
-
-from msgspec import Struct
+from typing import NamedTuple
 
 from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.events import Queued
@@ -27,18 +26,14 @@ MAX_PARTS = 127
 """memberlist up to 0.2.3 misreads compounds of more."""
 
 
-class Broadcast(Struct):
-    """An encoded message on its way."""
+class Broadcast(NamedTuple):
+    """An encoded message on its way; they sort in the order in which they are sent."""
 
+    sends: int
+    minus_length: int
+    minus_serial: int
     body: bytes
-    serial: int
     about: NodeName | None
-    sends: int = 0
-    rank: tuple[int, int] = (0, 0)
-    """Longest first, then newest."""
-
-    def __post_init__(self) -> None:
-        self.rank = (-len(self.body), -self.serial)
 
 
 class Queue:
@@ -51,8 +46,7 @@ class Queue:
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
-        self._tiers: dict[int, list[Broadcast]] = {}
-        self._waiting: dict[int, Broadcast] = {}
+        self._waiting: list[Broadcast] = []
         self._by_name: dict[NodeName, Broadcast] = {}
         self._serial = 0
 
@@ -60,34 +54,25 @@ class Queue:
         return len(self._waiting)
 
     def __repr__(self) -> str:
-        return f"Queue({list(self._waiting.values())})"
+        return f"Queue({self._waiting})"
 
-    def put(self, body: bytes, about: NodeName | None = None) -> int:
-        """Tell *body*; returns its serial, for ``holds``."""
+    def put(self, body: bytes, about: NodeName | None = None) -> None:
+        """Tell *body*, instead of what waits *about* the same member."""
         self._serial += 1
-        item = Broadcast(body, self._serial, about)
-        if about is not None:
-            if about in self._by_name:
-                self._drop(self._by_name[about])
-            self._by_name[about] = item
-        self._waiting[item.serial] = item
-        insort(self._tiers.setdefault(0, []), item, key=_rank)
+        if about in self._by_name:
+            self._remove(self._by_name[about])
+        self._add(Broadcast(0, -len(body), -self._serial, body, about))
         if len(self._waiting) > self._limit:
-            self._drop(self._tiers[max(self._tiers)][-1])
-        return item.serial
+            self._remove(self._waiting[-1])
 
     def drop_where(self, unwanted: Callable[[bytes], bool]) -> None:
         """Tell no more of what is *unwanted*."""
-        for item in [one for one in self._waiting.values() if unwanted(one.body)]:
-            self._drop(item)
+        for item in [one for one in self._waiting if unwanted(one.body)]:
+            self._remove(item)
 
     def tells(self, about: NodeName) -> bool:
         """Whether a message about that member has still to be sent."""
         return about in self._by_name
-
-    def holds(self, serial: int) -> bool:
-        """Whether that message has still to be sent."""
-        return serial in self._waiting
 
     def take(self, room: int, most: int, quota: int) -> list[bytes]:
         """
@@ -96,40 +81,28 @@ class Queue:
         Each counts as sent once; what was sent *quota* times is done.
         """
         chosen: list[Broadcast] = []
-        for sends in sorted(self._tiers):
-            tier = self._tiers[sends]
-            while len(chosen) < most:
-                spot = bisect_left(
-                    tier, (LENGTH_BYTES - room, -self._serial), key=_rank
-                )
-                if spot == len(tier):
-                    break
-                item = tier.pop(spot)
+        spot = 0
+        while len(chosen) < most and spot < len(self._waiting):
+            item = self._waiting[spot]
+            if LENGTH_BYTES + len(item.body) <= room:
                 room -= LENGTH_BYTES + len(item.body)
                 chosen.append(item)
-            if not tier:
-                del self._tiers[sends]
+                self._remove(item)
+            else:  # skip all that were sent as often and are too long
+                spot = bisect_left(self._waiting, (item.sends, LENGTH_BYTES - room))
         for item in chosen:
-            self._sent(item, quota)
+            if item.sends + 1 < quota:
+                self._add(Broadcast(item.sends + 1, *item[1:]))
         return [item.body for item in chosen]
 
-    def _sent(self, item: Broadcast, quota: int) -> None:
-        item.sends += 1
-        if item.sends < quota:
-            insort(self._tiers.setdefault(item.sends, []), item, key=_rank)
-        else:
-            self._done(item)
+    def _add(self, item: Broadcast) -> None:
+        insort(self._waiting, item)
+        if item.about is not None:
+            self._by_name[item.about] = item
 
-    def _drop(self, item: Broadcast) -> None:
-        tier = self._tiers[item.sends]
-        del tier[bisect_left(tier, item.rank, key=_rank)]
-        if not tier:
-            del self._tiers[item.sends]
-        self._done(item)
-
-    def _done(self, item: Broadcast) -> None:
-        del self._waiting[item.serial]
-        if item.about is not None and self._by_name.get(item.about) is item:
+    def _remove(self, item: Broadcast) -> None:
+        del self._waiting[bisect_left(self._waiting, item)]
+        if item.about is not None:
             del self._by_name[item.about]
 
 
@@ -236,7 +209,3 @@ def _is_against_another(body: bytes) -> bool:
             return node != by
         case _:
             return False
-
-
-def _rank(item: Broadcast) -> tuple[int, int]:
-    return item.rank

@@ -105,14 +105,8 @@ class MembershipConfig:
     """After a cut both sides say at once that they live. Off: deaths are refuted one by
     one."""
 
-    claims_by_link: bool = True
-    """Say so over links too, for 40 bytes a member and link: needed by hundreds."""
-
-    ask_the_living: bool = True
-    """Ask a member that lives for us before a death told of it counts."""
-
     check_deaths: bool = True
-    """Ping a member twice ourselves before we believe its death."""
+    """Ping a member ourselves before we believe others that it is dead."""
 
     catch_up: bool = True
     """Exchange at once with members whose view of all differs from ours."""
@@ -206,8 +200,6 @@ class MembershipConfig:
             tell_deaths_at_once=False,
             reconnect_pings=0.0,
             heal=False,
-            claims_by_link=False,
-            ask_the_living=False,
             check_deaths=False,
             catch_up=False,
             proof_of_death=False,

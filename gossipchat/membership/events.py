@@ -27,7 +27,6 @@ from gossipchat.effects import (
     WantLink,
 )
 from gossipchat.types import Address, AuthorKey, NodeName
-from gossipchat.wire.datagrams import DatagramReceived
 from gossipchat.wire.frames import MembershipFrame
 from gossipchat.wire.memberlist import Alive, Message, Suspect
 from gossipchat.wire.serf import Query
@@ -551,7 +550,6 @@ Event = (
     | LinkMade
     | LinkLost
     | FrameHeard
-    | DatagramReceived
     | TimerFired
     | Stalled
 )

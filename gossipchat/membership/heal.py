@@ -1,86 +1,106 @@
 """
-After a cut: both sides become one cluster again.
+How the dead come back, as after a cut. (How they died is in ``death``.)
 
-memberlist's rules work against that: an alive of equal incarnation is ignored, an
-imported death turns the importer against its own side. Only a member itself can beat
-what is said of it everywhere, by raising its incarnation; so those of whom the two
-sides think differently are told to, all at once:
+Only a member itself can undo its death, by raising its incarnation (SWIM, section 4.2),
+and after a cut each side holds the whole other one dead. memberlist lets them find that
+out one by one. Here they are told all at once:
 
-1. A node that hears from a dead member (``found_alive``) tells it that it is suspected,
-   so that it refutes, and raises its own incarnation.
-2. One push/pull follows that lists only the living; its answer shows who differs.
-3. Those are named in a HEAL that floods over links: on both sides, for a link to that
-   member is made meanwhile. Each one named raises its incarnation.
-4. Their claims travel over links as well (``link_claims``).
+1. **Contact.** A dead member answers a ping (``reconnect``), or pings us. We tell it
+   that it is suspected, so that it refutes, and ask for a link to it.
+2. **Comparison.** One push/pull with it shows who is alive to one side only.
+3. **Naming.** Those are named in a ``Heal``, which floods over the links of both sides.
+   Each one named raises its incarnation.
+4. **Claims.** The new incarnations flood over the links too, as ``Claims``: hundreds in
+   one frame, where a packet of gossip has five.
 
-A member that is still dead to others a moment later, because it has no links or is in a
-third part, is pinged by one of the living (``reconnect``).
+Both floods end as gossip does: a node passes on only what is news to it. So it does not
+matter how many members make contact in the same moment.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
+from hashlib import blake2b
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from gossipchat.effects import Count, SendOverLinks, StartTimer, WantLink
+from gossipchat.errors import DecodeError
+from gossipchat.membership.death import MOST_ASKED, hear_proven
 from gossipchat.membership.events import Effect, OpenStream, SendPacket, Status
-from gossipchat.membership.link_claims import (
-    pass_heal_on,
-    tell_claims_by_link,
-    tell_of_us,
-)
 from gossipchat.membership.members import MemberRecord, leaps
+from gossipchat.membership.pacing import batched
 from gossipchat.membership.probe import ping_suspect
-from gossipchat.membership.push_pull import fault_of, merge, push_pull_state
-from gossipchat.membership.reconnect import (
-    is_ours_to_find,
-    ping_dead,
-    search_the_dead,
+from gossipchat.membership.push_pull import (
+    exchange_with_dead,
+    fault_of,
+    merge,
+    push_pull_state,
 )
+from gossipchat.membership.reconnect import dead_members, ping_dead
 from gossipchat.membership.refutation import raise_incarnation
-from gossipchat.membership.state import DeadMemberPing, Found, MembershipState
-from gossipchat.membership.updates import restart_suspicions
-from gossipchat.types import AuthorKey, NodeName
-from gossipchat.wire.frames import MAX_NAMED, NONCE_BYTES, Heal
-from gossipchat.wire.memberlist import Message, Ping, PushPull, State, encode
+from gossipchat.membership.state import DeadMemberPing, MembershipState
+from gossipchat.membership.updates import apply_alive, restart_suspicions
+from gossipchat.types import Address, AuthorKey, NodeName
+from gossipchat.wire.frames import (
+    DIGEST_BYTES,
+    MAX_NAMED,
+    MAX_TOLD,
+    NONCE_BYTES,
+    Brief,
+    Claims,
+    ClaimsWanted,
+    Heal,
+    Told,
+)
+from gossipchat.wire.memberlist import (
+    Alive,
+    Dead,
+    Message,
+    Ping,
+    PushPull,
+    State,
+    decode,
+    encode,
+)
 
-# --- step 1: contact ------------------------------------------------------------------
+AGAIN = 1.0
+"""Seconds until a step is taken again: greeting the same member, a comparison, a new
+start for suspects. A heal takes some round trips, so the last has worked by then."""
 
+HEALING = 30.0
+"""Seconds after a cut's end in which claims go over links, too."""
 
-GREETS_AGAIN = 1.0
-"""Seconds until the same member is greeted again (``_greet``), or told again that it is
-suspected (``pinged_by``)."""
+NAMED_FOR = 10.0
+"""Seconds for which it is no news that a member was named, and new links hear of it."""
 
-MOST_WAITING = 8
-"""Members that wait for a push/pull after the one that is under way."""
+SEARCH_AFTER = 0.3
+"""Seconds after which whoever is still dead was not reached by the flood."""
 
-RESETS_AGAIN = 1.0
-"""Seconds until suspicions may begin anew once more."""
+GATHERING = 0.01
+"""Seconds from one frame of news to the next: with a frame for each claim, n members at
+k links would send n * n * k."""
 
-MOST_ASKED = 20
-"""Suspects that are pinged when suspicions begin anew."""
+AT_ONCE = 256
+"""Members that one frame tells of, or one search looks at: some milliseconds' work."""
 
 
 class HealStream(Struct, frozen=True):
-    """Stream: the push/pull with *name*, from beyond a cut."""
+    """Stream: the push/pull with a member from beyond a cut."""
 
     serial: int
-    name: NodeName
 
 
-def found_alive(state: MembershipState, found: Found, now: float) -> list[Effect]:
-    """A member that was dead to us has answered, or pinged us."""
-    if not state.healing.greeted.allows(found, GREETS_AGAIN, now):
-        return []
-    effects: list[Effect] = [Count("heals.contacts"), *_reset_suspicions(state, now)]
-    if not state.config.heal:
-        return [*effects, _ask_who_differs(state, found)]
-    entry = state.members.get(found.name)
-    effects += _greet(state, found, entry, now)
-    if entry is not None and entry.key is not None:
-        effects.append(WantLink(entry.key, found.address))
-    return effects + _ask_soon(state, found, now)
+class SearchDue(Struct, frozen=True):
+    """Timer: ping those who are still dead to us."""
+
+
+class FloodDue(Struct, frozen=True):
+    """Timer: what was gathered goes over the links."""
+
+
+# --- 1. contact -----------------------------------------------------------------------
 
 
 def dead_member_acked(
@@ -90,347 +110,283 @@ def dead_member_acked(
     A dead member has answered. If the ping did not name it, that may be anybody at its
     address: then it is pinged once more, by name.
     """
-    entry = state.members.get(ping.whom.name)
+    entry = state.members.get(ping.name)
     if entry is not None and entry.status is not Status.DEAD:
         return []
     if not ping.by_name:
-        return [ping_dead(state, ping.whom)]
-    return found_alive(state, ping.whom, now)
+        return [ping_dead(state, ping.name, ping.address)]
+    return _contact(state, ping.name, ping.address, now)
 
 
-def pinged_by(state: MembershipState, ping: Found, now: float) -> list[Effect]:
+def pinged_by(
+    state: MembershipState, name: NodeName, address: Address, now: float
+) -> list[Effect]:
     """
     A member that pings us is alive, even if it is dead to us.
 
-    If it pings from a new address, it is told that the member of its name is suspected.
-    Then it refutes, and may prove that it has moved. memberlist waits for the next
-    push/pull.
+    If it pings from a new address, it is only told that it is suspected. Then it
+    refutes, and may prove that it has moved (``names``).
     """
-    entry = state.members.get(ping.name)
-    if entry is None or entry.status is not Status.DEAD:
+    entry = state.members.get(name)
+    if entry is None or entry.status is not Status.DEAD or not state.config.heal:
         return []
-    if entry.address == ping.address and state.config.reconnect_pings:
-        return found_alive(state, ping, now)
-    if not state.config.heal or entry.key is None:
+    if entry.address == address:
+        return _contact(state, name, address, now)
+    if entry.key is None or not state.healing.greeted.allows(name, AGAIN, now):
         return []
-    if not state.healing.warned.allows(ping.name, GREETS_AGAIN, now):
-        return []
-    return [SendPacket(ping.address, (encode(state.suspicion_of(entry)),))]
+    return [SendPacket(address, (encode(state.suspicion_of(entry)),))]
 
 
 def returned(state: MembershipState, name: NodeName, now: float) -> list[Effect]:
-    """
-    *name* was dead, and has refuted that. One of the living compares with it who is
-    alive, as in ``found_alive``.
-    """
+    """*name* has refuted its death by itself: one of the living compares with it."""
     state.returned.put(name, now)
     entry = state.members.get(name)
-    if not state.config.heal or entry is None or _is_quiet(state, now):
+    if not state.config.heal or entry is None or now < state.healing.compared + AGAIN:
         return []
-    if entry.key is None or not is_ours_to_find(state, entry):
+    if entry.key is None or not _is_ours(state, entry):
         return []
     return [
-        *_reset_suspicions(state, now),
+        *_cut_is_over(state, now),
         WantLink(entry.key, entry.address),
-        *_ask_soon(state, Found(name, entry.address), now),
+        *_compare(state, entry.address, now),
     ]
 
 
-def _greet(
-    state: MembershipState, found: Found, entry: MemberRecord | None, now: float
+def search_due(state: MembershipState) -> list[Effect]:
+    """Who is still dead may be in a third part, or an agent: one of us pings it."""
+    dead = dead_members(state)
+    some = state.chance.sample(dead, min(len(dead), AT_ONCE))
+    ours = [entry for entry in some if _is_ours(state, entry)]
+    return [ping_dead(state, one.name, one.address) for one in ours[:MOST_ASKED]]
+
+
+def _is_ours(state: MembershipState, entry: MemberRecord) -> bool:
+    """Whether we are the one to look after *entry*; all members find the same one."""
+    return (
+        next(state.members.in_charge_of(entry.place, but=entry), state.us) is state.us
+    )
+
+
+def _contact(
+    state: MembershipState, name: NodeName, address: Address, now: float
 ) -> list[Effect]:
-    """
-    Send it a ping, our suspicion of it, so that it refutes, and our own alive message:
-    in one packet, or in two where names and tags are very long.
-    """
-    us, died = state.us, entry.changed if entry is not None else now
-    raised = _raise_once(state, died, now)
-    parts = [encode(Ping(state.next_seq_no(), found.name, us.address, us.name))]
+    """Greet it: with a ping, our suspicion of it, and a refutation of our own death."""
+    healing, us, entry = state.healing, state.us, state.members.get(name)
+    if not healing.greeted.allows((name, address), AGAIN, now):
+        return []
+    if not state.config.heal:
+        return [exchange_with_dead(state, address)]
+    effects: list[Effect] = [Count("heals.contacts"), *_cut_is_over(state, now)]
+    if entry is None or healing.raised <= entry.changed:  # once for each cut
+        healing.raised = now
+        effects += raise_incarnation(state)
+    parts = [encode(Ping(state.next_seq_no(), name, us.address, us.name))]
     if entry is not None and entry.incarnation:
         parts.append(encode(state.suspicion_of(entry)))
-    claim = encode(us.as_alive())
-    if state.broadcasts.fit([*parts, claim]):
-        return [*raised, SendPacket(found.address, (*parts, claim))]
-    first = SendPacket(found.address, (claim,))
-    return [*raised, first, SendPacket(found.address, tuple(parts))]
+    parts.append(encode(us.as_alive()))
+    if not state.broadcasts.fit(parts):  # names and tags are very long
+        effects.append(SendPacket(address, (parts.pop(),)))
+    effects.append(SendPacket(address, tuple(parts)))
+    if entry is not None and entry.key is not None:
+        effects.append(WantLink(entry.key, address))
+    return effects + _compare(state, address, now)
 
 
-def _reset_suspicions(state: MembershipState, now: float) -> list[Effect]:
+def _cut_is_over(state: MembershipState, now: float) -> list[Effect]:
     """
-    A cut is over: suspicions and deaths that wait to be gossiped are dropped, and all
-    suspects have their whole time to refute again, and are pinged.
+    Suspicions and deaths that wait to be gossiped are dropped. All suspects have their
+    whole time to refute again, and are pinged.
     """
-    tell_claims_by_link(state, now)
-    if not state.config.heal or now < state.healing.suspicions_reset + RESETS_AGAIN:
+    if now < state.healing.began + AGAIN:
         return []
-    state.healing.suspicions_reset = now
+    state.healing.began = now
     state.broadcasts.drop_suspicions()
-    effects = restart_suspicions(state, now)
-    for entry in state.members.choose(
-        MOST_ASKED, lambda entry: entry.state is State.SUSPECT
-    ):
-        effects.append(ping_suspect(state, entry, state.next_seq_no()))
-    return effects
+    suspects = state.members.choose(MOST_ASKED, lambda one: one.state is State.SUSPECT)
+    return [
+        *restart_suspicions(state, now),
+        *(ping_suspect(state, entry) for entry in suspects),
+        StartTimer(SearchDue(), SEARCH_AFTER),
+    ]
 
 
-# --- step 2: who differs --------------------------------------------------------------
+# --- 2. comparison --------------------------------------------------------------------
 
 
-def _ask_soon(state: MembershipState, found: Found, now: float) -> list[Effect]:
-    """Compare with *found* who is alive, by one push/pull at a time."""
-    if _is_quiet(state, now):
+def _compare(state: MembershipState, address: Address, now: float) -> list[Effect]:
+    """We list only the living: an agent would suspect its own side for our dead."""
+    if now < state.healing.compared + AGAIN:
         return []
-    if state.healing.exchange is None:
-        return [_ask_who_differs(state, found)]
-    if len(state.healing.waiting) < MOST_WAITING:
-        state.healing.waiting[found.name] = found
-    return []
+    state.healing.compared = now
+    stream = HealStream(state.next_seq_no())
+    told = push_pull_state(state, join=False, living=True)
+    return [OpenStream(stream, address, told, state.config.tcp_timeout)]
 
 
-def _ask_who_differs(state: MembershipState, found: Found) -> OpenStream:
-    stream = state.healing.exchange = HealStream(state.next_seq_no(), found.name)
-    told = push_pull_state(state, False, living=state.config.heal)
-    return OpenStream(stream, found.address, told, state.config.tcp_timeout)
-
-
-def heal_stream_ended(state: MembershipState, stream: HealStream) -> list[Effect]:
-    """That push/pull is over: begin the next."""
-    healing = state.healing
-    if stream != healing.exchange:
-        return []
-    healing.exchange = None
-    if not healing.waiting:
-        return []
-    return [_ask_who_differs(state, healing.waiting.pop(next(iter(healing.waiting))))]
-
-
-def heal_stream_answered(
-    state: MembershipState, stream: HealStream, answer: Message, now: float
-) -> list[Effect]:
+def compared(state: MembershipState, answer: Message, now: float) -> list[Effect]:
     """The other side has told whom it has alive, before it has merged our list."""
-    effects = heal_stream_ended(state, stream)
     if not isinstance(answer, PushPull):
-        return [*effects, Count("exchanges.refused")]
+        return [Count("exchanges.refused")]
     if fault_of(state, answer) is not None:
-        return [*effects, Count("dropped.versions")]
-    heals = state.config.heal
-    differing = _who_differs(state, answer) if heals else {}
-    effects += merge(state, answer, now, healing=heals)
-    return effects + _tell_differing(state, stream.name, differing, now)
+        return [Count("dropped.versions")]
+    named = hear_heal(state, None, _who_differs(state, answer), now)
+    return named + merge(state, answer, now)
 
 
-def _who_differs(state: MembershipState, answer: PushPull) -> dict[NodeName, int]:
+def _who_differs(
+    state: MembershipState, answer: PushPull
+) -> list[tuple[NodeName, int]]:
     """
     Members that are alive to one side only, with the incarnation that they must raise
     theirs above: that of the side which has them dead, where it says so.
     """
-    differing: dict[NodeName, int] = {}
-    listed = set()
-    for node in answer.nodes:
-        listed.add(node.name)
-        entry = state.members.get(node.name)
-        if entry is None or entry is state.us:
-            continue
-        gone = node.state is State.LEFT or entry.status is Status.LEFT
-        ours, theirs = _is_alive(entry), node.state is State.ALIVE
-        if gone or ours == theirs or leaps(node.incarnation, entry.incarnation):
-            continue  # nobody would answer to a leap: it would spoil the rest
-        differing[node.name] = (node if ours else entry).incarnation
+    theirs = {node.name: node for node in answer.nodes}
+    differing = []
     for entry in state.members.others():
-        if entry.name not in listed and _is_alive(entry):
-            differing[entry.name] = entry.incarnation
+        node = theirs.get(entry.name)
+        there = node.state if node is not None else State.DEAD
+        if entry.state is State.ALIVE and there in (State.SUSPECT, State.DEAD):
+            differing.append((entry.name, (node or entry).incarnation))
+        elif there is State.ALIVE and entry.status in (Status.SUSPECT, Status.DEAD):
+            differing.append((entry.name, entry.incarnation))
     return differing
 
 
-def _is_alive(entry: MemberRecord) -> bool:
-    return entry.listed and entry.state is State.ALIVE
-
-
-# --- step 3: a HEAL floods over links, on both sides of what was a cut, and each one
-# that it names raises its incarnation.
-#
-# After a cut of some seconds hundreds of members find each other again in the same 20
-# milliseconds. Did each say a HEAL of its own, then n of them would go over all n * k
-# links. So who hears of one while it still finds out who differs looks again a moment
-# later, and names only those who have not raised theirs by then.
-
-
-QUIET = 1.0
-"""Seconds after a HEAL in which no push/pull is begun for another, and none is sent at
-once."""
-
-LOOK_AGAIN = 0.1
-"""Seconds until who differed in another HEAL's time is looked at again, and up to as
-many more: of those who look, the first may spare the rest a HEAL."""
-
-STORM = 8
-"""After so many HEALs without a break the next ones are for *everyone*, instead of
-naming members."""
-
-ROUND = 5.0
-"""A member raises its incarnation once in so many seconds for HEALs for *everyone*."""
-
-HEALS_A_SECOND = 256
-"""More new ones are dropped. The nonces of the last 1,024 are remembered: were more
-under way at a time, they would go round for ever."""
-
-HEALS_A_SECOND_BY_DATAGRAM = 8
-"""The same for those that come by datagram: anyone with the cluster's key may send one,
-and all pass it on."""
-
-LINK_WAITS = 10.0
-"""Seconds for which a HEAL waits for the link to the other side."""
-
-
-class LookAgainDue(Struct, frozen=True):
-    """Timer: who differs still, after another's HEAL?"""
-
-
-def _is_quiet(state: MembershipState, now: float) -> bool:
-    """Whether there was a HEAL a moment ago, which is for all."""
-    return now < state.healing.quiet_until
-
-
-def _tell_differing(
-    state: MembershipState,
-    contact: NodeName,
-    differing: Mapping[NodeName, int],
-    now: float,
-) -> list[Effect]:
-    """
-    Send a HEAL that names the *differing*, now or in a moment. The other side hears it
-    over a link to *contact*, the member of it that we have compared with.
-    """
-    healing = state.healing
-    if not differing:
-        return []
-    if not _is_quiet(state, now):
-        return _say_heal(state, [contact], differing, now)
-    healing.contacts[contact] = None
-    for name, incarnation in differing.items():
-        highest = max(incarnation, healing.differing.get(name, 0))
-        healing.differing[name] = highest
-    if healing.looking:
-        return []
-    healing.looking = True
-    return [StartTimer(LookAgainDue(), LOOK_AGAIN * (1 + state.chance.random()))]
-
-
-def look_again_due(state: MembershipState, now: float) -> list[Effect]:
-    """Name those who have not raised their incarnation since."""
-    healing = state.healing
-    healing.looking = False
-    differing, healing.differing = healing.differing, {}
-    contacts, healing.contacts = healing.contacts, {}
-    left: dict[NodeName, int] = {}
-    for name, incarnation in differing.items():
-        entry = state.members.get(name)
-        if entry is None or entry.state is State.LEFT:
-            continue
-        if entry.state is not State.ALIVE or entry.incarnation <= incarnation:
-            left[name] = max(incarnation, entry.incarnation)
-    everyone = healing.lately >= STORM
-    return _say_heal(state, contacts, left, now, everyone) if left else []
-
-
-def _say_heal(
-    state: MembershipState,
-    contacts: Iterable[NodeName],
-    named: Mapping[NodeName, int],
-    now: float,
-    everyone: bool = False,
-) -> list[Effect]:
-    nonce = state.chance.randbytes(NONCE_BYTES)
-    everyone = everyone or len(named) > MAX_NAMED
-    heal = Heal(nonce, () if everyone else tuple(named.items()), everyone)
-    return _take_heal(
-        state, heal, None, now, _tell_when_linked(state, heal, contacts, now)
-    )
+# --- 3. naming ------------------------------------------------------------------------
 
 
 def hear_heal(
-    state: MembershipState, peer: AuthorKey | None, heal: Heal, now: float
-) -> list[Effect]:
-    """A HEAL has come over the link to *peer*, or by datagram (None)."""
-    healing = state.healing
-    if peer is None and not healing.by_datagram.allows(HEALS_A_SECOND_BY_DATAGRAM, now):
-        return []
-    if not state.config.heal or healing.heard.knows(heal.nonce):
-        return []
-    if not healing.accepted.allows(HEALS_A_SECOND, now):
-        return [Count("dropped.heals")]
-    return _take_heal(state, heal, peer, now)
-
-
-def _take_heal(
     state: MembershipState,
-    heal: Heal,
+    peer: AuthorKey | None,
+    named: Iterable[tuple[NodeName, int]],
+    now: float,
+) -> list[Effect]:
+    """*peer* (None: we) names members, each with the incarnation that it must beat."""
+    healing, news = state.healing, dict[NodeName, int]()
+    for name, above in named:
+        entry = state.members.get(name)
+        if entry is None or leaps(above, entry.incarnation):
+            continue
+        if above > entry.named_above or now >= entry.named_at + NAMED_FOR:
+            entry.named_above, entry.named_at = above, now
+            news[name] = above
+    if not news or not state.config.heal:
+        return []
+    healing.compared = now  # somebody has, and for all
+    effects: list[Effect] = [Count("heals", len(news)), *_cut_is_over(state, now)]
+    healing.names_to_tell |= dict.fromkeys(news, peer)
+    for entry in state.members.named(news):
+        if entry.incarnation > entry.named_above:  # it has, and somebody missed that
+            healing.claims_to_tell[entry.name] = None
+        elif entry is state.us:
+            healing.raised = now
+            effects += raise_incarnation(state, entry.named_above)
+    return effects if healing.gathering else effects + flood_due(state)
+
+
+def link_made(state: MembershipState, peer: AuthorKey, now: float) -> list[Effect]:
+    """A new link may lead to the other side: it hears who was named, and who lives."""
+    state.links[peer] = None
+    if now >= state.healing.began + HEALING:
+        return []
+    named = [entry for entry in state.members if now < entry.named_at + NAMED_FOR]
+    return [SendOverLinks(frame, (peer,)) for frame in _frames(named, state.members)]
+
+
+def flood_due(state: MembershipState) -> list[Effect]:
+    """Send all that was gathered over all links, but not to who told us all of it."""
+    healing, members = state.healing, state.members
+    names, healing.names_to_tell = healing.names_to_tell, {}
+    claims, healing.claims_to_tell = healing.claims_to_tell, {}
+    healing.gathering = bool(names or claims)
+    if not healing.gathering:
+        return []
+    sources = {*names.values(), *claims.values()}
+    but = sources.pop() if len(sources) == 1 else None
+    frames = _frames(members.named(names), members.named(claims))
+    again = StartTimer(FloodDue(), GATHERING)
+    return [*(SendOverLinks(frame, but=but) for frame in frames), again]
+
+
+def _frames(
+    named: Iterable[MemberRecord], claiming: Iterable[MemberRecord]
+) -> list[Heal | Claims]:
+    rows = [(entry.name, entry.named_above) for entry in named]
+    briefs = [brief(entry) for entry in claiming if entry.state is State.ALIVE]
+    heals = [Heal(bytes(NONCE_BYTES), some) for some in batched(rows, MAX_NAMED)]
+    return [*heals, *map(Claims, batched(briefs, AT_ONCE))]
+
+
+# --- 4. Claims, in brief: a name, an incarnation and a hash over what else an alive
+# message says. Who holds the same address, tags and versions needs no more.
+
+
+def brief(entry: MemberRecord) -> Brief:
+    """What *entry* claims, in brief."""
+    address = entry.address.packed + entry.address.port.to_bytes(2)
+    whole = b"".join((address, bytes(entry.vsn), entry.meta))
+    digest = blake2b(whole, digest_size=DIGEST_BYTES).digest()
+    return Brief(entry.name, entry.incarnation, digest)
+
+
+def pass_claims_on(
+    state: MembershipState,
+    names: Sequence[NodeName],
     source: AuthorKey | None,
     now: float,
-    contacts: Sequence[MemberRecord] = (),
 ) -> list[Effect]:
+    """There is news of *names*, from the link to *source*: flood it, during a heal."""
     healing = state.healing
-    if not healing.heard.first(heal.nonce):
+    if not names or now >= healing.began + HEALING:
         return []
-    healing.lately = healing.lately + 1 if _is_quiet(state, now) else 1
-    healing.quiet_until = now + QUIET
-    if heal.everyone:  # nobody is left to be named
-        _tell_when_linked(state, heal, healing.contacts, now)
-        healing.differing.clear()
-    return [
-        Count("heals"),
-        SendOverLinks(heal, but=source),
-        *pass_heal_on(state, heal, contacts),
-        *_reset_suspicions(state, now),
-        *_raise_if_named(state, heal, now),
-        *search_the_dead(state),
-    ]
+    healing.claims_to_tell |= dict.fromkeys(names, source)
+    return [] if healing.gathering else flood_due(state)
 
 
-def _raise_if_named(state: MembershipState, heal: Heal, now: float) -> list[Effect]:
-    if heal.everyone:
-        return _raise_once(state, now - ROUND, now) or tell_of_us(state)
-    above = dict(heal.named).get(state.us.name)
-    if above is None:
-        return []
-    if leaps(above, state.us.incarnation):
-        return [Count("dropped.leap")]
-    if above < state.us.incarnation:
-        return tell_of_us(state)
-    state.healing.raised = now
-    return raise_incarnation(state, above)
-
-
-def _raise_once(state: MembershipState, since: float, now: float) -> list[Effect]:
-    """Raise our incarnation, unless a heal has made us do so after *since*."""
-    if state.healing.raised > since:
-        return []
-    state.healing.raised = now
-    return raise_incarnation(state)
-
-
-def _tell_when_linked(
-    state: MembershipState, heal: Heal, contacts: Iterable[NodeName], now: float
-) -> list[MemberRecord]:
-    """Send *heal* to *contacts* once they have a link to us. Returns their records."""
-    for_links = state.healing.for_links
-    for key in [
-        key for key, (_, since) in for_links.items() if now - since >= LINK_WAITS
-    ]:
-        del for_links[key]
-    found = [state.members.get(contact) for contact in contacts]
-    entries = [entry for entry in found if entry is not None]
-    for entry in entries:
-        if entry.key is not None:
-            for_links[entry.key] = heal, now
-    return entries
-
-
-def tell_missed_heal(
-    state: MembershipState, peer: AuthorKey, now: float
+def hear_claims(
+    state: MembershipState, peer: AuthorKey, claims: Claims, now: float
 ) -> list[Effect]:
-    """A link was made: the HEAL that it missed is told over it."""
-    heal, since = state.healing.for_links.pop(peer, (None, now))
-    if heal is None or now - since >= LINK_WAITS:
-        return []
-    return [SendOverLinks(heal, (peer,))]
+    """Believe what is news, and ask for the whole of what we can't complete."""
+    effects: list[Effect] = []
+    wanted: list[NodeName] = []
+    for told in claims.briefs:
+        entry = state.members.get(told.name)
+        newer = entry is None or told.incarnation > entry.incarnation
+        # who is only remembered comes back at the incarnation that it had
+        if entry is state.us or (entry is not None and entry.listed and not newer):
+            continue
+        if entry is not None and brief(entry).digest == told.digest:
+            claim = replace(entry.as_alive(), incarnation=told.incarnation)
+            effects += apply_alive(state, claim, now)
+        elif newer and state.healing.wanted.first(told.name, told.incarnation, peer):
+            wanted.append(told.name)
+    if wanted:
+        effects.append(SendOverLinks(ClaimsWanted(tuple(wanted)), (peer,)))
+    return effects
+
+
+def tell_whole_claims(
+    state: MembershipState, peer: AuthorKey, wanted: ClaimsWanted
+) -> list[Effect]:
+    """Tell *peer* in full."""
+    entries = state.members.named(wanted.names)
+    bodies = [encode(one.as_alive()) for one in entries if one.state is State.ALIVE]
+    return [SendOverLinks(Told(some), (peer,)) for some in batched(bodies, MAX_TOLD)]
+
+
+def hear_whole_claims(
+    state: MembershipState, peer: AuthorKey, told: Told, now: float
+) -> list[Effect]:
+    """*peer* says in full what it knows: who lives, or that a death is proven."""
+    effects: list[Effect] = []
+    for body in told.messages:
+        try:
+            message = decode(body)
+        except DecodeError:
+            effects.append(Count("dropped.told"))
+            continue
+        match message:
+            case Alive():
+                effects += apply_alive(state, message, now)
+            case Dead():
+                effects += hear_proven(state, peer, message, now)
+    return effects

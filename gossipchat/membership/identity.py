@@ -8,14 +8,13 @@ The tag's value is ``1.`` and, in base64url without padding, the Ed25519 public 
 (32 bytes) with its signature (64) over the domain, the name and the cluster's label.
 """
 
+import re
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from binascii import Error as Base64Error
 from functools import lru_cache
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from gossipchat.errors import DecodeError
-from gossipchat.log.run import SIGNATURE_BYTES, is_signed
+from gossipchat.log.run import is_signed
 from gossipchat.types import AuthorKey, NodeName
 
 TAG = "gc"
@@ -35,7 +34,7 @@ CHECKED = 16_384
 """Tags of which it is remembered whether they are proofs; 300 bytes each. To check one
 takes 100 µs, and a flood of false ones must not cost that each time."""
 
-TAG_CHARACTERS = len(VERSION) + (KEY_BYTES + SIGNATURE_BYTES) * 4 // 3
+FORM = re.compile(re.escape(VERSION) + "[A-Za-z0-9_-]{128}")
 
 
 def identity_tag(signing_key: Ed25519PrivateKey, name: NodeName, label: bytes) -> str:
@@ -56,26 +55,11 @@ def second_name(name: str, key: AuthorKey) -> NodeName:
 @lru_cache(maxsize=CHECKED)
 def key_in_tag(value: str, name: NodeName, label: bytes) -> AuthorKey | None:
     """The key in it; None unless it is a proof for *name* and *label*."""
-    try:
-        return check_identity_tag(value, name, label)
-    except DecodeError:
+    if not FORM.fullmatch(value):
         return None
-
-
-def check_identity_tag(value: str, name: NodeName, label: bytes) -> AuthorKey:
-    """The key in it. Raises DecodeError unless it is a proof for *name* and *label*."""
-    if len(value) != TAG_CHARACTERS or not value.startswith(VERSION):
-        raise DecodeError("tag gc", value, f"{TAG_CHARACTERS} characters from 1. on")
-    try:
-        proof = urlsafe_b64decode(value.removeprefix(VERSION).encode("ascii"))
-    except (Base64Error, UnicodeEncodeError) as problem:
-        raise DecodeError("tag gc", value, "base64url") from problem
-    if VERSION + urlsafe_b64encode(proof).decode() != value:
-        raise DecodeError("tag gc", value, "base64url in its one form")
-    key, signature = proof[:KEY_BYTES], proof[KEY_BYTES:]
-    if not is_signed(key, signature, _statement(name, label)):
-        raise DecodeError("tag gc", value, f"a signature for {name!r}")
-    return AuthorKey(key)
+    proof = urlsafe_b64decode(value.removeprefix(VERSION))
+    key, signature = AuthorKey(proof[:KEY_BYTES]), proof[KEY_BYTES:]
+    return key if is_signed(key, signature, _statement(name, label)) else None
 
 
 def _statement(name: NodeName, label: bytes) -> bytes:

@@ -27,11 +27,9 @@ from gossipchat.membership import (
     death,
     gossip,
     heal,
-    link_claims,
     names,
     probe,
     push_pull,
-    quorum,
     reconnect,
     refutation,
     updates,
@@ -67,19 +65,16 @@ from gossipchat.membership.pacing import WorkDue
 from gossipchat.membership.serf import intents, queries, serf
 from gossipchat.membership.serf.clock import latest_stamp
 from gossipchat.membership.state import (
-    ConfirmationPing,
+    Check,
+    ConfirmerPing,
     DeadMemberPing,
-    DeathCheck,
-    Found,
     LeavePhase,
     MembershipState,
     NameCheck,
     ProbeRound,
-    ProcessTest,
     RelayedPing,
 )
 from gossipchat.types import Address, AuthorKey, Durations, NodeName
-from gossipchat.wire.datagrams import DatagramReceived
 from gossipchat.wire.frames import (
     Claims,
     ClaimsWanted,
@@ -227,7 +222,7 @@ class Membership:
                 case Queued() as queued:
                     told.append(queued)
                 case Suspected(suspicion):
-                    follows += quorum.begin_to_confirm(self.state, suspicion, now)
+                    follows += death.suspected(self.state, suspicion, now)
                 case Returned(name):
                     follows += heal.returned(self.state, name, now)
                 case NameClaimed(claim):
@@ -248,7 +243,7 @@ class Membership:
         names = [queued.about for queued in told if queued.about is not None]
         urgent = any(queued.urgent for queued in told)
         return [
-            *link_claims.pass_claims_on(self.state, names, source, now),
+            *heal.pass_claims_on(self.state, names, source, now),
             *gossip.begin_to_tell(self.state, urgent, now),
         ]
 
@@ -260,20 +255,18 @@ class Membership:
             case TimerFired(key):
                 gone = state.leave_phase is LeavePhase.GONE
                 return [] if gone else self._timer(key, now)
-            case StreamReceived() | StreamAnswered() | StreamFailed():
-                return self._stream(event, now)
+            case StreamReceived():
+                return self._stream_received(event, now)
+            case StreamAnswered():
+                return self._stream_answered(event, now)
+            case StreamFailed():
+                return self._stream_failed(event)
             case FrameHeard(peer, frame):
                 return self._frame(peer, frame, now)
             case LinkMade(peer):
-                state.links[peer] = None
-                missed = heal.tell_missed_heal(state, peer, now)
-                return [*missed, *link_claims.tell_new_link(state, peer, now)]
+                return heal.link_made(state, peer, now)
             case LinkLost(peer, reason):
                 return death.link_lost(state, peer, meant=reason is not None)
-            case DatagramReceived(datagram=Heal() as told):
-                return heal.hear_heal(state, None, told, now)
-            case DatagramReceived(datagram=Claims() as claims):
-                return link_claims.hear_claims(state, None, claims, now)
             case Started():
                 return self._start(now)
             case Stalled():
@@ -292,7 +285,7 @@ class Membership:
                 return names.address_proven(state, key, address, now)
             case AddressNotProven(key, address):
                 return names.address_not_proven(state, key, address, now)
-            case PacketRefused() | DatagramReceived():
+            case PacketRefused():
                 return []
             case request:
                 return serf.carry_out(state, request, now)
@@ -316,8 +309,7 @@ class Membership:
             case Ping():
                 digest = push_pull.digest_for(state, message.source_node, now)
                 ack = probe.answer_ping(state, message, source, digest, now)
-                sender = Found(message.source_node, ack.to)
-                return [ack, *heal.pinged_by(state, sender, now)]
+                return [ack, *heal.pinged_by(state, message.source_node, ack.to, now)]
             case Ack():
                 return self._ack(message, source, now)
             case Nack(seq_no):
@@ -329,7 +321,7 @@ class Membership:
             case Suspect():
                 return updates.apply_suspect(state, message, now)
             case Dead():
-                return death.verify_dead(state, message, now)
+                return death.hear_dead(state, message, now)
             case UserMessage(body):
                 return serf.hear(self.state, body, source, now)
             case _:
@@ -343,14 +335,13 @@ class Membership:
                 return probe.probe_acked(state, running, ack, source, now)
             case RelayedPing() as relayed:
                 return probe.relay_ack(state, relayed)
-            case ConfirmationPing() as ping:
-                return quorum.confirmation_acked(ping)
-            case DeathCheck() as check:
-                return death.death_check_acked(state, check)
-            case ProcessTest() as test:
-                return death.process_test_answered(state, test)
-            case NameCheck(serial):
-                return names.check_answered(state, serial, now)
+            case NameCheck() as check:
+                return names.name_answered(state, check, now)
+            case Check() as check:
+                return death.check_answered(state, check)
+            case ConfirmerPing(confirmation, name):
+                confirmation.reached.add(name)
+                return []
             case DeadMemberPing() as tried:
                 return heal.dead_member_acked(state, tried, now)
             case _:
@@ -365,7 +356,7 @@ class Membership:
                 self._run_clocks(now)
                 return [
                     *probe.probe_due(state, now),
-                    *quorum.ping_old_suspect(state, now),
+                    *death.ping_old_suspect(state, now),
                     *reconnect.ping_a_dead_member(state, now),
                     *push_pull.catch_up(state, now),
                 ]
@@ -378,17 +369,11 @@ class Membership:
             case probe.RelayDue():
                 return probe.relay_due(state, due)
             case updates.SuspicionDue():
-                return quorum.suspicion_due(state, due, now)
-            case quorum.QuorumDue():
-                return quorum.quorum_due(state, due, now)
-            case death.DeathCheckDue():
-                return death.death_check_due(state, due, now)
-            case death.ProcessTestDue():
-                return death.process_test_due(state, due, now)
-            case death.OthersDue():
-                return death.others_due(state, due, now)
+                return death.suspicion_due(state, due, now)
+            case death.CheckDue(check):
+                return death.check_due(state, check, now)
             case names.NameCheckDue():
-                return names.check_due(state, due, now)
+                return names.name_check_due(state, due.check, now)
             case names.NameDue():
                 return names.name_due(state, now)
             case gossip.GossipDue():
@@ -405,14 +390,10 @@ class Membership:
             case reconnect.ReapDue():
                 trusted = refutation.trust_address_again(state, now)
                 return [*reconnect.reap_due(state, now), *trusted]
-            case reconnect.SearchDue():
-                return reconnect.search_due(state)
-            case heal.LookAgainDue():
-                return heal.look_again_due(state, now)
-            case link_claims.ClaimsDue():
-                return link_claims.claims_due(state)
-            case link_claims.DatagramsDue():
-                return link_claims.datagrams_due(state)
+            case heal.SearchDue():
+                return heal.search_due(state)
+            case heal.FloodDue():
+                return heal.flood_due(state)
             case intents.LeaveDue():
                 return intents.leave_due(state, due, now)
             case intents.PruneDue():
@@ -425,15 +406,6 @@ class Membership:
                 return []
 
     # --- streams ----------------------------------------------------------------------
-
-    def _stream(
-        self, event: StreamReceived | StreamAnswered | StreamFailed, now: float
-    ) -> list[Effect]:
-        if isinstance(event, StreamFailed):
-            return self._stream_failed(event)
-        if isinstance(event, StreamReceived):
-            return self._stream_received(event, now)
-        return self._stream_answered(event, now)
 
     def _stream_received(self, event: StreamReceived, now: float) -> list[Effect]:
         match event.message:
@@ -453,18 +425,18 @@ class Membership:
         match event.stream:
             case probe.PingStream() as stream:
                 return probe.probe_answered_by_stream(state, stream, answer)
-            case quorum.QuorumStream() as stream:
-                return quorum.suspect_dialled(state, stream, isinstance(answer, Ack))
-            case death.ProcessTestStream() as stream:
-                return death.process_test_dialled(state, stream, answered=True)
-            case names.NameCheckStream(serial) if isinstance(answer, Ack):
-                return names.check_answered(state, serial, now)
-            case push_pull.JoinStream() as stream:
+            case Check() as check if not isinstance(answer, Ack):
+                return death.tcp_ping_failed(state, check, refused=False)
+            case NameCheck() as check:
+                return names.name_answered(state, check, now)
+            case Check() as check:
+                return death.check_answered(state, check)
+            case push_pull.ExchangeStream(purpose=push_pull.Purpose.JOIN) as stream:
                 return push_pull.join_answered(state, stream, answer, now)
             case push_pull.ExchangeStream() as stream:
                 return push_pull.exchange_answered(state, stream, answer, now)
-            case heal.HealStream() as stream:
-                return heal.heal_stream_answered(state, stream, answer, now)
+            case heal.HealStream():
+                return heal.compared(state, answer, now)
             case _:
                 return []
 
@@ -474,16 +446,12 @@ class Membership:
             case probe.PingStream() as stream if event.refused:
                 target = probe.target_of(state, stream)
                 return death.process_may_be_gone(state, target)
-            case quorum.QuorumStream() as stream:
-                return quorum.suspect_dialled(state, stream, answered=False)
-            case death.ProcessTestStream() as stream:
-                return death.process_test_dialled(state, stream, refused=event.refused)
-            case push_pull.JoinStream() as stream:
+            case Check() as check:
+                return death.tcp_ping_failed(state, check, event.refused)
+            case push_pull.ExchangeStream(purpose=push_pull.Purpose.JOIN) as stream:
                 return push_pull.join_failed(stream, event.why)
             case push_pull.ExchangeStream(purpose=push_pull.Purpose.RECONNECT):
                 return reconnect.try_next_remembered(state)
-            case heal.HealStream() as stream:
-                return heal.heal_stream_ended(state, stream)
             case _:
                 return []
 
@@ -495,17 +463,17 @@ class Membership:
         state = self.state
         match frame:
             case Heal():
-                return heal.hear_heal(state, peer, frame, now)
+                return heal.hear_heal(state, peer, frame.named, now)
             case Claims():
-                return link_claims.hear_claims(state, peer, frame, now)
+                return heal.hear_claims(state, peer, frame, now)
             case ClaimsWanted():
-                return link_claims.tell_whole_claims(state, peer, frame)
+                return heal.tell_whole_claims(state, peer, frame)
             case Told():
-                return link_claims.hear_whole_claims(state, peer, frame, now)
+                return heal.hear_whole_claims(state, peer, frame, now)
             case Verify():
-                return death.check_process_for(state, peer, frame)
+                return death.hear_verify(state, peer, frame)
             case Verified():
-                return death.process_verified(state, peer, frame, now)
+                return death.hear_verified(state, peer, frame, now)
 
     # --- this node --------------------------------------------------------------------
 
@@ -536,11 +504,7 @@ class Membership:
         """This process stood still, and may have missed answers: wait for them anew."""
         state = self.state
         probe.void_round(state, now)
-        return [
-            *updates.restart_suspicions(state, now),
-            *quorum.restart_confirmations(state, now),
-            *death.restart_death_checks(state),
-        ]
+        return updates.restart_suspicions(state, now) + death.restart_checks(state, now)
 
     def _forget(self, name: NodeName) -> list[Effect]:
         state, entry = self.state, self.state.members.get(name)

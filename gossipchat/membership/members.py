@@ -1,19 +1,19 @@
 """
 The member list, and which claim about a member wins.
 
-``Members`` is the list, ``MemberRecord`` one row of it. ``compare_alive``,
-``compare_suspect`` and ``compare_dead`` compare a claim with what is held: they only
-decide, ``updates`` acts on it.
+``Members`` is the list, ``MemberRecord`` one row of it. ``supersedes`` and ``leaps``
+compare a claim with what is held: they only decide, ``updates`` acts on it.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from enum import Enum
 from functools import lru_cache
 from hashlib import blake2b
+from itertools import islice
 from random import Random
 
 from msgspec import Struct, field
@@ -24,10 +24,8 @@ from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.memberlist import (
     OUR_VSN,
     Alive,
-    Dead,
     NodeState,
     State,
-    Suspect,
     Vsn,
 )
 from gossipchat.wire.serf import Coordinate, encode_tags
@@ -40,8 +38,13 @@ MOST_DRAWS = 64
 """Random members that are looked at; if too few of them fit, each is."""
 
 
+MOST_SEEN = 256
+"""Members on the ring that are looked at for some with an identity: among thousands of
+agents there may be hardly any."""
+
+
 class SerfStatus(Enum):
-    """Where Serf sees a member: it knows intents, which SWIM does not."""
+    """Where Serf, which knows intents, sees a member; the numbers are its wire's."""
 
     ALIVE = 1
     LEAVING = 2
@@ -49,14 +52,11 @@ class SerfStatus(Enum):
     FAILED = 4
 
 
-PLACE_BITS = 64
-
-
 @lru_cache(maxsize=16_384)
 def place_of(name: str) -> int:
     """A fair place for *name* among 2^64, the same on every node."""
     spelled = name.encode("utf-8", "surrogateescape")
-    return int.from_bytes(blake2b(spelled, digest_size=PLACE_BITS // 8).digest())
+    return int.from_bytes(blake2b(spelled, digest_size=8).digest())
 
 
 class MemberRecord(Struct):
@@ -79,8 +79,6 @@ class MemberRecord(Struct):
     """When its last ack to a probe of ours came."""
     digest: bytes = b""
     """The digest of all members it knows that this ack brought (``push_pull``)."""
-    digest_share: tuple[int, int] = (-1, 0)
-    """In which incarnation it adds what to our own digest."""
     rtts: tuple[float, ...] = ()
     """The last few round trips that moved our own coordinate."""
     suspicion: Suspicion | None = None
@@ -97,6 +95,10 @@ class MemberRecord(Struct):
     """What ``as_node_state`` said last."""
     ended: bool = False
     """Its death is proven (see ``death``)."""
+    named_above: int = 0
+    """The incarnation that a ``Heal`` last told it to beat (see ``heal``)."""
+    named_at: float = float("-inf")
+    """When that was."""
     place: int = 0
     """Where its name falls on the ring of all names, 0 to 2^64 - 1."""
 
@@ -217,10 +219,8 @@ class Members:
         self._all = {us.name: us}
         self._in_turn = [us]
         self._next = 0
-        self._ring: list[MemberRecord] | None = None
         self._alive = [us]
-        """By the places of their names. When thousands fall silent at once, whoever
-        looks for some that live must not walk over all."""
+        """The ring: who is alive and no suspect, by the places of their names."""
         self._soon: dict[NodeName, None] = {}
         self.answered = deque[MemberRecord](maxlen=4)
         """Whose acks to our probes came last."""
@@ -242,6 +242,11 @@ class Members:
         """All, listed or remembered."""
         return len(self._all)
 
+    @property
+    def count_alive(self) -> int:
+        """Those that are alive and no suspects, and this node."""
+        return len(self._alive)
+
     def listed(self) -> Iterator[MemberRecord]:
         """SWIM's, the dead of the last half minute included."""
         return (entry for entry in self._all.values() if entry.listed)
@@ -254,14 +259,19 @@ class Members:
         """Listed or remembered."""
         return self._all.get(name)
 
+    def named(self, names: Iterable[NodeName]) -> list[MemberRecord]:
+        """Those of *names* that are known, in that order."""
+        return [self._all[name] for name in names if name in self._all]
+
     def rename_us(self, name: NodeName) -> None:
         """This node is called *name* now; nobody else is."""
         self.forget(name)
         del self._all[self.us.name]
         us = self.us
         us.name, us.place = name, place_of(name)
-        us.node_state, us.digest_share = None, (-1, 0)
-        self._all[name], self._ring = us, None
+        us.node_state = None
+        self._all[name] = us
+        self._alive.sort(key=_place)
 
     def remember(self, entry: MemberRecord) -> None:
         """Keep one that is not listed."""
@@ -276,38 +286,38 @@ class Members:
         """
         self._all[entry.name] = entry
         if entry.state is State.ALIVE:
-            self.is_silent(entry)
+            self.take_off_ring(entry)
             insort(self._alive, entry, key=_place)
         if entry.listed:
             return
-        entry.listed, self._ring = True, None
+        entry.listed = True
         spot = self._chance.randrange(len(self._in_turn) + 1)
         self._in_turn.insert(spot, entry)
         if spot < self._next:
             self._next += 1
 
-    def is_silent(self, entry: MemberRecord) -> None:
+    def take_off_ring(self, entry: MemberRecord) -> None:
         """*entry* is suspected, or dead."""
         spot = bisect_left(self._alive, entry.place, key=_place)
-        if spot < len(self._alive) and self._alive[spot].place == entry.place:
+        if spot < len(self._alive) and self._alive[spot].name == entry.name:
             del self._alive[spot]
 
     def forget(self, name: NodeName) -> None:
         """Keep nothing of *name*."""
         entry = self._all.pop(name, None)
         if entry is not None:
-            self.is_silent(entry)
+            self.take_off_ring(entry)
         if entry is not None and entry.listed:
-            entry.listed, self._ring = False, None
+            entry.listed = False
             spot = self._in_turn.index(entry)
             del self._in_turn[spot]
             if spot < self._next:
                 self._next -= 1
 
-    def probe_soon(self, entry: MemberRecord) -> None:
-        """Let *entry* have the next turn, beside the one it has in this pass."""
+    def probe_soon(self, name: NodeName) -> None:
+        """Let *name* have the next turn, beside the one it has in this pass."""
         if len(self._soon) < FEW:
-            self._soon[entry.name] = None
+            self._soon[name] = None
 
     def next_to_probe(self, dead_before: float) -> MemberRecord | None:
         """
@@ -332,60 +342,32 @@ class Members:
         return None
 
     def successor(self) -> MemberRecord | None:
-        """
-        The next one after us on the ring of all names that is held alive, or None.
-
-        Suspects are skipped: they are looked after already, and those behind them on
-        the ring must not go without.
-        """
-        ring = self._names_in_a_ring()
-        after = bisect_right(ring, self.us.place, key=_place)
-        for step in range(len(ring)):
-            entry = ring[(after + step) % len(ring)]
-            if entry.state is State.ALIVE and entry is not self.us:
-                return entry
-        return None
+        """The next one after us on the ring; None: we are alone on it."""
+        entry = next(self._after(self.us.place))
+        return entry if entry is not self.us else None
 
     def predecessor(self) -> MemberRecord | None:
-        """
-        Whose successor we are; None while nobody's for sure: the one before us is
-        suspected, or an agent, which does not go by the ring.
-        """
-        ring = self._names_in_a_ring()
-        before = bisect_left(ring, self.us.place, key=_place) - 1
-        for step in range(len(ring)):
-            entry = ring[(before - step) % len(ring)]
-            if entry.lives and entry is not self.us:
-                sure = entry.state is State.ALIVE and entry.key is not None
-                return entry if sure else None
-        return None
+        """Whose successor we are; None also for an agent, which knows no ring."""
+        entry = self._alive[bisect_left(self._alive, self.us.place, key=_place) - 1]
+        return entry if entry is not self.us and entry.key is not None else None
 
-    def nearest(self, place: int) -> Iterator[MemberRecord]:
+    def in_charge_of(self, place: int, but: MemberRecord) -> Iterator[MemberRecord]:
         """
-        All that are alive, the nearest to *place* first; nearness is the exclusive or,
-        as in Kademlia. Who takes a few pays for a few, however many there are.
-        """
-        waiting = [(0, len(self._alive), PLACE_BITS)]
-        while waiting:
-            low, high, bit = waiting.pop()
-            if high - low <= FEW or not bit:
-                yield from sorted(
-                    self._alive[low:high], key=lambda one: one.place ^ place
-                )
-                continue
-            bit -= 1  # all in between *low* and *high* share the bits above it
-            middle = bisect_left(
-                self._alive, 1, low, high, key=lambda one: one.place >> bit & 1
-            )
-            halves = (low, middle, bit), (middle, high, bit)
-            near = place >> bit & 1
-            waiting += (halves[1 - near], halves[near])
+        The members with an identity that follow *place* on the ring, without *but*.
 
-    def _names_in_a_ring(self) -> list[MemberRecord]:
-        """All listed ones by the places of their names."""
-        if self._ring is None:
-            self._ring = sorted(self._in_turn, key=_place)
-        return self._ring
+        So all find the same few for a task, without asking (consistent hashing).
+        """
+        for entry in islice(self._after(place), MOST_SEEN):
+            if (
+                entry.key is not None
+                and entry.state is State.ALIVE
+                and entry is not but
+            ):
+                yield entry
+
+    def _after(self, place: int) -> Iterator[MemberRecord]:
+        first = bisect_right(self._alive, place, key=_place)
+        return (self._alive[spot] for spot in range(first - len(self._alive), first))
 
     def choose(
         self, wanted: int, fits: Callable[[MemberRecord], bool]
@@ -426,10 +408,7 @@ class Members:
             entry.listed = (
                 entry.lives or entry is self.us or entry.changed > dead_before
             )
-        still = [entry for entry in self._in_turn if entry.listed]
-        if len(still) < len(self._in_turn):
-            self._ring = None
-        self._in_turn = still
+        self._in_turn = [entry for entry in self._in_turn if entry.listed]
         self._chance.shuffle(self._in_turn)
         self._next = 0
 
@@ -439,8 +418,7 @@ def _place(entry: MemberRecord) -> int:
 
 
 # --- Which claim wins: a plain order, (incarnation, state), so that claims may come in
-# any order and more than once. Its exceptions are memberlist's, and named where they
-# stand.
+# any order and more than once.
 
 
 MAX_LEAP = 1_000_000
@@ -454,61 +432,7 @@ LAST_INCARNATION = 2**32 - 1
 needs a century."""
 
 
-class Comparison(Enum):
-    """How a claim compares with what is held of its member."""
-
-    NEWS = "believe it, and pass it on"
-    STALE = "the same or better is known"
-    CONFIRMS = "one more suspects a suspect"
-    CONFLICT = "the same name at another address"
-    LEAP = "an incarnation out of nowhere"
-
-
-def compare_alive(claim: Alive, held: MemberRecord | None) -> Comparison:
-    """
-    *held* None: the member is not known to SWIM.
-
-    At another address any incarnation is a CONFLICT: it may be a new machine.
-    """
-    if held is None:
-        if claim.incarnation > MAX_FIRST_INCARNATION:
-            return Comparison.LEAP
-        return Comparison.NEWS if claim.incarnation > 0 else Comparison.STALE
-    if leaps(claim.incarnation, held.incarnation):
-        return Comparison.LEAP
-    if claim.address != held.address:
-        return Comparison.CONFLICT if claim.incarnation > 0 else Comparison.STALE
-    news = _supersedes(claim.incarnation, State.ALIVE, held)
-    return Comparison.NEWS if news else Comparison.STALE
-
-
-def compare_suspect(claim: Suspect, held: MemberRecord) -> Comparison:
-    """The exception: a suspicion never wakes the dead, whatever its incarnation."""
-    if leaps(claim.incarnation, held.incarnation):
-        return Comparison.LEAP
-    if held.state >= State.DEAD:
-        return Comparison.STALE
-    if _supersedes(claim.incarnation, State.SUSPECT, held):
-        return Comparison.NEWS
-    if claim.incarnation == held.incarnation:
-        return Comparison.CONFIRMS
-    return Comparison.STALE
-
-
-def compare_dead(claim: Dead, held: MemberRecord) -> Comparison:
-    """From the member itself it is a goodbye, which beats anybody else's "dead"."""
-    if leaps(claim.incarnation, held.incarnation):
-        return Comparison.LEAP
-    news = _supersedes(claim.incarnation, state_of(claim), held)
-    return Comparison.NEWS if news else Comparison.STALE
-
-
-def state_of(claim: Dead) -> State:
-    """LEFT when the member says so itself, else DEAD."""
-    return State.LEFT if claim.by == claim.node else State.DEAD
-
-
-def _supersedes(incarnation: int, state: State, held: MemberRecord) -> bool:
+def supersedes(incarnation: int, state: State, held: MemberRecord) -> bool:
     """
     Newer, or worse news of the same incarnation.
 

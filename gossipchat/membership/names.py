@@ -30,13 +30,11 @@ from gossipchat.membership.events import (
     Effect,
     MemberChanged,
     NameChanged,
-    OpenStream,
     ProveAddress,
-    SendPacket,
 )
 from gossipchat.membership.identity import TAG
 from gossipchat.membership.members import leaps
-from gossipchat.membership.probe import ask_to_ping
+from gossipchat.membership.probe import ping_by_tcp, ping_directly, ping_through
 from gossipchat.membership.refutation import raise_incarnation
 from gossipchat.membership.serf import conflicts
 from gossipchat.membership.serf.intents import tell_gone
@@ -48,7 +46,7 @@ from gossipchat.membership.state import (
 )
 from gossipchat.membership.updates import apply_alive, take_over
 from gossipchat.types import Address, AuthorKey, NodeName
-from gossipchat.wire.memberlist import Alive, Dead, Ping, State, encode
+from gossipchat.wire.memberlist import Alive, Dead, State, encode
 from gossipchat.wire.serf import encode_tags
 
 PINGS = 3
@@ -82,15 +80,9 @@ KIND = "name"
 
 
 class NameCheckDue(Struct, frozen=True):
-    """Timer: the next ping of check *serial*, or its end."""
+    """Timer: the next ping of *check*, or its end."""
 
-    serial: int
-
-
-class NameCheckStream(Struct, frozen=True):
-    """Stream: the TCP ping of check *serial*."""
-
-    serial: int
+    check: NameCheck
 
 
 class NameDue(Struct, frozen=True):
@@ -189,49 +181,43 @@ def _ask(
 ) -> list[Effect]:
     """Find out whether the member called *claim.node* is at *address*."""
     names, entry = state.names, state.members.get(claim.node)
-    for check in names.checks.values():
-        if (check.claim.node, check.address) == (claim.node, address):
-            if claim.incarnation >= check.claim.incarnation:
-                check.claim = claim
-            return []
+    if running := names.checks.get((claim.node, address)):
+        if claim.incarnation >= running.claim.incarnation:
+            running.claim = claim
+        return []
     well = entry is not None and entry.state is State.ALIVE
     patience = PATIENCE if well else SILENT_PATIENCE
     heard = names.answered.get((claim.node, claim.address), NEVER)
     if wanted is NameWanted.BY_ANOTHER and now - heard < patience:
         names.waiting.put(claim.node, (claim, now))
         return []
+    check = NameCheck(
+        claim.node, address, claim.incarnation, wanted=wanted, claim=claim, began=now
+    )
     if address == state.us.address:  # where we are, nobody else is
-        return _is_free(state, NameCheck(0, wanted, claim, address, now), now)
+        return _is_free(state, check, now)
     if len(names.checks) >= MAX_CHECKS:
         return [Count("dropped.names")]
-    serial = state.next_seq_no()
-    check = names.checks[serial] = NameCheck(serial, wanted, claim, address, now)
-    us, timeout = state.us, state.config.quorum_window
-    ping = Ping(state.next_seq_no(), claim.node, us.address, us.name)
-    stream = OpenStream(NameCheckStream(serial), address, ping, timeout)
+    names.checks[check.name, address] = check
+    stream = ping_by_tcp(state, check, state.config.quorum_window)
     return [Count("names.asked"), stream, *_ping(state, check)]
 
 
 def _ping(state: MembershipState, check: NameCheck) -> list[Effect]:
     """Directly, and through others."""
-    check.pings += 1
-    us, name, address = state.us, check.claim.node, check.address
-    ping = Ping(state.next_seq_no(check), name, us.address, us.name)
-    effects: list[Effect] = [SendPacket(address, (encode(ping),))]
-    for helper in state.members.choose_alive(
-        HELPERS, lambda one: one.address != address
-    ):
-        seq_no = state.next_seq_no(check)
-        effects.append(ask_to_ping(state, helper, name, address, seq_no))
-    config = state.config
-    wait = max(config.quorum_interval, config.path_timeout_most)
-    return [*effects, StartTimer(NameCheckDue(check.serial), wait)]
+    helpers = state.members.choose_alive(
+        HELPERS, lambda one: one.address != check.address
+    )
+    wait = max(state.config.quorum_interval, state.config.path_timeout_most)
+    again = StartTimer(NameCheckDue(check), wait)
+    return [ping_directly(state, check), *ping_through(state, check, helpers), again]
 
 
-def check_due(state: MembershipState, due: NameCheckDue, now: float) -> list[Effect]:
+def name_check_due(
+    state: MembershipState, check: NameCheck, now: float
+) -> list[Effect]:
     """Ping once more; or nobody is there. Who is held alive there has longer."""
-    check = state.names.checks.get(due.serial)
-    if check is None:
+    if check.answered:
         return []
     entry = state.members.get(check.claim.node)
     lives = entry is not None and entry is not state.us and entry.lives
@@ -239,16 +225,16 @@ def check_due(state: MembershipState, due: NameCheckDue, now: float) -> list[Eff
         return _ping(state, check)
     if lives and now - check.began < state.config.quorum_window:
         return _ping(state, check)
-    del state.names.checks[due.serial]
+    del state.names.checks[check.name, check.address]
     return _is_free(state, check, now)
 
 
-def check_answered(state: MembershipState, serial: int, now: float) -> list[Effect]:
+def name_answered(state: MembershipState, check: NameCheck, now: float) -> list[Effect]:
     """The name lives at its last address."""
-    check = state.names.checks.pop(serial, None)
-    if check is None:
+    if state.names.checks.get((check.name, check.address)) is not check:
         return []
-    claim = check.claim
+    del state.names.checks[check.name, check.address]
+    check.answered, claim = True, check.claim
     state.names.answered.put((claim.node, claim.address), now)
     match check.wanted:
         case NameWanted.BY_ANOTHER:
@@ -314,6 +300,8 @@ def _give_way(state: MembershipState, rival: Alive, now: float) -> list[Effect]:
     if second is None or state.said_goodbye or rival.node != state.us.name:
         return []
     wanted, (name, proof) = rival.node, second
+    if wanted == name:  # there is no third
+        return []
     state.names.wanted = wanted
     what = (
         f"lives at {rival.address}: this node goes on as {name}, and takes its name"

@@ -7,6 +7,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from functools import partial
+from itertools import islice
 from typing import TypeVar
 
 from msgspec import Struct
@@ -16,6 +17,13 @@ from gossipchat.membership.events import Effect
 
 Key = TypeVar("Key", bound=Hashable)
 Value = TypeVar("Value")
+
+
+def batched(many: Iterable[Value], size: int) -> Iterator[tuple[Value, ...]]:
+    """*many* in tuples of *size* at most, as ``itertools.batched`` of Python 3.12."""
+    left = iter(many)
+    while batch := tuple(islice(left, size)):
+        yield batch
 
 
 class BoundedDict(dict[Key, Value]):
@@ -35,10 +43,6 @@ class BoundedDict(dict[Key, Value]):
 
 class SeenSet(BoundedDict[tuple[Hashable, ...], None]):
     """Remembers the last *most* things seen or said; an older one may come again."""
-
-    def knows(self, *what: Hashable) -> bool:
-        """Whether *what* came before, as far as is remembered."""
-        return what in self
 
     def first(self, *what: Hashable) -> bool:
         """Whether *what* did not come before; from now on it did."""

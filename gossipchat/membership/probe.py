@@ -20,7 +20,7 @@ from msgspec import Struct
 from gossipchat.effects import Count, RoundTrip, StartTimer
 from gossipchat.membership.events import Effect, OpenStream, SendPacket
 from gossipchat.membership.members import MemberRecord
-from gossipchat.membership.state import MembershipState, ProbeRound, RelayedPing
+from gossipchat.membership.state import Check, MembershipState, ProbeRound, RelayedPing
 from gossipchat.membership.updates import apply_suspect
 from gossipchat.types import Address, NodeName
 from gossipchat.wire.memberlist import (
@@ -187,10 +187,11 @@ def _begin_round(state: MembershipState, now: float) -> list[Effect]:
         patient=length >= state.config.probe_interval,
     )
     running.seq_no = seq_no = state.next_seq_no(running)
+    ping = encode(Ping(seq_no, target.name, state.us.address, state.us.name))
     if target.state is State.SUSPECT:
-        packet = ping_suspect(state, target, seq_no)
+        parts = (ping, encode(state.suspicion_of(target)))
+        packet = SendPacket(target.address, parts, target.takes_checksums)
     else:
-        ping = encode(Ping(seq_no, target.name, state.us.address, state.us.name))
         packet = SendPacket(target.address, state.broadcasts.riding_on(ping))
     return [
         Count("probes"),
@@ -354,39 +355,47 @@ def _relay_timeout(state: MembershipState, request: IndirectPing) -> float:
     return state.rtt.ack(target)
 
 
-# --- pings for other rules: *seq_no* is of ``MembershipState.next_seq_no``, which keeps
-# what the ack will mean.
+# --- pings for other rules ------------------------------------------------------------
 
 
 def ping_member(
-    state: MembershipState, to: MemberRecord, seq_no: int, *beside: bytes
+    state: MembershipState, to: MemberRecord, purpose: object, beside: bytes
 ) -> SendPacket:
-    """Ping *to*, and tell it what is *beside* in the same packet."""
-    ping = encode(Ping(seq_no, to.name, state.us.address, state.us.name))
-    crc = bool(beside) and to.takes_checksums
-    return SendPacket(to.address, (ping, *beside), crc)
+    """Ping *to*, with a message *beside* it; its ack will mean *purpose*."""
+    ping = encode(_ping(state, to.name, purpose))
+    return SendPacket(to.address, (ping, beside), to.takes_checksums)
 
 
 def ping_suspect(
-    state: MembershipState, to: MemberRecord, seq_no: int, incarnation: int = 0
+    state: MembershipState, to: MemberRecord, check: Check | None = None
 ) -> SendPacket:
     """
-    Ping *to* and tell it that it is suspected, at *incarnation* or what is known: who
+    Ping *to*, for *check* if there is one, and tell it that it is suspected: who
     answers refutes at once (Lifeguard's buddy system).
     """
-    suspected_at = max(incarnation, to.incarnation)
-    suspicion = Suspect(suspected_at, to.name, state.us.name)
-    return ping_member(state, to, seq_no, encode(suspicion))
+    suspicion = Suspect((check or to).incarnation, to.name, state.us.name)
+    return ping_member(state, to, check, encode(suspicion))
 
 
-def ask_to_ping(
-    state: MembershipState,
-    helper: MemberRecord,
-    name: NodeName,
-    address: Address,
-    seq_no: int,
-) -> SendPacket:
-    """Let *helper* ping *name* at *address*, and pass on its ack."""
-    us = state.us
-    request = IndirectPing(seq_no, address, name, False, us.address, us.name)
-    return SendPacket(helper.address, (encode(request),))
+def ping_directly(state: MembershipState, check: Check) -> SendPacket:
+    """One more plain ping for *check*."""
+    check.pings += 1
+    return SendPacket(check.address, (encode(_ping(state, check.name, check)),))
+
+
+def ping_by_tcp(state: MembershipState, check: Check, timeout: float) -> OpenStream:
+    """A ping for *check* over TCP, which has *timeout* seconds."""
+    return OpenStream(check, check.address, _ping(state, check.name, None), timeout)
+
+
+def ping_through(
+    state: MembershipState, check: Check, helpers: list[MemberRecord]
+) -> list[Effect]:
+    """Let *helpers* ping the member of *check*, and pass on its ack."""
+    us, seq_no = state.us, state.next_seq_no(check)
+    asked = IndirectPing(seq_no, check.address, check.name, False, us.address, us.name)
+    return [SendPacket(helper.address, (encode(asked),)) for helper in helpers]
+
+
+def _ping(state: MembershipState, name: NodeName, purpose: object) -> Ping:
+    return Ping(state.next_seq_no(purpose), name, state.us.address, state.us.name)

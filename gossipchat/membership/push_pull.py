@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Iterator
 from enum import Enum
-from functools import partial
+from functools import lru_cache, partial
 from hashlib import blake2b
 from math import ceil, log2
 
@@ -18,7 +18,7 @@ from msgspec import Struct
 
 from gossipchat.effects import Count, Notify, StartTimer, Warned
 from gossipchat.membership.admission import read_credentials
-from gossipchat.membership.death import ask_the_living, is_asked_first
+from gossipchat.membership.death import ask_the_living
 from gossipchat.membership.events import (
     AnswerStream,
     Effect,
@@ -70,16 +70,10 @@ class SecondLookDue(Struct, frozen=True):
     """Timer: see what came to pass while we joined."""
 
 
-class JoinStream(Struct, frozen=True):
-    """Stream: the push/pull with *address*, to join by."""
-
-    serial: int
-    address: Address
-
-
 class Purpose(Enum):
     """Why a push/pull is made with a member."""
 
+    JOIN = "it is a seed"
     ROUTINE = "now and then"
     SECOND_LOOK = "after a join"
     BEHIND = "others agree on what we don't know"
@@ -91,6 +85,7 @@ class ExchangeStream(Struct, frozen=True):
 
     serial: int
     purpose: Purpose
+    address: Address
 
 
 # --- when -----------------------------------------------------------------------------
@@ -104,13 +99,13 @@ def start_exchanges(state: MembershipState) -> list[Effect]:
 
 def exchange_due(state: MembershipState, now: float) -> list[Effect]:
     """
-    Make a push/pull with a member whose digest differs from ours, or else with a random
-    one. While all recent acks had our digest, it would bring nothing new and is left
-    out; but not for ever, as digests don't cover Serf's intents.
+    Make a push/pull with a random member. While all recent acks had our digest, it
+    would bring nothing new and is left out; but not for ever, as digests don't cover
+    Serf's intents.
     """
     exchanging = state.exchanging
     again = StartTimer(ExchangeDue(), _interval(state))
-    partners = _next_partners(state, now)
+    partners = state.members.choose_alive(1)
     tells = any(partner.key is not None for partner in partners)
     if tells and exchanging.spared < MAX_SPARED and all_agree(state, now):
         exchanging.spared += 1
@@ -137,7 +132,7 @@ def catch_up(state: MembershipState, now: float) -> list[Effect]:
 def second_look(state: MembershipState) -> list[Effect]:
     """Make a push/pull with one random living member, soon after a join."""
     state.exchanging.second_look = False
-    return _exchange_with(state, _anyone(state), Purpose.SECOND_LOOK)
+    return _exchange_with(state, state.members.choose_alive(1), Purpose.SECOND_LOOK)
 
 
 def _look_again(state: MembershipState) -> list[Effect]:
@@ -166,49 +161,23 @@ def _interval(state: MembershipState) -> float:
 
 def join(state: MembershipState, address: Address) -> list[Effect]:
     """Make a push/pull with whoever is at *address*, then tell that we have joined."""
-    stream = JoinStream(state.next_seq_no(), address)
-    return [_open(state, stream, address, join=True)]
+    return [_open(state, address, Purpose.JOIN)]
 
 
 def exchange_with_dead(state: MembershipState, address: Address) -> OpenStream:
     """Make a push/pull with a member that is dead to us, in case it is alive."""
-    stream = ExchangeStream(state.next_seq_no(), Purpose.RECONNECT)
-    return _open(state, stream, address, join=True)
-
-
-def _next_partners(state: MembershipState, now: float) -> list[MemberRecord]:
-    """Every other partner is a random one: Serf's agents send no digests."""
-    exchanging = state.exchanging
-    differing = [] if exchanging.chosen_by_digest else who_differs(state, now)
-    exchanging.chosen_by_digest = bool(differing)
-    return state.chance.sample(differing, 1) if differing else _anyone(state)
-
-
-def _anyone(state: MembershipState) -> list[MemberRecord]:
-    return state.members.choose_alive(1)
+    return _open(state, address, Purpose.RECONNECT)
 
 
 def _exchange_with(
     state: MembershipState, partners: list[MemberRecord], purpose: Purpose
 ) -> list[Effect]:
-    return [
-        _open(
-            state,
-            ExchangeStream(state.next_seq_no(), purpose),
-            partner.address,
-            join=False,
-        )
-        for partner in partners
-    ]
+    return [_open(state, partner.address, purpose) for partner in partners]
 
 
-def _open(
-    state: MembershipState,
-    stream: JoinStream | ExchangeStream,
-    address: Address,
-    join: bool,
-) -> OpenStream:
-    told = push_pull_state(state, join)
+def _open(state: MembershipState, address: Address, purpose: Purpose) -> OpenStream:
+    stream = ExchangeStream(state.next_seq_no(), purpose, address)
+    told = push_pull_state(state, purpose in (Purpose.JOIN, Purpose.RECONNECT))
     return OpenStream(stream, address, told, state.config.tcp_timeout)
 
 
@@ -224,7 +193,7 @@ def answer_push_pull(
 
 
 def join_answered(
-    state: MembershipState, stream: JoinStream, answer: Message, now: float
+    state: MembershipState, stream: ExchangeStream, answer: Message, now: float
 ) -> list[Effect]:
     """Our seed has answered."""
     if isinstance(answer, Err):
@@ -260,7 +229,7 @@ def _is_name_taken(state: MembershipState, answer: PushPull, now: float) -> bool
     )
 
 
-def join_failed(stream: JoinStream, why: str) -> list[Effect]:
+def join_failed(stream: ExchangeStream, why: str) -> list[Effect]:
     """Nobody answered there, or not as a member should."""
     return [Notify(JoinFailed(stream.address, why))]
 
@@ -314,16 +283,11 @@ def push_pull_state(
 
 
 def merge(
-    state: MembershipState,
-    theirs: PushPull,
-    now: float,
-    healing: bool = False,
-    then: Step | None = None,
+    state: MembershipState, theirs: PushPull, now: float, then: Step | None = None
 ) -> list[Effect]:
     """
     Take what is news, in portions.
 
-    *healing*: those who are said to be dead will hear of it in another way.
     *then*: what is done when all has been taken.
     """
     if not state.work.has_room(_cost(theirs)):
@@ -331,7 +295,7 @@ def merge(
     effects: list[Effect] = []
     if theirs.refused:
         effects.append(Count("dropped.node-state", theirs.refused))
-    steps = _merge_steps(state, theirs, healing, then)
+    steps = _merge_steps(state, theirs, then)
     return effects + state.work.take(steps, _cost(theirs), now)
 
 
@@ -340,7 +304,7 @@ def _cost(theirs: PushPull) -> int:
 
 
 def _merge_steps(
-    state: MembershipState, theirs: PushPull, healing: bool, then: Step | None
+    state: MembershipState, theirs: PushPull, then: Step | None
 ) -> Iterator[Step]:
     get, us = state.members.get, state.us
     for node in theirs.nodes:
@@ -348,15 +312,13 @@ def _merge_steps(
         living = node.state is State.ALIVE
         if living and entry is not None and entry is not us and entry.holds(node):
             continue  # nearly all, nearly always
-        yield partial(_merge_node, state, node, healing)
+        yield partial(_merge_node, state, node)
     yield from merge_remote_state(state, theirs.user_state)
     if then is not None:
         yield then
 
 
-def _merge_node(
-    state: MembershipState, node: NodeState, healing: bool, now: float
-) -> list[Effect]:
+def _merge_node(state: MembershipState, node: NodeState, now: float) -> list[Effect]:
     """
     Nobody is dead because it is listed so: who is alive to us is asked, and else it
     counts as our suspicion.
@@ -366,18 +328,20 @@ def _merge_node(
         return apply_alive(state, claim, now)
     effects: list[Effect] = []
     entry = state.members.get(node.name)
+    if entry is None:
+        return []
     if entry is not state.us:  # what is said of us, we refute in any case
-        if entry is None:
-            return []
         credentials, effects = read_credentials(state, node.name, node.meta)
         if entry.lives and credentials.key != entry.key:
             return effects  # it is said of who had the name before
     if node.state is State.LEFT:
         gone = Dead(node.incarnation, node.name, node.name)
         return effects + apply_dead(state, gone, now)
-    if entry is not None and is_asked_first(state, entry):
-        if healing:
-            return effects
+    if (
+        entry is not state.us
+        and entry.state is State.ALIVE
+        and state.config.check_deaths
+    ):
         return effects + ask_the_living(state, entry, node.incarnation, now)
     suspicion = Suspect(node.incarnation, node.name, state.us.name)
     return effects + apply_suspect(state, suspicion, now)
@@ -452,15 +416,13 @@ def digest_for(state: MembershipState, asker: NodeName, now: float) -> bytes:
 
 def all_agree(state: MembershipState, now: float) -> bool:
     """Whether somebody has told a digest of late, and all who have told ours."""
-    ours = newest_digest(state)
-    told = [entry.digest == ours for entry in _told_lately(state, now)]
-    return bool(told) and all(told)
-
-
-def who_differs(state: MembershipState, now: float) -> list[MemberRecord]:
-    """Living members that of late have told another digest."""
-    ours = newest_digest(state)
-    return [entry for entry in _told_lately(state, now) if entry.digest != ours]
+    oldest = now - DIGEST_COUNTS_FOR * state.config.probe_interval
+    told = {
+        entry.digest
+        for entry in state.members
+        if entry.acked >= oldest and entry.digest and entry.state is State.ALIVE
+    }
+    return told == {newest_digest(state)}
 
 
 def who_knows_better(state: MembershipState, now: float) -> MemberRecord | None:
@@ -474,27 +436,16 @@ def who_knows_better(state: MembershipState, now: float) -> MemberRecord | None:
         state.exchanging.settled = ours, now
         return None
     answered = dict.fromkeys(one.name for one in reversed(state.members.answered))
-    last = [state.members.get(name) for name in list(answered)[:2]]
     fresh = [
         entry
-        for entry in last
-        if entry is not None
-        and entry.state is State.ALIVE
+        for entry in state.members.named(answered)[:2]
+        if entry.state is State.ALIVE
         and entry.digest
         and entry.acked >= since + DIGEST_LIFETIME
     ]
     if len(fresh) < 2 or fresh[0].digest != fresh[1].digest or fresh[0].digest == ours:
         return None
     return fresh[0]
-
-
-def _told_lately(state: MembershipState, now: float) -> list[MemberRecord]:
-    oldest = now - DIGEST_COUNTS_FOR * state.config.probe_interval
-    return [
-        entry
-        for entry in state.members.listed()
-        if entry.acked >= oldest and entry.digest and entry.state is State.ALIVE
-    ]
 
 
 def newest_digest(state: MembershipState) -> bytes:
@@ -516,18 +467,14 @@ def summed_digest(state: MembershipState) -> bytes:
     """Made anew, whatever has changed."""
     digest = _hash(b"%d" % state.user_events.clock.value)
     for entry in state.members.listed():
-        if entry.state <= State.SUSPECT:  # lives, without a call for each
-            incarnation, share = entry.digest_share
-            digest ^= share if incarnation == entry.incarnation else _share(entry)
+        if entry.lives:
+            digest ^= _share(entry.name, entry.incarnation)
     return digest.to_bytes(DIGEST_BYTES)
 
 
-def _share(entry: MemberRecord) -> int:
-    """What *entry* adds to a digest, to be kept until its incarnation changes."""
-    name = entry.name.encode(errors="surrogateescape")
-    share = _hash(b"%d " % entry.incarnation + name)
-    entry.digest_share = (entry.incarnation, share)
-    return share
+@lru_cache(maxsize=16_384)
+def _share(name: NodeName, incarnation: int) -> int:
+    return _hash(b"%d " % incarnation + name.encode(errors="surrogateescape"))
 
 
 def _hash(text: bytes) -> int:

@@ -209,10 +209,5 @@ def say_goodbye(state: MembershipState, now: float) -> list[Effect]:
     """Dead, by our own word: nobody need suspect us."""
     us, was = state.us, state.us.status
     us.state, us.changed, us.serf_status = State.LEFT, now, SerfStatus.LEFT
-    told = state.broadcasts.claim(us.name, encode(goodbye(state)))
+    told = state.broadcasts.claim(us.name, encode(state.death_of(us)))
     return [told, Notify(MemberChanged(us.as_member(), was))]
-
-
-def goodbye(state: MembershipState) -> Dead:
-    """The message that says so."""
-    return Dead(state.us.incarnation, state.us.name, state.us.name)

@@ -47,24 +47,19 @@ class RttTimeouts:
         least = max(config.suspect_after, 3 * self.ack(entry))
         return min(least, config.probe_interval)
 
-    def death_check(self, entry: MemberRecord) -> float:
+    def death_check(self, entry: MemberRecord) -> list[float]:
         """
-        Seconds for which we ping *entry* ourselves before we believe its death.
+        When a death check pings *entry*, in seconds before its end.
 
-        Whoever declared it has waited long already: where the path seems slow, half the
-        time of an ack.
+        It lasts as long as an ack may take, but half the longest at most: the quorum
+        has waited long already. A cut may end meanwhile, so the last ping leaves as
+        late as its answer can still come, and one shortly before, in case that is lost.
         """
-        most = self._config.path_timeout_most
-        return min(self.ack(entry), most / 2 or self._config.probe_timeout)
-
-    def last_pings(self, entry: MemberRecord) -> tuple[float, ...]:
-        """Seconds before it is declared dead at which *entry* is pinged once more."""
-        half, slowest = self.ack(entry) / 2, self._slowest(entry)
-        first, last = LAST_PINGS
-        if slowest is None:
-            return LAST_PINGS
-        close = (min(times * max(slowest, last), half) for times in AROUND_THE_SLOWEST)
-        return tuple(sorted({min(first, half), *close}, reverse=True))
+        most = self._config.path_timeout_most / 2 or self._config.probe_timeout
+        lasts = min(self.ack(entry), most)
+        trip = max(self._slowest(entry) or 0.0, SHORTEST_TRIP)
+        later = {left for left in (lasts / 2, 1.5 * trip, trip) if left < lasts}
+        return [lasts, *sorted(later, reverse=True)]
 
     def _slowest(self, entry: MemberRecord) -> float | None:
         """
@@ -76,14 +71,8 @@ class RttTimeouts:
         return max(self._recent) if len(self._recent) >= ENOUGH else None
 
 
-LAST_PINGS = 0.02, 0.005
-"""Seconds before a death is declared: the silence may have been a cut that ended just
-now. Instead of the latter the slowest round trip, if that is longer: of a cut that ends
-later than that nobody can know."""
-
-AROUND_THE_SLOWEST = 1.5, 1.2, 1.0, 0.85, 0.7
-"""Of that slowest round trip: so many times it before the end, since one ping after a
-cut has ended may be lost, or slower than any before it."""
+SHORTEST_TRIP = 0.005
+"""Seconds that a ping gets however near its member is: timers are no more exact."""
 
 RECENT = 12
 """Round trips that are kept, whoever they were to. A member that was never measured is

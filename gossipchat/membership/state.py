@@ -2,17 +2,18 @@
 All that one node knows of its cluster and has under way, as one value: print it.
 
 The rules are functions on it, each in the file that one looks for by its name:
-``probe``, ``quorum``, ``death``, ``gossip``, ``push_pull`` … ``MembershipState`` is at
+``probe``, ``death``, ``heal``, ``gossip``, ``push_pull`` … ``MembershipState`` is at
 the end, what its parts keep comes first, in that order.
 """
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Hashable, Iterable
+from collections import Counter
+from collections.abc import Iterable
 from dataclasses import InitVar, dataclass, field
 from enum import Enum, IntEnum
 from random import Random
+from typing import Any, Self
 
 from msgspec import Struct
 from msgspec import field as part
@@ -35,7 +36,6 @@ from gossipchat.membership.serf.coordinates import Coordinates
 from gossipchat.membership.serf.user_events import UserEvents
 from gossipchat.membership.suspicion import LocalHealth
 from gossipchat.types import Address, AuthorKey, Durations, NodeName
-from gossipchat.wire.frames import Heal
 from gossipchat.wire.memberlist import Alive, Dead, Suspect
 from gossipchat.wire.serf import Query
 
@@ -90,74 +90,72 @@ class RelayedPing(Struct, frozen=True):
     nack: bool
 
 
-# --- quorum ---------------------------------------------------------------------------
+# --- death ----------------------------------------------------------------------------
 
 
-class Confirmation(Struct):
-    """What this node, one of a suspect's confirmers, has found out about it so far."""
+class Check(Struct, eq=False):
+    """
+    Pings beside the probes, to find out whether *name* is at *address*.
+
+    Its timers, its pings and its TCP stream refer to the check itself.
+    """
 
     name: NodeName
+    address: Address
     incarnation: int
-    serial: int
-    began: float
-    last_resort: bool
-    """Whether the suspicion's time is over, so that nobody else need suspect it."""
-    own: bool
-    """Whether it began with a suspicion of ours."""
-    sent: list[float] = part(default_factory=list)
-    """When our pings left."""
+    pings: int = 0
     answered: bool = False
     silent_by_tcp: bool = False
-    suspected_by_us: bool = False
-    """Whether we have found reason to suspect it, too."""
+
+    @classmethod
+    def of(cls, entry: MemberRecord, **more: Any) -> Self:
+        """A check of *entry* as it is known now."""
+        return cls(entry.name, entry.address, entry.incarnation, **more)
+
+
+class Confirmation(Check, kw_only=True):
+    """What this node, one of a suspect's quorum, has found out about it so far."""
+
+    began: float
+    overdue: bool
+    """Whether the suspicion's time is over, so that nobody else need suspect it."""
+    suspected_by: dict[NodeName, None]
     undecided: bool = False
     """Whether it ended without a result; the suspect is only pinged on, slower."""
-    last_pings: int = 0
-    """How many of the pings right before the end have been sent."""
-    suspected_by: dict[NodeName, None] = part(default_factory=dict)
-    helpers: dict[NodeName, None] = part(default_factory=dict)
+    helpers: set[NodeName] = part(default_factory=set)
     """Who has been asked to ping it for us."""
-    asked: dict[NodeName, int] = part(default_factory=dict)
+    asked: Counter[NodeName] = part(default_factory=Counter)
     """Members beside the suspect that we have pinged, and how often."""
-    reached: dict[NodeName, None] = part(default_factory=dict)
+    reached: set[NodeName] = part(default_factory=set)
     """Those of them that have answered: they show that we are not cut off ourselves."""
 
 
-class ConfirmationPing(Struct, frozen=True):
-    """A ping to *name*: the suspect, or one whose ack shows that we are not cut off."""
+class ConfirmerPing(Struct, frozen=True):
+    """A ping to *name*, whose ack shows *confirmation* that we are not cut off."""
 
     confirmation: Confirmation
     name: NodeName
 
 
-# --- death ----------------------------------------------------------------------------
+class DeathCheck(Check, kw_only=True):
+    """We ping a suspect a last few times before we believe *claim*, that it is dead."""
+
+    claim: Dead
+    waits: list[float]
+    """Seconds to wait after each ping that is still to be sent."""
 
 
-class ProcessTest(Struct):
+class ProcessTest(Check):
     """What we have found out about a member whose process may be gone."""
 
-    serial: int
-    name: NodeName
-    address: Address
-    incarnation: int
-    own: bool
-    """Whether the evidence was ours; otherwise we were only asked."""
     nonce: bytes = b""
-    refused: bool = False
-    """Whether its machine refuses connections."""
-    over: bool = False
-    """Whether both pings had their time."""
-    askers: list[tuple[AuthorKey, bytes]] = part(default_factory=list)
+    """Of our question to others; empty: we have no hint ourselves, and were asked."""
+    gone: bool = False
+    """Whether our connection was refused, and both pings had their time."""
+    askers: dict[AuthorKey, bytes] = part(default_factory=dict)
     """Who wants to know what we find, with their nonces."""
-    asked: dict[AuthorKey, bool | None] = part(default_factory=dict)
-    """Whom we asked, and whether they found it gone."""
-
-
-class DeathCheck(Struct, frozen=True):
-    """We ping a suspect ourselves before we believe *claim*, that it is dead."""
-
-    serial: int
-    claim: Dead
+    asked: dict[AuthorKey, bool] = part(default_factory=dict)
+    """Whom we asked, and whether they have found it gone yet."""
 
 
 # --- push/pull ------------------------------------------------------------------------
@@ -168,8 +166,6 @@ class Exchanging(Struct):
 
     spared: int = 0
     """Push/pulls left out in a row, because all digests of late were equal to ours."""
-    chosen_by_digest: bool = False
-    """Whether the last partner was one that knows something else."""
     caught_up: list[float] = part(default_factory=list)
     """When we made one because gossip had passed over us."""
     second_look: bool = False
@@ -185,86 +181,36 @@ class Exchanging(Struct):
     """Our digest of a period ago, and since when it has been the same."""
 
 
-# --- reconnect ------------------------------------------------------------------------
-
-
-class Found(Struct, frozen=True):
-    """A member that is dead to us, and where it is or may be."""
-
-    name: NodeName
-    address: Address
+# --- heal -----------------------------------------------------------------------------
 
 
 class DeadMemberPing(Struct, frozen=True):
-    """A ping to *whom*, a member that is dead to us."""
+    """A ping to a member that is dead to us."""
 
-    whom: Found
+    name: NodeName
+    address: Address
     by_name: bool
     """Whether nobody else there would have answered it."""
-
-
-class Reconnecting(Struct):
-    """Which of the dead are looked for."""
-
-    forgotten: BoundedDict[NodeName, tuple[Address, float]]
-    """Dead for so long that no list has them: where they were, and since when."""
-    remembered: list[Address] = part(default_factory=list)
-    """Where members of before our start were, until one of them is there."""
-    unchecked: deque[NodeName] = part(default_factory=deque)
-    """The dead, after a heal, of whom we don't know yet whether they are ours to
-    find."""
-    searching: bool = False
-
-
-# --- heal -----------------------------------------------------------------------------
 
 
 class Healing(Struct):
     """What follows after a cut."""
 
-    greeted: RepeatLimit = part(default_factory=RepeatLimit)
-    warned: RepeatLimit = part(default_factory=RepeatLimit)
-    """Dead members that pinged us from a new address, and were told that they are
-    suspected."""
-    exchange: Hashable = None
-    """The push/pull under way with a member of the other side."""
-    waiting: dict[NodeName, Found] = part(default_factory=dict)
-    """Members whose push/pull comes after it."""
-    suspicions_reset: float = NEVER
+    began: float = NEVER
+    """When we last learned that a cut is over."""
+    compared: float = NEVER
+    """When we, or another, last compared with the other side."""
     raised: float = NEVER
-    """When we have raised our incarnation for a heal."""
-    heard: SeenSet = part(default_factory=SeenSet)
-    """The nonces of HEALs."""
-    accepted: RateLimit = part(default_factory=RateLimit)
-    by_datagram: RateLimit = part(default_factory=RateLimit)
-    quiet_until: float = NEVER
-    """A HEAL concerns all: until then nobody says another."""
-    lately: int = 0
-    """How many HEALs have come without a break."""
-    for_links: dict[AuthorKey, tuple[Heal, float]] = part(default_factory=dict)
-    """Who hears which HEAL as soon as there is a link."""
-    differing: dict[NodeName, int] = part(default_factory=dict)
-    """Members to be looked at again in a moment, with the incarnation to beat."""
-    contacts: dict[NodeName, None] = part(default_factory=dict)
-    """Members of the other sides, which shall hear of them."""
-    looking: bool = False
-
-
-class LinkClaims(Struct):
-    """What goes over links, or by datagram where there are none, while a cut heals."""
-
-    until: float = NEVER
-    """When the heal counts as over: from then on gossip is enough."""
-    gathered: dict[NodeName, AuthorKey | None] = part(default_factory=dict)
-    """What shall go on next, and from whom we have it."""
+    """When we last raised our incarnation for a heal."""
+    greeted: RepeatLimit = part(default_factory=RepeatLimit)
+    names_to_tell: dict[NodeName, AuthorKey | None] = part(default_factory=dict)
+    """Who is in the next ``Heal``, and from which link we have that."""
+    claims_to_tell: dict[NodeName, AuthorKey | None] = part(default_factory=dict)
+    """The same for the next ``Claims``."""
     gathering: bool = False
+    """Whether a timer runs that will send both."""
     wanted: SeenSet = part(default_factory=SeenSet)
     """Which whole claims we have asked for, and whom."""
-    sends: dict[NodeName, int] = part(default_factory=dict)
-    """Members whose claims still go out by datagram, and how often they have."""
-    heals: dict[Heal, int] = part(default_factory=dict)
-    """The same for HEALs."""
-    ticking: bool = False
 
 
 # --- queries --------------------------------------------------------------------------
@@ -337,21 +283,18 @@ class NameWanted(Enum):
     BY_US = "we want our name back"
 
 
-class NameCheck(Struct):
+class NameCheck(Check, kw_only=True):
     """Is the member that *claim* names still at *address*?"""
 
-    serial: int
     wanted: NameWanted
     claim: Alive
-    address: Address
     began: float
-    pings: int = 0
 
 
 class Names(Struct):
     """Whose names are looked into, and our own."""
 
-    checks: dict[int, NameCheck] = part(default_factory=dict)
+    checks: dict[tuple[NodeName, Address], NameCheck] = part(default_factory=dict)
     answered: BoundedDict[tuple[NodeName, Address], float] = part(
         default_factory=BoundedDict
     )
@@ -431,7 +374,7 @@ class MembershipState:
     suspects: dict[NodeName, None] = field(default_factory=dict)
     """In the order in which they were first suspected; some may not be any more."""
     confirmations: dict[NodeName, Confirmation] = field(default_factory=dict)
-    process_tests: dict[int, ProcessTest] = field(default_factory=dict)
+    process_tests: dict[NodeName, ProcessTest] = field(default_factory=dict)
     death_checks: dict[NodeName, DeathCheck] = field(default_factory=dict)
     returned: BoundedDict[NodeName, float] = field(default_factory=BoundedDict)
     """When dead members were last found alive."""
@@ -453,9 +396,11 @@ class MembershipState:
     """Push/pulls of others that are being merged, a part at a time."""
     links: dict[AuthorKey, None] = field(default_factory=dict)
     """The peers that we have a link to."""
-    reconnecting: Reconnecting = field(init=False)
+    forgotten: BoundedDict[NodeName, tuple[Address, float]] = field(init=False)
+    """Dead for so long that no list has them: where they were, and since when."""
+    untried: list[Address] = field(default_factory=list)
+    """Where members of before our start were, until one of them is there."""
     healing: Healing = field(default_factory=Healing)
-    link_claims: LinkClaims = field(default_factory=LinkClaims)
 
     alone: bool = False
     """Whether people were told that no other member is alive."""
@@ -481,7 +426,7 @@ class MembershipState:
         self.health = LocalHealth(config.max_awareness)
         self.diagnosis = Diagnosis(self.members)
         self.coordinates = Coordinates(self.chance)
-        self.reconnecting = Reconnecting(BoundedDict(config.max_members))
+        self.forgotten = BoundedDict(config.max_members)
         self.clock = LamportClock("clock", me.clock)
         self.query_clock = LamportClock("", (me.query_heard or 0) + 1)
         self.querying = Querying(me.query_heard, (me.query_heard or 0) + 1)
@@ -501,6 +446,10 @@ class MembershipState:
     def suspicion_of(self, entry: MemberRecord) -> Suspect:
         """Our word that *entry* is suspected."""
         return Suspect(entry.incarnation, entry.name, self.us.name)
+
+    def death_of(self, entry: MemberRecord) -> Dead:
+        """Our word that *entry* is dead; of ourselves it is a goodbye."""
+        return Dead(entry.incarnation, entry.name, self.us.name)
 
     @property
     def said_goodbye(self) -> bool:

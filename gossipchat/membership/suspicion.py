@@ -2,7 +2,7 @@
 How long a suspect has to refute, and how far this node trusts itself (Lifeguard).
 
 Here is only the arithmetic. ``updates`` begins a suspicion and ends it, when the member
-refutes or is dead; ``quorum`` decides whether it is dead.
+refutes or is dead; ``death`` decides whether it is dead.
 
 Source: Dadgar, Phillips, Currey: Lifeguard (arXiv:1707.00788), as memberlist has it.
 """

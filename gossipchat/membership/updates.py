@@ -37,13 +37,11 @@ from gossipchat.membership.events import (
     Suspected,
 )
 from gossipchat.membership.members import (
-    Comparison,
+    MAX_FIRST_INCARNATION,
     MemberRecord,
     SerfStatus,
-    compare_alive,
-    compare_dead,
-    compare_suspect,
-    state_of,
+    leaps,
+    supersedes,
 )
 from gossipchat.membership.refutation import refute_alive, refute_suspicion
 from gossipchat.membership.state import MembershipState
@@ -67,11 +65,10 @@ def apply_alive(state: MembershipState, claim: Alive, now: float) -> list[Effect
     if objections := object_to_vsn(state, claim.node, claim.vsn):
         return objections
     entry = state.members.get(claim.node)
-    compared = _compare_alive(entry, claim)
-    if compared is Comparison.STALE:
-        return []
-    if compared is Comparison.LEAP:
+    if _is_leap(entry, claim):
         return [Count("dropped.leap")]
+    if not _is_news(entry, claim):
+        return []
     if entry is None and not has_room(state, now):
         return [Count("dropped.members-full")]
     credentials, effects = read_credentials(state, claim.node, claim.meta)
@@ -87,7 +84,7 @@ def take_over(state: MembershipState, claim: Alive, now: float) -> list[Effect]:
     entry = state.members.get(claim.node)
     if entry is None or entry is state.us:
         return []
-    if _compare_alive(entry, claim) in (Comparison.STALE, Comparison.LEAP):
+    if _is_leap(entry, claim) or not _is_news(entry, claim):
         return []
     credentials, effects = read_credentials(state, claim.node, claim.meta)
     return effects + _adopt(state, entry, entry.status, claim, credentials, now)
@@ -100,15 +97,14 @@ def apply_suspect(state: MembershipState, claim: Suspect, now: float) -> list[Ef
     entry = state.members.get(claim.node)
     if entry is None or not entry.listed:
         return []
-    match compare_suspect(claim, entry):
-        case Comparison.NEWS:
-            return _suspect(state, entry, claim, now)
-        case Comparison.CONFIRMS:
-            return _confirm(state, entry, claim, now)
-        case Comparison.LEAP:
-            return [Count("dropped.leap")]
-        case _:
-            return []
+    if leaps(claim.incarnation, entry.incarnation):
+        return [Count("dropped.leap")]
+    if not entry.lives:  # memberlist's exception: no suspicion wakes the dead
+        return []
+    if supersedes(claim.incarnation, State.SUSPECT, entry):
+        return _suspect(state, entry, claim, now)
+    same = claim.incarnation == entry.incarnation
+    return _confirm(state, entry, claim, now) if same else []
 
 
 def apply_dead(
@@ -124,39 +120,32 @@ def apply_dead(
     entry = state.members.get(claim.node)
     if entry is None or not entry.listed:
         return []
-    match compare_dead(claim, entry):
-        case Comparison.NEWS:
-            entry.ended = proven
-            return _die(state, entry, claim, now)
-        case _ if proven and _is_news(entry, claim):
-            entry.ended = True
-            return [Notify(MemberChanged(entry.as_member(), entry.status))]
-        case Comparison.LEAP:
-            return [Count("dropped.leap")]
-        case _:
-            return []
-
-
-def _is_news(entry: MemberRecord, proof: Dead) -> bool:
-    """*entry* was only silent, as far as we knew."""
-    of_now = entry.state is State.DEAD and entry.incarnation == proof.incarnation
-    return of_now and not entry.ended
-
-
-def declare_dead(
-    state: MembershipState, entry: MemberRecord, now: float, proven: bool = False
-) -> list[Effect]:
-    """We say that *entry* is dead, as it is known."""
-    claim = Dead(entry.incarnation, entry.name, state.us.name)
-    return apply_dead(state, claim, now, proven)
-
-
-def _compare_alive(entry: MemberRecord | None, claim: Alive) -> Comparison:
-    """A member that is only remembered is unknown to SWIM."""
-    return compare_alive(claim, entry if entry and entry.listed else None)
+    if leaps(claim.incarnation, entry.incarnation):
+        return [Count("dropped.leap")]
+    if supersedes(claim.incarnation, _state_of(claim), entry):
+        entry.ended = proven
+        return _die(state, entry, claim, now)
+    known = entry.state is State.DEAD and entry.incarnation == claim.incarnation
+    if known and proven and not entry.ended:
+        entry.ended = True
+        return [Notify(MemberChanged(entry.as_member(), entry.status))]
+    return []
 
 
 # --- alive ----------------------------------------------------------------------------
+
+
+def _is_leap(entry: MemberRecord | None, claim: Alive) -> bool:
+    if entry is None or not entry.listed:
+        return claim.incarnation > MAX_FIRST_INCARNATION
+    return leaps(claim.incarnation, entry.incarnation)
+
+
+def _is_news(entry: MemberRecord | None, claim: Alive) -> bool:
+    """Any incarnation is, of a member that SWIM has forgotten, or at a new address."""
+    if entry is None or not entry.listed or claim.address != entry.address:
+        return claim.incarnation > 0
+    return supersedes(claim.incarnation, State.ALIVE, entry)
 
 
 def _admit(
@@ -249,7 +238,7 @@ def _suspect(
     if entry.state is not State.SUSPECT:
         entry.changed = now
     entry.incarnation, entry.state = claim.incarnation, State.SUSPECT
-    state.members.is_silent(entry)
+    state.members.take_off_ring(entry)
     timeout = SuspicionTimeout.of(state.config, len(state.members))
     entry.suspicion = Suspicion(state.next_seq_no(), timeout, now, {claim.by: None})
     state.suspects[entry.name] = None
@@ -285,8 +274,7 @@ def overdue_suspect(state: MembershipState, due: SuspicionDue) -> MemberRecord |
 
 def suspects(state: MembershipState) -> list[MemberRecord]:
     """All who are suspected now, in the order in which they were first."""
-    entries = [state.members.get(name) for name in state.suspects]
-    found = [entry for entry in entries if entry and entry.suspicion]
+    found = [entry for entry in state.members.named(state.suspects) if entry.suspicion]
     state.suspects = {entry.name: None for entry in found}
     return found
 
@@ -319,13 +307,18 @@ def _suspicion_timer(entry: MemberRecord, now: float) -> list[Effect]:
 # --- dead -----------------------------------------------------------------------------
 
 
+def _state_of(claim: Dead) -> State:
+    """From the member itself it is a goodbye, which beats anybody else's "dead"."""
+    return State.LEFT if claim.by == claim.node else State.DEAD
+
+
 def _die(
     state: MembershipState, entry: MemberRecord, claim: Dead, now: float
 ) -> list[Effect]:
     """Gossiped at once if it lived until now, shown to people, and kept on disk."""
     was, lived, suspicion = entry.status, entry.lives, entry.suspicion
-    entry.incarnation, entry.state = claim.incarnation, state_of(claim)
-    state.members.is_silent(entry)
+    entry.incarnation, entry.state = claim.incarnation, _state_of(claim)
+    state.members.take_off_ring(entry)
     entry.suspicion = None
     effects: list[Effect] = [
         state.broadcasts.claim(entry.name, encode(claim), urgent=lived)
@@ -376,13 +369,13 @@ def forget_member(state: MembershipState, name: NodeName) -> list[Effect]:
 
 def remove_member(state: MembershipState, name: NodeName) -> list[Effect]:
     """Somebody wants *name* gone for good: from the disk as well."""
-    state.reconnecting.forgotten.pop(name, None)
+    state.forgotten.pop(name, None)
     return [*forget_member(state, name), ForgetMember(name)]
 
 
 def forget_address(state: MembershipState, name: NodeName) -> list[Effect]:
     """The same of one that no list has any more, but that is still looked for."""
-    gone = state.reconnecting.forgotten.pop(name, None)
+    gone = state.forgotten.pop(name, None)
     return [] if gone is None else [ForgetMember(name)]
 
 

@@ -23,11 +23,8 @@ from msgspec import Struct
 from gossipchat.errors import DecodeError, UsageError
 from gossipchat.types import Address, AuthorKey, FeedId
 from gossipchat.wire.frames import (
-    FORMS,
     MAX_SEQ,
-    Claims,
     Form,
-    Heal,
     boolean,
     integer,
     read_epoch,
@@ -73,8 +70,7 @@ class UnknownDatagram(Struct, frozen=True):
     kind: int
 
 
-Datagram = DigestTold | DialBack | HasUpTo | HasAsked | Heal | Claims | UnknownDatagram
-"""``Heal`` and ``Claims`` are link frames; this is how who has no link hears them."""
+Datagram = DigestTold | DialBack | HasUpTo | HasAsked | UnknownDatagram
 
 
 class OwnDatagram(Struct, frozen=True):
@@ -156,7 +152,5 @@ _FORMS = {
         make=lambda author, epoch, seq: HasAsked(FeedId(author, epoch), seq),
         take=lambda asked: (*asked.feed, asked.seq),
     ),
-    4: FORMS[32],  # Heal and Claims, as over a link
-    5: FORMS[33],
 }
 _TYPES = {form.message: kind for kind, form in _FORMS.items()}

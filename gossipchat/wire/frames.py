@@ -51,7 +51,7 @@ NONCE_BYTES = 8
 DIGEST_BYTES = 8
 
 MAX_NAMED = 64
-"""Members that one Heal names; more are meant by *everyone*."""
+"""Members that one Heal names."""
 MAX_BRIEFS = 1024
 MAX_TOLD = 128
 MAX_TOLD_BYTES = 2048
@@ -168,11 +168,10 @@ class Heal(Struct, frozen=True):
     """
     A cut is over: each member named raises its incarnation above the one given.
 
-    *everyone*: more differ than can be named, so all raise theirs, once.
+    *nonce* (8 bytes) and *everyone* are not used.
     """
 
     nonce: bytes
-    """8 bytes: the same Heal is passed on once."""
     named: tuple[tuple[NodeName, int], ...]
     everyone: bool = False
 

@@ -66,7 +66,6 @@ from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import DialFailed
 from gossipchat.replication.machine import Replication
 from gossipchat.types import Address, AuthorKey, EntryId, NodeName
-from gossipchat.wire.datagrams import DatagramReceived, OwnDatagram
 from gossipchat.wire.keyring import KeyRing, format_key
 from gossipchat.wire.memberlist import Message
 from gossipchat.wire.packets import Packets
@@ -796,16 +795,7 @@ class MembersOnly(Peer):
 
     def handle(self, event: Event, moment: Moment) -> list[Effect]:
         """What follows from *event*; there is nobody to hand anything on to."""
-        events = [cast(membership.Event, event)]
-        if isinstance(event, membership.PacketReceived):
-            own = [one for one in event.messages if isinstance(one, OwnDatagram)]
-            rest = tuple(one for one in event.messages if one not in own)
-            events = [membership.PacketReceived(event.source, rest)]
-            events += [
-                DatagramReceived(one.sender, event.source, one.datagram) for one in own
-            ]
-        now = moment.now
-        return [effect for e in events for effect in self.membership.handle(e, now)]
+        return [*self.membership.handle(cast(membership.Event, event), moment.now)]
 
 
 # --- Members that have known each other for long: a start after the start.

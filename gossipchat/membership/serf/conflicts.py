@@ -14,7 +14,6 @@ from collections import Counter
 from gossipchat.errors import DecodeError, UsageError
 from gossipchat.membership.admission import read_credentials
 from gossipchat.membership.events import Effect, PollLost, QueryReply
-from gossipchat.membership.members import SerfStatus
 from gossipchat.membership.serf import queries
 from gossipchat.membership.state import Collector, MembershipState
 from gossipchat.types import Address, NodeName
@@ -36,13 +35,6 @@ KNOWN_BEFORE = 1.0
 """Seconds that a member must have been known before the rival, to have a vote: one
 push/pull may bring both."""
 
-STATUS_NUMBERS = {
-    SerfStatus.ALIVE: 1,
-    SerfStatus.LEAVING: 2,
-    SerfStatus.LEFT: 3,
-    SerfStatus.FAILED: 4,
-}
-
 
 def poll(state: MembershipState, rival: Alive, now: float) -> list[Effect]:
     """*rival* lives under our name, as we do: ask all whom they hold for it."""
@@ -63,7 +55,7 @@ def answer_poll(state: MembershipState, query: Query) -> list[Effect]:
         return []
     held = None
     if entry := state.members.get(name):
-        status = STATUS_NUMBERS[entry.serf_status]
+        status = entry.serf_status.value
         held = ConflictMember(name, entry.address, entry.tags, status, entry.vsn)
     return queries.respond(state, query, encode_serf(ConflictResponse(held)))
 

@@ -9,14 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
-from itertools import islice
-from typing import TypeVar
 
 from gossipchat.effects import Count
 from gossipchat.errors import DecodeError
 from gossipchat.membership.events import Effect, Status
 from gossipchat.membership.members import SerfStatus
-from gossipchat.membership.pacing import Step
+from gossipchat.membership.pacing import Step, batched
 from gossipchat.membership.serf import queries
 from gossipchat.membership.serf.intents import hear_intent
 from gossipchat.membership.state import MembershipState
@@ -77,11 +75,11 @@ def merge_remote_state(state: MembershipState, user_state: bytes) -> Iterator[St
     yield partial(_merge_clocks, state, theirs)
     ltimes = theirs.status_ltimes
     left = dict.fromkeys(theirs.left_members)
-    for names in _chunks(left):
+    for names in batched(left, CHUNK):
         yield partial(_merge_left, state, names, ltimes)
-    for names in _chunks(name for name in ltimes if name not in left):
+    for names in batched((name for name in ltimes if name not in left), CHUNK):
         yield partial(_merge_joined, state, names, ltimes)
-    for heard in _chunks(_oldest_first(theirs.events)):
+    for heard in batched(_oldest_first(theirs.events), CHUNK):
         yield partial(_merge_events, state, heard)
 
 
@@ -99,7 +97,7 @@ def _merge_clocks(
 
 def _merge_left(
     state: MembershipState,
-    names: list[NodeName],
+    names: Iterable[NodeName],
     ltimes: Mapping[NodeName, int],
     now: float,
 ) -> list[Effect]:
@@ -114,7 +112,7 @@ def _merge_left(
 
 def _merge_joined(
     state: MembershipState,
-    names: list[NodeName],
+    names: Iterable[NodeName],
     ltimes: Mapping[NodeName, int],
     now: float,
 ) -> list[Effect]:
@@ -129,7 +127,7 @@ def _merge_joined(
 
 
 def _merge_events(
-    state: MembershipState, heard: list[UserEventMessage], now: float
+    state: MembershipState, heard: Iterable[UserEventMessage], now: float
 ) -> list[Effect]:
     effects: list[Effect] = []
     for event in heard:
@@ -142,12 +140,3 @@ def _oldest_first(events: Iterable[EventsAt]) -> Iterator[UserEventMessage]:
     for at in sorted(events, key=lambda at: at.ltime):
         for name, payload in at.events:
             yield UserEventMessage(at.ltime, name, payload, coalesce=False)
-
-
-One = TypeVar("One")
-
-
-def _chunks(many: Iterable[One]) -> Iterator[list[One]]:
-    left = iter(many)
-    while chunk := list(islice(left, CHUNK)):
-        yield chunk

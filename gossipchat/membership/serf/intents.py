@@ -16,7 +16,7 @@ from msgspec import Struct
 from gossipchat.effects import Notify, StartTimer
 from gossipchat.membership.events import Effect, LeaveDone, SendPacket
 from gossipchat.membership.members import MemberRecord, SerfStatus
-from gossipchat.membership.refutation import goodbye, say_goodbye
+from gossipchat.membership.refutation import say_goodbye
 from gossipchat.membership.state import LeavePhase, MembershipState
 from gossipchat.membership.updates import forget_address, left_by_intent, remove_member
 from gossipchat.types import NodeName
@@ -137,12 +137,6 @@ def leave(state: MembershipState, now: float) -> list[Effect]:
     return [*told, timer, *go_on_leaving(state, now)]
 
 
-def vanish(state: MembershipState) -> list[Effect]:
-    """Be gone at once, without a word."""
-    state.leave_phase = LeavePhase.GONE
-    return [Notify(LeaveDone())]
-
-
 def leave_due(state: MembershipState, due: LeaveDue, now: float) -> list[Effect]:
     """The network is slow or full: go on without waiting longer."""
     if due.phase is not state.leave_phase:
@@ -190,7 +184,7 @@ def _tell_directly(state: MembershipState) -> list[Effect]:
     may go to the lately dead and ride on pings to them.
     """
     intent = encode_serf(LeaveIntent(state.us.status_ltime, state.us.name))
-    parts = (encode(UserMessage(intent)), encode(goodbye(state)))
+    parts = (encode(UserMessage(intent)), encode(state.death_of(state.us)))
     return [
         SendPacket(entry.address, parts, entry.takes_checksums)
         for entry in state.members.choose(

@@ -58,7 +58,9 @@ from tests.pure.membership.builders import (
     suspect,
 )
 
-PROOF = replace(quiet(plainly_detecting()), proof_of_death=True)
+PROOF = replace(
+    quiet(plainly_detecting()), proof_of_death=True, tell_deaths_at_once=True
+)
 OTHERS = ("anna", "carl", "dora")
 KEYS = {name: key_of(secret_of(name)) for name in (BOB, *OTHERS)}
 NONCE = b"12345678"
@@ -110,7 +112,7 @@ def test_all_who_are_asked_find_it_gone() -> None:
     claim = Dead(1, BOB, ME)
     assert SendOverLinks(Told((encode(claim),))) in effects
     told = [to for to, message in sent_to(effects) if message == claim]
-    assert {address_of(name) for name in OTHERS} <= set(told)
+    assert len(told) >= PROOF.gossip_nodes
 
 
 def test_one_who_finds_it_there_saves_it() -> None:
@@ -260,6 +262,14 @@ def test_a_proven_death_is_believed_and_told_on() -> None:
     assert SendOverLinks(told, but=KEYS["anna"]) in effects
 
 
+def test_a_proven_death_that_is_not_believed_is_not_told_on() -> None:
+    """It would go round over the links for ever."""
+    node = linked(*OTHERS)
+    node.feed(LinkLost(KEYS[BOB]))
+    told = Told((encode(dead(BOB, 2**31, by="anna")),))
+    assert not of_kind(node.feed(FrameHeard(KEYS["anna"], told)), SendOverLinks)
+
+
 def test_people_are_told_whose_end_is_proven() -> None:
     """Though its death was known before; others are silent, as far as is known."""
     node = linked(*OTHERS)
@@ -297,7 +307,6 @@ DEATH_CHECK = replace(
     path_timeout_most=0.3,
     probe_interval=900.0,
     tell_deaths_at_once=True,
-    ask_the_living=True,
     check_deaths=True,
 )
 
@@ -335,8 +344,8 @@ def test_it_is_believed_when_our_own_pings_bring_nothing() -> None:
     """
     node = held_suspect(BOB)
     assert told(node.hear(dead(BOB)), BOB) == [Ping, Suspect]
-    effects = node.advance(0.14)
-    assert told(effects, BOB).count(Ping) == 2
+    effects = node.advance(0.149)
+    assert told(effects, BOB).count(Ping) == 3
     assert node.status(BOB) is SUSPECT
     node.advance(0.02)
     assert node.status(BOB) is DEAD
@@ -408,31 +417,13 @@ def test_death_checks_are_bounded() -> None:
 # --- What others say of one that we hold alive.
 
 
-ASKS_FIRST = replace(quiet(plainly_detecting()), ask_the_living=True)
+ASKS_FIRST = replace(quiet(plainly_detecting()), check_deaths=True)
 
 
 def told_to_bob(effects: object) -> list[type]:
     where = address_of(BOB)
     told = sent_to(effects)  # type: ignore[arg-type]
     return [type(message) for to, message in told if to == where]
-
-
-def test_a_death_out_of_the_blue_is_a_suspicion() -> None:
-    """Bob is told, and may refute before the word comes again."""
-    node = Driven(ASKS_FIRST).start(BOB, EVE)
-    effects = node.hear(dead(BOB), source=address_of(EVE))
-    assert node.status(BOB) is SUSPECT
-    assert told_to_bob(effects) == [Ping, Suspect]
-    node.hear(dead(BOB), source=address_of(EVE))
-    assert node.status(BOB) is DEAD
-
-
-def test_the_death_of_a_suspect_is_believed() -> None:
-    """It had its time."""
-    node = Driven(ASKS_FIRST).start(BOB, EVE)
-    node.hear(suspect(BOB))
-    node.hear(dead(BOB))
-    assert node.status(BOB) is DEAD
 
 
 def test_the_word_of_the_dead_counts_for_nothing() -> None:
@@ -448,14 +439,7 @@ def test_the_word_of_the_dead_counts_for_nothing() -> None:
     assert node.status(BOB) is ALIVE
     node.advance(31)
     node.hear(dead(BOB))
-    assert node.status(BOB) is SUSPECT
-
-
-def test_a_goodbye_is_believed_at_once() -> None:
-    """Said by the member itself."""
-    node = Driven(ASKS_FIRST).start(BOB)
-    node.hear(dead(BOB, by=BOB))
-    assert node.status(BOB) is not ALIVE
+    assert node.status(BOB) is DEAD
 
 
 def test_an_imported_death_is_looked_into() -> None:

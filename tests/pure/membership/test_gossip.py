@@ -181,11 +181,11 @@ def test_the_least_sent_goes_first() -> None:
 def test_a_message_is_sent_its_quota_and_once_a_packet() -> None:
     """Each selection is one transmit; then it's done."""
     queue = Queue(100)
-    serial = queue.put(b"news")
+    queue.put(b"news")
     for sends in range(3):
-        assert queue.holds(serial), sends
+        assert queue, sends
         assert take(queue) == [b"news"]
-    assert not queue.holds(serial)
+    assert not queue
     assert take(queue) == []
 
 
@@ -208,11 +208,11 @@ def test_the_room_counts_to_the_byte() -> None:
 def test_news_about_a_member_replaces_older_news() -> None:
     """Even when it is shorter, or the older was half told."""
     queue = Queue(100)
-    first = queue.put(b"suspect, at length", NodeName("bob"))
+    queue.put(b"suspect, at length", NodeName("bob"))
     take(queue)
     queue.put(b"dead", NodeName("bob"))
     queue.put(b"of another", NodeName("joe"))
-    assert not queue.holds(first)
+    assert len(queue) == 2
     assert take(queue) == [b"of another", b"dead"]
 
 

@@ -2,14 +2,11 @@
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gossipchat.errors import DecodeError
 from gossipchat.membership.identity import (
     TAG,
-    check_identity_tag,
     identity_tag,
     key_in_tag,
     second_name,
@@ -36,10 +33,9 @@ def test_the_tag_has_this_form_for_ever() -> None:
 def test_a_proof_is_for_one_name_and_one_cluster() -> None:
     """Nobody else can wear it."""
     value = identity_tag(SECRET, BOB, b"lab")
-    assert check_identity_tag(value, BOB, b"lab") == KEY
+    assert key_in_tag(value, BOB, b"lab") == KEY
     for name, label in (("bo", b"blab"), ("bob", b""), ("eve", b"lab")):
-        with pytest.raises(DecodeError):
-            check_identity_tag(value, NodeName(name), label)
+        assert key_in_tag(value, NodeName(name), label) is None
 
 
 def test_a_tag_leaves_room_for_others() -> None:
@@ -50,16 +46,14 @@ def test_a_tag_leaves_room_for_others() -> None:
 
 @given(st.text(max_size=200))
 def test_nonsense_is_refused(value: str) -> None:
-    """Never anything but DecodeError."""
-    with pytest.raises(DecodeError):
-        check_identity_tag(value, BOB, b"")
+    """And nothing is raised."""
+    assert key_in_tag(value, BOB, b"") is None
 
 
 @given(st.binary(min_size=96, max_size=96))
 def test_a_made_up_proof_is_refused(proof: bytes) -> None:
     """The right length is not enough."""
-    with pytest.raises(DecodeError):
-        check_identity_tag("1." + urlsafe_b64encode(proof).decode(), BOB, b"")
+    assert key_in_tag("1." + urlsafe_b64encode(proof).decode(), BOB, b"") is None
 
 
 def test_a_tag_is_checked_once() -> None:

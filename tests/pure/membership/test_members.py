@@ -9,24 +9,23 @@ from random import Random
 import pytest
 
 from gossipchat.membership.admission import vsn_fault
+from gossipchat.membership.events import Status
 from gossipchat.membership.members import (
     MAX_LEAP,
-    Comparison,
     MemberRecord,
     Members,
-    compare_alive,
-    compare_dead,
-    compare_suspect,
 )
-from gossipchat.types import Address, NodeName
-from gossipchat.wire.memberlist import OUR_VSN, State, Vsn
+from gossipchat.types import Address, AuthorKey, NodeName
+from gossipchat.wire.memberlist import OUR_VSN, Alive, Dead, State, Suspect, Vsn
 from tests.pure.membership.builders import (
     BOB,
     ME,
     MY_ADDRESS,
     STATES,
+    Driven,
     address_of,
     alive,
+    counted,
     dead,
     suspect,
 )
@@ -132,17 +131,17 @@ def test_a_choice_takes_only_who_fits(size: int) -> None:
     assert members.choose(5, lambda entry: entry.name == ME) == []
 
 
-@pytest.mark.parametrize("size", [0, 5, 300])
-def test_the_nearest_come_first_and_none_twice(size: int) -> None:
-    """By the exclusive or of hashes, as all members find them."""
-    members = table(size)
-    for entry in list(members)[1::3]:
-        entry.state = State.SUSPECT
-        members.is_silent(entry)
-    alive = [entry for entry in members if entry.state is State.ALIVE]
-    for place in (0, members.us.place, 2**64 - 1):
-        found = list(members.nearest(place))
-        assert found == sorted(alive, key=lambda one: one.place ^ place)
+@pytest.mark.parametrize("name", ["me-91c0", "other"])
+def test_the_ring_is_in_the_order_of_the_hashes_whatever_we_are_called(
+    name: str,
+) -> None:
+    members = table(40)
+    members.rename_us(NodeName(name))
+    ring = sorted(members, key=lambda one: (one.place - members.us.place) % 2**64)
+    for entry in ring:
+        entry.key = AuthorKey(bytes(32))
+    assert (members.successor(), members.predecessor()) == (ring[1], ring[-1])
+    assert list(members.in_charge_of(ring[-1].place, but=ring[-1])) == ring[:-1]
 
 
 def test_when_thousands_fall_silent_few_are_looked_at_for_one_that_lives() -> None:
@@ -150,7 +149,7 @@ def test_when_thousands_fall_silent_few_are_looked_at_for_one_that_lives() -> No
     members = table(2000)
     for entry in list(members)[3:]:
         entry.state = State.SUSPECT
-        members.is_silent(entry)
+        members.take_off_ring(entry)
     looked_at: list[str] = []
 
     def fits(entry: MemberRecord) -> bool:
@@ -164,107 +163,47 @@ def test_when_thousands_fall_silent_few_are_looked_at_for_one_that_lives() -> No
 # --- Which word wins.
 
 
-ALIVE, SUSPECT, DEAD, LEFT = STATES
-NEWS, STALE, CONFIRMS, CONFLICT, LEAP = (
-    Comparison.NEWS,
-    Comparison.STALE,
-    Comparison.CONFIRMS,
-    Comparison.CONFLICT,
-    Comparison.LEAP,
-)
-ELSEWHERE = address_of("elsewhere")
+def claim(state: State, incarnation: int) -> Alive | Suspect | Dead:
+    goodbye = dead(BOB, incarnation, by=BOB)
+    told = alive(BOB, incarnation), suspect(BOB, incarnation), dead(BOB, incarnation)
+    return (*told, goodbye)[state]
 
 
-def held(state: State, incarnation: int = 5) -> MemberRecord:
-    return MemberRecord(BOB, address_of(BOB), incarnation=incarnation, state=state)
+@pytest.mark.parametrize("held", STATES)
+@pytest.mark.parametrize("told", STATES)
+def test_the_greater_claim_wins(held: State, told: State) -> None:
+    """By (incarnation, state); but none leaps, and no suspicion wakes the dead."""
+    for incarnation in (4, 5, 6, 5 + MAX_LEAP, 6 + MAX_LEAP):
+        node = Driven().start()
+        node.hear(alive(BOB, 5), claim(held, 5))
+        leaps = "dropped.leap" in counted(node.hear(claim(told, incarnation)))
+        assert leaps == (incarnation > 5 + MAX_LEAP)
+        ignored = leaps or (told is State.SUSPECT and held >= State.DEAD)
+        number, state = (5, held) if ignored else max((5, held), (incarnation, told))
+        assert (node.incarnation(BOB), node.status(BOB)) == (number, Status[state.name])
 
 
-@pytest.mark.parametrize("state", STATES)
-@pytest.mark.parametrize(
-    ("incarnation", "expected"), [(4, STALE), (5, STALE), (6, NEWS), (7, NEWS)]
-)
-def test_life_needs_a_newer_incarnation(
-    state: State, incarnation: int, expected: Comparison
-) -> None:
-    """Drop an alive with incarnation <= the known one, whatever the state."""
-    assert compare_alive(alive(incarnation=incarnation), held(state)) is expected
-
-
-@pytest.mark.parametrize(
-    ("state", "expected"),
-    [
-        (ALIVE, [STALE, NEWS, NEWS]),
-        (SUSPECT, [STALE, CONFIRMS, NEWS]),
-        (DEAD, [STALE, STALE, STALE]),
-        (LEFT, [STALE, STALE, STALE]),
-    ],
-)
-def test_a_suspicion_needs_no_newer_incarnation(
-    state: State, expected: list[Comparison]
-) -> None:
-    """Equal is enough; against a suspect it confirms; it never wakes the dead."""
-    claims = [suspect(incarnation=incarnation) for incarnation in (4, 5, 6)]
-    assert [compare_suspect(claim, held(state)) for claim in claims] == expected
-
-
-@pytest.mark.parametrize(
-    ("state", "expected"),
-    [
-        (ALIVE, [STALE, NEWS, NEWS]),
-        (SUSPECT, [STALE, NEWS, NEWS]),
-        (DEAD, [STALE, STALE, NEWS]),
-        (LEFT, [STALE, STALE, NEWS]),
-    ],
-)
-def test_death_needs_no_newer_incarnation(
-    state: State, expected: list[Comparison]
-) -> None:
-    """Equal is enough against the living."""
-    claims = [dead(incarnation=incarnation) for incarnation in (4, 5, 6)]
-    assert [compare_dead(claim, held(state)) for claim in claims] == expected
-
-
-def test_a_goodbye_beats_what_others_say() -> None:
-    """From == Node: it says so itself."""
-    assert compare_dead(dead(incarnation=5, by=BOB), held(DEAD)) is NEWS
-    assert compare_dead(dead(incarnation=5), held(LEFT)) is STALE
-
-
-@pytest.mark.parametrize("state", [ALIVE, SUSPECT, DEAD])
+@pytest.mark.parametrize("held", STATES)
 @pytest.mark.parametrize("incarnation", [1, 5, 6])
-def test_a_name_does_not_move_while_it_is_held(state: State, incarnation: int) -> None:
-    """Another address is a name conflict, however new the claim."""
-    claim = alive(incarnation=incarnation, address=ELSEWHERE)
-    assert compare_alive(claim, held(state)) is CONFLICT
+@pytest.mark.parametrize("host", ["10.9.9.9", f"::ffff:{address_of(BOB).host}"])
+def test_no_claim_alone_moves_a_name(held: State, incarnation: int, host: str) -> None:
+    """Its last address is asked; the v4-mapped form of an address is another one."""
+    node = Driven().start()
+    node.hear(alive(BOB, 5), claim(held, 5))
+    effects = node.hear(alive(BOB, incarnation, address=Address(host, 7946)))
+    assert counted(effects) == ["names.asked"]
+    assert not node.membership.lives_at(Address(host, 7946))
 
 
-def test_addresses_are_compared_byte_by_byte() -> None:
-    """The v4-mapped form of an address is another address."""
-    known = held(ALIVE, 1)
-    mapped = known.address._replace(host=f"::ffff:{known.address.host}")
-    assert compare_alive(alive(incarnation=2, address=mapped), known) is CONFLICT
-
-
-def test_an_unknown_member_begins_at_one() -> None:
-    """An alive with incarnation 0 about an unknown node is ignored."""
-    assert compare_alive(alive(incarnation=0), None) is STALE
-    assert compare_alive(alive(incarnation=1), None) is NEWS
-    assert compare_alive(alive(incarnation=5_000_000), None) is NEWS
-
-
-def test_an_unknown_member_must_have_room_to_refute() -> None:
-    """At 2**32 - 1 it never could."""
-    assert compare_alive(alive(incarnation=2**32 - 1), None) is LEAP
-
-
-@pytest.mark.parametrize("state", STATES)
-def test_incarnations_do_not_leap(state: State) -> None:
-    """A jump by more than 1,000,000 is dropped, the last step of it is not."""
-    known, far, further = held(state), 5 + MAX_LEAP, 6 + MAX_LEAP
-    assert compare_alive(alive(incarnation=far), known) is NEWS
-    assert compare_alive(alive(incarnation=further), known) is LEAP
-    assert compare_suspect(suspect(incarnation=further), known) is LEAP
-    assert compare_dead(dead(incarnation=further), known) is LEAP
+@pytest.mark.parametrize(
+    ("first", "taken"), [(0, False), (1, True), (5_000_000, True), (2**32 - 1, False)]
+)
+def test_a_new_member_begins_at_one_and_has_room_to_refute(
+    first: int, taken: bool
+) -> None:
+    node = Driven().start()
+    node.hear(alive(BOB, first))
+    assert node.incarnation(BOB) == (first if taken else None)
 
 
 @pytest.mark.parametrize(

@@ -147,3 +147,9 @@ def test_we_answer_to_our_present_name_alone() -> None:
     node = newcomer()
     assert not sent(node.hear(Ping(5, ME, NEW, BOB)), Ack)
     assert sent(node.hear(Ping(6, SECOND, NEW, BOB)), Ack)
+
+
+def test_a_rival_for_our_second_name_takes_nothing_from_us() -> None:
+    node = newcomer()
+    node.hear(alive(SECOND, address=address_of(EVE)))
+    assert (node.status(SECOND), node.membership.refused_name) == (ALIVE, ME)

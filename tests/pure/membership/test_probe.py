@@ -647,18 +647,17 @@ def test_a_round_lasts_three_such_times(rtt: float, length: float) -> None:
 @pytest.mark.parametrize(
     ("rtt", "looks"),
     [
-        (None, (0.02, 0.005)),
-        (0.001, (0.02, 0.0075, 0.006, 0.005, 0.00425, 0.0035)),
-        (0.01, (0.02, 0.015, 0.012, 0.01, 0.0085, 0.007)),
-        (0.04, (0.04, 0.034, 0.028, 0.02)),
-        (0.1, (0.1, 0.085, 0.07, 0.02)),
+        (None, (0.15, 0.075, 0.0075, 0.005)),
+        (0.001, (0.05, 0.025, 0.0075, 0.005)),
+        (0.04, (0.08, 0.06, 0.04)),
+        (0.2, (0.15, 0.075)),
     ],
 )
 def test_last_looks_leave_time_for_the_answer(
     rtt: float | None, looks: tuple[float, ...]
 ) -> None:
-    """Around a round trip before the end, as far as half a timeout allows."""
-    assert RttTimeouts(LAN).last_pings(member(rtt)) == pytest.approx(looks)
+    """The last one a round trip before the end of a death check, or half way."""
+    assert RttTimeouts(LAN).death_check(member(rtt)) == pytest.approx(looks)
 
 
 def test_without_identity_or_rule_memberlists_time_holds() -> None:

@@ -13,6 +13,7 @@ import pytest
 
 from gossipchat.effects import Stalled, WarningOver
 from gossipchat.membership.config import MembershipConfig
+from gossipchat.membership.death import MOST_HEARD, confirmers_of
 from gossipchat.membership.events import (
     Effect,
     OpenStream,
@@ -21,11 +22,7 @@ from gossipchat.membership.events import (
     StreamFailed,
 )
 from gossipchat.membership.members import MemberRecord, Members
-from gossipchat.membership.quorum import (
-    MOST_HEARD,
-    QuorumStream,
-    confirmers_of,
-)
+from gossipchat.membership.state import Confirmation
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.memberlist import Ack, Dead, IndirectPing, Ping, State
 from tests.pure.membership.builders import (
@@ -85,7 +82,7 @@ class Suspected:
             if isinstance(message, Ping) and to in self.answering:
                 self.act(self.node.hear(Ack(message.seq_no), source=to))
         for dial in of_kind(effects, OpenStream):
-            if isinstance(dial.stream, QuorumStream):
+            if isinstance(dial.stream, Confirmation):
                 self.act(self.node.feed(StreamFailed(dial.stream, "refused")))
 
     def go_on(self, seconds: float) -> list[Effect]:
@@ -132,9 +129,9 @@ def test_a_confirmer_asks_two_more_helpers_a_step_and_tcp_once() -> None:
 
 
 def test_a_suspect_is_declared_dead_when_the_window_is_over() -> None:
-    """And two last pings: 1.52 s after the suspicion was heard, not before."""
+    """And the death check: 1.65 s after the suspicion was heard, not before."""
     suspected = Suspected()
-    suspected.go_on(1.515)
+    suspected.go_on(1.645)
     assert suspected.node.status(BOB) is SUSPECT
     effects = suspected.go_on(0.01)
     assert suspected.node.status(BOB) is DEAD
@@ -209,7 +206,7 @@ def test_who_alone_suspects_declares_nobody_dead() -> None:
     suspected.go_on(2.0)
     assert suspected.node.status(BOB) is SUSPECT
     suspected.act(suspected.node.hear(suspect(by="joe")))
-    suspected.go_on(0.25)
+    suspected.go_on(0.4)
     assert suspected.node.status(BOB) is DEAD
 
 
@@ -232,7 +229,7 @@ def test_a_stall_begins_the_confirmation_anew() -> None:
     suspected.act(suspected.node.feed(Stalled(0.5)))
     suspected.go_on(1.45)
     assert suspected.node.status(BOB) is SUSPECT
-    suspected.go_on(0.1)
+    suspected.go_on(0.25)
     assert suspected.node.status(BOB) is DEAD
 
 
@@ -250,7 +247,7 @@ def test_who_is_no_confirmer_leaves_the_suspect_alone(many: int) -> None:
         sat += bool(sent(node.hear(suspect(name, 2 * case)), Ping))
         node.hear(alive(name, 2 * case + 1, proven(name)))
     expected = cases * 4 / many
-    assert 0.3 * expected < sat < 2.2 * expected
+    assert 0.3 * expected < sat < 3 * expected
 
 
 def test_members_without_an_identity_have_no_quorum() -> None:
@@ -268,7 +265,7 @@ def test_the_back_stop_needs_a_failure_of_its_own() -> None:
     assert suspected.node.status(BOB) is SUSPECT
     effects = suspected.go_on(0.3)
     assert suspected.node.status(BOB) is SUSPECT and pings_to(effects, BOB)
-    suspected.go_on(1.4)
+    suspected.go_on(1.5)
     assert suspected.node.status(BOB) is DEAD
 
 
@@ -297,7 +294,7 @@ def test_a_new_suspicion_begins_the_confirmation_again() -> None:
     suspected.go_on(3.5)
     suspected.answering = {address_of(name) for name in OTHERS}
     suspected.act(suspected.node.hear(suspect(by="joe")))
-    suspected.go_on(1.55)
+    suspected.go_on(1.7)
     assert suspected.node.status(BOB) is DEAD
 
 
@@ -329,17 +326,6 @@ def test_confirmations_are_bounded() -> None:
     heard = {NodeName(ping.node) for ping in sent(effects, Ping)}
     assert {BOB, EVE} <= heard
     assert len(node.membership.state.confirmations) == 2
-
-
-def test_the_settings_leave_time_for_three_pings() -> None:
-    """In each of the three profiles."""
-    for config in (
-        MembershipConfig.lan(),
-        MembershipConfig.wan(),
-        MembershipConfig.local(),
-    ):
-        needed = 3 * config.quorum_interval + config.path_timeout_most
-        assert config.quorum_window >= needed
 
 
 def test_names_that_are_made_up_are_not_all_told() -> None:

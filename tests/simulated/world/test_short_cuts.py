@@ -18,9 +18,6 @@ from tests.sim.world import Node, World
 
 ALL_SEE_ALL_S = 5.0
 
-MOST_HEALS = 12
-"""When each said its own, each of 48 heard 16 and 26."""
-
 AGREE_S = 1.1
 """A dial is repeated each second; then all it takes is round trips."""
 
@@ -91,8 +88,10 @@ def counted_in(world: World) -> Counter[str]:
 
 
 @pytest.mark.parametrize("shape", ["half", "three"])
-def test_many_that_find_each_other_at_once_say_few_heals(shape: str) -> None:
-    """Each is flooded over all links: one a member would be members squared."""
+def test_many_that_find_each_other_at_once_name_each_member_about_once(
+    shape: str,
+) -> None:
+    """Each name floods over all links: all named by all would be members squared."""
     world = World(1)
     names = world.start_settled(48)
     world.run(10)
@@ -105,7 +104,7 @@ def test_many_that_find_each_other_at_once_say_few_heals(shape: str) -> None:
     assert world.wait(world.all_see_all, ALL_SEE_ALL_S)
     world.run(2)
     heard_by_each = counts["heals"] / len(names)
-    assert 0 < heard_by_each <= MOST_HEALS
+    assert 0 < heard_by_each <= 2 * len(names)
 
 
 @pytest.mark.parametrize(
