@@ -24,6 +24,7 @@ from gossipchat.membership.events import (
     Effect,
     Joined,
     JoinFailed,
+    NameClaimed,
     OpenStream,
 )
 from gossipchat.membership.members import MemberRecord
@@ -206,27 +207,30 @@ def join_answered(
     if not state.work.has_room(_cost(answer)):
         return join_failed(stream, TOO_MUCH)
     joined = Notify(Joined(stream.address, len(answer.nodes)))
-    if _is_name_taken(state, answer, now):
+    rival = _rival_in(state, answer, now)
+    if rival is not None:
         state.names.since = now
 
     def then(now: float) -> list[Effect]:
-        return [*tell_join(state), joined, *_look_again(state)]
+        asked = [NameClaimed(rival)] if rival and rival.node == state.us.name else []
+        return [*tell_join(state), joined, *_look_again(state), *asked]
 
     return merge(state, answer, now, then=then)
 
 
-def _is_name_taken(state: MembershipState, answer: PushPull, now: float) -> bool:
+def _rival_in(state: MembershipState, answer: PushPull, now: float) -> Alive | None:
     """
-    Whether we come alone to members who know another by our name. Some of them may have
-    spoken to us already, before their answer was here.
+    Whom the members know by our name, if we come to them alone; though they hold it
+    gone, for that may be forged. Some may have spoken to us before their answer came.
     """
     us, others = state.us, state.members.others()
     if any(one.lives and one.met < now - KNOWN_BEFORE for one in others):
-        return False
-    return any(
-        (node.name, node.state) == (us.name, State.ALIVE) and node.address != us.address
-        for node in answer.nodes
-    )
+        return None
+    for node in answer.nodes:
+        address = state.me.reached_at(node.address)
+        if node.name == us.name and address != us.address:
+            return Alive(node.incarnation, node.name, address, node.meta, node.vsn)
+    return None
 
 
 def join_failed(stream: ExchangeStream, why: str) -> list[Effect]:

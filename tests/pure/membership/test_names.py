@@ -107,7 +107,7 @@ def test_who_has_no_key_is_believed_when_the_one_of_before_is_gone() -> None:
     assert node.membership.member(BOB).key is None  # type: ignore[union-attr]
 
 
-def newcomer(*silent: Address) -> Driven:
+def newcomer(*silent: Address, held: State = State.ALIVE) -> Driven:
     """It joins by Bob, who knows another by its name, at ``NEW``."""
     me = LocalNode(ME, MY_ADDRESS, key_of(MY_SECRET), second=(SECOND, ""))
     node = Driven(quiet(), me, answered=True).start()
@@ -115,7 +115,7 @@ def newcomer(*silent: Address) -> Driven:
     (joining,) = of_kind(node.feed(JoinAsked(address_of(BOB))), OpenStream)
     nodes = (
         NodeState(BOB, address_of(BOB), b"", 1, State.ALIVE, OUR_VSN),
-        NodeState(ME, NEW, b"", 3, State.ALIVE, OUR_VSN),
+        NodeState(ME, NEW, b"", 3, held, OUR_VSN),
     )
     node.feed(StreamAnswered(joining.stream, PushPull(True, nodes)))
     return node
@@ -153,3 +153,8 @@ def test_a_rival_for_our_second_name_takes_nothing_from_us() -> None:
     node = newcomer()
     node.hear(alive(SECOND, address=address_of(EVE)))
     assert (node.status(SECOND), node.membership.refused_name) == (ALIVE, ME)
+
+
+def test_a_newcomer_gives_way_to_one_that_is_wrongly_held_gone() -> None:
+    for held in (State.SUSPECT, State.DEAD, State.LEFT):
+        assert newcomer(held=held).membership.name == SECOND
