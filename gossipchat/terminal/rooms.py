@@ -497,8 +497,9 @@ class OpenRooms:
     def reached(self, receipt: Object) -> list[str]:
         """An own line, and with it all that were said before, got so far."""
         _, epoch, seq = receipt["id"].split("/")
-        text = receipt_text(receipt)
-        has_all = len(receipt["have"]) >= receipt["of"]
+        is_alone = receipt["members"] == 1
+        text = "only here" if is_alone else receipt_text(receipt)
+        has_all = len(receipt["have"]) >= receipt["of"] and not is_alone
         for place, entry in list(self._unconfirmed.items()):
             room = entry.line["room"]
             if receipt.get("room") != (room if room[0] == "&" else None):

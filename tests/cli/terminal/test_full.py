@@ -34,6 +34,14 @@ def test_what_is_typed_is_said_and_shown_once() -> None:
     assert seat.input == "#lobby>"
 
 
+def test_a_line_that_nobody_else_can_have_gets_no_tick() -> None:
+    seat = Seat()
+    seat.type("anybody?")
+    seat.talk.ask_who_has_it()
+    seat.look()
+    assert seat.said[-1] == "<alice> anybody?  only here"
+
+
 def test_what_is_refused_stays_in_the_input() -> None:
     """And why is told."""
     from gossipchat.errors import StoreError
