@@ -67,7 +67,7 @@ def _listen(
 
 def _open(reactor: Any, factory: Factory[Any], where: str) -> Any:
     """A Deferred port. Endpoints cost 4 MB: a plain ``tcp:PORT`` does without them."""
-    if (port := where.removeprefix("tcp:")).isdecimal():
+    if where.startswith("tcp:") and (port := where.removeprefix("tcp:")).isdecimal():
         return execute(reactor.listenTCP, int(port), factory, interface="127.0.0.1")
     from twisted.internet.endpoints import serverFromString
 
