@@ -210,6 +210,7 @@ def test_the_keyboard_alone_corrects_reacts_and_takes_back(lab: Lab) -> None:
         page.wait(lambda: page.find(".more"), "it is said")
         page.press(Keys.UP, Keys.BACKSPACE, "lo", Keys.ENTER)
         page.wait(lambda: page.rows == ["hello"], "it is corrected")
+        page.wait(lambda: page.find(".chat .send") == ["Send"], "the box is free again")
         page.press(Keys.SHIFT, Keys.TAB)
         for then in (".menu :focus", ".reactions", ".menu :focus"):
             page.press(Keys.ENTER)
@@ -270,7 +271,7 @@ def test_a_second_machine_comes_in_by_one_line(wired: WiredLab) -> None:
         node.wait_until_up()
     with browsers(*wired.nodes) as (first, second):
         for page in (first, second):
-            page.click(".cluster .foot:last-of-type button")
+            page.type("header .send", Keys.ENTER)
         line = "dialog input[readonly]"
         first.wait(lambda: "network" in first.find("dialog")[0], "it is closed yet")
         first.click("dialog p + button")

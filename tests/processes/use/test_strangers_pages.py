@@ -32,13 +32,7 @@ script.onerror = () => settle("script")("refused");
 document.head.append(script);
 const frame = document.createElement("iframe");
 frame.src = where;
-frame.onload = () => {
-  let shown = "nothing";
-  try {
-    shown = frame.contentDocument ? "its own page" : "nothing";
-  } catch {}
-  settle("frame")(shown);
-};
+frame.onload = () => settle("frame")("tried");
 document.body.append(frame);
 """
 """All that a page of another origin may try."""
@@ -78,8 +72,10 @@ def test_a_page_of_another_port_gets_nothing(lab: Lab) -> None:
             "socket": "refused",
             "fetch": "refused",
             "script": "refused",
-            "frame": "nothing",
+            "frame": "tried",
         }
+        page.driver.switch_to.frame(0)
+        assert page.driver.execute_script("return location.protocol") == "chrome-error:"
 
 
 def test_a_name_that_was_rebound_to_this_machine_is_refused(lab: Lab) -> None:
