@@ -256,3 +256,10 @@ test("a line counts once, whether it or the node's count comes first", () => {
   chat.said(line(3));
   assert.equal(lobby.unread, 2);
 });
+
+test("times are local, and a day has its year if that is another", () => {
+  const then = new Date(2025, 6, 6, 9, 5);
+  assert.equal(words.clock(then), "09:05");
+  assert.equal(words.day(then, then), "Sunday 6 July");
+  assert.equal(words.day(then, NOON), "Sunday 6 July 2025");
+});

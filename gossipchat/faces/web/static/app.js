@@ -64,7 +64,11 @@ class App {
     chat.me = { name, id, nick };
     chat.users.clear();
     this.cluster = new Cluster(name, this.cluster.news);
-    if (!this.room) this.begin();
+    if (!this.room) {
+      this.begin();
+      clearTimeout(this.drawing); // drawing an empty room would only delay its lines
+      this.drawing = setTimeout(() => this.drawNow(), NEWS_MS);
+    }
     this.ask("login");
     if (chat.away) this.ask("away", { text: chat.away });
     for (const room of chat.joined) this.join(room);

@@ -112,6 +112,7 @@ class Log extends Component {
     if (!place !== !room.place) app.draw(); // the button comes, or goes
     room.place = place || null;
     if (!place) app.seeEnd(room);
+    if (!this.list.children.length) return; // the first page is about to be drawn
     if (scrollTop < NEAR) app.history.fetch(room, "older");
     if (below < NEAR) app.history.fetch(room, "newer");
   }

@@ -46,21 +46,26 @@ export function several(names, most = 3) {
 }
 
 export const count = (number, one, many = `${one}s`) =>
-  `${number.toLocaleString("en")} ${number === 1 ? one : many}`;
+  `${number < 1000 ? number : number.toLocaleString("en")} ${number === 1 ? one : many}`;
 
-const CLOCK = new Intl.DateTimeFormat("en-GB", { hour: "2-digit", minute: "2-digit" });
-const DAY = { weekday: "long", day: "numeric", month: "long" };
-const THIS_YEAR = new Intl.DateTimeFormat("en-GB", DAY);
-const ANY_YEAR = new Intl.DateTimeFormat("en-GB", { ...DAY, year: "numeric" });
+// By hand: the first use of `Intl` holds up the start of the page.
+const DAYS = "Sunday Monday Tuesday Wednesday Thursday Friday Saturday".split(" ");
+const MONTHS = `January February March April May June
+  July August September October November December`.split(/\s+/);
 
 /** `14:05` of an ISO time or milliseconds. */
-export const clock = (time) => CLOCK.format(new Date(time));
+export function clock(time) {
+  const date = new Date(time);
+  const twoDigits = (number) => String(number).padStart(2, "0");
+  return `${twoDigits(date.getHours())}:${twoDigits(date.getMinutes())}`;
+}
 
-/** `Friday, 18 December`, with the year if it is another one than now. */
+/** `Friday 18 December`, with the year if it is another one than now. */
 export function day(time, now) {
   const date = new Date(time);
   const same = date.getFullYear() === new Date(now).getFullYear();
-  return (same ? THIS_YEAR : ANY_YEAR).format(date);
+  const year = same ? "" : ` ${date.getFullYear()}`;
+  return `${DAYS[date.getDay()]} ${date.getDate()} ${MONTHS[date.getMonth()]}${year}`;
 }
 
 /** `since 14:02`, or `since Friday, 14:02` when that was on another day. */
