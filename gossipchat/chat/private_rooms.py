@@ -16,6 +16,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from hashlib import sha256
+from itertools import chain
 from typing import Annotated, NamedTuple
 
 from msgspec import Meta, Struct, field, msgpack
@@ -476,7 +477,7 @@ def records_in(run: Run) -> tuple[RoomRecord, ...]:
 
 
 def _spans(seat: Seat, epoch: int) -> Iterator[HeldSpan]:
-    return (span for one in seat.removals for span in one.spans if span.epoch == epoch)
+    return chain.from_iterable(seat.spans_in(epoch))
 
 
 def _read_run(
@@ -506,7 +507,8 @@ def _read_line(
         meant = None if plain is None else sealed_meaning(plain)
         if meant is None:
             continue
-        kept = [is_in_spans(run, tip, one.spans, chains) for one in seat.removals]
+        spans = seat.spans_in(run.signed.epoch)
+        kept = [is_in_spans(run, tip, some, chains) for some in spans]
         may = seat.was_operator or meant.kind not in OF_OPERATORS
         said = (seq, entry.hlc, entry.wall_ms, room, meant.nick)
         if not seat.counts or not may or False in kept:

@@ -19,6 +19,7 @@ under old numbers and dates.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from functools import cached_property
 from hashlib import sha256
 from itertools import islice
 from typing import Annotated, Literal, NamedTuple
@@ -38,6 +39,9 @@ MAX_CHANGE_BYTES = 32_000
 MAX_ENDS = 8
 """Removals of one member that have a say in what is kept, the founder's first: each of
 that member's lines is held against all of them."""
+
+MAX_SPANS = 64
+"""Of one epoch that count in a removal; a feed that has not forked has far fewer."""
 
 Act = Literal["found", "invite", "op", "deop", "remove", "leave"]
 _Seq = Annotated[int, Meta(ge=1, le=2**63 - 1)]
@@ -104,7 +108,7 @@ def read_change(body: bytes, is_checked: bool = False) -> RoomChange | None:
     )
 
 
-class Seat(Struct):
+class Seat(Struct, dict=True):
     """One invitation, and what has become of it."""
 
     id: bytes
@@ -132,6 +136,18 @@ class Seat(Struct):
     @property
     def is_member(self) -> bool:
         return self.counts and not self.removals and not self.leaves
+
+    def spans_in(self, epoch: int) -> list[list[HeldSpan]]:
+        """What each of the removals keeps of *epoch*."""
+        return [spans.get(epoch, [])[:MAX_SPANS] for spans in self._spans]
+
+    @cached_property
+    def _spans(self) -> list[dict[int, list[HeldSpan]]]:
+        found: list[dict[int, list[HeldSpan]]] = [{} for _ in self.removals]
+        for by_epoch, removal in zip(found, self.removals, strict=True):
+            for span in removal.spans:
+                by_epoch.setdefault(span.epoch, []).append(span)
+        return found
 
     def may_remove(self, other: Seat) -> bool:
         """Whether a removal of *other* by this member would count."""

@@ -246,3 +246,12 @@ def test_twice_the_changes_are_no_more_than_twice_the_work(
         bob.get([ann.forge(*(one for n in half for one in attack(ann, bob, n)))])
         work.append(steps(bob.start))
     assert work[1] < 2.1 * work[0]
+
+
+def test_a_long_removal_is_not_gone_through_for_each_key() -> None:
+    ann, bob, *_ = family()
+    seat, key, _ = keys_and_spans(ann, bob, 1)
+    spans = (HeldSpan(ann.author.feed.epoch, 1, 1, b""),) * 2000
+    removal = changed(ann, "remove", change_id(seat[1]), spans=spans)
+    bob.get([ann.forge(seat, removal, *[key] * 100)])
+    assert steps(bob.start) < 100 * len(spans)
