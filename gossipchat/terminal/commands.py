@@ -197,6 +197,8 @@ class Talk:
         nick, text = self._members.split(rest)
         if not text:
             return ["-- /msg needs NICK TEXT"]
+        if nick.startswith("&"):  # were it refused, it would be offered for this room
+            return [f"-- /msg is for people: /join {plain(nick)}, and say it there"]
         return self._say("say", text.strip(), self._users.place(nick.removeprefix("@")))
 
     def _wrote(self, nick: str, answer: Object) -> list[str]:
@@ -240,7 +242,16 @@ class Talk:
 
     # --- rooms and people ---------------------------------------------------
 
+    def _unclear(self, room: str) -> list[str]:
+        """``family`` is short for ``#family``, but not for who has a ``&family``."""
+        bare = room.casefold()
+        if f"&{bare}" not in self._private.known or bare.isdecimal():
+            return []
+        return [f"-- write &{bare} for the private room, or #{bare} for the open one"]
+
     def join(self, room: str) -> list[str]:
+        if told := self._unclear(room):
+            return told
         try:
             name = any_room_name(room)
         except UsageError as mistake:

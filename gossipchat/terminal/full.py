@@ -213,7 +213,7 @@ class FullTalk(Talk):
     # --- going from room to room --------------------------------------------------
 
     def join(self, room: str) -> list[str]:
-        told = self.go(room if room[:1] in "#&@" else f"#{room}")
+        told = self._unclear(room) or self.go(room if room[:1] in "#&@" else f"#{room}")
         if told or room[0] != "&":
             return told
         return self._enter_private(self.open_rooms.room)
@@ -225,6 +225,8 @@ class FullTalk(Talk):
             self.panel = Panel("go to a room or user", "go to> ", self._places)
             return []
         self.panel = None
+        if told := self._unclear(place):
+            return told
         if place in ("c", "close") and f"#{place}" not in self._known:
             return self.part("")  # irssi's /window close
         if place.isdecimal():

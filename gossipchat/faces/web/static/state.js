@@ -167,6 +167,8 @@ export class Chat {
    * nick means the node decides, which also knows those who are not here now.
    */
   named(text) {
+    // who has &family and leaves the sign out must not land where everybody reads
+    if (/^[^#&@]/.test(text) && this.rooms.get(place(`&${text}`))?.readers) text = `&${text}`;
     const name = this.rooms.has(text) ? text : place(text);
     if (!/^@.+[~@]/.test(name) || this.rooms.get(name)?.newest) return name;
     const spellings = ({ id, short, node }) =>
