@@ -523,6 +523,8 @@ class ChatNode(MemberNode):
         self._receipts: Watchers[ReceiptChanged] = Watchers(self._tell_who_watches)
         self._tell_who_watches()
         self._private_rooms: Watchers[str] = Watchers()
+        self._behind_change: dict[str, list[Deferred[None]]] = {}
+        """Private rooms whose members are being changed, and what waits for that."""
         driver.feed(OwnerRenamed(self.nick))
 
     def _tell_who_watches(self) -> None:
@@ -546,10 +548,7 @@ class ChatNode(MemberNode):
     ) -> Deferred[EntryId]:
         """See ``IChatNode``."""
         ask, who = next(self._asks), self._who(nick)
-        asked = SayAsked(ask, kind, room, who, text, token, tags=tags)
-        if room.startswith("&") and kind in ("invite", "kick", "mode", "leave"):
-            return Deferred.fromCoroutine(self._change_members(asked))
-        return self._say_once(asked)
+        return self._say(SayAsked(ask, kind, room, who, text, token, tags=tags))
 
     def refer(
         self,
@@ -572,7 +571,7 @@ class ChatNode(MemberNode):
             room, peer = place_to_refer(self.key, target, what, who, line)
             meant = Reference(line.id, line.hlc) if line else None
             asked = SayAsked(ask, what, room, who, text, token, meant, peer, tags)
-            return self._say_once(asked)
+            return self._say(asked)
 
         return self._read(lambda reader: reader.line(target)).addCallback(refer)
 
@@ -589,6 +588,28 @@ class ChatNode(MemberNode):
         ):
             return False
         return self._peer.chat.moderation.is_operator(line.room, nick)
+
+    def _say(self, asked: SayAsked) -> Deferred[EntryId]:
+        """What is typed after a removal waits with it, or the removed would read it."""
+        if not asked.room.startswith("&"):
+            return self._say_once(asked)
+        room = folded(asked.room)
+        if room in self._behind_change:
+            turn: Deferred[None] = Deferred()
+            self._behind_change[room].append(turn)
+            return turn.addCallback(lambda _: self._say(asked))
+        if asked.kind not in ("invite", "kick", "mode", "leave"):
+            return self._say_once(asked)
+
+        async def change() -> EntryId:
+            self._behind_change[room] = []
+            try:
+                return await self._change_members(asked)
+            finally:
+                for turn in self._behind_change.pop(room):
+                    turn.callback(None)
+
+        return Deferred.fromCoroutine(change())
 
     def _say_once(self, asked: SayAsked) -> Deferred[EntryId]:
         token = asked.token

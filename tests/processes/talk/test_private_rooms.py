@@ -1,6 +1,8 @@
 """Private rooms on real nodes, by the commands that people type."""
 
+import json
 import shutil
+import socket
 from base64 import b64encode
 from collections.abc import Sequence
 from contextlib import closing
@@ -141,6 +143,21 @@ def test_who_is_still_catching_up_waits_before_removing(lab: Lab) -> None:
     assert "say" in kinds
 
 
+def test_what_is_typed_after_a_removal_does_not_overtake_it(lab: Lab) -> None:
+    anna, bert = nodes = people(lab, "anna", "bert")
+    anna.ask("room", "family", "--private")
+    anna.ask("invite-to", ROOM, "bert")
+    typed = ({"do": "kick", "who": "bert", "token": "t"}, {"do": "say", "text": "phew"})
+    lines = [{"v": 1, "id": id, "room": ROOM, **one} for id, one in enumerate(typed, 1)]
+    with socket.socket(socket.AF_UNIX) as client:
+        client.connect(str(anna.data / "api.sock"))
+        client.sendall("".join(json.dumps(line) + "\n" for line in lines).encode())
+        have(lab, [anna], "phew")
+        lab.wait_for(lambda: len(readers(anna)) == 1, "bert is out")
+    carry_the_same(lab, nodes)
+    assert said(bert) == []
+
+
 def test_all_of_chat_works_in_a_private_room(lab: Lab) -> None:
     anna, bert, cleo = people(lab, "anna", "bert", "cleo")
     assert anna.asked("room", "#lobby", "--private").status != 0
@@ -253,6 +270,10 @@ def test_a_page_and_a_terminal_share_private_rooms(lab: Lab) -> None:
         page.wait(lambda: page.find(".lock") == ["🔒 2 members"], "the lock")
         page.say("cake")
         page.wait(lambda: page.find(".say [title^='2 of 2']"), "both members have it")
+        screen.type("/msg &family psst")
+        screen.wait_for("/msg is for people")
+        screen.type("/join Family")
+        screen.wait_for("write &family for the private room")
         screen.type("/join &family")
         screen.wait_for("<anna> cake")
         page.say("/edit apple pie")
@@ -287,7 +308,7 @@ def test_a_page_and_a_terminal_share_private_rooms(lab: Lab) -> None:
         screen.wait_for("<bert> before anna")
         screen.type("/invite anna history")
         page.wait(lambda: "invited" in page.find(".rooms")[0], "the invitation")
-        page.say("/join &club")
+        page.say("/join club")
         page.wait(
             lambda: "bert has invited you" in page.find(".standing")[0], "by whom"
         )
