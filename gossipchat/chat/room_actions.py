@@ -247,7 +247,9 @@ class RoomActions:
     def has_rules(self, name: RoomName) -> bool:
         """False: nothing keeps a member of *name* from speaking."""
         room = self._rooms.named.get(name)
-        return bool(room and room.told) or self._rules.of(name).created_ms is not None
+        told = room.told.values() if room else ()
+        is_told = any(one.rules for some in told for one in some.values())
+        return is_told or self._rules.of(name).created_ms is not None
 
     def told_topic(self, name: RoomName) -> tuple[int, str]:
         """Hybrid time and text of the topic that came with an invitation."""
