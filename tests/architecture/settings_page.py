@@ -12,6 +12,7 @@ from dataclasses import MISSING, Field, fields
 from typing import Any
 
 from gossipchat.node.settings import TABLES, NodeSettings, table_config
+from gossipchat.options import SETTING_OF
 
 HEAD = """\
 # Settings
@@ -40,8 +41,15 @@ def _section(title: str, config: type[Any], names: Container[str]) -> Iterator[s
     for field in fields(config):
         if field.name in names:
             default = _default(config, field)
-            yield f"`{field.name}` | {default} | {told[field.name]}"
+            name = _in_the_file(field.name) if config is NodeSettings else field.name
+            yield f"`{name}` | {default} | {told[field.name]}"
     yield ""
+
+
+def _in_the_file(setting: str) -> str:
+    """The node's own settings are written as their options are."""
+    options = {field: option for option, field in SETTING_OF.items()}
+    return (options | {"tags": "[tag]"}).get(setting, setting.replace("_", "-"))
 
 
 def _default(config: type[Any], field: Field[Any]) -> str:
