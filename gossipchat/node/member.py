@@ -30,7 +30,7 @@ from gossipchat.chat.events import Line
 from gossipchat.chat.messages import AuthorIntroduction
 from gossipchat.chat.private import PrivateCipher
 from gossipchat.effects import LeaveAsked, Started
-from gossipchat.errors import Refused
+from gossipchat.errors import NoAddress, Refused
 from gossipchat.log.feed import Author, Feed
 from gossipchat.membership.events import (
     AddressChanged,
@@ -128,10 +128,14 @@ class RunningMember:
         self._left = False
         self.driver = Driver(reactor, wall_ms, self._happened, self._fail)
 
-    def open(self, listen: Address, advertise: Address | None) -> None:
+    def open(
+        self, listen: Address, advertise: Address | None, may_be_offline: bool = False
+    ) -> None:
         """
         Open all that a member needs; blocks for a moment. Others know nothing of it
         before ``start``. Raises GossipChatError with a sentence; ``close`` then, too.
+
+        One that *may_be_offline* starts though the machine has no address yet.
         """
         settings, feed = self._settings, self.driver.feed
 
@@ -177,7 +181,13 @@ class RunningMember:
         """The last arrival number when it was opened."""
         bound = self.transport.start(listen)
         self._closers.append(self.transport.stop)
-        address = advertised(bound, advertise)
+        try:
+            address = advertised(bound, advertise)
+        except NoAddress as why:
+            if not may_be_offline:
+                raise
+            log.warn("starting offline: {why}", why=str(why))
+            address = bound._replace(host="127.0.0.1")
         is_known = advertise is not None or address == bound
         self._own_address = OwnAddress(address, is_known, route_to, self._moved)
 

@@ -223,7 +223,7 @@ class OwnAddress:
     ) -> None:
         """
         Tell others another address when the one they know is gone, as when a laptop
-        comes into another network.
+        comes into another network, or has started without one.
 
         As long as it is there it stays: a new way to the outside (a VPN) is no reason
         to move, for the others may not be there.
@@ -234,7 +234,7 @@ class OwnAddress:
         """
         while True:
             await deferLater(reactor, ADDRESS_CHECK)
-            if is_own(self.address.host):
+            if is_own(self.address.host) and not is_loopback(self.address.host):
                 continue
             with suppress(UsageError):  # no network: wait for one
                 self._guess = guess()

@@ -26,8 +26,8 @@ from gossipchat.net.addresses import find_own
 from gossipchat.net.transport import wall_ms
 from gossipchat.node.api import IChatNode, Member
 from gossipchat.node.chat_node import ChatNode, MemberNode
-from gossipchat.node.data_dir import SOCKET
-from gossipchat.node.invitations import Invitations
+from gossipchat.node.data_dir import NETWORK, SOCKET
+from gossipchat.node.invitations import EVERYWHERE, Invitations
 from gossipchat.node.log_events import log_details
 from gossipchat.node.log_output import LogOutput
 from gossipchat.node.member import RunningMember
@@ -117,7 +117,13 @@ class NodeService(Service):
         self._member = RunningMember(
             settings, self._reactor, self._happened, self._crashed
         )
-        self._member.open(*self._find_addresses())
+        host, port = settings.listen
+        was_invited = host == EVERYWHERE and (settings.data / NETWORK).exists()
+        if was_invited and settings.advertise is None:
+            # Often a laptop, whose user wants to read and write on a train, too.
+            self._member.open(Address(host, port), None, may_be_offline=True)
+        else:
+            self._member.open(*self._find_addresses())
         member = self._member
         known = (self._reactor, member.peer, member.driver)
         ends = (self._leave_for_good, wall_ms)

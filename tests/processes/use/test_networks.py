@@ -27,6 +27,23 @@ def test_a_node_waits_for_the_address_of_its_machine(wired: WiredLab) -> None:
     anna.wait_until_up()
 
 
+def test_an_invited_laptop_starts_offline_and_catches_up(wired: WiredLab) -> None:
+    anna, ben = wired.start_with_key("anna"), wired.start_with_key("ben")
+    wired.wait_for_all_alive([anna, ben])
+    before = addresses(anna)
+    ben.kill()
+    (ben.data / "network.json").write_text('{"listen": "0.0.0.0:7946"}')
+    address = (f"{wired.host_of('ben')}/16", "dev", CARD)
+    ip(wired, "ben", "address", "delete", *address)
+    ben.begin()
+    ben.wait_until_up()
+    assert "starting offline" in ben.said()
+    ben.say("from the train")
+    ip(wired, "ben", "address", "add", *address)
+    wired.wait_for_each([anna, ben], lambda one: addresses(one) == before, "back", 120)
+    wired.wait_for(lambda: "from the train" in anna.texts("lobby"), "anna has it")
+
+
 def test_members_beside_the_way_to_the_outside_call_nobody_dead(
     wired: WiredLab,
 ) -> None:
