@@ -1,8 +1,8 @@
 """
 The command `gossipchat`: every sub-command.
 
-To add one, add a function here; most ask the node for the request of the same name
-(lines/requests.py), and their options are the fields of that.
+To add one, add a function here and an example to examples.py. Most send the node the
+request of the same name (lines/requests.py), whose fields are their options.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@ What can be asked of a node: to add a request, add a method to ``ClientRequests`
 
 The method ``do_NAME`` is the request NAME. Its parameters are the request's fields,
 read as their types say (``fields.py``); those with a default may be left out. It
-returns its one answer, a Deferred of that, or a ``ItemStream`` of items. docs/socket.md
+returns its one answer, a Deferred of that, or an ``ItemStream``. docs/socket.md
 explains them all.
 """
 

@@ -10,6 +10,8 @@ Who is here: SWIM with Lifeguard, on memberlist's wire, and Serf's layer on top.
   and ``push_pull`` spread them.
 
 A *claim* is SWIM's alive, suspect or dead message. A member *with an identity* is a
-node of gossipchat, not an agent of Serf. A *link* is a TLS connection between two such
-nodes, of which replication keeps a few. A *cut* is a network partition.
+gossipchat node; an *agent* is Serf's own. A *link* is a TLS connection between two such
+nodes, of which replication keeps a few. A *cut* is a network partition. A
+*helper* relays an indirect ping (SWIM's ping-req). The *ring* is the alive members in
+the order of their names' hashes. A node *stands still* while its process is paused.
 """

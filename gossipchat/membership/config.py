@@ -55,7 +55,7 @@ class MembershipConfig:
     """Seconds from a ping to a suspicion, at least. 0: ``probe_interval``."""
 
     quorum_size: int = 4
-    """Members that must confirm a death, ten packets each. 0: timers alone."""
+    """Members chosen to check a suspect, ten packets each. 0: timers alone."""
 
     quorum_window: float = 1.5
     """Seconds in which a suspect must answer those who check it; more for members that
@@ -99,7 +99,7 @@ class MembershipConfig:
     none."""
 
     reconnect_memory: float = 30 * DAY
-    """Seconds for which the dead are looked for, long after they are listed."""
+    """Seconds for which the dead are looked for, even when no longer listed."""
 
     heal: bool = True
     """After a cut both sides say at once that they live. Off: deaths are refuted one by

@@ -5,12 +5,13 @@ In SWIM a member that misses a probe is suspected (``probe``), whoever's timer r
 first declares it dead, and all believe that. Serf's agents are treated so. The death of
 a member with an identity is checked instead, which is both faster and surer:
 
-1. **The quorum.** A few members ping the suspect for ``quorum_window``, directly,
-   through others and over TCP. Who gets no answer, while others do answer it, and is
-   not the only one to suspect, finds it dead.
-2. **The death check.** Whoever finds so, or hears so, pings it for a moment longer
-   before it believes it: the silence may have been a cut that has just ended.
-3. **The proof** is a short cut past both. Where a process has ended, its machine
+1. **The quorum** (``Confirmation``). The member whose probe failed and a few chosen
+   *confirmers* ping the suspect for ``quorum_window``: directly, indirectly and over
+   TCP. There is no majority vote. Any one of them finds the suspect dead if it stays
+   silent, other members do answer, and a second member suspects it (``_is_confirmed``).
+2. **The death check** (``DeathCheck``). A node that finds or hears that the suspect is
+   dead pings it a moment longer: the silence may have been a cut that has just ended.
+3. **The proof** (``ProcessTest``) skips both. Where a process has ended, its machine
    refuses connections; when several members see that, it is dead at once.
 
 Each of the three is a ``Check``: pings to one member, of which one answer saves it.
@@ -353,8 +354,8 @@ MOST_DEATH_CHECKS = 64
 
 def hear_dead(state: MembershipState, claim: Dead, now: float) -> list[Effect]:
     """
-    Somebody declares a member dead. If it is alive to us, it is a suspect first. Of a
-    suspect the news is passed on at once, and believed after our own check.
+    Somebody declares a member dead. We suspect it, pass the news on at once, and
+    believe it after our own death check. Goodbyes and Serf agents get no such check.
     """
     entry, config = state.members.get(claim.node), state.config
     if entry is None or entry is state.us or not entry.lives:
@@ -437,11 +438,12 @@ def _ping_and_wait(
 
 
 # --- 3. The proof. A refused connection is a fact, where silence is a guess (Falcon,
-# SOSP 2011). Who has a hint pings the member twice and connects to it. Refused and
-# unanswered, it asks others over links to test the same (``Verify``).
+# SOSP 2011). A node whose link to a member breaks, or whose TCP ping is refused, pings
+# it twice and connects to it. If the connection is refused and no ack comes, the node
+# asks others over links to test the same (``Verify``).
 #
-# Any answer, a time-out, "unreachable", anyone who finds it there, or nobody who could
-# be asked: no proof. A firewall that rejects between two members must kill neither.
+# There is no proof if anybody gets an answer, a time-out or "unreachable", or if nobody
+# can be asked. A firewall that rejects between two members must kill neither.
 
 
 TEST_TAKES = 0.15

@@ -1,9 +1,10 @@
 """
 How the dead come back, as after a cut. (How they died is in ``death``.)
 
-Only a member itself can undo its death, by raising its incarnation (SWIM, section 4.2),
-and after a cut each side holds the whole other one dead. memberlist lets them find that
-out one by one. Here they are told all at once:
+In the SWIM paper a death is final. Here, as in memberlist, a member undoes its own by
+raising its incarnation, which it also does at every restart (``LocalNode.restored``).
+After a cut each side believes the whole other side dead. memberlist lets the members
+find that out one by one. Here they are told all at once:
 
 1. **Contact.** A dead member answers a ping (``reconnect``), or pings us. We tell it
    that it is suspected, so that it refutes, and ask for a link to it.
@@ -153,7 +154,7 @@ def returned(state: MembershipState, name: NodeName, now: float) -> list[Effect]
 
 
 def search_due(state: MembershipState) -> list[Effect]:
-    """Who is still dead may be in a third part, or an agent: one of us pings it."""
+    """Ping our share of the dead: the flood misses agents and third partitions."""
     dead = dead_members(state)
     some = state.chance.sample(dead, min(len(dead), AT_ONCE))
     ours = [entry for entry in some if _is_ours(state, entry)]
@@ -195,7 +196,7 @@ def _contact(
 def _cut_is_over(state: MembershipState, now: float) -> list[Effect]:
     """
     Suspicions and deaths that wait to be gossiped are dropped. All suspects have their
-    whole time to refute again, and are pinged.
+    whole time to refute again, and up to ``MOST_ASKED`` of them are pinged.
     """
     if now < state.healing.began + AGAIN:
         return []
@@ -213,7 +214,7 @@ def _cut_is_over(state: MembershipState, now: float) -> list[Effect]:
 
 
 def _compare(state: MembershipState, address: Address, now: float) -> list[Effect]:
-    """We list only the living: an agent would suspect its own side for our dead."""
+    """Begin a push/pull. It omits our dead, whom a Serf agent would then suspect."""
     if now < state.healing.compared + AGAIN:
         return []
     state.healing.compared = now
@@ -271,11 +272,11 @@ def hear_heal(
             news[name] = above
     if not news or not state.config.heal:
         return []
-    healing.compared = now  # somebody has, and for all
+    healing.compared = now  # one member's comparison serves all
     effects: list[Effect] = [Count("heals", len(news)), *_cut_is_over(state, now)]
     healing.names_to_tell |= dict.fromkeys(news, peer)
     for entry in state.members.named(news):
-        if entry.incarnation > entry.named_above:  # it has, and somebody missed that
+        if entry.incarnation > entry.named_above:  # already raised: repeat its claim
             healing.claims_to_tell[entry.name] = None
         elif entry is state.us:
             healing.raised = now
@@ -367,7 +368,7 @@ def hear_claims(
 def tell_whole_claims(
     state: MembershipState, peer: AuthorKey, wanted: ClaimsWanted
 ) -> list[Effect]:
-    """Tell *peer* in full."""
+    """Send *peer* the full alive messages that it has asked for."""
     entries = state.members.named(wanted.names)
     bodies = [encode(one.as_alive()) for one in entries if one.state is State.ALIVE]
     return [SendOverLinks(Told(some), (peer,)) for some in batched(bodies, MAX_TOLD)]

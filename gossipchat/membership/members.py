@@ -107,7 +107,7 @@ class MemberRecord(Struct):
 
     @property
     def lives(self) -> bool:
-        """Suspects do."""
+        """Whether it is alive or suspected, rather than dead or left."""
         return self.state <= State.SUSPECT
 
     @property
@@ -434,10 +434,10 @@ needs a century."""
 
 def supersedes(incarnation: int, state: State, held: MemberRecord) -> bool:
     """
-    Newer, or worse news of the same incarnation.
+    Whether a claim wins: by a higher incarnation, or by a worse state at the same one.
 
-    A member alone raises its own incarnation; whoever suspects it repeats what it saw
-    (SWIM, section 4.2).
+    This is the order of SWIM, section 4.2, except that there "dead" beats every
+    incarnation. Here, as in memberlist, a newer "alive" beats it.
     """
     return (incarnation, state) > (held.incarnation, held.state)
 

@@ -1,6 +1,6 @@
 """
 Probing: one member a period is pinged, by helpers too if it is silent (SWIM, section
-4.1).
+3.1).
 
 A round is a few events: ping, ack; or ping, silence, helpers and TCP, and at its end
 the suspicion. One round runs at a time. Pings of others are answered and relayed here,

@@ -1,7 +1,7 @@
 """
 The dead are tried again, for they may live beyond a cut; and are forgotten in the end.
 
-SWIM forgets the dead after half a minute. Serf remembers them for a day and tries one
+memberlist forgets the dead after half a minute. Serf keeps them for a day and tries one
 now and then by a push/pull (``reconnect_due``), which is what heals partitions.
 
 Besides, each period a node pings one dead member (``ping_a_dead_member``), with such a

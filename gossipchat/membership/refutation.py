@@ -32,7 +32,7 @@ from gossipchat.wire.memberlist import Alive, Dead, State, Suspect, encode
 from gossipchat.wire.serf import encode_tags
 
 LATE_INTERVAL = 0.5
-"""Seconds from one answer to a member whose word is long over to the next."""
+"""Seconds between two answers to a member that suspects an old incarnation of ours."""
 
 HELD_DEAD_TIMES = 3
 HELD_DEAD_WITHIN = 90.0
@@ -75,7 +75,7 @@ def raise_incarnation(state: MembershipState, above: int = 0) -> list[Effect]:
 
 
 def refute_alive(state: MembershipState, claim: Alive, now: float) -> list[Effect]:
-    """Somebody says how we live; we know better."""
+    """Refute an alive message about this node that is wrong, or newer than ours."""
     us = state.us
     if state.said_goodbye:
         return []
@@ -120,7 +120,7 @@ def trust_address_again(state: MembershipState, now: float) -> list[Effect]:
 
 
 def _refute(state: MembershipState, incarnation: int, least: int) -> list[Effect]:
-    """What is said of incarnations below *least* is over already."""
+    """Raise our incarnation above *incarnation*, unless that is below *least*."""
     if state.said_goodbye or incarnation < least:
         return []
     if leaps(incarnation, state.us.incarnation):
@@ -134,7 +134,7 @@ def _answer_late(
     state: MembershipState, claim: Suspect | Dead, now: float
 ) -> list[Effect]:
     """
-    Tell whoever suspects what is long over how we live.
+    Send our alive message to a member that suspects an old incarnation of ours.
 
     Our refutation has missed it, and is told no more. memberlist leaves it at that,
     until the next full exchange of the two.

@@ -73,7 +73,7 @@ class Suspicion(Struct):
 
     @property
     def confirmations(self) -> int:
-        """Others that suspect it, after the first."""
+        """Lifeguard's independent suspicions; not the quorum's ``Confirmation``."""
         return len(self.suspected_by) - 1
 
     def confirm(self, by: NodeName) -> bool:

@@ -4,6 +4,8 @@ Claims that arrive are applied to the member list, and passed on if they are new
 ``apply_alive``, ``apply_suspect`` and ``apply_dead`` are memberlist's ``aliveNode``,
 ``suspectNode`` and ``deadNode``. ``members`` says which claim wins, ``admission`` whose
 may be believed at all, ``refutation`` answers what is said of this node.
+
+A suspicion begins in ``_suspect``. It ends in ``_adopt`` (refuted) or in ``_die``.
 """
 
 from __future__ import annotations
@@ -50,7 +52,7 @@ from gossipchat.types import NodeName
 from gossipchat.wire.memberlist import Alive, Dead, State, Suspect, encode
 
 WAITS = 30.0
-"""Seconds for which it is remembered where a member was said to be, too."""
+"""Seconds for which a claim that a member is at another address stays usable."""
 
 ALONE = "alone"
 """The kind of the warning that nobody else is alive."""
@@ -254,7 +256,7 @@ def _suspect(
 def _confirm(
     state: MembershipState, entry: MemberRecord, claim: Suspect, now: float
 ) -> list[Effect]:
-    """One more suspects a suspect: told on, and its time gets shorter, if it counts."""
+    """Count an independent suspicion (Lifeguard): gossip it, shorten the timeout."""
     if entry.suspicion is None:
         return []
     if not entry.suspicion.confirm(claim.by):
@@ -404,8 +406,8 @@ def _look_elsewhere(
     state: MembershipState, entry: MemberRecord, now: float
 ) -> list[Effect]:
     """
-    *entry* is not well any more where we know it: it may be where it was said to be of
-    late. Nobody may say so again: all others may have it there.
+    *entry* is suspected or dead: reconsider a recent claim that it has another address.
+    That claim might never be gossiped again, if all others have accepted it.
     """
     claim, heard = state.names.waiting.pop(entry.name, (None, 0.0))
     if claim is None or now - heard > WAITS or claim.address == entry.address:
