@@ -341,7 +341,7 @@ def _suspect_the_silent(
 # can't reach the member.
 
 
-LATELY = 30.0
+DISTRUST_FOR = 30.0
 """For so many seconds after a member's return its word on deaths is not believed."""
 
 MOST_ASKED = 20
@@ -402,7 +402,7 @@ def _was_cut_off(state: MembershipState, name: NodeName, now: float) -> bool:
     entry = state.members.get(name)
     if entry is None or entry is state.us:
         return False
-    return not entry.lives or now - state.returned.get(name, NEVER) < LATELY
+    return not entry.lives or now - state.returned.get(name, NEVER) < DISTRUST_FOR
 
 
 def _begin_death_check(
@@ -452,7 +452,7 @@ TEST_TAKES = 0.15
 OTHERS_TAKE = 0.5
 """Seconds from the hint until those who were asked must have answered."""
 
-ASKED = 4
+PROOF_WITNESSES = 4
 """Others who are asked to test the same; all who answer must agree."""
 
 NEEDED = 2
@@ -580,7 +580,9 @@ def _ask_others(state: MembershipState, test: ProcessTest) -> list[Effect]:
     """Our connection was refused. Who only tests for another asks nobody."""
     if not test.nonce or state.process_tests.get(test.name) is not test:
         return []
-    linked = state.members.choose_alive(ASKED, lambda one: one.key in state.links)
+    linked = state.members.choose_alive(
+        PROOF_WITNESSES, lambda one: one.key in state.links
+    )
     test.asked = {one.key: False for one in linked if one.key}
     if not test.asked:
         return []

@@ -66,7 +66,7 @@ from gossipchat.wire.memberlist import (
     encode,
 )
 
-AGAIN = 1.0
+REPEAT_AFTER = 1.0
 """Seconds until a step is taken again: greeting the same member, a comparison, a new
 start for suspects. A heal takes some round trips, so the last has worked by then."""
 
@@ -133,7 +133,7 @@ def pinged_by(
         return []
     if entry.address == address:
         return _contact(state, name, address, now)
-    if entry.key is None or not state.healing.greeted.allows(name, AGAIN, now):
+    if entry.key is None or not state.healing.greeted.allows(name, REPEAT_AFTER, now):
         return []
     return [SendPacket(address, (encode(state.suspicion_of(entry)),))]
 
@@ -142,7 +142,11 @@ def returned(state: MembershipState, name: NodeName, now: float) -> list[Effect]
     """*name* has refuted its death by itself: one of the living compares with it."""
     state.returned.put(name, now)
     entry = state.members.get(name)
-    if not state.config.heal or entry is None or now < state.healing.compared + AGAIN:
+    if (
+        not state.config.heal
+        or entry is None
+        or now < state.healing.compared + REPEAT_AFTER
+    ):
         return []
     if entry.key is None or not _is_ours(state, entry):
         return []
@@ -173,7 +177,7 @@ def _contact(
 ) -> list[Effect]:
     """Greet it: with a ping, our suspicion of it, and a refutation of our own death."""
     healing, us, entry = state.healing, state.us, state.members.get(name)
-    if not healing.greeted.allows((name, address), AGAIN, now):
+    if not healing.greeted.allows((name, address), REPEAT_AFTER, now):
         return []
     if not state.config.heal:
         return [exchange_with_dead(state, address)]
@@ -198,7 +202,7 @@ def _cut_is_over(state: MembershipState, now: float) -> list[Effect]:
     Suspicions and deaths that wait to be gossiped are dropped. All suspects have their
     whole time to refute again, and up to ``MOST_ASKED`` of them are pinged.
     """
-    if now < state.healing.began + AGAIN:
+    if now < state.healing.began + REPEAT_AFTER:
         return []
     state.healing.began = now
     state.broadcasts.drop_suspicions()
@@ -215,7 +219,7 @@ def _cut_is_over(state: MembershipState, now: float) -> list[Effect]:
 
 def _compare(state: MembershipState, address: Address, now: float) -> list[Effect]:
     """Begin a push/pull. It omits our dead, whom a Serf agent would then suspect."""
-    if now < state.healing.compared + AGAIN:
+    if now < state.healing.compared + REPEAT_AFTER:
         return []
     state.healing.compared = now
     stream = HealStream(state.next_seq_no())

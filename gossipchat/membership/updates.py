@@ -51,7 +51,7 @@ from gossipchat.membership.suspicion import Suspicion, SuspicionTimeout
 from gossipchat.types import NodeName
 from gossipchat.wire.memberlist import Alive, Dead, State, Suspect, encode
 
-WAITS = 30.0
+CLAIM_KEPT_FOR = 30.0
 """Seconds for which a claim that a member is at another address stays usable."""
 
 ALONE = "alone"
@@ -410,6 +410,6 @@ def _look_elsewhere(
     That claim might never be gossiped again, if all others have accepted it.
     """
     claim, heard = state.names.waiting.pop(entry.name, (None, 0.0))
-    if claim is None or now - heard > WAITS or claim.address == entry.address:
+    if claim is None or now - heard > CLAIM_KEPT_FOR or claim.address == entry.address:
         return []
     return [NameClaimed(claim)]

@@ -20,7 +20,7 @@ from gossipchat.membership.events import (
     StreamAnswered,
     StreamFailed,
 )
-from gossipchat.membership.heal import AGAIN
+from gossipchat.membership.heal import REPEAT_AFTER
 from gossipchat.types import Address, NodeName
 from gossipchat.wire.memberlist import Ack, NodeState, Ping, PushPull, State, Suspect
 from gossipchat.wire.serf import LeaveIntent
@@ -188,7 +188,7 @@ def test_the_dead_that_ping_from_elsewhere_hear_that_they_are_suspected() -> Non
         told = suspicions(node.hear(stranger, source=elsewhere))
         assert told == [(elsewhere, suspect(by=ME))]
         assert suspicions(node.hear(stranger, source=elsewhere)) == []
-        node.now += AGAIN
+        node.now += REPEAT_AFTER
     node.hear(alive(BOB, 2, meta=proven(BOB)))
     assert suspicions(node.hear(stranger, source=elsewhere)) == []
 
