@@ -294,3 +294,18 @@ def test_a_second_machine_comes_in_by_one_line(wired: WiredLab) -> None:
         first.wait(lambda: first.rows == ["psst"], "it is read")
         first.say("yes?")
         all_see(both, lambda page: page.rows == ["psst", "yes?"], "and answered")
+
+
+def test_a_line_is_not_only_here_once_somebody_has_joined(lab: Lab) -> None:
+    """The page does not wait for its next round of asking: here it has none."""
+    anna = lab.start("anna", *PAGE)
+    with browsers(anna) as (page,):
+        page.say("anybody?")
+        page.wait(lambda: anna.texts() == ["anybody?"], "it is said")
+        no_rounds = {"source": "window.setInterval = () => 0"}
+        page.driver.execute_cdp_cmd("Page.addScriptToEvaluateOnNewDocument", no_rounds)
+        page.open()
+        page.wait(lambda: page.find(".got") == ["only here"], "nobody else has it")
+        page.wait(lambda: page.find(".cluster tr"), "the members are listed")
+        lab.start("ben", seeds=[anna])
+        page.wait(lambda: page.find(".got") in (["✓"], ["1/2"]), "ben is counted")

@@ -132,7 +132,7 @@ class App {
   }
 
   memberChanged(member) {
-    if (this.cluster.memberChanged(member) !== "back") return;
+    if (!["back", "new"].includes(this.cluster.memberChanged(member))) return;
     clearTimeout(this.asking);
     this.asking = setTimeout(() => this.askForLast(), 1500); // it gets it now
   }
