@@ -140,6 +140,14 @@ test("the new line stands above the first line that is new, and not above late o
   assert.deepEqual(kinds(chat, lobby), ["day", "line", "line", "line", "new", "line"]);
 });
 
+test("a late line is put down to one return: the nearest", () => {
+  const { chat, lobby } = chatting();
+  for (const one of [line(2), line(41, { second: 1, late: true })]) chat.said(one);
+  const news = [10, 40, 70].map((s) => ({ what: "back", time: NOON + s * 1000 }));
+  const told = chat.rows(lobby, news).filter(({ kind }) => kind === "news");
+  assert.deepEqual(told.map(({ late }) => late.length), [0, 1, 0]);
+});
+
 test("who has a later line has the earlier ones", () => {
   const { chat } = chatting();
   chat.got({ id: `${ME}/1/5`, have: ["anna", "bert"], of: 3, members: 3 });

@@ -387,7 +387,7 @@ export class Chat {
     };
     const tell = (one) =>
       put(
-        { kind: "news", key: one.time, news: one, late: lateBy(one, lines) },
+        { kind: "news", key: one.time, news: one, late: lateBy(one, news, lines) },
         one.time,
       );
     for (const line of lines) {
@@ -407,9 +407,15 @@ export class Chat {
   }
 }
 
-/** The lines that came late when those were back of whom *news* tells. */
-function lateBy({ what, time }, lines) {
-  const isTheirs = ({ late, arrived }) =>
-    late && Math.abs(Date.parse(arrived) - time) < LATE_MS;
-  return what === "back" ? lines.filter(isTheirs) : [];
+/** The lines that came late at the return *told*, and nearer to no other of the *news*. */
+function lateBy(told, news, lines) {
+  const isReturn = ({ what }) => what === "back";
+  const isTheirs = ({ late, arrived }) => {
+    if (!late) return false;
+    const came = Date.parse(arrived);
+    const gap = ({ time }) => Math.abs(came - time);
+    const isNearer = (other) => isReturn(other) && gap(other) < gap(told);
+    return gap(told) < LATE_MS && !news.some(isNearer);
+  };
+  return isReturn(told) ? lines.filter(isTheirs) : [];
 }
