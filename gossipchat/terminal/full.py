@@ -407,11 +407,16 @@ class FullTalk(Talk):
             (f"{name} {one.needs or one.takes}", one.what, partial(self._begin, name))
             for name, one in self.commands.items()
         ]
-        return [
+        found = [
             PanelRow([("own", f" {label:<24}"), ("", what)], pick)
             for label, what, pick in [*keys, *commands]
             if typed.casefold() in f"{label} {what}".casefold()
         ]
+        name, _, rest = typed.partition(" ")
+        if not found and name in self.commands and rest.strip():
+            row = [("own", f" {name:<24}"), ("", "Enter does it")]
+            return [PanelRow(row, partial(self.typed, typed))]
+        return found
 
     def _begin(self, command: str) -> None:
         self.to_type = f"{command} "

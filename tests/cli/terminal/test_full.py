@@ -320,6 +320,23 @@ def test_what_fingers_know_from_irssi_does_the_same_here(typed: str, seen: str) 
     assert seen in "\n".join(seat.rows)
 
 
+def test_a_command_can_be_given_while_the_help_shows_it() -> None:
+    seat = Seat()
+    seat.type("/help")
+    seat.type("/join ops")
+    assert seat.input == "#ops>"
+
+
+@pytest.mark.parametrize("typed", ["no such thing", "//etc", "/redact"])
+def test_what_is_looked_up_in_the_help_is_neither_said_nor_done(typed: str) -> None:
+    seat = Seat()
+    seat.type("hello")
+    before = seat.said
+    seat.type("/help")
+    seat.type(typed)
+    assert seat.said == before
+
+
 def test_the_number_of_a_room_leads_out_of_a_list() -> None:
     seat = Seat()
     seat.press("f1", "meta 1")
