@@ -79,6 +79,9 @@ NAMED_FOR = 10.0
 SEARCH_AFTER = 0.3
 """Seconds after which whoever is still dead was not reached by the flood."""
 
+SMALL_CLUSTER = 8
+"""Among so many members it takes 16 pings at most if each looks for all the dead."""
+
 GATHERING = 0.01
 """Seconds from one frame of news to the next: with a frame for each claim, n members at
 k links would send n * n * k."""
@@ -158,10 +161,16 @@ def returned(state: MembershipState, name: NodeName, now: float) -> list[Effect]
 
 
 def search_due(state: MembershipState) -> list[Effect]:
-    """Ping our share of the dead: the flood misses agents and third partitions."""
+    """
+    Ping our share of the dead: the flood misses agents and third partitions.
+
+    A small cluster does not share the work. There we may be the only one who knows of a
+    death, and then nobody else would tell that member to refute it.
+    """
     dead = dead_members(state)
     some = state.chance.sample(dead, min(len(dead), AT_ONCE))
-    ours = [entry for entry in some if _is_ours(state, entry)]
+    is_small = state.members.count_alive + len(dead) <= SMALL_CLUSTER
+    ours = [entry for entry in some if is_small or _is_ours(state, entry)]
     return [ping_dead(state, one.name, one.address) for one in ours[:MOST_ASKED]]
 
 

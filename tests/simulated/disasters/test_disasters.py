@@ -12,6 +12,7 @@ import pytest
 from tests.sim.disasters import (
     FIRST_SCRIPT,
     FOURTH_SCRIPT,
+    SCRIPT,
     SECOND_SCRIPT,
     Disaster,
     Mishap,
@@ -42,6 +43,11 @@ FOUND_WITH_COPIES = (
 )
 """Those of the fourth script, in which folders run twice."""
 
+FOUND_LATELY = (
+    1798178155722,  # restarted without its memory, and one member alone had it dead
+)
+"""Those of the present script."""
+
 
 @pytest.mark.parametrize("seed", seeds(100))
 def test_every_promise_is_kept(seed: int) -> None:
@@ -55,6 +61,7 @@ def test_every_promise_is_kept(seed: int) -> None:
         *((FIRST_SCRIPT, seed) for seed in FOUND),
         *((SECOND_SCRIPT, seed) for seed in FOUND_SINCE),
         *((FOURTH_SCRIPT, seed) for seed in FOUND_WITH_COPIES),
+        *((SCRIPT, seed) for seed in FOUND_LATELY),
     ],
 )
 def test_what_was_cured_stays_so(script: dict[Mishap, int], seed: int) -> None:
