@@ -12,6 +12,7 @@ import termios
 import time
 import tty
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 import urwid
@@ -74,6 +75,9 @@ MAX_PASTED_LINES = 1000
 
 MAX_TYPED = 200
 """Lines that can be had again with the arrow up."""
+
+PING_EVERY = 3.0
+"""Seconds. A node that has sent nothing from one ping to the next hangs."""
 
 ASK_WHO_HAS_IT = 20.0
 """Seconds between questions for an own line that not everybody has."""
@@ -142,6 +146,7 @@ class Display:
         self._client = client
         self._look_after = look_after
         self._is_lost = False
+        self._is_pinged = self._hangs = False
         self._watch: object = None
         hello = client.hello
         me = hello["name"], hello["id"], hello["nick"]
@@ -191,6 +196,7 @@ class Display:
         """Until the user has left. Raises NodeStopped when the node has for good."""
         self._watch = self.loop.watch_file(self._client.fileno(), self.take_answers)
         self.loop.set_alarm_in(ASK_WHO_HAS_IT, self._ask_who_has_it)
+        self.loop.set_alarm_in(PING_EVERY, self._ping)
         name, nick = self._client.hello["name"], self._client.hello["nick"]
         self.talk.inform(
             f"{plain(name)}, you are {plain(nick)}; F1 lists keys and commands, /quit"
@@ -214,6 +220,7 @@ class Display:
 
     def take_answers(self, wait: bool = True) -> None:
         """Show what the node has sent; *wait*: there is something to read."""
+        self._is_pinged = self._hangs = False
         try:
             while wait or self._client.unread:
                 wait = False
@@ -248,6 +255,14 @@ class Display:
         self.talk.inform("the node is back")
         self.talk.resume()
         self.take_answers(wait=False)
+
+    def _ping(self, *_: object) -> None:
+        """Else the bar would go on saying "whole" for a node that stands still."""
+        self._hangs, self._is_pinged = self._is_pinged, True
+        if not self._hangs:
+            with suppress(NodeStopped):  # whoever reads learns it, too
+                self._send("version")
+        self.loop.set_alarm_in(PING_EVERY, self._ping)
 
     def _ask_who_has_it(self, *_: object) -> None:
         if not self._is_lost:
@@ -319,6 +334,8 @@ class Display:
         state = cluster_state(*self.talk.members, columns)
         if self._is_lost:
             state = [("bar problem", " the node has stopped ")]
+        elif self._hangs:
+            state = [("bar problem", " the node does not answer ")]
         elif self._window.below:
             state = [("bar news", f" {self._window.below} rows below: End "), *state]
         return [room_bar(self.talk.open_rooms, state, columns)]

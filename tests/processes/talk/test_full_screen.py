@@ -63,6 +63,16 @@ def test_a_paste_arrives_whole_though_the_node_restarts_under_it(lab: Lab) -> No
         lab.wait_for(lambda: node.texts() == lines, "all are said")
 
 
+def test_the_bar_tells_of_a_node_that_stands_still(lab: Lab) -> None:
+    node, _ = lab.cluster("desk", "laptop")
+    with closing(Tmux(lab, node, (80, 24))) as screen:
+        screen.wait_for("whole, 2 here")
+        node.freeze()
+        screen.wait_for("the node does not answer")
+        node.thaw()
+        screen.wait_for("whole, 2 here")
+
+
 def test_somebody_of_the_same_nick_can_be_answered(lab: Lab) -> None:
     """On many machines the user is root, or pi."""
     desk, laptop = lab.cluster("desk", "laptop", options=("--nick", "pi"))
