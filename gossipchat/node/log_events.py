@@ -276,7 +276,7 @@ class Troubles:
             *([self._said_too_much] if self._said_too_much else []),
             *self._of_store,
             *(
-                f"the seed {seed} does not take us in: {why}"
+                f"no contact with the seed {seed}: {why}"
                 for seed, why in self._of_seeds.items()
             ),
         ]

@@ -230,7 +230,7 @@ def test_a_seed_stands_there_until_it_answers() -> None:
     troubles = Troubles(Watch().seconds)
     troubles.note(SeedUnresolved("chat.example:7946", "it has no address"))
     troubles.note(SeedSilent("chat.example:7946", "it refused us: another key"))
-    what = "the seed chat.example:7946 does not take us in: it refused us: another key"
+    what = "no contact with the seed chat.example:7946: it refused us: another key"
     assert troubles.list() == (Trouble(None, what),)
     troubles.note(SeedAnswered("chat.example:7946"))
     assert troubles.list() == ()
