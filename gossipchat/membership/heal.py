@@ -129,10 +129,20 @@ def pinged_by(
     A member that pings us is alive, even if it is dead to us.
 
     If it pings from a new address, it is only told that it is suspected. Then it
-    refutes, and may prove that it has moved (``names``).
+    refutes, and may prove that it has moved (``names``). If we know nobody at all, we
+    have lost our memory of the cluster, and join by it.
     """
     entry = state.members.get(name)
-    if entry is None or entry.status is not Status.DEAD or not state.config.heal:
+    if not name or entry is state.us or not state.config.heal:
+        return []
+    if entry is None:
+        if len(state.members) > 1 or now < state.healing.compared + REPEAT_AFTER:
+            return []
+        state.healing.compared = now
+        return [exchange_with_dead(state, address)]
+    if entry.status is not Status.DEAD:
+        if entry.address != address:  # is it still where we know it?
+            state.members.probe_soon(name)
         return []
     if entry.address == address:
         return _contact(state, name, address, now)

@@ -357,6 +357,7 @@ class Membership:
                 return [
                     *probe.probe_due(state, now),
                     *death.ping_old_suspect(state, now),
+                    *updates.retry_waiting_claim(state, now),
                     *reconnect.ping_a_dead_member(state, now),
                     *push_pull.catch_up(state, now),
                 ]

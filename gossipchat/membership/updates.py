@@ -402,6 +402,17 @@ def _changed(entry: MemberRecord, was: Status, why: str = "") -> list[Effect]:
     return [Notify(MemberChanged(entry.as_member(), was, why))]
 
 
+def retry_waiting_claim(state: MembershipState, now: float) -> list[Effect]:
+    """
+    Once a period: reconsider a claim that was put off because its member had just
+    answered at the old address. If we alone know it there, nothing else would.
+    """
+    for entry in state.members.named(state.names.waiting):
+        if entry.state is not State.ALIVE:
+            return _look_elsewhere(state, entry, now)
+    return []
+
+
 def _look_elsewhere(
     state: MembershipState, entry: MemberRecord, now: float
 ) -> list[Effect]:

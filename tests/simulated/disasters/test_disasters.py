@@ -45,6 +45,13 @@ FOUND_WITH_COPIES = (
 
 FOUND_LATELY = (
     1798178155722,  # restarted without its memory, and one member alone had it dead
+    1798179097349,  # restarted without memory or seed, it was pinged and joined nobody
+    1798179092624,  # stayed a suspect to the only one who knew it at its ended copy
+    1798179094312,  # the same
+    1798179098550,  # the same
+    1798179094150,  # and stayed dead
+    1798179092590,  # was held alive at its ended copy for 14 s
+    1798179094243,  # the same
 )
 """Those of the present script."""
 
