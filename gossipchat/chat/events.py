@@ -7,9 +7,10 @@ What it says to replication, and hears from the others, is in ``gossipchat.effec
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Mapping
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from gossipchat.chat.room_members import HashChain, HeldSpan
 from gossipchat.chat.rules import RuleEntry, UserId, as_word, named
@@ -31,6 +32,7 @@ from gossipchat.effects import (
     StartTimer,
     TimerFired,
 )
+from gossipchat.log.entry import Entry
 from gossipchat.log.run import Run
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, Reference, RoomName
 from gossipchat.wire.datagrams import DatagramReceived, SendDatagram
@@ -42,7 +44,7 @@ class Line(Struct, frozen=True):
     """One entry as faces show it."""
 
     n: int
-    """This node's arrival number."""
+    """This node's arrival number; 0 on the way to the disk, like *arrived_ms*."""
     id: EntryId
     room: RoomName | None
     """None for entries outside any room (``open``)."""
@@ -74,6 +76,21 @@ class Line(Struct, frozen=True):
     """Of a private message: the user, or node, that it was written to."""
     tags: str = ""
     """What an IRC client said along, as its client-only tags have it."""
+    token: str | None = None
+    """On the way to the disk only: see ``SayAsked``."""
+    due_ms: int | None = None
+    """On the way to the disk only: it is not shown before the clocks say this."""
+
+    @classmethod
+    def of(cls, id: EntryId, entry: Entry, /, *said: Any, **more: Any) -> Line:
+        """*entry* on its way to the disk; *said*: its room, nick, kind and text."""
+        room, nick, kind, text = said
+        wall_ms, hlc = entry.wall_ms, entry.hlc
+        return cls(0, id, room, nick, kind, text, wall_ms, 0, False, hlc=hlc, **more)
+
+    def arrived(self, n: int, wall_ms: int) -> Line:
+        """This line as it is shown once it is on disk, under the number *n*."""
+        return replace(self, n=n, arrived_ms=wall_ms, token=None, due_ms=None)
 
 
 class User(Struct, frozen=True):
@@ -178,28 +195,6 @@ class ReceiptChanged(Struct, frozen=True):
 # --- what the store keeps -----------------------------------------------------
 
 
-class Row(Struct, frozen=True):
-    """What the store indexes of one entry."""
-
-    seq: int
-    hlc: int
-    wall_ms: int
-    room: RoomName | None
-    nick: str
-    kind: str
-    text: str
-    late: bool
-    token: str | None = None
-    target: Reference | None = None
-    gap: bool = False
-    peer: AuthorKey | None = None
-    to: str = ""
-    tags: str = ""
-    """Both as in ``Line``."""
-    due_ms: int | None = None
-    """Not shown before our clock and the neighbours' say this; None: shown at once."""
-
-
 class RoomRecord(NamedTuple):
     """A change or a key of a private room: it is kept when its run is not."""
 
@@ -210,12 +205,12 @@ class RoomRecord(NamedTuple):
 
 
 class StoredRun(Struct, frozen=True):
-    """A run with a row for each of its entries, in order."""
+    """A run with a line for each of its entries, in order."""
 
     run: Run
     tip: bytes
     """The hash of its last entry, 32 bytes."""
-    rows: tuple[Row, ...]
+    lines: tuple[Line, ...]
     records: tuple[RoomRecord, ...] = ()
 
 
@@ -386,7 +381,7 @@ class Persist(Struct, frozen=True):
 class Reread(Struct, frozen=True):
     """
     Let the store *read* some runs that were signed for *feed*, from entry *first* on,
-    and keep the rows that it gets; ``RereadDone`` follows.
+    and keep the lines that it gets; ``RereadDone`` follows.
 
     *read* is given a run, its last hash, and the chain of each of *spans*.
     """
@@ -394,7 +389,7 @@ class Reread(Struct, frozen=True):
     feed: FeedId
     first: int
     spans: tuple[HeldSpan, ...]
-    read: Callable[[Run, bytes, Mapping[HeldSpan, HashChain]], Iterable[Row]]
+    read: Callable[[Run, bytes, Mapping[HeldSpan, HashChain]], Iterable[Line]]
     wall_ms: int
     last: int | None = None
     chains: Mapping[HeldSpan, HashChain] | None = None

@@ -2,7 +2,7 @@
 What others said: read, and put in the order in which it can be understood.
 
 A line that comes before the one it answers waits for it, two seconds at most
-(``CausalBuffer``). Then ``RunReader`` makes of each entry a ``Row``, which the store
+(``CausalBuffer``). Then ``RunReader`` makes of each entry a ``Line``, which the store
 keeps, and knows whether it is late, or dated so far ahead that it can't be shown yet.
 ``OrderKey`` is the order in which all nodes show the same lines; ``Heads`` are the
 newest ones of each room, which whoever speaks there names as seen.
@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.directory import Directory
-from gossipchat.chat.events import Line, RoomRecord, Row, StoredRun
+from gossipchat.chat.events import Line, RoomRecord, StoredRun
 from gossipchat.chat.messages import (
     PRIVATE,
     ROOM_LINE,
@@ -231,17 +231,17 @@ class RunReader:
         return ArrivedRun(run, tip, entries, live, self._rooms.take(run))
 
     def read(self, came: ArrivedRun, moment: Moment) -> StoredRun:
-        """*came* with a row for each entry, as the store keeps it."""
-        rows = [
-            self._row(came, seq, entry, moment)
+        """*came* with a line for each entry, as the store keeps it."""
+        lines = [
+            self._line(came, seq, entry, moment)
             for seq, entry in enumerate(came.entries, came.run.first)
         ]
-        return StoredRun(came.run, came.tip, tuple(rows), came.records)
+        return StoredRun(came.run, came.tip, tuple(lines), came.records)
 
-    def _row(self, came: ArrivedRun, seq: int, entry: Entry, moment: Moment) -> Row:
+    def _line(self, came: ArrivedRun, seq: int, entry: Entry, moment: Moment) -> Line:
         is_sealed = entry.kind == ROOM_LINE
         opened = self._rooms.read(came.run, came.tip, seq, entry) if is_sealed else None
-        row = opened or read_row(came.run.feed, seq, entry, self._cipher)
+        line = opened or read_line(came.run.feed, seq, entry, self._cipher)
         due = None
         sent_ms = milliseconds(entry.hlc)
         ahead_ms = sent_ms - self.reference_ms(moment.wall_ms)
@@ -250,7 +250,7 @@ class RunReader:
         elif ahead_ms <= self._followed_ms:
             self._clock.witness(entry.hlc)
         late = gap = False
-        newest = None if row.room is None else self._heads.newest(row.room)
+        newest = None if line.room is None else self._heads.newest(line.room)
         if newest is not None and OrderKey(entry.hlc, *came.run.feed, seq) < newest:
             age_ms = moment.wall_ms - entry.wall_ms
             late = age_ms > self._config.late_after * 1000
@@ -258,21 +258,21 @@ class RunReader:
             before = EntryId(*came.run.feed, seq - 1)
             gap = any(id in came.missing for id in (before, *entry.after))
         if not late and not gap and due is None:
-            return row  # as nearly always, and a copy costs as much as all of this
-        return replace(row, late=late, gap=gap, due_ms=due)
+            return line  # as nearly always, and a copy costs as much as all of this
+        return replace(line, late=late, gap=gap, due_ms=due)
 
     def place(self, stored: StoredRun) -> None:
         """*stored* is on disk: it counts as seen from now on."""
         author, epoch = stored.run.feed
-        for row, entry in zip(stored.rows, stored.run.entries(), strict=True):
-            if row.kind == "open":
+        for line, entry in zip(stored.lines, stored.run.entries(), strict=True):
+            if line.kind == "open":
                 opening = read_opening(entry.body)
                 if opening is not None:
                     self._directory.introduce(author, opening, entry.hlc)
-            elif row.room is not None and row.due_ms is None and row.kind != VOID:
-                place = OrderKey(row.hlc, author, epoch, row.seq)
-                self._heads.add(row.room, place, entry.after)
-                self._directory.met(author, row.nick)
+            elif line.room is not None and line.due_ms is None and line.kind != VOID:
+                place = OrderKey(line.hlc, author, epoch, line.id.seq)
+                self._heads.add(line.room, place, entry.after)
+                self._directory.met(author, line.nick)
 
     def reveal(self, line: Line) -> None:
         """*line*, which was dated ahead, counts as seen, and moves the clock."""
@@ -294,30 +294,30 @@ class RunReader:
             self._clock.set_right(self.reference_ms(wall_ms))
 
 
-def read_row(feed: FeedId, seq: int, entry: Entry, cipher: PrivateCipher | None) -> Row:
-    """What the store indexes of *entry*, as far as that is in the entry itself."""
+def read_line(
+    feed: FeedId, seq: int, entry: Entry, cipher: PrivateCipher | None
+) -> Line:
+    """What is shown of *entry*, as far as that is in the entry itself."""
     if entry.kind == PRIVATE:
-        return _private_row(feed, seq, entry, cipher)
+        return _private_line(feed, seq, entry, cipher)
     meant = meaning(entry.kind, entry.body)
-    return Row(
-        seq,
-        entry.hlc,
-        entry.wall_ms,
+    return Line.of(
+        EntryId(*feed, seq),
+        entry,
         meant.room,
         meant.nick,
         entry.kind,
         meant.text,
-        late=False,
         token=meant.token,
         target=meant.target,
         tags=meant.tags,
     )
 
 
-def _private_row(
+def _private_line(
     feed: FeedId, seq: int, entry: Entry, cipher: PrivateCipher | None
-) -> Row:
-    closed = Row(seq, entry.hlc, entry.wall_ms, None, "?", PRIVATE, "", late=False)
+) -> Line:
+    closed = Line.of(EntryId(*feed, seq), entry, None, "?", PRIVATE, "")
     opened = cipher and cipher.decrypt(feed.author, entry.body)
     if cipher is None or not opened:
         return closed
@@ -343,35 +343,16 @@ def _private_row(
 
 def lines_of(stored: StoredRun, first_n: int, arrived_ms: int) -> list[Line]:
     """The lines to show of *stored*, whose first entry has the number *first_n*."""
-    author, epoch = stored.run.feed
-    fork = stored.run.feed != stored.run.signed
-    return [
-        line_of(row, n, EntryId(author, epoch, row.seq), arrived_ms, fork)
-        for n, row in enumerate(stored.rows, first_n)
-        if row.due_ms is None
+    feed, signed = stored.run.feed, stored.run.signed
+    lines = [
+        line.arrived(n, arrived_ms)
+        for n, line in enumerate(stored.lines, first_n)
+        if line.due_ms is None
     ]
-
-
-def line_of(row: Row, n: int, id: EntryId, arrived_ms: int, fork: bool = False) -> Line:
-    """The line of *row*, the entry *id*, under the arrival number *n*."""
-    return Line(
-        n,
-        id,
-        row.room,
-        row.nick,
-        row.kind,
-        row.text,
-        row.wall_ms,
-        arrived_ms,
-        row.late,
-        row.target,
-        row.gap,
-        row.peer,
-        fork=fork,
-        hlc=row.hlc,
-        to=row.to,
-        tags=row.tags,
-    )
+    if feed == signed == stored.lines[0].id.feed:
+        return lines
+    fork = feed != signed  # its feed may have forked since it was read
+    return [replace(one, id=EntryId(*feed, one.id.seq), fork=fork) for one in lines]
 
 
 # --- The order of lines, and the newest ones of each room.

@@ -452,9 +452,9 @@ class Chat:
         """Follow how far an own run gets: among the members, in a private room."""
         private = self.private_rooms.named
         ends = {
-            row.room if row.room in private else None: row.seq
-            for row in stored.rows
-            if row.kind not in OF_PRIVATE_ROOMS
+            line.room if line.room in private else None: line.id.seq
+            for line in stored.lines
+            if line.kind not in OF_PRIVATE_ROOMS
         }
         for room, seq in list(ends.items())[-MAX_TALLIES:]:
             yield from self.receipts.published(
@@ -485,13 +485,15 @@ class Chat:
             tally = list(self._tallies(stored, moment.now))
             publish = Publish(stored.run, stored.tip)
             return [publish, *answers, shown, *ruled, *self._sign(moment), *tally]
-        rows = [row for stored in batch.runs for row in stored.rows]
-        self._expect([row.due_ms for row in rows if row.due_ms is not None])
+        lines = [line for stored in batch.runs for line in stored.lines]
+        self._expect([line.due_ms for line in lines if line.due_ms is not None])
         kept = Kept(tuple(stored.run for stored in batch.runs))
         since_ms = batch.arrived_ms - RECENT_MS
-        live = [one for one in batch.runs if one.rows[-1].wall_ms >= since_ms]
+        live = [one for one in batch.runs if one.lines[-1].wall_ms >= since_ms]
         # lines of a private room are reported by its members alone
-        live = [one for one in live if any(row.kind != ROOM_LINE for row in one.rows)]
+        live = [
+            one for one in live if any(line.kind != ROOM_LINE for line in one.lines)
+        ]
         feeds = dict.fromkeys(stored.run.feed for stored in live)
         reports = self.receipts.kept(feeds, moment.now)
         return [kept, shown, *ruled, *self._reveal_later(moment), *reports]
@@ -500,16 +502,27 @@ class Chat:
         """The rules of rooms as *batch* changes them; who is kicked here leaves."""
         effects: list[Effect] = []
         for stored in map(self._named, batch.runs):
-            for row in stored.rows:
-                if row.kind not in KINDS or row.room is None or row.due_ms is not None:
+            for line in stored.lines:
+                if (
+                    line.kind not in KINDS
+                    or line.room is None
+                    or line.due_ms is not None
+                ):
                     continue
-                id = EntryId(*stored.run.feed, row.seq)
-                said = (row.hlc, row.wall_ms, row.room, row.nick, row.kind, row.text)
+                id = EntryId(*stored.run.feed, line.id.seq)
+                said = (
+                    line.hlc,
+                    line.wall_ms,
+                    line.room,
+                    line.nick,
+                    line.kind,
+                    line.text,
+                )
                 self.rules.add(RuleEntry(id, *said))
-                _, user, why = addressed(row.text)
-                if row.kind == "kick" and user and user.author == self._me:
-                    who, at_ms = user.account, row.wall_ms
-                    effects += self.presence.kick(who, row.room, why, at_ms, moment)
+                _, user, why = addressed(line.text)
+                if line.kind == "kick" and user and user.author == self._me:
+                    who, at_ms = user.account, line.wall_ms
+                    effects += self.presence.kick(who, line.room, why, at_ms, moment)
         return effects
 
     def _placed(self, batch: Persist, done: Persisted) -> Iterator[Line]:

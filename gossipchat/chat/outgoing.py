@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.directory import Directory
-from gossipchat.chat.events import Answer, Refuse, Row, SayAsked, StoredRun
+from gossipchat.chat.events import Answer, Line, Refuse, SayAsked, StoredRun
 from gossipchat.chat.incoming import Heads
 from gossipchat.chat.messages import (
     CAST,
@@ -82,7 +82,7 @@ class Utterance(NamedTuple):
     kind: str
     """Of the entry, which is ``private`` for all that is encrypted."""
     body: bytes
-    row: Row
+    line: Line
     """As it is shown; its number and times follow."""
     asked: SayAsked | None = None
     """In a private room, as long as *body* is not sealed."""
@@ -142,7 +142,7 @@ class OwnFeed:
             said = self._checked(asked)
         except UsageError as mistake:
             return [Refuse(asked.ask, str(mistake))]
-        token = said.row.token
+        token = said.line.token
         if token is not None:
             if token in self._tokens:
                 return [Answer(asked.ask, self._tokens[token])]
@@ -152,7 +152,7 @@ class OwnFeed:
         if len(self._waiting) >= self._config.max_pending:
             why = f"{len(self._waiting)} messages already wait for the disk: try again"
             return [Refuse(asked.ask, why)]
-        nick, rate = said.row.nick, self._config.say_rate
+        nick, rate = said.line.nick, self._config.say_rate
         # a room that is made again invites all at once; that has its own bound
         is_paced = rate and (
             said.kind != ACTION or asked.kind not in ("invite", "leave")
@@ -209,26 +209,28 @@ class OwnFeed:
             return None, refused
         self._pace.spend(now, LONE if len(self._writing) == 1 else 1.0)
         entries: list[Entry] = []
-        rows: list[Row] = []
+        lines: list[Line] = []
         first, self._clock_before = self._author.next_seq, self._clock.value
         if first == 1:
             hlc, body = self._clock.tick(wall_ms), opening_body(self._opening)
             entries.append(Entry(hlc, wall_ms, (), "open", body))
             name = self._opening.name
-            rows.append(Row(1, hlc, wall_ms, None, name, "open", "", late=False))
+            id = EntryId(*self._author.feed, 1)
+            lines.append(Line.of(id, entries[0], None, name, "open", ""))
         self._introduces = False
         answered: set[RoomName] = set()  # the chain orders the rest of the run
         for said in self._writing:
-            room = said.row.room
+            room = said.line.room
             after: list[EntryId] = []
             if room is not None and room not in answered:
                 after = self._heads.seen_by(*self._author.feed, room)
                 answered.add(room)
             hlc, seq = self._clock.tick(wall_ms), first + len(entries)
             entries.append(Entry(hlc, wall_ms, tuple(after), said.kind, said.body))
-            rows.append(replace(said.row, seq=seq, hlc=hlc, wall_ms=wall_ms))
+            id = EntryId(*self._author.feed, seq)
+            lines.append(replace(said.line, id=id, hlc=hlc, wall_ms=wall_ms))
         self._run = self._author.compose(entries)
-        return StoredRun(self._run, self._author.tip, tuple(rows)), refused
+        return StoredRun(self._run, self._author.tip, tuple(lines)), refused
 
     def _next_said(self, wall_ms: int) -> tuple[list[Utterance], list[Refuse]]:
         """
@@ -265,7 +267,7 @@ class OwnFeed:
                 key_bytes += len(bodies[0][1])
                 said += map(_unasked, bodies[:-1])
                 self.add(self._rooms.repeated(one.asked.room))
-            said.append(Utterance(one.ask, *bodies[-1], one.row))
+            said.append(Utterance(one.ask, *bodies[-1], one.line))
         return said, refused
 
     def _steps(self, asked: SayAsked, wall_ms: int) -> list[Utterance]:
@@ -276,11 +278,11 @@ class OwnFeed:
             else _unasked(step)
             for step in self._rooms.plan(asked, wall_ms)
         )
-        row = replace(last.row, token=asked.token)
-        return [*steps, last._replace(ask=asked.ask, row=row)]
+        line = replace(last.line, token=asked.token)
+        return [*steps, last._replace(ask=asked.ask, line=line)]
 
     def _refusals(self, said: Utterance, why: str) -> list[Refuse]:
-        asks = [said.ask, *self._same_token.pop(said.row.token or "", [])]
+        asks = [said.ask, *self._same_token.pop(said.line.token or "", [])]
         return [Refuse(ask, why) for ask in asks if ask is not None]
 
     def written(self) -> list[Answer]:
@@ -288,7 +290,7 @@ class OwnFeed:
         run = self._taken_run()
         answers: list[Answer] = []
         for seq, said in enumerate(self._writing, run.last + 1 - len(self._writing)):
-            id, token = EntryId(*run.feed, seq), said.row.token
+            id, token = EntryId(*run.feed, seq), said.line.token
             if said.ask is not None:
                 answers.append(Answer(said.ask, id))
             if token is not None:
@@ -332,8 +334,8 @@ class OwnFeed:
         room, kind = room_name(asked.room), asked.kind
         tags = checked_tags(asked.tags)
         body = spoken_body(room, nick, text, token, asked.target, tags)
-        row = _row(room, nick, kind, text, token, asked.target, tags=tags)
-        return Utterance(asked.ask, kind, body, row)
+        line = _line(room, nick, kind, text, token, asked.target, tags=tags)
+        return Utterance(asked.ask, kind, body, line)
 
     def _cast(self, asked: SayAsked) -> Utterance:
         """Its topic is in the place of the room, its payload, base64, of the text."""
@@ -344,8 +346,8 @@ class OwnFeed:
                 f"topic and payload have {size} bytes; at most"
                 f" {self._config.max_text_bytes} can be told at once"
             )
-        row = _row(None, topic, CAST, asked.text)
-        return Utterance(asked.ask, CAST, cast_body(topic, payload), row)
+        line = _line(None, topic, CAST, asked.text)
+        return Utterance(asked.ask, CAST, cast_body(topic, payload), line)
 
     def _checked_text(self, asked: SayAsked) -> str:
         if asked.kind in KINDS:
@@ -381,27 +383,30 @@ class OwnFeed:
         body = self._cipher.encrypt(to.author, to.x25519, plain)
         kind = PRIVATE if asked.kind == "say" else asked.kind
         room = RoomName("@" + name)
-        row = _row(room, nick, kind, text, token, target, to.author, name, tags)
-        return Utterance(asked.ask, PRIVATE, body, row)
+        line = _line(room, nick, kind, text, token, target, to.author, name, tags)
+        return Utterance(asked.ask, PRIVATE, body, line)
 
 
 def _to_seal(asked: SayAsked) -> Utterance:
     """A line of a private room; who joins one makes a key, and says nothing."""
     nick, kind, text, tags = asked.nick, asked.kind, asked.text, asked.tags
     if kind == "join":
-        row = _row(None, "?", ROOM_KEY, "", asked.token)
-        return Utterance(asked.ask, ROOM_KEY, b"", row, asked)
+        line = _line(None, "?", ROOM_KEY, "", asked.token)
+        return Utterance(asked.ask, ROOM_KEY, b"", line, asked)
     plain = sealed_text(kind, nick, text, asked.token, asked.target, tags)
     room = RoomName(asked.room)
-    row = _row(room, nick, kind, text, asked.token, asked.target, tags=tags)
-    return Utterance(asked.ask, ROOM_LINE, plain, row, asked)
+    line = _line(room, nick, kind, text, asked.token, asked.target, tags=tags)
+    return Utterance(asked.ask, ROOM_LINE, plain, line, asked)
 
 
 def _unasked(body: Body) -> Utterance:
-    return Utterance(None, *body, _row(None, "?", body[0], ""))
+    return Utterance(None, *body, _line(None, "?", body[0], ""))
 
 
-def _row(
+_UNSIGNED = EntryId(AuthorKey(b""), 0, 0)
+
+
+def _line(
     room: RoomName | None,
     nick: str,
     kind: str,
@@ -411,9 +416,10 @@ def _row(
     peer: AuthorKey | None = None,
     to: str = "",
     tags: str = "",
-) -> Row:
-    return Row(
-        *(0, 0, 0, room, nick, kind, text, False, token, target),
+) -> Line:
+    return Line(
+        *(0, _UNSIGNED, room, nick, kind, text, 0, 0, False, target),
+        token=token,
         peer=peer,
         to=to,
         tags=tags,

@@ -24,11 +24,11 @@ from msgspec.structs import replace
 
 from gossipchat.chat.events import (
     Effect,
+    Line,
     PrivateRoomChanged,
     RememberRoom,
     Reread,
     RoomRecord,
-    Row,
 )
 from gossipchat.chat.messages import (
     ROOM_CHANGE,
@@ -379,7 +379,7 @@ class PrivateRooms:
 
     # --- lines --------------------------------------------------------------------
 
-    def read(self, run: Run, tip: bytes, seq: int, entry: Entry) -> Row | None:
+    def read(self, run: Run, tip: bytes, seq: int, entry: Entry) -> Line | None:
         """The sealed line *entry*, number *seq* of *run*; None: it stays closed."""
         keys = self._readable_keys(EntryId(*run.signed, key_seq(entry.body)))
         return _read_line(keys, run, tip, {}, seq, entry)
@@ -485,12 +485,12 @@ def _read_run(
     run: Run,
     tip: bytes,
     chains: Mapping[HeldSpan, HashChain],
-) -> Iterator[Row]:
+) -> Iterator[Line]:
     """The lines of *run* that *keys* open. From any thread: nothing of it changes."""
     for seq, entry in enumerate(run.entries(), run.first):
         its = keys.get(key_seq(entry.body), ()) if entry.kind == ROOM_LINE else ()
-        if row := _read_line(its, run, tip, chains, seq, entry):
-            yield row
+        if line := _read_line(its, run, tip, chains, seq, entry):
+            yield line
 
 
 def _read_line(
@@ -500,7 +500,7 @@ def _read_line(
     chains: Mapping[HeldSpan, HashChain],
     seq: int,
     entry: Entry,
-) -> Row | None:
+) -> Line | None:
     """None: it can't be opened, or it is not known yet whether it counts."""
     for room, cipher, seat in keys:
         plain = cipher.open(entry.body) if cipher.id.seq < seq else None
@@ -510,10 +510,10 @@ def _read_line(
         spans = seat.spans_in(run.signed.epoch)
         kept = [is_in_spans(run, tip, some, chains) for some in spans]
         may = seat.was_operator or meant.kind not in OF_OPERATORS
-        said = (seq, entry.hlc, entry.wall_ms, room, meant.nick)
+        said = (EntryId(*run.feed, seq), entry, room, meant.nick)
         if not seat.counts or not may or False in kept:
-            return Row(*said, VOID, meant.text, late=False)
+            return Line.of(*said, VOID, meant.text)
         if None not in kept:
-            more = (meant.kind, meant.text, False, meant.token, meant.target)
-            return Row(*said, *more, tags=meant.tags)
+            more = {"token": meant.token, "target": meant.target, "tags": meant.tags}
+            return Line.of(*said, meant.kind, meant.text, **more)
     return None

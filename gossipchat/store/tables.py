@@ -27,11 +27,9 @@ from gossipchat.chat.events import (
     Reveal,
     Revealed,
     RoomRecord,
-    Row,
     Settled,
     StoredRun,
 )
-from gossipchat.chat.incoming import line_of
 from gossipchat.chat.messages import ROOM_CHANGE, SHOWN
 from gossipchat.chat.room_members import chain_of, change_id
 from gossipchat.chat.rules import KINDS, RuleEntry
@@ -170,7 +168,7 @@ class LogTables:
                 runs.append((n, feed.id, run.first, run.last, stored.tip, run.encoded))
                 if before is None:
                     entries += self._entries(feed.id, stored, batch)
-                    future += _future(feed.id, stored.rows, n)
+                    future += _future(feed.id, stored.lines, n)
                 else:
                     again.append(place)
                 self._count(stored, batch)
@@ -192,14 +190,16 @@ class LogTables:
         for found in execute(_DUE, (asked.now_ms, MAX_REVEALED)).fetchall():
             n, feed, author, epoch, seq, hlc, wall_ms, room = found[:8]
             nick, kind, text, late, target, gap, peer, to, tags = found[8:]
-            row = Row(
-                seq,
-                unsigned(hlc),
-                wall_ms,
+            row = Line(
+                self.next_n,
+                EntryId(AuthorKey(author), unsigned(epoch), seq),
                 None if room is None else RoomName(room),
                 nick,
                 kind,
                 text,
+                wall_ms,
+                asked.wall_ms,
+                hlc=unsigned(hlc),
                 late=bool(late),
                 target=reference_in(target),
                 gap=bool(gap),
@@ -213,7 +213,7 @@ class LogTables:
             entries.append(
                 self._columns(self.next_n, feed, id.author, row, asked.wall_ms)
             )
-            revealed.append(line_of(row, self.next_n, id, asked.wall_ms))
+            revealed.append(row)
             self.next_n += 1
         self._insert("entries", entries)
         return Revealed(tuple(revealed), next_due(self._database))
@@ -246,7 +246,7 @@ class LogTables:
                     asked.feed._replace(epoch=unsigned(epoch))
                 )
                 for row in asked.read(run, tip, chains):
-                    place = n + row.seq - run.first
+                    place = n + row.id.seq - run.first
                     lines += self._rewrite(place, feed, run, row, asked.wall_ms, ruled)
         rest = None
         if end < last and (
@@ -263,7 +263,7 @@ class LogTables:
         n: int,
         feed: int,
         run: Run,
-        row: Row,
+        row: Line,
         wall_ms: int,
         ruled: dict[RoomName, None],
     ) -> list[Line]:
@@ -289,14 +289,14 @@ class LogTables:
         execute("DELETE FROM entries WHERE n = ?", (shown,))
         new, self.next_n = self.next_n, self.next_n + 1
         execute("REPLACE INTO revealed VALUES (?, ?)", (n, new))
-        id = EntryId(*run.feed, row.seq)
+        id = EntryId(*run.feed, row.id.seq)
         row = replace(row, late=wall_ms - row.wall_ms > LATE_MS)
         token = row.token if id.author == self._owner else None
         self._insert(
             "entries", [self._columns(new, feed, id.author, row, wall_ms, token)]
         )
         self.written_bytes += ROW_BYTES
-        return [line_of(row, new, id, wall_ms, run.feed != run.signed)]
+        return [replace(row.arrived(new, wall_ms), fork=run.feed != run.signed)]
 
     def rename(self, change: Rename) -> None:
         """Keep under another feed's id what *change* is about."""
@@ -310,7 +310,7 @@ class LogTables:
         n: int,
         feed: int,
         author: AuthorKey,
-        row: Row,
+        row: Line,
         arrived_ms: int,
         token: str | None = None,
     ) -> tuple[object, ...]:
@@ -321,7 +321,7 @@ class LogTables:
         return (
             n,
             feed,
-            row.seq,
+            row.id.seq,
             column(row.hlc),
             row.wall_ms,
             arrived_ms,
@@ -359,7 +359,7 @@ class LogTables:
         self, feed: int, stored: StoredRun, batch: Persist
     ) -> Iterator[tuple[object, ...]]:
         author = stored.run.feed.author
-        for n, row in enumerate(stored.rows, self.next_n):
+        for n, row in enumerate(stored.lines, self.next_n):
             if row.due_ms is None:
                 token = row.token if batch.own or author == self._owner else None
                 yield self._columns(n, feed, author, row, batch.arrived_ms, token)
@@ -369,7 +369,7 @@ class LogTables:
         run = stored.run
         self.written_bytes += 2 * len(run.encoded) + ROW_BYTES * run.count
         quotas = self.own if batch.own else self.quotas
-        said_ms = min(milliseconds(stored.rows[-1].hlc), batch.arrived_ms)
+        said_ms = min(milliseconds(stored.lines[-1].hlc), batch.arrived_ms)
         quotas.add(run.feed.author, len(run.encoded), said_ms)
 
     def _put_back(self, stored: StoredRun, feed: int) -> int | None:
@@ -438,7 +438,7 @@ def _check_chain(feed: _KnownFeed, stored: StoredRun) -> None:
 
 
 def _future(
-    feed: int, rows: Sequence[Row], first_n: int
+    feed: int, rows: Sequence[Line], first_n: int
 ) -> Iterator[tuple[object, ...]]:
     """Those of *rows* that are dated too far ahead to be shown, for ``future``."""
     for n, row in enumerate(rows, first_n):
@@ -447,7 +447,7 @@ def _future(
                 n,
                 row.due_ms,
                 feed,
-                row.seq,
+                row.id.seq,
                 column(row.hlc),
                 row.wall_ms,
                 row.late,
@@ -610,7 +610,7 @@ def put_back(database: sqlite3.Connection, stored: StoredRun, feed: int) -> int 
     there when what the table of runs said of its place was damaged, too.
     """
     run = stored.run
-    theirs = {(row.seq, column(row.hlc)) for row in stored.rows}
+    theirs = {(row.id.seq, column(row.hlc)) for row in stored.lines}
     lost = database.execute(
         "SELECT n, first FROM damaged WHERE author = ?", (run.feed.author,)
     ).fetchall()

@@ -17,10 +17,9 @@ from gossipchat.chat.events import (
     Persisted,
     Reveal,
     Revealed,
-    Row,
     StoredRun,
 )
-from gossipchat.chat.incoming import OrderKey, line_of, lines_of
+from gossipchat.chat.incoming import OrderKey, lines_of
 from gossipchat.chat.messages import read_opening
 from gossipchat.chat.rules import KINDS, RuleEntry
 from gossipchat.effects import Rename
@@ -62,7 +61,7 @@ class Disk:
         self.counters: dict[str, int] = {}
         self.newest: dict[RoomName, OrderKey] = {}
         self.highest_hlc = 0
-        self.early: dict[EntryId, Row] = {}
+        self.early: dict[EntryId, Line] = {}
         self._next_n = 1
         self._overdue: list[Rename] = []
         self._lost: dict[bytes, FeedId] = {}
@@ -98,12 +97,12 @@ class Disk:
             else:
                 self.lines += lines_of(stored, self._next_n, batch.arrived_ms)
             self._next_n += run.count
-            for row in stored.rows:
-                id = EntryId(*run.feed, row.seq)
-                if row.due_ms is None:
-                    self._place(id, row)
+            for line in stored.lines:
+                id = EntryId(*run.feed, line.id.seq)
+                if line.due_ms is None:
+                    self._place(id, line)
                 else:
-                    self.early[id] = row
+                    self.early[id] = line
         return Persisted(batch.number, first_n, tuple(again))
 
     def _put_back(self, run: Run) -> None:
@@ -154,20 +153,20 @@ class Disk:
         if self.trouble:
             return Revealed((), wish.now_ms + LATER_MS)
         revealed = []
-        for id, row in sorted(self.early.items(), key=_by_due):
-            if row.due_ms is not None and row.due_ms <= wish.now_ms:
-                line = line_of(row, self._next_n, id, wish.wall_ms)
+        for id, line in sorted(self.early.items(), key=_by_due):
+            if line.due_ms is not None and line.due_ms <= wish.now_ms:
+                shown = replace(line.arrived(self._next_n, wish.wall_ms), id=id)
                 self._next_n += 1
-                self.lines.append(line)
-                revealed.append(line)
-                self._place(id, row)
+                self.lines.append(shown)
+                revealed.append(shown)
+                self._place(id, line)
                 del self.early[id]
         return Revealed(tuple(revealed), self.next_due_ms)
 
     @property
     def next_due_ms(self) -> int | None:
         """When the first entry that is not shown yet may be."""
-        return min((row.due_ms or 0 for row in self.early.values()), default=None)
+        return min((line.due_ms or 0 for line in self.early.values()), default=None)
 
     @property
     def rules(self) -> list[RuleEntry]:
@@ -193,12 +192,12 @@ class Disk:
             for author, (opening, hlc) in openings.items()
         ]
 
-    def _place(self, id: EntryId, row: Row) -> None:
-        self.highest_hlc = max(self.highest_hlc, row.hlc)
-        if row.room is not None:
-            place = OrderKey(row.hlc, *id)
-            self.newest[row.room] = max(self.newest.get(row.room, place), place)
-            self._nicks.setdefault(id.author, {})[row.nick] = None
+    def _place(self, id: EntryId, line: Line) -> None:
+        self.highest_hlc = max(self.highest_hlc, line.hlc)
+        if line.room is not None:
+            place = OrderKey(line.hlc, *id)
+            self.newest[line.room] = max(self.newest.get(line.room, place), place)
+            self._nicks.setdefault(id.author, {})[line.nick] = None
 
     def remember(self, fact: Fact) -> None:
         """Keep a small fact, if that can be."""
@@ -320,7 +319,7 @@ class Disk:
         return own[-1].id.epoch, own[-1].segments[-1].last, own[-1].segments[-1].tip
 
 
-def _by_due(early: tuple[EntryId, Row]) -> int:
+def _by_due(early: tuple[EntryId, Line]) -> int:
     return early[1].due_ms or 0
 
 

@@ -24,7 +24,7 @@ from gossipchat.chat.events import (
     Revealed,
     StoredRun,
 )
-from gossipchat.chat.incoming import read_row
+from gossipchat.chat.incoming import read_line
 from gossipchat.chat.messages import spoken_body
 from gossipchat.errors import GossipChatError, StoreError
 from gossipchat.log.entry import Entry
@@ -74,7 +74,7 @@ def said(
 def stored(run: Run) -> StoredRun:
     """*run* with the rows that chat makes of it."""
     rows = [
-        read_row(run.feed, seq, Entry.decode(content), None)
+        read_line(run.feed, seq, Entry.decode(content), None)
         for seq, content in enumerate(run.contents, run.first)
     ]
     return StoredRun(run, check(run), tuple(rows))
@@ -133,9 +133,9 @@ def dated_ahead(made: Persist, seqs: Sequence[int]) -> Persist:
     """*made* with the rows *seqs* dated ahead: they are due at ``DUE``."""
     (stored,) = made.runs
     rows = tuple(
-        replace(row, due_ms=DUE if row.seq in seqs else None) for row in stored.rows
+        replace(row, due_ms=DUE if row.id.seq in seqs else None) for row in stored.lines
     )
-    return replace(made, runs=(replace(stored, rows=rows),))
+    return replace(made, runs=(replace(stored, lines=rows),))
 
 
 def reveal(kept: Kept, wall_ms: int) -> Revealed:

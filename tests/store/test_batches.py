@@ -203,9 +203,9 @@ def test_what_cannot_be_written_at_all_is_refused(kept: Kept) -> None:
     good = batch(pen().compose([said("1")]))
     (only,) = good.runs
     for mistake in ({"wall_ms": 2**63}, {"text": "\udcff"}, {"nick": None}):
-        row = replace(only.rows[0], **mistake)
+        row = replace(only.lines[0], **mistake)
         with pytest.raises(StoreError):
-            kept.persist(replace(good, runs=(replace(only, rows=(row,)),)))
+            kept.persist(replace(good, runs=(replace(only, lines=(row,)),)))
     assert kept.persist(good) == 1
 
 

@@ -71,8 +71,8 @@ def _batch(chance: Random, author: Author, number: int) -> Persist:
     if chance.random() < 0.2:
         (stored,) = made.runs
         due = WALL + chance.randrange(1000, 150_000)
-        rows = (replace(stored.rows[0], due_ms=due), *stored.rows[1:])
-        made = replace(made, runs=(replace(stored, rows=rows),))
+        rows = (replace(stored.lines[0], due_ms=due), *stored.lines[1:])
+        made = replace(made, runs=(replace(stored, lines=rows),))
     return made
 
 

@@ -446,7 +446,7 @@ def test_any_order_gives_the_same_members_and_lines(orders: int) -> None:
     for _ in range(orders):
         chance.shuffle(runs)
         rooms = PrivateRooms(ann.key, cipher)
-        rows: dict[tuple[bytes, int], events.Row | None] = {}
+        rows: dict[tuple[bytes, int], events.Line | None] = {}
         for held, (run, tip) in enumerate(runs, 1):
             rooms.take(run)
             rooms.settle()
@@ -459,7 +459,9 @@ def test_any_order_gives_the_same_members_and_lines(orders: int) -> None:
                 links = sorted(((r.first, r.prev, t) for r, t in its), reverse=True)
                 chains = {span: chain_of(span, links) for span in step.spans}
                 rows |= {
-                    (t, row.seq): row for r, t in its for row in step.read(r, t, chains)
+                    (t, row.id.seq): row
+                    for r, t in its
+                    for row in step.read(r, t, chains)
                 }
                 rooms.reread(None)
         assert rooms.named[ROOM].members.nodes == {ann.key, cat.key}

@@ -58,7 +58,7 @@ def test_late_is_remembered(kept: Kept) -> None:
     made = batch(pen().compose([said()]))
     (only,) = made.runs
     late = replace(
-        made, runs=(replace(only, rows=(replace(only.rows[0], late=True),)),)
+        made, runs=(replace(only, lines=(replace(only.lines[0], late=True),)),)
     )
     kept.persist(late)
     (line,) = kept.ask(lambda reader: reader.lines(LOBBY, None, 5))
@@ -291,8 +291,8 @@ def test_the_reader_cannot_write(tmp_path: Path) -> None:
 def test_rows_follow_the_run(kept: Kept) -> None:
     """The builder makes what chat makes, or these tests would prove little."""
     run = pen().compose([said("hi", token="t")])
-    (row,) = stored(run).rows
-    assert (row.seq, row.room, row.text, row.token) == (1, LOBBY, "hi", "t")
+    (row,) = stored(run).lines
+    assert (row.id.seq, row.room, row.text, row.token) == (1, LOBBY, "hi", "t")
 
 
 # --- Lines as they are now, whatever came in whatever order.

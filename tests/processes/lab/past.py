@@ -10,13 +10,13 @@ from queue import SimpleQueue
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from gossipchat.chat.events import Persist, Persisted, Row, StoredRun
+from gossipchat.chat.events import Line, Persist, Persisted, StoredRun
 from gossipchat.chat.messages import spoken_body
 from gossipchat.errors import StoreError
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
 from gossipchat.store.store import Store
-from gossipchat.types import RoomName
+from gossipchat.types import EntryId, RoomName
 
 AUTHORS = 20
 ROOMS = ("#lobby", "#ops", "#garden", "#music", "#kitchen")
@@ -84,8 +84,19 @@ def written(author: Author, numbers: range, room: RoomName, began_ms: int) -> St
             for text, wall in zip(texts, walls, strict=True)
         ]
     )
-    rows = tuple(
-        Row(seq, wall << 16, wall, room, nick, "say", text, late=False)
+    lines = tuple(
+        Line(
+            0,
+            EntryId(*run.feed, seq),
+            room,
+            nick,
+            "say",
+            text,
+            wall,
+            0,
+            False,
+            hlc=wall << 16,
+        )
         for seq, (text, wall) in enumerate(zip(texts, walls, strict=True), first)
     )
-    return StoredRun(run, author.tip, rows)
+    return StoredRun(run, author.tip, lines)

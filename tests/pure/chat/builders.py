@@ -153,7 +153,7 @@ class World:
         for effect in list(new):
             if isinstance(effect, Persist):
                 first_n = self.next_n
-                self.next_n += sum(len(stored.rows) for stored in effect.runs)
+                self.next_n += sum(len(stored.lines) for stored in effect.runs)
                 new += self.feed(Persisted(effect.number, first_n), seconds)
         self.effects += [effect for effect in new if effect not in self.effects]
         return new

@@ -109,7 +109,7 @@ def test_a_clock_that_is_days_ahead_does_not_move_ours() -> None:
     ann.feed(arrived(bobs_run("hi", wall_ms=WALL + 25 * 3600 * 1000)))
     ann.feed(say("mine"))
     *_, own = [e for e in ann.effects if isinstance(e, Persist)]
-    assert own.runs[0].rows[-1].hlc >> 16 == WALL
+    assert own.runs[0].lines[-1].hlc >> 16 == WALL
 
 
 def test_an_entry_that_makes_no_sense_is_kept_and_shows_nothing() -> None:
@@ -351,7 +351,7 @@ def test_it_is_stored_and_kept_but_not_shown() -> None:
     """And says when it may be."""
     ann = world_with_a_future_line()
     (batch,) = [e for e in ann.effects if isinstance(e, Persist)]
-    assert [row.due_ms for row in batch.runs[0].rows] == [DUE]
+    assert [row.due_ms for row in batch.runs[0].lines] == [DUE]
     assert any(isinstance(e, Kept) for e in ann.effects)
     assert [e.lines for e in ann.effects if isinstance(e, Deliver)] == [()]
 
@@ -386,7 +386,7 @@ def test_then_it_is_shown_and_moves_the_clock() -> None:
     assert Deliver((line,)) in ann.feed(came, 5)
     ann.feed(say("hello"), 6)
     *_, own = [e for e in ann.effects if isinstance(e, Persist)]
-    assert own.runs[0].rows[-1].hlc > SOON << 16
+    assert own.runs[0].lines[-1].hlc > SOON << 16
 
 
 def test_it_is_found_at_the_next_start() -> None:
@@ -421,7 +421,7 @@ def test_what_is_dated_nearly_a_day_ahead_moves_no_clock() -> None:
     assert [len(e.lines) for e in ann.effects if isinstance(e, Deliver)] == [1]
     ann.feed(say("hello"), 1)
     *_, own = [e for e in ann.effects if isinstance(e, Persist)]
-    assert own.runs[0].rows[-1].hlc >> 16 <= WALL + 1000
+    assert own.runs[0].lines[-1].hlc >> 16 <= WALL + 1000
 
 
 @pytest.mark.parametrize("compared", [True, False])
@@ -432,4 +432,4 @@ def test_a_clock_that_was_ahead_and_is_set_holds_nothing_back(compared: bool) ->
         ann.feed(ClocksCompared(0))
     ann.feed(say("hello"), 1)
     *_, own = [e for e in ann.effects if isinstance(e, Persist)]
-    assert own.runs[0].rows[-1].hlc >> 16 <= WALL + 1000
+    assert own.runs[0].lines[-1].hlc >> 16 <= WALL + 1000

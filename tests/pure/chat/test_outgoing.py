@@ -37,7 +37,7 @@ from tests.pure.chat.builders import (
 
 
 def texts(batch: Persist) -> list[str]:
-    return [row.text for stored in batch.runs for row in stored.rows]
+    return [row.text for stored in batch.runs for row in stored.lines]
 
 
 def test_nothing_leaves_or_is_answered_before_it_is_on_disk() -> None:
@@ -216,7 +216,7 @@ def test_an_answer_sorts_after_what_it_answers_whatever_the_clocks_say() -> None
     ann.feed(RunsArrived((bob,), (tip_of(bob),)))
     ann.feed(say("answer"))
     *_, own = [e for e in ann.effects if isinstance(e, Persist)]
-    assert own.runs[0].rows[-1].hlc > Entry.decode(bob.contents[0]).hlc
+    assert own.runs[0].lines[-1].hlc > Entry.decode(bob.contents[0]).hlc
 
 
 def test_the_first_thing_said_in_a_room_names_what_was_seen_there() -> None:
@@ -391,7 +391,7 @@ def test_a_node_that_has_never_spoken_says_who_it_is() -> None:
     ann = World(chat())
     ann.feed(Started())
     (batch,) = [e for e in ann.effects if isinstance(e, Persist)]
-    assert [row.kind for row in batch.runs[0].rows] == ["open"]
+    assert [row.kind for row in batch.runs[0].lines] == ["open"]
     spoken = World(chat(last=(1, 2, bytes(32))))
     assert spoken.feed(Started()) == []
 

@@ -13,7 +13,7 @@ import pytest
 
 from gossipchat.chat import events as chat
 from gossipchat.chat.events import Persist, StoredRun
-from gossipchat.chat.incoming import read_row
+from gossipchat.chat.incoming import read_line
 from gossipchat.log.entry import Entry
 from gossipchat.log.run import check
 from gossipchat.replication.events import ForkSeen
@@ -114,7 +114,7 @@ def reactions(node: Node, folder: Path) -> dict[str, list[str]]:
         for feed in node.disk.feeds():
             for run in node.disk.load(feed, 1, 1 << 62, 1 << 30):
                 rows = tuple(
-                    read_row(feed, seq, Entry.decode(content), None)
+                    read_line(feed, seq, Entry.decode(content), None)
                     for seq, content in enumerate(run.contents, run.first)
                 )
                 kept.persist(Persist(1, (StoredRun(run, check(run), rows),), False, 0))

@@ -7,7 +7,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from gossipchat.chat import events as chat
-from gossipchat.chat.incoming import read_row
+from gossipchat.chat.incoming import read_line
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
 from gossipchat.types import EntryId, Reference
@@ -96,7 +96,7 @@ def test_what_a_newer_program_says_is_kept_and_passed_on() -> None:
     assert world.wait(world.all_see_all, 10)
     newer = Author(Ed25519PrivateKey.from_private_bytes(bytes(32)), 7)
     run = newer.compose([Entry(1 << 16, 1, (), "poll", b"\xc1 no map at all")])
-    row = read_row(run.feed, 1, run.entries()[0], None)
+    row = read_line(run.feed, 1, run.entries()[0], None)
     batch = chat.Persist(1, (chat.StoredRun(run, newer.tip, (row,)),), False, 0)
     world.crash("n0")
     world.nodes["n0"].disk.commit(batch)
