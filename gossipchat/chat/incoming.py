@@ -80,6 +80,9 @@ class CausalBuffer:
         """Those that wait, and those that have come and were not looked at yet."""
         self._wanted: dict[EntryId, list[ArrivedRun]] = {}
         self._bytes = 0
+        self._lost: dict[FeedId, EntryId] = {}
+        """Of each feed the entry that the disk has failed at last. It comes again, so
+        what follows it waits however old it looks."""
 
     def __bool__(self) -> bool:
         return bool(self._held)
@@ -107,6 +110,10 @@ class CausalBuffer:
             self._feeds.setdefault(one.run.feed, []).append(one)
         for one in came:
             self._leave_feed(one)
+            lost = self._lost.pop(one.run.feed, None)
+            if lost and not holds(lost):
+                self._lost[one.run.feed] = lost
+                one.live |= lost.seq < one.run.first
             one.missing = self._missing(one, holds)
             waits = one.live or any(map(self._holds_back, one.missing))
             if one.missing and waits and self._wait > 0:
@@ -119,10 +126,11 @@ class CausalBuffer:
             self._go_on(oldest, ready)
         return ready
 
-    def not_written(self, runs: Iterable[Run]) -> None:
+    def not_written(self, runs: tuple[Run, ...]) -> None:
         """*runs* went on and could not be written: those that answer them wait on."""
+        self._lost |= {run.feed: EntryId(*run.feed, run.last) for run in runs}
         for run, one in product(runs, self._held.values()):
-            for id in one.after:
+            for id in (EntryId(*one.run.feed, one.run.first - 1), *one.after):
                 lost = id.feed == run.feed and run.first <= id.seq <= run.last
                 if lost and id not in one.missing:
                     one.missing[id] = None

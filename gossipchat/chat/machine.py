@@ -544,6 +544,9 @@ class Chat:
             EntryId(*stored.run.feed, seq): Entry.decode(content).after
             for seq, content in enumerate(stored.run.contents, first)
         }
+        if first > 1:
+            feed = stored.run.feed
+            after[EntryId(*feed, first)] += (EntryId(*feed, first - 1),)
         for line in lines:
             gap = line.gap or not all(map(self._log.holds, after[line.id]))
             yield replace(line, gap=gap)

@@ -319,6 +319,17 @@ def test_what_was_right_behind_a_question_that_could_not_be_written_is_marked() 
     assert [(line.text, line.gap) for line in lines] == [("42", True)]
 
 
+def test_what_follows_a_run_that_could_not_be_written_waits_however_old() -> None:
+    """Disaster 1798180188479: somebody's wrong clock made new lines look old."""
+    ann = Reader()
+    ann.bring(bobs_run("from a clock that is ahead", wall_ms=WALL + 60_000))
+    question = carls_run("how many?")
+    lost = persisted(ann.chat.handle(runs_arrived(question), at(0)))
+    ann.chat.handle(PersistFailed(lost, "the disk is full"), at(0))
+    assert ann.bring(carls_run("42", first=2, prev=tip_of(question))) == []
+    assert texts(ann.bring(question)) == ["how many?", "42"]
+
+
 def persisted(effects: Sequence[object]) -> int:
     """The number of the batch that goes to the disk."""
     (batch,) = [effect for effect in effects if isinstance(effect, Persist)]
