@@ -99,15 +99,20 @@ def test_who_comes_back_gets_what_was_missed_once(lab: Lab, nodes: list[Node]) -
         heard.extend(texts(person.send()))
         return heard == wanted
 
+    def is_gone() -> bool:
+        return all(user["nick"] != "bert" for user in nodes[1].ask("users"))
+
     anna.send("PRIVMSG #room :one")
     lab.wait_for(lambda: hears(bert, ["one"]), "bert hears anna")
     bert.leave()
+    lab.wait_for(is_gone, "bert's node has noticed")
     anna.send("PRIVMSG #room :two", "PRIVMSG #room :three")
     lab.wait_for(lambda: nodes[1].texts("room")[-1:] == ["three"], "all is there")
     for wanted in (["two", "three"], []):
         again = Irc(nodes[1], "bert")
         assert texts(again.send("JOIN #room")) == wanted
         again.leave()
+        lab.wait_for(is_gone, "bert's node has noticed")
 
 
 def test_rules_hold_at_every_node_and_in_every_face(
@@ -120,8 +125,9 @@ def test_rules_hold_at_every_node_and_in_every_face(
     def is_moderated() -> bool:
         return any(" 324 bert #room +mn" in line for line in bert.send("MODE #room"))
 
-    bert.send("JOIN #room")
     lab.wait_for(is_moderated, "the other node knows the rule")
+    bert.hears("@anna", "NAMES #room")  # who finds a room empty is its operator
+    bert.send("JOIN #room")
     answer = bert.send("PRIVMSG #room :hello")
     assert any(" 404 bert #room " in line for line in answer), answer
     refused = nodes[1].asked("say", "room", "hello", "--nick", "bert")
@@ -155,7 +161,7 @@ def test_who_is_invisible_or_comes_back_at_once_is_so_at_all_nodes(
     anna.hears(":bert!")
     anna.send("MODE #room +v bert", "KICK #room bert")
     anna.heard.clear()
-    bert.hears("KICK")
+    bert.hears("KICK #room bert")
     bert.send("JOIN #room")
     anna.hears("JOIN #room")
     anna.hears("MODE #room +v bert")
