@@ -328,6 +328,8 @@ class PageSocket:
             self._read(data)
         except ProtocolError:
             self.abortConnection()
+        # Twisted answers a Close frame itself, and tells us only when TCP has ended.
+        self.disconnecting |= bool(self._tcp.disconnecting)
 
     # --- who is there -------------------------------------------------------
 

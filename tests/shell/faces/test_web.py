@@ -317,6 +317,20 @@ async def test_bytes_that_are_no_websocket_end_the_connection(shown: Shown) -> N
     assert (await in_page(shown.port, PageClient.line))["v"] == 1
 
 
+async def test_nothing_is_sent_to_a_tab_that_has_said_goodbye(shown: Shown) -> None:
+    """Its connection lasts a moment longer, and something may happen meanwhile."""
+    page = await deferToThread(PageClient, shown.port)
+    await deferToThread(page.line)
+    await deferToThread(page.send, '{"v":1,"id":1,"do":"tail","follow":true}')
+    while shown.node.watchers == 0:
+        await deferLater(reactor, 0.01)
+    (browser,) = shown.face.browsers.open
+    browser.dataReceived(b"\x88\x80mask")  # a Close frame
+    shown.node.hear("lobby", "bob", "too late")
+    assert await deferToThread(page.line) is None
+    page.close()
+
+
 async def test_a_tab_that_does_not_read_costs_little(shown: Shown) -> None:
     """Little waits for it in the node; it gets all when it reads again."""
     page = await deferToThread(PageClient, shown.port)
