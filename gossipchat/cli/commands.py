@@ -82,6 +82,7 @@ UNSAFE = re.compile("[\x7f-\x9f\ud800-\udfff\u2028\u2029]")
 
 
 @click.group(invoke_without_command=True)
+@click.help_option("-h", "--help")  # not for commands: `say ops df -h` wants no help
 @click.version_option(__version__, message="gossipchat %(version)s")
 @click.pass_context
 def gossipchat(context: click.Context) -> None:

@@ -272,7 +272,7 @@ async def test_without_a_command_there_is_help() -> None:
     nothing = await run()
     assert (nothing.status, nothing.output) == (2, b"")
     assert b"members" in nothing.errors
-    assert (await run("--help")).status == 0
+    assert (await run("--help")).status == (await run("-h")).status == 0
     assert b"--since" in (await run("tail", "--help")).output
 
 

@@ -37,6 +37,8 @@ class App {
   view = "chat";
   /** On a small screen: "chat", "rooms" or "cluster". */
   dialog = null;
+  /** The words with which the finder opens next. */
+  sought = "";
   menu = null;
   /** The line whose menu is open. */
   chosen = null;

@@ -98,6 +98,11 @@ export const COMMANDS = {
     what: "see them again",
     run: (app, place) => app.mute(place || app.room, false),
   },
+  "/search": {
+    takes: "[WORDS]",
+    what: "find lines that hold these words",
+    run: (app, sought) => app.set({ dialog: "finder", sought }),
+  },
   "/help": { what: "this list", run: (app) => app.set({ dialog: "help" }) },
 };
 

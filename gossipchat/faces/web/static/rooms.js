@@ -65,6 +65,12 @@ export class Finder extends Component {
     this.state = { words: "", lines: [], at: 0 };
   }
 
+  componentDidMount() {
+    const { app } = this.props;
+    if (app.sought) this.typed((this.base.querySelector("input").value = app.sought));
+    app.sought = "";
+  }
+
   typed(words) {
     const isSearching = words.trim().length > 1;
     this.setState({ words, at: 0, lines: [], isSearching });
