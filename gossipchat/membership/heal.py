@@ -128,9 +128,9 @@ def pinged_by(
     """
     A member that pings us is alive, even if it is dead to us.
 
-    If it pings from a new address, it is only told that it is suspected. Then it
-    refutes, and may prove that it has moved (``names``). If we know nobody at all, we
-    have lost our memory of the cluster, and join by it.
+    If it pings from a new address, or is said to have left, it is only told that it is
+    suspected. Then it refutes, unless it really is leaving. If we know nobody at all,
+    we have lost our memory of the cluster, and join by it.
     """
     entry = state.members.get(name)
     if not name or entry is state.us or not state.config.heal:
@@ -140,11 +140,11 @@ def pinged_by(
             return []
         state.healing.compared = now
         return [exchange_with_dead(state, address)]
-    if entry.status is not Status.DEAD:
+    if entry.lives:
         if entry.address != address:  # is it still where we know it?
             state.members.probe_soon(name)
         return []
-    if entry.address == address:
+    if entry.address == address and entry.status is Status.DEAD:
         return _contact(state, name, address, now)
     if entry.key is None or not state.healing.greeted.allows(name, REPEAT_AFTER, now):
         return []
@@ -268,9 +268,9 @@ def _who_differs(
     for entry in state.members.others():
         node = theirs.get(entry.name)
         there = node.state if node is not None else State.DEAD
-        if entry.state is State.ALIVE and there in (State.SUSPECT, State.DEAD):
+        if entry.state is State.ALIVE and there is not State.ALIVE:
             differing.append((entry.name, (node or entry).incarnation))
-        elif there is State.ALIVE and entry.status in (Status.SUSPECT, Status.DEAD):
+        elif there is State.ALIVE and entry.state is not State.ALIVE:
             differing.append((entry.name, entry.incarnation))
     return differing
 

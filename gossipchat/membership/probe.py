@@ -76,11 +76,17 @@ def start_probing(state: MembershipState, now: float) -> list[Effect]:
 
 
 def probe_due(state: MembershipState, now: float) -> list[Effect]:
-    """A period is over. A round that takes longer lets the next one wait."""
+    """
+    A period is over. A round that takes longer lets the next one wait, unless its
+    target has refuted or died meanwhile: then its suspicion would count for nothing.
+    """
     again = StartTimer(ProbeDue(), state.config.probe_interval)
-    if state.probing.round is not None:
-        state.probing.overdue = True
-        return [again]
+    if running := state.probing.round:
+        target = state.members.get(running.target)
+        if target and target.lives and target.incarnation <= running.incarnation:
+            state.probing.overdue = True
+            return [again]
+    state.probing.round, state.probing.overdue = None, False
     return [*_begin_round(state, now), again]
 
 

@@ -234,6 +234,16 @@ def test_an_overdue_round_begins_at_once() -> None:
     assert [again.node for again in sent(effects, Ping)] == [BOB]
 
 
+@pytest.mark.parametrize("news", [alive(BOB, 2), dead(BOB)])
+def test_a_long_round_that_can_decide_nothing_holds_no_probe_up(news: Message) -> None:
+    """Or a doubtful node would take two such rounds to notice that it is alone."""
+    node = Driven(quiet()).start(BOB)
+    node.hear(*(suspect(ME, number) for number in range(1, 8)))
+    assert len(sent(node.advance(3), Ping)) == 1
+    node.hear(alive(EVE), news)
+    assert sent(node.advance(1), Ping)
+
+
 def test_a_suspect_is_told_so_with_the_ping() -> None:
     """The buddy system: ping and suspicion alone in one packet, with a checksum."""
     node = Driven(quiet()).start(BOB)

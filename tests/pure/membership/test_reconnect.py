@@ -200,6 +200,15 @@ def test_members_without_an_identity_are_not_told_so() -> None:
     assert suspicions(node.hear(stranger, source=address_of("carl"))) == []
 
 
+def test_who_is_said_to_have_left_and_pings_us_is_told_to_refute() -> None:
+    """An old disk may remember a goodbye of long ago, and tell it to others."""
+    node = tagged_and_dead()
+    node.hear(serf(LeaveIntent(3, BOB)))
+    assert node.status(BOB) is LEFT
+    told = suspicions(node.hear(Ping(7, ME, address_of(BOB), BOB)))
+    assert told == [(address_of(BOB), suspect(by=ME))]
+
+
 def tagged_and_dead() -> Driven:
     """A node that holds Bob dead, who has an identity."""
     node = Driven(HEALS).start()

@@ -52,6 +52,8 @@ FOUND_LATELY = (
     1798179094150,  # and stayed dead
     1798179092590,  # was held alive at its ended copy for 14 s
     1798179094243,  # the same
+    1798180196847,  # an old disk told of its goodbye, and one member believed it
+    1798180190524,  # doubted itself, and took two long probes to see that it was alone
 )
 """Those of the present script."""
 
