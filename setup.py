@@ -1,7 +1,10 @@
 """gossipchat: chat and cluster membership without a server."""
 
+import platform
+import re
 import subprocess
 import sys
+import sysconfig
 from distutils.command.install_data import install_data  # setuptools' own
 from pathlib import Path
 
@@ -9,6 +12,17 @@ from setuptools import find_packages, setup
 
 HERE = Path(__file__).parent
 VERSION = (HERE / "gossipchat" / "VERSION").read_text(encoding="ascii").strip()
+
+
+def has_re2_wheel() -> bool:
+    """
+    Whether google-re2 comes compiled for this Python. Elsewhere (Alpine, 32 bits) it
+    would fail the install, and is left out; no marker can tell musl from glibc.
+    """
+    abi = sysconfig.get_config_var("SOABI") or ""
+    built = re.fullmatch(r"cpython-31[1-4]-(x86_64|aarch64)-linux-gnu", abi)
+    glibc = [int(part) for part in re.findall(r"\d+", platform.libc_ver()[1])]
+    return bool(built) and glibc >= [2, 28]
 
 
 class WithManPage(install_data):
@@ -56,6 +70,7 @@ setup(
         "h11>=0.16",
         "prometheus_client>=0.26",
         "urwid>=5.3,<6",
+        *(["google-re2>=1.1.20251105"] if has_re2_wheel() else []),
     ],
     extras_require={"bench": ["matplotlib>=3.9"]},
     entry_points={"console_scripts": ["gossipchat=gossipchat.cli.main:main"]},

@@ -29,7 +29,6 @@ from gossipchat.effects import (
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.frames import MembershipFrame
 from gossipchat.wire.memberlist import Alive, Message, Suspect
-from gossipchat.wire.serf import Query
 
 # --- members --------------------------------------------------------------------------
 
@@ -525,13 +524,7 @@ class PollLost(Struct, frozen=True):
     rival: Alive
 
 
-class QueryForUs(Struct, frozen=True):
-    """A query, perhaps our own, was heard that we are to answer."""
-
-    query: Query
-
-
-FollowUp = Queued | Suspected | Returned | NameClaimed | PollLost | QueryForUs
+FollowUp = Queued | Suspected | Returned | NameClaimed | PollLost
 
 Event = (
     Started

@@ -50,7 +50,6 @@ from gossipchat.membership.events import (
     PacketReceived,
     PacketRefused,
     PollLost,
-    QueryForUs,
     Queued,
     Remembered,
     Returned,
@@ -63,7 +62,6 @@ from gossipchat.membership.events import (
 from gossipchat.membership.members import LocalNode, MemberRecord
 from gossipchat.membership.pacing import WorkDue
 from gossipchat.membership.serf import intents, queries, serf
-from gossipchat.membership.serf.clock import latest_stamp
 from gossipchat.membership.state import (
     Check,
     ConfirmerPing,
@@ -188,9 +186,9 @@ class Membership:
             "failed": statuses.count(Status.DEAD),
             "left": statuses.count(Status.LEFT),
             "health_score": state.health.score,
-            "member_time": state.clock.value,
-            "event_time": state.user_events.clock.value,
-            "query_time": state.query_clock.value,
+            "member_time": state.serf.clock.value,
+            "event_time": state.serf.event_clock.value,
+            "query_time": state.serf.query_clock.value,
             "intent_queue": len(state.broadcasts.intents),
             "event_queue": len(state.broadcasts.events),
             "query_queue": len(state.broadcasts.queries),
@@ -229,8 +227,6 @@ class Membership:
                     follows += names.claimed(self.state, claim, now)
                 case PollLost(rival):
                     follows += names.most_hold_another(self.state, rival, now)
-                case QueryForUs(query):
-                    follows += serf.answer(self.state, query, now)
                 case effect:
                     effects.append(effect)
         return effects + self._tell(told, event, now) if told else effects
@@ -401,8 +397,6 @@ class Membership:
                 return intents.prune_due(state, due)
             case queries.QueryDue():
                 return queries.query_due(state, due)
-            case queries.ReminderDue():
-                return queries.reminder_due(state, due)
             case _:
                 return []
 
@@ -486,7 +480,7 @@ class Membership:
                 state.members.remember(entry)
         self._started = now
         self._run_clocks(now)
-        clocks = (state.clock, state.user_events.clock)
+        clocks = (state.serf.clock, state.serf.event_clock)
         return [
             *(stored for clock in clocks for stored in clock.witness(0)),
             *refutation.start_living(state, now),
@@ -497,9 +491,7 @@ class Membership:
 
     def _run_clocks(self, now: float) -> None:
         """Serf's clocks may be as late as the one on the wall."""
-        state, passed = self.state, 1000 * (now - self._started)
-        for clock in (state.clock, state.user_events.clock, state.query_clock):
-            clock.latest = latest_stamp(self.me.started_ms + passed)
+        self.state.serf.set_wall_time(self.me.started_ms + 1000 * (now - self._started))
 
     def _stalled(self, now: float) -> list[Effect]:
         """This process stood still, and may have missed answers: wait for them anew."""

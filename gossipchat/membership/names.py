@@ -10,7 +10,7 @@ member: the one of before can't be there.
 
 A node whose own name lives elsewhere goes on under its second one, and takes the first
 when that is free. Who has just come gives way at once; of two that lived through a
-split, the others decide (``serf.conflicts``).
+split, the others decide (``serf.queries``).
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from gossipchat.membership.identity import TAG
 from gossipchat.membership.members import leaps
 from gossipchat.membership.probe import ping_by_tcp, ping_directly, ping_through
 from gossipchat.membership.refutation import raise_incarnation
-from gossipchat.membership.serf import conflicts
+from gossipchat.membership.serf import queries
 from gossipchat.membership.serf.intents import tell_gone
 from gossipchat.membership.state import (
     NEVER,
@@ -291,7 +291,7 @@ def _meet_rival(state: MembershipState, rival: Alive, now: float) -> list[Effect
         return [Notify(Warned(state.us.name, what, KIND))] if first else []
     if now - state.names.since < NEWCOMER:
         return _give_way(state, rival, now)
-    return conflicts.poll(state, rival, now)
+    return queries.poll(state, rival, now)
 
 
 def _give_way(state: MembershipState, rival: Alive, now: float) -> list[Effect]:

@@ -29,9 +29,9 @@ from gossipchat.membership.events import (
 )
 from gossipchat.membership.members import MemberRecord
 from gossipchat.membership.pacing import Step
-from gossipchat.membership.serf.conflicts import KNOWN_BEFORE
-from gossipchat.membership.serf.delegate import local_state, merge_remote_state
 from gossipchat.membership.serf.intents import tell_join
+from gossipchat.membership.serf.queries import KNOWN_BEFORE
+from gossipchat.membership.serf.serf import local_state, merge_remote_state
 from gossipchat.membership.state import MembershipState
 from gossipchat.membership.updates import apply_alive, apply_dead, apply_suspect
 from gossipchat.types import Address, NodeName
@@ -459,7 +459,7 @@ def newest_digest(state: MembershipState) -> bytes:
     It stays while nobody is forgotten and nothing is claimed: whatever changes of the
     living is told to all.
     """
-    exchanging, ltime = state.exchanging, state.user_events.clock.value
+    exchanging, ltime = state.exchanging, state.serf.event_clock.value
     made_of = (state.broadcasts.claimed, state.members.count, ltime)
     if made_of != exchanging.newest_digest_of:
         exchanging.newest_digest = summed_digest(state)
@@ -469,7 +469,7 @@ def newest_digest(state: MembershipState) -> bytes:
 
 def summed_digest(state: MembershipState) -> bytes:
     """Made anew, whatever has changed."""
-    digest = _hash(b"%d" % state.user_events.clock.value)
+    digest = _hash(b"%d" % state.serf.event_clock.value)
     for entry in state.members.listed():
         if entry.lives:
             digest ^= _share(entry.name, entry.incarnation)

@@ -9,7 +9,6 @@ the end, what its parts keep comes first, in that order.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
 from dataclasses import InitVar, dataclass, field
 from enum import Enum, IntEnum
 from random import Random
@@ -21,7 +20,6 @@ from msgspec import field as part
 from gossipchat.membership.broadcasts import Broadcasts
 from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.diagnosis import Diagnosis
-from gossipchat.membership.events import Effect, QueryReply
 from gossipchat.membership.members import LocalNode, MemberRecord, Members
 from gossipchat.membership.pacing import (
     BoundedDict,
@@ -31,13 +29,11 @@ from gossipchat.membership.pacing import (
     WorkQueue,
 )
 from gossipchat.membership.rtt import RttTimeouts
-from gossipchat.membership.serf.clock import LamportClock, RecentIntents
 from gossipchat.membership.serf.coordinates import Coordinates
-from gossipchat.membership.serf.user_events import UserEvents
+from gossipchat.membership.serf.state import SerfLayer
 from gossipchat.membership.suspicion import LocalHealth
 from gossipchat.types import Address, AuthorKey, Durations, NodeName
 from gossipchat.wire.memberlist import Alive, Dead, Suspect
-from gossipchat.wire.serf import Query
 
 NEVER = float("-inf")
 
@@ -213,64 +209,6 @@ class Healing(Struct):
     """Which whole claims we have asked for, and whom."""
 
 
-# --- queries --------------------------------------------------------------------------
-
-
-class Collector:
-    """What becomes of the answers to one query of ours; each kind of query has one."""
-
-    ends_early = False
-    """Whether the query is over when nobody is awaited any more."""
-
-    def __init__(self, awaited: Iterable[NodeName] = ()) -> None:
-        self.awaited = dict.fromkeys(awaited)
-        """Who should answer and has not, as far as that is known."""
-
-    def heard(self, reply: QueryReply, source: Address | None) -> list[Effect]:
-        """One more; *source*: where it came from, None: from ourselves."""
-        raise NotImplementedError
-
-    def ended(self, acks: int, responses: int) -> list[Effect]:
-        """No more come."""
-        raise NotImplementedError
-
-
-class RunningQuery(Struct):
-    """One of ours that may still be answered."""
-
-    collector: Collector
-    message: bytes
-    """The query, encoded."""
-    timeout: float
-    acked: set[NodeName] = part(default_factory=set)
-    responded: set[NodeName] = part(default_factory=set)
-
-
-class Querying(Struct):
-    """Serf's queries: which we know, and which wait for an answer."""
-
-    newest: int | None
-    """The newest time of a query that went to all; None: we are new."""
-    least: int
-    """Those of earlier times are of the past, before we came or started."""
-    ring: dict[int, tuple[int, tuple[int, ...]]] = part(default_factory=dict)
-    """By slot: a Lamport time, and the numbers of its queries."""
-    running: dict[tuple[int, int], RunningQuery] = part(default_factory=dict)
-    """Our own queries, by Lamport time and number."""
-    open: BoundedDict[tuple[int, int], tuple[Query, float]] = part(
-        default_factory=lambda: BoundedDict(512)
-    )
-    """Queries of others, and until when local programs may answer them."""
-    key_tasks: dict[int, Query] = part(default_factory=dict)
-    """Queries that wait until the node has changed or listed its keys."""
-    last_key_task: int = 0
-    second: float = NEVER
-    steps: int = 0
-    """What is left in this second for looking at filters."""
-    last_poll: float = NEVER
-    """When all were asked whom they mean by our name."""
-
-
 # --- this node among the others -------------------------------------------------------
 
 
@@ -409,13 +347,7 @@ class MembershipState:
     warned: SeenSet = field(default_factory=SeenSet)
     """What people were told, and need not be told again."""
 
-    clock: LamportClock = field(init=False)
-    """Serf's clock of intents."""
-    query_clock: LamportClock = field(init=False)
-    """Serf's clock of queries. The one of user events is in ``user_events``."""
-    querying: Querying = field(init=False)
-    user_events: UserEvents = field(init=False)
-    recent_intents: RecentIntents = field(init=False)
+    serf: SerfLayer = field(init=False)
 
     def __post_init__(self, budget: int) -> None:
         me, config = self.me, self.config
@@ -427,14 +359,7 @@ class MembershipState:
         self.diagnosis = Diagnosis(self.members)
         self.coordinates = Coordinates(self.chance)
         self.forgotten = BoundedDict(config.max_members)
-        self.clock = LamportClock("clock", me.clock)
-        self.query_clock = LamportClock("", (me.query_heard or 0) + 1)
-        self.querying = Querying(me.query_heard, (me.query_heard or 0) + 1)
-        events_clock = LamportClock("event-clock", me.event_clock)
-        self.user_events = UserEvents(
-            config, self.broadcasts, events_clock, me.event_heard
-        )
-        self.recent_intents = RecentIntents(config)
+        self.serf = SerfLayer.of(me, config)
 
     def next_seq_no(self, purpose: object = None) -> int:
         """A number that nothing had before, for a ping whose ack means *purpose*."""

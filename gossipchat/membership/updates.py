@@ -211,7 +211,7 @@ def _take_up_intent(
 ) -> None:
     """Serf's view of a member that has come: what it intends may be known already."""
     entry.serf_status = SerfStatus.ALIVE
-    intent = state.recent_intents.of(entry.name, now) if was is None else None
+    intent = state.serf.recent_intent(entry.name, now) if was is None else None
     if intent is not None:
         entry.status_ltime = intent.ltime
         if intent.leaving:

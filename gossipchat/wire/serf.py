@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from math import isfinite
 from types import NoneType
-from typing import Any
+from typing import Any, TypeVar
 
 from msgspec import Struct, field
 
@@ -53,6 +53,7 @@ from gossipchat.wire.memberlist import (
     MAX_NODES,
     MAX_USER_MESSAGE_BYTES,
     MAX_USER_STATE_BYTES,
+    USER,
     Vsn,
 )
 
@@ -261,6 +262,23 @@ def decode_serf(body: bytes) -> SerfMessage:
         ConflictResponse(message) if type(message) is ConflictMember else message
     )
     return read
+
+
+Kind = TypeVar("Kind")
+
+
+def decode_as(kind: type[Kind], body: bytes | None) -> Kind | None:
+    """The message in *body*; None unless it can be read, and is of that *kind*."""
+    try:
+        message = decode_serf(body or b"")
+    except DecodeError:
+        return None
+    return message if isinstance(message, kind) else None
+
+
+def user_message(body: bytes) -> bytes:
+    """An encoded message of Serf's as one of memberlist's: a part of a packet."""
+    return bytes([USER]) + body
 
 
 def encode_tags(tags: Mapping[str, str]) -> bytes:

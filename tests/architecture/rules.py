@@ -32,7 +32,7 @@ LAYER = {part: n for n, parts in enumerate(LAYERS) for part in parts.split()}
 LOWEST = 0
 
 PURE = {part for part in LAYER if LAYER[part] <= LAYER["peer"]} | {"sim"}
-PURE_OUTSIDERS = {"cryptography", "msgpack", "msgspec", "nacl"}
+PURE_OUTSIDERS = {"cryptography", "msgpack", "msgspec", "nacl", "re2"}
 """What pure parts may import that is not Python's."""
 
 IMPURE = {

@@ -10,19 +10,19 @@ has them, after Ledlie, Gardner and Seltzer (NSDI 2007).
 """
 
 from collections import deque
-from math import dist, hypot, isfinite
+from math import dist, hypot
 from operator import sub
 from random import Random
+
+from msgspec.structs import replace
 
 from gossipchat.errors import DecodeError
 from gossipchat.membership.members import MemberRecord
 from gossipchat.wire.serf import Coordinate, decode_coordinate, encode_coordinate
 
-DIMENSIONS = 8
-MAX_ERROR = 1.5
-LEAST_HEIGHT = 1e-5
-ERROR_WEIGHT = 0.25
-FORCE_WEIGHT = 0.25
+ORIGIN = Coordinate()
+"""Where a node begins: with the largest error and the least height that there are."""
+ERROR_WEIGHT = FORCE_WEIGHT = 0.25
 GRAVITY_RHO = 150.0
 ADJUSTMENTS = 20
 """Round trips over which the adjustment is an average (of half their error)."""
@@ -34,10 +34,6 @@ ZERO = 1e-6
 FARTHEST = 60.0
 """Seconds. A place beyond that is a lie, which would throw ours off as well."""
 
-ORIGIN = Coordinate(height=LEAST_HEIGHT)
-
-Vector = tuple[float, ...]
-
 
 class Coordinates:
     """Our own place; the others' are kept with the members."""
@@ -45,7 +41,7 @@ class Coordinates:
     def __init__(self, chance: Random) -> None:
         self._chance = chance
         self.here = ORIGIN
-        self._misses = deque([0.0] * ADJUSTMENTS, ADJUSTMENTS)
+        self._misses = deque[float](maxlen=ADJUSTMENTS)
         self._payload: bytes | None = None
         self._digest = b""
 
@@ -66,81 +62,53 @@ class Coordinates:
             return
         if not is_plausible(there):
             return
-        entry.coordinate = there
-        entry.digest = digest
+        entry.coordinate, entry.digest = there, digest
         entry.rtts = (*entry.rtts[1 - RTTS :], rtt)
         self._payload = None
-        self.here = self._moved(there, max(ZERO, _median(entry.rtts)))
+        self._move(there, max(ZERO, sorted(entry.rtts)[len(entry.rtts) // 2]))
         if not is_plausible(self.here):
             self.here = ORIGIN
-            self._misses = deque([0.0] * ADJUSTMENTS, ADJUSTMENTS)
+            self._misses.clear()
 
-    def _moved(self, there: Coordinate, rtt: float) -> Coordinate:
-        """Our place after one more measured round trip."""
-        here = self.here
-        apart = distance(here, there)
+    def _move(self, there: Coordinate, rtt: float) -> None:
+        here, apart = self.here, distance(self.here, there)
         both = here.error + there.error
         weight = here.error / both if both > 0 else 0.5
-        miss = abs(apart - rtt) / rtt
-        share = ERROR_WEIGHT * weight
-        error = min(MAX_ERROR, share * miss + here.error * (1 - share))
-        vec, height = self._pushed(here, there, FORCE_WEIGHT * weight * (rtt - apart))
-        here = Coordinate(vec, error, here.adjustment, height)
-        self._misses.append(rtt - raw_distance(here, there))
+        miss, share = abs(apart - rtt) / rtt, ERROR_WEIGHT * weight
+        error = min(ORIGIN.error, share * miss + here.error * (1 - share))
+        self._push(there, FORCE_WEIGHT * weight * (rtt - apart))
+        self._misses.append(rtt - _raw_distance(self.here, there))
         adjustment = sum(self._misses) / (2 * ADJUSTMENTS)
-        here = Coordinate(vec, error, adjustment, height)
-        pull = -((distance(ORIGIN, here) / GRAVITY_RHO) ** 2)
-        vec, height = self._pushed(here, ORIGIN, pull)
-        return Coordinate(vec, error, adjustment, height)
+        self.here = replace(self.here, error=error, adjustment=adjustment)
+        self._push(ORIGIN, -((distance(ORIGIN, self.here) / GRAVITY_RHO) ** 2))
 
-    def _pushed(
-        self, here: Coordinate, there: Coordinate, force: float
-    ) -> tuple[Vector, float]:
-        """
-        Axes and height of *here*, moved by *force* seconds away from *there* (towards
-        it: negative).
-        """
-        apart = list(map(sub, here.vec, there.vec))
-        length = hypot(*apart)
-        height = here.height
-        if length > ZERO:
-            unit = [axis / length for axis in apart]
-            height = (here.height + there.height) * force / length + here.height
-        else:
-            unit = self._anywhere()
-        vec = [axis + force * way for axis, way in zip(here.vec, unit, strict=True)]
-        return tuple(vec), max(LEAST_HEIGHT, height)
-
-    def _anywhere(self) -> list[float]:
-        """A random direction, for two that are in one place."""
-        while True:
-            way = [self._chance.random() - 0.5 for _ in range(DIMENSIONS)]
+    def _push(self, there: Coordinate, force: float) -> None:
+        """Move by *force* seconds away from *there*; towards it, if negative."""
+        vec, height = self.here.vec, self.here.height
+        way = list(map(sub, vec, there.vec))
+        if (length := hypot(*way)) > ZERO:
+            height += (height + there.height) * force / length
+        while length <= ZERO:  # both are in one place: any direction will do
+            way = [self._chance.random() - 0.5 for _ in vec]
             length = hypot(*way)
-            if length > ZERO:
-                return [axis / length for axis in way]
+        moved = [at + force * (to / length) for at, to in zip(vec, way, strict=True)]
+        height = max(ORIGIN.height, height)
+        self.here = replace(self.here, vec=tuple(moved), height=height)
 
 
 def distance(one: Coordinate, other: Coordinate) -> float:
     """The round trip between two places, in seconds."""
-    raw = raw_distance(one, other)
+    raw = _raw_distance(one, other)
     adjusted = raw + one.adjustment + other.adjustment
     return adjusted if adjusted > 0 else raw
 
 
-def raw_distance(one: Coordinate, other: Coordinate) -> float:
-    """Without their adjustments."""
+def _raw_distance(one: Coordinate, other: Coordinate) -> float:
     return dist(one.vec, other.vec) + one.height + other.height
 
 
 def is_plausible(place: Coordinate) -> bool:
     """Whether anything could be there."""
     numbers = (*place.vec, place.height, place.adjustment, place.error)
-    if not all(map(isfinite, numbers)):
-        return False
-    if max(numbers) > FARTHEST or min(numbers) < -FARTHEST:
-        return False
-    return place.height >= 0 and place.error >= 0
-
-
-def _median(rtts: tuple[float, ...]) -> float:
-    return sorted(rtts)[len(rtts) // 2]
+    near = all(abs(number) <= FARTHEST for number in numbers)  # which no NaN is
+    return near and place.height >= 0 and place.error >= 0

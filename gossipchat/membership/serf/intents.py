@@ -9,19 +9,20 @@ A node that leaves tells its intent first, so that it shows as meant, then membe
 seconds. Pings are answered meanwhile, or a suspicion would overtake the news.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 
-from gossipchat.effects import Notify, StartTimer
+from gossipchat.effects import Count, Notify, StartTimer
 from gossipchat.membership.events import Effect, LeaveDone, SendPacket
 from gossipchat.membership.members import MemberRecord, SerfStatus
 from gossipchat.membership.refutation import say_goodbye
+from gossipchat.membership.serf.state import RecentIntent
 from gossipchat.membership.state import LeavePhase, MembershipState
 from gossipchat.membership.updates import forget_address, left_by_intent, remove_member
 from gossipchat.types import NodeName
-from gossipchat.wire.memberlist import UserMessage, encode
-from gossipchat.wire.serf import JoinIntent, LeaveIntent, encode_serf
+from gossipchat.wire.memberlist import encode
+from gossipchat.wire.serf import JoinIntent, LeaveIntent, encode_serf, user_message
+
+Intent = JoinIntent | LeaveIntent
 
 
 class PruneDue(Struct, frozen=True):
@@ -39,58 +40,69 @@ class LeaveDue(Struct, frozen=True):
 
 def tell_join(state: MembershipState) -> list[Effect]:
     """Say that we are here, after whatever was said of us so far."""
-    return _tell(state, JoinIntent(state.clock.value, state.us.name), state.us)
+    return _tell(state, JoinIntent(state.serf.clock.value, state.us.name))
 
 
 def tell_gone(state: MembershipState, name: NodeName) -> list[Effect]:
     """Say that *name* is to be forgotten by all, as Serf's force-leave does."""
-    intent = LeaveIntent(state.clock.value, name, prune=True)
-    gone = state.members.get(name) or MemberRecord(name, state.us.address)
-    return _tell(state, intent, gone)
+    return _tell(state, LeaveIntent(state.serf.clock.value, name, prune=True))
 
 
-def _tell(
-    state: MembershipState, intent: JoinIntent | LeaveIntent, about: MemberRecord
-) -> list[Effect]:
-    about.status_ltime = intent.ltime
-    stored = state.clock.witness(intent.ltime)
-    message = encode(UserMessage(encode_serf(intent)))
-    queues = state.broadcasts
-    return [*stored, *queues.put(queues.intents, message, about.name)]
+def _tell(state: MembershipState, intent: Intent) -> list[Effect]:
+    if entry := state.members.get(intent.node):
+        entry.status_ltime = intent.ltime
+    message = user_message(encode_serf(intent))
+    queued = state.broadcasts.put(state.broadcasts.intents, message, intent.node)
+    return [*state.serf.clock.witness(intent.ltime), *queued]
 
 
 def hear_intent(
-    state: MembershipState,
-    intent: JoinIntent | LeaveIntent,
-    body: bytes | None,
-    now: float,
+    state: MembershipState, intent: Intent, body: bytes | None, now: float
 ) -> list[Effect]:
     """
     A member has come (back), or is about to go; or somebody wants it gone.
 
-    *body* is the message as it came, which is passed on byte for byte; None: it was
-    implied by a push/pull, and is not passed on.
+    *body* is the message as it came, to be passed on; None: a push/pull implied it.
     """
-    leaves = isinstance(intent, LeaveIntent)
-    effects = state.clock.witness(intent.ltime)
+    if intent.ltime > state.serf.clock.latest:
+        return [Count("dropped.ltime")]
+    effects = state.serf.clock.witness(intent.ltime)
     entry = state.members.get(intent.node)
     if entry is None:
         if isinstance(intent, LeaveIntent) and intent.prune:
             effects += forget_address(state, intent.node)
-        if state.recent_intents.keep(intent.node, intent.ltime, leaves, now):
-            effects += _pass_on(state, body)
+        if not _keep_for_later(state, intent, now):
+            return effects
+    elif intent.ltime <= entry.status_ltime:
         return effects
-    if intent.ltime <= entry.status_ltime:
-        return effects
-    we_leave = state.leave_phase > LeavePhase.STAYING
-    if leaves and entry is state.us and not we_leave:
+    elif isinstance(intent, JoinIntent):
+        entry.status_ltime = intent.ltime
+        if entry.serf_status is SerfStatus.LEAVING and entry is not state.us:
+            entry.serf_status = SerfStatus.ALIVE
+    elif entry is state.us and state.leave_phase is LeavePhase.STAYING:
         return effects + tell_join(state)  # whoever says so is wrong
-    entry.status_ltime = intent.ltime
-    if isinstance(intent, LeaveIntent):
+    else:
+        entry.status_ltime = intent.ltime
         effects += _leave(state, entry, intent.prune, now)
-    elif entry.serf_status is SerfStatus.LEAVING and entry is not state.us:
-        entry.serf_status = SerfStatus.ALIVE
-    return effects + _pass_on(state, body)
+    if body is not None:
+        effects += state.broadcasts.put(state.broadcasts.intents, user_message(body))
+    return effects
+
+
+def _keep_for_later(state: MembershipState, intent: Intent, now: float) -> bool:
+    """
+    Whether it is news, and so worth passing on; not if one that still counts had to go
+    for it: were more under way than are remembered, they would go round for ever.
+    """
+    kept, known = state.serf.intents, state.serf.recent_intent(intent.node, now)
+    if known is not None and intent.ltime <= known.ltime:
+        return False
+    full = intent.node not in kept and len(kept) >= state.config.max_intents
+    crowded = full and state.serf.recent_intent(next(iter(kept)), now)
+    leaving = isinstance(intent, LeaveIntent)
+    until = now + state.config.recent_intent_timeout
+    kept.put(intent.node, RecentIntent(intent.ltime, leaving, until))
+    return not crowded
 
 
 def _leave(
@@ -117,13 +129,6 @@ def prune_due(state: MembershipState, due: PruneDue) -> list[Effect]:
     return remove_member(state, due.name)
 
 
-def _pass_on(state: MembershipState, body: bytes | None) -> list[Effect]:
-    if body is None:
-        return []
-    queues = state.broadcasts
-    return [*queues.put(queues.intents, encode(UserMessage(body)))]
-
-
 def leave(state: MembershipState, now: float) -> list[Effect]:
     """Begin. With nobody there to be told, that's all."""
     if state.leave_phase is LeavePhase.GONE:
@@ -132,7 +137,7 @@ def leave(state: MembershipState, now: float) -> list[Effect]:
         return []
     state.leave_phase = LeavePhase.LEAVING
     state.us.serf_status = SerfStatus.LEAVING
-    told = _tell(state, LeaveIntent(state.clock.value, state.us.name), state.us)
+    told = _tell(state, LeaveIntent(state.serf.clock.value, state.us.name))
     timer = StartTimer(LeaveDue(state.leave_phase), state.config.leave_timeout)
     return [*told, timer, *go_on_leaving(state, now)]
 
@@ -146,21 +151,16 @@ def leave_due(state: MembershipState, due: LeaveDue, now: float) -> list[Effect]
 
 def go_on_leaving(state: MembershipState, now: float) -> list[Effect]:
     """After each tick of gossip: the message that we wait for may have been told."""
-    effects: list[Effect] = []
-    while _is_told(state):
-        effects += _next_phase(state, now)
-    return effects
-
-
-def _is_told(state: MembershipState) -> bool:
     match state.leave_phase:
         case LeavePhase.LEAVING:
-            told = not state.broadcasts.intents.tells(state.us.name)
+            waits = state.broadcasts.intents.tells(state.us.name)
         case LeavePhase.SAYING_GOODBYE:
-            told = not state.broadcasts.tells(state.us.name)
+            waits = state.broadcasts.claims.tells(state.us.name)
         case _:
-            return False
-    return told or not _others(state, 1)
+            return []
+    if waits and _others(state, 1):
+        return []
+    return _next_phase(state, now) + go_on_leaving(state, now)
 
 
 def _next_phase(state: MembershipState, now: float) -> list[Effect]:
@@ -184,7 +184,7 @@ def _tell_directly(state: MembershipState) -> list[Effect]:
     may go to the lately dead and ride on pings to them.
     """
     intent = encode_serf(LeaveIntent(state.us.status_ltime, state.us.name))
-    parts = (encode(UserMessage(intent)), encode(state.death_of(state.us)))
+    parts = (user_message(intent), encode(state.death_of(state.us)))
     return [
         SendPacket(entry.address, parts, entry.takes_checksums)
         for entry in state.members.choose(

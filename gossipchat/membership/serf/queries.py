@@ -2,131 +2,118 @@
 Serf's queries: a question to all members, or to those whom its filters mean.
 
 A query is gossip, and passed on once. Whoever it means acknowledges it, if that is
-wanted, and answers (``serf.answer``): straight to whoever asked, and through relays if
-these are wanted. What comes back to a query of ours goes to its ``Collector`` until
-its time is over.
+wanted, and answers: straight to whoever asked, and through relays if these are wanted.
+Serf's own queries, about the cluster's keys and about a name, are answered at the end
+of this file, all others by local programs.
 
 Gossip misses a member now and then, which is bad news for a change of keys. So those
-who are known to be silent after a quarter, a half and three quarters of the time are
-asked straight.
+who are known to be silent after each quarter of the time are asked straight.
 """
 
-from __future__ import annotations
-
+import re
+from collections.abc import Iterable
 from math import ceil, log10
+from typing import Any
 
 from msgspec import Struct
 
 from gossipchat.effects import Count, Notify, StartTimer
 from gossipchat.errors import Refused, UsageError
-from gossipchat.membership.events import (
-    Effect,
-    QueryCame,
-    QueryForUs,
-    QueryReply,
-    RememberCounter,
-    SendPacket,
+from gossipchat.membership import events
+from gossipchat.membership.admission import read_credentials
+from gossipchat.membership.events import Answered, Effect, QueryAsked, SendPacket
+from gossipchat.membership.serf.state import (
+    KeyCount,
+    Poll,
+    QueryId,
+    QueryPurpose,
+    RunningQuery,
 )
-from gossipchat.membership.members import MemberRecord
-from gossipchat.membership.serf.regex import MAX_STEPS, Pattern
-from gossipchat.membership.state import Collector, MembershipState, RunningQuery
+from gossipchat.membership.state import MembershipState
 from gossipchat.types import Address, NodeName
-from gossipchat.wire.memberlist import UserMessage, encode
-from gossipchat.wire.serf import (
-    ACK_FLAG,
-    EVENT_SLOTS,
-    NO_BROADCAST_FLAG,
-    Filter,
-    NodeFilter,
-    Query,
-    QueryResponse,
-    Relay,
-    TagFilter,
-    encode_serf,
-)
+from gossipchat.wire import serf as wire
+from gossipchat.wire.keyring import KEY_BYTES
+from gossipchat.wire.memberlist import Alive
+from gossipchat.wire.serf import Query, QueryResponse, encode_serf, user_message
 
+INTERNAL, PING, CONFLICT = "_serf_", "_serf_ping", "_serf_conflict"
 TIMEOUT_MULT = 16
 """Serf's: in gossip intervals, for up to nine members."""
-
-MAX_QUERY_BYTES = 1024
-"""Serf's limit."""
-
-MAX_RESPONSE_BYTES = 1024
-"""Serf's limit, a relay's wrapping included."""
-
+MAX_SECONDS = 3600
+MAX_QUERY_BYTES = MAX_RESPONSE_BYTES = 1024
+"""Serf's limits, a relay's wrapping included."""
 MAX_RUNNING = 64
 """Queries of ours at a time; each holds the names of those who have answered."""
-
-MAX_AT_ONCE = 64
-"""Queries of one Lamport time that are told apart; more are dropped."""
-
 MAX_REMINDED = 64
 """Members that are asked straight; a packet each."""
-
 MAX_RELAYS = 16
-"""Whoever wants more relays than that would have us multiply packets for him."""
-
+"""Whoever wants more relays than that would have us multiply packets."""
 READS_RELAYS = 5
 """From this protocol version on, a member passes answers on."""
 
-STEPS_A_SECOND = 100_000
-"""For all filters together, since anyone who may speak in the cluster can send as many
-as he likes: some 5 % of a processor. Beyond it nobody is meant."""
-
-READING = 10
-"""Steps that it costs to read one character of an expression."""
-BEGINNING = 100
-"""Steps that any filter costs, however short."""
-
 
 class QueryDue(Struct, frozen=True):
-    """Timer: the query *ltime*, *number* has had its time."""
+    """Timer: so many quarters of the time of a query of ours are over."""
 
-    ltime: int
-    number: int
-
-
-class ReminderDue(Struct, frozen=True):
-    """Timer: one more quarter of its time is over."""
-
-    ltime: int
-    number: int
-    quarter: int
+    which: QueryId
+    quarters: int
 
 
-def ask(
-    state: MembershipState,
-    name: str,
-    payload: bytes,
-    collector: Collector,
-    now: float,
-    *,
-    timeout: float | None = None,
-    filters: tuple[Filter, ...] = (),
-    acks: bool = False,
-    relay_factor: int = 0,
+# --- asking; all raise UsageError for what can't be asked, or not now -----------------
+
+
+def ask_programs(state: MembershipState, asked: QueryAsked, now: float) -> list[Effect]:
+    """Each answer is handed to whoever asked. Only acks are awaited."""
+    if not asked.name or asked.name.startswith(INTERNAL):
+        raise UsageError(
+            f"a query needs a name, and one that does not begin with {INTERNAL}"
+        )
+    if not 0 <= asked.relay_factor <= 255:
+        raise UsageError("a query has 0 to 255 relays")
+    for _, expression in asked.tags:
+        search(expression, "")  # what nobody could read would silently match nobody
+    awaited = (asked.names or _living(state)) if asked.acks and not asked.tags else ()
+    return _ask(state, asked, asked, awaited, now)
+
+
+def ask_for_acks(
+    state: MembershipState, asked: events.ReachabilityAsked, now: float
 ) -> list[Effect]:
-    """
-    Ask all members, ourselves included, for *timeout* seconds (None: Serf's default).
+    ping = QueryAsked(None, PING, b"", timeout=asked.timeout, acks=True)
+    return _ask(state, ping, asked, _living(state), now)
 
-    Raises UsageError when nobody could read it, Refused when too many run.
-    """
-    if len(state.querying.running) >= MAX_RUNNING:
-        raise Refused("too many queries are under way: wait for one to end")
-    if timeout is None:
+
+def _living(state: MembershipState) -> list[NodeName]:
+    return [entry.name for entry in state.members if entry.lives]
+
+
+def _ask(
+    state: MembershipState,
+    asked: QueryAsked,
+    purpose: QueryPurpose,
+    awaited: Iterable[NodeName],
+    now: float,
+) -> list[Effect]:
+    """Ask all members, ourselves included."""
+    if (timeout := asked.timeout) is None:
         mult = TIMEOUT_MULT * ceil(log10(len(state.members) + 1))
         timeout = state.config.gossip_interval * mult
+    elif not 0 < timeout <= MAX_SECONDS:
+        raise UsageError(f"a query takes up to {MAX_SECONDS} seconds")
+    if len(state.serf.running) >= MAX_RUNNING:
+        raise Refused("too many queries are under way: wait for one to end")
+    by_name = [wire.NodeFilter(asked.names)] if asked.names else []
     query = Query(
-        ltime=state.query_clock.value,
+        ltime=state.serf.query_clock.value,
         id=state.chance.getrandbits(32),
         source=state.us.address,
         source_node=state.us.name,
-        filters=filters,
-        flags=ACK_FLAG if acks else 0,
-        relay_factor=relay_factor,
+        filters=(*by_name, *(wire.TagFilter(*pair) for pair in asked.tags)),
+        flags=wire.ACK_FLAG if asked.acks else 0,
+        relay_factor=asked.relay_factor,
         timeout_ns=round(timeout * 1e9),
-        name=name,
-        payload=payload or None,
+        name=asked.name,
+        payload=asked.payload or None,
     )
     body = encode_serf(query)
     if len(body) > MAX_QUERY_BYTES:
@@ -134,229 +121,340 @@ def ask(
             f"the query takes {len(body)} bytes, name, payload and filters"
             f" included, but {MAX_QUERY_BYTES} is Serf's limit"
         )
-    running = RunningQuery(collector, encode(UserMessage(body)), timeout)
-    state.querying.running[query.ltime, query.id] = running
+    which = (query.ltime, query.id)
+    state.serf.running[which] = RunningQuery(query, purpose, dict.fromkeys(awaited))
     return [
-        StartTimer(ReminderDue(query.ltime, query.id, 1), timeout / 4),
-        StartTimer(QueryDue(query.ltime, query.id), timeout),
+        *(StartTimer(QueryDue(which, n), timeout * n / 4) for n in (1, 2, 3, 4)),
+        *state.serf.queries.begin_after(0),
         *hear_query(state, query, body, now),
     ]
+
+
+def hear_response(
+    state: MembershipState, response: QueryResponse, source: Address | None
+) -> list[Effect]:
+    """Somebody answers a query of ours; *source* None: we do."""
+    which, sender = (response.ltime, response.id), response.sender
+    running = state.serf.running.get(which)
+    if running is None:
+        return [Count("dropped.response-unasked")]
+    is_ack = bool(response.flags & wire.ACK_FLAG)
+    known = running.acked if is_ack else running.responded
+    if sender in known or len(known) >= state.config.max_members:
+        return []  # relays bring it twice
+    known.add(sender)
+    if is_ack == bool(running.query.flags & wire.ACK_FLAG):
+        running.awaited.pop(sender, None)
+    match running.purpose:
+        case QueryAsked(ask):
+            payload = None if is_ack else response.payload or b""
+            return [events.QueryHeard(ask, events.QueryReply(sender, payload, is_ack))]
+        case Poll() as poll:
+            if not is_ack:
+                _count_vote(state, poll, response, source)
+            return []
+        case KeyCount() as count if not is_ack:
+            _count_keys(count, response)
+    return [] if running.awaited else _end(state, which)
+
+
+def query_due(state: MembershipState, due: QueryDue) -> list[Effect]:
+    """Ask those who are silent once more, or end the query."""
+    running = state.serf.running.get(due.which)
+    if running is None:
+        return []
+    if due.quarters == 4:
+        return _end(state, due.which)
+    message = user_message(encode_serf(running.query))
+    return [
+        SendPacket(entry.address, (message,))
+        for entry in map(state.members.get, list(running.awaited)[:MAX_REMINDED])
+        if entry is not None and entry.lives and entry is not state.us
+    ]
+
+
+def _end(state: MembershipState, which: QueryId) -> list[Effect]:
+    ended = state.serf.running.pop(which)
+    acks, responses = len(ended.acked), len(ended.responded)
+    match ended.purpose:
+        case QueryAsked(ask):
+            return [Answered(ask, events.QueryEnd(acks, responses))]
+        case events.ReachabilityAsked(ask):
+            acked, silent = tuple(sorted(ended.acked)), tuple(sorted(ended.awaited))
+            return [Answered(ask, events.Reachability(acked, silent))]
+        case KeyCount(asked, members, keys, primaries, problems):
+            outcome = events.KeysOutcome(
+                primary=primaries.most_common(1)[0][0] if primaries else "",
+                keys=dict(sorted(keys.items())),
+                members=members,
+                answered=responses,
+                problems=dict(sorted(problems.items())),
+            )
+            return [Answered(asked.ask, outcome)]
+        case Poll() as poll:
+            return [events.PollLost(poll.rival)] if _is_lost(state, poll) else []
+
+
+# --- answering ------------------------------------------------------------------------
 
 
 def hear_query(
     state: MembershipState, query: Query, body: bytes, now: float
 ) -> list[Effect]:
     """Pass it on, the first time; and answer it, if it means us."""
-    if state.query_clock.refuses(query.ltime):
+    clock, ring = state.serf.query_clock, state.serf.queries
+    which, for_all = (query.ltime, query.id), not query.flags & wire.NO_BROADCAST_FLAG
+    if query.ltime > clock.latest:
         return [Count("dropped.ltime")]
-    if not _is_new(state, query):
+    if not for_all and query.ltime > (ring.newest or 0) + wire.EVENT_SLOTS:
+        return []  # it would hold its slot against the queries that all get
+    if not (ring.is_news(*which) and ring.keep(*which)):
         return []
-    effects = list[Effect]()
-    if not query.flags & NO_BROADCAST_FLAG:
-        state.query_clock.witness(query.ltime)
-        effects += _heard(state, query.ltime)
-        queues = state.broadcasts
-        effects += queues.put(queues.queries, encode(UserMessage(body)))
-    if not _means_us(state, query, now):
-        return effects
-    if query.flags & ACK_FLAG:
-        effects += respond(state, query, None, ACK_FLAG)
-    return [*effects, QueryForUs(query)]
-
-
-def met(state: MembershipState, newest: int) -> list[Effect]:
-    """We swap with others, who know of queries up to *newest*: a new node's past."""
-    if state.query_clock.refuses(newest):
-        return [Count("dropped.ltime")]
-    state.query_clock.witness(newest)
-    if state.querying.newest is not None:
-        return []
-    state.querying.least = newest + 1
-    return _heard(state, newest)
-
-
-def _heard(state: MembershipState, newest: int) -> list[Effect]:
-    """What the next life of this node needs, to answer nothing twice."""
-    known = state.querying.newest
-    if known is not None and newest <= known:
-        return []
-    state.querying.newest = newest
-    return [RememberCounter("query-heard", newest)]
-
-
-def respond(
-    state: MembershipState, query: Query, payload: bytes | None, flags: int = 0
-) -> list[Effect]:
-    """Answer *query*; dropped and counted when it is longer than Serf takes."""
-    response = QueryResponse(query.ltime, query.id, state.us.name, flags, payload)
-    if (query.ltime, query.id) in state.querying.running:
-        return hear_response(state, response, None)
+    effects: list[Effect] = []
+    if for_all:
+        effects += clock.witness(query.ltime) + ring.advance(query.ltime)
+        effects += state.broadcasts.put(state.broadcasts.queries, user_message(body))
     try:
-        body = encode_serf(response)
+        if not all(_means_us(state, wanted, now) for wanted in query.filters):
+            return effects
     except UsageError:
-        return [Count("dropped.response")]
-    if len(body) > MAX_RESPONSE_BYTES:
-        return [Count("dropped.response")]
-    target = state.me.reached_at(query.source)
-    straight = SendPacket(target, (encode(UserMessage(body)),))
-    relayed = encode_serf(Relay(target, query.source_node, body))
-    if len(relayed) > MAX_RESPONSE_BYTES:
-        return [straight]
-    packet = (encode(UserMessage(relayed)),)
-    relays = _choose_relays(state, query.relay_factor, query.source_node)
-    return [straight, *(SendPacket(relay.address, packet) for relay in relays)]
+        return [*effects, Count("dropped.filter")]
+    if query.flags & wire.ACK_FLAG:
+        effects += _respond(state, query, None, wire.ACK_FLAG)
+    return effects + _answer(state, query, now)
 
 
-def pass_on(state: MembershipState, relay: Relay) -> list[Effect]:
-    """Somebody's answer, to be handed to whoever asked."""
-    message = encode(UserMessage(relay.inner))
-    if not state.broadcasts.fits(message):
-        return [Count("dropped.too-long")]
-    return [SendPacket(state.me.reached_at(relay.address), (message,))]
-
-
-def hear_response(
-    state: MembershipState, response: QueryResponse, source: Address | None
-) -> list[Effect]:
-    """
-    Somebody answers a query of ours; *source* None: we do.
-
-    One ack and one response of each member count: relays bring them twice.
-    """
-    running = state.querying.running.get((response.ltime, response.id))
-    if running is None:
-        return [Count("dropped.response-unasked")]
-    is_ack = bool(response.flags & ACK_FLAG)
-    known = running.acked if is_ack else running.responded
-    if response.sender in known or len(known) >= state.config.max_members:
-        return []
-    known.add(response.sender)
-    payload = None if is_ack else response.payload or b""
-    collector = running.collector
-    reply = QueryReply(response.sender, payload, is_ack)
-    effects = collector.heard(reply, source)
-    if collector.ends_early and not collector.awaited:
-        effects += query_due(state, QueryDue(response.ltime, response.id))
-    return effects
-
-
-def query_due(state: MembershipState, due: QueryDue) -> list[Effect]:
-    """Its time is over, or all have answered."""
-    running = state.querying.running.pop((due.ltime, due.number), None)
-    if running is None:
-        return []
-    return running.collector.ended(len(running.acked), len(running.responded))
-
-
-def reminder_due(state: MembershipState, due: ReminderDue) -> list[Effect]:
-    """Ask those who are silent once more."""
-    running = state.querying.running.get((due.ltime, due.number))
-    if running is None:
-        return []
-    silent = map(state.members.get, list(running.collector.awaited)[:MAX_REMINDED])
-    effects: list[Effect] = [
-        SendPacket(entry.address, (running.message,))
-        for entry in silent
-        if entry is not None and entry.lives and entry is not state.us
-    ]
-    if due.quarter < 3:
-        again = ReminderDue(due.ltime, due.number, due.quarter + 1)
-        effects.append(StartTimer(again, running.timeout / 4))
-    return effects
-
-
-def ask_programs(state: MembershipState, query: Query, now: float) -> list[Effect]:
-    """Let local programs answer it, until its time is over."""
+def _answer(state: MembershipState, query: Query, now: float) -> list[Effect]:
+    if query.name == CONFLICT:
+        return _answer_poll(state, query)
+    if query.name in OPERATION_OF:
+        return _begin_key_task(state, query)
+    if query.name.startswith(INTERNAL):  # of a ping the ack says all
+        return [] if query.name == PING else [Count("dropped.query-unknown")]
     which, deadline = (query.ltime, query.id), now + query.timeout_ns / 1e9
-    state.querying.open.put(which, (query, deadline))
-    payload = query.payload or b""
-    came = QueryCame(which, query.name, payload, query.source_node, deadline)
-    return [Notify(came)]
+    state.serf.open.put(which, (query, deadline))
+    payload, asker = query.payload or b"", query.source_node
+    return [Notify(events.QueryCame(which, query.name, payload, asker, deadline))]
 
 
 def program_answered(
-    state: MembershipState, which: tuple[int, int], payload: bytes, now: float
+    state: MembershipState, which: QueryId, payload: bytes, now: float
 ) -> list[Effect]:
     """The first answer in time is sent."""
-    query, deadline = state.querying.open.pop(which, (None, 0.0))
+    query, deadline = state.serf.open.pop(which, (None, 0.0))
     if query is None or now > deadline:
         return [Count("dropped.answer-late")]
-    return respond(state, query, payload)
+    return _respond(state, query, payload)
 
 
-def living(state: MembershipState) -> list[NodeName]:
-    """Who could answer."""
-    return [entry.name for entry in state.members if entry.lives]
+def _respond(
+    state: MembershipState, query: Query, payload: bytes | None, flags: int = 0
+) -> list[Effect]:
+    response = QueryResponse(query.ltime, query.id, state.us.name, flags, payload)
+    if (query.ltime, query.id) in state.serf.running:
+        return hear_response(state, response, None)
+    body = encode_serf(response)
+    if len(body) > MAX_RESPONSE_BYTES:
+        return [Count("dropped.response")]
+    asker, name = state.me.reached_at(query.source), query.source_node
+    sent: list[Effect] = [SendPacket(asker, (user_message(body),))]
+    relay = encode_serf(wire.Relay(asker, name, body))
+    if 0 < query.relay_factor < len(state.members) and len(relay) <= MAX_RESPONSE_BYTES:
+        relays = state.members.choose_alive(
+            min(query.relay_factor, MAX_RELAYS),
+            lambda other: other.vsn[1] >= READS_RELAYS and other.name != name,
+        )
+        sent += [SendPacket(each.address, (user_message(relay),)) for each in relays]
+    return sent
 
 
-def _is_new(state: MembershipState, query: Query) -> bool:
+# --- filters: anybody in the cluster can send them, so they have a price --------------
+
+FILTER_BUDGET = 50_000
+"""Microseconds a second for all filters together. Beyond it nobody is meant."""
+MAX_PRICE = 4_000
+"""Microseconds to compile one expression, and as many to search with it."""
+
+
+def _means_us(state: MembershipState, wanted: wire.Filter, now: float) -> bool:
+    if not isinstance(wanted, wire.TagFilter):
+        return isinstance(wanted, wire.NodeFilter) and state.us.name in wanted.names
+    ours = state.serf
+    if now - ours.filter_second >= 1.0:
+        ours.filter_second, ours.filter_budget = now, FILTER_BUDGET
+    if ours.filter_budget <= 0:
+        raise Refused("filters have had their share of this second")
+    ours.filter_budget -= MAX_PRICE  # stays paid if it is refused: that takes time, too
+    found, price = search(wanted.expression, state.us.tags.get(wanted.tag, ""))
+    ours.filter_budget += MAX_PRICE - price
+    return found
+
+
+def search(expression: str, value: str) -> tuple[bool, int]:
     """
-    By the ring of the last 512 Lamport times, with the queries of each: the last that
-    went to all, as our clock may have been moved alone. Who is new obeys nobody yet.
+    Whether *expression*, in RE2's syntax as in Go, matches a part of *value*; and the
+    most microseconds that this took. Raises UsageError for a wrong or costly one.
+
+    The prices are measured. RE2 searches in linear time, but it builds a table for each
+    Unicode class, and writes each ``{n,m}`` out, before it looks at its memory limit.
     """
-    querying = state.querying
-    if querying.newest is None and (query.ltime, query.id) not in querying.running:
-        return False
-    newest = querying.newest or 0
-    if query.ltime < max(querying.least, newest - EVENT_SLOTS):
-        return False
-    if query.flags & NO_BROADCAST_FLAG and query.ltime > newest + EVENT_SLOTS:
-        return False
-    slot = query.ltime % EVENT_SLOTS
-    ltime, ids = state.querying.ring.get(slot, (0, ()))
-    if ltime < query.ltime:
-        ltime, ids = query.ltime, ()
-    if ltime > query.ltime or query.id in ids or len(ids) >= MAX_AT_ONCE:
-        return False
-    state.querying.ring[slot] = (ltime, (*ids, query.id))
-    return True
+    price = 50 + 3 * len(expression)
+    price += 500 * expression.lower().count("\\p") + 100 * expression.count("{")
+    price += 3 * sum(map(int, re.findall(r",([0-9]{1,4})\}", expression)))
+    if price <= MAX_PRICE:
+        pattern, size = _compile(expression)
+        text = value.encode(errors="surrogateescape")
+        if (steps := size * len(text) // 150) <= MAX_PRICE:
+            subject = text.decode(errors="replace")  # as Go reads what is no UTF-8
+            return bool(pattern.search(subject)), price + size + steps
+    raise UsageError("this expression would take too long")
 
 
-def _means_us(state: MembershipState, query: Query, now: float) -> bool:
-    """Whether all its filters pass, looked at within the second's budget."""
-    if now - state.querying.second >= 1.0:
-        state.querying.second, state.querying.steps = now, STEPS_A_SECOND
-    return all(_passes(state, wanted) for wanted in query.filters)
-
-
-def _passes(state: MembershipState, wanted: Filter) -> bool:
-    """A filter of an unknown kind, or that Go would not take, is for nobody."""
-    match wanted:
-        case NodeFilter(names):
-            return state.us.name in names
-        case TagFilter(tag, expression):
-            return _finds(state, expression, state.us.tags.get(tag, ""))
-        case _:
-            return False
-
-
-def _finds(state: MembershipState, expression: str, value: str) -> bool:
-    budget = state.querying
-    budget.steps -= BEGINNING + READING * len(expression)
-    if budget.steps <= 0:
-        return False
+def _compile(expression: str) -> tuple[Any, int]:
+    """A pattern, and the number of its instructions."""
+    if not re.search(r"[*+?{()\[\\]", expression):  # then Python's can't run away
+        return re.compile(expression.replace("$", r"\Z")), len(expression)
     try:
-        pattern = Pattern(expression)
-    except UsageError:
-        budget.steps -= MAX_STEPS // 2  # it may have taken long to find that out
-        return False
+        import re2  # 2.6 MB that few nodes need; setup.py says who has it
+    except ImportError:
+        raise UsageError(
+            f"{expression!r} needs the package google-re2, which is not installed here:"
+            " without it a filter is plain text with . ^ $ and |"
+        ) from None
+    options = re2.Options()
+    options.max_mem, options.log_errors, options.never_capture = 48 << 10, False, True
+    re2.purge()  # or it keeps 128 patterns
     try:
-        return pattern.found_in(value, min(MAX_STEPS, budget.steps))
-    except UsageError:
-        return False
-    finally:
-        budget.steps -= pattern.steps
+        pattern = re2.compile(expression, options)
+    except (re2.error, UnicodeError) as problem:
+        why = problem.args[0]
+        why = why.decode(errors="replace") if isinstance(why, bytes) else problem
+        raise UsageError(f"{expression!r} is no regular expression: {why}") from None
+    return pattern, pattern.programsize
 
 
-def _choose_relays(
-    state: MembershipState, factor: int, asker: NodeName
-) -> list[MemberRecord]:
-    """None when there are too few members for all of them to be different."""
+# --- the cluster's keys: the ring is the node's, which does each ``KeyTask`` ----------
 
-    def relays(entry: MemberRecord) -> bool:
-        knows_how = entry.vsn[1] >= READS_RELAYS
-        return knows_how and entry.name != asker
+QUERY_OF = {
+    "install": "_serf_install-key",
+    "use": "_serf_use-key",
+    "remove": "_serf_remove-key",
+    "list": "_serf_list-keys",
+}
+OPERATION_OF = {query: operation for operation, query in QUERY_OF.items()}
+MAX_KEY_TASKS = 64
+MAX_KEYS_COUNTED, MAX_KEY_CHARACTERS, MAX_PROBLEM_CHARACTERS = 1024, 64, 200
+"""Whoever answers may make them up. A ring has up to 64 keys of 44 characters."""
 
-    if not factor or len(state.members) < factor + 1:
+
+def ask_for_keys(
+    state: MembershipState, asked: events.KeysAsked, now: float
+) -> list[Effect]:
+    """Ask all members to change or to list their keys. Raises UsageError."""
+    if asked.operation not in QUERY_OF:
+        raise UsageError(f"{asked.operation}: keys are {', '.join(QUERY_OF)} only")
+    payload, living = b"", _living(state)
+    if asked.operation != "list":
+        if asked.key is None or len(asked.key) not in KEY_BYTES:
+            raise UsageError("a key has 16, 24 or 32 bytes")
+        payload = encode_serf(wire.KeyRequest(asked.key))
+    query = QueryAsked(None, QUERY_OF[asked.operation], payload)
+    return _ask(state, query, KeyCount(asked, len(living)), living, now)
+
+
+def _begin_key_task(state: MembershipState, query: Query) -> list[Effect]:
+    ours, operation = state.serf, OPERATION_OF[query.name]
+    request = wire.decode_as(wire.KeyRequest, query.payload)
+    if len(ours.key_tasks) >= MAX_KEY_TASKS or not (request or operation == "list"):
+        return [Count("dropped.key-request")]
+    ours.last_key_task += 1
+    ours.key_tasks[ours.last_key_task] = query
+    key = request.key if request and operation != "list" else None
+    return [events.KeyTask(ours.last_key_task, operation, key)]
+
+
+def key_task_done(state: MembershipState, done: events.KeyTaskDone) -> list[Effect]:
+    """Tell whoever asked how it went: all keys, or as many as fit, said so."""
+    query = state.serf.key_tasks.pop(done.task, None)
+    if query is None:
         return []
-    return state.members.choose_alive(min(factor, MAX_RELAYS), relays)
+    if query.name != QUERY_OF["list"] or not done.ok:
+        answer = wire.KeyResponse(done.ok, done.message, None, "")
+        return _respond(state, query, encode_serf(answer))
+    total, message = len(done.keys), done.message
+    for shown in range(total, -1, -1):
+        if shown < total:
+            message = f"only the first {shown} of {total} keys fit into this answer"
+        answer = wire.KeyResponse(True, message, done.keys[:shown], done.primary)
+        payload = encode_serf(answer)
+        response = QueryResponse(query.ltime, query.id, state.us.name, 0, payload)
+        if len(encode_serf(response)) <= MAX_RESPONSE_BYTES:
+            break
+    return _respond(state, query, payload)
+
+
+def _count_keys(count: KeyCount, response: QueryResponse) -> None:
+    unread = wire.KeyResponse(False, "its answer could not be read", None, "")
+    answer = wire.decode_as(wire.KeyResponse, response.payload) or unread
+    if not answer.result or answer.message:
+        said = answer.message or "it could not"
+        count.problems[response.sender] = said[:MAX_PROBLEM_CHARACTERS]
+    for tally, keys in ((count.keys, answer.keys), (count.primaries, [answer.primary])):
+        for key in dict.fromkeys(keys or ()):
+            fits = key in tally or len(tally) < MAX_KEYS_COUNTED
+            if fits and 0 < len(key) <= MAX_KEY_CHARACTERS:
+                tally[key] += 1
+
+
+# --- two nodes of one name that both lived through a split: whom do the others mean? --
+
+POLL_INTERVAL = 60.0
+"""Seconds from one poll to the next, however often our name is claimed."""
+KNOWN_BEFORE = 1.0
+"""Seconds that a member must have been known before the rival, to have a vote: members
+can be made up, and one push/pull may bring both."""
+
+
+def poll(state: MembershipState, rival: Alive, now: float) -> list[Effect]:
+    """*rival* lives under our name, as we do: ask all whom they hold for it."""
+    if state.said_goodbye or now - state.serf.last_poll < POLL_INTERVAL:
+        return []
+    state.serf.last_poll = now
+    query = QueryAsked(None, CONFLICT, state.us.name.encode(errors="surrogateescape"))
+    since = state.names.rivals.get(rival.address, now)
+    try:
+        return _ask(state, query, Poll(rival, since - KNOWN_BEFORE), (), now)
+    except UsageError:
+        return []
+
+
+def _answer_poll(state: MembershipState, query: Query) -> list[Effect]:
+    name = NodeName((query.payload or b"").decode(errors="surrogateescape"))
+    if not name or name == state.us.name:
+        return []  # we are a party
+    held = None
+    if entry := state.members.get(name):
+        status = entry.serf_status.value
+        held = wire.ConflictMember(name, entry.address, entry.tags, status, entry.vsn)
+    return _respond(state, query, encode_serf(wire.ConflictResponse(held)))
+
+
+def _count_vote(
+    state: MembershipState, poll: Poll, response: QueryResponse, source: Address | None
+) -> None:
+    """Only members that we hold alive have a vote, given from their own address."""
+    voter = state.members.get(response.sender)
+    answer = wire.decode_as(wire.ConflictResponse, response.payload)
+    if voter and voter.lives and voter.address == source and answer and answer.member:
+        votes = poll.votes if voter.met < poll.known_before else poll.late_votes
+        votes[answer.member.address] += 1
+
+
+def _is_lost(state: MembershipState, poll: Poll) -> bool:
+    """By the majority; on a tie the smaller key keeps the name."""
+    votes = poll.votes or poll.late_votes
+    for_us = votes.pop(state.us.address, 0)
+    if for_us != votes.total():
+        return for_us < votes.total()
+    key = read_credentials(state, poll.rival.node, poll.rival.meta)[0].key
+    return key is not None and state.us.key is not None and key < state.us.key

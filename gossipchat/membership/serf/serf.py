@@ -1,170 +1,88 @@
 """
-Serf's layer on top of memberlist: who handles which message, query and request.
-
-Serf adds to membership intents to join and to leave, user events, queries, and the
-cluster's keys; its messages travel as memberlist's user messages.
+Serf's layer on top of memberlist: who handles which message and request; user events;
+and Serf's half of a push/pull. Its messages travel as memberlist's user messages.
 """
 
-from __future__ import annotations
+from collections.abc import Iterable, Iterator
+from functools import partial
 
-from collections.abc import Hashable, Iterable
-
-from gossipchat.effects import Count
+from gossipchat.effects import Count, Notify
 from gossipchat.errors import DecodeError, UsageError
-from gossipchat.membership.events import (
-    Answered,
-    Declined,
-    Effect,
-    EventAsked,
-    KeysAsked,
-    KeyTaskDone,
-    QueryAnswered,
-    QueryAsked,
-    QueryEnd,
-    QueryHeard,
-    QueryReply,
-    Reachability,
-    ReachabilityAsked,
-    Request,
-    RttAsked,
-    TagsAsked,
-)
+from gossipchat.membership import events
+from gossipchat.membership.events import Answered, Effect, Status
+from gossipchat.membership.members import SerfStatus
+from gossipchat.membership.pacing import Step, batched
 from gossipchat.membership.refutation import change_tags
-from gossipchat.membership.serf import keys, queries
-from gossipchat.membership.serf.conflicts import CONFLICT, answer_poll
+from gossipchat.membership.serf import queries
 from gossipchat.membership.serf.coordinates import distance
 from gossipchat.membership.serf.intents import hear_intent
-from gossipchat.membership.serf.regex import Pattern
-from gossipchat.membership.state import Collector, MembershipState
+from gossipchat.membership.state import MembershipState
 from gossipchat.types import Address, NodeName
-from gossipchat.wire.serf import (
-    Coordinate,
-    Filter,
-    JoinIntent,
-    LeaveIntent,
-    NodeFilter,
-    Query,
-    QueryResponse,
-    Relay,
-    TagFilter,
-    UserEventMessage,
-    decode_serf,
-)
+from gossipchat.wire import serf as wire
+from gossipchat.wire.serf import JoinIntent, LeaveIntent, UserEventMessage, user_message
 
-INTERNAL = "_serf_"
-"""How the names of Serf's own queries begin."""
-PING = "_serf_ping"
-
-LONGEST_QUERY = 3600.0
-"""Seconds that a query may take at most."""
+EVENT_BYTES = 64
+"""What an event costs beside its name and payload, roughly."""
+CHUNK = 64
+"""Names or events of another's state that are one step; a tenth of a millisecond."""
 
 
 def hear(
     state: MembershipState, body: bytes, source: Address, now: float
 ) -> list[Effect]:
-    """A message of Serf's came from *source*."""
+    """A message of Serf's came from *source*. What is passed on goes byte for byte."""
     try:
-        message = decode_serf(body)
+        message = wire.decode_serf(body)
     except DecodeError:
         return [Count("dropped.serf")]
     match message:
-        case JoinIntent(ltime) | LeaveIntent(ltime):
-            if state.clock.refuses(ltime):
-                return [Count("dropped.ltime")]
+        case JoinIntent() | LeaveIntent():
             return hear_intent(state, message, body, now)
         case UserEventMessage():
-            return state.user_events.hear(message, body)
-        case Query():
+            return _hear_event(state, message, body)
+        case wire.Query():
             return queries.hear_query(state, message, body, now)
-        case QueryResponse():
+        case wire.QueryResponse():
             return queries.hear_response(state, message, source)
-        case Relay():
-            return queries.pass_on(state, message)
-        case _:
-            return []
+        case wire.Relay(asker, _, inner):
+            if not state.broadcasts.fits(response := user_message(inner)):
+                return [Count("dropped.too-long")]
+            return [events.SendPacket(state.me.reached_at(asker), (response,))]
+    return []
 
 
-def answer(state: MembershipState, query: Query, now: float) -> list[Effect]:
-    """A query means us: Serf's own are answered here, the others by local programs."""
-    if query.name == PING:
-        return []  # the ack says all
-    if query.name == CONFLICT:
-        return answer_poll(state, query)
-    if query.name in keys.OPERATION_OF:
-        return keys.answer_key_query(state, query)
-    if query.name.startswith(INTERNAL):
-        return [Count("dropped.query-unknown")]
-    return queries.ask_programs(state, query, now)
-
-
-def carry_out(state: MembershipState, request: Request, now: float) -> list[Effect]:
+def carry_out(
+    state: MembershipState, request: events.Request, now: float
+) -> list[Effect]:
     """What this node's own people ask of the cluster, or a sentence why not."""
     match request:
-        case KeyTaskDone():
-            return keys.key_task_done(state, request)
-        case QueryAnswered(query, payload):
+        case events.KeyTaskDone():
+            return queries.key_task_done(state, request)
+        case events.QueryAnswered(query, payload):
             return queries.program_answered(state, query, payload, now)
     try:
-        return _carry_out(state, request, now)
+        match request:
+            case events.EventAsked():
+                return _tell_event(state, request)
+            case events.QueryAsked():
+                return queries.ask_programs(state, request, now)
+            case events.KeysAsked():
+                return queries.ask_for_keys(state, request, now)
+            case events.ReachabilityAsked():
+                return queries.ask_for_acks(state, request, now)
+            case events.TagsAsked(ask, put, drop):
+                effects = change_tags(state, put, drop)
+                return [*effects, Answered(ask, dict(state.us.tags))]
+            case events.RttAsked(ask, one, other):
+                here = _coordinate(state, one)
+                there = _coordinate(state, other or state.us.name)
+                return [Answered(ask, distance(here, there))]
     except UsageError as mistake:
-        return [Declined(request.ask, str(mistake))]
+        return [events.Declined(request.ask, str(mistake))]
+    return []
 
 
-def _carry_out(state: MembershipState, request: Request, now: float) -> list[Effect]:
-    match request:
-        case EventAsked():
-            return state.user_events.tell(request)
-        case QueryAsked():
-            return _ask(state, request, now)
-        case KeysAsked():
-            return keys.ask_for_keys(state, request, now)
-        case TagsAsked(ask, put, drop):
-            effects = change_tags(state, put, drop)
-            return [*effects, Answered(ask, dict(state.us.tags))]
-        case ReachabilityAsked(ask, timeout):
-            _check_timeout(timeout)
-            who = _Reachable(ask, queries.living(state))
-            return queries.ask(state, PING, b"", who, now, timeout=timeout, acks=True)
-        case RttAsked(ask, one, other):
-            here = _coordinate(state, one)
-            there = _coordinate(state, other or state.us.name)
-            return [Answered(ask, distance(here, there))]
-        case _:
-            return []
-
-
-def _ask(state: MembershipState, asked: QueryAsked, now: float) -> list[Effect]:
-    if not asked.name or asked.name.startswith(INTERNAL):
-        raise UsageError(
-            f"a query needs a name, and one that does not begin with {INTERNAL}"
-        )
-    if not 0 <= asked.relay_factor <= 255:
-        raise UsageError("a query has 0 to 255 relays")
-    filters: list[Filter] = [NodeFilter(asked.names)] if asked.names else []
-    for tag, expression in asked.tags:
-        Pattern(expression)  # what nobody could read would silently match nobody
-        filters.append(TagFilter(tag, expression))
-    _check_timeout(asked.timeout)
-    meant = asked.names or queries.living(state)
-    return queries.ask(
-        state,
-        asked.name,
-        asked.payload,
-        _Forward(asked.ask, meant if asked.acks and not asked.tags else ()),
-        now,
-        timeout=asked.timeout,
-        filters=tuple(filters),
-        acks=asked.acks,
-        relay_factor=asked.relay_factor,
-    )
-
-
-def _check_timeout(wanted: float | None) -> None:
-    if wanted is not None and not 0 < wanted <= LONGEST_QUERY:
-        raise UsageError(f"a query takes up to {LONGEST_QUERY:.0f} seconds")
-
-
-def _coordinate(state: MembershipState, name: NodeName) -> Coordinate:
+def _coordinate(state: MembershipState, name: NodeName) -> wire.Coordinate:
     entry = state.members.get(name)
     if entry is None:
         raise UsageError(f"nobody here is called {name}")
@@ -178,37 +96,124 @@ def _coordinate(state: MembershipState, name: NodeName) -> Coordinate:
     return entry.coordinate
 
 
-class _Forward(Collector):
-    """Each answer is handed to whoever asked. Only acks are awaited."""
-
-    def __init__(self, ask: Hashable, awaited: Iterable[NodeName]) -> None:
-        super().__init__(awaited)
-        self._ask = ask
-
-    def heard(self, reply: QueryReply, source: Address | None) -> list[Effect]:
-        if reply.ack:
-            self.awaited.pop(reply.sender, None)
-        return [QueryHeard(self._ask, reply)]
-
-    def ended(self, acks: int, responses: int) -> list[Effect]:
-        return [Answered(self._ask, QueryEnd(acks, responses))]
+# --- user events: each is heard and passed on once, and kept for joiners --------------
 
 
-class _Reachable(Collector):
-    """Who acks, until all that live have."""
+def _tell_event(state: MembershipState, asked: events.EventAsked) -> list[Effect]:
+    if not asked.name:
+        raise UsageError("an event needs a name")
+    ltime = state.serf.event_clock.value
+    event = UserEventMessage(ltime, asked.name, asked.payload or None, asked.coalesce)
+    body = wire.encode_serf(event)
+    size, most = len(user_message(body)), state.broadcasts.longest
+    if size > most:
+        raise UsageError(
+            f"the event takes {size} bytes, name and payload included, but {most} is"
+            " the most that fits one packet"
+        )
+    told = state.serf.events.begin_after(0) + _hear_event(state, event, body)
+    if any(isinstance(effect, Notify) for effect in told):
+        return [*told, Answered(asked.ask, ltime)]
+    return [*told, events.Declined(asked.ask, "too many events are being told: wait")]
 
-    ends_early = True
 
-    def __init__(self, ask: Hashable, awaited: Iterable[NodeName]) -> None:
-        super().__init__(awaited)
-        self._ask = ask
-        self._acked: dict[NodeName, None] = {}
+def _hear_event(
+    state: MembershipState, event: UserEventMessage, body: bytes | None
+) -> list[Effect]:
+    clock, ring = state.serf.event_clock, state.serf.events
+    if event.ltime > clock.latest:
+        return [Count("dropped.ltime")]
+    effects = clock.witness(event.ltime)
+    said, payload = (event.name, event.payload), event.payload or b""
+    if not ring.is_news(event.ltime, said):
+        return effects
+    if not ring.keep(event.ltime, said, EVENT_BYTES + len(event.name) + len(payload)):
+        return [*effects, Count("dropped.events-full")]
+    effects += ring.advance(event.ltime)
+    if body is not None:
+        effects += state.broadcasts.put(state.broadcasts.events, user_message(body))
+    heard = events.UserEventHeard(event.ltime, event.name, payload, event.coalesce)
+    return [*effects, Notify(heard)]
 
-    def heard(self, reply: QueryReply, source: Address | None) -> list[Effect]:
-        self._acked[reply.sender] = None
-        self.awaited.pop(reply.sender, None)
-        return []
 
-    def ended(self, acks: int, responses: int) -> list[Effect]:
-        reached = Reachability(tuple(sorted(self._acked)), tuple(sorted(self.awaited)))
-        return [Answered(self._ask, reached)]
+# --- push/pull: memberlist's ``LocalState`` and ``MergeRemoteState`` ------------------
+
+
+def local_state(state: MembershipState) -> bytes:
+    """
+    The user state of a push/pull: the times of all intents, who left, recent events.
+
+    Who is about to leave is left out: whoever finds a member here that is not among
+    those that left takes it for a join at that time, believes the leave's own message
+    no more (it is no later), and shows a failure in the end. Serf does so. Who left by
+    its own word has left, though its intent was lost.
+    """
+    told = [
+        entry
+        for entry in state.members
+        if (entry.status_ltime or entry.listed)
+        and entry.serf_status is not SerfStatus.LEAVING
+    ]
+    ring = state.serf.events.slots.values()
+    ours = wire.SerfState(
+        ltime=state.serf.clock.value,
+        status_ltimes={entry.name: entry.status_ltime for entry in told},
+        left_members=tuple(entry.name for entry in told if entry.status is Status.LEFT),
+        event_ltime=state.serf.event_clock.value,
+        events=tuple(wire.EventsAt(ltime, tuple(said)) for ltime, said in ring if said),
+        query_ltime=state.serf.query_clock.value,
+    )
+    return wire.encode_serf(ours)
+
+
+def merge_remote_state(state: MembershipState, user_state: bytes) -> Iterator[Step]:
+    """Another's user state came: learn its times, intents and events, bit by bit."""
+    if theirs := wire.decode_as(wire.SerfState, user_state):
+        yield partial(_merge_clocks, state, theirs)
+        for implied in batched(_implied_by(theirs), CHUNK):
+            yield partial(_merge, state, implied)
+    elif user_state:
+        yield lambda now: [Count("dropped.user-state")]
+
+
+def _merge_clocks(
+    state: MembershipState, theirs: wire.SerfState, now: float
+) -> list[Effect]:
+    """They tell the time that comes next, not the last one that was."""
+    ours, last_query = state.serf, theirs.query_ltime - 1
+    effects = ours.clock.witness(theirs.ltime - 1)
+    effects += ours.event_clock.witness(theirs.event_ltime - 1)
+    # A new node's past ends with their newest event, not at their clock: that leaps at
+    # a restart, and who has not met it since says new events at earlier times.
+    last_event = max((at.ltime for at in theirs.events), default=theirs.event_ltime - 1)
+    if last_event < ours.event_clock.latest:
+        effects += ours.events.begin_after(last_event)
+    if last_query > ours.query_clock.latest:
+        return [*effects, Count("dropped.ltime")]
+    effects += ours.query_clock.witness(last_query)
+    return effects + ours.queries.begin_after(last_query)
+
+
+Implied = LeaveIntent | JoinIntent | UserEventMessage
+
+
+def _implied_by(theirs: wire.SerfState) -> Iterator[Implied]:
+    left = dict.fromkeys(theirs.left_members)
+    for name in left:  # it did so after the last that was heard of it
+        yield LeaveIntent(theirs.status_ltimes.get(name, 0) + 1, name)
+    for name, ltime in theirs.status_ltimes.items():
+        if name not in left:
+            yield JoinIntent(ltime, name)
+    for at in sorted(theirs.events, key=lambda at: at.ltime):
+        for event, payload in at.events:
+            yield UserEventMessage(at.ltime, event, payload, coalesce=False)
+
+
+def _merge(state: MembershipState, told: Iterable[Implied], now: float) -> list[Effect]:
+    effects: list[Effect] = []
+    for message in told:
+        if isinstance(message, UserEventMessage):
+            effects += _hear_event(state, message, None)
+        elif message.node:
+            effects += hear_intent(state, message, None, now)
+    return effects

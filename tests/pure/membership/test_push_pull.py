@@ -226,7 +226,7 @@ def test_a_stream_may_bring_a_user_message() -> None:
     node = Driven().start(BOB)
     body = encode_serf(LeaveIntent(3, BOB))
     assert node.feed(StreamReceived("s", SEED, UserMessage(body))) is not None
-    assert node.membership.state.clock.value == 4
+    assert node.membership.state.serf.clock.value == 4
 
 
 def test_a_stream_may_bring_nothing_else() -> None:

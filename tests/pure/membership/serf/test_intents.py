@@ -48,7 +48,7 @@ def idle(*members: str) -> Driven:
 
 
 def clock(node: Driven) -> int:
-    return node.membership.state.clock.value
+    return node.membership.state.serf.clock.value
 
 
 def test_intent_then_goodbye_shows_as_left() -> None:

@@ -1,0 +1,203 @@
+"""
+What Serf's layer remembers: three Lamport clocks, what was heard lately, and the
+queries under way. ``SerfLayer``, at the end, holds all of it.
+"""
+
+from collections import Counter
+from dataclasses import dataclass, field
+from typing import Generic, Self, TypeVar
+
+from msgspec import Struct
+
+from gossipchat.membership import events
+from gossipchat.membership.config import MembershipConfig
+from gossipchat.membership.events import Effect, RememberCounter
+from gossipchat.membership.members import LocalNode
+from gossipchat.membership.pacing import BoundedDict
+from gossipchat.types import Address, NodeName
+from gossipchat.wire.memberlist import Alive
+from gossipchat.wire.serf import EVENT_SLOTS, Query
+
+BLOCK = 64
+"""Times stored ahead, so that few ticks write. A restart skips as many, and must stay
+far below Serf's window of 512, or it would make others' events too old."""
+LEAST_LIMIT = 2**40
+"""Times up to this one are always taken: some clocks on the wall are wrong."""
+MAX_SLOT_BYTES = 32_768
+"""Events of one time: receivers of our push/pulls refuse more than twice that."""
+MAX_SLOT_QUERIES = 64
+
+Item = TypeVar("Item")
+QueryId = tuple[int, int]
+"""A query's Lamport time, and its random number."""
+
+
+@dataclass
+class LamportClock:
+    """Order without wall clocks: Lamport, Time, Clocks, and the Ordering of Events."""
+
+    counter: str
+    """Its name on disk, so that it does not go back at a start; empty: not kept."""
+    value: int
+    """The time that our next message gets: which we witness, then, as any."""
+    latest: int = LEAST_LIMIT
+    """Whatever bears a later time is dropped (``SerfLayer.set_wall_time``)."""
+    stored: int = 0
+
+    def witness(self, seen: int) -> list[Effect]:
+        """Somebody was at *seen* already: be later from now on."""
+        if self.value <= seen <= self.latest:
+            self.value = seen + 1
+        # half a block early, for the disk takes its time
+        if not self.counter or self.value + BLOCK // 2 <= self.stored:
+            return []
+        self.stored = self.value + BLOCK
+        return [RememberCounter(self.counter, self.stored)]
+
+
+@dataclass
+class LamportRing(Generic[Item]):
+    """The events or queries of the last 512 Lamport times, to obey each only once."""
+
+    counter: str
+    """The name of ``newest`` on disk, so that our next life obeys nothing twice."""
+    newest: int | None
+    """Of what went to all; the ring ends here, not at our clock, which somebody may
+    have moved alone. None: we are new, and don't know yet what is past."""
+    slot_limit: int
+    limit: float = float("inf")
+    """For the sizes of the items of one time, and of all."""
+    size: int = 0
+    slots: dict[int, tuple[int, dict[Item, int]]] = field(default_factory=dict)
+    """By slot: a time, and its items with their sizes."""
+
+    def __post_init__(self) -> None:
+        self.past = self.newest or 0
+        """Up to this time, things were said before we came or started."""
+
+    def begin_after(self, past: int) -> list[Effect]:
+        """If we are new, leave to others what was said up to the time *past*."""
+        if self.newest is not None:
+            return []
+        self.past = max(0, past)
+        return self.advance(self.past)
+
+    def advance(self, ltime: int) -> list[Effect]:
+        if self.newest is not None and ltime <= self.newest:
+            return []
+        self.newest = ltime
+        return [RememberCounter(self.counter, ltime)]
+
+    def is_news(self, ltime: int, item: Item) -> bool:
+        """Whether it is neither known, nor too old to tell."""
+        if self.newest is None or ltime < max(self.past + 1, self.newest - EVENT_SLOTS):
+            return False
+        held, items = self.slots.get(ltime % EVENT_SLOTS, (0, {}))
+        return ltime > held or (ltime == held and item not in items)
+
+    def keep(self, ltime: int, item: Item, size: int = 1) -> bool:
+        """Whether the news fits. If not, drop it: a second copy would not be known."""
+        held, items = self.slots.get(ltime % EVENT_SLOTS, (0, {}))
+        if held < ltime:
+            self.size -= sum(items.values())
+            items = {}
+            self.slots[ltime % EVENT_SLOTS] = (ltime, items)
+        if size > min(self.limit - self.size, self.slot_limit - sum(items.values())):
+            return False
+        items[item] = size
+        self.size += size
+        return True
+
+
+class RecentIntent(Struct, frozen=True):
+    """The newest join or leave of an unknown member: the news may outrun it."""
+
+    ltime: int
+    leaving: bool
+    until: float
+
+
+@dataclass
+class KeyCount:
+    """The answers to a key query: how many of *members* have which key."""
+
+    asked: events.KeysAsked
+    members: int
+    keys: Counter[str] = field(default_factory=Counter)
+    primaries: Counter[str] = field(default_factory=Counter)
+    problems: dict[NodeName, str] = field(default_factory=dict)
+
+
+@dataclass
+class Poll:
+    """The answers about our name: the address that each member holds for it."""
+
+    rival: Alive
+    known_before: float
+    votes: Counter[Address] = field(default_factory=Counter)
+    late_votes: Counter[Address] = field(default_factory=Counter)
+    """Of those who came with the rival: where nobody else is, they decide."""
+
+
+QueryPurpose = events.QueryAsked | events.ReachabilityAsked | KeyCount | Poll
+
+
+@dataclass
+class RunningQuery:
+    """One of ours that may still be answered."""
+
+    query: Query
+    purpose: QueryPurpose
+    awaited: dict[NodeName, None]
+    """Who should answer and has not, as far as that is known."""
+    acked: set[NodeName] = field(default_factory=set)
+    responded: set[NodeName] = field(default_factory=set)
+
+
+@dataclass
+class SerfLayer:
+    """Serf's part of ``MembershipState``."""
+
+    clock: LamportClock
+    """Of intents."""
+    event_clock: LamportClock
+    query_clock: LamportClock
+    intents: BoundedDict[NodeName, RecentIntent]
+    events: LamportRing[tuple[str, bytes | None]]
+    queries: LamportRing[int]
+    open: BoundedDict[QueryId, tuple[Query, float]]
+    """Queries that mean us, and until when local programs may answer them."""
+    running: dict[QueryId, RunningQuery] = field(default_factory=dict)
+    key_tasks: dict[int, Query] = field(default_factory=dict)
+    """Queries that wait until the node has changed or listed its keys."""
+    last_key_task: int = 0
+    filter_budget: int = 0
+    """Microseconds that are left for tag filters in the second ``filter_second``."""
+    filter_second: float = float("-inf")
+    last_poll: float = float("-inf")
+
+    @classmethod
+    def of(cls, me: LocalNode, config: MembershipConfig) -> Self:
+        """Going on from where the last life of *me* ended."""
+        limits = (MAX_SLOT_BYTES, config.max_event_bytes)
+        return cls(
+            clock=LamportClock("clock", me.clock),
+            event_clock=LamportClock("event-clock", me.event_clock),
+            query_clock=LamportClock("", (me.query_heard or 0) + 1),
+            intents=BoundedDict(config.max_intents),
+            events=LamportRing("event-heard", me.event_heard, *limits),
+            queries=LamportRing("query-heard", me.query_heard, MAX_SLOT_QUERIES),
+            open=BoundedDict(512),
+        )
+
+    def set_wall_time(self, wall_ms: float) -> None:
+        """
+        No clock gets beyond it, so none is worn out by leaps. It is the same for all:
+        whatever one node's clock was moved to, the others take.
+        """
+        for clock in (self.clock, self.event_clock, self.query_clock):
+            clock.latest = max(LEAST_LIMIT, int(wall_ms))
+
+    def recent_intent(self, name: NodeName, now: float) -> RecentIntent | None:
+        intent = self.intents.get(name)
+        return intent if intent and now <= intent.until else None
