@@ -11,7 +11,6 @@ from typing import NamedTuple, TypeVar
 
 from msgspec import Struct
 
-from gossipchat.log.document import Document
 from gossipchat.log.run import Run
 from gossipchat.types import Address, AuthorKey, EntryId, FeedId, NodeName
 from gossipchat.wire.frames import MembershipFrame
@@ -181,10 +180,10 @@ class RunsArrived(Struct, frozen=True):
     """The hash of each run's last entry."""
 
 
-class DocumentsReceived(Struct, frozen=True):
-    """Checked documents of others, held now; or own ones of another life."""
+class PageArrived(Struct, frozen=True):
+    """The last run of a page (``log.feed``); or one of ours that we don't hold."""
 
-    documents: tuple[Document, ...]
+    run: Run
 
 
 class Rename(Struct, frozen=True):
@@ -206,17 +205,11 @@ class Rename(Struct, frozen=True):
 
 
 class Publish(Struct, frozen=True):
-    """An own run is on disk: let it travel."""
+    """An own run is on disk, or is a page: let it travel."""
 
     run: Run
     tip: bytes
     """The hash of its last entry, 32 bytes."""
-
-
-class PublishDocuments(Struct, frozen=True):
-    """Documents of local users, each in the place of an older one: let them travel."""
-
-    documents: tuple[Document, ...]
 
 
 class EntryWanted(Struct, frozen=True):

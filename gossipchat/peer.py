@@ -26,7 +26,6 @@ from typing import TYPE_CHECKING, NamedTuple
 from gossipchat.chat import events as chat
 from gossipchat.effects import (
     Count,
-    DocumentsReceived,
     EntryWanted,
     Kept,
     LeaveAsked,
@@ -37,8 +36,8 @@ from gossipchat.effects import (
     Moment,
     Notify,
     NotKept,
+    PageArrived,
     Publish,
-    PublishDocuments,
     Rename,
     RoundTrip,
     RunsArrived,
@@ -170,12 +169,12 @@ class Peer:
                     return [Count("datagrams.unaddressed")]
                 own = OwnDatagram(self._nodes.me, datagram)
                 return [SendPacket(member.address, (encode(own),))]
-            case Publish() | PublishDocuments() | Kept() | NotKept():
+            case Publish() | Kept() | NotKept():
                 return self._tell_replication(effect, moment)
             case EntryWanted(id):
                 hole = replication.Hole(id.feed, id.seq, id.seq)
                 return self._tell_replication(replication.PageWanted((hole,)), moment)
-            case RunsArrived() | DocumentsReceived():
+            case RunsArrived() | PageArrived():
                 return self._tell_chat(effect, moment)
             case Rename():
                 return [effect, *self._tell_chat(effect, moment)]

@@ -16,7 +16,6 @@ from gossipchat.chat.room_members import HashChain, HeldSpan
 from gossipchat.chat.rules import RuleEntry, UserId, as_word, named
 from gossipchat.effects import (
     Count,
-    DocumentsReceived,
     EntryWanted,
     Kept,
     LeaveAsked,
@@ -24,8 +23,8 @@ from gossipchat.effects import (
     MemberNamed,
     Notify,
     NotKept,
+    PageArrived,
     Publish,
-    PublishDocuments,
     Rename,
     RunsArrived,
     Started,
@@ -346,7 +345,7 @@ Event = (
     | ReceiptAsked
     | DatagramReceived
     | LeaveAsked
-    | DocumentsReceived
+    | PageArrived
     | SayAsked
     | RunsArrived
     | Rename
@@ -449,7 +448,6 @@ class ReceiptTold(Struct, frozen=True):
 Effect = (
     Persist
     | Publish
-    | PublishDocuments
     | SendDatagram
     | ReceiptTold
     | Kept

@@ -73,7 +73,6 @@ from gossipchat.chat.room_actions import RoomActions
 from gossipchat.chat.room_keys import RoomCipher
 from gossipchat.chat.rules import KINDS, RuleEntry, Rules, addressed
 from gossipchat.effects import (
-    DocumentsReceived,
     EntryWanted,
     Kept,
     LeaveAsked,
@@ -82,6 +81,7 @@ from gossipchat.effects import (
     Moment,
     Notify,
     NotKept,
+    PageArrived,
     Publish,
     Rename,
     RunsArrived,
@@ -93,7 +93,6 @@ from gossipchat.effects import (
 )
 from gossipchat.errors import UsageError
 from gossipchat.log.clock import HybridClock
-from gossipchat.log.document import Document
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author, Feed
 from gossipchat.log.run import Run
@@ -146,8 +145,8 @@ class HeldLog(Protocol):
     def feeds_of(self, signed: FeedId) -> Sequence[Feed]:
         """What is held of the feed *signed*, and of its branches."""
 
-    def documents_of(self, author: AuthorKey) -> tuple[Document, ...]:
-        """The documents that are held of *author*'s users."""
+    def pages_of(self, author: AuthorKey) -> Sequence[Run]:
+        """The last run of each page of *author*."""
 
 
 class Chat:
@@ -196,7 +195,7 @@ class Chat:
         self._log = log
         self.rules = Rules(config.max_rooms, rules)
         self.presence = Presence(
-            author, name, clock, config, self.directory, log.documents_of
+            author, name, clock, config, self.directory, log.pages_of
         )
         sealing = (
             RoomCipher(me, author.exchange_key(), cipher.chance) if cipher else None
@@ -282,8 +281,8 @@ class Chat:
                 return self.presence.log_in(event, moment)
             case SessionClosed(session, reason):
                 return self.presence.log_out(session, reason, moment)
-            case DocumentsReceived(documents):
-                return self.presence.take(documents, moment)
+            case PageArrived(page):
+                return self.presence.take(page, moment)
             case ReceiptAsked():
                 return self.receipts.ask(event)
             case DatagramReceived():
@@ -326,8 +325,8 @@ class Chat:
                 return self._reveal(moment) or self._reveal_later(moment)
             case RereadDue():
                 return self._reread(moment)
-            case PublishDue():
-                return self.presence.publish_due(moment)
+            case PublishDue(page):
+                return self.presence.publish_due(page, moment)
             case GraceOver(author, since):
                 return self.presence.end_grace(author, since)
             case LingerOver(session):

@@ -8,6 +8,10 @@ different entries under one id: its feed has forked. What was said before keeps 
 name, and each tail is a feed of its own, a *branch* (:func:`branch_of`), which has the
 same name on every node, whatever came there first. So no id comes to mean something
 else.
+
+What is no history stands in *pages*: feeds whose floor follows their last run, which
+says all that still counts. They have the same epochs after each start, so that they
+don't pile up, and are kept in memory alone.
 """
 
 from __future__ import annotations
@@ -24,7 +28,6 @@ from msgspec import Struct
 from msgspec.structs import astuple
 
 from gossipchat.errors import UsageError
-from gossipchat.log.document import Document, seal_document
 from gossipchat.log.entry import GENESIS, Entry
 from gossipchat.log.ranges import Ranges
 from gossipchat.log.run import Run, hashes, seal_run
@@ -34,6 +37,11 @@ MAX_SEGMENTS = 8
 
 MAX_BRANCHES = 8
 """Of one author. With more, the author is kept but relayed no longer."""
+
+PAGES = range(2**62, 2**62 + 64)
+"""The epochs of an author's pages."""
+PAGE_ENTRIES = 16
+PAGE_ENTRY_BYTES = 2048
 
 CHANGE_DOMAIN = b"gossipchat room change 1\0"
 _EPOCH_DOMAIN = b"gossipchat epoch 1\0"
@@ -266,9 +274,14 @@ class Author:
         self.next_seq = run.last + 1
         return run
 
-    def document(self, account: str, born: int, edition: int, body: bytes) -> Document:
-        """A sealed page about the local user *account*; UsageError if too long."""
-        return seal_document(self._key, account, born, edition, body)
+    def of_page(self, epoch: int, first: int) -> Author:
+        """Who writes our page *epoch* from entry *first* on, which is above 1."""
+        writer = Author(self._key, epoch)
+        writer.next_seq, writer.tip = (
+            first,
+            b"\xff" * 32,
+        )  # nobody keeps what was before
+        return writer
 
     def sign_change(self, change: bytes) -> bytes:
         """The signature of a change of a private room's members."""

@@ -19,7 +19,6 @@ from gossipchat.net.connections import DelayedCalls
 from gossipchat.wire.frames import (
     MAX_FIRST_FRAME_BYTES,
     MAX_FRAME_BYTES,
-    Documents,
     Frame,
     Runs,
     take_frame,
@@ -258,8 +257,6 @@ def cost_of(frame: Frame | None) -> int:
     match frame:
         case Runs(runs):
             return max(1, len(runs), -(-sum(map(len, runs)) // BYTES_PER_COST))
-        case Documents(documents):
-            return max(1, len(documents))
     return 1
 
 

@@ -106,11 +106,8 @@ class ReplicationConfig:
     """Ranges of logs that all links together are remembered to have, and logs that are
     due to them, half a kilobyte each. Each link has an equal share."""
 
-    max_documents: int = 8192
-    """Users of all nodes that are known, 2 KiB each at most."""
-
-    max_documents_of_one: int = 1024
-    """Users of one node that are known."""
+    max_page_entries: int = 8192
+    """In the pages of all nodes: users that are known, 2 KiB each at most."""
 
     def links_for(self, members: int) -> int:
         """How many links a node seeks in a cluster of *members*, itself included."""

@@ -1,7 +1,7 @@
 """
 Anti-entropy: how two nodes find out where they differ without listing all they hold.
 
-What a node holds (its feeds, or its documents) is spread over buckets by name. A
+The feeds that a node holds are spread over buckets by name. A
 ``Digest`` has a hash for each bucket. Whoever has another hash for a bucket tells what
 it holds in there. So what is equal costs 4 KiB at most, however much it is.
 """
@@ -16,9 +16,6 @@ from zlib import crc32
 from gossipchat.wire.frames import BUCKET_HASH_BYTES, MAX_BUCKETS, Digest
 
 Key = TypeVar("Key", bound=Hashable)
-
-FEEDS, DOCUMENTS = 0, 1
-"""The topics of digests."""
 
 IN_A_BUCKET = 4
 """So many things share a hash, while there are buckets enough."""
@@ -94,8 +91,7 @@ class DigestExchange(Generic[Key]):
     is silent. That holds for nodes that differ for good, too, as when one keeps less.
     """
 
-    def __init__(self, topic: int, buckets: Buckets[Key]) -> None:
-        self._topic = topic
+    def __init__(self, buckets: Buckets[Key]) -> None:
         self._buckets = buckets
         self.is_due = True
         """Whether a digest is to be sent."""
@@ -117,7 +113,7 @@ class DigestExchange(Generic[Key]):
     def digest(self) -> Digest:
         """The one that is due."""
         count = min(1 + self._buckets.size // IN_A_BUCKET, MAX_BUCKETS)
-        digest = Digest(self._buckets.hashes(count), self._asks, self._topic)
+        digest = Digest(self._buckets.hashes(count), self._asks)
         self.is_due = self._asks = False
         self._sent = self._buckets.changes
         return digest

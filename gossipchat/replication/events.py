@@ -12,14 +12,13 @@ from msgspec import Struct
 
 from gossipchat.effects import (
     Count,
-    DocumentsReceived,
     Kept,
     LeaveAsked,
     MemberNamed,
     Notify,
     NotKept,
+    PageArrived,
     Publish,
-    PublishDocuments,
     Rename,
     RoundTrip,
     RunsArrived,
@@ -176,7 +175,6 @@ Event = (
     | Drained
     | DatagramReceived
     | Publish
-    | PublishDocuments
     | Kept
     | NotKept
     | Loaded
@@ -229,7 +227,7 @@ Effect = (
     | SendDatagram
     | Load
     | RunsArrived
-    | DocumentsReceived
+    | PageArrived
     | Rename
     | StartTimer
     | Notify

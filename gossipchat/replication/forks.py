@@ -11,6 +11,7 @@ comes to the same names.
 from __future__ import annotations
 
 from gossipchat.effects import Notify, Rename
+from gossipchat.log.feed import PAGES
 from gossipchat.log.ranges import Ranges, common, span
 from gossipchat.replication.events import Effect, ForkSeen
 from gossipchat.replication.intake import CheckedRun, IntakeResult
@@ -40,7 +41,10 @@ def believe(
         _prove_too_many(state, near, feed.author)
         return False
     ours = holdings.tip(feed, ranges.highest)
-    if holding.tip and ours and holding.tip != ours:
+    is_own_page = feed.epoch in PAGES and feed.author == state.me
+    # an older page of ours tells since when users have had their nicks
+    is_older = is_own_page and ranges.highest in holdings.ranges(feed)
+    if ranges and holding.tip and (ours or is_older) and holding.tip != ours:
         near.want(feed, span(ranges.highest, ranges.highest))
     return True
 

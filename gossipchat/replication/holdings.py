@@ -13,7 +13,14 @@ from typing import NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
-from gossipchat.log.feed import MAX_BRANCHES, Feed
+from gossipchat.log.feed import (
+    MAX_BRANCHES,
+    PAGE_ENTRIES,
+    PAGE_ENTRY_BYTES,
+    PAGES,
+    Feed,
+    Segment,
+)
 from gossipchat.log.ranges import NONE, Ranges, covers, span
 from gossipchat.log.run import Run
 from gossipchat.replication.config import ReplicationConfig
@@ -30,7 +37,18 @@ TIP_BYTES = 8
 class Holdings:
     """All feeds that are held, including runs that are still on their way to disk."""
 
-    def __init__(self, config: ReplicationConfig, feeds: Mapping[FeedId, Feed]) -> None:
+    def __init__(
+        self,
+        config: ReplicationConfig,
+        feeds: Mapping[FeedId, Feed],
+        me: AuthorKey | None = None,
+    ) -> None:
+        self.me = me
+        self._pages: dict[FeedId, int] = {}
+        """How many entries each has."""
+        self._page_room = config.max_page_entries
+        self._strangers: dict[FeedId, None] = {}
+        """Pages whose authors were no members when they came."""
         self._config = config
         self._feeds = dict(feeds)
         self._ranges = {feed: held.ranges for feed, held in self._feeds.items()}
@@ -130,6 +148,9 @@ class Holdings:
         held = self.ranges(feed)
         if covers(held, claimed):
             return NONE
+        if feed.epoch in PAGES:
+            fits = held or self._page_room > 0 or self._is_member(feed.author)
+            return span(claimed.highest, claimed.highest) if fits else NONE
         missing = claimed.minus(held)
         if not missing or not self.has_room_for(feed):
             return NONE
@@ -156,7 +177,7 @@ class Holdings:
 
     def _fits(self, feed: FeedId) -> bool:
         epochs = self._epochs.get(feed.author, 0)
-        if len(self._feeds) >= self._config.max_feeds:
+        if len(self._feeds) - len(self._pages) >= self._config.max_feeds:
             return False
         if epochs:
             return epochs < self._config.max_epochs
@@ -180,6 +201,42 @@ class Holdings:
         held.take(run, tip)
         self.cache.add(sealed, kept)
         self._change(held)
+
+    def take_page(self, run: Run, tip: bytes) -> bool:
+        """
+        Hold *run* in the place of all before it, if there is room. Those who are no
+        members make way for those who are; our own pages always fit.
+        """
+        feed, is_member = run.feed, self._is_member(run.feed.author)
+        if run.count > PAGE_ENTRIES or max(map(len, run.contents)) > PAGE_ENTRY_BYTES:
+            return False
+        more = run.count - self._pages.get(feed, 0)
+        while is_member and more > self._page_room and self._strangers:
+            other, _ = self._strangers.popitem()
+            if not self._is_member(other.author):
+                self._drop_page(other)
+        if more > max(self._page_room, 0) and feed.author != self.me:
+            return False
+        self._drop_page(feed)
+        self._pages[feed] = run.count
+        self._page_room -= run.count
+        if not is_member:
+            self._strangers[feed] = None
+        held = self._feeds[feed] = Feed(feed, [Segment(1, run.last, run.prev, tip)])
+        self._ranges[feed] = held.ranges
+        self.cache.pin(Sealed.of(run))
+        self._hash(held)
+        return True
+
+    def _drop_page(self, feed: FeedId) -> None:
+        if feed in self._pages:
+            self._page_room += self._pages.pop(feed)
+            del self._feeds[feed], self._ranges[feed]
+            self.cache.unpin(feed)
+            self._hash(Feed(feed))
+
+    def _is_member(self, author: AuthorKey) -> bool:
+        return author in self.members or author == self.me
 
     def begin_branch(self, run: Run) -> None:
         """*run* is the first one of the branch ``run.feed``."""
@@ -389,7 +446,8 @@ class Sealed(Struct, frozen=True):
 
     @classmethod
     def of(cls, run: Run) -> Sealed:
-        first, last = run.first, run.last
+        """The last run of a page stands for all that is below its floor, too."""
+        first, last = 1 if run.feed.epoch in PAGES else run.first, run.last
         return cls(run.feed, first, last, run.encoded, span(first, last))
 
 
@@ -405,6 +463,7 @@ class RunCache:
         self._max_bytes = max_bytes
         self._kept: dict[bytes, Sealed] = {}
         self._unkept: dict[bytes, Sealed] = {}
+        self._pinned: dict[bytes, Sealed] = {}
         self._by_feed: dict[FeedId, list[Sealed]] = {}
         self.kept_bytes = 0
         self.unkept_bytes = 0
@@ -414,7 +473,19 @@ class RunCache:
 
     def get(self, encoded: bytes) -> Sealed | None:
         """The run of these very bytes."""
-        return self._kept.get(encoded) or self._unkept.get(encoded)
+        return (
+            self._kept.get(encoded)
+            or self._unkept.get(encoded)
+            or self._pinned.get(encoded)
+        )
+
+    def pin(self, page: Sealed) -> None:
+        """No disk will have *page*: it stays until ``unpin``."""
+        self._pinned[page.encoded] = page
+        self._by_feed[page.feed] = [page]
+
+    def unpin(self, feed: FeedId) -> None:
+        del self._pinned[self._by_feed.pop(feed)[0].encoded]
 
     def add(self, sealed: Sealed, kept: bool) -> None:
         """Remember *sealed*; *kept*: it is on disk, so it may be forgotten."""

@@ -13,7 +13,7 @@ from msgspec import Struct, field
 
 from gossipchat.effects import Rename
 from gossipchat.errors import DecodeError
-from gossipchat.log.feed import Feed, RunStatus, branch_of
+from gossipchat.log.feed import PAGES, Feed, RunStatus, branch_of
 from gossipchat.log.run import Run, check, hashes
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import ForkSeen, Link, Load, Loaded
@@ -48,6 +48,8 @@ class IntakeResult(Struct):
     """Those that were held before."""
     fresh: list[CheckedRun] = field(default_factory=list)
     """Those taken."""
+    pages: list[Run] = field(default_factory=list)
+    """Those of pages that chat is to hear of."""
     unfit: list[Sealed] = field(default_factory=list)
     """Those that what we hold of their feed keeps from being taken."""
     below: list[CheckedRun] = field(default_factory=list)
@@ -122,7 +124,9 @@ class Intake:
         return result
 
     def _read_one(self, run: Run, link: Link, result: IntakeResult) -> None:
-        if not self._holdings.has_room_for(run.feed):
+        if run.feed.epoch in PAGES:
+            self._place(CheckedRun(run, check(run), link), result)
+        elif not self._holdings.has_room_for(run.feed):
             result.counts["dropped.feed_limit"] += 1
         elif self._holdings.cache.unkept_bytes > self._config.max_unkept_bytes:
             result.seen.append(Sealed.of(run))
@@ -140,6 +144,8 @@ class Intake:
         calls it, so all nodes that hold the same runs name them alike.
         """
         run, tip = came.run, came.tip
+        if run.feed.epoch in PAGES:
+            return self._replace(came, result)
         branches = self._holdings.branches.of(run.signed)
         feeds = branches or [self._holdings.feed(run.signed) or Feed(run.signed)]
         followed = next((feed for feed in feeds if _follows(run, feed)), None)
@@ -160,6 +166,24 @@ class Intake:
         if branches and not followed:  # only what comes before it can show its branch
             return result.refuse(run, "dropped.scattered")
         return self._add(came, followed or feeds[0], result)
+
+    def _replace(self, came: CheckedRun, result: IntakeResult) -> None:
+        """Of a page the run with the highest number counts; of two such, one hash."""
+        run, held = came.run, self._holdings.feed(came.run.feed)
+        end = held and held.segments[-1]
+        is_old = end and (run.last, came.tip) <= (end.last, end.tip)
+        if is_old:
+            result.repeated(Sealed.of(run))
+        elif self._holdings.take_page(run, came.tip):
+            result.seen.append(Sealed.of(run))
+            result.fresh.append(came)
+            result.counts["runs.taken"] += came.link is not None
+        else:
+            return result.refuse(run, "dropped.page_limit")
+        is_own = run.feed.author == self._holdings.me
+        if came.link is not None and (is_own or not is_old):
+            result.pages.append(run)
+        return None
 
     def _add(self, came: CheckedRun, feed: Feed, result: IntakeResult) -> None:
         """*came* belongs to *feed*, which holds nothing where it begins."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from gossipchat.effects import Count, LinkLost, LinkMade, Notify, SendOverLinks
 from gossipchat.replication import pull, push
-from gossipchat.replication.digests import DOCUMENTS, FEEDS, DigestExchange
+from gossipchat.replication.digests import DigestExchange
 from gossipchat.replication.events import Effect, EndLink, LinkOpened, SendFrames
 from gossipchat.replication.neighbours import Neighbour
 from gossipchat.replication.outbox import Outbox
@@ -26,8 +26,7 @@ def link_opened(state: ReplicationState, event: LinkOpened, now: float) -> list[
         event.has_log and state.has_log,
         now,
         Outbox(state.holdings.cache, state.config.batch_bytes),
-        DigestExchange(FEEDS, state.holdings.buckets),
-        DigestExchange(DOCUMENTS, state.documents.table.buckets),
+        DigestExchange(state.holdings.buckets),
     )
     old = state.link_to(new.peer)
     refusal = _refusal(state, new, old)

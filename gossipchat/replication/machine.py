@@ -23,7 +23,6 @@ from gossipchat.effects import (
     MemberNamed,
     NotKept,
     Publish,
-    PublishDocuments,
     Rename,
     RoundTrip,
     RunsArrived,
@@ -35,14 +34,11 @@ from gossipchat.effects import (
     WantLink,
     guarded,
 )
-from gossipchat.log.document import Document
-from gossipchat.log.feed import Author, Feed
+from gossipchat.log.feed import PAGES, Author, Feed
 from gossipchat.log.ranges import NONE, Ranges
 from gossipchat.log.run import Run
 from gossipchat.replication import links, pull, push
 from gossipchat.replication.config import ReplicationConfig
-from gossipchat.replication.digests import DOCUMENTS, FEEDS
-from gossipchat.replication.documents import DocumentsDue
 from gossipchat.replication.events import (
     DialFailed,
     Drained,
@@ -79,7 +75,6 @@ from gossipchat.wire.datagrams import (
 )
 from gossipchat.wire.frames import (
     Digest,
-    Documents,
     Frame,
     Graft,
     Have,
@@ -177,9 +172,11 @@ class Replication:
         held = holdings.feed(signed)
         return holdings.branches.of(signed) or ([held] if held else [])
 
-    def documents_of(self, author: AuthorKey) -> tuple[Document, ...]:
-        """The documents that are held of *author*'s users."""
-        return self.state.documents.table.page(author)
+    def pages_of(self, author: AuthorKey) -> list[Run]:
+        """The last run of each page of *author*."""
+        cache = self.state.holdings.cache
+        pages = (cache.find(FeedId(author, epoch), 1) for epoch in PAGES)
+        return [Run.parse(page.encoded) for page in pages if page]
 
     def links(self) -> tuple[AuthorKey, ...]:
         """The peers linked, the oldest link first."""
@@ -250,8 +247,6 @@ class Replication:
                 return self._timer(key, now)
             case Publish(run, tip):
                 return push.pass_on(state, state.intake.publish(run, tip), now)
-            case PublishDocuments(documents):
-                return state.documents.publish(documents, now)
             case SendOverLinks():
                 return links.send_over_links(state, event)
             case MemberNamed(_, peer, address, reachable=True) if (
@@ -323,14 +318,10 @@ class Replication:
                 push.receive_graft(state, near, frame)
             case Prune(authors):
                 near.lazy.update(filter(state.holdings.has_author, authors))
-            case Documents(documents):
-                effects = state.documents.receive(near, documents, now)
-            case Digest() if frame.topic == FEEDS:
+            case Digest():
                 for feed in near.feeds_compared.compare(frame):
                     near.tell_of(feed)
-            case Digest() if frame.topic == DOCUMENTS:
-                state.documents.compare(near, frame)
-            case Digest() | UnknownFrame():
+            case UnknownFrame():
                 pass  # a newer peer may say more
             case _:
                 return [Count("dropped.frame")]
@@ -370,7 +361,6 @@ class Replication:
             case DigestDue():
                 for near in state.neighbours:
                     near.feeds_compared.tick()
-                    near.documents_compared.tick()
                     near.graft(near.peer)  # its own link may be the fastest by now
                     self._bound(near)
                 stalled = links.end_stalled(state, now)
@@ -379,8 +369,6 @@ class Replication:
                 digest = state.holdings.digest()
                 others = state.overlay.unlinked_members() if state.has_log else []
                 return [self._start_timer(key), *state.anti_entropy.ask(others, digest)]
-            case DocumentsDue():
-                return state.documents.due(now)
             case RedialDue():
                 return [*state.overlay.redial_due(key)]
             case LookDue():
@@ -409,21 +397,20 @@ class Replication:
         for near in self.state.neighbours:
             if not near.busy and near.is_owed():
                 effects += self._next_batch(near, now)
-            if near.requests or near.offers:
+            if near.requests or near.offers or near.page_offers:
                 effects += self.state.start_timer(WantsDue(), LOOK_INTERVAL)
         return effects
 
     def _next_batch(self, near: Neighbour, now: float) -> list[Effect]:
         effects: list[Effect] = []
-        compared = (near.feeds_compared, near.documents_compared)
         frames: list[Frame] = [
             # before grafts, so that what is missing comes before what follows it
             *pull.next_wants(self.state, near, now),
             *push.next_tree_changes(near),
             *pull.next_haves(self.state, near),
-            *self.state.documents.frames(near),
-            *[each.digest() for each in compared if each.is_due],
         ]
+        if near.feeds_compared.is_due:
+            frames.append(near.feeds_compared.digest())
         if near.outbox:
             runs = near.outbox.next_batch()
             for run in runs:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from msgspec import Struct, field
 
+from gossipchat.log.feed import PAGES
 from gossipchat.log.ranges import NONE, Ranges, covers
 from gossipchat.replication.config import LONG_AGO, MAX_PAIRS
 from gossipchat.replication.digests import DigestExchange
@@ -17,9 +18,6 @@ from gossipchat.replication.holdings import Holdings
 from gossipchat.replication.outbox import Outbox
 from gossipchat.types import AuthorKey, FeedId
 from gossipchat.wire.frames import MAX_HOLDINGS_IN_FRAME
-
-DocumentKey = tuple[AuthorKey, str]
-"""Whose document: author and account."""
 
 
 class Request(Struct):
@@ -46,7 +44,6 @@ class Neighbour(Struct, eq=False):
     since: float
     outbox: Outbox
     feeds_compared: DigestExchange[FeedId]
-    documents_compared: DigestExchange[DocumentKey]
     busy: bool = False
     """A batch is under way; ``Drained`` ends that."""
     moved: float = 0.0
@@ -62,6 +59,8 @@ class Neighbour(Struct, eq=False):
     """How many ranges there are in that; a feed with none counts as one."""
     offers: dict[FeedId, bool] = field(default_factory=dict)
     """Feeds of which it may have what we lack, and whether that is fresh."""
+    page_offers: dict[FeedId, bool] = field(default_factory=dict)
+    """The same of pages, which wait neither for history nor for the disk."""
     may_ask: bool = False
     """Whether it is worth looking through these again."""
     requests: dict[FeedId, Request] = field(default_factory=dict)
@@ -86,13 +85,6 @@ class Neighbour(Struct, eq=False):
     awaited: dict[FeedId, tuple[int, float]] = field(default_factory=dict)
     """Up to which entry it has announced what others should push to us, and when."""
 
-    # --- for ``documents``
-    documents: dict[DocumentKey, None] = field(default_factory=dict)
-    """Those that are due to it."""
-    new_documents: dict[DocumentKey, None] = field(default_factory=dict)
-    """Those that become due together, a second after the last such."""
-    new_documents_at: float = LONG_AGO
-
     # --- for ``forks``
     fork_searches: dict[FeedId, int] = field(default_factory=dict)
     """How far down it was asked for where the branches of a feed part."""
@@ -101,10 +93,10 @@ class Neighbour(Struct, eq=False):
 
     def is_owed(self) -> bool:
         """Whether there may be anything to send to it."""
-        digests = self.feeds_compared.is_due or self.documents_compared.is_due
+        digests = self.feeds_compared.is_due
         words = self.may_ask or self.wants or self.haves or self.tree_changes
         runs = self.outbox.urgent or self.outbox.normal
-        return bool(digests or words or runs or self.documents)
+        return bool(digests or words or runs)
 
     def knows(self, feed: FeedId) -> Ranges:
         """What it holds of *feed*, as far as we know."""
@@ -120,9 +112,12 @@ class Neighbour(Struct, eq=False):
         if feed in self.has:
             self._remember(feed, self.has[feed].minus(ranges))
 
+    def offers_like(self, feed: FeedId) -> dict[FeedId, bool]:
+        return self.page_offers if feed.epoch in PAGES else self.offers
+
     def offer(self, feed: FeedId, fresh: bool = False) -> None:
         """It may be asked for what it has of *feed* and we lack."""
-        self.offers[feed] = fresh
+        self.offers_like(feed)[feed] = fresh
         self.may_ask = True
 
     def want(self, feed: FeedId, ranges: Ranges, urgent: bool = False) -> None:
@@ -176,7 +171,7 @@ class Neighbour(Struct, eq=False):
             if self.ranges <= most * 3 // 4:  # or the next frame would sort all again
                 break
             self.ranges -= len(self.has.pop(feed).bounds) or 1
-            self.offers.pop(feed, None)
+            self.offers_like(feed).pop(feed, None)
 
     def _remember(self, feed: FeedId, ranges: Ranges) -> None:
         if len(ranges.bounds) > MAX_PAIRS:

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import islice
 
-from gossipchat.log.feed import MAX_SEGMENTS
+from gossipchat.log.feed import MAX_SEGMENTS, PAGES
 from gossipchat.log.ranges import NONE, Ranges, common, span
 from gossipchat.log.run import Run
 from gossipchat.replication import forks
@@ -71,6 +71,7 @@ def next_wants(state: ReplicationState, near: Neighbour, now: float) -> list[Wan
     """What *near* is asked for now."""
     if near.may_ask:
         near.may_ask = False
+        _ask_for_pages(state, near, now)
         _fill_window(state, near, now)
     wanted: dict[bool, list[Holding]] = {}
     for (feed, urgent), ranges in near.wants.items():
@@ -107,6 +108,16 @@ def ask_for_page(state: ReplicationState, wanted: Iterable[Hole], now: float) ->
                 chosen = chosen.union(common(page, queued))
             if chosen:
                 _request(near, feed, chosen, now, urgent=True)
+
+
+def _ask_for_pages(state: ReplicationState, near: Neighbour, now: float) -> None:
+    for feed in list(near.page_offers):
+        if len(near.requests) >= 2 * state.config.max_wanted_feeds:
+            break
+        if not (missing := state.holdings.lacking(feed, near.knows(feed))):
+            del near.page_offers[feed]
+        elif _unasked(state, near, feed, missing):
+            _request(near, feed, missing, now, urgent=True)
 
 
 def _fill_window(state: ReplicationState, near: Neighbour, now: float) -> None:
@@ -178,7 +189,7 @@ def _request(
     near: Neighbour, feed: FeedId, ranges: Ranges, now: float, urgent: bool
 ) -> None:
     request = near.requests.setdefault(feed, Request(NONE, now, fresh=True))
-    request.fresh &= near.offers.get(feed, False)
+    request.fresh &= near.offers_like(feed).get(feed, False)
     request.ranges = request.ranges.union(ranges)
     if urgent:
         request.urgent = request.urgent.union(ranges)
@@ -204,6 +215,7 @@ def arrived(
             del near.requests[run.feed]
         if near is sender:
             near.answered = request.since = now
+        if near is sender and run.feed.epoch not in PAGES:
             size = len(run.encoded) / run.span.count
             state.entry_bytes += (size - state.entry_bytes) / 16
     return is_history
@@ -225,7 +237,7 @@ def expire_requests(state: ReplicationState, now: float) -> None:
                 if other is not near and common(other.knows(feed), request.ranges):
                     near.unlearn(feed, request.ranges)
                     near.feeds_compared.in_doubt = True
-            near.offers.pop(feed, None)
+            near.offers_like(feed).pop(feed, None)
             near.offer(feed)  # behind what has not been tried
     ask_again(state)
 
@@ -233,7 +245,7 @@ def expire_requests(state: ReplicationState, now: float) -> None:
 def ask_again(state: ReplicationState) -> None:
     """What could not be asked for until now perhaps can be."""
     for near in state.neighbours:
-        near.may_ask = bool(near.offers)
+        near.may_ask = bool(near.offers or near.page_offers)
 
 
 # --- what the disk says ---------------------------------------------------------------

@@ -18,7 +18,8 @@ from itertools import islice
 
 from msgspec import Struct
 
-from gossipchat.effects import Count, RunsArrived
+from gossipchat.effects import Count, PageArrived, RunsArrived
+from gossipchat.log.feed import PAGES
 from gossipchat.log.ranges import NONE, common, covers
 from gossipchat.replication import forks, pull
 from gossipchat.replication.config import PART, SOON
@@ -104,7 +105,9 @@ def pass_on(
         run = state.holdings.cache.get(came.run.encoded)
         if run is not None and not state.holdings.branches.is_full(run.feed.author):
             effects += _push(state, run, run.encoded in history, now)
-    if others := [came for came in result.fresh if came.link is not None]:
+    effects += map(PageArrived, result.pages)
+    others = [came for came in result.fresh if came.link is not None]
+    if others := [came for came in others if came.run.feed.epoch not in PAGES]:
         runs = tuple(state.holdings.named(came.run) for came in others)
         effects.append(RunsArrived(runs, tuple(came.tip for came in others)))
     return effects
@@ -207,8 +210,7 @@ def _graft(state: ReplicationState, near: Neighbour, feed: FeedId, now: float) -
     for other in asked:
         if other is not near and now + SOON >= other.requests[feed].since + HOPS * HOP:
             del other.requests[feed]  # it was grafted in vain
-    if state.holdings.has_author(feed.author):
-        _make_parent(state, near, feed.author, now)
+    _make_parent(state, near, feed.author, now)
     near.offer(feed, fresh=True)
 
 
@@ -218,9 +220,10 @@ def _graft(state: ReplicationState, near: Neighbour, feed: FeedId, now: float) -
 def _make_parent(
     state: ReplicationState, near: Neighbour, author: AuthorKey, now: float
 ) -> None:
-    near.graft(author)
-    state.parents.pop(author, None)
-    state.parents[author] = Parent(near, now)
+    if state.holdings.has_author(author):  # which bounds them
+        near.graft(author)
+        state.parents.pop(author, None)
+        state.parents[author] = Parent(near, now)
 
 
 def _came_twice(

@@ -16,7 +16,6 @@ from typing import NamedTuple
 from gossipchat.effects import StartTimer
 from gossipchat.log.feed import Author, Feed
 from gossipchat.replication.config import LONG_AGO, ReplicationConfig
-from gossipchat.replication.documents import DocumentSync
 from gossipchat.replication.events import Effect, Link
 from gossipchat.replication.holdings import Holdings
 from gossipchat.replication.intake import Intake
@@ -52,7 +51,7 @@ class ReplicationState:
         self.round_trips: dict[AuthorKey, float] = {}
         """Seconds to members and back, as membership has measured them last."""
 
-        self.holdings = Holdings(config, feeds)
+        self.holdings = Holdings(config, feeds, me)
         self.intake = Intake(config, self.holdings)
 
         self.overlay = Overlay(me, config, chance)
@@ -61,9 +60,6 @@ class ReplicationState:
         """All links, one to a peer, the oldest first."""
         self.neighbours: list[Neighbour] = []
         """Those of them over which logs travel."""
-        self.documents = DocumentSync(
-            me, config, self.holdings.members, self.neighbours
-        )
         self.timers: set[Hashable] = set()
         """Those of ``start_timer`` that run."""
 

@@ -38,9 +38,6 @@ MAX_RUNS_BYTES = 8192
 """Of the runs in a frame that has more than one. A frame is checked in one go, each
 seal and each entry, and that must take no more than a few milliseconds."""
 
-MAX_DOCUMENTS_IN_FRAME = 16
-"""Each new one costs a signature check."""
-
 MAX_HOLDINGS_IN_FRAME = 512
 """And as many authors."""
 
@@ -131,15 +128,13 @@ class Digest(Struct, frozen=True):
     """One behind the other, 16 bytes each."""
     asks: bool = False
     """If you do, send me yours as well."""
-    topic: int = 0
-    """Over what: 0 for feeds, 1 for documents."""
 
 
 class Close(Struct, frozen=True):
     """
     The link ends on purpose: ``replaced``, ``full``, ``spare``, ``stalled``,
     ``leaving``, ``key``; or for what this side did: ``self``, ``bad run``,
-    ``bad document``, ``error``.
+    ``error``.
     """
 
     reason: str
@@ -156,12 +151,6 @@ class Clock(Struct, frozen=True):
     wall_ms: int
     """Milliseconds since 1970 UTC."""
     answers: bool = False
-
-
-class Documents(Struct, frozen=True):
-    """Sealed documents as their authors made them (``log.document``)."""
-
-    documents: tuple[bytes, ...]
 
 
 class Heal(Struct, frozen=True):
@@ -237,7 +226,6 @@ Frame = (
     | Digest
     | Close
     | Clock
-    | Documents
     | MembershipFrame
     | UnknownFrame
 )
@@ -535,13 +523,10 @@ FORMS = {
     3: Form(Runs, _many("runs", _some_bytes("run"), MAX_RUNS_IN_FRAME), make=_runs),
     5: Form(Graft, _read_authors),
     6: Form(Prune, _read_authors),
-    7: Form(Digest, _read_hashes, boolean("asks"), read_type),
+    7: Form(Digest, _read_hashes, boolean("asks")),
     8: Form(Close, _text("reason", 64)),
     24: Form(
         Clock, integer("asked", 0, 2**63), integer("wall", 0, 2**53), boolean("answers")
-    ),
-    26: Form(
-        Documents, _many("documents", _some_bytes("document"), MAX_DOCUMENTS_IN_FRAME)
     ),
     32: Form(
         Heal,

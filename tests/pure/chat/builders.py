@@ -14,7 +14,6 @@ from gossipchat.chat.machine import Chat
 from gossipchat.chat.messages import AuthorIntroduction, spoken_body
 from gossipchat.chat.private import PrivateCipher
 from gossipchat.effects import Moment
-from gossipchat.log.document import Document
 from gossipchat.log.entry import GENESIS, Entry
 from gossipchat.log.feed import Author, Feed
 from gossipchat.log.run import Run, check, seal_run
@@ -55,10 +54,10 @@ class Log:
     def __init__(
         self,
         holds: Holds = lambda id: True,
-        documents_of: Callable[[AuthorKey], tuple[Document, ...]] = lambda author: (),
+        pages_of: Callable[[AuthorKey], tuple[Run, ...]] = lambda author: (),
     ) -> None:
         self.holds = holds
-        self.documents_of = documents_of
+        self.pages_of = pages_of
 
     def reach(self, feed: FeedId) -> int:
         return 0

@@ -10,9 +10,9 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.msgpack import encode
 
 from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.directory import Directory
 from gossipchat.chat.events import (
     Event,
     SessionClosed,
@@ -24,29 +24,24 @@ from gossipchat.chat.machine import Chat
 from gossipchat.chat.messages import AuthorIntroduction
 from gossipchat.chat.presence import (
     GraceOver,
-    Key,
     LingerOver,
-    NodePresence,
     Profile,
     PublishDue,
-    Roster,
-    profile_body,
 )
 from gossipchat.effects import (
-    DocumentsReceived,
     LeaveAsked,
     MemberForgotten,
     MemberNamed,
     Notify,
-    PublishDocuments,
+    PageArrived,
+    Publish,
     StartTimer,
     TimerFired,
 )
 from gossipchat.errors import Refused, UsageError
-from gossipchat.log.document import Document
-from gossipchat.log.feed import Author
-from gossipchat.replication.config import ReplicationConfig
-from gossipchat.replication.documents import DocumentTable
+from gossipchat.log.entry import Entry
+from gossipchat.log.feed import PAGE_ENTRY_BYTES, PAGES, Author
+from gossipchat.log.run import Run
 from gossipchat.types import AuthorKey, NodeName, RoomName
 from tests.pure.chat.builders import (
     ANN,
@@ -67,22 +62,22 @@ class Place:
     """A node's presence, what it has posted, and what it holds of others."""
 
     def __init__(self, key: Ed25519PrivateKey = ANN, name: str = "a") -> None:
-        self.held: dict[AuthorKey, dict[str, Document]] = {}
+        self.held: dict[AuthorKey, dict[int, Run]] = {}
         opening = AuthorIntroduction(name, public_of(key), None, "test")
-        log = Log(documents_of=lambda author: (*self.held.get(author, {}).values(),))
+        log = Log(pages_of=lambda author: (*self.held.get(author, {}).values(),))
         self.chat = Chat(Author(key, 7), opening, ChatConfig(), {}, log=log)
         self.presence = self.chat.presence
         self.name = NodeName(name)
         self.key = key_of(key)
-        self.posted: list[Document] = []
+        self.posted: list[Run] = []
         self.changes: list[User] = []
         self.timers: list[StartTimer] = []
 
     def feed(self, event: Event, seconds: float = 0.0) -> None:
         for effect in self.chat.handle(event, at(seconds)):
             match effect:
-                case PublishDocuments(documents):
-                    self.posted += documents
+                case Publish(page):
+                    self.posted.append(page)
                 case Notify(UserChanged(user)):
                     self.changes.append(user)
                 case StartTimer():
@@ -94,10 +89,15 @@ class Place:
 
     def meets(self, other: Place, seconds: float = 0.0, **standing: bool) -> None:
         """*other* is a member, and all that it has posted comes."""
-        for document in other.posted:
-            self.held.setdefault(document.author, {})[document.account] = document
+        self.hears(other.posted, seconds)
         self.feed(MemberNamed(other.name, other.key, HERE, **standing), seconds)
-        self.feed(DocumentsReceived(tuple(other.posted)), seconds)
+
+    def hears(self, pages: list[Run], seconds: float = 0.0) -> None:
+        for page in pages:
+            held = self.held.setdefault(page.feed.author, {})
+            if page.last >= held.get(page.feed.epoch, page).last:
+                held[page.feed.epoch] = page
+                self.feed(PageArrived(page), seconds)
 
     @property
     def nicks(self) -> list[tuple[str, str]]:
@@ -130,7 +130,7 @@ def test_one_batch_a_second_tells_the_last_of_each() -> None:
     assert len(ann.changes) == 3
     assert [timer.key for timer in ann.timers] == [PublishDue()]
     ann.feed(TimerFired(PublishDue()), 1.0)
-    assert [one.account for one in ann.posted] == ["ann", "ann", "eve"]
+    assert [page.count for page in ann.posted] == [1, 2]
 
 
 def test_two_sessions_are_one_user() -> None:
@@ -228,7 +228,7 @@ def test_a_reinstalled_machine_s_users_have_their_nicks_again() -> None:
     assert [(user.nick, user.author) for user in ann.presence.users()] == [
         ("zoe", new.key)
     ]
-    ann.feed(DocumentsReceived(tuple(old.posted)))
+    ann.hears(old.posted)
     assert ann.nicks == [("zoe", "b")]
 
 
@@ -236,9 +236,9 @@ def test_what_an_earlier_life_told_is_made_void() -> None:
     """Though nobody is logged in now; a claim of that life is kept."""
     before, after = Place(), Place()
     before.login("zoe")
-    after.feed(DocumentsReceived(tuple(before.posted)), 60.0)
+    after.hears(before.posted, 60.0)
     (void,) = after.posted
-    assert void.born > before.posted[0].born
+    assert void.last > before.posted[0].last
     bob = Place(BOB, "b")
     bob.feed(SessionOpened(1, "zoe", "zoe"), 30.0)
     after.feed(SessionOpened(1, "zoe", "zoe"), 70.0)
@@ -251,12 +251,14 @@ def test_a_twin_is_outdone_now_and_then_only() -> None:
     ann, twin = Place(), Place()
     ann.login("ann")
     twin.feed(SessionOpened(1, "eve", "eve"), 5.0)
-    ann.feed(DocumentsReceived(tuple(twin.posted)), 6.0)
-    assert ann.posted[-1].born > twin.posted[-1].born
-    twin.feed(DocumentsReceived(tuple(ann.posted)), 7.0)
+    ann.hears(twin.posted, 6.0)
+    assert ann.posted[-1].last > twin.posted[-1].last
+    twin.hears(ann.posted, 7.0)
     count = len(ann.posted)
-    ann.feed(DocumentsReceived(tuple(twin.posted)), 8.0)
+    ann.hears(twin.posted, 8.0)
     assert len(ann.posted) == count
+    ann.feed(TimerFired(ann.timers[-1].key), 8.0 + ann.timers[-1].delay)
+    assert ann.posted[-1].last > twin.posted[-1].last
 
 
 def test_who_speaks_is_there_for_a_while() -> None:
@@ -343,8 +345,7 @@ def test_who_never_spoke_can_be_written_to() -> None:
 
 def test_five_hundred_users_of_one_node_are_seen_by_another() -> None:
     """And one more is told why not; who only spoke makes way."""
-    ann, table = Place(), DocumentTable(ReplicationConfig())
-    bob = Place(BOB, "b")
+    ann, bob = Place(), Place(BOB, "b")
     ann.feed(say("hello", nick="cron"))
     for number in range(500):
         session = SessionOpened(number, f"u{number}", f"user{number}", (LOBBY,))
@@ -353,9 +354,6 @@ def test_five_hundred_users_of_one_node_are_seen_by_another() -> None:
     with pytest.raises(Refused, match="500 users"):
         ann.presence.check(SessionOpened(500, "x", "x"))
     ann.feed(TimerFired(PublishDue()), 1)
-    for document in ann.posted:
-        table.put(document)
-    bob.posted, ann.posted = [], list(table)
     bob.meets(ann)
     assert bob.presence.counts() == {LOBBY: 500}
 
@@ -370,7 +368,7 @@ def test_the_longest_that_can_be_told_of_a_user_fits() -> None:
     )
     ann.feed(ann.presence.check(session))
     ann.feed(SessionOpened(2, "a" * 128, "x", (), reason="\N{SNOWMAN}" * 500), 2)
-    assert len(ann.posted) == 2
+    assert len(ann.posted[0].contents[0]) + 300 <= PAGE_ENTRY_BYTES, "and a reason"
 
 
 @pytest.mark.parametrize(
@@ -402,12 +400,11 @@ def test_what_cannot_be_told_is_refused(
 
 def test_what_makes_no_sense_shows_nobody() -> None:
     """Any member may seal any bytes about its own users."""
-    ann, carl = Place(), Author(CARL, 1)
+    ann, carl = Place(), Author(CARL, PAGES[0])
     ann.feed(MemberNamed(NodeName("c"), key_of(CARL), HERE))
-    for number, body in enumerate((b"", b"\xc1", b"\x80", b"\x81\xa4nick\xa1x")):
-        document = carl.document("c", 1, number, body)
-        ann.held[key_of(CARL)] = {"c": document}
-        ann.feed(DocumentsReceived((document,)))
+    nested = b"\x81\xa1x" + b"\x91" * 2000
+    for body in (b"", b"\xc1", b"\x80", nested, encode(Profile("c", "two words"))):
+        ann.hears([carl.compose([Entry(1, 1, (), "user", body)])])
     assert ann.presence.users() == []
 
 
@@ -424,103 +421,30 @@ def test_a_node_with_another_name_outlives_the_one_of_before() -> None:
     assert ann.nicks == []
 
 
-# --- The law of names: nodes that hold the same documents show the same.
-
-
-AUTHORS = [
-    Author(Ed25519PrivateKey.from_private_bytes(bytes([n]) * 32), 1) for n in (1, 2, 3)
-]
-NICKS = ["bob", "Bob", "ann"]
-
-documents = st.builds(
-    lambda author, account, edition, nick, claimed, here: AUTHORS[author].document(
-        account, 1, edition, profile_body(Profile(nick, claimed, here))
-    ),
+profiles = st.builds(
+    Profile,
+    st.sampled_from("xy"),
+    st.sampled_from(["bob", "Bob", "ann", ""]),
     st.integers(0, 2),
-    st.sampled_from(["x", "y"]),
-    st.integers(0, 2),
-    st.sampled_from(NICKS),
-    st.integers(0, 2),
-    st.booleans(),
 )
 
 
-class View:
-    """What a node shows, told of documents and members one by one."""
-
-    def __init__(self) -> None:
-        self.documents = DocumentTable(ReplicationConfig())
-        self.roster = Roster(Directory(10))
-
-    def hear(self, news: Document | int) -> None:
-        if isinstance(news, int):
-            author = AUTHORS[news].feed.author
-            self.roster.nodes[author] = NodePresence(NodeName(f"n{news}"))
-        else:
-            author = news.author
-            self.documents.put(news)
-        self.roster.put_page(author, self.documents.page(author))
-
-    def shown(self) -> tuple[object, ...]:
-        lines = [
-            self.roster.shown_nick(author.feed.author, nick)
-            for author in AUTHORS
-            for nick in NICKS
-        ]
-        return self.roster.users(), lines
-
-
-@given(st.lists(documents, max_size=12), st.integers())
-def test_any_order_of_arrival_gives_one_view(came: list[Document], seed: int) -> None:
-    """Of who is listed, and of how every nick is shown."""
-    news: list[Document | int] = [*came, 0, 1, 2]
-    views = [View(), View()]
-    for document in news:
-        views[0].hear(document)
-    chance = Random(seed)
-    other = news + chance.sample(news, len(news) // 2)
-    chance.shuffle(other)
-    other = [0, 1, 2, *[one for one in other if not isinstance(one, int)]]
-    for document in other:
-        views[1].hear(document)
-    assert views[0].shown() == views[1].shown()
-
-
-@given(st.lists(documents, max_size=12))
-def test_of_those_who_go_by_one_nick_one_keeps_it(came: list[Document]) -> None:
-    """And all others are marked."""
-    view = View()
-    news: list[Document | int] = [0, 1, 2, *came]
-    for one in news:
-        view.hear(one)
-    nicks = [user.nick.casefold() for user in view.roster.users()]
-    plain = [nick for nick in nicks if "~" not in nick]
-    assert len(plain) == len(set(plain))
-    assert {nick.partition("~")[0] for nick in nicks} == set(plain)
-
-
-def test_thousands_who_claim_one_nick_cost_no_more_than_others() -> None:
-    """What changes is looked at, and whose the nick was and is: nobody else."""
-    roster = Roster(Directory(10))
+@given(st.lists(st.tuples(st.integers(0, 3), profiles), max_size=12), st.randoms())
+def test_any_order_of_arrival_gives_one_view_and_each_nick_one_holder(
+    told: list[tuple[int, Profile]], chance: Random
+) -> None:
+    writers = [Author(key, epoch) for key in (BOB, CARL) for epoch in PAGES[:2]]
     pages = [
-        [author.document(f"{n}", 1, 1, body) for n in range(64)]
-        for author, body in zip(AUTHORS, map(profile_of, (3, 2, 1)), strict=True)
+        writers[n].compose([Entry(1, 1, (), "user", encode(profile))])
+        for n, profile in told
     ]
-    for author, page in zip(AUTHORS, pages, strict=True):
-        roster.nodes[author.feed.author] = NodePresence(NodeName("n"))
-        changed = roster.put_page(author.feed.author, page)
-        assert len(changed) <= len(page) + 1
-    looked_at: list[object] = []
-    make_user = roster._user
-
-    def made(key: Key) -> User | None:
-        looked_at.append(key)
-        return make_user(key)
-
-    roster._user = made  # type: ignore[method-assign]
-    roster.put_page(AUTHORS[0].feed.author, pages[0][:-1])
-    assert len(looked_at) == 1
-
-
-def profile_of(claimed: int) -> bytes:
-    return profile_body(Profile("bob", claimed))
+    one, other = Place(), Place()
+    one.hears(pages)
+    for place in (one, other):
+        place.meets(Place(BOB, "b"))
+        place.meets(Place(CARL, "c"))
+    other.hears(chance.sample(pages, len(pages)))
+    assert one.presence.users() == other.presence.users()
+    nicks = [nick.casefold() for nick, _ in one.nicks]
+    plain = [nick for nick in nicks if "~" not in nick]
+    assert sorted(plain) == sorted({nick.partition("~")[0] for nick in nicks})

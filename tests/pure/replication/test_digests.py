@@ -14,9 +14,8 @@ from gossipchat.replication.digests import IN_FULL
 from gossipchat.replication.events import LinkOpened
 from gossipchat.replication.machine import DigestDue
 from gossipchat.types import AuthorKey, FeedId
-from gossipchat.wire.frames import Digest, Documents, Frame, Have, Want, encode_frame
+from gossipchat.wire.frames import Digest, Frame, Have, Want, encode_frame
 from tests.pure.replication.builders import Machine, feed_of, key, some_runs
-from tests.pure.replication.document_builders import document
 
 OTHER = Digest(bytes(16), asks=True)
 
@@ -89,16 +88,6 @@ def test_a_newcomer_is_told_everything_in_parts() -> None:
     said = meet(newcomer, holder({feed_of(1, epoch): 3 for epoch in range(2000)}))
     assert newcomer.core.behind() == {key(1): 6000}
     assert all(map(encode_frame, said))
-
-
-def test_a_new_link_brings_the_documents_that_each_side_lacks() -> None:
-    machines = Machine.linked(9), Machine.linked(9)
-    documents = [document(number) for number in range(1, 41)]
-    for machine, some in zip(machines, (documents[:22], documents[18:]), strict=True):
-        machine.hear(9, Documents(tuple(one.encoded for one in some)))
-    assert all(map(encode_frame, meet(*machines)))
-    for machine in machines:
-        assert all(machine.core.documents_of(one.author) for one in documents)
 
 
 def test_what_a_link_has_lost_is_found_at_the_next_tick_and_then_all_is_quiet() -> None:

@@ -300,7 +300,6 @@ def test_a_fork_is_told_once() -> None:
     [
         Prune((key(1),)),
         UnknownFrame(99),
-        Digest(bytes(16), True, topic=9),
         Proof(1, b"", NodeName("x")),
     ],
     ids=lambda frame: type(frame).__name__,

@@ -8,13 +8,12 @@ import pytest
 from msgspec import Struct
 
 from gossipchat.effects import MemberNamed
-from gossipchat.log.document import Document
+from gossipchat.log.feed import PAGES
 from gossipchat.log.ranges import span
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName
 from gossipchat.wire.frames import (
     Digest,
-    Documents,
     Frame,
     Graft,
     Have,
@@ -37,8 +36,7 @@ SMALL = ReplicationConfig(
     max_vouched=3,
     max_feeds=8,
     max_link_ranges=32,
-    max_documents=8,
-    max_documents_of_one=4,
+    max_page_entries=8,
     max_unkept_bytes=2000,
 )
 RUNS = some_runs(1, 3)
@@ -90,12 +88,6 @@ def run(number: int) -> bytes:
     return say(author(1 + number % 200, epoch=number)).encoded
 
 
-def paper(number: int) -> bytes:
-    writer = author(1 + number % 200)
-    made: Document = writer.document(f"{number}", number, number, b"")
-    return made.encoded
-
-
 FLOODS: dict[str, Callable[[int], Frame]] = {
     "wants of nothing": lambda n: Want((nowhere(n),)),
     "wants": lambda n: Want((some(n),)),
@@ -104,8 +96,9 @@ FLOODS: dict[str, Callable[[int], Frame]] = {
     "grafts": lambda n: Graft((stranger(n),)),
     "prunes": lambda n: Prune((stranger(n),)),
     "runs": lambda n: Runs((run(n),)),
-    "documents": lambda n: Documents((paper(n),)),
-    "digests": lambda n: Digest(n.to_bytes(16), True, topic=n % 2),
+    "pages": lambda n: Runs((say(author(n % 199, PAGES[n % 64])).encoded,)),
+    "haves of pages": lambda n: Have((holding(FeedId(stranger(n), PAGES[0]), (1, n)),)),
+    "digests": lambda n: Digest(n.to_bytes(16), True),
 }
 
 

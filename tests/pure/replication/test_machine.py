@@ -32,7 +32,7 @@ def test_a_new_link_is_sent_our_digests() -> None:
     """And whoever watches that it is there."""
     machine = Machine()
     effects = machine.feed(happened.LinkOpened(1, key(1), True))
-    assert [type(frame) for frame in machine.sent(1)] == [Digest, Digest]
+    assert [type(frame) for frame in machine.sent(1)] == [Digest]
     assert Notify(LinkMade(key(1))) in effects
     assert machine.core.links() == (key(1),)
 

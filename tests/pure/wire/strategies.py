@@ -182,7 +182,7 @@ link_frames = (
     )
     | st.builds(frames.Graft, many_authors)
     | st.builds(frames.Prune, many_authors)
-    | st.builds(frames.Digest, keys, st.booleans(), u8)
+    | st.builds(frames.Digest, keys, st.booleans())
     | st.builds(frames.Close, st.text(max_size=20))
     | st.builds(frames.Clock, u32, u32, st.booleans())
 )

@@ -94,7 +94,7 @@ def test_frames_are_what_the_documentation_says() -> None:
         (Runs((b"a", b"bc")), [3, [b"a", b"bc"]]),
         (Graft((AuthorKey(KEY),)), [5, [KEY]]),
         (Prune((AuthorKey(KEY),)), [6, [KEY]]),
-        (Digest(KEY, True, 1), [7, KEY, True, 1]),
+        (Digest(KEY, True), [7, KEY, True]),
         (Close("full"), [8, "full"]),
         (Clock(3, 1_800_000_000_000, True), [24, 3, 1_800_000_000_000, True]),
     ]
@@ -175,7 +175,6 @@ def test_ranges_that_touch_or_turn_back_are_refused(ranges: tuple[int, ...]) -> 
         packed(3, b"run"),
         packed(3, [b"run"] * 65),
         packed(3, [bytes(5000)] * 2),
-        packed(26, [b"document"] * 17),
         packed(7, b""),
         packed(7, bytes(17)),
         packed(7, bytes(16 * 257)),

@@ -28,7 +28,6 @@ from gossipchat.wire.frames import (
     MAX_FIRST_FRAME_BYTES,
     Close,
     Digest,
-    Documents,
     Frame,
     Proof,
     Runs,
@@ -208,7 +207,6 @@ def test_the_end_of_an_empty_buffer_comes_in_the_next_turn(reader: Reader) -> No
     [
         Runs((b"run",) * COST_A_TURN),
         Runs((bytes(COST_A_TURN * BYTES_PER_COST),)),
-        Documents((b"document",) * COST_A_TURN),
     ],
 )
 def test_a_frame_with_much_to_check_takes_a_turn(reader: Reader, frame: Frame) -> None:

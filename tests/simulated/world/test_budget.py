@@ -18,9 +18,8 @@ import pytest
 
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.events import SessionOpened
-from gossipchat.log.document import seal_document
 from gossipchat.log.entry import Entry
-from gossipchat.log.run import Run, check
+from gossipchat.log.run import Run, check, seal_run
 from gossipchat.peer import Peer
 from gossipchat.types import RoomName
 from tests.sim.disk import Disk
@@ -42,7 +41,7 @@ COUNTED: dict[CodeType, str] = {
     check.__code__: "seals checked",
     Entry.decode.__func__.__code__: "entries decoded",  # type: ignore[attr-defined]
     Run.parse.__func__.__code__: "runs parsed",  # type: ignore[attr-defined]
-    seal_document.__code__: "documents sealed",
+    seal_run.__code__: "runs sealed",
     Peer.handle.__code__: "wake-ups",
     Disk.commit.__code__: "writer hops",
 }
@@ -123,7 +122,7 @@ def counts_of_calm() -> Counter[str]:
         ("wake-ups", 0.4),  # 0.32: says, frames, commits and timers of everybody
         ("entries decoded", 1.2),  # 1.14: the author makes its own
         ("seals checked", 0.03),  # 0.025: once for each run of 40 lines
-        ("documents sealed", 0.005),  # 0.00; for each line 0.14
+        ("runs sealed", 0.005),  # 0.0036; with a page for each line 0.14
         ("writer hops", 0.033),  # 0.0286: the author's, too
     ],
 )
@@ -197,7 +196,7 @@ def cost_of_changes(as_entries: bool) -> tuple[int, int]:
 
 
 def test_who_is_logged_in_costs_no_disk_anything() -> None:
-    """That is what documents are there for, beside the log; they pay in bytes."""
+    """Pages are kept in memory alone, and travel as cheaply as lines."""
     (sent, writes), (log_sent, log_writes) = map(cost_of_changes, (False, True))
     assert (writes, log_writes) == (0, 80 * NODES)
-    assert sent < 2 * log_sent
+    assert sent < 1.1 * log_sent

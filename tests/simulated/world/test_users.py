@@ -1,8 +1,13 @@
 """Who is logged in, told between whole peers."""
 
+from collections import Counter
+
+import pytest
+
 from gossipchat.chat.events import SessionClosed, SessionOpened
 from gossipchat.types import RoomName
 from tests.sim.world import Node, World
+from tests.simulated.seeds import seeds
 
 USERS = 500
 
@@ -29,3 +34,46 @@ def test_five_hundred_users_of_one_node_are_listed_by_the_other() -> None:
         a.feed(SessionClosed(number))
     assert listed(a) == 1
     assert world.wait(lambda: listed(b) == 1, 5)
+
+
+@pytest.mark.parametrize("seed", seeds(4))
+def test_after_restarts_and_cuts_all_list_who_is_there_and_agree(seed: int) -> None:
+    """Whatever the clocks say; and pages don't pile up."""
+    world = World(seed)
+    names, chance = world.start_all(7), world.heap.chance
+    users = dict.fromkeys(names, 0)
+    for _ in range(20):
+        world.run(chance.uniform(0, 3))
+        world.heal()
+        name, *others = chance.sample(names, len(names))
+        world.cut(others[:2], [name, *others[2:]])
+        node = world.nodes[name]
+        if chance.random() < 0.5:
+            world.crash(name)
+            node.wall_ahead_ms = chance.randint(-60_000, 60_000)
+            world.start(name, others)
+        for number in range(users[name]):
+            node.feed(SessionClosed(number))
+        users[name] = chance.choice((0, 1, 40))
+        for number in range(users[name]):
+            node.feed(SessionOpened(number, f"u{number}", f"user{number}"))
+    world.heal()
+    world.run(45)
+    peers = [node.peer for node in world.living if node.peer]
+    (shown,) = {tuple(peer.chat.presence.users()) for peer in peers}
+    assert Counter(str(user.node) for user in shown) == Counter(users)
+    assert len({peer.replication.state.holdings.digest() for peer in peers}) == 1
+    assert all(len(peers[0].replication.pages_of(n.key)) <= 4 for n in world.living)
+
+
+def test_who_is_back_at_once_after_a_crash_keeps_the_nick() -> None:
+    world = World(1)
+    a, b = (world.nodes[name] for name in world.start_all(2))
+    for node in (a, b):
+        node.feed(SessionOpened(1, "zoe", "zoe"))
+        world.run(3)
+    world.crash(a.name)
+    a.start()
+    a.feed(SessionOpened(1, "zoe", "zoe"))
+    world.run(10)
+    assert b.peer and b.peer.chat.presence.shown_nick(a.key, "zoe") == "zoe"
