@@ -24,12 +24,7 @@ from gossipchat.net.connections import ClockRead
 from gossipchat.replication.events import EntriesLost, FloorRaised, Salvaged
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.reader import Reader
-from gossipchat.store.repair import (
-    CheckedRuns,
-    DamagedRun,
-    Salvage,
-    check_runs,
-)
+from gossipchat.store.repair import Salvage, check_runs
 from gossipchat.types import AuthorKey, EntryId, NodeName
 
 if TYPE_CHECKING:
@@ -50,7 +45,7 @@ CHECKED_RUNS = 32
 class RunDamaged(Struct, frozen=True):
     """Entries *first* to *last* were damaged on disk; they are asked for again."""
 
-    run: DamagedRun
+    run: EntriesLost
 
 
 class CheckFailed(Struct, frozen=True):
@@ -75,22 +70,17 @@ async def check_database(
         feed: takes what the peer must know.
         told: takes what a person should know.
     """
-
-    def check(after_n: int, reader: Reader) -> CheckedRuns:
-        return check_runs(reader, after_n, CHECKED_RUNS)
-
     next_n: int | None = 0
     await deferLater(reactor, FIRST_CHECK)
     while next_n is not None and next_n < last_n:
-        found = await _answer(reactor, partial(store.ask, partial(check, next_n)))
+        check = partial(check_runs, after_n=next_n, most=CHECKED_RUNS)
+        found = await _answer(reactor, partial(store.ask, check))
         if isinstance(found, GossipChatError):
             told(CheckFailed(str(found)))
             return
-        for run in found.damaged:
-            lost = await _answer(reactor, partial(store.give_up, run))
-            if isinstance(lost, EntriesLost):
-                told(RunDamaged(run))
-                feed(lost)
+        for lost in found.damaged:
+            told(RunDamaged(lost))
+            feed(lost)
         next_n = found.last_n
         await deferLater(reactor, STEP_PAUSE)
 

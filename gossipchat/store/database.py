@@ -1,5 +1,5 @@
 """
-The SQLite file: how it is opened, its tables, and how ids stand in their columns.
+The SQLite file: its tables, how it is opened, and what its errors mean for people.
 """
 
 from __future__ import annotations
@@ -9,178 +9,40 @@ import sqlite3
 from contextlib import suppress
 from pathlib import Path
 from struct import Struct
+from typing import Any
 
-from gossipchat.errors import StoreError
-from gossipchat.store import errors
-from gossipchat.types import AuthorKey, EntryId, Reference
-
-OLDEST_SQLITE = (3, 37)
-"""The first that has STRICT tables."""
-
-LOCK_WAIT = 2.0
-"""Seconds that a connection waits for another program's lock."""
-
-
-def create(path: Path) -> None:
-    """
-    Make an empty file that only its owner can read, unless there is one; a file that
-    others can read (a backup that was put back) is closed to them.
-
-    SQLite gives its side files the same mode. Raises StoreError.
-    """
-    try:
-        os.close(os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600))
-        sync_directory(path)
-    except FileExistsError:
-        if path.stat().st_mode & 0o077 and not path.is_symlink():
-            with suppress(OSError):  # not ours; SQLite says whether we may write
-                path.chmod(0o600)
-    except OSError as problem:
-        raise errors.unusable(path, problem) from problem
-
-
-def sync_directory(path: Path) -> None:
-    """Make the name of *path* durable: a power cut could take it away."""
-    directory = os.open(path.parent, os.O_RDONLY)
-    try:
-        os.fsync(directory)
-    finally:
-        os.close(directory)
-
-
-def open_writing(path: Path) -> sqlite3.Connection:
-    """
-    The connection that writes; the tables are brought up to date first.
-
-    Raises StoreError or sqlite3.Error.
-    """
-    check_version(sqlite3.sqlite_version_info)
-    database = _connect(path)
-    try:
-        _prepare(database, path)
-    except BaseException:
-        database.close()
-        raise
-    return database
-
-
-def check_version(found: tuple[int, ...]) -> None:
-    """Raises StoreError when the SQLite of this Python is too old."""
-    if found < OLDEST_SQLITE:
-        have, need = (".".join(map(str, each)) for each in (found, OLDEST_SQLITE))
-        raise StoreError(
-            f"this Python comes with SQLite {have}, and {need} or newer is needed: use"
-            " another Python, or a newer system"
-        )
-
-
-def open_reading(path: Path) -> sqlite3.Connection:
-    """
-    A connection that can't write; one that can must be open.
-
-    Damaged texts are read as far as that goes.
-    """
-    database = _connect(path, f"{path.absolute().as_uri()}?mode=ro")
-    database.text_factory = lambda text: text.decode(errors="replace")
-    return database
-
-
-def open_checkpointing(path: Path) -> sqlite3.Connection:
-    """A connection that runs checkpoints beside the one that writes."""
-    database = _connect(path)
-    database.execute("PRAGMA checkpoint_fullfsync = ON")  # matters on macOS only
-    return database
-
-
-def bytes_on_disk(path: Path) -> int:
-    """The size of the database with SQLite's side files."""
-    return _size(path) + wal_bytes(path) + _size(path.with_name(path.name + "-shm"))
-
-
-def file_numbers(path: Path) -> tuple[int, int]:
-    """
-    Which files have the names of *path* and of its write-ahead log now: others, when
-    the open ones were deleted or moved. What is written into those is lost.
-    """
-    return _number(path), _number(path.with_name(path.name + "-wal"))
-
-
-def _number(path: Path) -> int:
-    try:
-        return path.stat().st_ino
-    except OSError:
-        return 0
-
-
-def wal_bytes(path: Path) -> int:
-    """The size of SQLite's write-ahead log beside *path*."""
-    return _size(path.with_name(path.name + "-wal"))
-
-
-def _size(path: Path) -> int:
-    try:
-        return path.stat().st_size
-    except OSError:
-        return 0
-
-
-def _connect(path: Path, uri: str | None = None) -> sqlite3.Connection:
-    return sqlite3.connect(
-        uri or path,
-        uri=uri is not None,
-        timeout=LOCK_WAIT,
-        isolation_level=None,  # BEGIN and COMMIT are said explicitly
-        check_same_thread=False,  # opened by one thread, then used by one other
-    )
-
-
-def _prepare(database: sqlite3.Connection, path: Path) -> None:
-    (application,) = database.execute("PRAGMA application_id").fetchone()
-    (tables,) = database.execute("SELECT count(*) FROM sqlite_schema").fetchone()
-    if application not in (0, APPLICATION) or (application == 0 and tables > 0):
-        raise errors.foreign(path)
-    (found,) = database.execute("PRAGMA user_version").fetchone()
-    if tables and found != FORMAT:
-        raise errors.other_format(path, found, FORMAT)
-    (mode,) = database.execute("PRAGMA journal_mode = WAL").fetchone()
-    if mode != "wal":
-        raise StoreError(f"{path}: its file system can't hold a write-ahead log")
-    database.execute("PRAGMA wal_autocheckpoint = 0")  # ``Writer`` runs them
-    database.execute("PRAGMA fullfsync = ON")  # matters on macOS only
-    database.execute("PRAGMA checkpoint_fullfsync = ON")
-    database.execute("PRAGMA synchronous = FULL")
-    if not tables:
-        database.executescript(
-            f"BEGIN IMMEDIATE; PRAGMA application_id = {APPLICATION};"
-            f"{TABLES}; PRAGMA user_version = {FORMAT}; COMMIT"
-        )
-
-
-# --- The tables.
-
+from gossipchat.chat.messages import SHOWN
+from gossipchat.errors import DecodeError, StoreDamaged, StoreError, StoreOutdated
+from gossipchat.log.run import PREV_OFFSET
+from gossipchat.types import EntryId, Reference
 
 APPLICATION = 0x67636874
 """``PRAGMA application_id``, the letters gcht: this file is ours."""
 
-FORMAT = 13
+FORMAT = 14
 """``PRAGMA user_version``. Whoever changes the tables counts on: a file with others is
 set aside, and what was said is read from it (``repair``)."""
 
-TOKENIZER = "unicode61 remove_diacritics 2 categories 'L* M* N* Co'"
-"""What a word is to a search. Vowel signs are marks (M) in most scripts of Asia."""
+WORDS = """fts5 (text, content = '',
+    tokenize = "unicode61 remove_diacritics 2 categories 'L* M* N* Co'")"""
+"""An index of words. Vowel signs are marks (M) in most scripts of Asia."""
 
+PREV = f"substr(encoded, {PREV_OFFSET + 1}, 32)"
+"""Of a row of ``runs``: the hash of the entry before it."""
+
+# Epochs and hybrid times (hlc) stand in their columns less 2**63: see ``column``.
 TABLES = f"""
     CREATE TABLE feeds (
         id INTEGER PRIMARY KEY,
         author BLOB NOT NULL,
-        epoch INTEGER NOT NULL,  -- less 2**63
-        signed INTEGER,  -- less 2**63; null: is no branch
+        epoch INTEGER NOT NULL,
+        signed INTEGER NOT NULL,  -- the epoch in its runs: another one in a branch
         floor INTEGER NOT NULL DEFAULT 0,
         floor_tip BLOB,  -- the hash of that entry
         bytes INTEGER NOT NULL DEFAULT 0,  -- of its runs
         UNIQUE (author, epoch)
     ) STRICT;
-    CREATE INDEX branches ON feeds (author, signed) WHERE signed IS NOT NULL;
+    CREATE INDEX branches ON feeds (author, signed);
 
     -- n is the arrival number of the run's first entry; the others follow it
     CREATE TABLE runs (
@@ -198,38 +60,22 @@ TABLES = f"""
     CREATE TRIGGER run_deleted AFTER DELETE ON runs BEGIN
         UPDATE feeds SET bytes = bytes - length(old.encoded) WHERE id = old.feed;
     END;
-    CREATE TRIGGER run_moved AFTER UPDATE OF feed ON runs BEGIN
+    CREATE TRIGGER run_changed AFTER UPDATE ON runs BEGIN
         UPDATE feeds SET bytes = bytes - length(old.encoded) WHERE id = old.feed;
         UPDATE feeds SET bytes = bytes + length(new.encoded) WHERE id = new.feed;
     END;
-    -- runs that were damaged on disk; their entries are still there
-    CREATE TABLE damaged (
-        n INTEGER PRIMARY KEY,
-        author BLOB NOT NULL,
-        first INTEGER NOT NULL,
-        last INTEGER NOT NULL
-    ) STRICT;
 
-    CREATE TABLE rooms (
-        id INTEGER PRIMARY KEY,
-        name TEXT NOT NULL UNIQUE
-    ) STRICT;
-    CREATE TABLE speakers (
-        room INTEGER NOT NULL,
-        nick TEXT NOT NULL,
-        PRIMARY KEY (room, nick)
-    ) STRICT, WITHOUT ROWID;
-    CREATE TABLE users (
-        author BLOB NOT NULL,
-        nick TEXT NOT NULL,
-        PRIMARY KEY (author, nick)
-    ) STRICT, WITHOUT ROWID;
+    CREATE TABLE rooms (id INTEGER PRIMARY KEY, name TEXT NOT NULL UNIQUE) STRICT;
+    CREATE TABLE speakers (room INTEGER, nick TEXT, PRIMARY KEY (room, nick))
+        STRICT, WITHOUT ROWID;
+    CREATE TABLE users (author BLOB, nick TEXT, PRIMARY KEY (author, nick))
+        STRICT, WITHOUT ROWID;
 
     CREATE TABLE entries (
         n INTEGER PRIMARY KEY,
         feed INTEGER NOT NULL,
         seq INTEGER NOT NULL,
-        hlc INTEGER NOT NULL,  -- less 2**63
+        hlc INTEGER NOT NULL,
         wall INTEGER NOT NULL,
         arrived INTEGER NOT NULL,
         late INTEGER NOT NULL,
@@ -238,13 +84,14 @@ TABLES = f"""
         kind TEXT NOT NULL,
         text TEXT NOT NULL,
         token TEXT,
-        target BLOB,  -- author, epoch, seq: 48 bytes
+        target BLOB,  -- see reference_column
         gap INTEGER NOT NULL DEFAULT 0,
         peer BLOB,
         apart TEXT,  -- what is indexed instead of the text: see search.words_apart
         addressee TEXT,  -- whom a private message was written to
         tags TEXT  -- the client-only tags of IRC
     ) STRICT;
+    CREATE INDEX entries_by_id ON entries (feed, seq);
     CREATE INDEX entries_by_arrival ON entries (room);  -- and by n: it is the rowid
     CREATE INDEX entries_by_order ON entries (room, hlc);
     CREATE INDEX topics ON entries (room, hlc) WHERE kind = 'topic';
@@ -252,49 +99,30 @@ TABLES = f"""
     CREATE INDEX tokens ON entries (token) WHERE token IS NOT NULL;
     CREATE INDEX entries_by_target ON entries (target) WHERE target IS NOT NULL;
     CREATE INDEX private_by_peer ON entries (peer, hlc) WHERE peer IS NOT NULL;
-    CREATE VIRTUAL TABLE words USING fts5 (
-        text, content = '', tokenize = "{TOKENIZER}"
-    );
 
-    -- what is dated too far ahead to be shown yet; n as its run has it
-    CREATE TABLE future (
-        n INTEGER PRIMARY KEY,
-        due INTEGER NOT NULL,
-        feed INTEGER NOT NULL,
-        seq INTEGER NOT NULL,
-        hlc INTEGER NOT NULL,
-        wall INTEGER NOT NULL,
-        late INTEGER NOT NULL,
-        room TEXT,
-        nick TEXT NOT NULL,
-        kind TEXT NOT NULL,
-        text TEXT NOT NULL,
-        target BLOB,
-        gap INTEGER NOT NULL,
-        peer BLOB,
-        addressee TEXT,
-        tags TEXT
-    ) STRICT;
+    CREATE VIRTUAL TABLE words USING {WORDS};
+    CREATE VIEW searched (n, text) AS SELECT n, coalesce(apart, text) FROM entries
+        WHERE +room IS NOT NULL AND text != '' AND kind IN {(*SHOWN, "edit")};
+    -- the index keeps no texts, so it must be told those that go
+    CREATE TRIGGER entry_deleted BEFORE DELETE ON entries BEGIN
+        INSERT INTO words (words, rowid, text) SELECT 'delete', n, text FROM searched
+        WHERE n = old.n AND n <= (SELECT value FROM marks WHERE what = 'words');
+    END;
+
+    -- lines that are dated too far ahead to be shown yet, in MessagePack
+    CREATE TABLE future (feed INTEGER, seq INTEGER, due INTEGER, line BLOB) STRICT;
+    CREATE INDEX future_by_id ON future (feed, seq);
     CREATE INDEX future_by_due ON future (due);
-    -- an entry whose time, or whose key, has come is shown under a new n
-    CREATE TABLE revealed (
-        n INTEGER PRIMARY KEY,
-        shown INTEGER NOT NULL
-    ) STRICT;
 
-    -- what authors said of themselves last, where retention has let go of the entry
-    CREATE TABLE openings (
-        author BLOB PRIMARY KEY,
-        hlc INTEGER NOT NULL,  -- less 2**63
-        body BLOB NOT NULL
-    ) STRICT, WITHOUT ROWID;
+    -- what authors said of themselves last; it has their key, so it outlives its run
+    CREATE TABLE openings (author BLOB PRIMARY KEY, hlc INTEGER, body BLOB) STRICT;
 
     -- what was said of the rules of rooms, where retention has let go of the entry
     CREATE TABLE old_rules (
         author BLOB NOT NULL,
-        epoch INTEGER NOT NULL,  -- less 2**63
+        epoch INTEGER NOT NULL,
         seq INTEGER NOT NULL,
-        hlc INTEGER NOT NULL,  -- less 2**63
+        hlc INTEGER NOT NULL,
         wall INTEGER NOT NULL,
         room TEXT NOT NULL,
         nick TEXT NOT NULL,
@@ -307,16 +135,13 @@ TABLES = f"""
     CREATE TABLE room_records (
         hash BLOB NOT NULL UNIQUE,
         author BLOB NOT NULL,
-        epoch INTEGER NOT NULL,  -- less 2**63; as it was signed
+        epoch INTEGER NOT NULL,  -- as it was signed
         seq INTEGER NOT NULL,
         kind TEXT NOT NULL,
         body BLOB NOT NULL
     ) STRICT;
     -- what those are called here that somebody here was invited to
-    CREATE TABLE room_names (
-        id BLOB NOT NULL UNIQUE,
-        name TEXT NOT NULL
-    ) STRICT;
+    CREATE TABLE room_names (id BLOB NOT NULL UNIQUE, name TEXT NOT NULL) STRICT;
 
     CREATE TABLE members (
         name BLOB PRIMARY KEY,
@@ -326,34 +151,22 @@ TABLES = f"""
         alive INTEGER NOT NULL,
         has_left INTEGER NOT NULL
     ) STRICT, WITHOUT ROWID;
-    CREATE TABLE counters (
-        what TEXT PRIMARY KEY,
-        value TEXT NOT NULL
-    ) STRICT, WITHOUT ROWID;
-    CREATE TABLE marks (
-        what TEXT PRIMARY KEY,
-        value ANY NOT NULL
-    ) STRICT, WITHOUT ROWID;
-"""  # noqa: S608
-
-
-# --- How numbers and ids stand in columns.
-
-
-_SHIFT = 2**63
-"""SQLite's integers are signed: so 64 unsigned bits fit, and sort in their order."""
-
-_ID = Struct(">32sQQ")
+    CREATE TABLE counters (what TEXT PRIMARY KEY, value TEXT) STRICT, WITHOUT ROWID;
+    CREATE TABLE marks (what TEXT PRIMARY KEY, value ANY) STRICT, WITHOUT ROWID;
+"""
 
 
 def column(unsigned: int) -> int:
-    """0 to 2**64 - 1 as SQLite can hold and sort it."""
-    return unsigned - _SHIFT
+    """0 to 2**64 - 1 as SQLite, whose integers are signed, can hold and sort it."""
+    return unsigned - 2**63
 
 
 def unsigned(column: int) -> int:
     """What ``column`` was made from."""
-    return column + _SHIFT
+    return column + 2**63
+
+
+_ID = Struct(">32sQQ")
 
 
 def reference_column(target: Reference) -> bytes:
@@ -362,10 +175,156 @@ def reference_column(target: Reference) -> bytes:
     return _ID.pack(*target.id) + hlc
 
 
-def reference_in(column: bytes | None) -> Reference | None:
+def reference_in(column: bytes) -> Reference:
     """What ``reference_column`` was made from."""
-    if column is None:
-        return None
-    author, epoch, seq = _ID.unpack_from(column)
     hlc = int.from_bytes(column[_ID.size :]) if len(column) > _ID.size else None
-    return Reference(EntryId(AuthorKey(author), epoch, seq), hlc)
+    return Reference(EntryId(*_ID.unpack_from(column)), hlc)
+
+
+def value(database: sqlite3.Connection, query: str, *values: object) -> Any:
+    """The first column of the first row that *query* finds; None: it finds none."""
+    row = database.execute(query, values).fetchone()
+    return row and row[0]
+
+
+def mark(database: sqlite3.Connection, what: str) -> Any:
+    """What the store has noted of itself under *what*; 0: nothing."""
+    return value(database, "SELECT value FROM marks WHERE what = ?", what) or 0
+
+
+def set_mark(database: sqlite3.Connection, what: str, to: int | str | bytes) -> None:
+    database.execute("REPLACE INTO marks VALUES (?, ?)", (what, to))
+
+
+# --- The file.
+
+
+LOCK_WAIT = 2.0
+"""Seconds that a connection waits for another program's lock."""
+
+
+def connect(path: Path, mode: str = "rw") -> sqlite3.Connection:
+    """A connection to the file *path*, which must exist; *mode* ``ro`` can't write."""
+    database = sqlite3.connect(
+        f"{path.absolute().as_uri()}?mode={mode}",
+        uri=True,
+        timeout=LOCK_WAIT,
+        isolation_level=None,  # BEGIN and COMMIT are said explicitly
+        check_same_thread=False,  # opened by one thread, then used by one other
+    )
+    database.execute("PRAGMA wal_autocheckpoint = 0")  # ``Writer`` runs them
+    database.execute("PRAGMA fullfsync = ON")  # these two matter on macOS only
+    database.execute("PRAGMA checkpoint_fullfsync = ON")
+    return database
+
+
+def create(path: Path) -> None:
+    """
+    Make an empty file that only its owner can read, unless there is one; a file that
+    others can read (a backup that was put back) is closed to them.
+
+    SQLite gives its side files the same mode. Raises OSError.
+    """
+    if not os.path.lexists(path):
+        path.touch(0o600)
+        directory = os.open(path.parent, os.O_RDONLY)
+        try:
+            os.fsync(directory)  # or a power cut could take the name away
+        finally:
+            os.close(directory)
+    elif path.stat().st_mode & 0o077 and not path.is_symlink():
+        with suppress(OSError):  # not ours; SQLite says whether we may write
+            path.chmod(0o600)
+
+
+def prepare(database: sqlite3.Connection, path: Path) -> None:
+    """
+    Make the tables in a file that has none. Raises StoreError when it has others than
+    ours, or sqlite3.Error.
+    """
+    check_version(sqlite3.sqlite_version_info)
+    application = value(database, "PRAGMA application_id")
+    tables = value(database, "SELECT count(*) FROM sqlite_schema")
+    found = value(database, "PRAGMA user_version") if tables else FORMAT
+    if application != APPLICATION and (application or tables):
+        raise StoreError(SENTENCES[sqlite3.SQLITE_NOTADB].format(path))
+    if found < FORMAT:
+        raise StoreOutdated(f"{path} was written by an older gossipchat")
+    if found > FORMAT:
+        raise StoreError(
+            f"{path} was written by a newer gossipchat (its tables are version {found},"
+            f" this program knows {FORMAT}): run that one, or choose another --data"
+        )
+    if value(database, "PRAGMA journal_mode = WAL") != "wal":
+        raise StoreError(f"{path}: its file system can't hold a write-ahead log")
+    database.execute("PRAGMA synchronous = FULL")
+    if not tables:
+        database.executescript(
+            f"BEGIN IMMEDIATE; PRAGMA application_id = {APPLICATION};"
+            f"{TABLES}; PRAGMA user_version = {FORMAT}; COMMIT"
+        )
+
+
+def check_version(found: tuple[int, ...]) -> None:
+    """Raises StoreError when this version of SQLite has no STRICT tables."""
+    if found < (3, 37):
+        raise StoreError(
+            f"this Python comes with SQLite {'.'.join(map(str, found))}, and 3.37 or"
+            " newer is needed: use another Python, or a newer system"
+        )
+
+
+SIDE_FILES = ("", "-wal", "-shm")
+"""How the names of a database, its write-ahead log and the index of that end."""
+
+
+def stat(path: Path, side: str) -> os.stat_result:
+    """Of one of the ``SIDE_FILES`` of *path*; all zeros when it is not there."""
+    try:
+        return os.stat(f"{path}{side}")
+    except OSError:
+        return os.stat_result([0] * 10)
+
+
+# --- What SQLite and the disk complain of, in sentences that say what to do.
+
+
+_LOCKED = "{} is locked by another program: end that one and try again"
+_UNUSABLE = (
+    "{} can't be written ({}): choose another --data, or make its directory writable"
+)
+SENTENCES = {
+    sqlite3.SQLITE_FULL: "the disk that holds {} is full: make room and try again",
+    sqlite3.SQLITE_IOERR: "the disk that holds {} fails: see the system's log (dmesg)",
+    sqlite3.SQLITE_NOTADB: "{} is no store of gossipchat: move it away",
+    sqlite3.SQLITE_BUSY: _LOCKED,
+    sqlite3.SQLITE_LOCKED: _LOCKED,
+    sqlite3.SQLITE_READONLY: _UNUSABLE,
+    sqlite3.SQLITE_CANTOPEN: _UNUSABLE,
+    sqlite3.SQLITE_PERM: _UNUSABLE,
+}
+
+
+def explained(problem: Exception, path: Path) -> StoreError:
+    """*problem*, met while working on *path*, as a sentence."""
+    if isinstance(problem, StoreError):
+        return problem
+    if isinstance(problem, DecodeError):
+        return damaged(path, str(problem))
+    if isinstance(problem, OSError):
+        return StoreError(_UNUSABLE.format(path, problem.strerror or problem))
+    if error_code(problem) == sqlite3.SQLITE_CORRUPT:
+        return damaged(path, "its pages don't fit together")
+    sentence = SENTENCES.get(error_code(problem), "").format(path, "not permitted")
+    return StoreError(sentence or f"{path}: {problem}")
+
+
+def damaged(path: Path, how: str) -> StoreDamaged:
+    return StoreDamaged(
+        f"{path} is damaged ({how}): start this node again, or restore a backup of it"
+    )
+
+
+def error_code(problem: Exception) -> int:
+    """SQLite's plain error code: its extended ones hold it in their lowest byte."""
+    return getattr(problem, "sqlite_errorcode", 0) & 0xFF

@@ -2,21 +2,24 @@
 What happens with a damaged file: check, move aside, read what reads, fetch the rest.
 
 At the start the file is checked (``check_file``). When its pages don't fit together, or
-a query has met damage since the last start (``note_damage``), it is moved aside, never
-deleted, and a new one is begun (``set_aside``). The runs that can still be read of the
+a query has met damage since the last start, it is moved aside, never deleted,
+and a new one is begun (``set_aside``). The runs that can still be read of the
 old one are taken over behind the node's work (``salvage``); other nodes bring the rest.
 
 SQLite does not notice a changed byte inside a run, but neighbours would, and end each
 link over which it comes. So after a start all runs are compared with their signatures
-(``check_runs``), and one that differs is deleted and fetched again (``give_up``).
+(``check_runs``), and one that differs is fetched again; its lines stay as they are.
 """
 
 from __future__ import annotations
 
+import errno
 import sqlite3
+from bisect import bisect_left
 from collections.abc import Iterator
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from datetime import UTC, datetime
+from itertools import count
 from pathlib import Path
 from typing import NamedTuple
 
@@ -26,24 +29,15 @@ from gossipchat.chat.room_members import read_change
 from gossipchat.errors import DecodeError
 from gossipchat.log.entry import GENESIS
 from gossipchat.log.run import Run, check
-from gossipchat.membership.events import RememberCounter
 from gossipchat.replication.events import EntriesLost
 from gossipchat.store import database as sqlite
-from gossipchat.store import errors
-from gossipchat.store.database import unsigned
+from gossipchat.store import tables
+from gossipchat.store.database import damaged, mark, set_mark, unsigned, value
 from gossipchat.store.reader import Reader
-from gossipchat.store.tables import (
-    Fact,
-    counters,
-    keep_record,
-    members,
-    remember,
-    room_names,
-    room_records,
-)
 from gossipchat.types import FeedId
 
-# --- At the start: is the file whole?
+MAX_ENTRIES = 512
+"""Entries checked in one step: a run may hold 256."""
 
 
 def check_file(database: sqlite3.Connection, path: Path) -> None:
@@ -51,29 +45,63 @@ def check_file(database: sqlite3.Connection, path: Path) -> None:
     Raises StoreDamaged or sqlite3.Error unless the pages of *path* fit together and no
     damage was noted. Takes seconds of a long past.
     """
-    if database.execute("SELECT 1 FROM marks WHERE what = 'damaged'").fetchone():
-        raise errors.damaged(path, "a query has failed on it")
-    (found,) = database.execute("PRAGMA quick_check(1)").fetchone()
-    if found != "ok":
-        raise errors.damaged(path, str(found).splitlines()[-1])
+    if mark(database, "damaged"):  # ``quick_check`` compares no index with its table
+        raise damaged(path, "a query has failed on it")
+    if (found := value(database, "PRAGMA quick_check(1)")) != "ok":
+        raise damaged(path, str(found).splitlines()[-1])
 
 
-def note_damage(database: sqlite3.Connection) -> None:
+def is_readable(path: Path, files: ExitStack) -> bool:
     """
-    Something in it does not fit together: the next start moves it aside.
+    Whether the disk gives back all bytes of *path*; reads them all, if so.
 
-    ``quick_check`` compares no index with its table, so that is found in use only.
+    The file stays open until *files* is closed, which must not happen while SQLite has
+    it open: closing a file drops all POSIX locks that the process holds on it. Another
+    program, such as a backup, would then delete the write-ahead log under us.
     """
-    database.execute("INSERT OR REPLACE INTO marks VALUES ('damaged', 1)")
+    try:
+        file = files.enter_context(path.open("rb", buffering=0))
+        while file.read(1 << 20):
+            pass
+    except OSError as problem:
+        return problem.errno != errno.EIO
+    return True
 
 
-# --- A file that is not: moved aside, and read for what is left of it.
+class CheckedRuns(NamedTuple):
+    """One step of ``check_runs``."""
+
+    last_n: int | None
+    """Where the next step goes on; None: all has been checked."""
+    damaged: tuple[EntriesLost, ...]
 
 
-SIDE_FILES = ("", "-wal", "-shm")
+def check_runs(reader: Reader, after_n: int, most: int) -> CheckedRuns:
+    """
+    Check hashes and signatures of *most* runs behind arrival number *after_n*.
 
-SALVAGED_FROM = "salvage"
-"""Marks, in the new file, the name of the damaged one until all of it has been read."""
+    Raises StoreDamaged when a run is whole, but not what the tables say of it.
+    """
+    last_n, left, lost = None, MAX_ENTRIES, []
+    rows = reader.database.execute(
+        "SELECT n, feed, author, epoch, signed, first, last, tip, encoded"
+        " FROM runs JOIN feeds ON id = feed WHERE n > ? ORDER BY n LIMIT ?",
+        (after_n, most),
+    )
+    for n, feed, author, epoch, signed, first, last, tip, encoded in rows.fetchall():
+        try:
+            run, place = Run.parse(encoded), (author, unsigned(signed), first, last)
+            if check(run) != tip or (*run.signed, run.first, run.last) != place:
+                raise damaged(reader.path, "a run is not in its place")
+        except DecodeError:
+            before = "SELECT tip FROM runs WHERE feed = ? AND last = ?"
+            prev = value(reader.database, before, feed, first - 1) or GENESIS
+            id = FeedId(author, unsigned(epoch))
+            lost.append(EntriesLost(id, first, last, prev, tip))
+        last_n, left = n, left - (last - first + 1)
+        if left <= 0:
+            break
+    return CheckedRuns(last_n, tuple(lost))
 
 
 def set_aside(path: Path, wall_ms: int, what: str = "damaged") -> Path:
@@ -81,99 +109,52 @@ def set_aside(path: Path, wall_ms: int, what: str = "damaged") -> Path:
     Rename *path* and what belongs to it, and begin a new store in its place.
 
     What can still be read of members, private rooms, counters and arrival numbers is
-    taken over. Returns where the damaged one is now. Raises StoreError.
+    taken over. Returns where the damaged one is now, which the mark ``salvage`` says,
+    too, until all its runs have been read. Raises OSError or sqlite3.Error.
     """
-    aside = _free_name(path, wall_ms, what)
-    try:
-        for side in SIDE_FILES:
-            file = path.with_name(path.name + side)
-            if file.exists():
-                file.rename(aside.with_name(aside.name + side))
-        sqlite.sync_directory(path)
-    except OSError as problem:
-        raise errors.unusable(path, problem) from problem
-    sqlite.create(path)
-    try:
-        with closing(sqlite.open_writing(path)) as fresh:
-            _take_over(aside, fresh, wall_ms)
-    except sqlite3.Error as problem:
-        raise errors.explained(problem, path) from problem
-    return aside
-
-
-def damaged_file(database: sqlite3.Connection, path: Path) -> Path | None:
-    """The file that *path* took the place of, until ``end_salvage``."""
-    select = "SELECT value FROM marks WHERE what = ?"
-    row = database.execute(select, (SALVAGED_FROM,)).fetchone()
-    aside = path.with_name(str(row[0])) if row else None
-    return aside if aside and aside.exists() else None
-
-
-def end_salvage(database: sqlite3.Connection) -> None:
-    """Nothing is left in the damaged file that is not here."""
-    database.execute("DELETE FROM marks WHERE what = ?", (SALVAGED_FROM,))
-
-
-def _free_name(path: Path, wall_ms: int, what: str) -> Path:
-    moment = datetime.fromtimestamp(wall_ms / 1000, UTC)
-    stamp = f"{path.name}.{what}-{moment:%Y%m%d-%H%M%S}"
-    aside, number = path.with_name(stamp), 1
+    stamp = f"{path}.{what}-{datetime.fromtimestamp(wall_ms / 1000, UTC):%Y%m%d-%H%M%S}"
+    aside, numbers = Path(stamp), count(2)
     while aside.exists():
-        number += 1
-        aside = path.with_name(f"{stamp}-{number}")
-    return aside
-
-
-def _take_over(aside: Path, fresh: sqlite3.Connection, wall_ms: int) -> None:
-    """
-    Arrival numbers go on from the seconds since 1970 where the last one can't be
-    read: more than anybody has given away.
-    """
-    last_n = wall_ms // 1000
-    found: list[Fact] = []
-    records: list[RoomRecord] = []
+        aside = Path(f"{stamp}-{next(numbers)}")
+    for side in sqlite.SIDE_FILES:
+        with suppress(FileNotFoundError):
+            Path(f"{path}{side}").rename(f"{aside}{side}")
+    found: list[tables.Fact | RoomRecord] = []
+    last_n = wall_ms // 1000  # if the last can't be read: more than anybody has given
     with closing(sqlite3.connect(aside)) as old:
-        with suppress(sqlite3.Error, ValueError):
-            found += members(old)
-        with suppress(sqlite3.Error, ValueError):
-            found += room_names(old)
-        # retention may have had their runs; and nothing is sealed to the removed while
-        # the rest is read
-        with suppress(sqlite3.Error, TypeError, ValueError):
-            records += filter(_is_sound, room_records(old))
-        with suppress(sqlite3.Error, ValueError):
-            found += [RememberCounter(*counter) for counter in counters(old).items()]
-        with suppress(sqlite3.Error, ValueError):
-            (given,) = old.execute("SELECT max(n) FROM entries").fetchone()
-            last_n = max(last_n, int(given or 0))
-    with fresh:
+        for read in (
+            tables.members,
+            tables.room_names,
+            _sound_records,
+            tables.counters,
+        ):
+            with suppress(Exception):  # any column may hold anything
+                found.extend(read(old))
+        with suppress(Exception):
+            last_n = max(last_n, value(old, "SELECT max(n) FROM entries") or 0)
+    sqlite.create(path)
+    with closing(sqlite.connect(path)) as fresh, fresh:
+        sqlite.prepare(fresh, path)
         fresh.execute("BEGIN IMMEDIATE")
         for fact in found:
-            remember(fresh, fact)
-        for record in records:
-            keep_record(fresh, record)
-        marks = ("n", last_n), (SALVAGED_FROM, aside.name)
-        fresh.executemany("INSERT OR REPLACE INTO marks VALUES (?, ?)", marks)
+            tables.remember(fresh, fact)
+        set_mark(fresh, "n", last_n)
+        set_mark(fresh, "salvage", aside.name)
+    return aside
 
 
-def _is_sound(record: RoomRecord) -> bool:
-    """A change proves itself by its signature; a damaged key only opens nothing."""
-    (author, epoch, seq), kind, body = record
-    types = list(map(type, (author, epoch, seq, body)))
-    if types != [bytes, int, int, bytes] or seq < 1:
-        return False
-    if kind == ROOM_CHANGE:
-        return read_change(body) is not None
-    return kind in (ROOM_KEY, ROOM_WELCOME)
-
-
-AT_ONCE = 32
-"""Runs read by one query; where it fails they are read one by one."""
-
-MAX_N = 1 << 62
-"""Above all arrival numbers."""
-
-_NEXT = "SELECT n, encoded FROM runs WHERE n > ? ORDER BY n LIMIT ?"
+def _sound_records(old: sqlite3.Connection) -> Iterator[RoomRecord]:
+    """
+    Retention may have had their runs; and nothing is sealed to the removed while the
+    rest is read. A change proves itself by its signature; a damaged key opens nothing.
+    """
+    for record in tables.room_records(old):
+        id, kind, body = record
+        if list(map(type, (*id, body))) != [bytes, int, int, bytes] or id.seq < 1:
+            continue
+        is_change = kind == ROOM_CHANGE and read_change(body) is not None
+        if is_change or kind in (ROOM_KEY, ROOM_WELCOME):
+            yield record
 
 
 class Salvage(NamedTuple):
@@ -194,160 +175,38 @@ def salvage(path: Path, after_n: int, max_bytes: int) -> Salvage:
     file need be believed.
     """
     runs: list[Run] = []
-    last_n, size = after_n, 0
-    uri = f"{path.absolute().as_uri()}?mode=rw"  # its write-ahead log is read, too
     # Unreadable as a whole: it was moved away, or is no database at all any more.
     # SQLite's complaint may quote damaged bytes, which Python can't read then
-    with (
-        suppress(sqlite3.Error, UnicodeDecodeError),
-        closing(sqlite3.connect(uri, uri=True)) as database,
-    ):
-        database.text_factory = bytes  # a damaged row may say that it is text
+    with suppress(sqlite3.Error, UnicodeError), closing(sqlite.connect(path)) as old:
+        old.text_factory = bytes  # a damaged row may say that it is text
         # what the schema says of other tables may be damaged: passed over
-        database.execute("PRAGMA writable_schema = ON")
-        for last_n, encoded in _readable_rows(database, after_n):
-            try:
+        old.execute("PRAGMA writable_schema = ON")
+        while rows := _next_run(old, after_n):
+            ((after_n, encoded),) = rows
+            with suppress(DecodeError, TypeError, ValueError):
                 runs.append(Run.parse(encoded))
-            except (DecodeError, TypeError, ValueError):
-                continue
-            size += len(encoded)
-            if size >= max_bytes:
-                return Salvage(tuple(runs), last_n)
+                max_bytes -= len(encoded)
+            if max_bytes <= 0:
+                return Salvage(tuple(runs), after_n)
     return Salvage(tuple(runs), None)
 
 
-def _readable_rows(
-    database: sqlite3.Connection, after_n: int
-) -> Iterator[tuple[int, bytes]]:
-    """All runs that can be read, in the order of their numbers."""
-    while True:
-        rows = _rows(database, after_n, AT_ONCE)
-        if rows is None:
-            rows = _rows(database, after_n, 1)
-        if rows is None:
-            beyond = _beyond(database, after_n)
-            if beyond is None:
-                return
-            after_n = beyond
-            continue
-        if not rows:
-            return
-        yield from rows
-        after_n = rows[-1][0]
+def _next_run(old: sqlite3.Connection, after_n: int) -> list[tuple[int, bytes]] | None:
+    """
+    The first row behind *after_n* that can be read, if there is any. A page holds
+    neighbours: so it is looked for in strides that double, then between the last two.
+    """
 
-
-def _rows(
-    database: sqlite3.Connection, after_n: int, most: int
-) -> list[tuple[int, bytes]] | None:
-    """The next rows, nothing behind the last one; None when they can't be read."""
-    try:
-        return database.execute(_NEXT, (after_n, most)).fetchall()
-    except (sqlite3.Error, UnicodeDecodeError):
+    def behind(stride: int) -> list[tuple[int, bytes]] | None:
+        query = "SELECT n, encoded FROM runs WHERE n > ? ORDER BY n LIMIT 1"
+        with suppress(sqlite3.Error, UnicodeError, OverflowError):
+            return old.execute(query, (after_n + stride,)).fetchall()
         return None
 
+    def reads(stride: int) -> bool:
+        return behind(stride) is not None
 
-def _beyond(database: sqlite3.Connection, after_n: int) -> int | None:
-    """
-    The lowest number from which on rows can be read again; None: there is none.
-
-    A page holds neighbours: so it is looked for in strides that double, then between
-    the last two of them.
-    """
-    stride = 1
-    while _rows(database, after_n + stride, 1) is None:
-        stride *= 2
-        if after_n + stride > MAX_N:
-            return None
-    low, high = after_n + stride // 2, after_n + stride
-    while low + 1 < high:
-        middle = (low + high) // 2
-        if _rows(database, middle, 1) is None:
-            low = middle
-        else:
-            high = middle
-    return high
-
-
-# --- While the node runs: is what is kept still what was signed?
-
-
-MAX_ENTRIES = 512
-"""Entries checked in one step: a run may hold 256."""
-
-
-class DamagedRun(NamedTuple):
-    """A run whose bytes are no longer what its author signed."""
-
-    n: int
-    feed: FeedId
-    first: int
-    last: int
-
-
-class CheckedRuns(NamedTuple):
-    """One step of the check."""
-
-    last_n: int | None
-    """Where the next step goes on; None: all has been checked."""
-    damaged: tuple[DamagedRun, ...]
-
-
-def check_runs(reader: Reader, after_n: int, most: int) -> CheckedRuns:
-    """Check hashes and signatures of *most* runs behind arrival number *after_n*."""
-    last_n: int | None = None
-    damaged: list[DamagedRun] = []
-    left = MAX_ENTRIES
-    rows = reader.database.execute(
-        """
-        SELECT n, author, epoch, coalesce(signed, epoch), first, last, tip, encoded
-        FROM runs JOIN feeds ON feeds.id = runs.feed WHERE n > ? ORDER BY n LIMIT ?
-        """,
-        (after_n, most),
-    ).fetchall()
-    for n, author, epoch, signed, first, last, tip, encoded in rows:
-        last_n = n
-        if not _is_whole(encoded, FeedId(author, unsigned(signed)), first, last, tip):
-            damaged.append(DamagedRun(n, FeedId(author, unsigned(epoch)), first, last))
-        left -= last - first + 1
-        if left <= 0:
-            break
-    return CheckedRuns(last_n, tuple(damaged))
-
-
-def _is_whole(encoded: bytes, feed: FeedId, first: int, last: int, tip: bytes) -> bool:
-    try:
-        run = Run.parse(encoded)
-        return (run.signed, run.first, run.last, check(run)) == (feed, first, last, tip)
-    except DecodeError:
-        return False
-
-
-def give_up(database: sqlite3.Connection, run: DamagedRun) -> EntriesLost | None:
-    """
-    Delete the bytes of *run*, inside a transaction; what is known of the entries beside
-    it. Its rows stay, and are shown, until it comes again (``tables.put_back``).
-
-    None: it is not there any more.
-    """
-    row = database.execute(
-        "SELECT feed, tip FROM runs WHERE n = ?", (run.n,)
-    ).fetchone()
-    if row is None:
-        return None
-    feed, tip = row
-    before = database.execute(
-        "SELECT tip FROM runs WHERE feed = ? AND last = ?", (feed, run.first - 1)
-    ).fetchone()
-    after = database.execute(
-        "SELECT encoded FROM runs WHERE feed = ? AND first = ?", (feed, run.last + 1)
-    ).fetchone()
-    database.execute("DELETE FROM runs WHERE n = ?", (run.n,))
-    database.execute(
-        "INSERT OR REPLACE INTO damaged VALUES (?, ?, ?, ?)",
-        (run.n, run.feed.author, run.first, run.last),
-    )
-    if after:
-        with suppress(DecodeError):
-            tip = Run.parse(after[0]).prev
-    prev = before[0] if before else GENESIS
-    return EntriesLost(run.feed, run.first, run.last, prev, tip)
+    if (rows := behind(0)) is not None:
+        return rows
+    far = next(filter(reads, (1 << bits for bits in range(62))), 0)
+    return behind(bisect_left(range(far), True, far // 2, key=reads))

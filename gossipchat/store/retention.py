@@ -11,49 +11,38 @@ from __future__ import annotations
 import sqlite3
 from collections import OrderedDict
 from collections.abc import Iterable
-from heapq import heapify, heappop, heappush
+from heapq import heappop, heappush
 from itertools import pairwise
+from math import inf
 
 from gossipchat.chat.messages import ROOM_CHANGE
 from gossipchat.chat.private_rooms import MAX_RECORD_BYTES, RECORD_BYTES
 from gossipchat.log.clock import milliseconds
-from gossipchat.log.entry import Entry
-from gossipchat.log.run import Run
 from gossipchat.replication.events import FloorRaised
 from gossipchat.store.config import StoreConfig
-from gossipchat.store.database import column, unsigned
-from gossipchat.store.search import unindex
+from gossipchat.store.database import unsigned
 from gossipchat.types import AuthorKey, FeedId
 
 STEP = 256
 """Runs removed in one transaction."""
 
-_LOWEST = (
-    "SELECT feed, min(first) AS low FROM runs INDEXED BY runs_by_place GROUP BY feed"
-)
-_RUN = f"""
-    SELECT coalesce(
-               (SELECT hlc FROM entries WHERE entries.n = runs.n + last - first),
-               {(1 << 63) - 1}  -- is not shown yet
-           ),
-           runs.n, runs.feed, last, length(encoded)
-    FROM runs
-"""  # noqa: S608
-"""Runs that sort by their date, then by their arrival."""
+DAY_MS = 24 * 3_600_000
+MAX_DAYS = 16_384
+"""Of all authors together; those of which something came last are counted."""
 
-_LOWEST_RUNS_OF = f"""
-    {_RUN} JOIN ({_LOWEST}) AS lowest ON (runs.feed, first) = (lowest.feed, low)
-    WHERE runs.feed IN (SELECT id FROM feeds WHERE author = ?)
-"""  # noqa: S608
-_SIZES = """
-    SELECT author, sum(bytes) AS size FROM feeds GROUP BY author ORDER BY size DESC
+RULES = """
+    SELECT author, epoch, seq, hlc, wall, name, nick, kind, text
+    FROM entries INDEXED BY {index}
+    JOIN feeds ON feeds.id = feed JOIN rooms ON rooms.id = room
+    WHERE kind IN ('mode', 'invite', 'kick')
 """
-_NEXT_RUN = f"{_RUN} WHERE feed = ? AND first > ? ORDER BY first LIMIT 1"
-_UP_TO = """
-    SELECT n, last - first + 1 FROM runs WHERE feed = ?1 AND last <= ?2
-    UNION ALL SELECT damaged.n, last - first + 1 FROM damaged JOIN entries USING (n)
-        WHERE feed = ?1 AND last <= ?2
+_OLDEST_RULES = """
+    DELETE FROM old_rules WHERE (author, epoch, seq) IN (
+        SELECT author, epoch, seq FROM old_rules ORDER BY hlc DESC LIMIT -1 OFFSET 10000
+    )
 """
+"""Rules of rooms outlive the entries that set them: the last 10,000 of them."""
+
 _OLDEST_KEYS = """
     DELETE FROM room_records WHERE rowid IN (
         SELECT id FROM (
@@ -65,6 +54,13 @@ _OLDEST_KEYS = """
 """
 """Keys of private rooms that chat would not remember anyway. Changes always stay."""
 
+_LOWEST_RUNS = f"""
+    SELECT coalesce(hlc, {2**63 - 1}), runs.n FROM feeds CROSS JOIN runs
+        ON runs.n = (SELECT n FROM runs WHERE feed = id ORDER BY first LIMIT 1)
+    LEFT JOIN entries ON entries.feed = id AND seq = last
+"""
+"""Date and arrival number of each feed's lowest run; one not shown yet sorts last."""
+
 
 class Trimmer:
     """One step of retention, inside a transaction."""
@@ -72,109 +68,91 @@ class Trimmer:
     def __init__(
         self, database: sqlite3.Connection, config: StoreConfig, wall_ms: int
     ) -> None:
-        self._database = database
+        self._execute = database.execute
         self._config = config
         self._wall_ms = wall_ms
         self._left = STEP
+        self._floors: dict[int, FloorRaised] = {}
         self.entries = 0
         """How many have been removed."""
-        self._floors: dict[int, FloorRaised] = {}
 
     def trim(self, quotas: Quotas) -> tuple[FloorRaised, ...]:
-        """
-        Remove about ``STEP`` runs; the floors that have risen. None: it is done.
-        """
-        if self._config.author_bytes_a_day:
-            self._by_quota(quotas)
-        if self._config.max_age:
-            self._by_age()
+        """Remove ``STEP`` runs at most; the floors that have risen. None: done."""
+        quota, max_age = self._config.author_bytes_a_day, self._config.max_age
+        for (author, day), size in quotas.said.items():
+            if author is not None and 0 < quota < size:
+                quotas.add(author, -self._remove(author, size - quota), day * DAY_MS)
+        if max_age:
+            self._remove(None, before_ms=self._wall_ms - int(max_age * 1000))
         if self._config.max_bytes:
             self._by_size()
         if self._floors:
-            self._database.execute(
-                _OLDEST_KEYS, (ROOM_CHANGE, RECORD_BYTES, MAX_RECORD_BYTES)
-            )
+            self._execute(_OLDEST_RULES)
+            self._execute(_OLDEST_KEYS, (ROOM_CHANGE, RECORD_BYTES, MAX_RECORD_BYTES))
         return tuple(self._floors.values())
-
-    def _by_quota(self, quotas: Quotas) -> None:
-        quota = self._config.author_bytes_a_day
-        for author, day, excess in quotas.above(quota):
-            removed = self._oldest_first(author, excess)
-            quotas.subtract(author, day, removed)
-
-    def _by_age(self) -> None:
-        oldest_ms = self._wall_ms - int(self._config.max_age * 1000)
-        for feed, first in self._database.execute(_LOWEST).fetchall():
-            while self._left > 0 and (
-                last := self._last_if_old(feed, first, oldest_ms)
-            ):
-                self._raise_floor(feed, last)
-                first = last + 1
-
-    def _last_if_old(self, feed: int, first: int, oldest_ms: int) -> int | None:
-        row = self._database.execute(
-            "SELECT last, encoded FROM runs WHERE feed = ? AND first >= ?"
-            " ORDER BY first LIMIT 1",
-            (feed, first),
-        ).fetchone()
-        if row is None:
-            return None
-        newest = Entry.decode(Run.parse(row[1]).contents[-1])
-        return int(row[0]) if milliseconds(newest.hlc) < oldest_ms else None
 
     def _by_size(self) -> None:
         """
         Those who have said most lose their oldest, until they have no more than the
         next ones: else whoever floods would delete what all others have said.
         """
-        held = _held_bytes(self._database)
+        pages, free, page_bytes = (
+            self._execute(f"PRAGMA {what}").fetchone()[0]
+            for what in ("page_count", "freelist_count", "page_size")
+        )
+        held = (pages - free) * page_bytes
         if held <= self._config.max_bytes:
             return
-        sizes = dict(self._database.execute(_SIZES).fetchall())
+        query = "SELECT author, sum(bytes) FROM feeds GROUP BY author ORDER BY 2 DESC"
+        sizes = dict(self._execute(query))
         excess = sum(sizes.values()) * (held - self._config.max_bytes) // held + 1
         share = fair_share(sizes.values(), excess)
         for author, size in sizes.items():
             if size > share:
-                self._oldest_first(author, size - share)
+                self._remove(author, size - share)
 
-    def _oldest_first(self, author: AuthorKey, excess: int) -> int:
+    def _remove(
+        self, author: AuthorKey | None, excess: float = inf, before_ms: float = inf
+    ) -> int:
         """
-        Remove the oldest that *author* said, about *excess* bytes; how many it were.
-        Dates decide: what came first may be the newest, to a node that has joined late.
+        Remove the oldest that *author* (None: anybody) said before *before_ms*, about
+        *excess* bytes at most; how many it were. Dates decide: what came first may be
+        the newest, to a node that has joined late.
         """
+        where = "WHERE author = :author" if author else ""
+        runs = sorted(self._execute(f"{_LOWEST_RUNS} {where}", {"author": author}))
         removed = 0
-        runs = self._database.execute(_LOWEST_RUNS_OF, (author,)).fetchall()
-        heapify(runs)
         while runs and removed < excess and self._left > 0:
-            _, _, feed, last, size = heappop(runs)
-            self._raise_floor(feed, last)
+            hlc, n = heappop(runs)
+            if milliseconds(unsigned(hlc)) >= before_ms:
+                break
+            feed, last, tip, size = self._execute(
+                "DELETE FROM runs WHERE n = ?"
+                " RETURNING feed, last, tip, length(encoded)",
+                (n,),
+            ).fetchone()
+            self._raise_floor(feed, last, tip)
+            self._left -= 1
             removed += size
-            above = self._database.execute(_NEXT_RUN, (feed, last)).fetchone()
-            if above is not None:
+            if above := self._execute(
+                f"{_LOWEST_RUNS} WHERE id = ?", (feed,)
+            ).fetchone():
                 heappush(runs, above)
         return removed
 
-    def _raise_floor(self, feed: int, last: int) -> None:
-        """Nothing of *feed* up to entry *last*, where a run ends, is kept any more."""
-        execute = self._database.execute
-        found = execute(
-            "SELECT author, epoch, tip FROM runs JOIN feeds ON feeds.id = feed"
-            " WHERE feed = ? AND last = ?",
-            (feed, last),
+    def _raise_floor(self, feed: int, last: int, tip: bytes) -> None:
+        below, floor = "feed = ? AND seq <= ?", (feed, last)
+        rules = RULES.format(index="entries_by_id")
+        self._execute(f"REPLACE INTO old_rules {rules} AND {below}", floor)
+        for table in ("entries", "future"):
+            deleted = self._execute(f"DELETE FROM {table} WHERE {below}", floor)
+            self.entries += deleted.rowcount
+        author, epoch = self._execute(
+            "UPDATE feeds SET floor = ?, floor_tip = ? WHERE id = ?"
+            " RETURNING author, epoch",
+            (last, tip, feed),
         ).fetchone()
-        if found is None:
-            return  # it went with one before it
-        author, epoch, tip = found
-        _keep_opening(self._database, author, feed)
-        for n, count in execute(_UP_TO, (feed, last)).fetchall():
-            delete_run(self._database, n, count)
-            self._left -= 1
-            self.entries += count
-        execute(
-            "UPDATE feeds SET floor = ?, floor_tip = ? WHERE id = ?", (last, tip, feed)
-        )
-        id = FeedId(AuthorKey(author), unsigned(epoch))
-        self._floors[feed] = FloorRaised(id, last, tip)
+        self._floors[feed] = FloorRaised(FeedId(author, unsigned(epoch)), last, tip)
 
 
 def fair_share(sizes: Iterable[int], excess: int) -> int:
@@ -188,86 +166,6 @@ def fair_share(sizes: Iterable[int], excess: int) -> int:
     return 0
 
 
-def _held_bytes(database: sqlite3.Connection) -> int:
-    """What the database holds: its pages, without those that are free again."""
-    (pages,) = database.execute("PRAGMA page_count").fetchone()
-    (free,) = database.execute("PRAGMA freelist_count").fetchone()
-    (size,) = database.execute("PRAGMA page_size").fetchone()
-    return int((pages - free) * size)
-
-
-def delete_run(database: sqlite3.Connection, n: int, count: int) -> None:
-    """Delete the run whose first arrival number is *n*, and its *count* entries."""
-    last = n + count - 1
-    shown_later = database.execute(
-        "SELECT shown, shown FROM revealed WHERE n BETWEEN ? AND ?", (n, last)
-    ).fetchall()
-    for span in [(n, last), *shown_later]:
-        _keep_rules(database, *span)
-        unindex(database, *span)
-        database.execute("DELETE FROM entries WHERE n BETWEEN ? AND ?", span)
-    for table in ("future", "revealed", "damaged"):
-        database.execute(
-            f"DELETE FROM {table} WHERE n BETWEEN ? AND ?",  # noqa: S608
-            (n, last),
-        )
-    database.execute("DELETE FROM runs WHERE n = ?", (n,))
-
-
-MAX_OLD_RULES = 10_000
-
-
-def _keep_rules(database: sqlite3.Connection, first_n: int, last_n: int) -> None:
-    """Rules of rooms outlive the entries that set them: the last ones of them."""
-    kept = database.execute(
-        """
-        INSERT OR REPLACE INTO old_rules
-        SELECT author, epoch, seq, hlc, wall, rooms.name, nick, kind, text
-        FROM entries JOIN feeds ON feeds.id = feed JOIN rooms ON rooms.id = room
-        WHERE n BETWEEN ? AND ? AND kind IN ('mode', 'invite', 'kick')
-        """,
-        (first_n, last_n),
-    )
-    if kept.rowcount > 0:
-        database.execute(
-            """
-            DELETE FROM old_rules WHERE (author, epoch, seq) IN (
-                SELECT author, epoch, seq FROM old_rules
-                ORDER BY hlc DESC LIMIT -1 OFFSET ?
-            )
-            """,
-            (MAX_OLD_RULES,),
-        )
-
-
-def _keep_opening(database: sqlite3.Connection, author: AuthorKey, feed: int) -> None:
-    """
-    Before the beginning of *feed* goes: keep what its ``open`` says, if that is held.
-
-    It says how to encrypt for that author, which must be known as long as the author.
-    """
-    row = database.execute(
-        "SELECT encoded FROM runs WHERE feed = ? AND first = 1", (feed,)
-    ).fetchone()
-    entry = None if row is None else Entry.decode(Run.parse(row[0]).contents[0])
-    if entry is not None and entry.kind == "open":
-        database.execute(
-            """
-            INSERT INTO openings VALUES (?1, ?2, ?3) ON CONFLICT (author)
-            DO UPDATE SET hlc = ?2, body = ?3 WHERE hlc <= ?2
-            """,
-            (author, column(entry.hlc), entry.body),
-        )
-
-
-# --- How much each author says in a day.
-
-
-DAY_MS = 24 * 3_600_000
-MAX_DAYS = 16_384
-"""Of all authors together; those of which something came last are counted."""
-
-
 class Quotas:
     """
     What each author has said on each day, by its own clock, as far as it came here
@@ -279,40 +177,18 @@ class Quotas:
     """
 
     def __init__(self) -> None:
-        self._said: OrderedDict[tuple[AuthorKey, int], int] = OrderedDict()
-        self._uncommitted: list[tuple[tuple[AuthorKey, int], int]] = []
+        self.said: OrderedDict[tuple[AuthorKey | None, int], int] = OrderedDict()
+        """Bytes by author and day. None: said here, which is never removed for that."""
+        self.uncommitted: list[tuple[tuple[AuthorKey | None, int], int]] = []
 
-    def add(self, author: AuthorKey, size: int, said_ms: int) -> None:
-        """*author* has said *size* bytes at *said_ms*."""
-        self._uncommitted.append(((author, said_ms // DAY_MS), size))
-
-    def subtract(self, author: AuthorKey, day: int, size: int) -> None:
-        """*size* bytes of what *author* said on *day* have been removed."""
-        self._uncommitted.append(((author, day), -size))
+    def add(self, author: AuthorKey | None, size: int, said_ms: int) -> None:
+        """*author* has said *size* bytes at *said_ms*; below 0: they were removed."""
+        self.uncommitted.append(((author, said_ms // DAY_MS), size))
 
     def commit(self) -> None:
         """What was added is on disk."""
-        for day, size in self._uncommitted:
-            self._said[day] = self._said.get(day, 0) + size
-            if size > 0:
-                self._said.move_to_end(day)
-            if len(self._said) > MAX_DAYS:
-                self._said.popitem(last=False)
-        self._uncommitted.clear()
-
-    def roll_back(self) -> None:
-        """It is not."""
-        self._uncommitted.clear()
-
-    def above(self, quota: int) -> list[tuple[AuthorKey, int, int]]:
-        """Authors above *quota*: on which day, and by how many bytes."""
-        return [
-            (author, day, size - quota)
-            for (author, day), size in self._said.items()
-            if size > quota
-        ]
-
-    def total(self, wall_ms: int) -> int:
-        """What all have said on the day of *wall_ms*, in bytes."""
-        today = wall_ms // DAY_MS
-        return sum(size for (_, day), size in self._said.items() if day == today)
+        for day, size in self.uncommitted:
+            self.said[day] = self.said.pop(day, 0) + size
+            if len(self.said) > MAX_DAYS:
+                self.said.popitem(last=False)
+        self.uncommitted.clear()

@@ -13,37 +13,21 @@ import json
 import re
 import sqlite3
 from collections.abc import Iterator
+from itertools import islice
 
 from gossipchat.chat.events import Line
-from gossipchat.chat.messages import SHOWN
 from gossipchat.errors import UsageError
-from gossipchat.store.database import TOKENIZER
-from gossipchat.store.reader import (
-    LINE,
-    NEWEST_FIRST,
-    Reader,
-    amended,
-    conditions,
-    lines_in,
-)
+from gossipchat.store.database import WORDS, mark, set_mark, value
+from gossipchat.store.reader import NEWEST_FIRST, Reader, in_order, in_place
 from gossipchat.types import AuthorKey, EntryId, RoomName
 
 MAX_WORDS = 32
-MAX_UNINDEXED = 5000
-"""Entries that are not in the index yet and are looked through at once."""
+STEP = 1000
+"""Entries indexed at once: it takes about 20 ms."""
 
 PAGE = 256
 MAX_LOOKED_AT = 10_000
 """Of what holds the words, the newest that are looked at; most of them count."""
-
-SEARCHED = (*SHOWN, "edit")
-"""The kinds whose text is found; an edit leads to what it replaces."""
-
-INDEXED = f"""
-    n > :after AND n <= :last AND room IS NOT NULL AND text != ''
-    AND kind IN ({", ".join(repr(kind) for kind in SEARCHED)})
-"""
-"""Which entries belong into the index, of those behind *after* up to *last*."""
 
 
 def search(
@@ -59,37 +43,28 @@ def search(
 
     Raises UsageError when there is nothing to look for.
     """
-    query, database = _query_of(words), reader.database
-    where = " AND ".join(conditions(room, peer))
-    rows = database.execute(
-        f"""
-        {LINE} WHERE n IN (
-            SELECT rowid FROM words WHERE words MATCH :query
-            UNION ALL SELECT value FROM json_each(:unindexed)
-        ) AND {where} {NEWEST_FIRST} LIMIT :most
-        """,  # noqa: S608
-        {
-            "query": query,
-            "unindexed": json.dumps(_unindexed(database, query)),
-            "most": MAX_LOOKED_AT,
-            "room": room,
-            "peer": peer,
-        },
-    )
+    query = _query_of(words)
+    rest = json.dumps(list(_unindexed(reader.database, query)))
+    where = f"""n IN (
+        SELECT rowid FROM words(:query) UNION ALL SELECT value FROM json_each(:rest)
+    ) AND {in_place(room, peer)} {NEWEST_FIRST}"""
+    values = {"query": query, "rest": rest, "room": room, "peer": peer}
+    hits = reader.select(where, MAX_LOOKED_AT, **values)
     found: dict[EntryId, Line] = {}
-    while len(found) < limit and (page := rows.fetchmany(PAGE)):
-        for line in _as_of_now(reader, lines_in(database, page)):
-            if len(found) < limit:
-                found.setdefault(line.id, line)
-    return _in_order(database, found)
+    while len(found) < limit and (page := list(islice(hits, PAGE))):
+        for said, now in zip(page, reader.current(page), strict=True):
+            if now.kind != "edit":
+                if now.edited is None and not now.redacted:
+                    found[now.id] = now
+            elif now.target:  # an edit stands for its line
+                line = reader.line(now.target.id)
+                if line is not None and line.edited == said.text:
+                    found[line.id] = line
+    return in_order(list(found.values())[:limit])
 
 
 def _query_of(words: str) -> str:
-    """
-    *words* as FTS5 wants them: each a word or several in a row, all must be there.
-
-    Raises UsageError when there is nothing to look for, or too much.
-    """
+    """*words* as FTS5 wants them: each a word or several in a row, and all of them."""
     parts = words.replace("\0", " ").split()
     searched = [part for part in parts if any(map(str.isalnum, part))]
     if not searched:
@@ -121,55 +96,15 @@ def words_apart(text: str) -> str:
     return re.sub(_UNSPACED, r" \1 ", _POINTS.sub("", text))
 
 
-def _unindexed(database: sqlite3.Connection, query: str) -> list[int]:
+def _unindexed(database: sqlite3.Connection, query: str) -> Iterator[int]:
     """The numbers of those that hold the words and are not in the index yet."""
-    database.execute(
-        "CREATE VIRTUAL TABLE IF NOT EXISTS temp.rest USING fts5 ("
-        f" text, content = '', tokenize = \"{TOKENIZER}\")"
-    )
-    found: list[int] = []
-    after = indexed_up_to(database)
-    while (last := _nth_after(database, after, MAX_UNINDEXED)) is not None:
-        database.execute("INSERT INTO temp.rest (rest) VALUES ('delete-all')")
-        database.execute(
-            "INSERT INTO temp.rest (rowid, text)"  # noqa: S608
-            f" SELECT n, coalesce(apart, text) FROM main.entries WHERE {INDEXED}",
-            {"after": after, "last": last},
-        )
-        hits = database.execute("SELECT rowid FROM rest WHERE rest MATCH ?", (query,))
-        found += [n for (n,) in hits]
-        after = last
-    return found
-
-
-def _as_of_now(reader: Reader, page: list[Line]) -> Iterator[Line]:
-    """Lines that hold the words as they are now; an edit stands for its line."""
-    for line, now in zip(page, amended(reader.database, page), strict=True):
-        if line.kind != "edit":
-            if now.edited is None and not now.redacted:
-                yield now
-            continue
-        target = None if line.target is None else reader.line(line.target.id)
-        if target is not None and target.edited == line.text:
-            yield target
-
-
-def _in_order(database: sqlite3.Connection, found: dict[EntryId, Line]) -> list[Line]:
-    by_number = {line.n: line for line in found.values()}
-    ordered = database.execute(
-        "SELECT n FROM entries JOIN feeds ON feeds.id = feed"
-        " WHERE n IN (SELECT value FROM json_each(?))"
-        " ORDER BY hlc, author, epoch, seq",
-        (json.dumps(list(by_number)),),
-    )
-    return [by_number[n] for (n,) in ordered]
-
-
-# --- The index of words.
-
-
-STEP = 1000
-"""Entries indexed in one transaction: it takes about 20 ms."""
+    database.execute(f"CREATE VIRTUAL TABLE IF NOT EXISTS temp.rest USING {WORDS}")
+    after = mark(database, "words")
+    while after is not None:
+        database.execute("INSERT INTO rest (rest) VALUES ('delete-all')")
+        after = _fill(database, "rest", after)
+        for (n,) in database.execute("SELECT rowid FROM rest(?)", (query,)):
+            yield n
 
 
 def index_words(database: sqlite3.Connection, after: int) -> int | None:
@@ -177,46 +112,16 @@ def index_words(database: sqlite3.Connection, after: int) -> int | None:
     Index the next ``STEP`` entries behind the arrival number *after*, in a transaction
     of its own; the last one's number. None: there are none.
     """
-    last = _nth_after(database, after, STEP)
-    if last is not None:
-        with database:  # commits, or rolls back
-            database.execute("BEGIN IMMEDIATE")
-            database.execute(
-                "INSERT INTO words (rowid, text)"  # noqa: S608
-                f" SELECT n, coalesce(apart, text) FROM entries WHERE {INDEXED}",
-                {"after": after, "last": last},
-            )
-            database.execute(
-                "INSERT OR REPLACE INTO marks VALUES ('words', ?)", (last,)
-            )
+    with database:  # commits, or rolls back
+        database.execute("BEGIN IMMEDIATE")
+        if last := _fill(database, "words", after):
+            set_mark(database, "words", last)
     return last
 
 
-def indexed_up_to(database: sqlite3.Connection) -> int:
-    """The last arrival number whose words are in the index."""
-    row = database.execute("SELECT value FROM marks WHERE what = 'words'").fetchone()
-    return 0 if row is None else int(row[0])
-
-
-def unindex(database: sqlite3.Connection, first_n: int, last_n: int) -> None:
-    """Take words out of the index; it keeps no texts, so it must be told them."""
-    database.execute(
-        "INSERT INTO words (words, rowid, text)"  # noqa: S608
-        f" SELECT 'delete', n, coalesce(apart, text) FROM entries WHERE {INDEXED}",
-        {"after": first_n - 1, "last": min(last_n, indexed_up_to(database))},
-    )
-
-
-def empty_index(database: sqlite3.Connection) -> None:
-    """Begin the index anew: it is filled again."""
-    database.execute("DELETE FROM marks WHERE what = 'words'")
-    database.execute("INSERT INTO words (words) VALUES ('delete-all')")
-
-
-def _nth_after(database: sqlite3.Connection, after: int, count: int) -> int | None:
-    """The number of the last of *count* entries behind *after*; None: there is none."""
-    (last,) = database.execute(
-        "SELECT max(n) FROM (SELECT n FROM entries WHERE n > ? ORDER BY n LIMIT ?)",
-        (after, count),
-    ).fetchone()
-    return None if last is None else int(last)
+def _fill(database: sqlite3.Connection, index: str, after: int) -> int | None:
+    step = "SELECT max(n) FROM (SELECT n FROM entries WHERE n > ? ORDER BY n LIMIT ?)"
+    last: int | None = value(database, step, after, STEP)
+    texts = "SELECT * FROM searched WHERE n > ? AND n <= ?"
+    database.execute(f"INSERT INTO {index} (rowid, text) {texts}", (after, last))
+    return last

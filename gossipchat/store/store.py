@@ -12,11 +12,12 @@ from __future__ import annotations
 import sqlite3
 import time
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
 from threading import Lock, Thread
+from traceback import clear_frames
 from typing import TypeVar
 
 from msgspec.structs import replace
@@ -37,12 +38,13 @@ from gossipchat.errors import (
     StoreOutdated,
     UsageError,
 )
-from gossipchat.replication.events import EntriesLost, FloorRaised
-from gossipchat.store import database, errors, opening, repair
+from gossipchat.replication.events import FloorRaised
+from gossipchat.store import database, opening, repair
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.opening import StoredState
 from gossipchat.store.reader import Reader
-from gossipchat.store.tables import Fact, trim_members
+from gossipchat.store.retention import DAY_MS, Trimmer
+from gossipchat.store.tables import ROW_BYTES, Fact, LogTables, remember, trim_members
 from gossipchat.store.writer import Job, Writer
 from gossipchat.types import AuthorKey
 
@@ -50,6 +52,9 @@ Found = TypeVar("Found")
 
 MAX_WAITING = 16_384
 """Jobs behind which small facts are not put any more. Others bound themselves."""
+
+TRIM_EVERY = 1000
+"""Facts about members between two trims of their table."""
 
 
 class Store:
@@ -66,14 +71,15 @@ class Store:
     ) -> None:
         """*broke*: is called by a thread that ends because something raised there."""
         self.path = path
+        self.said_today = 0
+        """Bytes that were said here today (UTC), as of the last ``trim``."""
         self._broke = broke
+        self._questions: SimpleQueue[Job | None] = SimpleQueue()
         self._jobs: SimpleQueue[Job | None] = SimpleQueue()
-        self._questions: SimpleQueue[Callable[[Reader], None] | None] = SimpleQueue()
-        self._checkpoints: SimpleQueue[bool] = SimpleQueue()
-        """True: run one; False: end the thread."""
         self._is_open = False
         self._open_lock = Lock()
         self._written_before = 0
+        self._facts_since_trim = 0
         self._is_readable: bool | None = None
         """Whether the disk gives back the whole file; None: there was no doubt yet."""
         self._files = ExitStack()
@@ -82,7 +88,7 @@ class Store:
     @property
     def ok(self) -> bool:
         """Open, and the last attempt to write worked."""
-        return self._is_open and self._writer.ok
+        return self._is_open and not self.failure
 
     @property
     def failure(self) -> str:
@@ -92,12 +98,7 @@ class Store:
     @property
     def grown_bytes(self) -> int:
         """About what was written since the last ``trim``."""
-        return self._writer.tables.written_bytes - self._written_before
-
-    @property
-    def said_today(self) -> int:
-        """Bytes that were said here today (UTC), as of the last ``trim``."""
-        return self._writer.said_today
+        return self._tables.written_bytes - self._written_before
 
     def open(
         self, wall_ms: int | None = None, own: AuthorKey | None = None
@@ -113,19 +114,28 @@ class Store:
         # This also fills the kernel's cache. SQLite's check jumps to and fro, and a
         # disk brings the same bytes several times sooner in their order.
         with ExitStack() as files:
-            unread = not errors.is_readable(self.path, files)
+            unread = not repair.is_readable(self.path, files)
         try:
-            found = self._open_file(wall_ms, own)
-        except StoreDamaged as problem:
-            is_old = isinstance(problem, StoreOutdated)
-            aside = repair.set_aside(self.path, wall_ms, "old" if is_old else "damaged")
-            found = self._open_file(wall_ms, own)
-            found = replace(found, aside=aside, is_unread=unread, is_old=is_old)
+            try:
+                found = self._open_file(wall_ms, own)
+            except StoreDamaged as problem:
+                old = isinstance(problem, StoreOutdated)
+                aside = repair.set_aside(
+                    self.path, wall_ms, "old" if old else "damaged"
+                )
+                found = self._open_file(wall_ms, own)
+                found = replace(found, aside=aside, is_unread=unread, is_old=old)
+            self._reader = Reader(database.connect(self.path, "ro"), self.path)
+            self._folding = database.connect(self.path)
+        except (sqlite3.Error, OSError) as problem:
+            raise database.explained(problem, self.path) from problem
+        # damaged texts are read as far as that goes
+        self._reader.database.text_factory = lambda text: text.decode(errors="replace")
         self._is_open = True
         threads = {
             "write": self._writer.run,
             "read": self._answer_questions,
-            "checkpoint": self._run_checkpoints,
+            "checkpoint": lambda: self._writer.fold(self._folding),
         }
         for name, work in threads.items():
             target = partial(self._watched, work)
@@ -136,23 +146,25 @@ class Store:
 
     def _open_file(self, wall_ms: int, own: AuthorKey | None) -> StoredState:
         database.create(self.path)
-        connection = None
+        self._writing = writing = database.connect(self.path)
         try:
-            connection = database.open_writing(self.path)
-            repair.check_file(connection, self.path)
-            trim_members(connection)
-            next_n = opening.first_free(connection)
-            found = opening.read_state(connection, wall_ms, next_n - 1, own)
-            fold = partial(self._checkpoints.put, True)
-            self._writer = Writer(connection, self.path, next_n, own, self._jobs, fold)
-            self._reading = database.open_reading(self.path)
-            self._checkpointing = database.open_checkpointing(self.path)
-            damaged = repair.damaged_file(connection, self.path)
-            return replace(found, salvage_from=damaged)
+            database.prepare(writing, self.path)
+            repair.check_file(writing, self.path)
+            trim_members(writing)
+            next_n = opening.first_free(writing)
+            found = opening.read_state(writing, wall_ms, next_n - 1, own)
+            self._tables = LogTables(writing, next_n, own)
+            self._writer = Writer(self._tables, self.path, self._jobs)
+            name = database.mark(writing, "salvage")
+            if name and self.path.with_name(name).exists():
+                return replace(found, salvage_from=self.path.with_name(name))
+            return found
         except Exception as problem:
-            if connection is not None:
-                connection.close()
-            raise errors.unreadable(problem, self.path) from problem
+            writing.close()
+            if isinstance(problem, (sqlite3.Error, StoreError, OSError)):
+                raise database.explained(problem, self.path) from problem
+            # all of it was once written by us: what makes no sense has changed since
+            raise database.damaged(self.path, repr(problem)) from problem
 
     def _watched(self, work: Callable[[], None]) -> None:
         try:
@@ -169,16 +181,13 @@ class Store:
             self._is_open = False
             self._jobs.put(None)
             self._questions.put(None)
-            self._checkpoints.put(False)
+            self._writer.folds.put(False)
         for thread in self._threads:
             thread.join()
-        writer = self._writer
-        try:
-            opening.note_clean_end(writer.database, writer.tables.next_n)
-            writer.checkpoint()
-        except sqlite3.Error as problem:  # the WAL holds all that was acknowledged
-            writer.failure = str(errors.explained(problem, self.path))
-        for connection in (self._reading, self._checkpointing, writer.database):
+        with suppress(sqlite3.Error):  # the WAL holds all that was acknowledged
+            opening.note_numbers(self._writing, self._tables.next_n - 1)
+            self._writer.checkpoint()
+        for connection in (self._reader.database, self._folding, self._writing):
             connection.close()
         self._files.close()
 
@@ -194,23 +203,23 @@ class Store:
         (and fsynced, if it was said here), or why nothing of it is on disk. When an own
         batch fails, those that chain to it fail too.
         """
-        self._put(lambda writer: writer.tables.put(batch), done, batch.own)
+        self._put(lambda: self._tables.put(batch), done, batch.own)
 
     def reveal(
         self, asked: Reveal, done: Callable[[Revealed | StoreError], None]
     ) -> None:
         """Show what was dated ahead and is due by now."""
-        self._put(lambda writer: writer.tables.reveal(asked), done)
+        self._put(lambda: self._tables.reveal(asked), done)
 
     def reread(
         self, asked: Reread, done: Callable[[RereadDone | StoreError], None]
     ) -> None:
         """Read some lines of private rooms again."""
-        self._put(lambda writer: writer.tables.reread(asked), done)
+        self._put(lambda: self._tables.reread(asked), done)
 
     def rename(self, change: Rename) -> None:
         """Keep runs under another feed's id, before anything that follows."""
-        self._put(lambda writer: writer.rename(change))
+        self._put(lambda: self._writer.rename(change))
 
     def remember(
         self,
@@ -221,10 +230,19 @@ class Store:
         Write small facts. While very much waits for a disk that hangs they are refused
         at once: nothing waits for them.
         """
-        if self._jobs.qsize() >= MAX_WAITING:
+
+        def write() -> None:
+            for fact in facts:
+                remember(self._writing, fact)
+            self._facts_since_trim += len(facts)
+            if self._facts_since_trim >= TRIM_EVERY:
+                self._facts_since_trim = 0
+                trim_members(self._writing)
+
+        if self._jobs.qsize() < MAX_WAITING:
+            self._put(write, done)
+        else:
             done(StoreError(f"{self.path}: the disk hangs"))
-            return
-        self._put(lambda writer: writer.remember(facts), done)
 
     def trim(
         self,
@@ -233,35 +251,36 @@ class Store:
         done: Callable[[tuple[FloorRaised, ...] | StoreError], None],
     ) -> None:
         """Remove some of what is too old or too much; none: nothing is."""
-        self._written_before = self._writer.tables.written_bytes
-        self._put(lambda writer: writer.trim(config, wall_ms), done)
 
-    def give_up(
-        self,
-        run: repair.DamagedRun,
-        done: Callable[[EntriesLost | StoreError | None], None],
-    ) -> None:
-        """Delete the bytes of a damaged run; what is shown of it stays."""
-        self._put(lambda writer: writer.give_up(run), done)
+        def write() -> tuple[FloorRaised, ...]:
+            trimmer, quotas = (
+                Trimmer(self._writing, config, wall_ms),
+                self._tables.quotas,
+            )
+            floors = trimmer.trim(quotas)
+            self.said_today = quotas.said.get((None, wall_ms // DAY_MS), 0)
+            self._tables.written_bytes += ROW_BYTES * trimmer.entries
+            return floors
+
+        self._written_before = self._tables.written_bytes
+        self._put(write, done)
 
     def end_salvage(self) -> None:
         """All that is left of the damaged file is on disk here."""
-        self._put(lambda writer: repair.end_salvage(writer.database))
+        self._put(lambda: database.set_mark(self._writing, "salvage", 0))
 
     def _put(
         self,
-        write: Callable[[Writer], Found],
+        work: Callable[[], Found],
         done: Callable[[Found | StoreError], None] = lambda outcome: None,
         own: bool = False,
+        reads: bool = False,
     ) -> None:
         with self._open_lock:
             if self._is_open:
-                self._jobs.put(Job(write, done, own))
+                (self._questions if reads else self._jobs).put(Job(work, done, own))
                 return
-        done(self._closed())
-
-    def _closed(self) -> StoreError:
-        return StoreError(f"{self.path} is closed: the node is stopping")
+        done(StoreError(f"{self.path} is closed: the node is stopping"))
 
     # --- reading ------------------------------------------------------------------
 
@@ -274,27 +293,18 @@ class Store:
         Call *question* on the reading thread, then *done* there with what it found,
         or with a StoreError, or with the UsageError that it raised.
         """
-
-        def answer(reader: Reader) -> None:
-            found: Found | GossipChatError
-            try:
-                found = question(reader)
-            except UsageError as problem:
-                found = problem
-            except Exception as problem:  # unanswered, a face would wait for ever
-                found = self._explained(problem)
-            done(found)
-
-        with self._open_lock:
-            if self._is_open:
-                self._questions.put(answer)
-                return
-        done(self._closed())
+        self._put(lambda: question(self._reader), done, reads=True)
 
     def _answer_questions(self) -> None:
-        reader = Reader(self._reading, self.path)
-        while (answer := self._questions.get()) is not None:
-            answer(reader)
+        while (job := self._questions.get()) is not None:
+            try:
+                found = job.work()
+            except UsageError as problem:
+                found = problem
+                clear_frames(problem.__traceback__)  # they may hold an open cursor
+            except Exception as problem:  # unanswered, a face would wait for ever
+                found = self._explained(problem)
+            job.done(found)
 
     def _explained(self, problem: Exception) -> StoreError:
         """
@@ -303,20 +313,12 @@ class Store:
         SQLite calls a file corrupt, too, when the disk does not give it back. So all
         of it is read once to see whose fault it is.
         """
-        if errors.is_corrupt(problem):
+        is_corrupt = database.error_code(problem) == sqlite3.SQLITE_CORRUPT
+        if is_corrupt or isinstance(problem, StoreDamaged):
             if self._is_readable is None:
-                self._is_readable = errors.is_readable(self.path, self._files)
-                if self._is_readable:
-                    self._put(lambda writer: writer.note_damage())
+                self._is_readable = repair.is_readable(self.path, self._files)
             if not self._is_readable:
-                return errors.failing(self.path)
-        return errors.explained(problem, self.path)
-
-    # --- checkpoints ----------------------------------------------------------------
-
-    def _run_checkpoints(self) -> None:
-        while self._checkpoints.get():
-            try:
-                self._checkpointing.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
-            except sqlite3.Error as problem:
-                self._writer.note_failure(problem)
+                failing = database.SENTENCES[sqlite3.SQLITE_IOERR]
+                return StoreError(failing.format(self.path))
+            self._put(self._writer.note_damage)
+        return database.explained(problem, self.path)

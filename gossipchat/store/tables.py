@@ -1,20 +1,21 @@
 """
-How what is written becomes rows: runs and their entries, forks, members, counters.
+How what is written becomes rows: runs and their lines, forks, members, counters.
 
-``LogTables`` is for the writing thread, inside a transaction. A run is kept as it was
-signed, in ``runs``; of each of its entries stands a row in ``entries``, which pages
-and searches read.
+A run is kept as it was signed, in ``runs``. Of each of its lines a row is made in
+``entries``, which pages and searches read. All here works inside a transaction.
 """
 
 from __future__ import annotations
 
 import sqlite3
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from functools import lru_cache
 from hashlib import sha256
 from itertools import chain
 
-from msgspec import Struct
+from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
 from gossipchat.chat.events import (
@@ -38,17 +39,20 @@ from gossipchat.errors import DecodeError, StoreError
 from gossipchat.log.clock import milliseconds
 from gossipchat.log.entry import MAX_SEQ
 from gossipchat.log.ranges import Ranges
-from gossipchat.log.run import MAX_RUN_ENTRIES, PREV_OFFSET, Run
+from gossipchat.log.run import MAX_RUN_ENTRIES, Run
 from gossipchat.membership.events import ForgetMember, RememberCounter, RememberMember
-from gossipchat.store.database import column, reference_column, reference_in, unsigned
-from gossipchat.store.retention import Quotas, delete_run
-from gossipchat.store.search import unindex, words_apart
-from gossipchat.types import Address, AuthorKey, EntryId, FeedId, NodeName, RoomName
-
-MAX_FEEDS_KNOWN = 8192
-MAX_ROOMS_KNOWN = 8192
-MAX_SPEAKERS_KNOWN = 65536
-"""How much is remembered of what is on disk anyway."""
+from gossipchat.store.database import (
+    PREV,
+    column,
+    reference_column,
+    set_mark,
+    unsigned,
+    value,
+)
+from gossipchat.store.reader import OLDEST_FIRST
+from gossipchat.store.retention import RULES, Quotas
+from gossipchat.store.search import words_apart
+from gossipchat.types import Address, AuthorKey, EntryId, FeedId, RoomName
 
 ROW_BYTES = 1_500
 """About what the pages touched by one more entry add to the write-ahead log."""
@@ -61,576 +65,285 @@ _ROWS_AT_ONCE = (64, 16, 4, 1)
 around each, and a busy reactor makes every taking cost milliseconds. Few different
 statements, so that all stay prepared."""
 
-_LAST_RUN = "SELECT last, tip FROM runs WHERE feed = ? ORDER BY first DESC LIMIT 1"
-_FLOOR = "SELECT floor, floor_tip FROM feeds WHERE id = ? AND floor > 0"
-_OVERLAP = (
-    "SELECT first, last, tip FROM runs"
-    " WHERE feed = ? AND first BETWEEN ? AND ? AND last >= ? LIMIT 1"
-)
-_DUE = """
-    SELECT n, feed, author, epoch, seq, hlc, wall, room, nick, kind, text,
-           late, target, gap, peer, addressee, tags
-    FROM future JOIN feeds ON feeds.id = feed
-    WHERE due <= ? ORDER BY due, n LIMIT ?
-"""
-_SIGNED = """
-    FROM feeds CROSS JOIN runs ON feed = feeds.id
-    WHERE author = ? AND coalesce(signed, epoch) = ? AND first BETWEEN ? AND ?
-"""
-"""The runs that were signed for one feed, in whatever branch they are."""
+NEXT_DUE = "SELECT min(due) FROM future"
 
 LATE_MS = 10_000
 """A line that is opened so long after it was said is marked as late."""
 
 
 class _KnownFeed(Struct):
-    """One feed as the disk has it."""
+    """The row of a feed, with the number and the hash of its highest entry."""
 
     id: int
-    last: int = 0
-    """The highest number of any entry held."""
-    tip: bytes = b""
+    last: int
+    tip: bytes
 
 
 class LogTables:
-    """The tables of feeds, runs, rooms, speakers and entries."""
+    """The tables of what was said; tokens are kept of what the author *owner* said."""
 
     def __init__(
-        self,
-        database: sqlite3.Connection,
-        next_n: int,
-        owner: AuthorKey | None = None,
+        self, database: sqlite3.Connection, next_n: int, owner: AuthorKey | None
     ) -> None:
-        """*owner*: whose store it is; tokens are kept of what that author said."""
-        self._database = database
+        self.database = database
+        self._execute = database.execute
         self._owner = owner
         self.next_n = next_n
         """The next arrival number."""
         self.written_bytes = 0
         """About what SQLite's write-ahead log has grown by, all in all."""
         self.quotas = Quotas()
-        """Of others."""
-        self.own = Quotas()
-        """Of what is said here, which is never removed for that."""
-        self._committed = self.next_n, self.written_bytes
-        self.forget()
-
-    def forget(self) -> None:
-        """What is remembered of the disk may not be so any more."""
-        self._feeds: dict[FeedId, _KnownFeed] = {}
-        self._rooms: dict[RoomName, int] = {}
-        self._speakers: set[tuple[int, AuthorKey, str]] = set()
-        self._damaged: set[AuthorKey] | None = None
-        """Authors of runs that were damaged and have not come again; None: unknown."""
+        self._feed = lru_cache(8192)(self._put_feed)
+        self._room = lru_cache(65536)(self._put_room)
+        self.commit()
 
     def commit(self) -> None:
         """The transaction is on disk."""
         self._committed = self.next_n, self.written_bytes
         self.quotas.commit()
-        self.own.commit()
 
     def roll_back(self) -> None:
         """It is not: nothing of it counts, or a full disk would look like a flood."""
-        self.forget()
         self.next_n, self.written_bytes = self._committed
-        self.quotas.roll_back()
-        self.own.roll_back()
+        self.quotas.uncommitted.clear()
+        self._feed.cache_clear()
+        self._room.cache_clear()
 
     def put(self, batch: Persist) -> Persisted:
         """
         Insert *batch*; where it stands now.
 
-        Every entry takes an arrival number. A run that is held is skipped, one that was
-        damaged is put back where it was, and the numbers of both stay unused. Raises
-        StoreError when others are held in its place, or when an own run does not chain
-        to what is on disk: what was said just before it could not be written.
+        Every entry takes an arrival number; those of a run that is held stay unused.
+        Raises StoreError when others are held in its place, or when an own run does not
+        chain to what is on disk: what was said just before it could not be written.
         """
         first_n = self.next_n
-        taken: dict[FeedId, Ranges] = {}
-        runs: list[tuple[object, ...]] = []
-        entries: list[tuple[object, ...]] = []
-        future: list[tuple[object, ...]] = []
+        rows: dict[str, list[tuple[object, ...]]] = defaultdict(list)
+        taken: dict[FeedId, Ranges] = defaultdict(Ranges)
         again: list[int] = []
         for place, stored in enumerate(batch.runs):
             run = stored.run
-            feed = self._feed(run)
-            if self._is_held(feed, stored, taken):
+            feed = self._feed(run.feed, run.signed.epoch)
+            if taken[run.feed].within(run.first, run.last) or self._renew(feed, stored):
                 again.append(place)
             else:
-                if batch.own:
-                    _check_chain(feed, stored)
-                held = taken.get(run.feed, Ranges())
-                taken[run.feed] = held.with_(run.first, run.last)
-                if run.last > feed.last:
-                    feed.last, feed.tip = run.last, stored.tip
-                before = self._put_back(stored, feed.id)
-                n = self.next_n if before is None else before
-                runs.append((n, feed.id, run.first, run.last, stored.tip, run.encoded))
-                if before is None:
-                    entries += self._entries(feed.id, stored, batch)
-                    future += _future(feed.id, stored.lines, n)
-                else:
-                    again.append(place)
-                self._count(stored, batch)
-                for record in stored.records:
-                    keep_record(self._database, record)
+                taken[run.feed] = taken[run.feed].with_(run.first, run.last)
+                for table, row in self._take(feed, stored, batch):
+                    rows[table].append(row)
             self.next_n += run.count
-        self._insert("runs", runs)
-        self._insert("entries", entries)
-        self._insert("future", future)
+        for table in rows:
+            self._insert(table, rows[table])
         if batch.unsettles:
-            self._database.execute("REPLACE INTO marks VALUES ('unsettled', 1)")
+            set_mark(self.database, "unsettled", 1)
         return Persisted(batch.number, first_n, tuple(again))
+
+    def _renew(self, feed: _KnownFeed, stored: StoredRun) -> bool:
+        """Whether *stored* is held. Its bytes are put right then: see ``repair``."""
+        run = stored.run
+        if run.first > feed.last:
+            return False
+        found = self._execute(
+            "SELECT n, first, last, tip FROM runs"
+            " WHERE feed = ? AND first BETWEEN ? AND ? AND last >= ? LIMIT 1",
+            (feed.id, run.first - MAX_RUN_ENTRIES + 1, run.last, run.first),
+        ).fetchone()
+        if found is None:
+            return False
+        if found[1:] != (run.first, run.last, stored.tip):
+            raise StoreError("another branch of this feed is kept in its place")
+        self._execute(
+            "UPDATE runs SET encoded = ? WHERE n = ?", (run.encoded, found[0])
+        )
+        return True
+
+    def _take(
+        self, feed: _KnownFeed, stored: StoredRun, batch: Persist
+    ) -> Iterator[tuple[str, tuple[object, ...]]]:
+        """Count a new run and keep what outlives it; its rows, each with its table."""
+        run, tip, author = stored.run, stored.tip, stored.run.feed.author
+        follows = run.first == feed.last + 1 and (not feed.last or run.prev == feed.tip)
+        if batch.own and not follows:
+            raise StoreError("what was said just before this could not be written")
+        if run.last > feed.last:
+            feed.last, feed.tip = run.last, tip
+        self.written_bytes += 2 * len(run.encoded) + ROW_BYTES * run.count
+        said_ms = min(milliseconds(stored.lines[-1].hlc), batch.arrived_ms)
+        self.quotas.add(None if batch.own else author, len(run.encoded), said_ms)
+        for record in stored.records:
+            remember(self.database, record)
+        if run.first == 1 and (entry := run.entries()[0]).kind == "open":
+            self._execute(
+                "INSERT INTO openings VALUES (?, ?, ?) ON CONFLICT DO UPDATE SET"
+                " hlc = excluded.hlc, body = excluded.body WHERE hlc <= excluded.hlc",
+                (author, column(entry.hlc), entry.body),
+            )
+        yield "runs", (self.next_n, feed.id, run.first, run.last, tip, run.encoded)
+        for n, line in enumerate(stored.lines, self.next_n):
+            if line.due_ms is None:
+                yield (
+                    "entries",
+                    self._row(n, feed.id, line, batch.arrived_ms, batch.own),
+                )
+            else:
+                yield (
+                    "future",
+                    (feed.id, line.id.seq, line.due_ms, msgpack.encode(line)),
+                )
 
     def reveal(self, asked: Reveal) -> Revealed:
         """Show what was dated ahead and is due now, under new arrival numbers."""
-        revealed: list[Line] = []
-        entries: list[tuple[object, ...]] = []
-        execute = self._database.execute
-        for found in execute(_DUE, (asked.now_ms, MAX_REVEALED)).fetchall():
-            n, feed, author, epoch, seq, hlc, wall_ms, room = found[:8]
-            nick, kind, text, late, target, gap, peer, to, tags = found[8:]
-            row = Line(
-                self.next_n,
-                EntryId(AuthorKey(author), unsigned(epoch), seq),
-                None if room is None else RoomName(room),
-                nick,
-                kind,
-                text,
-                wall_ms,
-                asked.wall_ms,
-                hlc=unsigned(hlc),
-                late=bool(late),
-                target=reference_in(target),
-                gap=bool(gap),
-                peer=None if peer is None else AuthorKey(peer),
-                to=to or "",
-                tags=tags or "",
-            )
-            id = EntryId(AuthorKey(author), unsigned(epoch), seq)
-            execute("INSERT INTO revealed VALUES (?, ?)", (n, self.next_n))
-            execute("DELETE FROM future WHERE n = ?", (n,))
-            entries.append(
-                self._columns(self.next_n, feed, id.author, row, asked.wall_ms)
-            )
-            revealed.append(row)
-            self.next_n += 1
-        self._insert("entries", entries)
-        return Revealed(tuple(revealed), next_due(self._database))
+        lines = []
+        for rowid, feed, epoch, encoded in self._execute(
+            "SELECT future.rowid, feed, epoch, line FROM future JOIN feeds ON id = feed"
+            " WHERE due <= ? ORDER BY due, future.rowid LIMIT ?",
+            (asked.now_ms, MAX_REVEALED),
+        ).fetchall():
+            self._execute("DELETE FROM future WHERE rowid = ?", (rowid,))
+            line = msgpack.decode(encoded, type=Line)
+            id = line.id._replace(epoch=unsigned(epoch))  # its feed may have forked
+            lines.append(self._show(feed, replace(line, id=id), asked.wall_ms))
+        return Revealed(tuple(lines), value(self.database, NEXT_DUE))
 
     def reread(self, asked: Reread) -> RereadDone:
         """Read the next few runs again, by what is known of private rooms now."""
 
-        def select(what: str, first: int, last: int, order: str = "") -> sqlite3.Cursor:
-            where = (asked.feed.author, column(asked.feed.epoch), first, last)
-            return self._database.execute(f"SELECT {what} {_SIGNED} {order}", where)
+        def select(what: str, first: int, last: int, more: str = "") -> sqlite3.Cursor:
+            return self._execute(
+                f"SELECT {what} FROM feeds CROSS JOIN runs ON feed = feeds.id"
+                f" WHERE author = ? AND signed = ? AND first BETWEEN ? AND ? {more}",
+                (asked.feed.author, column(asked.feed.epoch), first, last),
+            )
 
         first, last, chains = asked.first, asked.last, asked.chains
         if last is None or chains is None:
             around = (first - MAX_RUN_ENTRIES, first, f"AND last >= {first}")
             first = select("min(first)", *around).fetchone()[0] or first
             last = select("max(first)", first, MAX_SEQ).fetchone()[0] or 0
-            links = f"first, substr(encoded, {PREV_OFFSET + 1}, 32), tip"
-            down = "ORDER BY first DESC"
+            links, down = f"first, {PREV}, tip", "ORDER BY first DESC"
             chains = {
                 span: chain_of(span, select(links, span.first, span.last, down))
                 for span in asked.spans
             }
         end = min(first + MAX_REVEALED, last)
         lines: list[Line] = []
-        ruled: dict[RoomName, None] = {}
-        runs = select("n, feed, epoch, tip, encoded", first, end, "ORDER BY first")
-        for n, feed, epoch, tip, encoded in runs.fetchall():
+        rules: dict[RoomName, tuple[RuleEntry, ...]] = {}
+        runs = select("feed, epoch, tip, encoded", first, end, "ORDER BY first")
+        for feed, epoch, tip, encoded in runs.fetchall():
+            id = asked.feed._replace(epoch=unsigned(epoch))
             with suppress(DecodeError):  # it is damaged, and will come again
-                run = Run.parse(encoded).named(
-                    asked.feed._replace(epoch=unsigned(epoch))
-                )
-                for row in asked.read(run, tip, chains):
-                    place = n + row.id.seq - run.first
-                    lines += self._rewrite(place, feed, run, row, asked.wall_ms, ruled)
-        rest = None
-        if end < last and (
-            more := select("first", end + 1, last, "ORDER BY first LIMIT 1").fetchone()
-        ):
-            rest = replace(asked, first=more[0], last=last, chains=chains)
-        rules = tuple(
-            (room, tuple(rule_entries(self._database, room))) for room in ruled
-        )
-        return RereadDone(tuple(lines), rest, rules)
-
-    def _rewrite(
-        self,
-        n: int,
-        feed: int,
-        run: Run,
-        row: Line,
-        wall_ms: int,
-        ruled: dict[RoomName, None],
-    ) -> list[Line]:
-        """
-        Put *row* in the place of the entry that came as number *n*, if that is another;
-        it has a new number then. Its room is added to *ruled* if it was a rule.
-        """
-        execute = self._database.execute
-        waits = execute("DELETE FROM future WHERE n = ? RETURNING due", (n,)).fetchall()
-        if waits:
-            self._insert(
-                "future", [*_future(feed, [replace(row, due_ms=waits[0][0])], n)]
+                for line in asked.read(Run.parse(encoded).named(id), tip, chains):
+                    if (was := self._make_way(feed, line)) is None:
+                        continue
+                    if was in KINDS and line.room is not None:
+                        rules[line.room] = ()
+                    late = asked.wall_ms - line.wall_ms > LATE_MS
+                    marked = replace(line, late=late, fork=id != asked.feed)
+                    lines.append(self._show(feed, marked, asked.wall_ms))
+        for room in rules:
+            rules[room] = tuple(
+                r for r in rule_entries(self.database) if r.room == room
             )
-            return []
-        moved = execute("SELECT shown FROM revealed WHERE n = ?", (n,)).fetchone()
-        shown = moved[0] if moved else n
-        was = execute("SELECT kind FROM entries WHERE n = ?", (shown,)).fetchone()
-        if was is None or was[0] == row.kind:
-            return []
-        if was[0] in KINDS and row.room is not None:
-            ruled[row.room] = None
-        unindex(self._database, shown, shown)
-        execute("DELETE FROM entries WHERE n = ?", (shown,))
-        new, self.next_n = self.next_n, self.next_n + 1
-        execute("REPLACE INTO revealed VALUES (?, ?)", (n, new))
-        id = EntryId(*run.feed, row.id.seq)
-        row = replace(row, late=wall_ms - row.wall_ms > LATE_MS)
-        token = row.token if id.author == self._owner else None
-        self._insert(
-            "entries", [self._columns(new, feed, id.author, row, wall_ms, token)]
-        )
-        self.written_bytes += ROW_BYTES
-        return [replace(row.arrived(new, wall_ms), fork=run.feed != run.signed)]
+        more = select("first", end + 1, last, "ORDER BY first LIMIT 1").fetchone()
+        rest = more and replace(asked, first=more[0], last=last, chains=chains)
+        return RereadDone(tuple(lines), rest, tuple(rules.items()))
+
+    def _make_way(self, feed: int, line: Line) -> str | None:
+        """
+        Delete the row of *line* if it is shown as another kind, and return that kind.
+        If it waits for its time, *line* waits in its place.
+        """
+        where, place = "WHERE feed = ? AND seq = ?", (feed, line.id.seq)
+        waiting = f"UPDATE future SET line = ? {where}"
+        self._execute(waiting, (msgpack.encode(line), *place))
+        shown = f"DELETE FROM entries {where} AND kind != ? RETURNING kind"
+        was: str | None = value(self.database, shown, *place, line.kind)
+        return was
 
     def rename(self, change: Rename) -> None:
-        """Keep under another feed's id what *change* is about."""
-        runs = rename(self._database, change)
-        self.written_bytes += ROW_BYTES * runs
-        for feed in (change.old, change.new):
-            self._feeds.pop(feed, None)
+        """
+        Keep under another feed's id what *change* is about. Doing it twice does no
+        harm, nor does one that is about what is not here.
+        """
+        follows = change.first
+        for n, old, signed, first, last, prev, tip in self._execute(
+            f"SELECT n, feed, signed, first, last, {PREV}, tip"
+            " FROM runs JOIN feeds ON id = feed"
+            " WHERE author = ? AND epoch = ? AND first >= ? ORDER BY first",
+            (change.old.author, column(change.old.epoch), change.first),
+        ).fetchall():
+            is_meant = prev == change.prev and change.tip in (None, tip)
+            if first != follows or (first == change.first and not is_meant):
+                break
+            follows, new = last + 1, self._feed(change.new, unsigned(signed)).id
+            self.written_bytes += ROW_BYTES
+            move = "UPDATE OR IGNORE runs SET feed = ? WHERE n = ?"
+            if self._execute(move, (new, n)).rowcount:
+                move = "SET feed = ? WHERE feed = ? AND seq BETWEEN ? AND ?"
+                for table in ("entries", "future"):
+                    self._execute(f"UPDATE {table} {move}", (new, old, first, last))
+        self._feed.cache_clear()
 
-    def _columns(
-        self,
-        n: int,
-        feed: int,
-        author: AuthorKey,
-        row: Line,
-        arrived_ms: int,
-        token: str | None = None,
+    def _show(self, feed: int, line: Line, wall_ms: int) -> Line:
+        """Insert *line*, whose run came earlier, under a new arrival number."""
+        n, self.next_n = self.next_n, self.next_n + 1
+        self._insert("entries", [self._row(n, feed, line, wall_ms)])
+        self.written_bytes += ROW_BYTES
+        return line.arrived(n, wall_ms)
+
+    def _row(
+        self, n: int, feed: int, line: Line, arrived_ms: int, own: bool = False
     ) -> tuple[object, ...]:
-        """*row* as the table of entries has it; its room and its user are noted."""
-        room = None if row.room is None else self._room(row.room)
-        if room is not None and row.kind in SHOWN:
-            self._note_speaker(room, author, row.nick)
+        """*line* as a row of ``entries``; its room and its user are noted."""
+        author, _, seq = line.id
+        speaker = line.nick if line.kind in SHOWN else None
+        room = None if line.room is None else self._room(line.room, author, speaker)
+        token = line.token if own or author == self._owner else None
+        target = line.target and reference_column(line.target)
+        apart = words_apart(line.text)
         return (
-            n,
-            feed,
-            row.id.seq,
-            column(row.hlc),
-            row.wall_ms,
-            arrived_ms,
-            row.late,
-            room,
-            row.nick,
-            row.kind,
-            row.text,
-            token,
-            row.target and reference_column(row.target),
-            row.gap,
-            row.peer,
-            None if (apart := words_apart(row.text)) == row.text else apart,
-            row.to or None,
-            row.tags or None,
+            *(n, feed, seq, column(line.hlc), line.wall_ms, arrived_ms, int(line.late)),
+            *(room, line.nick, line.kind, line.text, token, target, int(line.gap)),
+            *(line.peer, None if apart == line.text else apart, line.to, line.tags),
         )
 
-    def _is_held(
-        self, feed: _KnownFeed, stored: StoredRun, taken: dict[FeedId, Ranges]
-    ) -> bool:
-        first, last = stored.run.first, stored.run.last
-        earlier = taken.get(stored.run.feed)
-        if earlier and earlier.within(first, last):
-            return True
-        if first > feed.last:
-            return False
-        lowest = first - MAX_RUN_ENTRIES + 1
-        place = (feed.id, lowest, last, first)
-        found = self._database.execute(_OVERLAP, place).fetchone()
-        if found is not None and found != (first, last, stored.tip):
-            raise StoreError("another branch of this feed is kept in its place")
-        return found is not None
+    def _put_feed(self, feed: FeedId, signed: int) -> _KnownFeed:
+        """*signed*: the epoch in its runs, another one when *feed* is a branch."""
+        id, *floor = self._execute(
+            "INSERT INTO feeds (author, epoch, signed) VALUES (?, ?, ?) ON CONFLICT"
+            " DO UPDATE SET signed = iif(signed = epoch, excluded.signed, signed)"
+            " RETURNING id, floor, floor_tip",
+            (feed.author, column(feed.epoch), column(signed)),
+        ).fetchone()
+        last = "SELECT last, tip FROM runs WHERE feed = ? ORDER BY first DESC LIMIT 1"
+        return _KnownFeed(id, *self._execute(last, (id,)).fetchone() or floor)
 
-    def _entries(
-        self, feed: int, stored: StoredRun, batch: Persist
-    ) -> Iterator[tuple[object, ...]]:
-        author = stored.run.feed.author
-        for n, row in enumerate(stored.lines, self.next_n):
-            if row.due_ms is None:
-                token = row.token if batch.own or author == self._owner else None
-                yield self._columns(n, feed, author, row, batch.arrived_ms, token)
-
-    def _count(self, stored: StoredRun, batch: Persist) -> None:
-        """Count what a run of *batch* takes, for the whole and for its author."""
-        run = stored.run
-        self.written_bytes += 2 * len(run.encoded) + ROW_BYTES * run.count
-        quotas = self.own if batch.own else self.quotas
-        said_ms = min(milliseconds(stored.lines[-1].hlc), batch.arrived_ms)
-        quotas.add(run.feed.author, len(run.encoded), said_ms)
-
-    def _put_back(self, stored: StoredRun, feed: int) -> int | None:
-        """See ``put_back``; there are nearly never any damaged runs."""
-        if self._damaged is None:
-            authors = self._database.execute("SELECT DISTINCT author FROM damaged")
-            self._damaged = {AuthorKey(author) for (author,) in authors}
-        if stored.run.feed.author not in self._damaged:
-            return None
-        return put_back(self._database, stored, feed)
-
-    def _feed(self, run: Run) -> _KnownFeed:
-        id = run.feed
-        feed = self._feeds.get(id)
-        if feed is None:
-            if len(self._feeds) >= MAX_FEEDS_KNOWN:
-                self._feeds.clear()
-            feed = _KnownFeed(feed_number(self._database, id, run.signed))
-            last = self._database.execute(_LAST_RUN, (feed.id,)).fetchone()
-            last = last or self._database.execute(_FLOOR, (feed.id,)).fetchone()
-            if last is not None:
-                feed.last, feed.tip = last
-            self._feeds[id] = feed
-        return feed
-
-    def _room(self, name: RoomName) -> int:
-        room = self._rooms.get(name)
-        if room is None:
-            if len(self._rooms) >= MAX_ROOMS_KNOWN:
-                self._rooms.clear()
-            self._database.execute(
-                "INSERT OR IGNORE INTO rooms (name) VALUES (?)", (name,)
-            )
-            select = "SELECT id FROM rooms WHERE name = ?"
-            (room,) = self._database.execute(select, (name,)).fetchone()
-            self._rooms[name] = room
+    def _put_room(self, name: RoomName, author: AuthorKey, nick: str | None) -> int:
+        """The id of the room *name*, in which *nick* has spoken unless that is None."""
+        self._execute("INSERT OR IGNORE INTO rooms (name) VALUES (?)", (name,))
+        room: int = value(self.database, "SELECT id FROM rooms WHERE name = ?", name)
+        if nick is not None:
+            self._execute("INSERT OR IGNORE INTO speakers VALUES (?, ?)", (room, nick))
+            self._execute("INSERT OR IGNORE INTO users VALUES (?, ?)", (author, nick))
         return room
 
-    def _note_speaker(self, room: int, author: AuthorKey, nick: str) -> None:
-        if (room, author, nick) in self._speakers:
-            return
-        if len(self._speakers) >= MAX_SPEAKERS_KNOWN:
-            self._speakers.clear()
-        self._speakers.add((room, author, nick))
-        insert = "INSERT OR IGNORE INTO"
-        self._database.execute(f"{insert} speakers VALUES (?, ?)", (room, nick))
-        self._database.execute(f"{insert} users VALUES (?, ?)", (author, nick))
-
     def _insert(self, table: str, rows: Sequence[tuple[object, ...]]) -> None:
-        done = 0
+        done, shape = 0, f"({', '.join('?' * len(rows[0]))})"
         for size in _ROWS_AT_ONCE:
             while len(rows) - done >= size:
-                shape = "(" + ", ".join("?" * len(rows[0])) + ")"
-                shapes = ", ".join([shape] * size)
-                self._database.execute(
-                    f"INSERT INTO {table} VALUES {shapes}",  # noqa: S608
-                    tuple(chain.from_iterable(rows[done : done + size])),
-                )
+                insert = f"INSERT INTO {table} VALUES {', '.join([shape] * size)}"
+                self._execute(insert, tuple(chain(*rows[done : done + size])))
                 done += size
 
 
-def _check_chain(feed: _KnownFeed, stored: StoredRun) -> None:
-    run = stored.run
-    if run.first != feed.last + 1 or (run.first > 1 and run.prev != feed.tip):
-        raise StoreError("what was said just before this could not be written")
+def rule_entries(database: sqlite3.Connection) -> Iterator[RuleEntry]:
+    """All that was said about the rules of rooms, in the one order."""
+    for author, epoch, seq, hlc, *said in database.execute(
+        f"{RULES.format(index='rules')} UNION SELECT * FROM old_rules {OLDEST_FIRST}"
+    ):
+        yield RuleEntry(EntryId(author, unsigned(epoch), seq), unsigned(hlc), *said)
 
 
-def _future(
-    feed: int, rows: Sequence[Line], first_n: int
-) -> Iterator[tuple[object, ...]]:
-    """Those of *rows* that are dated too far ahead to be shown, for ``future``."""
-    for n, row in enumerate(rows, first_n):
-        if row.due_ms is not None:
-            yield (
-                n,
-                row.due_ms,
-                feed,
-                row.id.seq,
-                column(row.hlc),
-                row.wall_ms,
-                row.late,
-                row.room,
-                row.nick,
-                row.kind,
-                row.text,
-                row.target and reference_column(row.target),
-                row.gap,
-                row.peer,
-                row.to or None,
-                row.tags or None,
-            )
-
-
-def keep_record(database: sqlite3.Connection, record: RoomRecord) -> None:
-    """A change is kept once, and in its place, however often it is repeated."""
-    (author, epoch, seq), kind, body = record
-    hash = (
-        change_id(body)
-        if kind == ROOM_CHANGE
-        else sha256(f"{record.id} {kind} ".encode() + body).digest()
-    )
-    database.execute(
-        "INSERT INTO room_records VALUES (?, ?, ?, ?, ?, ?) ON CONFLICT (hash)"
-        " DO UPDATE SET (author, epoch, seq)"
-        " = (excluded.author, excluded.epoch, excluded.seq)",
-        (hash, author, column(epoch), seq, kind, body),
-    )
-
-
-def rule_entries(
-    database: sqlite3.Connection, room: RoomName | None = None
-) -> Iterator[RuleEntry]:
-    """All that was said about the rules of *room*, or of all, in the one order."""
-    rows = database.execute(
-        """
-        SELECT author, epoch, seq, hlc, wall, rooms.name, nick, kind, text
-        FROM entries INDEXED BY rules
-        JOIN feeds ON feeds.id = feed JOIN rooms ON rooms.id = room
-        WHERE kind IN ('mode', 'invite', 'kick')
-        UNION SELECT * FROM old_rules ORDER BY hlc, author, epoch, seq
-        """
-    )
-    for author, epoch, seq, hlc, wall_ms, name, *said in rows:
-        if room in (None, name):
-            id = EntryId(AuthorKey(author), unsigned(epoch), seq)
-            yield RuleEntry(id, unsigned(hlc), wall_ms, RoomName(name), *said)
-
-
-def next_due(database: sqlite3.Connection) -> int | None:
-    """When the next entry dated ahead may be shown, in milliseconds; None: none is."""
-    (due_ms,) = database.execute("SELECT min(due) FROM future").fetchone()
-    return None if due_ms is None else int(due_ms)
-
-
-def feed_number(database: sqlite3.Connection, feed: FeedId, signed: FeedId) -> int:
-    """
-    The id of the row of *feed*, which is made if need be. *signed*: the feed that its
-    runs were signed for; another one when *feed* is a branch of it.
-    """
-    key = feed.author, column(feed.epoch)
-    branch = None if feed == signed else column(signed.epoch)
-    (id,) = database.execute(
-        """
-        INSERT INTO feeds (author, epoch, signed) VALUES (?, ?, ?)
-        ON CONFLICT DO UPDATE SET signed = coalesce(excluded.signed, signed)
-        RETURNING id
-        """,
-        (*key, branch),
-    ).fetchone()
-    return int(id)
-
-
-# --- Forks: what was kept under one feed's id is kept under another's.
-
-
-MOVES = (
-    "UPDATE entries SET feed = ? WHERE n BETWEEN ? AND ?",
-    "UPDATE future SET feed = ? WHERE n BETWEEN ? AND ?",
-    "UPDATE entries SET feed = ? WHERE n IN"
-    " (SELECT shown FROM revealed WHERE n BETWEEN ? AND ?)",
-)
-"""Give entries, from one arrival number to another, to a feed."""
-
-
-def rename(database: sqlite3.Connection, change: Rename) -> int:
-    """
-    Carry out *change*; how many runs it was about.
-
-    Doing it twice does no harm, and so does one that is about what is not here.
-    """
-    runs = _runs_to_rename(database, change)
-    if runs:
-        signed = Run.parse(runs[0][3]).signed
-        new = feed_number(database, change.new, signed)
-        for n, first, last, _ in runs:
-            moved = "UPDATE OR IGNORE runs SET feed = ? WHERE n = ?"
-            if database.execute(moved, (new, n)).rowcount:
-                _give_entries(database, new, n, n + last - first)
-    return len(runs)
-
-
-def _runs_to_rename(
-    database: sqlite3.Connection, change: Rename
-) -> list[tuple[int, int, int, bytes]]:
-    """(n, first, last, bytes) of what *change* is about; none when it is another."""
-    rows = database.execute(
-        """
-        SELECT n, first, last, tip, encoded FROM runs JOIN feeds ON feeds.id = feed
-        WHERE (author, epoch) = (?, ?) AND first >= ? ORDER BY first
-        """,
-        (change.old.author, column(change.old.epoch), change.first),
-    )
-    found: list[tuple[int, int, int, bytes]] = []
-    next_first = change.first
-    for n, first, last, tip, encoded in rows:
-        if first != next_first:
-            break
-        if not found:
-            same = Run.parse(encoded).prev == change.prev
-            if not same or change.tip not in (None, tip):
-                break
-        next_first = last + 1
-        found.append((n, first, last, encoded))
-    return found
-
-
-def _give_entries(
-    database: sqlite3.Connection, feed: int, first_n: int, last_n: int
-) -> None:
-    for statement in MOVES:
-        database.execute(statement, (feed, first_n, last_n))
-
-
-# --- Runs that were damaged on disk and come again (see ``repair``).
-#
-# What was shown of them has stayed, and the run is put back in its place: so nothing
-# is shown twice, tokens stay known, and no arrival number changes.
-
-
-_ENTRIES_OF = """
-    SELECT seq, hlc FROM entries WHERE n BETWEEN ?1 AND ?2
-    UNION ALL SELECT seq, hlc FROM future WHERE n BETWEEN ?1 AND ?2
-    UNION ALL SELECT seq, hlc FROM entries JOIN revealed ON shown = entries.n
-        WHERE revealed.n BETWEEN ?1 AND ?2
-"""
-_STALE = """
-    SELECT n FROM entries
-    WHERE n BETWEEN ? AND ? AND feed = ? AND seq BETWEEN ? AND ?
-"""
-
-
-def put_back(database: sqlite3.Connection, stored: StoredRun, feed: int) -> int | None:
-    """
-    The arrival number of *stored* if it is one of the damaged runs: the rows that have
-    stayed are those of *feed* now.
-
-    None: it is new. Rows of damaged runs that it brings again are deleted: they are
-    there when what the table of runs said of its place was damaged, too.
-    """
-    run = stored.run
-    theirs = {(row.id.seq, column(row.hlc)) for row in stored.lines}
-    lost = database.execute(
-        "SELECT n, first FROM damaged WHERE author = ?", (run.feed.author,)
-    ).fetchall()
-    for n, first in lost:
-        span = n, n + run.count - 1
-        if first == run.first and set(database.execute(_ENTRIES_OF, span)) == theirs:
-            _give_entries(database, feed, *span)
-            database.execute("DELETE FROM damaged WHERE n = ?", (n,))
-            return int(n)
-    for n, _ in lost:
-        place = (n, n + MAX_RUN_ENTRIES - 1, feed, run.first, run.last)
-        rows = database.execute(_STALE, place).fetchall()
-        for (stale,) in rows:
-            delete_run(database, stale, 1)
-        if rows:
-            database.execute("DELETE FROM damaged WHERE n = ?", (n,))
-    return None
-
-
-# --- Small facts: members, counters, and what private rooms are called.
+# --- Small facts: members, counters, and what is known of private rooms.
 
 
 Fact = RememberMember | ForgetMember | RememberCounter | RememberRoom | Settled
@@ -641,78 +354,63 @@ REMEMBERED_MS = 30 * 24 * 3600 * 1000
 a node that was switched off for longer still knows whom to look for."""
 
 
-def remember(database: sqlite3.Connection, fact: Fact) -> None:
-    """Write *fact*, inside a transaction."""
+def remember(database: sqlite3.Connection, fact: Fact | RoomRecord) -> None:
+    """Write *fact* in the place of an earlier one about the same."""
+    execute = database.execute
     match fact:
         case RememberMember(name, address, key, wall_ms, left):
-            database.execute(
-                "INSERT OR REPLACE INTO members VALUES (?, ?, ?, ?, ?, ?)",
-                (_name_column(name), *address, key, wall_ms, left),
-            )
+            row = name.encode(errors="surrogateescape"), *address, key, wall_ms, left
+            execute("REPLACE INTO members VALUES (?, ?, ?, ?, ?, ?)", row)
         case ForgetMember(name):
-            database.execute(
-                "DELETE FROM members WHERE name = ?", (_name_column(name),)
-            )
+            encoded = name.encode(errors="surrogateescape")
+            execute("DELETE FROM members WHERE name = ?", (encoded,))
+        case RememberCounter(what, count):
+            execute("REPLACE INTO counters VALUES (?, ?)", (what, str(count)))
         case RememberRoom(id, room):
-            database.execute("REPLACE INTO room_names VALUES (?, ?)", (id, room))
+            execute("REPLACE INTO room_names VALUES (?, ?)", (id, room))
         case Settled():
-            database.execute("DELETE FROM marks WHERE what = 'unsettled'")
-        case RememberCounter(what, value):
-            database.execute(
-                "INSERT OR REPLACE INTO counters VALUES (?, ?)", (what, str(value))
+            set_mark(database, "unsettled", 0)
+        case RoomRecord(entry, kind, body):
+            hash = sha256(f"{entry} {kind} ".encode() + body).digest()
+            if kind == ROOM_CHANGE:  # is kept once, however often it is repeated
+                hash = change_id(body)
+            execute(
+                "INSERT INTO room_records VALUES (?, ?, ?, ?, ?, ?) ON CONFLICT"
+                " DO UPDATE SET (author, epoch, seq)"
+                " = (excluded.author, excluded.epoch, excluded.seq)",
+                (hash, entry.author, column(entry.epoch), entry.seq, kind, body),
             )
 
 
 def trim_members(database: sqlite3.Connection) -> None:
     """Forget the members above ``MAX_MEMBERS`` and beyond ``REMEMBERED_MS``."""
     database.execute(
-        "DELETE FROM members WHERE alive < (SELECT max(alive) FROM members) - ?",
-        (REMEMBERED_MS,),
-    )
-    database.execute(
-        "DELETE FROM members WHERE name IN"
-        " (SELECT name FROM members ORDER BY alive DESC LIMIT -1 OFFSET ?)",
-        (MAX_MEMBERS,),
+        "DELETE FROM members WHERE alive < (SELECT max(alive) FROM members) - ?"
+        " OR name IN (SELECT name FROM members ORDER BY alive DESC LIMIT -1 OFFSET ?)",
+        (REMEMBERED_MS, MAX_MEMBERS),
     )
 
 
-def members(database: sqlite3.Connection) -> tuple[RememberMember, ...]:
+def members(database: sqlite3.Connection) -> Iterator[RememberMember]:
     """Those that were last alive first."""
-    rows = database.execute(
-        "SELECT name, host, port, key, alive, has_left FROM members"
-        " ORDER BY alive DESC, name"
-    )
-    return tuple(
-        RememberMember(
-            NodeName(name.decode(errors="surrogateescape")),
-            Address(host, port),
-            None if key is None else AuthorKey(key),
-            alive,
-            bool(left),
-        )
-        for name, host, port, key, alive, left in rows
-    )
+    rows = database.execute("SELECT * FROM members ORDER BY alive DESC, name")
+    for encoded, host, port, key, alive, left in rows:
+        name = encoded.decode(errors="surrogateescape")
+        yield RememberMember(name, Address(host, port), key, alive, bool(left))
 
 
-def counters(database: sqlite3.Connection) -> dict[str, int]:
-    """As ``RememberCounter`` left them."""
-    rows = database.execute("SELECT what, value FROM counters ORDER BY what")
-    return {what: int(value) for what, value in rows}
+def counters(database: sqlite3.Connection) -> Iterator[RememberCounter]:
+    for what, count in database.execute("SELECT * FROM counters ORDER BY what"):
+        yield RememberCounter(what, int(count))
 
 
 def room_records(database: sqlite3.Connection) -> Iterator[RoomRecord]:
     """The changes and keys of private rooms, in the order in which they came."""
-    for author, epoch, seq, kind, body in database.execute(
-        "SELECT author, epoch, seq, kind, body FROM room_records ORDER BY rowid"
-    ):
-        yield RoomRecord(EntryId(AuthorKey(author), unsigned(epoch), seq), kind, body)
+    rows = database.execute("SELECT * FROM room_records ORDER BY rowid")
+    for _, author, epoch, seq, kind, body in rows:
+        yield RoomRecord(EntryId(author, unsigned(epoch), seq), kind, body)
 
 
-def room_names(database: sqlite3.Connection) -> tuple[RememberRoom, ...]:
-    """As ``RememberRoom`` left them."""
-    rows = database.execute("SELECT id, name FROM room_names ORDER BY rowid")
-    return tuple(RememberRoom(*row) for row in rows)
-
-
-def _name_column(name: NodeName) -> bytes:
-    return name.encode(errors="surrogateescape")
+def room_names(database: sqlite3.Connection) -> Iterator[RememberRoom]:
+    for id, name in database.execute("SELECT * FROM room_names ORDER BY rowid"):
+        yield RememberRoom(id, name)

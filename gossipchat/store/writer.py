@@ -17,6 +17,7 @@ import os
 import sqlite3
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from queue import Empty, SimpleQueue
 from random import randint
@@ -26,20 +27,17 @@ from msgspec import Struct
 
 from gossipchat.effects import Rename
 from gossipchat.errors import StoreError
-from gossipchat.replication.events import EntriesLost, FloorRaised
-from gossipchat.store import errors, repair
-from gossipchat.store.config import StoreConfig
-from gossipchat.store.database import file_numbers, wal_bytes
-from gossipchat.store.retention import Trimmer
-from gossipchat.store.search import STEP, empty_index, index_words, indexed_up_to
-from gossipchat.store.tables import (
-    ROW_BYTES,
-    Fact,
-    LogTables,
-    remember,
-    trim_members,
+from gossipchat.store.database import (
+    SENTENCES,
+    error_code,
+    explained,
+    mark,
+    set_mark,
+    stat,
+    value,
 )
-from gossipchat.types import AuthorKey
+from gossipchat.store.search import STEP, index_words
+from gossipchat.store.tables import LogTables
 
 MAX_GROUP = 1024
 """Jobs in one commit: what waits behind them is never far away."""
@@ -70,90 +68,67 @@ INDEX_BYTES = 200_000
 COMMIT_BYTES = 24_000
 """About what a commit adds to the WAL, beside what is in it."""
 
-TRIM_EVERY = 1000
-"""Facts about members between two trims of their table."""
-
 
 class Job(Struct, frozen=True):
-    """Something to write, whole or not at all."""
+    """Something to write, whole or not at all; or something to read."""
 
-    write: Callable[[Writer], Any]
-    """Is called inside the transaction."""
+    work: Callable[[], Any]
+    """What writes is called inside the transaction."""
     done: Callable[[Any], None]
-    """Is told what *write* returned, once that is committed, or the StoreError."""
+    """Is told what *work* returned, once that is committed, or the StoreError."""
     own: bool = False
     """It holds what was said here: fsynced before the answer."""
 
 
 class Writer:
     """
-    All writing, on its own connection. One thread calls ``run``.
+    All writing, on its own connection. One thread calls ``run``, another ``fold``.
 
     After a failed fsync the kernel may take the pages for written though they are
     not; a later fsync would then succeed over a hole. So before anything is
     acknowledged again, all of the WAL is copied into the database and synced.
-
-    Args:
-        next_n: the next arrival number.
-        owner: who speaks on this node.
-        jobs: what is to be written; None ends the thread.
-        fold: has the WAL folded into the database by another thread.
     """
 
     def __init__(
-        self,
-        database: sqlite3.Connection,
-        path: Path,
-        next_n: int,
-        owner: AuthorKey | None,
-        jobs: SimpleQueue[Job | None],
-        fold: Callable[[], None],
+        self, tables: LogTables, path: Path, jobs: SimpleQueue[Job | None]
     ) -> None:
-        self.database = database
-        self.tables = LogTables(database, next_n, owner)
+        self._jobs = jobs
+        """What is to be written; None ends the thread."""
+        self.folds: SimpleQueue[bool] = SimpleQueue()
+        """True: the WAL is to be folded in; False ends that thread."""
         self.failure = ""
         """Why the last attempt to write failed, for people; empty: it worked."""
-        self.said_today = 0
-        """Bytes that were said here today (UTC), as of the last ``trim``."""
+        self._tables = tables
+        self._database = tables.database
         self._path = path
-        self._files = file_numbers(path)
-        self._jobs = jobs
-        self._fold = fold
+        self._files = self._inodes()
         self._is_full_sync: bool | None = None
         self._has_disk_failed = False
         self._overdue: list[Rename] = []
         """What must be renamed before anything else is written."""
-        self._facts_since_trim = 0
-        self._indexed: int | None = indexed_up_to(database)
-        """The last entry in the index of words; None: it can't be used until the next
-        start, and a search looks through what it can."""
-        self._unfolded_bytes = 0
-        """About what the WAL has grown by since it was last folded in."""
-        self._enough_entries = _around(STEP)
-        """While more is written so many that are not indexed make a step."""
-        self._enough_bytes = _around(CHECKPOINT_BYTES)
-
-    @property
-    def ok(self) -> bool:
-        """The last attempt to write worked."""
-        return not self.failure
+        self._indexed: int | None = mark(self._database, "words")
+        """The last entry in the index of words; None: the index is damaged."""
+        self._until_fold = _around(CHECKPOINT_BYTES)
+        """About the bytes that the WAL may still grow by until it is folded in."""
 
     def run(self) -> None:
         """Write all that comes, until None does."""
-        is_last = False
-        while not is_last:
+        waiting: list[Job | None] = []
+        enough = _around(STEP)
+        while None not in waiting:
             waiting = self._waiting()
-            jobs = [job for job in waiting if job is not None]
-            is_last = len(jobs) < len(waiting)
-            if jobs:
+            if jobs := [job for job in waiting if job is not None]:
                 self._write(jobs)
-            elif not waiting and not self.ok:
-                self._write([Job(_probe, lambda outcome: None, own=True)])
-            enough = self._enough_entries if waiting else 1
-            if self.ok and self._unindexed >= enough:
-                self.index_words()
-                self._enough_entries = _around(STEP)
-            self._keep_wal_short()
+            elif not waiting and self.failure:
+                probe = partial(set_mark, self._database, "probe", os.urandom(4096))
+                self._write([Job(probe, lambda outcome: None, own=True)])
+            try:
+                if not self.failure and self._unindexed >= (enough if waiting else 1):
+                    enough = _around(STEP)
+                    self._index_words()
+                self._keep_wal_short()
+            except sqlite3.Error as problem:
+                self._failed(problem)
 
     def _waiting(self) -> list[Job | None]:
         """
@@ -161,7 +136,7 @@ class Writer:
         rest while there is something to index.
         """
         patience: float | None = None
-        if not self.ok:
+        if self.failure:
             patience = PROBE_SECONDS
         elif self._unindexed:
             patience = BREATH_SECONDS if self._unindexed >= STEP else REST_SECONDS
@@ -182,151 +157,105 @@ class Writer:
         try:
             outcomes = self._commit(jobs)
         except Exception as problem:  # unanswered, the node would wait for ever
-            if len(jobs) == 1:
-                outcomes = [errors.explained(problem, self._path)]
-            else:
+            with suppress(sqlite3.Error):
+                self._database.rollback()
+            self._tables.roll_back()
+            if isinstance(problem, sqlite3.Error):
+                self._failed(problem)
+            if len(jobs) > 1:
                 for job in jobs:
                     self._write([job])
                 return
+            outcomes = [explained(problem, self._path)]
         for job, outcome in zip(jobs, outcomes, strict=True):
             job.done(outcome)
 
     def _commit(self, jobs: Sequence[Job]) -> list[Any]:
-        written_bytes = self.tables.written_bytes
-        try:
-            if file_numbers(self._path) != self._files:
-                self.failure = str(errors.gone(self._path))
-                raise errors.gone(self._path)
-            if self._has_disk_failed:
-                if not self.checkpoint():
-                    raise StoreError(f"{self._path} is locked by another program")
-                self._has_disk_failed = False
-            self._sync_fully(any(job.own for job in jobs))
-            self.database.execute("BEGIN IMMEDIATE")
-            for change in self._overdue:
-                self.tables.rename(change)
-            outcomes = [job.write(self) for job in jobs]
-            self.database.execute("COMMIT")  # and fsync, if any of it is our own
-        except BaseException as problem:
-            with suppress(sqlite3.Error):
-                self.database.execute("ROLLBACK")
-            self.tables.roll_back()
-            if isinstance(problem, sqlite3.Error):
-                self.failure = str(errors.explained(problem, self._path))
-            if errors.is_corrupt(problem):
-                with suppress(sqlite3.Error):
-                    repair.note_damage(self.database)
-            self.note_failure(problem)
-            raise
+        if self._inodes() != self._files:
+            self.failure = (
+                f"{self._path} was deleted or moved away while the node runs, so"
+                " nothing that is said could be kept: put it back, or start the node"
+                " again"
+            )
+            raise StoreError(self.failure)
+        if self._has_disk_failed:
+            if not self.checkpoint():
+                raise StoreError(f"{self._path} is locked by another program")
+            self._has_disk_failed = False
+        before = self._tables.written_bytes
+        self._sync_fully(any(job.own for job in jobs))
+        self._database.execute("BEGIN IMMEDIATE")
+        for change in self._overdue:
+            self._tables.rename(change)
+        outcomes = [job.work() for job in jobs]
+        self._database.execute("COMMIT")  # and fsync, if any of it is our own
+        self._tables.commit()
+        self._overdue.clear()
+        self._until_fold -= COMMIT_BYTES + self._tables.written_bytes - before
         if self.failure and _has_room(self._path):
             self.failure = ""
-        self.tables.commit()
-        self._overdue.clear()
-        written_bytes = self.tables.written_bytes - written_bytes
-        self._unfolded_bytes += COMMIT_BYTES + written_bytes
         return outcomes
+
+    def rename(self, change: Rename) -> None:
+        """A job. If its commit fails, it is tried again before anything else."""
+        self._overdue.append(change)
+        self._tables.rename(change)
+
+    def _inodes(self) -> tuple[int, int]:
+        return stat(self._path, "").st_ino, stat(self._path, "-wal").st_ino
 
     def _sync_fully(self, full: bool) -> None:
         """From now on fsync each commit, or (*full* False) only checkpoints."""
         if full is not self._is_full_sync:
             level = "FULL" if full else "NORMAL"
-            self.database.execute(f"PRAGMA synchronous = {level}")
+            self._database.execute(f"PRAGMA synchronous = {level}")
             self._is_full_sync = full
 
-    def note_failure(self, problem: BaseException) -> None:
-        """
-        *problem* came up while the WAL was written or folded in. If the disk failed,
-        nothing more is acknowledged until all of the WAL is known to be on it.
-        """
-        self._has_disk_failed |= errors.is_failing(problem)
-
-    # --- jobs, inside the transaction -------------------------------------------
-
-    def remember(self, facts: Sequence[Fact]) -> None:
-        """Write small facts about members and counters."""
-        for fact in facts:
-            remember(self.database, fact)
-        self._facts_since_trim += len(facts)
-        if self._facts_since_trim >= TRIM_EVERY:
-            self._facts_since_trim = 0
-            trim_members(self.database)
-
-    def rename(self, change: Rename) -> None:
-        """
-        Move runs to another feed, as their author's has forked. If that fails, it is
-        tried again before anything else is written.
-        """
-        self._overdue.append(change)
-        self.tables.rename(change)
-
-    def trim(self, config: StoreConfig, wall_ms: int) -> tuple[FloorRaised, ...]:
-        """Remove some of what is too old or too much; none: nothing is."""
-        trimmer = Trimmer(self.database, config, wall_ms)
-        floors = trimmer.trim(self.tables.quotas)
-        self.said_today = self.tables.own.total(wall_ms)
-        self.tables.written_bytes += ROW_BYTES * trimmer.entries
-        if floors:
-            self.tables.forget()
-        return floors
-
-    def give_up(self, run: repair.DamagedRun) -> EntriesLost | None:
-        """Delete the bytes of a damaged run."""
-        lost = repair.give_up(self.database, run)
-        self.tables.forget()
-        return lost
+    def _failed(self, problem: sqlite3.Error) -> None:
+        self.failure = str(explained(problem, self._path))
+        if error_code(problem) == sqlite3.SQLITE_IOERR:
+            self._has_disk_failed = True
+        elif error_code(problem) == sqlite3.SQLITE_CORRUPT:
+            self.note_damage()
 
     def note_damage(self) -> None:
-        """Something that is read does not fit together."""
-        repair.note_damage(self.database)
-        self._empty_word_index()
-
-    # --- the index of words -----------------------------------------------------
+        """The parts of the file don't fit together: the next start moves it aside."""
+        with suppress(sqlite3.Error):
+            set_mark(self._database, "damaged", 1)
 
     @property
     def _unindexed(self) -> int:
-        """About how many entries can't be found in the index of words yet."""
-        if self._indexed is None:
-            return 0
-        return self.tables.next_n - 1 - self._indexed
+        """About how many entries wait for the index of words."""
+        return 0 if self._indexed is None else self._tables.next_n - 1 - self._indexed
 
-    def index_words(self) -> None:
-        """Put the words of some entries into the index."""
+    def _index_words(self) -> None:
+        self._sync_fully(False)
         try:
-            self._sync_fully(False)
-            last = index_words(self.database, self._indexed or 0)
-            self._indexed = self.tables.next_n - 1 if last is None else last
-            self._unfolded_bytes += INDEX_BYTES
+            last = index_words(self._database, self._indexed or 0)
+            self._indexed = last or self._tables.next_n - 1
+            self._until_fold -= INDEX_BYTES
         except sqlite3.Error as problem:
-            if errors.is_nonsense(problem):
-                self._empty_word_index()
-                return
-            self.failure = str(errors.explained(problem, self._path))
-            self.note_failure(problem)
-
-    def _empty_word_index(self) -> None:
-        try:
-            empty_index(self.database)
-            self._indexed = 0
-        except sqlite3.Error:
-            self._indexed = None
-            with suppress(sqlite3.Error):
-                repair.note_damage(self.database)
-
-    # --- the write-ahead log ----------------------------------------------------
+            if error_code(problem) in SENTENCES:
+                raise  # it is the disk, not the index
+            self._indexed = None  # what is said can be kept without it
+            self.note_damage()
 
     def _keep_wal_short(self) -> None:
-        if self._unfolded_bytes < self._enough_bytes:
-            return
-        self._unfolded_bytes = 0
-        self._enough_bytes = _around(CHECKPOINT_BYTES)
-        if wal_bytes(self._path) < MAX_WAL_BYTES:
-            self._fold()
-            return
-        try:
-            self.checkpoint()
-        except sqlite3.Error as problem:
-            self.failure = str(errors.explained(problem, self._path))
-            self.note_failure(problem)
+        if self._until_fold <= 0:
+            self._until_fold = _around(CHECKPOINT_BYTES)
+            if stat(self._path, "-wal").st_size < MAX_WAL_BYTES:
+                self.folds.put(True)
+            else:
+                self.checkpoint()
+
+    def fold(self, database: sqlite3.Connection) -> None:
+        """Fold the WAL in beside the writing, over a connection of its own."""
+        while self.folds.get():
+            try:
+                value(database, "PRAGMA wal_checkpoint(PASSIVE)")
+            except sqlite3.Error as problem:
+                if error_code(problem) == sqlite3.SQLITE_IOERR:
+                    self._has_disk_failed = True
 
     def checkpoint(self) -> bool:
         """
@@ -334,8 +263,7 @@ class Writer:
 
         Raises sqlite3.Error when the disk is full or failing.
         """
-        row = self.database.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
-        return bool(row[0] == 0)
+        return not value(self._database, "PRAGMA wal_checkpoint(TRUNCATE)")
 
 
 def _has_room(path: Path) -> bool:
@@ -346,13 +274,6 @@ def _has_room(path: Path) -> bool:
         return True
     free = disk.f_bavail if os.geteuid() else disk.f_bfree
     return not disk.f_blocks or free * disk.f_frsize >= ROOM_BYTES
-
-
-def _probe(writer: Writer) -> None:
-    """Find out whether the disk takes anything again."""
-    writer.database.execute(
-        "INSERT OR REPLACE INTO marks VALUES ('probe', randomblob(4096))"
-    )
 
 
 def _around(amount: int) -> int:

@@ -31,9 +31,9 @@ from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
 from gossipchat.log.run import Run, check
 from gossipchat.membership.events import ForgetMember, RememberCounter, RememberMember
+from gossipchat.store.database import mark
 from gossipchat.store.opening import StoredState
 from gossipchat.store.reader import Reader
-from gossipchat.store.search import indexed_up_to
 from gossipchat.store.store import Store
 from gossipchat.types import AuthorKey, EntryId, Reference, RoomName
 
@@ -150,7 +150,7 @@ def index_words(kept: Kept) -> None:
     """Wait until the words of all entries are in the index."""
     with sqlite3.connect(kept.store.path) as looking:
         (last,) = looking.execute("SELECT max(n) FROM entries").fetchone()
-        until(lambda: indexed_up_to(looking) >= last, PATIENCE_S)
+        until(lambda: mark(looking, "words") >= last, PATIENCE_S)
     looking.close()
 
 

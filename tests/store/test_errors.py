@@ -8,7 +8,7 @@ import pytest
 
 from gossipchat.errors import StoreError
 from gossipchat.node.log_events import StoreSetAside
-from gossipchat.store import errors
+from gossipchat.store import repair
 from gossipchat.store.reader import Reader
 from tests.store.builders import opened
 
@@ -20,11 +20,11 @@ def test_a_file_that_the_disk_does_not_give_back_is_not_readable(
     tmp_path: Path,
 ) -> None:
     """EIO; anything else that is wrong with it is not the disk's fault."""
-    (tmp_path / "whole").write_bytes(bytes(3 * errors.PIECE_BYTES + 1))
+    (tmp_path / "whole").write_bytes(bytes(3 * 2**20 + 1))
     with ExitStack() as files:
-        assert errors.is_readable(tmp_path / "whole", files)
-        assert errors.is_readable(tmp_path / "nowhere", files)
-        assert not errors.is_readable(UNREADABLE, files)
+        assert repair.is_readable(tmp_path / "whole", files)
+        assert repair.is_readable(tmp_path / "nowhere", files)
+        assert not repair.is_readable(UNREADABLE, files)
 
 
 def test_what_can_not_be_read_is_blamed_on_the_disk(tmp_path: Path) -> None:

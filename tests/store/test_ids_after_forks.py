@@ -123,7 +123,7 @@ def test_of_two_of_one_number_neither_is_guessed(kept: Kept) -> None:
     """Who asks by the old name is told both new ones; one alone is found."""
     old = EntryId(*FEED, 2)
     kept.put(OUR_RUN)
-    assert kept.ask(lambda reader: reader.current_id(old)) == old
+    assert (found := kept.line(old)) and found.id == old
     wish = Rename(FEED, branch(OUR_RUN), 2, stored(TRUNK).tip, stored(OUR_RUN).tip)
     kept.store.rename(wish)
     kept.remember()  # until the writer has done it

@@ -8,22 +8,20 @@ import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
-from queue import SimpleQueue
 
 import pytest
 
 from gossipchat.chat.events import Line
-from gossipchat.errors import StoreDamaged, StoreError
+from gossipchat.errors import StoreDamaged
 from gossipchat.log.feed import Feed
 from gossipchat.log.run import Run
 from gossipchat.replication.events import EntriesLost
 from gossipchat.store import search as words
-from gossipchat.store.repair import CheckedRuns, DamagedRun, check_runs, salvage
+from gossipchat.store.repair import CheckedRuns, check_runs, salvage
 from gossipchat.types import EntryId
 from tests.store.builders import (
     BOB,
     LOBBY,
-    PATIENCE_S,
     Kept,
     batch,
     index_words,
@@ -53,16 +51,10 @@ def changed(run: Run) -> bytes:
     return run.encoded[:-1] + bytes([run.encoded[-1] ^ 1])
 
 
-def look(kept: Kept) -> tuple[DamagedRun, ...]:
+def look(kept: Kept) -> tuple[EntriesLost, ...]:
     checked = kept.ask(lambda reader: check_runs(reader, 0, 100))
     assert isinstance(checked, CheckedRuns)
     return checked.damaged
-
-
-def lose(kept: Kept, run: DamagedRun) -> EntriesLost | StoreError | None:
-    answers: SimpleQueue[EntriesLost | StoreError | None] = SimpleQueue()
-    kept.store.give_up(run, answers.put)
-    return answers.get(timeout=PATIENCE_S)
 
 
 def test_what_is_whole_is_found_whole_step_by_step(tmp_path: Path) -> None:
@@ -94,18 +86,12 @@ def test_a_damaged_run_is_found_given_up_and_taken_again(
     for each in runs:
         feed.take(each, stored(each).tip)
     with opened(path) as kept:
-        (damaged,) = look(kept)
-        assert damaged == DamagedRun(run.first, run.feed, run.first, run.last)
-        lost = lose(kept, damaged)
-        assert isinstance(lost, EntriesLost)
+        (lost,) = look(kept)
         assert feed.lose(lost.first, lost.last, lost.prev, lost.tip)
         before = kept.ask(lambda reader: reader.lines(None, 0, 99))
         assert [line.text for line in before] == [
             f"{n}/{i}" for n in range(5) for i in range(2)
         ]
-        assert look(kept) == ()
-        assert lose(kept, damaged) is None
-        assert kept.entries() == 8
         more = pen(BOB).compose([said("meanwhile")])
         written = kept.write(batch(more, run))
         assert written.again == (1,), "so nobody is shown it anew"
@@ -115,34 +101,6 @@ def test_a_damaged_run_is_found_given_up_and_taken_again(
         assert look(kept) == ()
     (segment,) = feed.segments
     assert (segment.first, segment.last) == (1, 10)
-
-
-@pytest.mark.parametrize("last", [5, 7, 99])
-def test_a_run_whose_place_is_damaged_is_shown_once(tmp_path: Path, last: int) -> None:
-    """Under its numbers or new ones; the runs beside it keep their lines."""
-    path = tmp_path / "chat.db"
-    runs = five_runs(path)
-    damage_runs(path, "UPDATE runs SET last = ? WHERE first = 5", last)
-    with opened(path) as kept:
-        (damaged,) = look(kept)
-        lose(kept, damaged)
-        kept.write(batch(runs[2]))
-        assert sorted(kept.texts()) == [f"{n}/{i}" for n in range(5) for i in range(2)]
-
-
-def test_a_token_is_known_while_its_run_is_lost_and_after(tmp_path: Path) -> None:
-    """Or what was said once would be said again."""
-    path = tmp_path / "chat.db"
-    run = pen().compose([said("once", token="only")])
-    with opened(path) as kept:
-        kept.put(run, own=True)
-        lose(kept, DamagedRun(1, run.feed, 1, 1))
-    with opened(path) as kept:
-        author = run.feed.author
-        for _ in range(2):
-            known = kept.ask(lambda reader: reader.token(author, "only"))
-            assert known == EntryId(*run.feed, 1)
-            kept.put(run)
 
 
 def test_a_token_is_known_of_what_others_brought_back(tmp_path: Path) -> None:
@@ -160,19 +118,11 @@ def test_a_token_is_known_of_what_others_brought_back(tmp_path: Path) -> None:
     assert known == [EntryId(*ours.feed, 1), None]
 
 
-@pytest.mark.parametrize(
-    "statement",
-    [
-        "UPDATE runs SET tip = zeroblob(32) WHERE first = 5",
-        "UPDATE runs SET last = 7 WHERE first = 5",
-        "UPDATE runs SET encoded = x'00' WHERE first = 5",
-        "UPDATE runs SET encoded = zeroblob(length(encoded)) WHERE first = 5",
-    ],
-)
-def test_any_difference_is_damage(tmp_path: Path, statement: str) -> None:
+@pytest.mark.parametrize("encoded", ["x'00'", "zeroblob(length(encoded))"])
+def test_any_difference_is_damage(tmp_path: Path, encoded: str) -> None:
     path = tmp_path / "chat.db"
     five_runs(path)
-    damage_runs(path, statement)
+    damage(path, f"UPDATE runs SET encoded = {encoded} WHERE first = 5")  # noqa: S608
     with opened(path) as kept:
         assert [each.first for each in look(kept)] == [5]
 
@@ -271,20 +221,6 @@ def test_what_quick_check_does_not_see_is_moved_aside_at_the_next_start(
         assert [text for text in ask(kept) if text.startswith("line")] == [
             f"line {n}" for n in range(1, 5)
         ]
-
-
-def test_a_damaged_index_of_words_is_filled_anew(tmp_path: Path) -> None:
-    """As soon as it can't be written to; what is said meanwhile is taken."""
-    path = tmp_path / "chat.db"
-    some_talk(path)
-    damage_words(path)
-    damage(path, "UPDATE words_data SET block = x'00' WHERE id = 10")
-    with opened(path) as kept:
-        kept.put(pen(epoch=9).compose([said("line 5", hlc=8)]), own=True)
-        index_words(kept)
-        index_words(kept)
-        assert kept.store.ok
-        assert search(kept) == [f"line {n}" for n in range(1, 6)]
 
 
 def test_a_store_that_makes_no_sense_is_moved_aside(tmp_path: Path) -> None:

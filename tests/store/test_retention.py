@@ -212,7 +212,7 @@ def test_what_a_full_disk_refused_again_and_again_is_no_flood(tmp_path: Path) ->
     ann = pen()
     with opened(tmp_path / "chat.db") as kept:
         kept.put(ann.compose([said("long ago")]))
-        writer = kept.store._writer
+        writer = kept.store._tables
         (pages,) = writer.database.execute("PRAGMA page_count").fetchone()
         writer.database.execute(f"PRAGMA max_page_count = {pages}")
         run = ann.compose([said("x" * 4000)] * 8)
@@ -303,17 +303,13 @@ def test_a_quota_counts_days_and_remembers_only_so_many() -> None:
     author = pen().feed.author
     for hour in range(36):
         quotas.add(author, 10, hour * DAY_MS // 24)
-    assert quotas.above(0) == [], "it counts when it is on disk"
+    assert not quotas.said, "it counts when it is on disk"
     quotas.commit()
-    assert quotas.above(100) == [(author, 0, 140), (author, 1, 20)]
-    assert quotas.total(DAY_MS) == 120
-    quotas.subtract(author, 0, 135)
-    quotas.commit()
-    assert quotas.above(100) == [(author, 0, 5), (author, 1, 20)]
+    assert quotas.said == {(author, 0): 240, (author, 1): 120}
     for day in range(2, MAX_DAYS + 1):
         quotas.add(author, 10, day * DAY_MS)
     quotas.commit()
-    assert quotas.above(100) == [(author, 1, 20)], "the day told of first is forgotten"
+    assert len(quotas.said) == MAX_DAYS and (author, 0) not in quotas.said
 
 
 # --- A feed that turns out to have branches: its rows get another name.

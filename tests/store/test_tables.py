@@ -89,7 +89,7 @@ def test_members_are_bounded(tmp_path: Path) -> None:
     crowd = [member(f"m{each}", WALL + each) for each in range(MAX_MEMBERS + 1500)]
     with opened(path) as kept:
         kept.remember(*crowd)
-        held = kept.ask(lambda reader: len(tables.members(reader.database)))
+        held = kept.ask(lambda reader: len([*tables.members(reader.database)]))
         assert held <= MAX_MEMBERS + 1000
     found = reopened(path).members
     assert len(found) == MAX_MEMBERS

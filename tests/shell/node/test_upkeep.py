@@ -35,7 +35,7 @@ from gossipchat.node.upkeep import (
 )
 from gossipchat.replication.events import EntriesLost, FloorRaised
 from gossipchat.store.config import StoreConfig
-from gossipchat.store.repair import CheckedRuns, DamagedRun
+from gossipchat.store.repair import CheckedRuns
 from gossipchat.types import AuthorKey, FeedId, NodeName
 
 
@@ -50,7 +50,6 @@ class OneThread(Clock):
 
 
 FEED = FeedId(AuthorKey(bytes(32)), 7)
-DAMAGED = DamagedRun(5, FEED, 3, 4)
 LOST = EntriesLost(FEED, 3, 4, b"p" * 32, b"t" * 32)
 
 
@@ -62,7 +61,6 @@ class Disk:
 
     def __init__(self, *answers: CheckedRuns | StoreError) -> None:
         self.answers = list(answers)
-        self.lost: list[DamagedRun] = []
         self.floors: list[tuple[FloorRaised, ...]] = []
         self.said_today = 0
         self.grown_bytes = 0
@@ -76,10 +74,6 @@ class Disk:
     ) -> None:
         self.trims += 1
         done(self.floors.pop(0) if self.floors else ())
-
-    def give_up(self, run: DamagedRun, done: Callable[[Any], None]) -> None:
-        self.lost.append(run)
-        done(LOST)
 
 
 class UpkeepTests(SynchronousTestCase):
@@ -115,10 +109,9 @@ class UpkeepTests(SynchronousTestCase):
         assert len(disk.answers) == 1
 
     def test_what_is_damaged_is_given_up_and_told(self) -> None:
-        disk = self.begin(CheckedRuns(9, (DAMAGED,)), CheckedRuns(None, ()))
-        assert disk.lost == [DAMAGED]
+        self.begin(CheckedRuns(9, (LOST,)), CheckedRuns(None, ()))
         assert self.fed == [LOST]
-        assert self.told == [RunDamaged(DAMAGED)]
+        assert self.told == [RunDamaged(LOST)]
 
     def test_a_store_that_cannot_be_read_is_told_once(self) -> None:
         self.begin(StoreError("the disk fails"))
