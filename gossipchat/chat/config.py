@@ -1,6 +1,4 @@
-"""
-The settings of chat.
-"""
+"""The settings of chat."""
 
 from dataclasses import dataclass
 
@@ -23,18 +21,6 @@ class ChatConfig:
     seal_interval: float = 0.1
     """Seconds between batches from then on; up to six times that while many talk."""
 
-    late_after: float = 10.0
-    """Seconds after which a line that belongs above shown ones is marked late."""
-
-    max_tokens: int = 10_000
-    """Tokens remembered in memory; older ones are looked up on disk."""
-
-    max_rooms: int = 10_000
-    """Rooms whose newest entries are remembered."""
-
-    future_limit: float = 24 * 3600.0
-    """Seconds ahead of our clock up to which a line is shown at once."""
-
     after_wait: float = 2.0
     """Seconds that a new line waits for those that it answers. 0: none."""
 
@@ -46,12 +32,6 @@ class ChatConfig:
 
     say_burst: int = 20
     """Messages that one user may say at once after a quiet time."""
-
-    max_nicks: int = 10_000
-    """Users whose haste is remembered."""
-
-    max_authors: int = 4096
-    """Nodes whose keys for private messages are remembered."""
 
     user_grace: float = 30.0
     """Seconds for which users of a dead node are listed as unreachable."""

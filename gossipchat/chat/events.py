@@ -7,30 +7,15 @@ What it says to replication, and hears from the others, is in ``gossipchat.effec
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Mapping
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from gossipchat import effects
+from gossipchat.chat.messages import Said, clean_nick, clean_text
 from gossipchat.chat.room_members import HashChain, HeldSpan
-from gossipchat.chat.rules import RuleEntry, UserId, as_word, named
-from gossipchat.effects import (
-    Count,
-    EntryWanted,
-    Kept,
-    LeaveAsked,
-    MemberForgotten,
-    MemberNamed,
-    Notify,
-    NotKept,
-    PageArrived,
-    Publish,
-    Rename,
-    RunsArrived,
-    Started,
-    StartTimer,
-    TimerFired,
-)
+from gossipchat.chat.rules import RuleEntry, UserId
 from gossipchat.log.entry import Entry
 from gossipchat.log.run import Run
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, Reference, RoomName
@@ -81,11 +66,15 @@ class Line(Struct, frozen=True):
     """On the way to the disk only: it is not shown before the clocks say this."""
 
     @classmethod
-    def of(cls, id: EntryId, entry: Entry, /, *said: Any, **more: Any) -> Line:
-        """*entry* on its way to the disk; *said*: its room, nick, kind and text."""
-        room, nick, kind, text = said
-        wall_ms, hlc = entry.wall_ms, entry.hlc
-        return cls(0, id, room, nick, kind, text, wall_ms, 0, False, hlc=hlc, **more)
+    def of(
+        cls, id: EntryId, entry: Entry, room: RoomName | None, kind: str, said: Said
+    ) -> Line:
+        """What was *said* in *entry*, without what can't be shown in a line."""
+        nick, text = clean_nick(said.nick), clean_text(said.text)
+        tags = said.tags if said.tags.isprintable() else ""
+        target = said.target and Reference(EntryId._make(said.target), said.of)
+        shown = room, nick, kind, text, entry.wall_ms, 0, False, target
+        return cls(0, id, *shown, hlc=entry.hlc, tags=tags, token=said.token)
 
     def arrived(self, n: int, wall_ms: int) -> Line:
         """This line as it is shown once it is on disk, under the number *n*."""
@@ -132,7 +121,7 @@ class RoomMember(Struct, frozen=True):
     @property
     def who(self) -> str:
         """A word that means this user and no other, wherever a nick is asked for."""
-        return as_word(named(self.nick, self.id))
+        return self.id.word(self.nick)
 
 
 class PrivateRoom(Struct, frozen=True):
@@ -182,10 +171,7 @@ class Kicked(Struct, frozen=True):
 
 
 class ReceiptChanged(Struct, frozen=True):
-    """
-    In ``Notify``: the own entry *id*, the last of what was written at once, has got
-    further.
-    """
+    """In ``Notify``: the own entry *id*, the last of its batch, has got further."""
 
     id: EntryId
     receipt: Receipt
@@ -315,10 +301,7 @@ class PersistFailed(Struct, frozen=True):
 
 
 class Revealed(Struct, frozen=True):
-    """
-    Answers ``Reveal``: what may be shown now, under new arrival numbers, and when the
-    next one may.
-    """
+    """Answers ``Reveal``: lines under new arrival numbers, and when more are due."""
 
     lines: tuple[Line, ...]
     next_due_ms: int | None
@@ -336,28 +319,12 @@ class RereadDone(Struct, frozen=True):
     failed: bool = False
 
 
-Event = (
-    Started
-    | MemberNamed
-    | MemberForgotten
-    | SessionOpened
-    | SessionClosed
-    | ReceiptAsked
-    | DatagramReceived
-    | LeaveAsked
-    | PageArrived
-    | SayAsked
-    | RunsArrived
-    | Rename
-    | Persisted
-    | PersistFailed
-    | Revealed
-    | RereadDone
-    | OwnerRenamed
-    | ClocksCompared
-    | Watched
-    | TimerFired
-)
+_FromUsers = SayAsked | SessionOpened | SessionClosed | ReceiptAsked | OwnerRenamed
+_FromNode = effects.Started | effects.LeaveAsked | effects.TimerFired | Watched
+_FromStore = Persisted | PersistFailed | Revealed | RereadDone
+_OfPeers = effects.MemberNamed | effects.MemberForgotten | ClocksCompared
+_OfLogs = effects.RunsArrived | effects.PageArrived | effects.Rename
+Event = _FromUsers | _FromNode | _FromStore | _OfPeers | _OfLogs | DatagramReceived
 
 # --- effects ------------------------------------------------------------------
 
@@ -445,22 +412,9 @@ class ReceiptTold(Struct, frozen=True):
     receipt: Receipt | None
 
 
-Effect = (
-    Persist
-    | Publish
-    | SendDatagram
-    | ReceiptTold
-    | Kept
-    | NotKept
-    | Answer
-    | Refuse
-    | Reveal
-    | Reread
-    | Settled
-    | RememberRoom
-    | EntryWanted
-    | Deliver
-    | StartTimer
-    | Notify
-    | Count
-)
+_ToUsers = Answer | Refuse | Deliver | ReceiptTold
+_ToNode = effects.StartTimer | effects.Notify | effects.Count
+_ToStore = Persist | Reveal | Reread | Settled | RememberRoom
+_ToPeers = effects.Publish | SendDatagram
+_ToLogs = effects.Kept | effects.NotKept | effects.EntryWanted
+Effect = _ToUsers | _ToNode | _ToStore | _ToPeers | _ToLogs

@@ -10,273 +10,208 @@ newest ones of each room, which whoever speaks there names as seen.
 
 from __future__ import annotations
 
+from base64 import b64encode
 from collections import OrderedDict
-from collections.abc import Callable, Iterable
-from itertools import product
-from typing import NamedTuple
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from functools import partial
+from math import inf
+from typing import Any, NamedTuple
 
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from gossipchat.chat.config import ChatConfig
+from gossipchat.chat import messages
 from gossipchat.chat.directory import Directory
+from gossipchat.chat.encryption import NodeCipher
 from gossipchat.chat.events import Line, RoomRecord, StoredRun
-from gossipchat.chat.messages import (
-    PRIVATE,
-    ROOM_LINE,
-    VOID,
-    meaning,
-    private_meaning,
-    read_opening,
-)
-from gossipchat.chat.private import PrivateCipher
+from gossipchat.chat.messages import CAST, PRIVATE, ROOM_LINE, VOID, Said, decoded
 from gossipchat.chat.private_rooms import PrivateRooms
-from gossipchat.effects import Moment
 from gossipchat.errors import UsageError
 from gossipchat.log.clock import SKEW_MS, WRITTEN_MS, HybridClock, milliseconds
 from gossipchat.log.entry import MAX_AFTER, Entry
 from gossipchat.log.run import Run
-from gossipchat.types import AuthorKey, EntryId, FeedId, RoomName, private_name
+from gossipchat.types import AuthorKey, EntryId, FeedId, RoomName, place_name, room_name
 
 MAX_HELD_BYTES = 4 << 20
 """Of all runs that wait: far below what may wait for the disk."""
+
+MAX_ROOMS = 10_000
+"""Of so many the newest entries, and the rules, are remembered."""
+
+LATE_MS = 10_000
+"""A line that is older, and belongs above shown ones, is marked late."""
+
+SHOWN_AHEAD_MS = 24 * 3600 * 1000
+FOLLOWED_AHEAD_MS = SHOWN_AHEAD_MS - SKEW_MS
+"""How far ahead a line may be dated to be shown at once, and to move our clock."""
 
 Holds = Callable[[EntryId], bool]
 
 
 class ArrivedRun(Struct, eq=False):
-    """A run of somebody else with its entries, on its way to the disk."""
+    """A run of somebody else, on its way to the disk."""
 
     run: Run
     tip: bytes
-    entries: tuple[Entry, ...]
-    live: bool = True
+    live: bool
     """It was said just now: what it lacks may be on its way."""
-    records: tuple[RoomRecord, ...] = ()
-    deadline: float = 0.0
-    missing: dict[EntryId, None] = field(default_factory=dict)
+    records: tuple[RoomRecord, ...]
+    missing: set[EntryId] = field(default_factory=set)
     """What it lacks; once it goes on, what had not come by then."""
 
-    @property
-    def after(self) -> dict[EntryId, None]:
-        """What its entries come after, each once."""
-        return dict.fromkeys(id for entry in self.entries for id in entry.after)
+
+def causes(run: Run, seq: int) -> tuple[EntryId, ...]:
+    """What entry *seq* of *run* comes after, outside of that run."""
+    after = run.entries()[seq - run.first].after
+    return (EntryId(*run.feed, seq - 1), *after) if 1 < seq == run.first else after
 
 
 class CausalBuffer:
     """
     Holds runs back whose entries answer what is not here, *wait* seconds at most, and
-    *most* of them at once.
+    *most* of them at once. *holds*: whether an entry is on disk, or on its way there.
 
     They wait before they go to the disk, so that arrival numbers have them in the right
     order too. They are handed on to other nodes without waiting, before they come here.
     """
 
-    def __init__(self, wait: float, most: int) -> None:
-        self._wait = wait
-        self._most = most
-        self._held: OrderedDict[int, ArrivedRun] = OrderedDict()
-        self._feeds: dict[FeedId, list[ArrivedRun]] = {}
-        """Those that wait, and those that have come and were not looked at yet."""
-        self._wanted: dict[EntryId, list[ArrivedRun]] = {}
+    def __init__(self, wait: float, most: int, holds: Holds) -> None:
+        self._wait, self._most, self._holds = wait, most, holds
+        self._held: OrderedDict[ArrivedRun, float] = OrderedDict()
+        """Those that wait, and until when."""
         self._bytes = 0
+        self._feeds: dict[FeedId, list[ArrivedRun]] = {}
+        """The same, and those that have come and were not looked at yet."""
+        self._wanted: dict[EntryId, list[ArrivedRun]] = {}
         self._lost: dict[FeedId, EntryId] = {}
         """Of each feed the entry that the disk has failed at last. It comes again, so
         what follows it waits however old it looks."""
 
-    def __bool__(self) -> bool:
-        return bool(self._held)
-
     @property
     def deadline(self) -> float:
-        """When the first of those that wait goes on without; there must be one."""
-        return next(iter(self._held.values())).deadline
+        """When the first of those that wait goes on without; infinite: none waits."""
+        return next(iter(self._held.values()), inf)
 
-    def lowest(self, feed: FeedId) -> int | None:
-        """The first entry of *feed* that waits here, if any does."""
-        return min((one.run.first for one in self._feeds.get(feed, ())), default=None)
+    def waiting(self, feed: FeedId) -> list[Run]:
+        """The runs of *feed* that are held back."""
+        return [one.run for one in self._feeds.get(feed, ())]
 
-    def admit(
-        self, came: Iterable[ArrivedRun], holds: Holds, now: float
-    ) -> list[ArrivedRun]:
-        """
-        Of *came* and of those that wait: what goes on now, in this order.
-
-        *holds*: whether an entry is on disk, on its way there, or held here.
-        """
-        ready: list[ArrivedRun] = []
-        came = list(came)
+    def admit(self, came: list[ArrivedRun], now: float) -> Iterator[ArrivedRun]:
+        """Of *came* and of those that wait: what goes on now, in this order."""
         for one in came:  # what lies further back is not here yet
             self._feeds.setdefault(one.run.feed, []).append(one)
         for one in came:
-            self._leave_feed(one)
             lost = self._lost.pop(one.run.feed, None)
-            if lost and not holds(lost):
+            if lost and not self._holds(lost):
                 self._lost[one.run.feed] = lost
                 one.live |= lost.seq < one.run.first
-            one.missing = self._missing(one, holds)
+            self._want(one, partial(self._lacks, one))
             waits = one.live or any(map(self._holds_back, one.missing))
             if one.missing and waits and self._wait > 0:
-                self._hold(one, now)
+                self._held[one] = now + self._wait
+                self._bytes += len(one.run.encoded)
             else:
-                self._go_on(one, ready)
-        while self._held and (self._is_full() or self.deadline <= now):
-            _, oldest = self._held.popitem(last=False)
-            self._forget(oldest)
-            self._go_on(oldest, ready)
-        return ready
+                yield from self._release(one)
+        while self.deadline <= now or self._is_full():
+            yield from self._release(next(iter(self._held)))
 
     def not_written(self, runs: tuple[Run, ...]) -> None:
         """*runs* went on and could not be written: those that answer them wait on."""
         self._lost |= {run.feed: EntryId(*run.feed, run.last) for run in runs}
-        for run, one in product(runs, self._held.values()):
-            for id in (EntryId(*one.run.feed, one.run.first - 1), *one.after):
-                lost = id.feed == run.feed and run.first <= id.seq <= run.last
-                if lost and id not in one.missing:
-                    one.missing[id] = None
-                    self._wanted.setdefault(id, []).append(one)
+        for one in self._held:
+            self._want(one, partial(_is_in, runs))
 
-    def _missing(self, one: ArrivedRun, holds: Holds) -> dict[EntryId, None]:
-        own = one.run.feed
-        missing = {
-            id: None
-            for id in one.after
-            if id.feed != own and (self._holds_back(id) or not holds(id))
-        }
-        before = EntryId(*own, one.run.first - 1)
-        lacks = one.live and before.seq > 0 and not holds(before)
-        if lacks or self._holds_back(before):
-            missing[before] = None
-        return missing
+    def _want(self, one: ArrivedRun, is_missing: Holds) -> None:
+        run = one.run
+        after = {id for entry in run.entries() for id in entry.after}
+        for id in filter(is_missing, {*causes(run, run.first), *after} - one.missing):
+            one.missing.add(id)
+            self._wanted.setdefault(id, []).append(one)
+
+    def _lacks(self, one: ArrivedRun, id: EntryId) -> bool:
+        if id.feed != one.run.feed:
+            return self._holds_back(id) or not self._holds(id)
+        # the past is fetched newest first: there a gap before a run is the rule
+        is_gap = self._holds_back(id) or (one.live and not self._holds(id))
+        return is_gap and id.seq == one.run.first - 1
 
     def _holds_back(self, id: EntryId) -> bool:
         held = self._feeds.get(id.feed, ())
         return any(one.run.first <= id.seq <= one.run.last for one in held)
 
-    def _hold(self, one: ArrivedRun, now: float) -> None:
-        one.deadline = now + self._wait
-        self._held[id(one)] = one
-        self._feeds.setdefault(one.run.feed, []).append(one)
-        self._bytes += len(one.run.encoded)
-        for wanted in one.missing:
-            self._wanted.setdefault(wanted, []).append(one)
-
-    def _go_on(self, first: ArrivedRun, ready: list[ArrivedRun]) -> None:
-        """*first*, and all that waited for it alone."""
+    def _release(self, first: ArrivedRun) -> list[ArrivedRun]:
+        """*first*, and all that waited for it alone; they wait no longer."""
         going = [first]
         for one in going:  # grows while it is walked
-            ready.append(one)
-            going += self._complete_with(one.run) if self._wanted else []
-
-    def _complete_with(self, run: Run) -> list[ArrivedRun]:
-        """What waited for nothing but entries of *run*; it waits no longer."""
-        complete = []
-        for seq in range(run.first, run.last + 1):
-            came = EntryId(*run.feed, seq)
-            for waiting in self._wanted.pop(came, ()):
-                waiting.missing.pop(came, None)
-                if not waiting.missing:
-                    del self._held[id(waiting)]
-                    self._forget(waiting)
-                    complete.append(waiting)
-        return complete
-
-    def _forget(self, one: ArrivedRun) -> None:
-        """*one* waits no longer."""
-        self._bytes -= len(one.run.encoded)
-        self._leave_feed(one)
-        for wanted in one.missing:
-            waiting = self._wanted[wanted]
-            waiting.remove(one)
-            if not waiting:
-                del self._wanted[wanted]
-
-    def _leave_feed(self, one: ArrivedRun) -> None:
-        feed = self._feeds[one.run.feed]
-        feed.remove(one)
-        if not feed:
-            del self._feeds[one.run.feed]
+            run = one.run
+            if self._held.pop(one, None) is not None:
+                self._bytes -= len(run.encoded)
+            _unlist(self._feeds, run.feed, one)
+            for id in one.missing:
+                _unlist(self._wanted, id, one)
+            for seq in range(run.first, run.last + 1) if self._wanted else ():
+                for waiting in self._wanted.pop(id := EntryId(*run.feed, seq), ()):
+                    waiting.missing.remove(id)
+                    if not waiting.missing:
+                        going.append(waiting)
+        return going
 
     def _is_full(self) -> bool:
         return len(self._held) > self._most or self._bytes > MAX_HELD_BYTES
 
 
-class RunReader:
-    """
-    Reads the runs of others, and moves the clock by them.
+def _is_in(runs: Iterable[Run], id: EntryId) -> bool:
+    return any(run.first <= id.seq <= run.last and run.feed == id.feed for run in runs)
 
-    *cipher* None: no private message can be opened.
-    """
 
-    def __init__(
-        self,
-        config: ChatConfig,
-        clock: HybridClock,
-        heads: Heads,
-        directory: Directory,
-        cipher: PrivateCipher | None,
-        rooms: PrivateRooms,
-    ) -> None:
-        self._rooms = rooms
-        self._config = config
-        self._clock = clock
-        self._heads = heads
-        self._directory = directory
-        self._cipher = cipher
-        self._shown_ms = int(config.future_limit * 1000)
-        """How far ahead what is shown at once may be dated."""
-        self._followed_ms = self._shown_ms - min(SKEW_MS, self._shown_ms // 2)
-        """The same for what moves our clock."""
-        self.ahead_ms: int | None = None
-        """By how much the median of the linked nodes' clocks is ahead of ours; None:
-        there was nobody to compare with."""
+def _unlist(lists: dict[Any, list[ArrivedRun]], key: object, one: ArrivedRun) -> None:
+    lists[key].remove(one)
+    if not lists[key]:
+        del lists[key]
 
-    def decode(self, run: Run, tip: bytes) -> ArrivedRun:
-        """*run* with its entries; live if it is of about the time that we know."""
-        entries = run.entries()
-        behind_ms = milliseconds(self._clock.read) - milliseconds(entries[-1].hlc)
-        live = behind_ms < self._config.late_after * 1000
-        return ArrivedRun(run, tip, entries, live, self._rooms.take(run))
 
-    def read(self, came: ArrivedRun, moment: Moment) -> StoredRun:
+class RunReader(Struct):
+    """Reads the runs of others, and moves the clock by them."""
+
+    _clock: HybridClock
+    _heads: Heads
+    _directory: Directory
+    _rooms: PrivateRooms
+    ahead_ms: int | None = None
+    """By how much the median of the linked nodes' clocks is ahead of ours; None: there
+    was nobody to compare with."""
+
+    def take(self, run: Run, tip: bytes) -> ArrivedRun:
+        """*run* has come; it is live if it is of about the time that we know."""
+        behind_ms = milliseconds(self._clock.read) - milliseconds(run.entries()[-1].hlc)
+        return ArrivedRun(run, tip, behind_ms < LATE_MS, self._rooms.take(run))
+
+    def read(self, came: ArrivedRun, wall_ms: int) -> StoredRun:
         """*came* with a line for each entry, as the store keeps it."""
-        lines = [
-            self._line(came, seq, entry, moment)
-            for seq, entry in enumerate(came.entries, came.run.first)
-        ]
-        return StoredRun(came.run, came.tip, tuple(lines), came.records)
-
-    def _line(self, came: ArrivedRun, seq: int, entry: Entry, moment: Moment) -> Line:
-        is_sealed = entry.kind == ROOM_LINE
-        opened = self._rooms.read(came.run, came.tip, seq, entry) if is_sealed else None
-        line = opened or read_line(came.run.feed, seq, entry, self._cipher)
-        due = None
-        sent_ms = milliseconds(entry.hlc)
-        ahead_ms = sent_ms - self.reference_ms(moment.wall_ms)
-        if ahead_ms > self._shown_ms:
-            due = sent_ms - self._followed_ms
-        elif ahead_ms <= self._followed_ms:
-            self._clock.witness(entry.hlc)
-        late = gap = False
-        newest = None if line.room is None else self._heads.newest(line.room)
-        if newest is not None and OrderKey(entry.hlc, *came.run.feed, seq) < newest:
-            age_ms = moment.wall_ms - entry.wall_ms
-            late = age_ms > self._config.late_after * 1000
-        if came.missing:
-            before = EntryId(*came.run.feed, seq - 1)
-            gap = any(id in came.missing for id in (before, *entry.after))
-        if not late and not gap and due is None:
-            return line  # as nearly always, and a copy costs as much as all of this
-        return replace(line, late=late, gap=gap, due_ms=due)
+        run, lines, now_ms = came.run, [], self.reference_ms(wall_ms)
+        for seq, entry in enumerate(run.entries(), run.first):
+            is_sealed = entry.kind == ROOM_LINE
+            opened = is_sealed and self._rooms.read(run, came.tip, seq, entry)
+            line = opened or read_line(run.feed, seq, entry, self._rooms.cipher)
+            sent_ms = milliseconds(entry.hlc)
+            if sent_ms - now_ms > SHOWN_AHEAD_MS:
+                line = replace(line, due_ms=sent_ms - FOLLOWED_AHEAD_MS)
+            elif sent_ms - now_ms <= FOLLOWED_AHEAD_MS:
+                self._clock.witness(entry.hlc)
+            if wall_ms - entry.wall_ms > LATE_MS and self._heads.has_newer(line):
+                line = replace(line, late=True)
+            if came.missing and came.missing.intersection(causes(run, seq)):
+                line = replace(line, gap=True)
+            lines.append(line)
+        return StoredRun(run, came.tip, tuple(lines), came.records)
 
     def place(self, stored: StoredRun) -> None:
         """*stored* is on disk: it counts as seen from now on."""
         author, epoch = stored.run.feed
         for line, entry in zip(stored.lines, stored.run.entries(), strict=True):
-            if line.kind == "open":
-                opening = read_opening(entry.body)
-                if opening is not None:
-                    self._directory.introduce(author, opening, entry.hlc)
+            if line.kind == "open" and (told := messages.read_opening(entry.body)):
+                self._directory.introduce(author, told, entry.hlc)
             elif line.room is not None and line.due_ms is None and line.kind != VOID:
                 place = OrderKey(line.hlc, author, epoch, line.id.seq)
                 self._heads.add(line.room, place, entry.after)
@@ -294,59 +229,36 @@ class RunReader:
 
     def set_clock_right(self, wall_ms: int) -> None:
         """
-        Before something is said: what a wrong clock said before counts no more. While
-        there is nobody to compare with, our clock is believed, unless it has lost the
-        time altogether.
+        Before something is said: what a wrong clock said before counts no more. With
+        nobody to compare with, ours is believed unless it has lost the time altogether.
         """
         if self.ahead_ms is not None or wall_ms >= WRITTEN_MS:
             self._clock.set_right(self.reference_ms(wall_ms))
 
 
-def read_line(
-    feed: FeedId, seq: int, entry: Entry, cipher: PrivateCipher | None
-) -> Line:
-    """What is shown of *entry*, as far as that is in the entry itself."""
-    if entry.kind == PRIVATE:
-        return _private_line(feed, seq, entry, cipher)
-    meant = meaning(entry.kind, entry.body)
-    return Line.of(
-        EntryId(*feed, seq),
-        entry,
-        meant.room,
-        meant.nick,
-        entry.kind,
-        meant.text,
-        token=meant.token,
-        target=meant.target,
-        tags=meant.tags,
-    )
-
-
-def _private_line(
-    feed: FeedId, seq: int, entry: Entry, cipher: PrivateCipher | None
-) -> Line:
-    closed = Line.of(EntryId(*feed, seq), entry, None, "?", PRIVATE, "")
-    opened = cipher and cipher.decrypt(feed.author, entry.body)
-    if cipher is None or not opened:
-        return closed
-    meant = private_meaning(opened.plain)
-    is_own = feed.author == cipher.me
-    try:
-        room = private_name("@" + (meant.peer if is_own else meant.nick))
-    except UsageError:
-        return closed
-    return replace(
-        closed,
-        room=room,
-        nick=meant.nick,
-        kind=meant.kind,
-        text=meant.text,
-        token=meant.token,
-        target=meant.target,
-        peer=opened.to if is_own else feed.author,
-        to=meant.peer,
-        tags=meant.tags,
-    )
+def read_line(feed: FeedId, seq: int, entry: Entry, cipher: NodeCipher | None) -> Line:
+    """What is shown of *entry*, as far as that is in the entry itself. Never raises."""
+    id, kind, body = EntryId(*feed, seq), entry.kind, entry.body
+    if kind not in ("open", CAST, PRIVATE, VOID, *messages.OF_PRIVATE_ROOMS):
+        said = decoded(body, Said) or Said()
+        try:
+            return Line.of(id, entry, room_name(said.room), kind, said)
+        except UsageError:
+            return Line.of(id, entry, None, kind, said)
+    empty = Line.of(id, entry, None, kind, Said())
+    if kind == "open" and (told := messages.read_opening(body)):
+        return replace(empty, nick=messages.clean_nick(told.name))
+    if kind == CAST and (cast := decoded(body, messages.CastBody)):
+        return replace(empty, nick=cast.topic, text=b64encode(cast.payload).decode())
+    if kind == PRIVATE and cipher:
+        peer, plain = cipher.decrypt(feed.author, body)
+        if opened := decoded(plain, Said):
+            nick, to = map(messages.clean_nick, (opened.nick, opened.peer))
+            kind = opened.kind if opened.kind in messages.IN_PRIVATE_MESSAGES else kind
+            with suppress(UsageError):
+                room = place_name("@" + (to if feed.author == cipher.me else nick))
+                return replace(Line.of(id, entry, room, kind, opened), peer=peer, to=to)
+    return empty
 
 
 def lines_of(stored: StoredRun, first_n: int, arrived_ms: int) -> list[Line]:
@@ -363,12 +275,6 @@ def lines_of(stored: StoredRun, first_n: int, arrived_ms: int) -> list[Line]:
     return [replace(one, id=EntryId(*feed, one.id.seq), fork=fork) for one in lines]
 
 
-# --- The order of lines, and the newest ones of each room.
-#
-# An entry names up to four of them (`after`), so that no node shows an answer before
-# what it answers, whatever the machines' clocks say.
-
-
 class OrderKey(NamedTuple):
     """Where an entry stands in the one order that all nodes share."""
 
@@ -383,73 +289,43 @@ class OrderKey(NamedTuple):
 
 
 class Heads:
-    """Of each room: the entries that no other one known here comes after."""
+    """
+    Of each room: the entries that no other one known here comes after. An entry names
+    up to four (`after`), so that no node shows it before them, whatever the clocks say.
+    """
 
-    def __init__(self, max_rooms: int) -> None:
-        self._max_rooms = max_rooms
-        self._rooms: OrderedDict[RoomName, tuple[OrderKey, ...]] = OrderedDict()
-        self._newest: dict[RoomName, OrderKey] = {}
+    def __init__(self, newest: Mapping[RoomName, OrderKey]) -> None:
+        self._newest = OrderedDict(newest)
+        self._heads = {room: [place] for room, place in newest.items()}
 
-    def newest(self, room: RoomName) -> OrderKey | None:
-        """The entry of *room* that sorts last."""
-        return self._newest.get(room)
+    def has_newer(self, line: Line) -> bool:
+        """Whether *line* sorts before one that is known in its room."""
+        newest = self._newest.get(line.room) if line.room else None
+        return newest is not None and (line.hlc, *line.id) < newest
 
-    def seen_by(self, author: AuthorKey, epoch: int, room: RoomName) -> list[EntryId]:
-        """
-        What *author* names as `after` now.
-
-        Its own feed's entries are left out: the chain says that already.
-        """
-        return sorted(
-            place.id
-            for place in self._rooms.get(room, ())
-            if (place.author, place.epoch) != (author, epoch)
-        )
+    def seen_by(self, feed: FeedId, room: RoomName) -> tuple[EntryId, ...]:
+        """What *feed* names as `after` now; its own entries the chain names already."""
+        ids = {place.id for place in self._heads.get(room, ())}
+        return tuple(sorted(id for id in ids if id.feed != feed))
 
     def add(self, room: RoomName, place: OrderKey, after: tuple[EntryId, ...]) -> None:
         """*place* is known here now; it supersedes *after* and its own feed's."""
-        known = self._rooms.get(room, ())
+        self._newest[room] = max(self._newest.pop(room, place), place)
+        if len(self._newest) > MAX_ROOMS:
+            del self._heads[self._newest.popitem(last=False)[0]]
+        known, heads = self._heads.get(room, []), []
         if len(known) == MAX_AFTER and place < known[0]:
-            self._rooms.move_to_end(room)
             return  # of the past: it is older than all that would be named
-        self._rooms[room] = _heads(known, place, after)
-        self._rooms.move_to_end(room)
-        self._newest[room] = max(self._newest.get(room, place), place)
-        if len(self._rooms) > self._max_rooms:
-            forgotten, _ = self._rooms.popitem(last=False)
-            del self._newest[forgotten]
+        for head in known:
+            if head.epoch == place.epoch and head.author == place.author:
+                place = head if head.seq > place.seq else place
+            elif not after or head.id not in after:
+                heads.append(head)
+        self._heads[room] = sorted([*heads, place])[-MAX_AFTER:]
 
     def rename(self, old: FeedId, new: FeedId, first: int) -> None:
         """What was called *old* from entry *first* on is called *new* now."""
-
-        def now(place: OrderKey) -> OrderKey:
-            moved = place.id.feed == old and place.seq >= first
-            return place._replace(epoch=new.epoch) if moved else place
-
-        for room, heads in self._rooms.items():
-            newest = self._newest[room]
-            if all(one.epoch != old.epoch for one in (newest, *heads)):
-                continue  # there may be 10,000 rooms
-            self._rooms[room] = tuple(sorted(map(now, heads)))
-            self._newest[room] = now(newest)
-
-
-def _heads(
-    known: tuple[OrderKey, ...], place: OrderKey, after: tuple[EntryId, ...]
-) -> tuple[OrderKey, ...]:
-    """What of *known* and *place* no other one comes after, at most MAX_AFTER."""
-    if len(known) == 1 and known[0].seq < place.seq and _chained(known[0], place):
-        return (place,)  # as nearly always while one author speaks
-    heads = [h for h in known if h.id not in after and not _chained(h, place)]
-    if not any(_chained(place, head) for head in known):
-        heads.append(place)
-    return tuple(sorted(heads))[-MAX_AFTER:]
-
-
-def _chained(place: OrderKey, later: OrderKey) -> bool:
-    """Whether the chain of their feed says that *later* comes after *place*."""
-    return (
-        place.seq <= later.seq
-        and place.epoch == later.epoch
-        and place.author == later.author
-    )
+        for heads in self._heads.values():
+            for at, head in enumerate(heads):
+                if (head.author, head.epoch) == old and head.seq >= first:
+                    heads[at] = head._replace(epoch=new.epoch)

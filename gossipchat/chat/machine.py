@@ -10,98 +10,34 @@ to ``presence``, how far messages got to ``receipts``, who can read a private ro
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
-from typing import NamedTuple, Protocol
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from enum import Enum
+from math import inf
+from typing import Protocol
 
 from msgspec.structs import replace
 
+from gossipchat import effects
+from gossipchat.chat import events, incoming, messages, presence, receipts
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.directory import Acquaintance, Directory
-from gossipchat.chat.events import (
-    ClocksCompared,
-    Deliver,
-    Effect,
-    Event,
-    Line,
-    OwnerRenamed,
-    Persist,
-    Persisted,
-    PersistFailed,
-    PrivateRoomChanged,
-    ReceiptAsked,
-    Refuse,
-    RememberRoom,
-    RereadDone,
-    Reveal,
-    Revealed,
-    RoomRecord,
-    SayAsked,
-    SessionClosed,
-    SessionOpened,
-    Settled,
-    StoredRun,
-    Watched,
-)
-from gossipchat.chat.incoming import (
-    ArrivedRun,
-    CausalBuffer,
-    Heads,
-    OrderKey,
-    RunReader,
-    lines_of,
-)
-from gossipchat.chat.messages import (
-    CAST,
-    OF_PRIVATE_ROOMS,
-    ROOM_LINE,
-    AuthorIntroduction,
-    folded,
-)
+from gossipchat.chat.encryption import NodeCipher
+from gossipchat.chat.events import Deliver, Effect, Line, Persist, Persisted, StoredRun
 from gossipchat.chat.moderation import Moderation
-from gossipchat.chat.outgoing import OwnFeed
-from gossipchat.chat.presence import GraceOver, LingerOver, Presence, PublishDue
-from gossipchat.chat.private import PrivateCipher
-from gossipchat.chat.private_rooms import PrivateRooms, records_in
-from gossipchat.chat.receipts import (
-    MAX_TALLIES,
-    AnswerDue,
-    Receipts,
-    ReportsDue,
-    TallyDue,
-)
+from gossipchat.chat.outgoing import OwnFeed, TokenBucket
+from gossipchat.chat.private_rooms import PrivateRooms
 from gossipchat.chat.room_actions import RoomActions
-from gossipchat.chat.room_keys import RoomCipher
 from gossipchat.chat.rules import KINDS, RuleEntry, Rules, addressed
-from gossipchat.effects import (
-    EntryWanted,
-    Kept,
-    LeaveAsked,
-    MemberForgotten,
-    MemberNamed,
-    Moment,
-    Notify,
-    NotKept,
-    PageArrived,
-    Publish,
-    Rename,
-    RunsArrived,
-    Started,
-    StartTimer,
-    TimerFired,
-    Warned,
-    sifted,
-)
-from gossipchat.errors import UsageError
+from gossipchat.effects import Moment, Notify, sifted
+from gossipchat.errors import TooFast, UsageError
 from gossipchat.log.clock import HybridClock
-from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author, Feed
 from gossipchat.log.run import Run
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, RoomName
 from gossipchat.wire.datagrams import DatagramReceived
 
 RECENT_MS = 30_000
-"""Milliseconds. That older messages have come in is reported to their author only when
-it asks."""
+"""That older messages have come in is reported to their author only when it asks."""
 
 CLOCK_CHECK = 60.0
 """Seconds after which the wall clock is read again while something is dated ahead: it
@@ -110,24 +46,14 @@ may have been set."""
 REREAD_PAUSE = 5.0
 """Seconds until lines are read again after the disk has failed at that."""
 
-MAX_KEYS_WANTED = 3
-"""Of one feed that are asked for out of turn: each leaves a gap, and few gaps fit."""
 
+class ChatTimer(Enum):
+    """What waits; of each of these timers one runs at most."""
 
-class RereadDue(NamedTuple):
-    """Timer: the disk may work again."""
-
-
-class SignDue(NamedTuple):
-    """Timer: what is said here and had to wait may be signed."""
-
-
-class CausalBufferDue(NamedTuple):
-    """Timer: a run has waited long enough for what it answers."""
-
-
-class RevealDue(NamedTuple):
-    """Timer: an entry that was dated too far ahead may be shown by now."""
+    SIGN = "what is said here, for its turn"
+    ADMIT = "a run, for what it answers"
+    REVEAL = "an entry that is dated ahead, for its time"
+    REREAD = "lines to be read again, for a disk that has failed"
 
 
 class HeldLog(Protocol):
@@ -161,7 +87,7 @@ class Chat:
         highest_own: of our own, where that differs.
         known: whom the disk knows, at start.
         next_due_ms: when the first entry that is not shown yet may be, at start.
-        cipher: encrypts and opens private messages; None: there are none here.
+        chance: gives so many unpredictable bytes, for keys.
         rules: what the disk knows of the rules of rooms, at start.
         records, room_names, is_unsettled: the same of ``PrivateRooms``.
         log: what is held of all that was said.
@@ -170,139 +96,117 @@ class Chat:
     def __init__(
         self,
         author: Author,
-        opening: AuthorIntroduction,
+        opening: messages.AuthorIntroduction,
         config: ChatConfig,
-        newest: Mapping[RoomName, OrderKey],
+        newest: Mapping[RoomName, incoming.OrderKey],
         highest_hlc: int = 0,
         *,
         highest_own: int = 0,
         known: Iterable[Acquaintance] = (),
         next_due_ms: int | None = None,
-        cipher: PrivateCipher | None = None,
+        chance: Callable[[int], bytes],
         rules: Iterable[RuleEntry] = (),
-        records: Iterable[RoomRecord] = (),
-        room_names: Iterable[RememberRoom] = (),
+        records: Iterable[events.RoomRecord] = (),
+        room_names: Iterable[events.RememberRoom] = (),
         is_unsettled: bool = False,
         log: HeldLog,
     ) -> None:
         me, name = author.feed.author, NodeName(opening.name)
         clock = HybridClock(highest_hlc, highest_own)
-        self._heads = heads = Heads(config.max_rooms)
-        for room, place in newest.items():
-            heads.add(room, place, ())
-        self.directory = Directory(config.max_authors, known)
-        self.directory.introduce(me, opening, clock.value)
-        self._log = log
-        self.rules = Rules(config.max_rooms, rules)
-        self.presence = Presence(
-            author, name, clock, config, self.directory, log.pages_of
-        )
-        sealing = (
-            RoomCipher(me, author.exchange_key(), cipher.chance) if cipher else None
+        self._me, self._log, self._is_new = me, log, opening.last is None
+        self._heads = heads = incoming.Heads(newest)
+        self.directory = directory = Directory(known)
+        directory.introduce(me, opening, clock.value)
+        self.rules = Rules(incoming.MAX_ROOMS, rules)
+        self.presence = users = presence.Presence(
+            author, name, clock, config, directory, log.pages_of
         )
         self.private_rooms = rooms = PrivateRooms(
-            me, sealing, records, room_names, is_unsettled
+            NodeCipher(author, chance), records, room_names, is_unsettled
         )
+        owner, feeds_of = opening.nick, log.feeds_of
         self.room_actions = actions = RoomActions(
-            author,
-            folded(opening.nick),
-            sealing,
-            rooms,
-            rules=self.rules,
-            presence=self.presence,
-            directory=self.directory,
-            clock=clock,
-            feeds_of=log.feeds_of,
+            author, rooms, self.rules, users, directory, clock, feeds_of, owner
+        )
+        self.moderation = Moderation(me, name, self.rules, users, actions)
+        self.receipts = receipts.Receipts(me, name, self._on_disk, actions.nodes)
+        self.reader = incoming.RunReader(clock, heads, directory, rooms)
+        pace = TokenBucket(config.seal_burst, config.seal_interval)
+        self._own_feed = OwnFeed(
+            author, opening, config, clock, heads, directory, actions, pace
+        )
+        self._buffer = incoming.CausalBuffer(
+            config.after_wait, config.max_held_runs, log.holds
         )
         self._is_unsettled = is_unsettled
         """What the disk has noted: see ``Persist.unsettles``."""
-        self._keys_wanted: dict[FeedId, list[int]] = {}
-        self.moderation = Moderation(me, name, self.rules, self.presence, actions)
-        self._me = me
-        self.receipts = Receipts(me, name, self._on_disk, actions.nodes)
-        self.reader = RunReader(config, clock, heads, self.directory, cipher, rooms)
         self._is_watched = True
         """Whether anybody looks at lines; else none are made of what comes."""
-        self._own_feed = OwnFeed(
-            author, opening, config, clock, heads, self.directory, cipher, actions
-        )
-        self._is_new = opening.last is None
-        self._causal_buffer = CausalBuffer(config.after_wait, config.max_held_runs)
-        self._next_due_ms = next_due_ms
-        """When the first entry that is dated ahead may be shown; None: none is."""
-        self._timers: set[type] = set()
-        """Those of ``SignDue``, ``CausalBufferDue`` and ``RevealDue`` that run."""
+        self._next_due_ms = inf if next_due_ms is None else next_due_ms
+        """When the first entry that is dated ahead may be shown."""
+        self._timers: set[Hashable] = set()
         self._writing: dict[int, Persist] = {}
         """Batches on their way to the disk, in the order of their numbers."""
         self._next_batch = 1
         self._doubtful = 0
         """The last batch under way when one of others' runs could not be written."""
 
-    def handle(self, event: Event, moment: Moment) -> list[Effect]:
+    def handle(self, event: events.Event, moment: Moment) -> list[Effect]:
         """What follows from *event*."""
         match event:
-            case SayAsked():
+            case events.SayAsked():
                 return self._say(event, moment)
-            case RunsArrived():
+            case effects.RunsArrived():
                 return self._read(event, moment)
             case Persisted(number) if number in self._writing:
                 written = self._written(self._writing.pop(number), event, moment)
                 return [*written, *self._reread(moment)]
-            case PersistFailed(number, why) if number in self._writing:
+            case events.PersistFailed(number, why) if number in self._writing:
                 return self._not_written(self._writing.pop(number), why)
-            case TimerFired(key):
-                self._timers.discard(type(key))
+            case effects.TimerFired(key):
+                self._timers.discard(key)
                 return self._timer(key, moment)
-            case Revealed():
-                return self._show_revealed(event, moment)
-            case RereadDone():
+            case events.Revealed(lines, due_ms):
+                self._next_due_ms = inf if due_ms is None else due_ms
+                return [self._show_again(lines), *self._reveal_later(moment)]
+            case events.RereadDone():
                 return self._show_reread(event, moment)
-            case OwnerRenamed(nick):
+            case events.OwnerRenamed(nick):
                 self.room_actions.owner_nick = nick
-                return []
-            case ClocksCompared(ahead_ms):
+            case events.ClocksCompared(ahead_ms):
                 self.reader.ahead_ms = ahead_ms
                 return self._reveal(moment)
-            case Watched(lines, receipts):
-                self._is_watched = lines
-                self.receipts.is_watched = receipts
-                return []
-            case Rename(old, new, first):
+            case events.Watched():
+                self._is_watched, self.receipts.is_watched = event.lines, event.receipts
+            case effects.Rename(old, new, first):
                 self._heads.rename(old, new, first)
-                return []
-            case MemberNamed(name, key, reachable=reachable):
+            case effects.MemberNamed(name, key, reachable=reachable):
                 self.directory.named(name, key, reachable)
                 self.receipts.member(event)
                 return [*self._new_key(name), *self.presence.member(event, moment)]
-            case MemberForgotten(name):
+            case effects.MemberForgotten(name):
                 self.receipts.forget(name)
                 return self.presence.forget(name)
-            case SessionOpened():
+            case events.SessionOpened():
                 return self.presence.log_in(event, moment)
-            case SessionClosed(session, reason):
+            case events.SessionClosed(session, reason):
                 return self.presence.log_out(session, reason, moment)
-            case PageArrived(page):
+            case effects.PageArrived(page):
                 return self.presence.take(page, moment)
-            case ReceiptAsked():
+            case events.ReceiptAsked():
                 return self.receipts.ask(event)
             case DatagramReceived():
                 return self.receipts.heard(event)
-            case Started():
+            case effects.Started():
                 self.reader.set_clock_right(moment.wall_ms)
-                if self._is_new:
-                    self._own_feed.introduce()
+                self._own_feed.introduces = self._is_new
                 for room in self.private_rooms.named:
                     self._own_feed.add(self.room_actions.closings(room))
-                return [
-                    *self._sign(moment),
-                    *self._reveal_later(moment),
-                    *self.private_rooms.unremembered,
-                    *self._reread(moment),
-                ]
-            case LeaveAsked():
+                begun = [*self._sign(moment), *self._reveal_later(moment)]
+                return [*begun, *self.private_rooms.unremembered, *self._reread(moment)]
+            case effects.LeaveAsked():
                 return self.presence.log_all_out(moment)
-            case _:
-                return []
+        return []
 
     def _new_key(self, name: NodeName) -> list[Effect]:
         """Tell those who have written to *name* that it has another key now."""
@@ -311,93 +215,98 @@ class Chat:
             return []
         what = "has a new key: if it was not set up anew, ask them"
         if lost:
-            messages = f"{lost} messages" if lost > 1 else "a message"
-            what += f"; {messages} to the old key can't be read there"
-        return [Notify(Warned(name, what, "key"))]
+            many = f"{lost} messages" if lost > 1 else "a message"
+            what += f"; {many} to the old key can't be read there"
+        return [Notify(effects.Warned(name, what, "key"))]
 
     def _timer(self, key: Hashable, moment: Moment) -> list[Effect]:
         match key:
-            case SignDue():
+            case ChatTimer.SIGN:
                 return self._sign(moment)
-            case CausalBufferDue():
+            case ChatTimer.ADMIT:
                 return self._admit([], moment)
-            case RevealDue():
+            case ChatTimer.REVEAL:
                 return self._reveal(moment) or self._reveal_later(moment)
-            case RereadDue():
+            case ChatTimer.REREAD:
                 return self._reread(moment)
-            case PublishDue(page):
+            case presence.PublishDue(page):
                 return self.presence.publish_due(page, moment)
-            case GraceOver(author, since):
+            case presence.GraceOver(author, since):
                 return self.presence.end_grace(author, since)
-            case LingerOver(session):
+            case presence.LingerOver(session):
                 return self.presence.end_linger(session, moment)
-            case ReportsDue():
+            case receipts.ReportsDue():
                 return self.receipts.report(moment.now)
-            case TallyDue():
+            case receipts.TallyDue():
                 return self.receipts.ask_for_tallies(moment.now)
-            case AnswerDue():
+            case receipts.AnswerDue():
                 return self.receipts.ask_silent(key)
-            case _:
-                return []
+        return []
 
-    def _start_timer(self, key: Hashable, delay: float) -> list[Effect]:
-        """A timer, unless one of its kind runs."""
-        if type(key) in self._timers:
+    def _start_timer(self, key: ChatTimer, delay: float) -> list[Effect]:
+        if key in self._timers or delay == inf:
             return []
-        self._timers.add(type(key))
-        return [StartTimer(key, delay)]
+        self._timers.add(key)
+        return [effects.StartTimer(key, delay)]
 
     # --- what is said here ----------------------------------------------------
 
-    def _say(self, asked: SayAsked, moment: Moment) -> list[Effect]:
+    def _say(self, asked: events.SayAsked, moment: Moment) -> list[Effect]:
+        is_cast = asked.kind == messages.CAST
         try:
-            asked = asked if asked.kind == CAST else self.moderation.checked(asked)
+            asked = asked if is_cast else self.moderation.checked(asked)
+            answered = self._own_feed.take(asked, moment.now)
         except UsageError as refusal:
-            return [Refuse(asked.ask, str(refusal))]
-        answered = self._own_feed.take(asked, moment.now)
-        refused = any(isinstance(one, Refuse) for one in answered)
-        speaks = asked.kind != CAST and not refused and not asked.room.startswith("&")
-        here = self.presence.speak(asked, moment) if speaks else []
+            wait = refusal.retry_after if isinstance(refusal, TooFast) else None
+            return [events.Refuse(asked.ask, str(refusal), wait)]
+        is_unseen = is_cast or asked.room.startswith("&")
+        here = [] if is_unseen else self.presence.speak(asked, moment)
         return [*answered, *self._sign(moment), *here]
 
     def _sign(self, moment: Moment) -> list[Effect]:
         """Sign what waits and write it, now or in a moment."""
         wait = self._own_feed.wait(moment.now)
-        if wait is None or SignDue in self._timers:
+        if wait is None or ChatTimer.SIGN in self._timers:
             return []
         if wait > 0:
-            return self._start_timer(SignDue(), wait)
+            return self._start_timer(ChatTimer.SIGN, wait)
         self.reader.set_clock_right(moment.wall_ms)
         stored, refused = self._own_feed.sign(moment.now, moment.wall_ms)
-        if stored is None:
-            return [*refused]
-        stored = replace(stored, records=records_in(stored.run))
-        return [self._write((stored,), True, moment), *refused]
+        return [*self._write([stored] if stored else [], True, moment), *refused]
+
+    def _own_written(self, stored: StoredRun, moment: Moment) -> Iterator[Effect]:
+        """Sign the next run, and follow how far this one gets."""
+        if stored.records:
+            self.private_rooms.take(stored.run)
+            yield from self._settle()
+        yield from self._sign(moment)
+        ends = {  # in a private room: among its members
+            line.room if line.room in self.private_rooms.named else None: line.id
+            for line in stored.lines
+            if line.kind not in messages.OF_PRIVATE_ROOMS
+        }
+        for room, id in list(ends.items())[-receipts.MAX_TALLIES :]:
+            yield from self.receipts.published(id, moment.now, room)
 
     # --- what others say ------------------------------------------------------
 
-    def _read(self, arrived: RunsArrived, moment: Moment) -> list[Effect]:
-        self._own_feed.others_signed(len(arrived.runs), moment.now)
-        tips = iter(arrived.tips)
-        came, failed = sifted(
-            arrived.runs, lambda run: self.reader.decode(run, next(tips))
-        )
-        changed = self._settle()
-        wanted = [want for one in came for want in self._want_key(one.run)]
-        signed = self._sign(moment) if changed else []
-        return [*failed, *changed, *wanted, *self._admit(came, moment), *signed]
+    def _read(self, arrived: effects.RunsArrived, moment: Moment) -> list[Effect]:
+        self._own_feed.pace.others_spent(len(arrived.runs), moment.now)
+        tips, take = iter(arrived.tips), self.reader.take
+        came, failed = sifted(arrived.runs, lambda run: take(run, next(tips)))
+        follows = self._settle()
+        signed = self._sign(moment) if follows else []
+        for run in (one.run for one in came):
+            follows += self.private_rooms.want_keys(run, self._log.reach(run.feed))
+        return [*failed, *follows, *signed, *self._admit(came, moment)]
 
-    def _admit(self, came: list[ArrivedRun], moment: Moment) -> list[Effect]:
+    def _admit(self, came: list[incoming.ArrivedRun], moment: Moment) -> list[Effect]:
         """Write what need not wait, or has waited long enough, for what it answers."""
-        ready = self._causal_buffer.admit(came, self._log.holds, moment.now)
-        read, failed = sifted(ready, lambda one: self.reader.read(one, moment))
-        effects: list[Effect] = [*failed]
-        if read:
-            effects.append(self._write(map(self._named, read), False, moment))
-        if self._causal_buffer:
-            wait = max(0.0, self._causal_buffer.deadline - moment.now)
-            effects += self._start_timer(CausalBufferDue(), wait)
-        return effects
+        ready = self._buffer.admit(came, moment.now)
+        read, failed = sifted(ready, lambda one: self.reader.read(one, moment.wall_ms))
+        batch = self._write(map(self._named, read), False, moment)
+        wait = self._buffer.deadline - moment.now
+        return [*failed, *batch, *self._start_timer(ChatTimer.ADMIT, wait)]
 
     def _named(self, stored: StoredRun) -> StoredRun:
         """*stored* with the feed that it belongs to by now, as that may have forked."""
@@ -408,199 +317,135 @@ class Chat:
 
     def _settle(self) -> list[Effect]:
         """Changes and keys were taken in."""
-        effects = self.private_rooms.settle()
-        for effect in effects:
+        follows = self.private_rooms.settle()
+        for effect in follows:
             match effect:
-                case Notify(PrivateRoomChanged(room)):
+                case Notify(events.PrivateRoomChanged(room)):
                     self._own_feed.add(self.room_actions.closings(room))
-        return effects
-
-    def _want_key(self, run: Run) -> list[Effect]:
-        reach = self._log.reach(run.feed)
-        if reach >= run.first or not self.private_rooms.named:
-            return []  # as nearly always
-        wanted = [seq for seq in self._keys_wanted.get(run.feed, ()) if seq > reach]
-        missing = dict.fromkeys(self.private_rooms.missing_keys(run))
-        new = [seq for seq in missing if seq not in wanted]
-        del new[MAX_KEYS_WANTED - len(wanted) :]
-        if new:
-            self._keys_wanted[run.feed] = wanted + new
-        return [EntryWanted(EntryId(*run.feed, seq)) for seq in new]
+        return follows
 
     def _reread(self, moment: Moment) -> list[Effect]:
         """Go on with the lines that are to be read again, or note that none are."""
-        if RereadDue in self._timers:
+        if ChatTimer.REREAD in self._timers:
             return []
         if step := self.private_rooms.next_reread(moment.wall_ms):
             return [step]
         if not (self._is_unsettled and self.private_rooms.is_settled):
             return []
         self._is_unsettled = any(one.unsettles for one in self._writing.values())
-        return [] if self._is_unsettled else [Settled()]
+        return [] if self._is_unsettled else [events.Settled()]
 
-    def _show_reread(self, done: RereadDone, moment: Moment) -> list[Effect]:
+    def _show_reread(self, done: events.RereadDone, moment: Moment) -> list[Effect]:
         self.private_rooms.reread(done.rest)
         if done.failed:
-            return self._start_timer(RereadDue(), REREAD_PAUSE)
-        self._count_as_seen(done.lines)
+            return self._start_timer(ChatTimer.REREAD, REREAD_PAUSE)
+        shown = self._show_again(done.lines)
         for room, rules in done.rules:
             self.rules.replace(room, rules)
-        return [Deliver(done.lines), *self._reread(moment)]
-
-    def _tallies(self, stored: StoredRun, now: float) -> Iterator[Effect]:
-        """Follow how far an own run gets: among the members, in a private room."""
-        private = self.private_rooms.named
-        ends = {
-            line.room if line.room in private else None: line.id.seq
-            for line in stored.lines
-            if line.kind not in OF_PRIVATE_ROOMS
-        }
-        for room, seq in list(ends.items())[-MAX_TALLIES:]:
-            yield from self.receipts.published(
-                EntryId(*stored.run.feed, seq), now, room
-            )
+        return [shown, *self._reread(moment)]
 
     # --- the disk ---------------------------------------------------------------
 
-    def _write(self, runs: Iterable[StoredRun], own: bool, moment: Moment) -> Persist:
+    def _write(self, runs: Iterable[StoredRun], own: bool, at: Moment) -> list[Effect]:
         runs, rooms = tuple(runs), self.private_rooms
+        if not runs:
+            return []
         unsettles = any(one.records or rooms.may_prove(one.run) for one in runs)
         self._is_unsettled |= unsettles
-        batch = Persist(self._next_batch, runs, own, moment.wall_ms, unsettles)
+        batch = Persist(self._next_batch, runs, own, at.wall_ms, unsettles)
         self._next_batch += 1
         self._writing[batch.number] = batch
-        return batch
+        return [batch]
 
     def _written(self, batch: Persist, done: Persisted, moment: Moment) -> list[Effect]:
         """*batch* is on disk: what is new is shown, and what is our own travels."""
-        shown = Deliver(tuple(self._placed(batch, done)))
-        ruled = self._ruled(batch, moment)
-        if batch.own:
-            (stored,) = batch.runs
-            answers = self._own_feed.written()
-            if stored.records:
-                self.private_rooms.take(stored.run)
-                ruled += self._settle()
-            tally = list(self._tallies(stored, moment.now))
-            publish = Publish(stored.run, stored.tip)
-            return [publish, *answers, shown, *ruled, *self._sign(moment), *tally]
-        lines = [line for stored in batch.runs for line in stored.lines]
-        self._expect([line.due_ms for line in lines if line.due_ms is not None])
-        kept = Kept(tuple(stored.run for stored in batch.runs))
-        since_ms = batch.arrived_ms - RECENT_MS
-        live = [one for one in batch.runs if one.lines[-1].wall_ms >= since_ms]
-        # lines of a private room are reported by its members alone
-        live = [
-            one for one in live if any(line.kind != ROOM_LINE for line in one.lines)
-        ]
-        feeds = dict.fromkeys(stored.run.feed for stored in live)
-        reports = self.receipts.kept(feeds, moment.now)
-        return [kept, shown, *ruled, *self._reveal_later(moment), *reports]
-
-    def _ruled(self, batch: Persist, moment: Moment) -> list[Effect]:
-        """The rules of rooms as *batch* changes them; who is kicked here leaves."""
-        effects: list[Effect] = []
+        shown: list[Effect] = [Deliver(tuple(self._placed(batch, done)))]
         for stored in map(self._named, batch.runs):
             for line in stored.lines:
-                if (
-                    line.kind not in KINDS
-                    or line.room is None
-                    or line.due_ms is not None
-                ):
-                    continue
-                id = EntryId(*stored.run.feed, line.id.seq)
-                said = (
-                    line.hlc,
-                    line.wall_ms,
-                    line.room,
-                    line.nick,
-                    line.kind,
-                    line.text,
-                )
-                self.rules.add(RuleEntry(id, *said))
-                _, user, why = addressed(line.text)
-                if line.kind == "kick" and user and user.author == self._me:
-                    who, at_ms = user.account, line.wall_ms
-                    effects += self.presence.kick(who, line.room, why, at_ms, moment)
-        return effects
+                if line.due_ms is not None:
+                    self._next_due_ms = min(self._next_due_ms, line.due_ms)
+                elif line.kind in KINDS:
+                    shown += self._obey(line, stored.run.feed, moment)
+        if batch.own:
+            (stored,) = batch.runs
+            publish = effects.Publish(stored.run, stored.tip)
+            answers = self._own_feed.written(stored.run)
+            return [publish, *answers, *shown, *self._own_written(stored, moment)]
+        feeds = dict.fromkeys(
+            stored.run.feed
+            for stored in batch.runs
+            if stored.lines[-1].wall_ms >= batch.arrived_ms - RECENT_MS
+            # lines of a private room are reported by its members alone
+            and any(line.kind != messages.ROOM_LINE for line in stored.lines)
+        )
+        reports = self.receipts.kept(feeds, moment.now)
+        kept = effects.Kept(tuple(stored.run for stored in batch.runs))
+        return [kept, *shown, *self._reveal_later(moment), *reports]
 
     def _placed(self, batch: Persist, done: Persisted) -> Iterator[Line]:
         """Put what is written in its place in the rooms; the lines to be shown."""
         next_n = done.first_n
+        is_doubtful = not batch.own and batch.number <= self._doubtful
         for place, stored in enumerate(map(self._named, batch.runs)):
             self.reader.place(stored)
             self.private_rooms.written(stored.run)
             if place not in done.again and self._is_watched:
-                lines = lines_of(stored, next_n, batch.arrived_ms)
-                is_doubtful = not batch.own and batch.number <= self._doubtful
-                yield from self._with_gaps(stored, lines) if is_doubtful else lines
+                for line in incoming.lines_of(stored, next_n, batch.arrived_ms):
+                    yield self._with_gap(stored.run, line) if is_doubtful else line
             next_n += stored.run.count
 
-    def _with_gaps(self, stored: StoredRun, lines: list[Line]) -> Iterator[Line]:
-        """*lines*, marked where what they answer was in a batch that failed."""
-        first = stored.run.first
-        after = {
-            EntryId(*stored.run.feed, seq): Entry.decode(content).after
-            for seq, content in enumerate(stored.run.contents, first)
-        }
-        if first > 1:
-            feed = stored.run.feed
-            after[EntryId(*feed, first)] += (EntryId(*feed, first - 1),)
-        for line in lines:
-            gap = line.gap or not all(map(self._log.holds, after[line.id]))
-            yield replace(line, gap=gap)
+    def _with_gap(self, run: Run, line: Line) -> Line:
+        """*line*, marked if what it answers was in a batch that failed."""
+        is_whole = all(map(self._log.holds, incoming.causes(run, line.id.seq)))
+        return line if is_whole else replace(line, gap=True)
+
+    def _obey(self, line: Line, feed: FeedId, moment: Moment) -> list[Effect]:
+        """*line* of *feed* is about the rules of a room; who is kicked here leaves."""
+        self._add_rule(replace(line, id=EntryId(*feed, line.id.seq)))
+        _, user, why = addressed(line.text)
+        if not (line.kind == "kick" and line.room and user and user.author == self._me):
+            return []
+        return self.presence.kick(user.account, line.room, why, line.wall_ms, moment)
+
+    def _add_rule(self, line: Line) -> None:
+        if line.kind in KINDS and line.room is not None:
+            said = (line.wall_ms, line.room, line.nick, line.kind, line.text)
+            self.rules.add(RuleEntry(line.id, line.hlc, *said))
 
     def _not_written(self, batch: Persist, why: str) -> list[Effect]:
-        if batch.own:
-            return [*self._own_feed.not_written(why)]
-        self._doubtful = self._next_batch - 1
         runs = tuple(stored.run for stored in batch.runs)
-        self._causal_buffer.not_written(runs)
-        return [NotKept(runs)]
+        if batch.own:
+            return [*self._own_feed.not_written(runs[0], why)]
+        self._doubtful = self._next_batch - 1
+        self._buffer.not_written(runs)
+        return [effects.NotKept(runs)]
 
     def _on_disk(self, feed: FeedId) -> int:
         """Up to which entry *feed* is on disk here without a gap."""
-        waiting = [
-            stored.run.first
-            for batch in self._writing.values()
-            for stored in batch.runs
-            if stored.run.feed == feed
-        ]
-        held = self._causal_buffer.lowest(feed)
-        firsts = waiting if held is None else [held, *waiting]
-        return min([self._log.reach(feed), *(first - 1 for first in firsts)])
+        runs = (one.run for batch in self._writing.values() for one in batch.runs)
+        waiting = self._buffer.waiting(feed) + [run for run in runs if run.feed == feed]
+        return min([self._log.reach(feed), *(run.first - 1 for run in waiting)])
 
     # --- what is dated too far ahead waits, on disk, until its time has come ------
     #
     # Its time is that of the reference: our clock, and the neighbours'. What was put
     # aside because that was wrong is shown as soon as it is set right.
 
-    def _expect(self, due_ms: list[int]) -> None:
-        """Entries that may be shown at *due_ms* are on disk."""
-        known = [] if self._next_due_ms is None else [self._next_due_ms]
-        self._next_due_ms = min([*due_ms, *known], default=None)
-
     def _reveal_later(self, moment: Moment) -> list[Effect]:
-        if self._next_due_ms is None:
+        if self._next_due_ms == inf:
             return []
         wait = (self._next_due_ms - self.reader.reference_ms(moment.wall_ms)) / 1000
-        return self._start_timer(RevealDue(), min(max(wait, 1.0), CLOCK_CHECK))
+        return self._start_timer(ChatTimer.REVEAL, min(max(wait, 1.0), CLOCK_CHECK))
 
     def _reveal(self, moment: Moment) -> list[Effect]:
         """Ask the disk for what may be shown by now, if there is any."""
         now_ms = self.reader.reference_ms(moment.wall_ms)
-        if self._next_due_ms is None or self._next_due_ms > now_ms:
-            return []
-        return [Reveal(now_ms, moment.wall_ms)]
+        is_due = self._next_due_ms <= now_ms
+        return [events.Reveal(now_ms, moment.wall_ms)] if is_due else []
 
-    def _show_revealed(self, revealed: Revealed, moment: Moment) -> list[Effect]:
-        self._count_as_seen(revealed.lines)
-        self._next_due_ms = revealed.next_due_ms
-        return [Deliver(revealed.lines), *self._reveal_later(moment)]
-
-    def _count_as_seen(self, lines: Iterable[Line]) -> None:
+    def _show_again(self, lines: tuple[Line, ...]) -> Deliver:
+        """*lines* were on disk before, and can be shown by now."""
         for line in lines:
             self.reader.reveal(line)
-            if line.kind in KINDS and line.room is not None:
-                said = (line.wall_ms, line.room, line.nick, line.kind, line.text)
-                self.rules.add(RuleEntry(line.id, line.hlc, *said))
+            self._add_rule(line)
+        return Deliver(lines)

@@ -1,45 +1,19 @@
 """
-What the body of an entry says, by kind: bytes <-> values.
+The kinds of entries, what their bodies say, and what a user may put into them.
 
-A body is a msgpack map; keys that we do not know stay untouched, for the body
-is what its author signed. Bodies of others are read leniently: an entry whose
-body makes no sense is kept and passed on like any other, it only shows nothing.
-
-    say, emote, notice   {room, nick, text, token?, tags?}
-    topic                {room, nick, text, token?}
-    edit, redact, react, hide
-                         {room, nick, text, target: [author, epoch, seq], of?, token?}
-    x-cast               {topic, payload}: from program to program, in no room
-    open                 {name, nick, x25519, last: [epoch, seq, hash] | nil, program}
-    private              see ``private``; in it
-                         {kind, nick, peer, text, target?, of?, token?, tags?}
-    sealed               see ``room_keys``; in it
-                         {kind?, nick, text, target?, of?, token?, tags?}
-
-*of* is the hybrid time of *target*.
+A body is a msgpack map (docs/wire.md), of which keys that we do not know are skipped.
+An entry whose body makes no sense is kept and passed on; it only shows nothing.
 """
 
 import unicodedata
-from base64 import b64encode
 from functools import lru_cache
-from typing import Any, NamedTuple
+from typing import Annotated, TypeVar
 
-import msgpack
-from msgspec import Struct
+from msgspec import DecodeError, Meta, Struct, msgpack
 
 from gossipchat.errors import UsageError
-from gossipchat.log.entry import MAX_HLC
-from gossipchat.types import (
-    MAX_EPOCH,
-    AuthorKey,
-    EntryId,
-    Reference,
-    RoomName,
-    is_blank,
-    is_invisible,
-    room_name,
-    written_out,
-)
+from gossipchat.log.entry import MAX_SEQ
+from gossipchat.types import Reference, is_blank, is_invisible, written_out
 
 SPOKEN = ("say", "emote", "notice", "topic")
 """The kinds that a user can say in a room."""
@@ -51,7 +25,7 @@ what somebody else has said."""
 TAGS_ALONE = "tagmsg"
 """The kind of what has no text: client-only tags of IRC are all of it."""
 
-SEALED = ("emote", "notice", TAGS_ALONE, *REFERRING)
+IN_PRIVATE_MESSAGES = ("emote", "notice", TAGS_ALONE, *REFERRING)
 """The kinds that a private message can have, beside that of what is plainly said."""
 
 PRIVATE = "private"
@@ -61,11 +35,13 @@ ROOM_CHANGE, ROOM_KEY, ROOM_WELCOME = "room-change", "room-key", "room-welcome"
 ROOM_LINE = "sealed"
 OF_PRIVATE_ROOMS = (ROOM_LINE, ROOM_CHANGE, ROOM_KEY, ROOM_WELCOME)
 
-IN_PRIVATE_ROOMS = (*SPOKEN, *REFERRING, TAGS_ALONE, "mode", "invite", "kick")
-"""The kinds that a line of a private room can have once it is opened."""
+IN_ROOMS = (*SPOKEN, *REFERRING, TAGS_ALONE, "mode", "invite", "kick")
+"""All kinds that a line of a room can have."""
+
+MAY_BE_EMPTY = ("topic", "redact", "hide", TAGS_ALONE)
 
 VOID = "void"
-"""Its kind instead when it does not count, since its author was removed before."""
+"""The kind of a line in a private room whose author had no right to it."""
 
 CAST = "x-cast"
 """The kind of what a program tells all others through the log; people see nothing."""
@@ -83,185 +59,75 @@ MAX_NICK_CHARACTERS = 32
 MAX_TOKEN_CHARACTERS = 64
 MAX_TAGS_BYTES = 4094
 
+Value = TypeVar("Value")
+Bytes32 = Annotated[bytes, Meta(min_length=32, max_length=32)]
+Unsigned = Annotated[int, Meta(ge=0)]
+Seq = Annotated[int, Meta(ge=1, le=MAX_SEQ)]
 
-class Meaning(NamedTuple):
-    """What an entry means to a reader; empty where it says nothing."""
 
-    room: RoomName | None
-    nick: str
-    """Who says it; in a ``x-cast`` its topic."""
-    text: str
-    """In a ``x-cast`` its payload, base64."""
-    token: str | None
-    target: Reference | None = None
-    kind: str = ""
-    """In a private message: what it would be in a room."""
+class Said(Struct, frozen=True, omit_defaults=True):
+    """The body of what a user says, be it in the open or encrypted."""
+
+    nick: str = ""
+    text: str = ""
+    token: Annotated[str, Meta(max_length=MAX_TOKEN_CHARACTERS)] | None = None
+    tags: Annotated[str, Meta(max_length=MAX_TAGS_BYTES)] = ""
+    target: tuple[Bytes32, Unsigned, Seq] | None = None
+    of: Unsigned | None = None
+    """The hybrid time of *target*."""
+    room: str = ""
+    """In an open room only."""
+    kind: str = "say"
+    """Where it is encrypted: the kind that its entry would have in an open room."""
     peer: str = ""
     """In a private message: whom its author wrote to, as that was typed."""
-    tags: str = ""
+
+
+class CastBody(Struct, frozen=True):
+    """The body of ``x-cast``."""
+
+    topic: str
+    payload: bytes
 
 
 class AuthorIntroduction(Struct, frozen=True):
-    """What the first entry of an epoch tells of its author."""
+    """The body of ``open``: what the first entry of an epoch tells of its author."""
 
     name: str
-    x25519: bytes
-    """The key that private messages to this node are encrypted with, 32 bytes."""
-    last: tuple[int, int, bytes] | None
+    last: tuple[int, int, bytes] | None = None
     """(epoch, seq, hash) of the last entry that the author knew of itself."""
-    program: str
+    program: str = ""
     nick: str = ""
     """Of the user who speaks there when nobody else is named."""
 
 
-def spoken_body(
-    room: RoomName,
-    nick: str,
-    text: str,
-    token: str | None,
-    target: Reference | None = None,
-    tags: str = "",
-) -> bytes:
-    """The body of what a user says, or does to *target*."""
-    extras = _extras(token, target, tags)
-    return _packed({"nick": nick, "room": room, "text": text, **extras})
-
-
-def private_text(
-    kind: str,
-    nick: str,
-    peer: str,
-    text: str,
-    token: str | None = None,
-    target: Reference | None = None,
-    tags: str = "",
-) -> bytes:
-    """What is encrypted in a private message from *nick* to *peer*."""
-    fields: dict[str, object] = {"kind": kind, "nick": nick, "peer": peer, "text": text}
-    return _packed({**fields, **_extras(token, target, tags)})
-
-
-def sealed_text(
-    kind: str,
-    nick: str,
-    text: str,
-    token: str | None,
-    target: Reference | None,
-    tags: str,
-) -> bytes:
-    """What is encrypted in a line of a private room."""
-    fields = {"nick": nick, "text": text, **_extras(token, target, tags)}
-    return _packed(fields if kind == "say" else {**fields, "kind": kind})
-
-
-def _extras(
-    token: str | None, target: Reference | None, tags: str
-) -> dict[str, object]:
-    fields: dict[str, object] = {} if token is None else {"token": token}
-    if tags:
-        fields["tags"] = tags
-    if target is not None:
-        fields["target"] = list(target.id)
-        if target.hlc is not None:
-            fields["of"] = target.hlc
-    return fields
-
-
-def cast_body(topic: str, payload: bytes) -> bytes:
-    """The body of ``x-cast``."""
-    return _packed({"payload": payload, "topic": topic})
-
-
-def opening_body(opening: AuthorIntroduction) -> bytes:
-    """The body of ``open``."""
-    last = None if opening.last is None else list(opening.last)
-    return _packed(
-        {
-            "last": last,
-            "name": opening.name,
-            "nick": opening.nick,
-            "program": opening.program,
-            "x25519": opening.x25519,
-        }
-    )
-
-
-def meaning(kind: str, body: bytes) -> Meaning:
-    """What *body* says to everybody, as far as it can be read. Never raises."""
-    if kind in (PRIVATE, VOID) or kind in OF_PRIVATE_ROOMS:
-        return NOTHING
-    fields = _fields(body)
-    if fields is None:
-        return NOTHING
-    if kind == "open":
-        return Meaning(None, clean_nick(fields.get("name")), "", None)
-    if kind == CAST:
-        topic, payload = fields.get("topic"), fields.get("payload")
-        if not isinstance(topic, str) or not isinstance(payload, bytes):
-            return NOTHING
-        return Meaning(None, topic, b64encode(payload).decode(), None)
-    return Meaning(
-        _room_or_none(fields.get("room")),
-        clean_nick(fields.get("nick")),
-        _text(fields.get("text")),
-        _token_or_none(fields.get("token")),
-        _target_or_none(fields),
-        tags=_tags(fields.get("tags")),
-    )
-
-
-def private_meaning(plain: bytes) -> Meaning:
-    """What an opened private message says; it stands in no room. Never raises."""
-    fields = _fields(plain)
-    if fields is None:
-        return NOTHING
-    kind, peer = fields.get("kind"), fields.get("peer")
-    return Meaning(
-        None,
-        clean_nick(fields.get("nick")),
-        _text(fields.get("text")),
-        _token_or_none(fields.get("token")),
-        _target_or_none(fields),
-        kind if kind in SEALED else PRIVATE,
-        clean_nick(peer),
-        _tags(fields.get("tags")),
-    )
-
-
-def sealed_meaning(plain: bytes) -> Meaning | None:
-    """What an opened line of a private room says; None: nothing that we know."""
-    fields = _fields(plain)
-    if fields is None or fields.get("kind", "say") not in IN_PRIVATE_ROOMS:
+def decoded(packed: bytes, kind: type[Value]) -> Value | None:
+    """*packed* as a value of *kind*; None: it is none."""
+    try:
+        return msgpack.decode(packed, type=kind)
+    except (DecodeError, ValueError, RecursionError):
         return None
-    return Meaning(
-        None,
-        clean_nick(fields.get("nick")),
-        _text(fields.get("text")),
-        _token_or_none(fields.get("token")),
-        _target_or_none(fields),
-        fields.get("kind", "say"),
-        tags=_tags(fields.get("tags")),
-    )
+
+
+def spoken_body(
+    room: str,
+    nick: str,
+    text: str,
+    token: str | None,
+    target: Reference | None = None,
+    tags: str = "",
+    **encrypted: str,
+) -> bytes:
+    """A ``Said`` as bytes; *encrypted*: its kind and peer, in the place of a room."""
+    id, hlc = target or (None, None)
+    return msgpack.encode(Said(nick, text, token, tags, id, hlc, room, **encrypted))
 
 
 def read_opening(body: bytes) -> AuthorIntroduction | None:
-    """What an ``open`` tells of its author, but for its last entry; None: nothing."""
-    fields = _fields(body)
-    key = None if fields is None else fields.get("x25519")
-    if fields is None or not isinstance(key, bytes) or len(key) != 32:
-        return None
-    name, nick = fields.get("name"), fields.get("nick")
-    if not isinstance(name, str):
-        return None
-    return AuthorIntroduction(name, key, None, "", clean_nick(nick) if nick else "")
-
-
-def _fields(body: bytes) -> dict[str, Any] | None:
-    try:
-        fields = msgpack.unpackb(body, max_map_len=64, strict_map_key=True)
-    except (ValueError, msgpack.UnpackException, RecursionError):
-        return None
-    return fields if isinstance(fields, dict) else None
+    """Name and nick that an ``open`` tells; None: it makes no sense."""
+    told = decoded(body, AuthorIntroduction)
+    nick = clean_nick(told.nick) if told and told.nick else ""
+    return told and AuthorIntroduction(told.name, nick=nick)
 
 
 def checked_nick(nick: str) -> str:
@@ -279,27 +145,18 @@ def checked_nick(nick: str) -> str:
     return nick
 
 
-def checked_token(token: str | None) -> str | None:
-    """Raises UsageError for a token that is empty or too long."""
+def check_extras(token: str | None, tags: str) -> None:
+    """Raises UsageError for a token, or client tags, that can't be said along."""
     if token is not None and not 1 <= len(token) <= MAX_TOKEN_CHARACTERS:
         raise UsageError(f"a token has 1 to {MAX_TOKEN_CHARACTERS} characters")
-    return token
-
-
-def checked_tags(tags: str) -> str:
-    """Raises UsageError for client tags that are too long or not in one line."""
-    if len(tags.encode()) > MAX_TAGS_BYTES:
-        raise UsageError(f"tags: at most {MAX_TAGS_BYTES} bytes can be said along")
     if not tags.isprintable():
         raise UsageError("tags: they stand in one line")
-    return tags
+    if len(tags.encode()) > MAX_TAGS_BYTES:
+        raise UsageError(f"tags: at most {MAX_TAGS_BYTES} bytes can be said along")
 
 
 def checked_text(text: str, limit: int) -> str:
-    """
-    Raises UsageError for a text that is unwritable, above *limit* bytes, or in which
-    nothing can be seen.
-    """
+    """Raises UsageError for a text that is blank, invalid or above *limit* bytes."""
     text = text.rstrip("\r\n")
     try:
         size = len(text.encode())
@@ -331,18 +188,14 @@ def _unfit_in_nick(character: str) -> bool:
     return character in ",!@*?" or is_invisible(character)
 
 
-def clean_nick(nick: object) -> str:
+def clean_text(text: str) -> str:
+    """Somebody else's text; where nothing can be seen, it is empty."""
+    return "" if is_blank(text) else text.replace("\0", "")
+
+
+def clean_nick(nick: str) -> str:
     """Somebody else's nick: what can't be shown in one line is left out."""
-    if not isinstance(nick, str):
-        return "?"
     return _cleaned(nick[: 2 * MAX_NICK_CHARACTERS])
-
-
-@lru_cache(maxsize=4096)
-def folded(name: str) -> str:
-    """What two names share when people would take them for one, as rooms' names."""
-    once = unicodedata.normalize("NFC", name).casefold()
-    return unicodedata.normalize("NFC", once)
 
 
 @lru_cache(maxsize=4096)
@@ -352,51 +205,8 @@ def _cleaned(nick: str) -> str:
     return "".join(kept)[:MAX_NICK_CHARACTERS] or "?"
 
 
-def _room_or_none(room: object) -> RoomName | None:
-    if not isinstance(room, str):
-        return None
-    try:
-        return room_name(room)
-    except UsageError:
-        return None
-
-
-def _tags(tags: object) -> str:
-    if not isinstance(tags, str) or len(tags) > MAX_TAGS_BYTES:
-        return ""
-    return tags if tags.isprintable() else ""
-
-
-def _token_or_none(token: object) -> str | None:
-    fits = isinstance(token, str) and len(token) <= MAX_TOKEN_CHARACTERS
-    return token if isinstance(token, str) and fits else None
-
-
-def _target_or_none(fields: dict[str, Any]) -> Reference | None:
-    target, hlc = fields.get("target"), fields.get("of")
-    if not isinstance(target, list) or len(target) != 3:
-        return None
-    author, epoch, seq = target
-    if not isinstance(author, bytes) or len(author) != 32:
-        return None
-    if type(epoch) is not int or type(seq) is not int:
-        return None
-    if not 0 <= epoch <= MAX_EPOCH or not 1 <= seq < 2**63:
-        return None
-    told = type(hlc) is int and 0 <= hlc <= MAX_HLC
-    return Reference(EntryId(AuthorKey(author), epoch, seq), hlc if told else None)
-
-
-def _text(text: object) -> str:
-    """Somebody else's text; where nothing can be seen, it is empty."""
-    if not isinstance(text, str) or is_blank(text):
-        return ""
-    return text.replace("\0", "")
-
-
-def _packed(fields: dict[str, object]) -> bytes:
-    packed: bytes = msgpack.packb(dict(sorted(fields.items())))
-    return packed
-
-
-NOTHING = Meaning(None, "?", "", None)
+@lru_cache(maxsize=4096)
+def folded(name: str) -> str:
+    """What two names share when people would take them for one, as rooms' names."""
+    once = unicodedata.normalize("NFC", name).casefold()
+    return unicodedata.normalize("NFC", once)

@@ -5,7 +5,7 @@ Changes and keys are taken in as they come, in any order (``PrivateRooms.take``)
 is read by what is known at that moment. When more is known, because its key or its
 author's removal has come, the store reads that part of the feed again (``Reread``).
 
-``room_members`` has the rules, ``room_keys`` the ciphers, and ``room_actions`` what
+``room_members`` has the rules, ``encryption`` the ciphers, and ``room_actions`` what
 users of this node do.
 """
 
@@ -22,42 +22,12 @@ from typing import Annotated, NamedTuple
 from msgspec import Meta, Struct, field, msgpack
 from msgspec.structs import replace
 
-from gossipchat.chat.events import (
-    Effect,
-    Line,
-    PrivateRoomChanged,
-    RememberRoom,
-    Reread,
-    RoomRecord,
-)
-from gossipchat.chat.messages import (
-    ROOM_CHANGE,
-    ROOM_KEY,
-    ROOM_LINE,
-    ROOM_WELCOME,
-    VOID,
-    sealed_meaning,
-)
-from gossipchat.chat.room_keys import (
-    Bytes32,
-    Envelope,
-    LineCipher,
-    RoomCipher,
-    RoomKey,
-    decoded,
-    key_seq,
-)
-from gossipchat.chat.room_members import (
-    HashChain,
-    HeldSpan,
-    MemberList,
-    RoomChange,
-    Seat,
-    change_id,
-    is_in_spans,
-    read_change,
-)
-from gossipchat.effects import Notify
+from gossipchat.chat import events, messages, room_members
+from gossipchat.chat.encryption import LineCipher, NodeCipher, RoomKey, key_seq
+from gossipchat.chat.events import Line, RememberRoom, Reread, RoomRecord
+from gossipchat.chat.messages import ROOM_CHANGE, ROOM_KEY, ROOM_WELCOME, Said, decoded
+from gossipchat.chat.room_members import Chains, MemberList, RoomChange, Seat
+from gossipchat.effects import EntryWanted, Notify
 from gossipchat.errors import UsageError
 from gossipchat.log.entry import Entry
 from gossipchat.log.run import Run
@@ -75,6 +45,9 @@ OPENED = "opened"
 
 MAX_READABLE = 4096
 """Keys that are kept ready for use."""
+
+MAX_KEYS_WANTED = 3
+"""Of one feed that are asked for out of turn: each leaves a gap, and few gaps fit."""
 
 OF_OPERATORS = ("mode", "kick", "hide")
 """Lines that don't count unless their author is, or was, an operator."""
@@ -99,7 +72,7 @@ class RoomWelcome(Struct, frozen=True, omit_defaults=True):
     rules: str = ""
     """As the text of a ``mode``."""
     people: dict[bytes, SeatNote] = field(default_factory=dict)
-    keys: tuple[Bytes32, ...] = ()
+    keys: tuple[messages.Bytes32, ...] = ()
 
 
 class KnownRoom(Struct, eq=False):
@@ -159,14 +132,12 @@ class PrivateRooms:
 
     def __init__(
         self,
-        me: AuthorKey,
-        cipher: RoomCipher | None,
+        cipher: NodeCipher,
         records: Iterable[RoomRecord] = (),
         names: Iterable[RememberRoom] = (),
         is_unsettled: bool = False,
     ) -> None:
-        self._me = me
-        self._cipher = cipher
+        self.cipher, self._me = cipher, cipher.me
         self.named = {one.name: KnownRoom(one.id, one.name) for one in names}
         """Those that somebody here was ever invited to."""
         self._rooms = {room.id: room for room in self.named.values()}
@@ -174,6 +145,7 @@ class PrivateRooms:
         """By the ids that they were signed under: several, where a feed has forked."""
         self._readable: dict[EntryId, list[ReadableKey]] = {}
         """Those of them that were needed lately."""
+        self._wanted: dict[FeedId, list[int]] = {}
         self._oldest: dict[tuple[bytes, str], dict[RoomRecord, RoomKey]] = {}
         self.bytes: Counter[tuple[bytes, str]] = Counter()
         """What is remembered, by author and kind of entry."""
@@ -229,7 +201,8 @@ class PrivateRooms:
         return record
 
     def _add_change(self, record: RoomRecord, is_checked: bool) -> RoomRecord | None:
-        change, id = read_change(record.body, is_checked), change_id(record.body)
+        change = room_members.read_change(record.body, is_checked)
+        id = room_members.change_id(record.body)
         if change is None:
             return None
         room = self._rooms.get(change.room)
@@ -269,28 +242,28 @@ class PrivateRooms:
             place = told.by, record.id.author
             del room.keys[place][record]
             self._keys[record.id].remove(told)
+            if not self._keys[record.id]:
+                del self._keys[record.id]
             self._readable.pop(record.id, None)
             if not room.keys[place]:
                 del room.keys[place]
-            if not self._keys[record.id]:
-                del self._keys[record.id]
         if not (room.changes or room.keys or room.welcomes or room.name):
             del self._rooms[room.id]
 
-    def settle(self) -> list[Effect]:
+    def settle(self) -> list[events.Effect]:
         """Work out what follows from all that was taken."""
-        effects: list[Effect] = []
+        effects: list[events.Effect] = []
         touched, self._touched = self._touched, {}
         for room, has_changes in touched.items():
             if room.is_ours and has_changes:
                 effects += self._list_members(room)
             if room.name is not None:
                 self._open_welcomes(room)
-                effects.append(Notify(PrivateRoomChanged(room.name)))
+                effects.append(Notify(events.PrivateRoomChanged(room.name)))
         return effects
 
-    def _list_members(self, room: KnownRoom) -> list[Effect]:
-        effects: list[Effect] = []
+    def _list_members(self, room: KnownRoom) -> list[events.Effect]:
+        effects: list[events.Effect] = []
         before, room.members = room.members.seats, MemberList(room.changes)
         if room.name is None and (name := self._free_name(room)):
             room.name, self.named[name], before = name, room, {}
@@ -306,13 +279,11 @@ class PrivateRooms:
         The room that came here first keeps a name, whatever its date, and even when it
         is left: what somebody types into ``&family`` never goes to other people.
         """
+        mark = sha256(room.id).hexdigest()
         for seat in room.members.seats.values():
             if seat.node == self._me and (note := self._invitation_note(room, seat)):
                 with suppress(UsageError):
-                    name, mark = (
-                        new_private_room(note.name),
-                        sha256(room.id).hexdigest(),
-                    )
+                    name = new_private_room(note.name)
                     for one in (name, f"{name}~{mark[:4]}", f"{name}~{mark[:15]}"):
                         if one not in self.named:
                             return RoomName(one)
@@ -331,7 +302,8 @@ class PrivateRooms:
                 continue
             if sha256(told.envelope.box).digest() not in seat.invitation.welcomes:
                 continue
-            welcome = decoded(self._note_in(room, author, told.envelope), RoomWelcome)
+            _, plain = self.cipher.open(room.id, author, told.envelope)
+            welcome = decoded(plain, RoomWelcome)
             self.bytes[author, OPENED] += len(record.body) + RECORD_BYTES
             if welcome is None or self.bytes[author, OPENED] > MAX_RECORD_BYTES:
                 continue
@@ -347,15 +319,10 @@ class PrivateRooms:
                 if key.envelope.sum in secrets:
                     self._read_again(room, one.id, key)
 
-    def _note_in(self, room: KnownRoom, author: bytes, envelope: Envelope) -> bytes:
-        opened = self._cipher.open(room.id, author, envelope) if self._cipher else None
-        return opened.note if opened else b""
-
     def _invitation_note(self, room: KnownRoom, seat: Seat) -> SeatNote | None:
-        author, envelope = seat.invitation.author, seat.invitation.note
-        if envelope is None:
-            return None
-        return decoded(self._note_in(room, author, envelope), SeatNote)
+        author, note = seat.invitation.author, seat.invitation.note
+        plain = self.cipher.open(room.id, author, note)[1] if note else b""
+        return decoded(plain, SeatNote)
 
     def note_of(self, room: KnownRoom, seat: Seat) -> SeatNote | None:
         """
@@ -367,22 +334,22 @@ class PrivateRooms:
             keys = room.keys_of(seat)
             if keys and (note is None or seat.node == self._me):
                 envelope = next(reversed(keys.values())).envelope
-                own = decoded(self._note_in(room, seat.node, envelope), SeatNote)
-                note = own or note
+                _, own = self.cipher.open(room.id, seat.node, envelope)
+                note = decoded(own, SeatNote) or note
             room.notes[seat.id] = note
         return room.notes[seat.id]
 
     def secret_of(self, room: KnownRoom, id: EntryId, told: RoomKey) -> bytes | None:
         """The key of which the entry *id* has *told*; None: we were not given it."""
-        opened = self._cipher and self._cipher.open(room.id, id.author, told.envelope)
-        return opened.key if opened else room.secrets.get(told.envelope.sum)
+        key, _ = self.cipher.open(room.id, id.author, told.envelope)
+        return key or room.secrets.get(told.envelope.sum)
 
     # --- lines --------------------------------------------------------------------
 
     def read(self, run: Run, tip: bytes, seq: int, entry: Entry) -> Line | None:
         """The sealed line *entry*, number *seq* of *run*; None: it stays closed."""
         keys = self._readable_keys(EntryId(*run.signed, key_seq(entry.body)))
-        return _read_line(keys, run, tip, {}, seq, entry)
+        return _read_line(keys, run, tip, {}, seq)
 
     def _readable_keys(self, id: EntryId) -> Sequence[ReadableKey]:
         found = self._readable.get(id)
@@ -400,13 +367,18 @@ class PrivateRooms:
                     found.append(ReadableKey(room.name, cipher, seat))
         return found
 
-    def missing_keys(self, run: Run) -> Iterator[int]:
-        """The numbers of the keys that lines of *run* need, and that are not here."""
+    def want_keys(self, run: Run, reach: int) -> list[EntryWanted]:
+        """Ask for keys that *run* needs; its feed is here up to the entry *reach*."""
+        if reach >= run.first or not self.named:
+            return []  # as nearly always
+        wanted = [seq for seq in self._wanted.get(run.feed, ()) if seq > reach]
+        before = len(wanted)
         for entry in reversed(run.entries()):
-            if entry.kind == ROOM_LINE:
-                seq = key_seq(entry.body)
-                if 0 < seq < run.first and EntryId(*run.signed, seq) not in self._keys:
-                    yield seq
+            seq = key_seq(entry.body) if entry.kind == messages.ROOM_LINE else 0
+            lacks = 0 < seq < run.first and EntryId(*run.signed, seq) not in self._keys
+            if lacks and seq not in wanted and len(wanted) < MAX_KEYS_WANTED:
+                wanted = self._wanted[run.feed] = [*wanted, seq]
+        return [EntryWanted(EntryId(*run.feed, seq)) for seq in wanted[before:]]
 
     # --- lines that are on disk are read again --------------------------------------
 
@@ -476,44 +448,34 @@ def records_in(run: Run) -> tuple[RoomRecord, ...]:
     )
 
 
-def _spans(seat: Seat, epoch: int) -> Iterator[HeldSpan]:
+def _spans(seat: Seat, epoch: int) -> Iterator[room_members.HeldSpan]:
     return chain.from_iterable(seat.spans_in(epoch))
 
 
 def _read_run(
-    keys: Mapping[int, Sequence[ReadableKey]],
-    run: Run,
-    tip: bytes,
-    chains: Mapping[HeldSpan, HashChain],
+    keys: Mapping[int, Sequence[ReadableKey]], run: Run, tip: bytes, chains: Chains
 ) -> Iterator[Line]:
     """The lines of *run* that *keys* open. From any thread: nothing of it changes."""
     for seq, entry in enumerate(run.entries(), run.first):
-        its = keys.get(key_seq(entry.body), ()) if entry.kind == ROOM_LINE else ()
-        if line := _read_line(its, run, tip, chains, seq, entry):
+        its = entry.kind == messages.ROOM_LINE and keys.get(key_seq(entry.body))
+        if its and (line := _read_line(its, run, tip, chains, seq)):
             yield line
 
 
 def _read_line(
-    keys: Iterable[ReadableKey],
-    run: Run,
-    tip: bytes,
-    chains: Mapping[HeldSpan, HashChain],
-    seq: int,
-    entry: Entry,
+    keys: Iterable[ReadableKey], run: Run, tip: bytes, chains: Chains, seq: int
 ) -> Line | None:
     """None: it can't be opened, or it is not known yet whether it counts."""
+    id, entry = EntryId(*run.feed, seq), run.entries()[seq - run.first]
     for room, cipher, seat in keys:
-        plain = cipher.open(entry.body) if cipher.id.seq < seq else None
-        meant = None if plain is None else sealed_meaning(plain)
-        if meant is None:
+        said = decoded(cipher.open(entry.body), Said) if cipher.id.seq < seq else None
+        if said is None or said.kind not in messages.IN_ROOMS:
             continue
         spans = seat.spans_in(run.signed.epoch)
-        kept = [is_in_spans(run, tip, some, chains) for some in spans]
-        may = seat.was_operator or meant.kind not in OF_OPERATORS
-        said = (EntryId(*run.feed, seq), entry, room, meant.nick)
+        kept = [room_members.is_in_spans(run, tip, some, chains) for some in spans]
+        may = seat.was_operator or said.kind not in OF_OPERATORS
         if not seat.counts or not may or False in kept:
-            return Line.of(*said, VOID, meant.text)
+            return Line.of(id, entry, room, messages.VOID, Said(said.nick, said.text))
         if None not in kept:
-            more = {"token": meant.token, "target": meant.target, "tags": meant.tags}
-            return Line.of(*said, meant.kind, meant.text, **more)
+            return Line.of(id, entry, room, said.kind, said)
     return None

@@ -2,27 +2,20 @@
 How far a message has got, as the members themselves say.
 
 Each member tells an author, by UDP, up to which entry it has the author's feed on disk
-without a gap. The author counts what is told of its own messages (a ``Tally``), and
-anybody may ask who has an entry (a ``ReceiptQuestion``). A datagram's sender is its own
-claim (``wire.datagrams``): receipts inform people, and nothing is decided by them.
+without a gap. The author counts what is told of its own messages, and anybody may ask
+who has an entry. A datagram's sender is its own claim (``wire.datagrams``): receipts
+inform people, and nothing is decided by them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Hashable, Iterable
+from collections.abc import Callable, Hashable, Iterable
+from functools import lru_cache
 from hashlib import sha256
 from typing import NamedTuple
 
-from msgspec import Struct, field
-from msgspec.structs import replace
-
-from gossipchat.chat.events import (
-    Effect,
-    Receipt,
-    ReceiptAsked,
-    ReceiptChanged,
-    ReceiptTold,
-)
+from gossipchat.chat import events
+from gossipchat.chat.events import Effect, Receipt
 from gossipchat.effects import MemberNamed, Notify, StartTimer
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, RoomName
 from gossipchat.wire.datagrams import DatagramReceived, HasAsked, HasUpTo, SendDatagram
@@ -34,26 +27,21 @@ everywhere before nodes are busy with telling that they have it."""
 REPORT_INTERVAL = 1.0
 """Seconds between two reports to one author."""
 
-ASK_EVERY = 2.0
-"""Seconds after which those are asked that have not told of an own message."""
-
-STOP_AFTER = 30.0
-"""Seconds after which they are asked no more."""
+ASK_EVERY, STOP_AFTER = 2.0, 30.0
+"""Seconds: how often, and how long, those are asked that lack an own message."""
 
 MAX_TALLIES = 64
-"""Own batches that are followed at once; older ones are asked about on demand."""
+"""Own batches that are followed at once; and questions that wait for an answer."""
 
-MAX_QUESTIONS = 64
+MAX_REPORTERS = 64
+"""Of more members only the lowest in hash(author, member) tell, and are counted: both
+sides come to the same by themselves."""
 
 ANSWER_WAITS = (0.3, 0.5, 1.0)
 """Seconds until those who are silent are asked once more; then the answer is given."""
 
 TIMER_SLACK = 1e-6
 """Seconds: a timer may come by so much too early."""
-
-
-Among = frozenset[AuthorKey] | None
-"""The only nodes that count; None: all members do."""
 
 
 class ReportsDue(NamedTuple):
@@ -71,23 +59,13 @@ class AnswerDue(NamedTuple):
     tries: int
 
 
-class Tally(Struct):
-    """Who has an own entry, as far as they have told."""
+class Tally(NamedTuple):
+    """Who has the entry *id* of *room*, and who has not, as far as they have told."""
 
     id: EntryId
-    since: float
-    have: dict[AuthorKey, None] = field(default_factory=dict)
-    room: RoomName | None = None
-    """The private room that it stands in."""
-
-
-class ReceiptQuestion(Struct):
-    """Somebody waits to hear who has an entry."""
-
-    id: EntryId
-    have: dict[AuthorKey, None] = field(default_factory=dict)
-    answered: dict[AuthorKey, None] = field(default_factory=dict)
-    room: RoomName | None = None
+    room: RoomName | None
+    has: dict[AuthorKey, bool]
+    since: float = 0.0
 
 
 class Receipts:
@@ -104,102 +82,97 @@ class Receipts:
         me: AuthorKey,
         name: NodeName,
         reach: Callable[[FeedId], int],
-        nodes: Callable[[RoomName | None], Among] = lambda room: None,
+        nodes: Callable[[RoomName | None], frozenset[AuthorKey] | None],
     ) -> None:
-        self._nodes = nodes
-        self._me = me
-        self._reach = reach
-        self.reporters = Reporters(me, name)
+        self._me, self._reach, self._nodes = me, reach, nodes
+        self._members = {me: (name, True)}
+        """Who has not left: their name, and whether they are reachable."""
+        self._counted = lru_cache(maxsize=256)(self._choose_counted)
         self.is_watched = True
         """Whether anybody wants to hear of ``ReceiptChanged``."""
         self.tallies: dict[EntryId, Tally] = {}
-        self.questions: dict[Hashable, ReceiptQuestion] = {}
-        self._unreported: dict[AuthorKey, dict[FeedId, None]] = {}
-        """Feeds that their authors are to be told of."""
-        self._unreported_since: dict[AuthorKey, float] = {}
-        self._reported_at: dict[AuthorKey, float] = {}
-        self._last_reports = -REPORT_INTERVAL
-        """When those that had to wait were last told."""
-        self._reports_timed = False
-        self._tallies_timed = False
+        self.questions: dict[Hashable, Tally] = {}
+        self._unreported: dict[AuthorKey, tuple[FeedId, float]] = {}
+        """The feed that each author is to be told of, and from when on."""
+        self._next_report: dict[AuthorKey, float] = {}
+        """When each may be told again."""
+        self._next_round = 0.0
+        """When those that have to wait for that are told, all together."""
+        self._reports_timed = self._tallies_timed = False
 
     def member(self, member: MemberNamed) -> None:
         """*member* is there, has left, or is otherwise than before."""
-        self.reporters.member(member)
+        if member.key not in self._members:
+            self._counted.cache_clear()
+        self._members[member.key] = member.name, member.reachable
         if member.left:
-            self._reported_at.pop(member.key, None)
+            self._drop(member.key)
 
     def forget(self, name: NodeName) -> None:
         """The member *name* counts no more."""
-        for key in self.reporters.forget(name):
-            self._reported_at.pop(key, None)
+        for key, (its, _) in list(self._members.items()):
+            if its == name and key != self._me:
+                self._drop(key)
+
+    def _drop(self, key: AuthorKey) -> None:
+        del self._members[key]
+        self._next_report.pop(key, None)
+        self._counted.cache_clear()
 
     def heard(self, received: DatagramReceived) -> list[Effect]:
         """A member asks, or tells."""
-        sender = received.sender
-        match received.datagram:
-            case HasAsked(feed):
-                return [SendDatagram(sender, HasUpTo(feed, self._reach(feed)))]
-            case HasUpTo() as told:
-                return [*self._count(sender, told), *self._answered(sender, told)]
-        return []
+        sender, told = received.sender, received.datagram
+        if isinstance(told, HasAsked):
+            return [SendDatagram(sender, HasUpTo(told.feed, self._reach(told.feed)))]
+        effects: list[Effect] = []
+        if not isinstance(told, HasUpTo):
+            return effects
+        for id, tally in self.tallies.items():
+            if sender not in tally.has and id.seq <= told.end and id.feed == told.feed:
+                tally.has[sender] = True
+                effects += self._changed(tally)
+        for ask, tally in list(self.questions.items()):
+            if sender not in tally.has and tally.id.feed == told.feed:
+                tally.has[sender] = tally.id.seq <= told.end
+                effects += [] if self._silent(tally) else self._answer(ask)
+        return effects
 
     # --- what others said: their authors are told that it is here -----------------
 
     def kept(self, feeds: Iterable[FeedId], now: float) -> list[Effect]:
         """Something new of others' *feeds* is on disk."""
         for feed in feeds:
-            author = feed.author
-            if author in self.reporters and self._me in self.reporters.counted(author):
-                self._unreported.setdefault(author, {})[feed] = None
-                self._unreported_since.setdefault(author, now)
-        return self._report_later(now)
-
-    def report(self, now: float) -> list[Effect]:
-        """Tell those authors it is time to tell; the others a little later."""
-        self._reports_timed, self._last_reports = False, now
-        effects: list[Effect] = []
-        for author in list(self._unreported):
-            if self._may_report_at(author) <= now + TIMER_SLACK:
-                # the newest feed: the rest is history that was caught up with
-                feed = list(self._unreported.pop(author))[-1]
-                del self._unreported_since[author]
-                self._reported_at[author] = now
-                has = HasUpTo(feed, self._reach(feed))
-                effects.append(SendDatagram(author, has))
-        return [*effects, *self._report_later(now)]
-
-    def _report_later(self, now: float) -> list[Effect]:
+            if feed.author in self._members and self._me in self._counted(feed.author):
+                _, due = self._unreported.get(feed.author, (feed, now + FIRST_REPORT))
+                self._unreported[feed.author] = feed, due
         if not self._unreported or self._reports_timed:
             return []
         self._reports_timed = True
         first = min(map(self._waits_until, self._unreported))
         return [StartTimer(ReportsDue(), max(0.0, first - now))]
 
-    def _waits_until(self, author: AuthorKey) -> float:
-        """An author told in the last second waits for all who were."""
-        due = self._may_report_at(author)
-        if due > self._unreported_since[author] + FIRST_REPORT:
-            return max(due, self._last_reports + REPORT_INTERVAL)
-        return due
+    def report(self, now: float) -> list[Effect]:
+        """Tell those authors it is time to tell; the others a little later."""
+        self._reports_timed, self._next_round = False, now + REPORT_INTERVAL
+        effects: list[Effect] = []
+        for author, (feed, due) in list(self._unreported.items()):
+            if max(due, self._next_report.get(author, 0.0)) <= now + TIMER_SLACK:
+                del self._unreported[author]
+                self._next_report[author] = self._next_round
+                effects.append(SendDatagram(author, HasUpTo(feed, self._reach(feed))))
+        return [*effects, *self.kept((), now)]
 
-    def _may_report_at(self, author: AuthorKey) -> float:
-        last = self._reported_at.get(author, -REPORT_INTERVAL)
-        first = self._unreported_since[author] + FIRST_REPORT
-        return max(last + REPORT_INTERVAL, first)
+    def _waits_until(self, author: AuthorKey) -> float:
+        _, due = self._unreported[author]
+        return due if self._next_report.get(author, 0.0) <= due else self._next_round
 
     # --- what was said here: followed until all have it, for half a minute ---------
 
-    def published(
-        self, id: EntryId, now: float, room: RoomName | None = None
-    ) -> list[Effect]:
-        """
-        The own entry *id* is on its way to the others: the last of its batch in the
-        private *room*, or outside of such rooms.
-        """
-        if self.reporters.counted(self._me) == [self._me]:
+    def published(self, id: EntryId, now: float, room: RoomName | None) -> list[Effect]:
+        """*id* travels: the last of its batch in the private *room*, or in none."""
+        if len(self._members) == 1:
             return []
-        tally = self.tallies[id] = Tally(id, now, {self._me: None}, room)
+        tally = self.tallies[id] = Tally(id, room, {self._me: True}, now)
         if len(self.tallies) > MAX_TALLIES:
             del self.tallies[next(iter(self.tallies))]
         return [*self._changed(tally), *self._tally_later()]
@@ -207,20 +180,14 @@ class Receipts:
     def ask_for_tallies(self, now: float) -> list[Effect]:
         """Ask those that have not told of the newest; forget what is settled."""
         self._tallies_timed = False
+        lacking = {}
         for id, tally in list(self.tallies.items()):
-            if now >= tally.since + STOP_AFTER or not self._lacking(tally):
+            if now >= tally.since + STOP_AFTER or not (silent := self._silent(tally)):
                 del self.tallies[id]
-        asked: list[Effect] = []
-        # of what was just said they will tell by themselves
-        latest = now + TIMER_SLACK
-        waited = [t for t in self.tallies.values() if t.since + ASK_EVERY <= latest]
-        if waited:
-            newest = waited[-1]
-            ask = HasAsked(newest.id.feed, newest.id.seq)
-            last = {tally.room: tally for tally in waited}.values()
-            lacking = dict.fromkeys(key for one in last for key in self._lacking(one))
-            asked = [SendDatagram(key, ask) for key in lacking]
-        return [*asked, *self._tally_later()]
+            elif now + TIMER_SLACK >= tally.since + ASK_EVERY:  # else they will tell
+                lacking[tally.room], newest = silent, HasAsked(id.feed, id.seq)
+        asked = dict.fromkeys(key for silent in lacking.values() for key in silent)
+        return [*(SendDatagram(key, newest) for key in asked), *self._tally_later()]
 
     def _tally_later(self) -> list[Effect]:
         if self._tallies_timed or not self.tallies:
@@ -228,162 +195,57 @@ class Receipts:
         self._tallies_timed = True
         return [StartTimer(TallyDue(), ASK_EVERY)]
 
-    def _lacking(self, tally: Tally) -> list[AuthorKey]:
-        return self.reporters.silent(
-            tally.id.author, tally.have, self._nodes(tally.room)
-        )
-
-    def _count(self, sender: AuthorKey, told: HasUpTo) -> list[Effect]:
-        """*sender* has a feed up to there."""
-        effects: list[Effect] = []
-        for tally in self.tallies.values():
-            has = tally.id.feed == told.feed and tally.id.seq <= told.end
-            if has and sender not in tally.have:
-                tally.have[sender] = None
-                effects += self._changed(tally)
-        return effects
-
     def _changed(self, tally: Tally) -> list[Effect]:
         if not self.is_watched:
             return []
-        return [Notify(ReceiptChanged(tally.id, self._receipt(tally)))]
-
-    def _receipt(self, of: Tally | ReceiptQuestion) -> Receipt:
-        among = self._nodes(of.room)
-        receipt = self.reporters.receipt(of.id.author, of.have, among)
-        return receipt if among is None else replace(receipt, room=of.room)
+        return [Notify(events.ReceiptChanged(tally.id, self._receipt(tally)))]
 
     # --- on demand: all that are counted are asked, three times --------------------
 
-    def ask(self, asked: ReceiptAsked) -> list[Effect]:
+    def ask(self, asked: events.ReceiptAsked) -> list[Effect]:
         """``ReceiptTold`` follows, with None if too many ask at once."""
-        if len(self.questions) >= MAX_QUESTIONS:
-            return [ReceiptTold(asked.ask, None)]
-        question = self.questions[asked.ask] = ReceiptQuestion(
-            asked.id, room=asked.room
-        )
-        if self._reach(asked.id.feed) >= asked.id.seq:
-            question.have[self._me] = None
-        question.answered[self._me] = None
+        if len(self.questions) >= MAX_TALLIES:
+            return [events.ReceiptTold(asked.ask, None)]
+        is_here = self._reach(asked.id.feed) >= asked.id.seq
+        self.questions[asked.ask] = Tally(asked.id, asked.room, {self._me: is_here})
         return self.ask_silent(AnswerDue(asked.ask, 0))
 
     def ask_silent(self, due: AnswerDue) -> list[Effect]:
         """Ask those once more who are silent, or give the answer without them."""
-        question = self.questions.get(due.ask)
-        if question is None:
+        tally = self.questions.get(due.ask)
+        if tally is None:
             return []
-        silent = self._silent(question)
-        if not silent or due.tries == len(ANSWER_WAITS):
-            return [self._answer(due.ask, question)]
-        asked = HasAsked(question.id.feed, question.id.seq)
-        asks = [SendDatagram(key, asked) for key in silent]
-        again = AnswerDue(due.ask, due.tries + 1)
-        return [*asks, StartTimer(again, ANSWER_WAITS[due.tries])]
+        if due.tries == len(ANSWER_WAITS) or not (silent := self._silent(tally)):
+            return self._answer(due.ask)
+        question = HasAsked(tally.id.feed, tally.id.seq)
+        again = StartTimer(AnswerDue(due.ask, due.tries + 1), ANSWER_WAITS[due.tries])
+        return [*(SendDatagram(key, question) for key in silent), again]
 
-    def _answered(self, sender: AuthorKey, told: HasUpTo) -> list[Effect]:
-        """*sender* has a feed up to there; when all have told, the answer is given."""
-        effects: list[Effect] = []
-        for ask, question in list(self.questions.items()):
-            if question.id.feed != told.feed or sender in question.answered:
-                continue
-            question.answered[sender] = None
-            if question.id.seq <= told.end:
-                question.have[sender] = None
-            if not self._silent(question):
-                effects.append(self._answer(ask, question))
-        return effects
+    def _answer(self, ask: Hashable) -> list[Effect]:
+        return [events.ReceiptTold(ask, self._receipt(self.questions.pop(ask)))]
 
-    def _silent(self, question: ReceiptQuestion) -> list[AuthorKey]:
-        among = self._nodes(question.room)
-        return self.reporters.silent(question.id.author, question.answered, among)
+    # --- whose word counts ---------------------------------------------------------
 
-    def _answer(self, ask: Hashable, question: ReceiptQuestion) -> ReceiptTold:
-        del self.questions[ask]
-        return ReceiptTold(ask, self._receipt(question))
-
-
-# --- Whose word counts: the members that tell an author how far they have its feed.
-#
-# Above 64 members only the 64 lowest in hash(author, member) tell, and are counted;
-# both sides come to the same by themselves.
-
-
-MAX_REPORTERS = 64
-MAX_COUNTED = 256
-"""Authors of whom it is remembered who is counted: a thousand hashes each time."""
-
-
-class ReportingNode(Struct):
-    """A member with an identity."""
-
-    name: NodeName
-    reachable: bool
-
-
-class Reporters:
-    """The members with an identity, this node too, and who of them counts for whom."""
-
-    def __init__(self, me: AuthorKey, name: NodeName) -> None:
-        self.me = me
-        self._nodes: dict[AuthorKey, ReportingNode] = {me: ReportingNode(name, True)}
-        self._counted: dict[AuthorKey, list[AuthorKey]] = {}
-        """As long as no member comes or goes."""
-
-    def __contains__(self, key: AuthorKey) -> bool:
-        return key in self._nodes
-
-    def member(self, member: MemberNamed) -> None:
-        """*member* is there, has left, or is otherwise than before."""
-        if member.left == (member.key in self._nodes):
-            self._counted.clear()
-        if member.left:
-            self._nodes.pop(member.key, None)
-        else:
-            self._nodes[member.key] = ReportingNode(member.name, member.reachable)
-
-    def forget(self, name: NodeName) -> list[AuthorKey]:
-        """Whoever has *name* counts no more; returns their keys."""
-        named = [key for key, node in self._nodes.items() if node.name == name]
-        gone = [key for key in named if key != self.me]
-        for key in gone:
-            del self._nodes[key]
-            self._counted.clear()
-        return gone
-
-    def counted(self, author: AuthorKey) -> list[AuthorKey]:
+    def _choose_counted(self, author: AuthorKey) -> list[AuthorKey]:
         """Who tells *author*, and the author itself if it is a member."""
-        counted = self._counted.get(author)
-        if counted is None:
-            if len(self._counted) >= MAX_COUNTED:
-                self._counted.clear()
-            counted = self._counted[author] = self._chosen(author)
-        return counted
-
-    def _chosen(self, author: AuthorKey) -> list[AuthorKey]:
-        others = [key for key in self._nodes if key != author]
+        others = [key for key in self._members if key != author]
         if len(others) > MAX_REPORTERS:
             others.sort(key=lambda key: sha256(author + key).digest())
-            others = others[:MAX_REPORTERS]
-        return [author, *others] if author in self._nodes else others
+            del others[MAX_REPORTERS:]
+        return [author, *others] if author in self._members else others
 
-    def silent(
-        self, author: AuthorKey, heard: Container[AuthorKey], among: Among = None
-    ) -> list[AuthorKey]:
-        """Who could tell of what *author* said, and is not among those *heard*."""
-        return [
-            key
-            for key in (self.counted(author) if among is None else sorted(among))
-            if key not in heard and key in self._nodes and self._nodes[key].reachable
-        ]
+    def _silent(self, tally: Tally) -> list[AuthorKey]:
+        """Who is counted, could tell, and has not."""
+        among = self._nodes(tally.room)
+        counted = self._counted(tally.id.author) if among is None else sorted(among)
+        keys = (key for key in counted if key not in tally.has and key in self._members)
+        return [key for key in keys if self._members[key][1]]
 
-    def receipt(
-        self, author: AuthorKey, have: Container[AuthorKey], among: Among = None
-    ) -> Receipt:
-        """How far a message of *author* got, if it is on the disks of *have*."""
-        if among is not None:
-            nodes = [self._nodes[key] for key in among if key in have and key in self]
-            names = tuple(sorted(node.name for node in nodes))
-            return Receipt(names, len(among), len(among))
-        counted = self.counted(author)
-        names = tuple(self._nodes[key].name for key in counted if key in have)
-        return Receipt(names, len(counted), len(self._nodes))
+    def _receipt(self, tally: Tally) -> Receipt:
+        among = self._nodes(tally.room)
+        counted = self._counted(tally.id.author) if among is None else among
+        have = filter(tally.has.get, counted)
+        names = [self._members[key][0] for key in have if key in self._members]
+        if among is None:
+            return Receipt(tuple(names), len(counted), len(self._members))
+        return Receipt(tuple(sorted(names)), len(among), len(among), tally.room)

@@ -12,67 +12,25 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from hashlib import sha256
 from itertools import islice
-from typing import NamedTuple, TypeVar
+from typing import TypeVar
 
 from msgspec import msgpack
 from msgspec.structs import replace
 
+from gossipchat import types
+from gossipchat.chat import messages, private_rooms, room_members
 from gossipchat.chat.directory import Directory, marked
+from gossipchat.chat.encryption import NONCE_BYTES, LineCipher, RoomKey
 from gossipchat.chat.events import PrivateRoom, RoomMember, SayAsked
-from gossipchat.chat.messages import (
-    ROOM_CHANGE,
-    ROOM_KEY,
-    ROOM_LINE,
-    ROOM_WELCOME,
-    clean_nick,
-    folded,
-)
+from gossipchat.chat.messages import ROOM_CHANGE, clean_nick, folded
 from gossipchat.chat.presence import Presence
-from gossipchat.chat.private_rooms import (
-    MAX_RECORD_BYTES,
-    RECORD_BYTES,
-    KnownRoom,
-    PrivateRooms,
-    RoomWelcome,
-    SeatNote,
-)
-from gossipchat.chat.room_keys import (
-    MAX_MEMBERS,
-    NONCE_BYTES,
-    LineCipher,
-    RoomCipher,
-    RoomKey,
-)
-from gossipchat.chat.room_members import (
-    TIP_BYTES,
-    Act,
-    HeldSpan,
-    RoomChange,
-    Seat,
-    change_body,
-    change_id,
-)
-from gossipchat.chat.rules import (
-    RoomRules,
-    Rules,
-    UserId,
-    addressed,
-    as_word,
-    named,
-    read_changes,
-)
+from gossipchat.chat.private_rooms import MAX_RECORD_BYTES, KnownRoom, RoomWelcome
+from gossipchat.chat.room_members import MAX_MEMBERS, Act, HeldSpan, RoomChange, Seat
+from gossipchat.chat.rules import RoomRules, Rules, UserId, addressed, read_changes
 from gossipchat.errors import NotAdmitted, Refused
 from gossipchat.log.clock import HybridClock
 from gossipchat.log.feed import Author, Feed
-from gossipchat.types import (
-    AuthorKey,
-    EntryId,
-    FeedId,
-    NodeName,
-    RoomName,
-    new_private_room,
-    private_name,
-)
+from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, RoomName
 
 Item = TypeVar("Item")
 
@@ -91,59 +49,39 @@ MAX_TOLD_RULES = 4 * MAX_MEMBERS
 
 Body = tuple[str, bytes]
 """Kind and body of an entry."""
-
-
-class OwnKey(NamedTuple):
-    """The key with which a member at this node seals lines."""
-
-    cipher: LineCipher
-    readers: tuple[int, tuple[bytes, ...]]
-    """``MemberList.readers``, when it was made."""
+Steps = list[Body | SayAsked]
+"""Entries, and lines that are still to be sealed."""
 
 
 class RoomActions:
     """
     All methods raise UsageError or Refused with a sentence, and change nothing then.
 
-    Args:
-        owner: the account of the user who runs this node.
-        feeds_of: what is held of a feed, and of its branches.
+    *feeds_of*: what is held of a feed, and of its branches.
     """
 
     def __init__(
         self,
         author: Author,
-        owner: str,
-        cipher: RoomCipher | None,
-        rooms: PrivateRooms,
-        *,
+        rooms: private_rooms.PrivateRooms,
         rules: Rules,
         presence: Presence,
         directory: Directory,
         clock: HybridClock,
         feeds_of: Callable[[FeedId], Sequence[Feed]],
+        owner: str,
     ) -> None:
-        self._author = author
-        self._me = author.feed.author
-        self._owner = self.owner_nick = owner
-        self._room_cipher = cipher
-        self._rooms = rooms
-        self._rules = rules
-        self._presence = presence
-        self._directory = directory
-        self._clock = clock
-        self._feeds_of = feeds_of
-        self._keys: dict[bytes, OwnKey] = {}
-        """By seat. None is kept from one start to the next."""
+        self._author, self._me, self.cipher = author, author.feed.author, rooms.cipher
+        self._rooms, self._rules, self._feeds_of = rooms, rules, feeds_of
+        self._presence, self._directory, self._clock = presence, directory, clock
+        self._owner = self.owner_nick = folded(owner)
+        """The account of the user who runs this node, and their nick."""
+        self._keys: dict[bytes, tuple[LineCipher, object]] = {}
+        """Of each seat here, with ``MemberList.readers`` of the time when it was made.
+        None is kept from one start to the next."""
         self._under_way: set[EntryId | bytes] = set()
         """Changes that were repeated, and seats that were closed."""
         self._unasked_bytes = rooms.bytes[self._me, ROOM_CHANGE]
-
-    @property
-    def _cipher(self) -> RoomCipher:
-        if self._room_cipher is None:
-            raise Refused("this node has no key for private rooms")
-        return self._room_cipher
 
     # --- who is who -----------------------------------------------------------------
 
@@ -157,52 +95,49 @@ class RoomActions:
         note = self._rooms.note_of(room, seat)
         account = note.account if note else ""
         if seat.node != self._me:
-            return UserId(
-                seat.node, account or folded(self._directory.owner(seat.node))
-            )
+            return UserId(seat.node, account or self._owner_of(seat.node))
         is_owner = account in ("", folded(self.owner_nick))
         return UserId(self._me, self._owner if is_owner else account)
 
-    def _seats(
-        self, room: KnownRoom, user: UserId, among: Iterable[Seat]
-    ) -> list[Seat]:
+    def _owner_of(self, node: AuthorKey) -> str:
+        return folded(self._directory.owner(node))
+
+    def _seats(self, room: KnownRoom, user: UserId, ever: bool = False) -> list[Seat]:
         """Two members may have invited the same user; the seat in use is first."""
-        seats = [
-            seat
-            for seat in among
-            if seat.node == user.author and self._user(room, seat) == user
-        ]
-        if len(seats) > 1:
-            seats.sort(key=room.precedence)
-        return seats
+        among = room.members.seats.values() if ever else room.members.members
+        there = (seat for seat in among if seat.node == user.author)
+        seats = [seat for seat in there if self._user(room, seat) == user]
+        return sorted(seats, key=room.precedence) if len(seats) > 1 else seats
+
+    def _seat_here(self, room: KnownRoom, joined: bool = False) -> Seat | None:
+        """The first of the seats at this node, or of those that have *joined*."""
+        here = (seat for seat in room.members.members if seat.node == self._me)
+        seats = filter(room.has_joined, here) if joined else here
+        return min(seats, key=room.precedence, default=None)
+
+    def _room(self, name: str) -> KnownRoom:
+        """One that is not known here has no members."""
+        return self._rooms.named.get(RoomName(name)) or KnownRoom(b"")
 
     def member(self, name: str, account: str) -> tuple[KnownRoom, Seat]:
         """The room *name*, and the seat of the local *account* there."""
-        room = self._rooms.named.get(RoomName(name))
-        if room is not None:
-            for seat in self._seats(
-                room, UserId(self._me, account), room.members.members
-            ):
-                return room, seat
-        same = self._namesakes(name, account)
-        hint = (
-            f"do you mean {same[-1]}?" if same else "one of its members can invite you"
-        )
+        room = self._room(name)
+        if seats := self._seats(room, UserId(self._me, account)):
+            return room, seats[0]
+        same = self._namesake(name, account)
+        hint = f"do you mean {same}?" if same else "one of its members can invite you"
         raise NotAdmitted(f"you are no member of {name}: {hint}", "i")
 
-    def _namesakes(self, name: str, account: str) -> list[RoomName]:
-        return [
-            other
-            for other in self._rooms.named
-            if other.partition("~")[0] == name != other
-            and self.may_read(other, account)
-        ]
+    def _namesake(self, name: str, account: str) -> RoomName | None:
+        """The newest room that is called *name*, too, with a mark behind it."""
+        same = [one for one in self._rooms.named if one.startswith(name + "~")]
+        return next((one for one in same[::-1] if self.may_read(one, account)), None)
 
     def _check_meant(self, room: KnownRoom, seat: Seat, asked: SayAsked) -> None:
         """Anybody can take a name first, by inviting to a room that is called so."""
         if room.has_joined(seat) or asked.kind in ("join", "leave"):
             return
-        for other in self._namesakes(asked.room, asked.account)[-1:]:
+        if other := self._namesake(asked.room, asked.account):
             (host,) = self._shown(room, [room.members.seats[seat.invitation.by]])
             raise Refused(
                 f"{host.nick} has invited you to {asked.room}, and there is {other},"
@@ -214,13 +149,9 @@ class RoomActions:
         Members may; and who runs the node keeps what was said while they were one,
         unless it goes on for another account here.
         """
-        room = self._rooms.named.get(RoomName(name))
-        if room is None:
-            return False
-        here = [seat for seat in room.members.members if seat.node == self._me]
-        if not here and account == self._owner:
-            here = list(room.members.seats.values())
-        return bool(self._seats(room, UserId(self._me, account), here))
+        room = self._room(name)
+        ever = account == self._owner and self._me not in room.members.nodes
+        return bool(self._seats(room, UserId(self._me, account), ever))
 
     def nodes(self, name: str | None) -> frozenset[AuthorKey] | None:
         """The nodes of the members of *name*; None: that is no private room."""
@@ -237,7 +168,7 @@ class RoomActions:
 
     def rules(self, name: RoomName) -> RoomRules:
         """What holds in *name*; its operators are those whom the founder has made."""
-        room = self._rooms.named.get(name) or KnownRoom(b"")
+        room = self._room(name)
         operators = [seat for seat in room.members.members if seat.is_operator]
         users = (self._user(room, one) for one in operators)
         hlc, welcomes = self._told(room)
@@ -246,14 +177,13 @@ class RoomActions:
 
     def has_rules(self, name: RoomName) -> bool:
         """False: nothing keeps a member of *name* from speaking."""
-        room = self._rooms.named.get(name)
-        told = room.told.values() if room else ()
+        told = self._room(name).told.values()
         is_told = any(one.rules for some in told for one in some.values())
         return is_told or self._rules.of(name).created_ms is not None
 
     def told_topic(self, name: RoomName) -> tuple[int, str]:
         """Hybrid time and text of the topic that came with an invitation."""
-        hlc, welcomes = self._told(self._rooms.named.get(name) or KnownRoom(b""))
+        hlc, welcomes = self._told(self._room(name))
         topic = max((one.topic for one in welcomes), default="")
         return hlc if topic else 0, topic
 
@@ -262,10 +192,8 @@ class RoomActions:
         When this node was invited, and what came with that. Only the invitation in use
         is believed, and no date ahead: or anybody could set rules by inviting again.
         """
-        here = [seat for seat in room.members.members if seat.node == self._me]
-        if not here or not room.told:
+        if not room.told or not (seat := self._seat_here(room)):
             return 0, []
-        seat = min(here, key=room.precedence)
         hlc, told = seat.invitation.hlc, room.told.get(seat.id, {})
         return hlc if hlc <= self._clock.value else 0, [told[id] for id in sorted(told)]
 
@@ -275,21 +203,18 @@ class RoomActions:
             return None
         room = self._rooms.named[name]
         listed, me = room.members, UserId(self._me, account)
-        own = self._seats(room, me, listed.seats.values())
+        own = self._seats(room, me, ever=True)
         seat = max(own, key=lambda one: (one.is_member, one.invitation.hlc))
-        members = self._shown(room, listed.members)
-        state = "left" if seat.leaves else "removed"
-        if seat.is_member:
-            has_joined = any(one.joined for one in members if one.id == me)
-            state = "joined" if has_joined else "invited"
-        host = self._shown(room, [listed.seats.get(seat.invitation.by, seat)])[0]
+        (host,) = self._shown(room, [listed.seats.get(seat.invitation.by, seat)])
         if not seat.is_member:
+            state = "left" if seat.leaves else "removed"
             return PrivateRoom(name, room.id, state, host)
+        members = self._shown(room, listed.members)
+        has_joined = any(one.joined for one in members if one.id == me)
+        state = "joined" if has_joined else "invited"
         counted = {one.node for one in listed.seats.values() if one.counts}
         void = [one for one in listed.seats.values() if one.node not in counted]
-        spared = [
-            one for one in listed.spared if one.is_member and seat.may_remove(one)
-        ]
+        spared = [it for it in filter(seat.may_remove, listed.spared) if it.is_member]
         undone = (self._shown(room, some[-MAX_UNDONE:]) for some in (void, spared))
         return PrivateRoom(name, room.id, state, host, members, *undone)
 
@@ -344,8 +269,8 @@ class RoomActions:
         nick, id, _ = addressed(who)
         if id is not None and len(id.author) == 32:
             return clean_nick(nick.partition("~")[0]), id
-        place = self._directory.spelled_out(private_name(who))
-        node, nick = self._directory.find(place).author, place[1:].partition("@")[0]
+        place = self._directory.spelled_out(types.private_name(who))
+        node, nick = self._directory.find(place), place[1:].partition("@")[0]
         for user in self._presence.users():
             if (user.author, folded(user.nick.partition("~")[0])) == (node, nick):
                 return user.nick.partition("~")[0], UserId(node, user.account)
@@ -354,9 +279,10 @@ class RoomActions:
         return clean_nick(nick), UserId(node, folded(nick))
 
     def _note(self, nick: str, user: UserId, name: str = "") -> bytes:
-        is_owner = user.account == folded(self._directory.owner(user.author))
+        is_owner = user.account == self._owner_of(user.author)
         account = "" if is_owner else user.account[:256]
-        return msgpack.encode(SeatNote(nick, account, name.partition("~")[0]))
+        note = private_rooms.SeatNote(nick, account, name.partition("~")[0])
+        return msgpack.encode(note)
 
     # --- lines ----------------------------------------------------------------------
 
@@ -366,30 +292,25 @@ class RoomActions:
         will be the entry *id*. Without *plain*, a key alone.
         """
         room, seat = self.member(asked.room, asked.account)
-        key, bodies = self._keys.get(seat.id), []
+        (key, readers), bodies = self._keys.get(seat.id, (None, None)), []
         if key is None:
             self._check_meant(room, seat, asked)
-        if (
-            key is None
-            or not plain
-            or key.readers != room.members.readers
-            or key.cipher.id.feed != id.feed
-            or self._is_trimmed(key.cipher.id)
-        ):
+        is_old = not plain or readers != room.members.readers
+        if not key or is_old or key.id.feed != id.feed or self._is_trimmed(key.id):
             if len(room.members.nodes) > MAX_MEMBERS:
                 raise Refused(
                     f"{room.name} has more than {MAX_MEMBERS} members: nothing can be"
                     " said there until an operator has removed some"
                 )
             note = self._note(asked.nick, UserId(self._me, asked.account))
-            secret, envelope = self._cipher.seal(room.id, room.members.nodes, note)
+            secret, envelope = self.cipher.seal(room.id, room.members.nodes, note)
             told = RoomKey(room.id, seat.id, envelope)
-            key = OwnKey(LineCipher(secret, id, told), room.members.readers)
-            self._keys[seat.id] = key
-            bodies.append((ROOM_KEY, msgpack.encode(told)))
+            key = LineCipher(secret, id, told)
+            self._keys[seat.id] = key, room.members.readers
+            bodies.append((messages.ROOM_KEY, msgpack.encode(told)))
         if plain:
-            nonce = self._cipher.chance(NONCE_BYTES)
-            bodies.append((ROOM_LINE, key.cipher.seal(plain, nonce)))
+            nonce = self.cipher.chance(NONCE_BYTES)
+            bodies.append((messages.ROOM_LINE, key.seal(plain, nonce)))
         return bodies
 
     def not_written(self) -> None:
@@ -412,7 +333,7 @@ class RoomActions:
         Whether to write a change that no user has asked for: others must not use up
         what this node needs for its own removals.
         """
-        self._unasked_bytes += len(body) + RECORD_BYTES
+        self._unasked_bytes += len(body) + private_rooms.RECORD_BYTES
         return self._unasked_bytes <= MAX_RECORD_BYTES // 3
 
     def _is_trimmed(self, id: EntryId) -> bool:
@@ -424,7 +345,7 @@ class RoomActions:
 
     # --- changes --------------------------------------------------------------------
 
-    def plan(self, asked: SayAsked, wall_ms: int) -> list[Body | SayAsked]:
+    def plan(self, asked: SayAsked, wall_ms: int) -> Steps:
         """What *asked*, one of ``ACTIONS``, consists of: entries, and lines to seal."""
         self._clock.tick(wall_ms)
         used = self._rooms.bytes[self._me, ROOM_CHANGE]
@@ -435,9 +356,9 @@ class RoomActions:
             )
         me = UserId(self._me, asked.account)
         if asked.kind == "found":
-            id = self._me + self._cipher.chance(16)
-            note = self._note(asked.nick, me, new_private_room(asked.room))
-            _, envelope = self._cipher.seal(id, [self._me], note)
+            id = self._me + self.cipher.chance(16)
+            note = self._note(asked.nick, me, types.new_private_room(asked.room))
+            _, envelope = self.cipher.seal(id, [self._me], note)
             hlc = self._clock.value
             found = RoomChange(id, self._me, "found", hlc, self._me, note=envelope)
             return [self._signed(found)]
@@ -451,7 +372,7 @@ class RoomActions:
             case "mode":
                 return [*self._ranks(room, seat, asked.text), asked]
             case "leave":
-                own = self._seats(room, me, room.members.members)
+                own = self._seats(room, me)
                 return [body for one in own for body in self._leave(room, one)]
         return [asked]
 
@@ -459,35 +380,28 @@ class RoomActions:
         return RoomChange(room.id, self._me, act, self._clock.value, to, by.id)
 
     def _signed(self, change: RoomChange) -> Body:
-        return ROOM_CHANGE, change_body(self._author, change)
+        return ROOM_CHANGE, room_members.change_body(self._author, change)
 
-    def _invite(
-        self, room: KnownRoom, by: Seat, asked: SayAsked
-    ) -> list[Body | SayAsked]:
+    def _invite(self, room: KnownRoom, by: Seat, asked: SayAsked) -> Steps:
         who, _, more = asked.text.partition(" ")
         (nick, guest), members = self._guest(who), room.members.members
-        if self._seats(room, guest, members):
+        if self._seats(room, guest):
             raise Refused(f"{nick} is a member of {room.name} already")
         if len(members) >= MAX_MEMBERS:
             raise Refused(f"{room.name} has {MAX_MEMBERS} members: no more fit")
         readers = [*room.members.nodes, guest.author]
-        _, note = self._cipher.seal(
-            room.id, readers, self._note(nick, guest, asked.room)
-        )
-        change = self._change(room, by, "invite", guest.author)
-        welcomes = [
-            self._cipher.seal(room.id, [guest.author], msgpack.encode(welcome))[1]
-            for welcome in islice(
-                self._welcomes(room, asked, more == WITH_HISTORY), MAX_KEPT
-            )
-        ]
+        plain = self._note(nick, guest, asked.room)
+        _, note = self.cipher.seal(room.id, readers, plain)
+        told = islice(self._welcomes(room, asked, more == WITH_HISTORY), MAX_KEPT)
+        packed = map(msgpack.encode, told)
+        welcomes = [self.cipher.seal(room.id, [guest.author], one)[1] for one in packed]
         hashes = tuple(sha256(sealed.box).digest() for sealed in welcomes)
+        change = self._change(room, by, "invite", guest.author)
         invitation = self._signed(replace(change, note=note, welcomes=hashes))
-        bodies = [invitation]
-        for sealed in welcomes:
-            told = RoomKey(room.id, change_id(invitation[1]), sealed)
-            bodies.append((ROOM_WELCOME, msgpack.encode(told)))
-        return [*bodies, replace(asked, text=as_word(named(nick, guest)))]
+        id = room_members.change_id(invitation[1])
+        bodies = (msgpack.encode(RoomKey(room.id, id, sealed)) for sealed in welcomes)
+        line = replace(asked, text=guest.word(nick))
+        return [invitation, *((messages.ROOM_WELCOME, one) for one in bodies), line]
 
     def _welcomes(
         self, room: KnownRoom, asked: SayAsked, with_history: bool
@@ -511,30 +425,22 @@ class RoomActions:
         for keys in _parts(secrets, 800):
             yield RoomWelcome(keys=tuple(keys))
 
-    def _kick(
-        self, room: KnownRoom, by: Seat, asked: SayAsked
-    ) -> list[Body | SayAsked]:
+    def _kick(self, room: KnownRoom, by: Seat, asked: SayAsked) -> Steps:
         if not by.is_operator:
             raise Refused(f"{room.name}: you are no operator there")
         who, _, why = asked.text.partition(" ")
         member = self.find(asked.room, asked.account, who)
-        seats = self._seats(room, member.id, room.members.members)
+        seats = self._seats(room, member.id)
         if member.founder:
             raise Refused(f"{room.name}: nobody can remove its founder")
         if not all(map(by.may_remove, seats)):
             raise Refused(f"{room.name}: only its founder can remove {member.nick}")
         node = member.id.author
-        if node != self._me and member.id.account == folded(
-            self._directory.owner(node)
-        ):
+        if node != self._me and member.id.account == self._owner_of(node):
             # who runs a node would read on as any account that it has invited itself
-            seats += [
-                one
-                for one in room.members.members
-                if one.node == one.invitation.author == node
-                and one not in seats
-                and by.may_remove(one)
-            ]
+            for one in filter(by.may_remove, room.members.members):
+                if one.node == one.invitation.author == node and one not in seats:
+                    seats.append(one)
         # the line goes first, so that who is removed reads why
         line = replace(asked, text=f"{member.who} {why}".rstrip())
         lines = [line] if len(room.members.nodes) <= MAX_MEMBERS else []
@@ -549,12 +455,12 @@ class RoomActions:
 
     def _ranks(self, room: KnownRoom, by: Seat, text: str) -> Iterator[Body]:
         for mode in read_changes(text):
-            user = addressed(as_word(mode.value))[1]
+            user = mode.user
             if mode.mode != "o" or user is None:
                 continue
             if not by.is_founder:
                 raise Refused(f"{room.name}: only its founder says who is operator")
-            for seat in self._seats(room, user, room.members.members):
+            for seat in self._seats(room, user):
                 if seat.is_founder and not mode.on:
                     raise Refused(f"{room.name}: its founder is always an operator")
                 if mode.on and not seat.is_operator:
@@ -570,18 +476,16 @@ class RoomActions:
         they could go on to speak and to invite.
         """
         room = self._rooms.named[name]
-        own = [seat for seat in room.members.members if seat.node == self._me]
         # not in a stranger's room, which would use up what ``_can_spare``
-        own = sorted(filter(room.has_joined, own), key=room.precedence)[:1]
+        by = self._seat_here(room, joined=True)
         for seat in room.members.seats.values():
-            is_open = seat.leaves and seat.counts and not seat.removals
-            if is_open and seat.id not in self._under_way:
-                for by in [one for one in own if one.may_remove(seat)]:
-                    self._under_way.add(seat.id)
-                    kind, body = self._signed(self._end(room, by, "remove", seat))
-                    if not self._can_spare(body):
-                        return
-                    yield kind, body
+            is_due = seat.leaves and seat.counts and not seat.removals
+            if is_due and by and by.may_remove(seat) and seat.id not in self._under_way:
+                self._under_way.add(seat.id)
+                kind, body = self._signed(self._end(room, by, "remove", seat))
+                if not self._can_spare(body):
+                    return
+                yield kind, body
 
     def _end(self, room: KnownRoom, by: Seat, act: Act, seat: Seat) -> RoomChange:
         """A change that names all that this node holds of what *seat* has done."""
@@ -604,16 +508,17 @@ class RoomActions:
         return replace(change, rank=rank, kept=tuple(kept), spans=tuple(fitting))
 
     def _held(self, signed: FeedId) -> Iterator[HeldSpan]:
+        size = room_members.TIP_BYTES
         if signed == self._author.feed:  # replication hears of the last run later
             last, tip = self._author.next_seq - 1, self._author.tip
-            yield HeldSpan(signed.epoch, 1, last, tip[:TIP_BYTES])
+            yield HeldSpan(signed.epoch, 1, last, tip[:size])
             return
         for feed in self._feeds_of(signed):
             if feed.floor and not feed.holds(feed.floor + 1):
                 yield HeldSpan(signed.epoch, 1, feed.floor, b"")
             for one in feed.segments:
                 first = 1 if one.first == feed.floor + 1 else one.first
-                yield HeldSpan(signed.epoch, first, one.last, one.tip[:TIP_BYTES])
+                yield HeldSpan(signed.epoch, first, one.last, one.tip[:size])
 
 
 def _parts(items: Sequence[Item], size: int) -> Iterator[Sequence[Item]]:

@@ -22,15 +22,17 @@ from collections.abc import Iterable, Iterator, Mapping
 from functools import cached_property
 from hashlib import sha256
 from itertools import islice
-from typing import Annotated, Literal, NamedTuple
+from typing import Literal, NamedTuple
 
-from msgspec import Meta, Struct, field, msgpack
+from msgspec import Struct, field, msgpack
 
-from gossipchat.chat.room_keys import Bytes32, Envelope, RoomId, decoded
+from gossipchat.chat.encryption import Envelope, RoomId
+from gossipchat.chat.messages import Bytes32, Seq, Unsigned, decoded
 from gossipchat.log.feed import CHANGE_DOMAIN, Author
 from gossipchat.log.run import SIGNATURE_BYTES, Run, is_signed
 from gossipchat.types import AuthorKey
 
+MAX_MEMBERS = 100
 TIP_BYTES = 16
 
 MAX_CHANGE_BYTES = 32_000
@@ -44,15 +46,14 @@ MAX_SPANS = 64
 """Of one epoch that count in a removal; a feed that has not forked has far fewer."""
 
 Act = Literal["found", "invite", "op", "deop", "remove", "leave"]
-_Seq = Annotated[int, Meta(ge=1, le=2**63 - 1)]
 
 
 class HeldSpan(NamedTuple):
     """Entries of one epoch that a node holds without a gap."""
 
     epoch: int
-    first: _Seq
-    last: _Seq
+    first: Seq
+    last: Seq
     tip: bytes
     """How the hash of the last one begins; empty: retention has let go of them."""
 
@@ -68,7 +69,7 @@ class RoomChange(Struct, frozen=True, omit_defaults=True):
     room: RoomId
     author: Bytes32
     act: Act
-    hlc: Annotated[int, Meta(ge=0)]
+    hlc: Unsigned
     """Orders lists for people; it decides nothing."""
     to: Bytes32
     """``found``, ``invite``: a node's key. ``deop``: an ``op``. Else: an invitation."""
@@ -103,9 +104,8 @@ def read_change(body: bytes, is_checked: bool = False) -> RoomChange | None:
     change = decoded(packed, RoomChange) if len(body) <= MAX_CHANGE_BYTES else None
     if change is None or is_checked:
         return change
-    return (
-        change if is_signed(change.author, signature, CHANGE_DOMAIN + packed) else None
-    )
+    is_true = is_signed(change.author, signature, CHANGE_DOMAIN + packed)
+    return change if is_true else None
 
 
 class Seat(Struct, dict=True):
@@ -257,6 +257,9 @@ class HashChain(NamedTuple):
     """Where the lowest of them begins."""
 
 
+Chains = Mapping[HeldSpan, HashChain]
+
+
 def chain_of(span: HeldSpan, runs: Iterable[tuple[int, bytes, bytes]]) -> HashChain:
     """
     *runs*: first number, hash before and last hash of those that are held in *span*, of
@@ -271,10 +274,7 @@ def chain_of(span: HeldSpan, runs: Iterable[tuple[int, bytes, bytes]]) -> HashCh
 
 
 def is_in_spans(
-    run: Run,
-    tip: bytes,
-    spans: Iterable[HeldSpan],
-    chains: Mapping[HeldSpan, HashChain],
+    run: Run, tip: bytes, spans: Iterable[HeldSpan], chains: Chains
 ) -> bool | None:
     """
     Whether *run*, whose last hash is *tip*, is one of those that *spans* mean; None:
@@ -284,9 +284,8 @@ def is_in_spans(
     for span in spans:
         if span.epoch == run.signed.epoch and span.first <= run.last <= span.last:
             chain = chains.get(span)
-            if (chain and tip in chain.tips) or not (
-                span.tip or run.feed != run.signed
-            ):
+            is_trimmed = not span.tip and run.feed == run.signed
+            if is_trimmed or (chain and tip in chain.tips):
                 return True
             if chain is None or run.last < chain.first:
                 found = None

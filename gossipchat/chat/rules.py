@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import re
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from heapq import nsmallest
 from typing import NamedTuple
 
@@ -42,6 +42,7 @@ LISTS = "beI"
 RANKS = {"o": "@", "v": "+"}
 """Operators, and who may speak in a moderated room."""
 
+MODES = (*FLAGS, *WITH_VALUE, *LISTS, *RANKS)
 OF_PRIVATE = "mtbev"
 """The modes that the operators of a private room can change."""
 
@@ -50,6 +51,9 @@ MAX_MASKS = 100
 MAX_MASK_CHARACTERS = 200
 MAX_REGISTERS = 4096
 """Of one room that are remembered."""
+
+_CHANGE = re.compile(r"([+-][imnst]|-[kl])(:.*)?|([+-][beIov]|\+k):.+|\+l:[0-9]+", re.S)
+"""A word of a ``mode`` that has the value which it needs."""
 
 _ID_FOLLOWS = re.compile("=(?=[0-9a-f]{64}/)")
 """What stands between a nick, which may hold the same sign, and a ``UserId``."""
@@ -64,6 +68,10 @@ class UserId(NamedTuple):
     def __str__(self) -> str:
         return f"{self.author.hex()}/{self.account}"
 
+    def word(self, nick: str) -> str:
+        """As an ``invite`` or a ``kick`` has it, with the *nick* that people know."""
+        return as_word(named(nick, self))
+
 
 class Person(NamedTuple):
     """A user as rules see them."""
@@ -75,43 +83,26 @@ class Person(NamedTuple):
 
 def host_of(node: NodeName, author: AuthorKey) -> str:
     """A node as the host in masks: its name and eight hex digits of its key."""
-    name = "".join(
-        letter if letter.isascii() and letter.isalnum() else "-"
-        for letter in node.lower()
-    )
+    name = re.sub("[^a-z0-9]", "-", node.lower())
     return f"{name.strip('-')[:40] or 'node'}.{author.hex()[:8]}"
-
-
-def mask_of(nick: str, account: str, node: NodeName, author: AuthorKey) -> str:
-    """``nick!user@host``, as bans match it and IRC shows it."""
-    return f"{nick}!{login_of(account)}@{host_of(node, author)}"
 
 
 def login_of(account: str) -> str:
     """*account* as the user in masks; those without a login have a ``~`` in front."""
-    kept = "".join(
-        letter
-        for letter in account.partition("/")[0]
-        if letter.isalnum() or letter in "~-_."
-    )
-    return kept[:20] or "user"
+    return re.sub(r"[^\w~.-]", "", account.partition("/")[0])[:20] or "user"
 
 
 def matches(mask: str, text: str) -> bool:
     """Whether *text* is as *mask* says, where * is anything and ? any character."""
     mask, text = mask.casefold(), text.casefold()
-    at = star = mark = 0
-    has_star, i = False, 0
+    at, star, mark, i = 0, -1, 0, 0
     while i < len(text):
         if at < len(mask) and mask[at] == "*":
-            has_star, star, mark = True, at, i
-            at += 1
+            at, star, mark = at + 1, at, i
         elif at < len(mask) and mask[at] in ("?", text[i]):
-            at += 1
-            i += 1
-        elif has_star:
-            mark += 1
-            at, i = star + 1, mark
+            at, i = at + 1, i + 1
+        elif star >= 0:  # let the last star take one character more
+            at, mark, i = star + 1, mark + 1, mark + 1
         else:
             return False
     return not mask[at:].strip("*")
@@ -136,9 +127,13 @@ class ModeChange(NamedTuple):
         """What it is written to."""
         if self.mode in RANKS:
             return f"{self.mode} {_nick_and_id(self.value)[1]}"
-        return (
-            f"{self.mode} {self.value.casefold()}" if self.mode in LISTS else self.mode
-        )
+        is_mask = self.mode in LISTS
+        return f"{self.mode} {self.value.casefold()}" if is_mask else self.mode
+
+    @property
+    def user(self) -> UserId | None:
+        """Whose rank it changes."""
+        return addressed(as_word(self.value))[1]
 
     @property
     def shown(self) -> str:
@@ -151,37 +146,15 @@ def as_word(value: str) -> str:
     return value.replace("%", "%25").replace(" ", "%20")
 
 
+def _from_word(word: str) -> str:
+    return word.replace("%20", " ").replace("%25", "%")
+
+
 def read_changes(text: str) -> list[ModeChange]:
     """What the text of a ``mode`` says; words that make no sense are left out."""
-    changes = []
-    for word in text.split(" "):
-        name, _, value = word.partition(":")
-        value = value.replace("%20", " ").replace("%25", "%")
-        if (
-            len(name) != 2
-            or name[0] not in "+-"
-            or len(value) > 4 * MAX_MASK_CHARACTERS
-        ):
-            continue
-        change = ModeChange(name[0] == "+", name[1], value)
-        needs = change.mode in RANKS or change.mode in LISTS
-        if (needs and not value) or change.mode not in (
-            *FLAGS,
-            *WITH_VALUE,
-            *LISTS,
-            *RANKS,
-        ):
-            continue
-        if change.on and change.mode in WITH_VALUE and not value:
-            continue
-        if (
-            change.mode == "l"
-            and change.on
-            and not (value.isascii() and value.isdigit())
-        ):
-            continue
-        changes.append(change)
-    return changes
+    words = filter(_CHANGE.fullmatch, text.split(" "))
+    changes = (ModeChange(one[0] == "+", one[1], _from_word(one[3:])) for one in words)
+    return [one for one in changes if len(one.value) <= 4 * MAX_MASK_CHARACTERS]
 
 
 def addressed(text: str) -> tuple[str, UserId | None, str]:
@@ -189,9 +162,8 @@ def addressed(text: str) -> tuple[str, UserId | None, str]:
     who, _, why = text.partition(" ")
     nick, id = _nick_and_id(who)
     key, _, account = id.partition("/")
-    account = account.replace("%20", " ").replace("%25", "%")
     try:
-        return nick, UserId(AuthorKey(bytes.fromhex(key)), account), why
+        return nick, UserId(AuthorKey(bytes.fromhex(key)), _from_word(account)), why
     except ValueError:
         return nick, None, why
 
@@ -247,25 +219,13 @@ class RoomRules:
     def masks(self, mode: str) -> list[Register]:
         """What the list *mode* holds, oldest first; what two sides of a split have
         added is all there, more is not."""
-        held = sorted(self._holding(mode), key=lambda one: one.place)
-        return held[: 2 * MAX_MASKS]
-
-    def _holding(self, mode: str) -> Iterator[Register]:
-        for name, register in self._registers.items():
-            if name.startswith(mode + " ") and register.value is not None:
-                yield register
+        its = (one for name, one in self._registers.items() if name[:2] == mode + " ")
+        held = (one for one in its if one.value is not None)
+        return sorted(held, key=lambda one: one.place)[: 2 * MAX_MASKS]
 
     def ranks(self, id: UserId) -> str:
         """The signs of what *id* is here, the highest first: ``@``, ``+``, both."""
         return "".join(sign for mode, sign in RANKS.items() if self.has(f"{mode} {id}"))
-
-    def operators(self) -> set[str]:
-        """The ids, as text, of all operators."""
-        return {
-            name[2:]
-            for name, register in self._registers.items()
-            if name.startswith("o ") and register.value is not None
-        }
 
     def is_overruled(self, change: ModeChange, by: EntryId) -> bool:
         """Whether *change*, of the entry *by*, has lost to a later one in the order."""
@@ -293,14 +253,11 @@ class RoomRules:
         """
         rules = RoomRules()
         rules.created_ms = self.created_ms
-        held = Register(
-            (hlc, EntryId(AuthorKey(b""), 0, 0)), "", "?", milliseconds(hlc)
-        )
-        rules._registers = {
-            name: register
-            for name, register in self._registers.items()
-            if name[0] in OF_PRIVATE
-        } | dict.fromkeys([*"ins", *(f"o {id}" for id in operators)], held)
+        nobody = EntryId(AuthorKey(b""), 0, 0)
+        held = Register((hlc, nobody), "", "?", milliseconds(hlc))
+        kept = (one for one in self._registers.items() if one[0][0] in OF_PRIVATE)
+        always = [*"ins", *(f"o {id}" for id in operators)]
+        rules._registers = dict(kept) | dict.fromkeys(always, held)
         for change in told:
             if change.mode in OF_PRIVATE:
                 value = change.value if change.on else None
@@ -309,12 +266,11 @@ class RoomRules:
 
     def as_changes(self) -> list[ModeChange]:
         """What somebody needs who comes into a private room; flags first."""
+        values = ((name, self.value(name)) for name in sorted(self._registers, key=len))
         return [
-            ModeChange(register.value is not None, name[0], register.value or "")
-            for name, register in sorted(
-                self._registers.items(), key=lambda r: len(r[0])
-            )
-            if name[0] in OF_PRIVATE and (len(name) == 1 or register.value)
+            ModeChange(value is not None, name[0], value or "")
+            for name, value in values
+            if name[0] in OF_PRIVATE and (len(name) == 1 or value)
         ]
 
     # --- who may do what -------------------------------------------------------
@@ -405,7 +361,12 @@ class Rules:
 
     def add(self, entry: RuleEntry) -> None:
         """*entry* is on disk: it counts from now on."""
-        changes = self._read(entry)
+        changes: dict[str, str | None] = {}
+        if entry.kind == "mode":
+            for change in read_changes(entry.text):
+                changes[change.register] = change.value if change.on else None
+        elif id := addressed(entry.text)[1]:  # who was kicked needs another invitation
+            changes[f"invite {id}"] = "" if entry.kind == "invite" else None
         if not changes:
             return
         rules = self._rooms.setdefault(entry.room, RoomRules())
@@ -413,22 +374,9 @@ class Rules:
         if len(self._rooms) > self._most_rooms:
             self._rooms.popitem(last=False)
         place = entry.hlc, entry.id
-        for name, value in changes:
+        for name, value in changes.items():
             rules.write(name, Register(place, value, entry.nick, entry.wall_ms))
         rules.shorten()
-
-    def _read(self, entry: RuleEntry) -> list[tuple[str, str | None]]:
-        if entry.kind == "mode":
-            return [
-                (change.register, change.value if change.on else None)
-                for change in read_changes(entry.text)
-            ]
-        _, id, _ = addressed(entry.text)
-        if id is None:
-            return []
-        if entry.kind == "invite":
-            return [(f"invite {id}", "")]
-        return [(f"invite {id}", None)]  # who was kicked needs another invitation
 
 
 # --- What a user asks for, as ``MODE`` of IRC has it.
@@ -445,9 +393,8 @@ def asked_changes(text: str) -> list[ModeChange]:
         if letter in "+-":
             sign = letter
             continue
-        if letter not in (*FLAGS, *WITH_VALUE, *LISTS, *RANKS):
-            known = " ".join((*FLAGS, *WITH_VALUE, *LISTS, *RANKS))
-            raise UsageError(f"{letter} is no mode; there are {known}")
+        if letter not in MODES:
+            raise UsageError(f"{letter} is no mode; there are {' '.join(MODES)}")
         needs = letter not in FLAGS and (sign == "+" or letter not in WITH_VALUE)
         if needs and not values:
             raise UsageError(f"{sign}{letter} needs a value behind it")
@@ -461,7 +408,18 @@ def full_mask(mask: str) -> str:
     nick, bang, rest = mask.partition("!")
     if not bang and "@" in nick:
         nick, rest = "*", nick
-    user, at, host = rest.partition("@")
-    if bang and not at:
-        host = ""
+    user, _, host = rest.partition("@")
     return f"{nick or '*'}!{user or '*'}@{host or '*'}"
+
+
+def checked_change(change: ModeChange) -> ModeChange:
+    """*change* with a whole mask, or a number. Raises UsageError for a bad value."""
+    on, mode, value = change
+    if mode == "l" and on:
+        if not (value.isascii() and value.isdigit()):
+            raise UsageError(f"+l {value}: want a number of users")
+        return change._replace(value=str(min(int(value[:9]), 10**6)))
+    if len(value) > MAX_MASK_CHARACTERS:
+        what = "key" if mode == "k" else "mask"
+        raise UsageError(f"a {what} has at most {MAX_MASK_CHARACTERS} characters")
+    return change._replace(value=full_mask(value)) if mode in LISTS else change

@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Any, Self
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec import Struct
 
 from gossipchat.errors import StoreError, UsageError
@@ -32,12 +31,11 @@ class Identity(Struct, frozen=True):
     """A node's own keys. Their private halves are never printed or logged."""
 
     signing: Ed25519PrivateKey
-    sealing: X25519PrivateKey
 
     @classmethod
     def new(cls) -> Self:
         """Somebody who was never there before."""
-        return cls(Ed25519PrivateKey.generate(), X25519PrivateKey.generate())
+        return cls(Ed25519PrivateKey.generate())
 
     @property
     def key(self) -> AuthorKey:
@@ -113,7 +111,6 @@ class DataDir:
             saved = json.loads(path.read_text(encoding="ascii"))
             return Identity(
                 Ed25519PrivateKey.from_private_bytes(_unpacked(saved, "ed25519")),
-                X25519PrivateKey.from_private_bytes(_unpacked(saved, "x25519")),
             )
         except OSError as problem:
             raise self._unusable(problem) from None
@@ -205,10 +202,7 @@ def keep_private(path: Path) -> None:
 
 def _new_identity() -> str:
     made = Identity.new()
-    keys = {
-        "ed25519": made.signing.private_bytes_raw(),
-        "x25519": made.sealing.private_bytes_raw(),
-    }
+    keys = {"ed25519": made.signing.private_bytes_raw()}
     return json.dumps({k: base64.b64encode(v).decode() for k, v in keys.items()}) + "\n"
 
 

@@ -28,7 +28,6 @@ from twisted.python.failure import Failure
 from gossipchat import __version__
 from gossipchat.chat.events import Line
 from gossipchat.chat.messages import AuthorIntroduction
-from gossipchat.chat.private import PrivateCipher
 from gossipchat.effects import LeaveAsked, Started
 from gossipchat.errors import NoAddress, Refused
 from gossipchat.log.feed import Author, Feed
@@ -462,7 +461,6 @@ def make_peer(
         author,
         AuthorIntroduction(
             name,
-            identity.sealing.public_key().public_bytes_raw(),
             _last_own(stored, identity.key),
             __version__,
             settings.nick,
@@ -477,7 +475,7 @@ def make_peer(
         records=stored.records,
         room_names=stored.room_names,
         is_unsettled=stored.is_unsettled,
-        cipher=PrivateCipher(identity.key, identity.sealing, os.urandom),
+        chance=os.urandom,
         log=replication,
     )
     return Peer(membership, replication, chat)

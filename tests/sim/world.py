@@ -26,14 +26,12 @@ from random import Random
 from typing import Protocol, cast
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec.structs import replace
 
 from gossipchat.chat import events as chat
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.machine import Chat
 from gossipchat.chat.messages import AuthorIntroduction
-from gossipchat.chat.private import PrivateCipher
 from gossipchat.effects import (
     Count,
     HandlingFailed,
@@ -368,7 +366,6 @@ class Node:
         )
         seed = sha256(secret.encode()).digest()
         self.signing = Ed25519PrivateKey.from_private_bytes(seed)
-        self.sealing = X25519PrivateKey.from_private_bytes(sha256(seed).digest())
         self.key = AuthorKey(self.signing.public_key().public_bytes_raw())
         self.tags: dict[str, str] = {}
         self.host = Host(world.network, self.place)
@@ -474,9 +471,8 @@ class Node:
             config = world.replication_config
             links = species.replication(self.key, config, chance, {}, has_log=False)
             return Peer(begin_membership(), links, None)
-        sealing = self.sealing.public_key().public_bytes_raw()
         last = disk.last_own(self.key)
-        opening = AuthorIntroduction(self.name, sealing, last, "sim", self.name)
+        opening = AuthorIntroduction(self.name, last, "sim", self.name)
         author = self.twin or species.author(self.signing, chance.getrandbits(64))
         self.author, self.twin = author, None
         logs = species.replication(
@@ -492,7 +488,7 @@ class Node:
             known=disk.known(),
             next_due_ms=disk.next_due_ms,
             rules=disk.rules,
-            cipher=PrivateCipher(self.key, self.sealing, chance.randbytes),
+            chance=chance.randbytes,
             log=logs,
         )
         chatting._is_new &= not silent

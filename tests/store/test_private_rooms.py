@@ -23,10 +23,10 @@ from msgspec.structs import replace
 from gossipchat import effects
 from gossipchat.chat import events
 from gossipchat.chat.config import ChatConfig
+from gossipchat.chat.encryption import NodeCipher, RoomKey
 from gossipchat.chat.machine import Chat
-from gossipchat.chat.messages import AuthorIntroduction, sealed_text
+from gossipchat.chat.messages import AuthorIntroduction, spoken_body
 from gossipchat.chat.private_rooms import PrivateRooms
-from gossipchat.chat.room_keys import RoomCipher, RoomKey
 from gossipchat.chat.room_members import (
     Act,
     HeldSpan,
@@ -51,7 +51,7 @@ from gossipchat.store.retention import Quotas, Trimmer
 from gossipchat.store.search import index_words, search
 from gossipchat.store.tables import LogTables, remember
 from gossipchat.types import EntryId, RoomName
-from tests.pure.chat.builders import WALL, at, cipher_of, key_of, public_of
+from tests.pure.chat.builders import WALL, at, key_of
 
 ROOM = RoomName("&family")
 CONFIG = ChatConfig(say_rate=0, seal_interval=0, after_wait=0, speaker_linger=0)
@@ -93,9 +93,7 @@ class Home:
         self.log = Replication(
             self.key, ReplicationConfig(), Random(1), feeds, self.author
         )
-        told = AuthorIntroduction(
-            self.nick, public_of(self.signing), None, "", self.nick
-        )
+        told = AuthorIntroduction(self.nick, None, "", self.nick)
         self.chat = Chat(
             self.author,
             told,
@@ -103,7 +101,7 @@ class Home:
             found.rooms,
             found.highest_hlc,
             known=found.known,
-            cipher=cipher_of(self.signing),
+            chance=os.urandom,
             rules=found.rules,
             records=found.records,
             room_names=found.room_names,
@@ -163,7 +161,7 @@ class Home:
     def sealed(self, text: str, kind: str = "say") -> list[tuple[str, bytes]]:
         asked = replace(self.asked(kind), account=self.nick)
         id = EntryId(*self.author.feed, self.author.next_seq)
-        plain = sealed_text(kind, self.nick, text, None, None, "")
+        plain = spoken_body("", self.nick, text, None, kind=kind)
         return self.chat.room_actions.seal(asked, plain, id)
 
     @property
@@ -427,9 +425,9 @@ def test_any_order_gives_the_same_members_and_lines(orders: int) -> None:
     """Of the pure code alone; a dictionary is its disk."""
     (ann, _, cat, *_), forged = betrayed()
     runs = [(run, hashes(run)[-1]) for run in [*ann.runs(), *forged] if run.last > 1]
-    open_ = RoomCipher(ann.key, ann.author.exchange_key(), os.urandom).open
+    open_ = NodeCipher(ann.author, os.urandom).open
 
-    class Remembering(RoomCipher):
+    class Remembering(NodeCipher):
         """Most of the time would go into opening the same envelopes."""
 
         opened: dict[bytes, Any] = {}  # noqa: RUF012
@@ -440,12 +438,12 @@ def test_any_order_gives_the_same_members_and_lines(orders: int) -> None:
             return self.opened[envelope.pen]
 
     cipher, chance = (
-        Remembering(ann.key, ann.author.exchange_key(), os.urandom),
+        Remembering(ann.author, os.urandom),
         Random(20),
     )
     for _ in range(orders):
         chance.shuffle(runs)
-        rooms = PrivateRooms(ann.key, cipher)
+        rooms = PrivateRooms(cipher)
         rows: dict[tuple[bytes, int], events.Line | None] = {}
         for held, (run, tip) in enumerate(runs, 1):
             rooms.take(run)
@@ -545,7 +543,7 @@ def test_who_is_removed_does_not_stay_as_another_account_of_their_node() -> None
 def test_nothing_can_be_added_to_an_invitation_later() -> None:
     ann, bob, *_ = family()
     cipher, room = (
-        RoomCipher(ann.key, ann.author.exchange_key(), os.urandom),
+        NodeCipher(ann.author, os.urandom),
         ann.view().id,
     )
     _, sealed = cipher.seal(room, [bob.key], msgpack.encode({"rules": "+m"}))

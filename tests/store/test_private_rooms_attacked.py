@@ -15,13 +15,13 @@ import pytest
 from msgspec import msgpack
 from msgspec.structs import replace
 
+from gossipchat.chat.encryption import NodeCipher, RoomKey
 from gossipchat.chat.private_rooms import (
     MAX_RECORD_BYTES,
     RoomWelcome,
     SeatNote,
 )
 from gossipchat.chat.room_actions import MAX_KEPT, Body
-from gossipchat.chat.room_keys import RoomCipher, RoomKey
 from gossipchat.chat.room_members import (
     Act,
     HeldSpan,
@@ -49,7 +49,7 @@ def changed(home: Home, act: Act, to: bytes, **fields: Any) -> Body:
 def bans(host: Home, guest: Home, hlc: int) -> list[Body]:
     """An invitation with rules and a topic that *host* has made up."""
     room = host.view().id
-    cipher = RoomCipher(host.key, host.author.exchange_key(), os.urandom)
+    cipher = NodeCipher(host.author, os.urandom)
     note, welcome = (
         cipher.seal(room, [guest.key], msgpack.encode(one))[1]
         for one in (SeatNote(guest.nick, "", ROOM), RoomWelcome("lie", "+b:*!*@*"))

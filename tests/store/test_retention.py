@@ -12,9 +12,9 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec import msgpack
 
 from gossipchat.chat.messages import AuthorIntroduction as Hello
-from gossipchat.chat.messages import opening_body
 from gossipchat.effects import Rename
 from gossipchat.errors import StoreError
 from gossipchat.log.entry import Entry
@@ -240,28 +240,27 @@ def test_who_can_be_written_to_is_known_when_their_opening_is_gone(
 ) -> None:
     """The newest that was removed counts, until a newer one is held."""
     path = tmp_path / "chat.db"
-    keys = [letter * 32 for letter in (b"a", b"b", b"c")]
     pens = [pen(ANN, epoch) for epoch in (9, 3, 6)]
 
-    def known() -> tuple[str, bytes]:
+    def known() -> str:
         with opened(path) as kept:
             (one,) = kept.opening.known
         assert one.opening is not None
-        return one.opening.name, one.opening.x25519
+        return one.opening.name
 
     with opened(path) as kept:
-        for day, (key, by) in enumerate(zip(keys, pens, strict=True), 1):
-            told = opening_body(Hello(f"ann {day}", key, None, ""))
+        for day, by in enumerate(pens, 1):
+            told = msgpack.encode(Hello(f"ann {day}"))
             wall_ms = WALL - (10 - day) * DAY_MS
             hello = Entry(wall_ms << 16, wall_ms, (), "open", told)
             kept.put(by.compose([hello, said(wall_ms=wall_ms)]))
         trim(kept, StoreConfig(max_age=7.5 * DAY))
         assert len(kept.texts()) == 1
-    assert known() == ("ann 3", keys[2])
+    assert known() == "ann 3"
     with opened(path) as kept:
         trim(kept, StoreConfig(max_age=DAY))
         assert kept.texts() == []
-    assert known() == ("ann 3", keys[2])
+    assert known() == "ann 3"
 
 
 def test_words_of_what_is_gone_are_not_found(tmp_path: Path) -> None:

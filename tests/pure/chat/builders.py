@@ -5,14 +5,13 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from gossipchat.chat.config import ChatConfig
+from gossipchat.chat.encryption import NodeCipher
 from gossipchat.chat.events import Effect, Event, Persist, Persisted, SayAsked
 from gossipchat.chat.incoming import Holds
 from gossipchat.chat.machine import Chat
 from gossipchat.chat.messages import AuthorIntroduction, spoken_body
-from gossipchat.chat.private import PrivateCipher
 from gossipchat.effects import Moment
 from gossipchat.log.entry import GENESIS, Entry
 from gossipchat.log.feed import Author, Feed
@@ -35,17 +34,8 @@ def at(seconds: float) -> Moment:
     return Moment(seconds, WALL + int(seconds * 1000))
 
 
-def public_of(signing: Ed25519PrivateKey) -> bytes:
-    """The key that private messages to the node of *signing* are sealed with."""
-    return _sealing(signing).public_key().public_bytes_raw()
-
-
-def cipher_of(signing: Ed25519PrivateKey) -> PrivateCipher:
-    return PrivateCipher(key_of(signing), _sealing(signing), os.urandom)
-
-
-def _sealing(signing: Ed25519PrivateKey) -> X25519PrivateKey:
-    return X25519PrivateKey.from_private_bytes(signing.private_bytes_raw())
+def cipher_of(signing: Ed25519PrivateKey) -> NodeCipher:
+    return NodeCipher(Author(signing, 1), os.urandom)
 
 
 class Log:
@@ -80,7 +70,7 @@ def chat(
     holds: Holds = lambda id: True,
 ) -> Chat:
     """Ann's chat (or that of *key*) in a fresh epoch."""
-    opening = AuthorIntroduction("ann-node", public_of(key), last, "test")
+    opening = AuthorIntroduction("ann-node", last, "test")
     return Chat(
         Author(key, 7),
         opening,
@@ -89,7 +79,7 @@ def chat(
         highest_hlc,
         highest_own=highest_own,
         next_due_ms=next_due_ms,
-        cipher=cipher_of(key),
+        chance=os.urandom,
         log=Log(holds),
     )
 

@@ -5,6 +5,7 @@ What others said, from the checked run to the line on the screen.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any
 
 import pytest
 
@@ -18,14 +19,11 @@ from gossipchat.chat.events import (
     PersistFailed,
     Reveal,
     Revealed,
-    StoredRun,
     Watched,
 )
-from gossipchat.chat.incoming import ArrivedRun
 from gossipchat.effects import (
     HandlingFailed,
     Kept,
-    Moment,
     Notify,
     NotKept,
     RunsArrived,
@@ -143,14 +141,9 @@ def test_a_run_that_can_not_be_read_takes_no_other_with_it() -> None:
     """A mistake of ours: it is told of; the others are written."""
     ann = chat()
     runs = [bobs_run(text, epoch=epoch) for epoch, text in enumerate("abc", 1)]
-    read = ann.reader.read
-
-    def stumble(came: ArrivedRun, moment: Moment) -> StoredRun:
-        assert came.run is not runs[1]
-        return read(came, moment)
-
-    ann.reader.read = stumble  # type: ignore[method-assign]
-    effects = ann.handle(arrived(*runs), at(0))
+    tips = tuple(map(tip_of, runs))
+    unreadable: Any = None
+    effects = ann.handle(RunsArrived((runs[0], unreadable, runs[2]), tips), at(0))
     (written,) = [one for one in effects if isinstance(one, Persist)]
     assert [stored.run for stored in written.runs] == [runs[0], runs[2]]
     (broke,) = [one.happening for one in effects if isinstance(one, Notify)]

@@ -16,7 +16,7 @@ from gossipchat.chat.events import (
     PersistFailed,
     Refuse,
 )
-from gossipchat.chat.messages import meaning
+from gossipchat.chat.incoming import read_line
 from gossipchat.chat.outgoing import LONE, MOST_SHARES, TokenBucket
 from gossipchat.effects import Publish, RunsArrived, Started, StartTimer, TimerFired
 from gossipchat.log.entry import Entry
@@ -322,7 +322,7 @@ def test_a_reference_names_its_target_in_the_signed_body(kind: str, text: str) -
     ann.feed(refer(kind, text, TARGET))
     (publish,) = [e for e in ann.effects if isinstance(e, Publish)]
     entry = Entry.decode(publish.run.contents[-1])
-    meant = meaning(entry.kind, entry.body)
+    meant = read_line(publish.run.feed, 2, entry, None)
     assert (entry.kind, meant.text, meant.target) == (kind, text, Reference(TARGET, 5))
     (shown,) = [e for e in ann.effects if isinstance(e, Deliver)]
     assert shown.lines[-1].target == Reference(TARGET, 5)

@@ -51,7 +51,6 @@ from tests.pure.chat.builders import (
     Log,
     at,
     key_of,
-    public_of,
     say,
 )
 
@@ -63,9 +62,11 @@ class Place:
 
     def __init__(self, key: Ed25519PrivateKey = ANN, name: str = "a") -> None:
         self.held: dict[AuthorKey, dict[int, Run]] = {}
-        opening = AuthorIntroduction(name, public_of(key), None, "test")
+        opening = AuthorIntroduction(name, None, "test")
         log = Log(pages_of=lambda author: (*self.held.get(author, {}).values(),))
-        self.chat = Chat(Author(key, 7), opening, ChatConfig(), {}, log=log)
+        self.chat = Chat(
+            Author(key, 7), opening, ChatConfig(), {}, chance=bytes, log=log
+        )
         self.presence = self.chat.presence
         self.name = NodeName(name)
         self.key = key_of(key)
@@ -332,14 +333,14 @@ def test_what_is_said_on_leaving_comes_with_that_change_alone() -> None:
 def test_who_never_spoke_can_be_written_to() -> None:
     """Whoever is listed; and who is gone, for it arrives when they are back."""
     ann, bob = Place(), Place(BOB, "b")
-    opening = AuthorIntroduction("b", public_of(BOB), None, "test")
+    opening = AuthorIntroduction("b", None, "test")
     ann.chat.directory.introduce(bob.key, opening, 1)
     ann.login("eve")
-    assert ann.chat.directory.find(RoomName("@eve")).author == ann.key
+    assert ann.chat.directory.find(RoomName("@eve")) == ann.key
     bob.login("Bar")
     for _ in range(2):
         ann.meets(bob)
-        assert ann.chat.directory.find(RoomName("@bar")).author == bob.key
+        assert ann.chat.directory.find(RoomName("@bar")) == bob.key
         bob.feed(SessionClosed("Bar"), 2)
 
 

@@ -1,16 +1,15 @@
 """What is said to one user only."""
 
 import pytest
-from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
-from gossipchat.chat.directory import MAX_NICKS_OF_ONE, Directory
+from gossipchat.chat.directory import MAX_AUTHORS, MAX_NICKS_OF_ONE, Directory
 from gossipchat.chat.events import Deliver, Line, Persist, Refuse
-from gossipchat.chat.messages import AuthorIntroduction, private_meaning, private_text
-from gossipchat.chat.private import PrivateCipher
+from gossipchat.chat.incoming import read_line
+from gossipchat.chat.messages import AuthorIntroduction, spoken_body
 from gossipchat.effects import MemberNamed, Publish, RunsArrived
 from gossipchat.errors import Refused, UsageError
 from gossipchat.log.entry import Entry
-from gossipchat.types import AuthorKey, NodeName, RoomName, private_name
+from gossipchat.types import AuthorKey, FeedId, NodeName, RoomName, private_name
 from tests.pure.chat.builders import (
     ANN,
     BOB,
@@ -20,7 +19,6 @@ from tests.pure.chat.builders import (
     chat,
     cipher_of,
     key_of,
-    public_of,
     say,
 )
 
@@ -120,71 +118,69 @@ def test_privately_one_can_do_things_and_programs_can_notify(kind: str) -> None:
 def test_a_message_that_would_outgrow_its_padding_is_refused() -> None:
     """16 KiB with what is around it."""
     with pytest.raises(UsageError, match="at most"):
-        cipher_of(ANN).encrypt(BOB_KEY, public_of(BOB), bytes(16381))
+        cipher_of(ANN).encrypt(BOB_KEY, bytes(16384))
 
 
 def test_of_the_text_only_the_next_power_of_two_shows() -> None:
     """64 bytes at least."""
 
     def size(length: int) -> int:
-        return len(cipher_of(ANN).encrypt(BOB_KEY, public_of(BOB), bytes(length)))
+        return len(cipher_of(ANN).encrypt(BOB_KEY, bytes(length)))
 
-    assert size(0) == size(60)
-    assert size(61) - size(60) == 64
-    assert size(61) == size(124)
+    assert size(0) == size(63)
+    assert size(64) - size(63) == 64
+    assert size(64) == size(127)
     assert size(16380) == size(8200)
 
 
 def test_a_box_opens_for_its_two_readers_and_in_its_author_s_name_alone() -> None:
     """Copied into somebody else's entry it means nothing."""
-    body = cipher_of(ANN).encrypt(BOB_KEY, public_of(BOB), b"psst")
-    for reader in (ANN, BOB):
-        opened = cipher_of(reader).decrypt(ANN_KEY, body)
-        assert opened is not None
-        assert (opened.to, opened.plain) == (BOB_KEY, b"psst")
-    assert cipher_of(CARL).decrypt(ANN_KEY, body) is None
-    assert cipher_of(BOB).decrypt(CARL_KEY, body) is None
+    body = cipher_of(ANN).encrypt(BOB_KEY, b"psst")
+    assert cipher_of(ANN).decrypt(ANN_KEY, body) == (BOB_KEY, b"psst")
+    assert cipher_of(BOB).decrypt(ANN_KEY, body) == (ANN_KEY, b"psst")
+    assert not cipher_of(CARL).decrypt(ANN_KEY, body)[1]
+    assert not cipher_of(BOB).decrypt(CARL_KEY, body)[1]
 
 
 def test_to_oneself_there_is_one_reader() -> None:
     """Two users of one node."""
-    body = cipher_of(ANN).encrypt(ANN_KEY, public_of(ANN), b"psst")
+    body = cipher_of(ANN).encrypt(ANN_KEY, b"psst")
     opened = cipher_of(ANN).decrypt(ANN_KEY, body)
-    assert opened is not None
-    assert opened.plain == b"psst"
+    assert opened == (ANN_KEY, b"psst")
 
 
 @pytest.mark.parametrize("body", [b"", b"\xc1", b"\x80", b"\x93\x01\x02\x03"])
 def test_rubbish_opens_for_nobody(body: bytes) -> None:
     """And raises nothing."""
-    assert cipher_of(BOB).decrypt(ANN_KEY, body) is None
+    assert cipher_of(BOB).decrypt(ANN_KEY, body)[1] == b""
 
 
 def test_a_flipped_bit_is_noticed() -> None:
     """Each reader has a copy of the key; all else is for both."""
-    body = cipher_of(ANN).encrypt(BOB_KEY, public_of(BOB), b"psst")
+    body = cipher_of(ANN).encrypt(BOB_KEY, b"psst")
     for place in range(len(body)):
         bent = bytearray(body)
         bent[place] ^= 1
         opened = [cipher_of(one).decrypt(ANN_KEY, bytes(bent)) for one in (ANN, BOB)]
-        assert None in opened, place
+        assert not all(plain for _, plain in opened), place
 
 
 def test_a_key_that_is_none_is_refused() -> None:
     """All zeros agree with nobody."""
     with pytest.raises(Refused):
-        cipher_of(ANN).encrypt(BOB_KEY, bytes(32), b"psst")
+        cipher_of(ANN).encrypt(key(0), b"psst")
 
 
 def test_a_letter_s_meaning_is_cleaned_like_any_other() -> None:
     """A nick from the network can't hold what breaks a line."""
-    meant = private_meaning(private_text("x-odd", "a\nb", "c d", "text"))
-    assert (meant.nick, meant.peer, meant.kind) == ("ab", "cd", "private")
-    assert private_meaning(b"\xc1").text == ""
+    plain = spoken_body("", "a\nb", "text", None, kind="x-odd", peer="c d")
+    entry = Entry(1, 1, (), "private", cipher_of(ANN).encrypt(BOB_KEY, plain))
+    line = read_line(FeedId(ANN_KEY, 1), 2, entry, cipher_of(BOB))
+    assert (line.nick, line.to, line.kind) == ("ab", "cd", "private")
 
 
 def opening(name: str, nick: str = "") -> AuthorIntroduction:
-    return AuthorIntroduction(name, public_of(BOB), None, "test", nick)
+    return AuthorIntroduction(name, None, "test", nick)
 
 
 def key(number: int) -> AuthorKey:
@@ -197,24 +193,24 @@ def place(text: str) -> RoomName:
 
 def test_a_nick_that_two_nodes_know_must_be_told_apart() -> None:
     """The refusal lists what to write."""
-    directory = Directory(10)
+    directory = Directory()
     for number, name in enumerate(("one", "two")):
         directory.introduce(key(number), opening(name, "bob"), 1)
     with pytest.raises(Refused, match="@bob@one, @bob@two"):
         directory.find(place("@bob"))
-    assert directory.find(place("@BOB@Two")).author == key(1)
+    assert directory.find(place("@BOB@Two")) == key(1)
 
 
 def test_a_node_is_called_by_the_name_that_it_has_now() -> None:
     """The one of before is still understood, unless another has taken it."""
-    directory = Directory(10)
+    directory = Directory()
     for number, name in enumerate(("one", "two")):
         directory.introduce(key(number), opening(name, "bob"), 1)
     for name in ("one", "new-one", "old-one", "new-one"):
         directory.named(name, key(0))
     with pytest.raises(Refused, match="@bob@new-one, @bob@two"):
         directory.find(place("@bob"))
-    assert directory.find(place("@old-one")).author == key(0)
+    assert directory.find(place("@old-one")) == key(0)
 
 
 @pytest.mark.parametrize(
@@ -229,43 +225,43 @@ def test_a_node_is_called_by_the_name_that_it_has_now() -> None:
 )
 def test_a_marked_nick_is_an_address_as_it_is_shown(typed: str, meant: str) -> None:
     """Where two nodes claim a nick, the later one's has its node's digits behind it."""
-    directory = Directory(10)
+    directory = Directory()
     for number, name in ((1, "One"), (2, "two")):
         directory.introduce(key(number), opening(name, "bob"), 1)
     mark = key(1).hex()[:4]
     spelled = directory.spelled_out(place(typed.format(mark)))
     assert spelled == meant.format(mark)
     if meant.endswith("One"):
-        assert directory.find(spelled).author == key(1)
+        assert directory.find(spelled) == key(1)
 
 
 def test_a_node_s_name_is_enough() -> None:
     """Whoever is there."""
-    directory = Directory(10)
+    directory = Directory()
     directory.introduce(key(1), opening("one"), 1)
-    assert directory.find(place("@one")).author == key(1)
+    assert directory.find(place("@one")) == key(1)
     assert directory.peer_of(place("@one")) == key(1)
 
 
 def test_a_proven_name_outdoes_what_an_author_says_of_itself() -> None:
     """Or anyone could take a name, and what is sealed for it."""
-    directory = Directory(10)
+    directory = Directory()
     directory.introduce(key(1), opening("one"), 1)
     directory.introduce(key(2), opening("one"), 2)
     directory.named("one", key(1))
-    assert directory.find(place("@one")).author == key(1)
+    assert directory.find(place("@one")) == key(1)
 
 
 def test_swim_s_names_reach_the_directory() -> None:
     """By the peer."""
     ann, _, _ = meeting()
     ann.feed(MemberNamed(NodeName("bobs-node"), BOB_KEY, HERE))
-    assert ann.chat.directory.find(place("@bobs-node")).author == BOB_KEY
+    assert ann.chat.directory.find(place("@bobs-node")) == BOB_KEY
 
 
 def test_a_key_that_is_not_here_yet_is_asked_for_later() -> None:
     """The member is known, its `open` has not come."""
-    directory = Directory(10)
+    directory = Directory()
     directory.named("one", key(1))
     with pytest.raises(Refused, match="not here yet"):
         directory.find(place("@one"))
@@ -273,64 +269,53 @@ def test_a_key_that_is_not_here_yet_is_asked_for_later() -> None:
 
 def test_what_the_directory_remembers_is_bounded() -> None:
     """Authors beyond the bound can't be written to."""
-    directory = Directory(2)
-    for number in range(3):
-        directory.introduce(key(number), opening(f"n{number}"), 1)
+    directory = Directory()
+    for number in range(MAX_AUTHORS + 1):
+        directory.introduce(AuthorKey(number.to_bytes(32)), opening(f"n{number}"), 1)
     with pytest.raises(Refused):
-        directory.find(place("@n2"))
+        directory.find(place(f"@n{MAX_AUTHORS}"))
 
 
 def test_of_one_node_the_last_users_are_remembered() -> None:
     """However often they change their nicks."""
-    directory = Directory(10)
+    directory = Directory()
     directory.introduce(key(1), opening("one"), 1)
     for number in range(MAX_NICKS_OF_ONE + 1):
         directory.met(key(1), f"bob{number}")
         directory.met(key(1), "ann")
     for nick in ("@ann", f"@bob{MAX_NICKS_OF_ONE}", "@bob2"):
-        assert directory.find(place(nick)).author == key(1)
+        assert directory.find(place(nick)) == key(1)
     with pytest.raises(Refused, match="nobody called"):
         directory.find(place("@bob1"))
 
 
 def test_a_crowd_of_made_up_users_keeps_nobody_out() -> None:
     """Whose node has most makes room."""
-    directory = Directory(100)
+    directory = Directory()
     for number in range(70):
         for user in range(MAX_NICKS_OF_ONE):
             directory.met(key(number), f"{user}")
     directory.introduce(key(99), opening("one", "ann"), 1)
-    assert directory.find(place("@ann")).author == key(99)
-
-
-def test_sealing_takes_its_chance_from_outside() -> None:
-    """So a simulated world is its seed."""
-    cipher = PrivateCipher(
-        ANN_KEY,
-        X25519PrivateKey.from_private_bytes(b"a" * 32),
-        lambda n: bytes([7]) * n,
-    )
-    one, two = (cipher.encrypt(BOB_KEY, public_of(BOB), b"x") for _ in range(2))
-    assert one == two
+    assert directory.find(place("@ann")) == key(99)
 
 
 def test_the_first_message_after_a_change_of_key_is_refused_with_the_reason() -> None:
     """Whoever took the name must not read what was meant for the one before."""
-    directory = Directory(10)
+    directory = Directory()
     directory.introduce(key(0), opening("one", "bob"), 1)
     directory.named("one", key(0))
-    assert directory.find(place("@bob")).author == key(0)
+    assert directory.find(place("@bob")) == key(0)
     directory.introduce(key(1), opening("one", "bob"), 2)
     directory.named("one", key(1))
     with pytest.raises(Refused, match="new key"):
         directory.find(place("@bob"))
-    assert directory.find(place("@bob")).author == key(1)
-    assert directory.find(place("@bob@one")).author == key(1)
+    assert directory.find(place("@bob")) == key(1)
+    assert directory.find(place("@bob@one")) == key(1)
 
 
 def test_who_wrote_to_a_name_is_told_once_what_its_new_key_cannot_read() -> None:
     """What was said since the old one was last there is lost to them."""
-    directory = Directory(10)
+    directory = Directory()
     directory.introduce(key(0), opening("one", "bob"), 1)
     directory.named("one", key(0))
     directory.wrote(key(0))

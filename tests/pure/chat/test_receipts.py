@@ -39,7 +39,7 @@ THERE = Address("10.0.0.2", 7946)
 
 def receipts(*others: AuthorKey, reach: int = 8) -> Receipts:
     """Mine, where *others* are members; feeds reach to *reach* here."""
-    made = Receipts(ME, NodeName("me"), lambda feed: reach)
+    made = Receipts(ME, NodeName("me"), lambda feed: reach, lambda room: None)
     for key in others:
         made.member(member(key))
     return made
@@ -97,12 +97,12 @@ def test_those_that_wait_to_be_told_are_told_together() -> None:
 def test_of_what_was_just_said_nobody_is_asked() -> None:
     """They tell by themselves; who says much asks about what is two seconds old."""
     mine = receipts(BOB)
-    mine.published(FIRST, 0.0)
-    mine.published(EntryId(*MINE, 6), 1.5)
+    mine.published(FIRST, 0.0, None)
+    mine.published(EntryId(*MINE, 6), 1.5, None)
     asked = SendDatagram(BOB, HasAsked(MINE, 5))
     assert mine.ask_for_tallies(2.0) == [asked, StartTimer(TallyDue(), 2)]
     mine.heard(from_(BOB, HasUpTo(MINE, 5)))
-    mine.published(EntryId(*MINE, 7), 3.0)
+    mine.published(EntryId(*MINE, 7), 3.0, None)
     asked = SendDatagram(BOB, HasAsked(MINE, 6))
     assert mine.ask_for_tallies(4.0) == [asked, StartTimer(TallyDue(), 2)]
 
@@ -110,7 +110,7 @@ def test_of_what_was_just_said_nobody_is_asked() -> None:
 def test_an_own_entry_is_counted_as_members_tell() -> None:
     """Only who has it whole, and everybody once."""
     mine = receipts(BOB, CARL)
-    assert told(mine.published(FIRST, 0.0)) == [receipt("me", 3)]
+    assert told(mine.published(FIRST, 0.0, None)) == [receipt("me", 3)]
     assert told(mine.heard(from_(BOB, HasUpTo(MINE, 4)))) == []
     both = receipt("me n2", 3)
     assert told(mine.heard(from_(BOB, HasUpTo(MINE, 9)))) == [both]
@@ -121,13 +121,13 @@ def test_an_own_entry_is_counted_as_members_tell() -> None:
 def test_who_has_not_told_is_asked_until_half_a_minute_is_over() -> None:
     """Datagrams get lost. Who is known to be dead is not asked."""
     mine = receipts(BOB, CARL)
-    effects = mine.published(FIRST, 0.0)
+    effects = mine.published(FIRST, 0.0, None)
     assert effects[-1] == StartTimer(TallyDue(), 2.0)
     mine.heard(from_(BOB, HasUpTo(MINE, 5)))
     asked = SendDatagram(CARL, HasAsked(MINE, 5))
     assert mine.ask_for_tallies(2.0) == [asked, StartTimer(TallyDue(), 2)]
     assert mine.ask_for_tallies(30.0) == []
-    mine.published(FIRST, 40.0)
+    mine.published(FIRST, 40.0, None)
     for key in (BOB, CARL):
         mine.member(member(key, reachable=False))
     assert mine.ask_for_tallies(42.0) == []
@@ -137,11 +137,11 @@ def test_the_dead_are_counted_and_those_who_left_are_not() -> None:
     """2 of 3 have it, and the third will."""
     mine = receipts(BOB, CARL)
     mine.member(member(CARL, reachable=False))
-    assert told(mine.published(FIRST, 0.0)) == [receipt("me", 3)]
+    assert told(mine.published(FIRST, 0.0, None)) == [receipt("me", 3)]
     mine.member(member(CARL, reachable=False, left=True))
-    assert told(mine.published(FIRST, 0.0)) == [receipt("me", 2)]
+    assert told(mine.published(FIRST, 0.0, None)) == [receipt("me", 2)]
     mine.forget(NodeName("n2"))
-    assert mine.published(FIRST, 0.0) == []
+    assert mine.published(FIRST, 0.0, None) == []
 
 
 def test_a_receipt_on_demand_asks_all_and_waits_for_the_living() -> None:
@@ -181,12 +181,12 @@ def test_above_64_members_the_same_64_tell_and_are_counted() -> None:
     author, *others = keys
     counted = None
     for me in keys[:10]:
-        one = Receipts(me, NodeName("me"), lambda feed: 1)
+        one = Receipts(me, NodeName("me"), lambda feed: 1, lambda room: None)
         for key in keys:
             one.member(member(key))
-        assert len(one.reporters.counted(author)) == 65
-        counted = counted or set(one.reporters.counted(author))
-        assert set(one.reporters.counted(author)) == counted
+        assert len(one._counted(author)) == 65
+        counted = counted or set(one._counted(author))
+        assert set(one._counted(author)) == counted
         if me != author:
             assert bool(one.kept([FeedId(author, 1)], 0.0)) == (me in counted)
     assert len(others) == 99
@@ -196,7 +196,7 @@ def test_what_is_remembered_is_bounded() -> None:
     """However much is said, and whoever asks."""
     mine = receipts(BOB)
     for number in range(200):
-        mine.published(EntryId(*MINE, number + 1), 0.0)
+        mine.published(EntryId(*MINE, number + 1), 0.0, None)
         mine.ask(ReceiptAsked(number, FIRST))
     assert len(mine.tallies) == len(mine.questions) == 64
     assert mine.ask(ReceiptAsked("x", FIRST)) == [ReceiptTold("x", None)]
@@ -205,32 +205,24 @@ def test_what_is_remembered_is_bounded() -> None:
 def test_who_is_counted_is_found_out_anew_when_members_change_only() -> None:
     """Among a thousand members that is a thousand hashes, for each tally and report."""
     mine = receipts(BOB, CARL)
-    chosen: list[AuthorKey] = []
-    choose = mine.reporters._chosen
-
-    def choosing(author: AuthorKey) -> list[AuthorKey]:
-        chosen.append(author)
-        return choose(author)
-
-    mine.reporters._chosen = choosing  # type: ignore[method-assign]
     for seq in range(1, 30):
-        mine.published(EntryId(*MINE, seq), 0.0)
+        mine.published(EntryId(*MINE, seq), 0.0, None)
     assert len(mine.heard(from_(BOB, HasUpTo(MINE, 30)))) == 29
     mine.member(member(BOB, reachable=False))
-    assert chosen == [ME]
+    assert mine._counted.cache_info().misses == 1
     mine.member(member(CARL, left=True))
-    assert mine.reporters.counted(ME) == [ME, BOB]
+    assert mine._counted(ME) == [ME, BOB]
     mine.forget(NodeName("n2"))
-    assert mine.reporters.counted(ME) == [ME]
+    assert mine._counted(ME) == [ME]
     mine.member(member(CARL))
-    assert mine.reporters.counted(ME) == [ME, CARL]
+    assert mine._counted(ME) == [ME, CARL]
 
 
 def test_where_nobody_watches_nothing_is_told_of_receipts() -> None:
     """Sixteen nodes would make fifteen of them for each line, for nobody."""
     mine = receipts(BOB)
     mine.is_watched = False
-    assert told(mine.published(FIRST, 0.0)) == []
+    assert told(mine.published(FIRST, 0.0, None)) == []
     assert told(mine.heard(from_(BOB, HasUpTo(MINE, 5)))) == []
     mine.is_watched = True
-    assert told(mine.published(EntryId(*MINE, 6), 1.0)) == [receipt("me", 2)]
+    assert told(mine.published(EntryId(*MINE, 6), 1.0, None)) == [receipt("me", 2)]
