@@ -1,8 +1,4 @@
-"""
-Names to addresses, and which of a machine's addresses to tell others.
-"""
-
-from __future__ import annotations
+"""Names to addresses, and which of a machine's addresses to tell others."""
 
 import fcntl
 import ipaddress
@@ -12,7 +8,6 @@ import struct
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from threading import Thread
-from typing import Any
 
 from msgspec import Struct
 from twisted.internet.defer import Deferred, execute, fail
@@ -26,9 +21,6 @@ NOWHERE = {4: "192.0.2.1", 6: "2001:db8::1"}
 
 INNER_INTERFACES = ("docker", "br-", "podman", "virbr", "lxcbr", "lxdbr")
 """How the names of those begin that lead to this machine's own guests only."""
-
-RouteTo = Callable[[str], str | None]
-"""The own address from which the system would reach a host; None: no way there."""
 
 LookUp = Callable[[str, int], Sequence[str]]
 """The addresses of a host, as text; raises OSError or UnicodeError. It may block."""
@@ -45,9 +37,18 @@ def ip_address(host: str) -> str | None:
         address = ipaddress.ip_address(host)
     except ValueError:
         return None
-    if isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped:
-        address = address.ipv4_mapped
-    return str(address)
+    return str(getattr(address, "ipv4_mapped", None) or address)
+
+
+def source_of(host: str, port: int) -> Address:
+    """What a socket says of its peer, in the spelling that members use."""
+    return Address((ip_address(host) or host) if ":" in host else host, port)
+
+
+def udp_socket(host: str) -> socket.socket:
+    """A new one of the family of *host*."""
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    return socket.socket(family, socket.SOCK_DGRAM)
 
 
 def getaddrinfo(host: str, port: int) -> list[str]:
@@ -60,27 +61,20 @@ def resolve(
     reactor: IReactorFromThreads, host: str, port: int, look_up: LookUp = getaddrinfo
 ) -> Deferred[tuple[Address, ...]]:
     """
-    The addresses of *host*, in the system's order, without repeats; fails with
-    UsageError when it has none. An IP literal needs no look-up.
+    Like ``resolve_now``, without holding up the reactor.
 
     A name service that is silent takes half a minute and more to give up, and nothing
     can call it back. In the reactor's pool such look-ups would hold up all else that
     needs a thread, and the end of the process. So each has a thread of its own that
     dies with the process; don't ask for the same name again before it has answered.
     """
-    literal = ip_address(host)
-    if literal is not None:
-        return execute(lambda: (_reachable(literal, port),))
+    if ip_address(host):
+        return execute(resolve_now, host, port)
     fires: Deferred[tuple[Address, ...]] = Deferred()
 
     def work() -> None:
-        reactor.callFromThread(answer, _found(host, port, look_up))
-
-    def answer(found: tuple[Address, ...]) -> None:
-        if found:
-            fires.callback(found)
-        else:
-            fires.errback(unknown_host(host))
+        found = execute(resolve_now, host, port, look_up)
+        reactor.callFromThread(found.chainDeferred, fires)
 
     try:
         Thread(target=work, name="look-up", daemon=True).start()
@@ -89,49 +83,33 @@ def resolve(
     return fires
 
 
-def resolve_now(host: str, port: int) -> Address:
+def resolve_now(
+    host: str, port: int, look_up: LookUp = getaddrinfo
+) -> tuple[Address, ...]:
     """
-    The first address of *host*, for the start, when there is no reactor to hold up.
-
-    Raises UsageError when the name has none.
+    The addresses of *host*, in the system's order, without repeats. Blocks, unless it
+    is an IP literal. Raises UsageError when it has none that others could reach.
     """
     literal = ip_address(host)
-    found = [_reachable(literal, port)] if literal else _found(host, port, getaddrinfo)
-    if not found:
-        raise unknown_host(host)
-    return found[0]
-
-
-def _found(host: str, port: int, look_up: LookUp) -> tuple[Address, ...]:
-    try:
-        texts = [ip_address(text) for text in look_up(host, port)]
-    except Exception:  # unanswered, this name would never be looked up again
-        return ()
-    hosts = [text for text in texts if text and not _is_link_local(text)]
-    return tuple(dict.fromkeys(Address(text, port) for text in hosts))
-
-
-def _reachable(host: str, port: int) -> Address:
-    if _is_link_local(host):
+    if literal and _is_link_local(literal):
         raise UsageError(
-            f"{host} is link-local: it counts only with the name of a network card,"
+            f"{literal} is link-local: it counts only with the name of a network card,"
             " which members can't tell each other; take another address of that"
             " machine, or give it one of fd00::/8"
         )
-    return Address(host, port)
+    with suppress(Exception):  # whatever is wrong with the name, it leads nowhere
+        found = [literal] if literal else map(ip_address, look_up(host, port))
+        if hosts := [one for one in found if one and not _is_link_local(one)]:
+            return tuple(Address(one, port) for one in dict.fromkeys(hosts))
+    raise NoAddress(
+        f"no address is known for {host!r}: check the spelling and the name service,"
+        " or write an IP address"
+    )
 
 
 def _is_link_local(host: str) -> bool:
     """Of IPv6. Those of IPv4 (169.254.0.0/16) need no card's name, and will do."""
     return ":" in host and ipaddress.ip_address(host).is_link_local
-
-
-def unknown_host(host: str) -> NoAddress:
-    """What a person reads of a name that leads nowhere."""
-    return NoAddress(
-        f"no address is known for {host!r}: check the spelling and the name service,"
-        " or write an IP address"
-    )
 
 
 def foreign(host: str) -> NoAddress:
@@ -144,25 +122,19 @@ def foreign(host: str) -> NoAddress:
 
 def is_own(host: str) -> bool:
     """Whether *host*, an IP address, is one of this machine's now."""
-    family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    try:
-        with socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.bind((host, 0))
-    except OSError:
-        return False
-    return True
+    with suppress(OSError), udp_socket(host) as probe:
+        probe.bind((host, 0))
+        return True
+    return False
 
 
 def route_to(host: str) -> str | None:
     """The own address from which the system would reach *host*; nothing is sent."""
-    family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    try:
-        with socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.connect((host, 9))
-            name: Sequence[Any] = probe.getsockname()
-    except OSError:
-        return None
-    return None if _is_link_local(name[0]) else ip_address(name[0])
+    with suppress(OSError), udp_socket(host) as probe:
+        probe.connect((host, 9))
+        if not _is_link_local(own := probe.getsockname()[0]):
+            return ip_address(own)
+    return None
 
 
 class Card(Struct, frozen=True):
@@ -187,11 +159,8 @@ def cards_of(bound: str) -> list[Card]:
             if own == address or (own.is_loopback and address.is_loopback):
                 return [Card(card.number, card.name, bound)]
             is_local = own.is_loopback or _is_link_local(card.host)
-            if (
-                address.is_unspecified
-                and own.version <= address.version
-                and not is_local
-            ):
+            is_heard = address.is_unspecified and own.version <= address.version
+            if is_heard and not is_local:
                 found.setdefault((card.number, own.version), card)
     return list(found.values())
 
@@ -246,7 +215,7 @@ def interface_addresses(bound: str) -> list[str]:
 def advertised(
     bound: Address,
     wanted: Address | None = None,
-    route: RouteTo = route_to,
+    route: Callable[[str], str | None] = route_to,
     interfaces: Callable[[str], Sequence[str]] = interface_addresses,
 ) -> Address:
     """
@@ -267,8 +236,7 @@ def advertised(
         return Address(host, port)
     if not ipaddress.ip_address(bound.host).is_unspecified:
         return bound
-    versions = (4,) if ipaddress.ip_address(bound.host).version == 4 else (6, 4)
-    for version in versions:
+    for version in (6, 4) if ":" in bound.host else (4,):
         own = route(NOWHERE[version])
         if own is not None and not ipaddress.ip_address(own).is_loopback:
             return Address(own, bound.port)
@@ -293,7 +261,7 @@ def find_own(
     Both as addresses, for the start. Raises NoAddress when this machine does not have
     them (yet), UsageError when others could never reach them.
     """
-    bound, wanted = resolve_now(*listen), advertise and resolve_now(*advertise)
+    bound, wanted = resolve_now(*listen)[0], advertise and resolve_now(*advertise)[0]
     if not is_own(bound.host):
         raise foreign(bound.host)
     advertised(bound, wanted)

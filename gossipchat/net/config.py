@@ -1,6 +1,4 @@
-"""
-The transport's limits and deadlines.
-"""
+"""The transport's limits and deadlines."""
 
 from dataclasses import dataclass
 

@@ -6,59 +6,39 @@ is looked up by its two addresses (sock_diag(7)). That takes a tenth of a millis
 and no rights, however many connections there are.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 import struct
 
-HostAndPort = tuple[str, int]
+from gossipchat.net.addresses import source_of
 
-SOCK_DIAG_BY_FAMILY = 20
-"""The message, and the kind of its answer (linux/sock_diag.h)."""
-REQUEST = 1
-NETLINK_SOCK_DIAG = 4
-
-HEADER = struct.Struct("=IHHII")
-"""Length, kind, flags, number and sender of a netlink message."""
-QUESTION = struct.Struct("=BBBxI")
-"""Family, protocol, nothing more, in any state; the socket's id follows."""
-ANY_COOKIE = b"\xff" * 8
-
-USER = struct.Struct("=I")
-USER_AT = HEADER.size + 4 + 48 + 12
-"""Behind states, the id, and three counters of ``struct inet_diag_msg``."""
+NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST = 4, 20, 1
+ANY = -1
 
 
-def connection_user(client: HostAndPort, server: HostAndPort) -> int | None:
+def connection_user(client: tuple[str, int], server: tuple[str, int]) -> int | None:
     """
     The user id behind the end *client* of a connection with *server*.
 
     None: *client* is no address of loopback, the connection is gone, or the kernel
     does not say (in a container, the client is outside of it).
     """
-    ends = [_plain(host) for host, _ in (client, server)]
-    if not all(end.is_loopback for end in ends) or ends[0].version != ends[1].version:
+    # A client that speaks IPv4 is listed so, though the server takes both.
+    one = ipaddress.ip_address(source_of(*client).host)
+    other = ipaddress.ip_address(source_of(*server).host)
+    if not (one.is_loopback and other.is_loopback and one.version == other.version):
         return None
-    family = socket.AF_INET if ends[0].version == 4 else socket.AF_INET6
-    id = struct.pack(">HH", client[1], server[1])
-    id += b"".join(end.packed.ljust(16, b"\0") for end in ends)
-    question = QUESTION.pack(family, socket.IPPROTO_TCP, 0, 0xFFFFFFFF)
-    message = question + id + bytes(4) + ANY_COOKIE
-    head = HEADER.pack(HEADER.size + len(message), SOCK_DIAG_BY_FAMILY, REQUEST, 1, 0)
+    family = socket.AF_INET if one.version == 4 else socket.AF_INET6
+    ends = struct.pack(">HH16s16s", client[1], server[1], one.packed, other.packed)
+    # struct inet_diag_req_v2: in any state, with any cookie
+    body = struct.pack("=BB2xi36s4xq", family, socket.IPPROTO_TCP, ANY, ends, ANY)
+    head = struct.pack("=IHH8x", 16 + len(body), SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST)
     try:
         raw = socket.SOCK_RAW | socket.SOCK_NONBLOCK
         with socket.socket(socket.AF_NETLINK, raw, NETLINK_SOCK_DIAG) as kernel:
-            kernel.send(head + message)  # it answers before this returns
-            answer = kernel.recv(4096)
-    except OSError:
+            kernel.send(head + body)  # it answers before this returns
+            # the kind in netlink's header, and the user in struct inet_diag_msg
+            kind, user = struct.unpack_from("=4xH10x64xI", kernel.recv(4096))
+    except (OSError, struct.error):
         return None
-    kind = HEADER.unpack_from(answer)[1]
-    is_found = kind == SOCK_DIAG_BY_FAMILY and len(answer) >= USER_AT + USER.size
-    return int(USER.unpack_from(answer, USER_AT)[0]) if is_found else None
-
-
-def _plain(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
-    """A client that speaks IPv4 is listed so, though the server takes both."""
-    address = ipaddress.ip_address(host.partition("%")[0])
-    return getattr(address, "ipv4_mapped", None) or address
+    return int(user) if kind == SOCK_DIAG_BY_FAMILY else None

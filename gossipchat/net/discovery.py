@@ -7,24 +7,22 @@ a running cluster sends no multicast, and a stranger gets no answer. A recorded 
 that is played again leads to the address in it, not to who plays it.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 import struct
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from random import Random
 from typing import Any, Self
 
 from msgspec import Struct
-from twisted.internet.interfaces import IDelayedCall, IReadDescriptor
+from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
-from twisted.python.failure import Failure
-from zope.interface import implementer
 
 from gossipchat.errors import DecodeError
-from gossipchat.net.addresses import Card, cards_of
+from gossipchat.net.addresses import Card, cards_of, udp_socket
+from gossipchat.net.udp import UdpPort
 from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.keyring import KeyRing
 
@@ -76,58 +74,44 @@ class Beacon(Struct, frozen=True):
         return cls(key, Address(str(host.ipv4_mapped or host), port))
 
 
+@dataclass(eq=False)
 class Discovery:
-    """
-    Sends beacons while this node is alone, and answers those of others.
+    """Sends beacons while the node *key* is alone, and answers those of others."""
 
-    Args:
-        key: this node's.
-        bound: where it listens; beacons go by the cards that lead there.
-        advertise: what beacons say; None: the address of the card that they go by.
-        living: the keys of the other members that live; None for each Serf agent.
-        join: asks whoever is at an address to let us join.
-    """
+    reactor: Any
+    chance: Random
+    keyring: KeyRing
+    label: bytes
+    key: AuthorKey
+    bound: Address
+    """Where the node listens; beacons go by the cards that lead there."""
+    advertise: Address | None
+    """What beacons say; None: the address of the card that they go by."""
+    living: Callable[[], list[AuthorKey | None]]
+    """The keys of the other members that live; None for each Serf agent."""
+    join: Callable[[Address], None]
+    """Asks whoever is at an address to let us join."""
 
-    def __init__(
-        self,
-        reactor: Any,
-        chance: Random,
-        keyring: KeyRing,
-        label: bytes,
-        key: AuthorKey,
-        bound: Address,
-        advertise: Address | None,
-        living: Callable[[], list[AuthorKey | None]],
-        join: Callable[[Address], None],
-    ) -> None:
-        self._reactor = reactor
-        self._chance = chance
-        self._keyring = keyring
-        self._label = label
-        self._key = key
-        self._bound = bound
-        self._advertise = advertise
-        self._living = living
-        self._join = join
-        self._groups: dict[Card, MulticastGroup | None] = {}
+    def __post_init__(self) -> None:
+        self._groups: dict[Card, UdpPort | None] = {}
         """None: the system has refused, and the log has said so."""
         self._newcomers: dict[Address, IDelayedCall] = {}
         self._wait = 0.0
-        self._sent_at = reactor.seconds()
+        self._sent_at = self.reactor.seconds()
         self._timer: IDelayedCall | None = None
 
     def start(self) -> None:
         """Send a beacon if one is due, now and again and again."""
-        self._use_cards(cards_of(self._bound.host)[:MAX_CARDS])
-        now = self._reactor.seconds()
-        if self._living():
+        self._use_cards(cards_of(self.bound.host)[:MAX_CARDS])
+        now = self.reactor.seconds()
+        if self.living():
             self._wait = 0.0
         elif now >= self._sent_at + self._wait:
             self._send()
             self._sent_at = now
             self._wait = min(LONGEST_WAIT, 2 * self._wait or FIRST_WAIT)
         due = self._sent_at + self._wait - now if self._wait else LOOK_EVERY
-        self._timer = self._reactor.callLater(min(due, LOOK_EVERY), self.start)
+        self._timer = self.reactor.callLater(min(due, LOOK_EVERY), self.start)
 
     def stop(self) -> None:
         """Send and answer nothing more."""
@@ -143,9 +127,9 @@ class Discovery:
         for card in [one for one in cards if one not in self._groups]:
             self._wait = 0.0  # a new network is asked at once
             try:
-                self._groups[card] = MulticastGroup(self._reactor, card, self._heard)
+                group = UdpPort(self.reactor, join_group(card), self._heard)
             except OSError as problem:
-                self._groups[card] = None
+                group = None
                 log.warn(
                     "can't look for members on the network of {host} (UDP port {port}:"
                     " {why}): name one with --seed",
@@ -153,93 +137,50 @@ class Discovery:
                     port=PORT,
                     why=problem.strerror,
                 )
+            self._groups[card] = group
 
     def _send(self) -> None:
         for card, group in self._groups.items():
             if group is not None:
-                address = self._advertise or Address(card.host, self._bound.port)
-                beacon = Beacon(self._key, address)
-                group.send(beacon.encrypted(self._keyring, self._label))
+                address = self.advertise or Address(card.host, self.bound.port)
+                beacon = Beacon(self.key, address).encrypted(self.keyring, self.label)
+                with suppress(OSError):  # more will follow
+                    group.socket.sendto(beacon, group.socket.getsockname())
 
-    def _heard(self, datagram: bytes) -> None:
+    def _heard(self, datagram: bytes, source: object) -> None:
         try:
-            beacon = Beacon.decrypted(datagram, self._keyring, self._label)
+            beacon = Beacon.decrypted(datagram, self.keyring, self.label)
         except DecodeError:
             return  # other clusters share the LAN, and that is nobody's mistake
-        is_new = beacon.key != self._key and beacon.address not in self._newcomers
+        is_new = beacon.key != self.key and beacon.address not in self._newcomers
         if is_new and len(self._newcomers) < MAX_NEWCOMERS:
-            spread = min(LONGEST_DELAY, DELAY_A_MEMBER * (1 + len(self._living())))
-            self._newcomers[beacon.address] = self._reactor.callLater(
-                self._chance.uniform(0, spread), self._answer, beacon
+            spread = min(LONGEST_DELAY, DELAY_A_MEMBER * (1 + len(self.living())))
+            self._newcomers[beacon.address] = self.reactor.callLater(
+                self.chance.uniform(0, spread), self._answer, beacon
             )
 
     def _answer(self, beacon: Beacon) -> None:
         """Once a second at most, however often the beacon is played again."""
-        self._newcomers[beacon.address] = self._reactor.callLater(
+        self._newcomers[beacon.address] = self.reactor.callLater(
             FIRST_WAIT, self._newcomers.pop, beacon.address
         )
-        if beacon.key not in self._living():
-            self._join(beacon.address)
+        if beacon.key not in self.living():
+            self.join(beacon.address)
 
 
-@implementer(IReadDescriptor)
-class MulticastGroup:
-    """
-    The group of beacons on the network of *card*. Raises OSError.
-
-    Not ``reactor.listenMulticast``: like ``udp.Datagrams``, it must not let a flood
-    hold up the reactor.
-    """
-
-    def __init__(
-        self, reactor: Any, card: Card, heard: Callable[[bytes], None]
-    ) -> None:
-        self._reactor = reactor
-        self._heard = heard
-        family = socket.AF_INET6 if ":" in card.host else socket.AF_INET
-        self._socket = socket.socket(family, socket.SOCK_DGRAM)
-        try:
-            self._join(card)
-        except OSError:
-            self._socket.close()
-            raise
-        reactor.addReader(self)
-
-    def _join(self, card: Card) -> None:
-        option, index = self._socket.setsockopt, struct.pack("@i", card.number)
-        self._socket.setblocking(False)
+def join_group(card: Card) -> socket.socket:
+    """A socket in the group of beacons on the network of *card*. Raises OSError."""
+    with udp_socket(card.host) as group:
+        option, index = group.setsockopt, struct.pack("@i", card.number)
         option(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # for other nodes here
-        if self._socket.family == socket.AF_INET6:
-            self._socket.bind((GROUP_V6, PORT, 0, card.number))
+        if group.family == socket.AF_INET6:
+            group.bind((GROUP_V6, PORT, 0, card.number))
             request = socket.inet_pton(socket.AF_INET6, GROUP_V6) + index
             option(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, request)
         else:
             option(socket.IPPROTO_IP, IP_MULTICAST_ALL, 0)  # from this card alone
-            self._socket.bind((GROUP_V4, PORT))
+            group.bind((GROUP_V4, PORT))
             request = socket.inet_aton(GROUP_V4) + socket.inet_aton(card.host) + index
             option(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, request)
             option(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, request)
-
-    def send(self, datagram: bytes) -> None:
-        """No router passes it on. What the system refuses is lost: more will follow."""
-        with suppress(OSError):
-            self._socket.sendto(datagram, self._socket.getsockname())
-
-    def close(self) -> None:
-        self._reactor.removeReader(self)
-        self._socket.close()
-
-    # what the reactor calls
-
-    def fileno(self) -> int:
-        return self._socket.fileno()
-
-    def doRead(self) -> None:  # noqa: N802
-        with suppress(OSError):
-            self._heard(self._socket.recv(1500))
-
-    def connectionLost(self, reason: Failure) -> None:
-        self.close()
-
-    def logPrefix(self) -> str:  # noqa: N802
-        return "gossipchat discovery"
+        return group.dup()

@@ -1,374 +1,174 @@
-"""
-memberlist's streams: one message and its answer over a TCP connection of their own.
-
-``Streams`` has both directions: ``InboundStream`` is one that somebody opened here,
-``OutboundStream`` one that we open. Nothing but a whole message leaves this file.
-"""
+"""memberlist's streams: one message and its answer over a connection of their own."""
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable
+from functools import partial
 from itertools import count
-from typing import Any, TypeVar
+from typing import Any
 
-from twisted.internet.defer import Deferred, DeferredSemaphore, execute, fail
-from twisted.internet.interfaces import IConnector, IProtocol
-from twisted.internet.protocol import Protocol, connectionDone
+from twisted.internet.defer import Deferred, DeferredLock, execute
+from twisted.internet.protocol import connectionDone
 from twisted.internet.threads import deferToThreadPool
 from twisted.python.failure import Failure
 
 from gossipchat.errors import DecodeError, GossipChatError, PeerError, Unreachable
 from gossipchat.membership.events import StreamReceived
-from gossipchat.net.connections import (
-    NetContext,
-    Outgoing,
-    site_of,
-    tune,
-    why_unreachable,
-)
+from gossipchat.net.connections import NetContext, TcpConnection
 from gossipchat.types import Address
 from gossipchat.wire.keyring import KeyRing
 from gossipchat.wire.memberlist import Err, Message, PushPull
 from gossipchat.wire.streams import StreamReader, encode_stream
 
 HEAVY_MEMBERS = 16
-"""Members in a push/pull from which a thread encodes it: some 3 KiB, which take 1.5 ms
-to compress."""
-LARGE_MEMBERS = 512
-LARGE_BYTES = 65_536
-"""From here on work goes to the thread for large work (0.1 s and more)."""
-
-NO_ANSWER = (
-    "closed the stream without an answer: see whether its label and keys are ours"
-)
-
-Result = TypeVar("Result")
+"""A thread encodes a push/pull of so many: 3 KiB, which take 1.5 ms to compress."""
+LARGE_MEMBERS, LARGE_BYTES = 512, 65_536
+"""From here on the work takes 0.1 s and more."""
 
 
 class Streams:
-    """All streams of a node, and what the inbound ones hold together."""
+    """Asks others by stream, and tells as ``StreamReceived`` what they ask."""
 
     def __init__(self, net: NetContext, keyring: KeyRing | None, label: bytes) -> None:
         self.net = net
-        self._keyring = keyring
-        self._label = label
+        self.keyring = keyring
+        self.label = label
         self._numbers = count(1)
-        self._inbound: dict[int, InboundStream] = {}
-        self._held_bytes = 0
-        self._outbound: dict[OutboundStream, None] = {}
-        self._stopped = False
-        # One thread for each: they share one interpreter with the reactor, so messages
-        # that are made to take long must wait behind each other, and small ones must
-        # not wait behind them.
-        self._small_work = DeferredSemaphore(1)
-        self._large_work = DeferredSemaphore(1)
-
-    def accept(self, source: Address) -> IProtocol:
-        """The protocol for a caller that speaks memberlist."""
-        stream = InboundStream(self, next(self._numbers), source)
-        self._inbound[stream.number] = stream
-        self.net.unproven.add(stream, source)
-        self.net.connections.opened(stream)
-        return stream
-
-    def answer(self, number: int, message: Message) -> None:
-        """Send *message* on a stream that is being told of; others are gone."""
-        stream = self._inbound.get(number)
-        if stream is not None:
-            stream.answer(message)
+        self._unanswered: dict[int, MessageStream] = {}
+        self._small_work, self._large_work = DeferredLock(), DeferredLock()
 
     def ask(self, to: Address, message: Message, timeout: float) -> Deferred[Message]:
-        """See ``Transport.open_stream``."""
-        if self._stopped:
-            return fail(Unreachable("this node has stopped"))
-        stream = OutboundStream(self, to, timeout)
-        self._outbound[stream] = None
-        self.net.connections.opened(stream)
-        encoded = self.encode(message, answer=False)
-        encoded.addCallback(stream.connect).addErrback(stream.not_connected)
-        return stream.answered
+        """
+        Dial *to*, send *message* (Ping or PushPull), fire with the one answer.
 
-    def stop(self) -> None:
-        """Fail all that is asked."""
-        self._stopped = True
-        for stream in list(self._outbound):
-            stream.fail(Unreachable("this node has stopped"))
+        Fails within *timeout* seconds with PeerError (an Err's words, nonsense), or
+        its kind Unreachable, whose ``refused`` tells that nothing listens there.
+        """
 
-    # --- what a stream calls ----------------------------------------------------
+        def too_slow() -> None:
+            verb = "reachable" if stream.transport is None else "answering"
+            stream.abort(Unreachable(f"{to} was not {verb} within {timeout:g} s"))
 
-    def reader(self, *, answering: bool) -> StreamReader:
-        """For one stream; *answering*: for the answer to ours."""
-        return StreamReader(self._keyring, self._label, answering)
+        def answered(answer: Message | Failure) -> Any:
+            # A peer that answers without reading the question must not keep it open.
+            grace = 0 if isinstance(answer, Failure) else self.net.config.close_grace
+            stream.set_timer(grace, stream.abort)
+            if isinstance(answer, Err):
+                raise PeerError(f"{to} refused the stream: {answer.error[:200]}")
+            return answer
 
-    def finish(
-        self, finish: Callable[[], Message], heavy_bytes: int
-    ) -> Deferred[Message]:
-        """What a reader's *finish* gives; by a thread, if that is not 0 bytes' work."""
-        if not heavy_bytes:
-            return execute(finish)
-        return self._in_thread(finish, heavy_bytes >= LARGE_BYTES)
+        stream = MessageStream(self, to, dialled=True)
+        stream.set_timer(timeout, too_slow)
+        self._encode(message, False).addCallback(stream.dial).addErrback(stream.settle)
+        return stream.outcome.addBoth(answered)
 
-    def encode(self, message: Message, *, answer: bool) -> Deferred[bytes]:
-        """*message* as a stream's bytes; by a thread, if it has many members."""
+    def accept(self, source: Address) -> MessageStream:
+        """The protocol for a caller that speaks memberlist."""
+        stream = MessageStream(self, source, dialled=False)
+        self.net.callers.take(stream)
+        limit = self.net.config.stream_timeout
+        too_slow = PeerError(f"a stream that was not whole after {limit:g} s")
+        stream.set_timer(limit, stream.abort, too_slow)
+        stream.outcome.addCallback(self._asked, stream).addErrback(self._refuse, stream)
+        return stream
 
-        def encode() -> bytes:
-            return encode_stream(message, self._keyring, self._label, answer)
+    def answer(self, number: int, message: Message | None) -> None:
+        """Send *message* on a stream, while its ``StreamReceived`` is being handled."""
+        if stream := self._unanswered.pop(number, None):
+            self._close(stream, message)
 
+    def run(self, work: Callable[[], Any], heavy: bool, large: bool) -> Deferred[Any]:
+        """
+        Do *work* at once, or in a thread if it is *heavy*. Threads share an interpreter
+        with the reactor, so messages that are made to take long wait behind each other;
+        but small ones don't wait behind *large* ones.
+        """
+        if not heavy:
+            return execute(work)
+        reactor = self.net.reactor
+        queue = self._large_work if large else self._small_work
+        return queue.run(deferToThreadPool, reactor, reactor.getThreadPool(), work)
+
+    def _encode(self, message: Message, is_answer: bool) -> Deferred[bytes]:
         members = len(message.nodes) if isinstance(message, PushPull) else 0
-        if members < HEAVY_MEMBERS:
-            return execute(encode)
-        return self._in_thread(encode, members >= LARGE_MEMBERS)
+        encode = partial(encode_stream, message, self.keyring, self.label, is_answer)
+        return self.run(encode, members >= HEAVY_MEMBERS, members >= LARGE_MEMBERS)
 
-    def hold(self, more: int) -> None:
-        """
-        *more* bytes are held: when that is too much, the largest stream goes of the
-        site that has most.
-        """
-        self._held_bytes += more
-        limit = self.net.config.max_streams_bytes
-        if self._held_bytes > limit:
-            held: Counter[str] = Counter()
-            for stream in self._inbound.values():
-                held[site_of(stream.source)] += stream.held_bytes
-            crowd = self.net.crowds.largest(held, limit)
-            largest = max(
-                (one for one in self._inbound.values() if site_of(one.source) == crowd),
-                key=lambda stream: stream.held_bytes,
-            )
-            self.net.counters["streams.evicted"] += 1
-            largest.abort()
-
-    def release(self, stream: InboundStream) -> None:
-        """*stream* holds nothing any more."""
-        self._held_bytes -= stream.held_bytes
-        stream.held_bytes = 0
-
-    def gone(self, stream: InboundStream | OutboundStream) -> None:
-        """Its connection is closed, or never was."""
-        self.net.connections.closed(stream)
-        if isinstance(stream, OutboundStream):
-            self._outbound.pop(stream, None)
-        else:
-            self.release(stream)
-            self._inbound.pop(stream.number, None)
-            self.net.unproven.remove(stream)
-
-    def _in_thread(self, work: Callable[[], Result], large: bool) -> Deferred[Result]:
-        threads = self.net.reactor.getThreadPool()
-        one_at_a_time = self._large_work if large else self._small_work
-        return one_at_a_time.run(deferToThreadPool, self.net.reactor, threads, work)
-
-
-class InboundStream(Protocol):
-    """One stream that somebody opened."""
-
-    transport: Any
-
-    def __init__(self, streams: Streams, number: int, source: Address) -> None:
-        self.number = number
-        self.source = source
-        self.held_bytes = 0
-        self._streams = streams
-        self._net = streams.net
-        self._reader: StreamReader | None = streams.reader(answering=False)
-        """None as soon as nothing is read or waited for any more."""
-        self._whole = False
-        self._over = False
-        """Cut by us or gone by itself."""
-        self._answer: Deferred[bytes] | None = None
-        timeout = self._net.config.stream_timeout
-        self._cancel = self._net.calls.later(timeout, self._too_slow)
-
-    def dataReceived(self, data: bytes) -> None:
-        if self._whole or self._reader is None:
-            return  # bytes behind the message; reading it lets our answer arrive
-        self.held_bytes += len(data)
-        self._streams.hold(len(data))
-        if self._over:
-            return  # it was too much
+    def _asked(self, message: Message, stream: MessageStream) -> None:
+        number = next(self._numbers)
+        self._unanswered[number] = stream
+        self.net.counters["streams.received"] += 1
         try:
-            self._whole = self._reader.feed(data)
-        except DecodeError as problem:
-            self._refuse(problem)
-            return
-        if self._whole:
-            heavy_bytes = self.held_bytes if self._reader.heavy else 0
-            finished = self._streams.finish(self._finish, heavy_bytes)
-            finished.addCallbacks(self._received, self._not_received)
+            self.net.tell(StreamReceived(number, stream.address, message))
+        finally:
+            self.answer(number, None)
 
-    def connectionLost(self, reason: Failure = connectionDone) -> None:
-        self._end()
-        self._cancel()
-        self._streams.gone(self)
-
-    def answer(self, message: Message) -> None:
-        """Send *message*; the stream closes when that is done."""
-        if self._answer is None and self._whole and not self._over:
-            self._answer = self._streams.encode(message, answer=True)
-
-    def abort(self) -> None:
-        """Cut it now."""
-        self._end()
-        self.transport.abortConnection()
-
-    def _end(self) -> None:
-        self._over = True
-        self._let_go()
-
-    def _let_go(self) -> None:
-        self._reader = None
-        self._streams.release(self)
-
-    def _finish(self) -> Message:
-        """By the thread perhaps, and late: a stream that was cut is let go at once."""
-        reader = self._reader
-        if reader is None:
-            raise DecodeError("stream", "nothing", "a peer that waits")
-        return reader.finish()
-
-    def _received(self, message: Message) -> None:
-        if self._over:
-            return
-        self._let_go()
-        self._net.counters["streams.received"] += 1
-        self._net.tell(StreamReceived(self.number, self.source, message))
-        if self._answer is None:
-            self._close()
-        else:
-            self._answer.addCallbacks(self._send, self._close_unanswered)
-
-    def _not_received(self, failure: Failure) -> None:
-        failure.trap(DecodeError)
-        if not self._over and isinstance(failure.value, DecodeError):
-            self._refuse(failure.value)
-
-    def _refuse(self, problem: DecodeError) -> None:
+    def _refuse(self, why: Failure, stream: MessageStream) -> None:
         """Say what memberlist says; to those of another label nothing at all."""
-        self._let_go()
-        self._net.counters["streams.dropped"] += 1
-        self._net.refuse(self.source, problem)
-        if problem.where == "label":
-            self._close()
-            return
-        told = self._streams.encode(Err(str(problem)), answer=True)
-        told.addCallback(self._send)
+        is_told = isinstance(why.value, DecodeError) and why.value.where != "label"
+        self._close(stream, Err(str(why.value)) if is_told else None)
+        if why.trap(Unreachable, PeerError) is PeerError:  # hanging up is no mistake
+            self.net.refuse("streams.dropped", stream.address, why.value)
 
-    def _send(self, data: bytes) -> None:
-        if not self._over:
-            self.transport.write(data)
-            self._close()
-
-    def _close_unanswered(self, failure: Failure) -> None:
-        self._close()
-        failure.trap(GossipChatError)
-
-    def _close(self) -> None:
-        """Close when all is written; cut it when that takes too long."""
-        self._cancel()
-        timeout = self._net.config.stream_timeout
-        self._cancel = self._net.calls.later(timeout, self.abort)
-        self.transport.loseConnection()
-
-    def _too_slow(self) -> None:
-        self._net.counters["streams.dropped"] += 1
-        limit = self._net.config.stream_timeout
-        problem = PeerError(f"a stream that was not whole after {limit:g} s")
-        self._net.refuse(self.source, problem)
-        self.abort()
+    def _close(self, stream: MessageStream, answer: Message | None) -> None:
+        """Close when *answer* is written; cut it when that takes too long."""
+        stream.set_timer(self.net.config.stream_timeout, stream.abort)
+        if answer is not None:
+            sent = self._encode(answer, True).addCallback(stream.transport.write)
+            sent.addErrback(Failure.trap, GossipChatError)
+            sent.addCallback(lambda _: stream.transport.loseConnection())
+        elif not stream.is_ended:
+            stream.transport.loseConnection()
 
 
-class OutboundStream(Protocol):
-    """One message to one member, and its answer."""
+class MessageStream(TcpConnection):
+    """Either end of a stream. Its outcome is the one message that the peer sends."""
 
-    transport: Any
-
-    def __init__(self, streams: Streams, to: Address, timeout: float) -> None:
-        self.answered: Deferred[Message] = Deferred()
+    def __init__(self, streams: Streams, address: Address, dialled: bool) -> None:
+        super().__init__(streams.net, address)
         self._streams = streams
-        self._to = to
-        self._timeout = timeout
+        self._dialled = dialled
         self._question = b""
-        self._connector: IConnector | None = None
-        self._settled = False
-        self._received_bytes = 0
-        self._reader = streams.reader(answering=True)
-        self._whole = False
-        self._cancel = streams.net.calls.later(timeout, self._too_slow)
+        self._reader: StreamReader | None
+        self._reader = StreamReader(streams.keyring, streams.label, dialled)
+        self._size = 0
+        self._is_whole = False
 
-    def connect(self, question: bytes) -> None:
-        """Dial, and send *question*."""
-        if self._settled:  # it took too long to encode
-            self._streams.gone(self)
-            return
+    def dial(self, question: bytes) -> None:
         self._question = question
-        self._connector = self._streams.net.reactor.connectTCP(
-            *self._to,
-            Outgoing(self, self._unreachable),
-            timeout=2 * self._timeout,  # ours comes first
-        )
+        self.connect()
 
-    def not_connected(self, failure: Failure) -> None:
-        """There never was a connection."""
-        self._fail(failure)
-        self._streams.gone(self)
-
-    def fail(self, problem: GossipChatError) -> None:
-        """Fail once, and cut the connection."""
-        self._fail(Failure(problem))
-
-    def abort(self) -> None:
-        """Cut it now."""
-        if self.transport is not None:
-            self.transport.abortConnection()
-        elif self._connector is not None:
-            self._connector.disconnect()
+    def settle(self, result: object) -> None:
+        self._reader = None  # also while it waits for a thread: it may hold megabytes
+        self.net.stream_bytes.release(self)
+        super().settle(result)
 
     def connectionMade(self) -> None:
-        tune(self.transport)
+        self.transport.setTcpNoDelay(True)
         self.transport.write(self._question)
         self._question = b""
 
     def dataReceived(self, data: bytes) -> None:
-        if self._whole or self._settled:
-            return
-        self._received_bytes += len(data)
+        if self._is_whole or (reader := self._reader) is None:
+            return  # bytes behind the message; reading them lets our answer arrive
+        self._size += len(data)
+        if not self._dialled:
+            self.net.stream_bytes.take(self, len(data))
         try:
-            self._whole = self._reader.feed(data)
+            self._is_whole = not self.is_ended and reader.feed(data)
         except DecodeError as problem:
-            self.fail(problem)
-            return
-        if self._whole:
-            self.transport.loseConnection()
-            heavy_bytes = self._received_bytes if self._reader.heavy else 0
-            finished = self._streams.finish(self._reader.finish, heavy_bytes)
-            finished.addCallbacks(self._succeed, self._fail)
+            self.settle(Failure(problem))
+        if self._is_whole:
+            if self._dialled:
+                self.transport.loseConnection()
+            large = self._size >= LARGE_BYTES
+            self._streams.run(self._decode, reader.heavy, large).addBoth(self.settle)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        if not self._whole:
-            self.fail(Unreachable(f"{self._to} {NO_ANSWER}"))
-        self._streams.gone(self)
+        self.forget()
+        if not (self._dialled and self._is_whole):
+            why = "without an answer: see whether its label and keys are ours"
+            self.abort(Unreachable(f"{self.address} closed the stream {why}"))
 
-    def _unreachable(self, reason: Failure) -> None:
-        self.not_connected(Failure(why_unreachable(self._to, reason)))
-
-    def _fail(self, failure: Failure) -> None:
-        if not self._settled:
-            self._settled = True
-            self._cancel()
-            self.abort()
-            self.answered.errback(failure)
-
-    def _succeed(self, message: Message) -> None:
-        if isinstance(message, Err):
-            said = message.error[:200]
-            self.fail(PeerError(f"{self._to} refused the stream: {said}"))
-        elif not self._settled:
-            self._settled = True
-            self._cancel()
-            self.answered.callback(message)
-
-    def _too_slow(self) -> None:
-        verb = "reachable" if self.transport is None else "answering"
-        why = f"{self._to} was not {verb} within {self._timeout:g} s"
-        self.fail(Unreachable(why))
+    def _decode(self) -> Message | None:
+        return reader.finish() if (reader := self._reader) else None

@@ -1,39 +1,49 @@
 """
 A node's network in one piece: one port, with packets, streams and links on it.
 
-Whoever drives a node makes a ``Transport`` and uses nothing else of this folder. All
-that comes in leaves it as events:
-
-* a datagram: ``udp.Datagrams`` -> ``PacketReceived``;
-* a TCP connection: ``tcp.FirstByte`` hands it to ``streams`` or to ``links``;
-* memberlist's streams (push/pull, pings over TCP): ``streams`` -> ``StreamReceived``;
-* links, which carry logs: ``links`` -> ``LinkOpened``, ``FrameReceived`` and so on.
+UDP (``udp``) and TCP have the same number. TCP serves both memberlist's ``streams`` and
+our ``links``; a caller's first byte tells which of the two it wants.
 """
 
+import errno
+import socket
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
 from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from twisted.internet.defer import Deferred, maybeDeferred
-from twisted.internet.interfaces import IListeningPort
+from twisted.internet import tcp
+from twisted.internet.defer import Deferred
+from twisted.internet.error import CannotListenError
+from twisted.internet.protocol import ServerFactory, connectionDone
 from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
 
-from gossipchat.errors import UsageError
+from gossipchat.errors import PeerError, Unreachable, UsageError
+from gossipchat.net.addresses import foreign, source_of, udp_socket
 from gossipchat.net.config import NetConfig
-from gossipchat.net.connections import NetContext, TransportEvent
-from gossipchat.net.link_tls import OPEN_KEY
+from gossipchat.net.connections import (
+    STOPPED,
+    NetContext,
+    TcpConnection,
+    TransportEvent,
+)
+from gossipchat.net.link_tls import LinkCredentials
 from gossipchat.net.links import Links
 from gossipchat.net.streams import Streams
-from gossipchat.net.tcp import PortFactory, bind_both
-from gossipchat.net.udp import Datagrams
-from gossipchat.types import Address, AuthorKey, NodeName
-from gossipchat.wire.frames import Frame
+from gossipchat.net.udp import Datagrams, UdpPort
+from gossipchat.types import Address, NodeName
 from gossipchat.wire.keyring import KeyRing
-from gossipchat.wire.memberlist import Message
 from gossipchat.wire.packets import Packets
 
-DEFAULTS = NetConfig()
+TLS_HANDSHAKE = 0x16
+"""The first byte of every TLS connection; no type of memberlist's."""
+BACKLOG = 128
+ACCEPTS_A_TURN = 4
+"""At 0.2 ms each, and a millisecond for a TLS handshake in the next turn."""
+MAX_TRIES = 32
+"""A number that is free for TCP may be taken for UDP; so many are tried."""
 
 
 def wall_ms() -> int:
@@ -41,23 +51,20 @@ def wall_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-class Transport:
+class Transport(ServerFactory):
     """
     Everything a node sends and receives over the network.
 
     Args:
-        reactor: a real one (TCP, readers, clock, thread pool).
         key: this node's identity; its TLS certificate is made of it.
         keyring: the cluster's keys, shared with whoever changes them (who then calls
-            :meth:`keys_changed`); None: the cluster is open.
-        label: the cluster's label; empty: none.
-        told: takes each event. Each comes in a turn of the reactor of its own, never
-            from inside a call to the transport, and none after :meth:`stop`.
-        name: what this node calls itself in its proofs; may be set later, until the
-            first link.
-        wall_ms: the machine's clock, in milliseconds since 1970 UTC.
+            ``keys_changed``); None: the cluster is open.
+        told: takes each event; none from inside a call to the transport (but for
+            ``drain_udp``), and none after :meth:`stop`.
         has_log: whether this node keeps what people say; links tell it.
     """
+
+    noisy = False
 
     def __init__(
         self,
@@ -66,31 +73,29 @@ class Transport:
         keyring: KeyRing | None,
         label: bytes,
         told: Callable[[TransportEvent], None],
-        config: NetConfig = DEFAULTS,
-        name: NodeName | None = None,
+        config: NetConfig,
         wall_ms: Callable[[], int] = wall_ms,
         has_log: bool = True,
     ) -> None:
-        self._net = net = NetContext(reactor, config, told, wall_ms)
+        packets = Packets(keyring, label, compress=False)
+        own = LinkCredentials(key, keyring, lambda: self.name, has_log)
+        self._net = net = NetContext(reactor, config, told)
+        self._udp = udp = Datagrams(net, packets)
+        self._streams = streams = Streams(net, keyring, label)
+        self._links = links = Links(net, own, wall_ms)
+        self._ports = ExitStack()
+
+        self.name = NodeName("")
+        """What this node calls itself in its proofs."""
         self.counters = net.counters
         """What came and went, by kind; only ever grows."""
-        self._keyring = keyring
-        self._packets = Packets(keyring, label, compress=False)
-        self._streams = Streams(net, keyring, label)
-        self._links = Links(net, key, name or NodeName(""), has_log)
-        self._listening: IListeningPort | None = None
-        self._datagrams: Datagrams | None = None
-        self._stopped: Deferred[None] | None = None
-        self.keys_changed()
-
-    @property
-    def name(self) -> NodeName:
-        """What this node calls itself in its proofs."""
-        return self._links.name
-
-    @name.setter
-    def name(self, name: NodeName) -> None:
-        self._links.name = name
+        self.packet_budget = packets.budget
+        """Bytes for the parts of one packet."""
+        self.send_packet, self.drain_udp = udp.send, udp.drain
+        self.open_stream, self.answer_stream = streams.ask, streams.answer
+        self.dial, self.prove = links.dial, links.prove
+        self.send_frames, self.end_link = links.send, links.end
+        self.keys_changed = links.keys_changed
 
     def start(self, address: Address) -> Address:
         """
@@ -99,124 +104,138 @@ class Transport:
         Returns the address really bound, from when on all is open. Raises UsageError
         with the remedy when it can't be bound; then nothing is open.
         """
-        if self._listening is not None or self._stopped is not None:
-            raise UsageError("a transport is started once")
-        net = self._net
-        callers = PortFactory(net, self._links.accept, self._streams.accept)
-        self._listening, udp, bound = bind_both(
-            net.reactor, callers, address, net.config
-        )
-        self._datagrams = Datagrams(net, self._packets, udp)
-        return bound
+        for _ in range(0 if address.port else MAX_TRIES):
+            with suppress(OSError):
+                return self._bind(address)
+        try:
+            return self._bind(address)
+        except OSError as problem:
+            raise cannot_listen(address, problem) from None
 
-    def stop(self, reason: str = "leaving") -> Deferred[None]:
+    def stop(self) -> Deferred[None]:
         """
-        End all links with CLOSE(*reason*), cut the rest, free the port.
+        End all links with CLOSE("leaving"), cut the rest, free the port.
 
         Fires when the port is free and no connection is left, which takes
-        ``close_grace`` at most. Nothing is told from now on; streams that we opened
-        fail. A second call fires with the first.
+        ``close_grace`` at most. Streams that we opened fail. May be called again.
         """
-        if self._stopped is None:
-            self._stopped = Deferred.fromCoroutine(self._stop(reason))
-            return self._stopped
-        again: Deferred[None] = Deferred()
-        self._stopped.chainDeferred(again)
-        return again
+        return Deferred.fromCoroutine(self._stop())
 
-    async def _stop(self, reason: str) -> None:
-        if self._datagrams is not None:
-            self._datagrams.stop()
-        listening = self._listening
-        closed = maybeDeferred(listening.stopListening) if listening else None
-        self._streams.stop()
-        self._links.stop(reason)
+    async def _stop(self) -> None:
         net = self._net
-        net.unproven.abort_all()
-        gone = net.connections.when_gone()
-        grace = net.reactor.callLater(net.config.close_grace, net.connections.abort_all)
-        await gone
-        if grace.active():
-            grace.cancel()
-        net.calls.stop()
-        if closed is not None:
-            await closed
-        await deferLater(net.reactor, 0)
+        net.is_stopped = True
+        self._ports.close()
+        for link in list(self._links.open):
+            self.end_link(link, "leaving")
+        for connection in list(net.connections):
+            if not connection.is_ended:
+                connection.abort(Unreachable(STOPPED))
+        for connection in list(net.connections):
+            await connection.closed
+        await deferLater(net.reactor, 0)  # in which Twisted closes its port
+        for timer in list(net.timers):
+            if timer.active():
+                timer.cancel()
 
-    # --- packets ----------------------------------------------------------------
+    def _bind(self, address: Address) -> Address:
+        net, (host, number) = self._net, address
+        port: Any = SlowAcceptPort(number, self, BACKLOG, host, net.reactor)
+        try:
+            port.startListening()
+        except CannotListenError as problem:
+            raise problem.socketError from None
+        with ExitStack() as opened:
+            opened.callback(port.stopListening)
+            udp = opened.enter_context(_dual_stack(udp_socket(host)))
+            udp.bind(bound := Address(host, port.getHost().port))
+            _ask_for_buffer(udp, net.config.receive_buffer_bytes)
+            self._udp.port = UdpPort(net.reactor, udp, self._udp.received)
+            opened.callback(self._udp.port.close)
+            self._ports = opened.pop_all()
+        return bound
 
-    @property
-    def packet_budget(self) -> int:
-        """Bytes for the parts of one packet (``wire.packets.Packets.budget``)."""
-        return self._packets.budget
+    def buildProtocol(self, addr: Any) -> Any:
+        net, source = self._net, source_of(addr.host, addr.port)
 
-    def send_packet(
-        self, to: Address, parts: Sequence[bytes], crc: bool = False
-    ) -> None:
-        """Send *parts* as one datagram; whether it arrives is nobody's promise."""
-        if self._datagrams is not None:
-            self._datagrams.send(to, parts, crc)
+        def hand_over(data: bytes) -> None:
+            caller.forget()
+            kind = self._links if data[0] == TLS_HANDSHAKE else self._streams
+            protocol = caller.transport.protocol = kind.accept(source)
+            protocol.makeConnection(caller.transport)
+            protocol.dataReceived(data)
 
-    def drain_udp(self) -> None:
-        """
-        Hand over every datagram that has arrived by now, before this returns: the
-        one case in which events come from inside a call.
-        """
-        if self._datagrams is not None:
-            self._datagrams.drain()
+        def refuse(why: Failure) -> None:
+            if not why.check(Unreachable):
+                net.refuse("connections.silent", source, why.value)
 
-    # --- streams ----------------------------------------------------------------
+        caller = FirstByte(net, source)
+        caller.outcome.addCallbacks(hand_over, refuse)
+        return caller
 
-    def open_stream(
-        self, to: Address, message: Message, timeout: float
-    ) -> Deferred[Message]:
-        """
-        Dial *to*, send *message* (Ping or PushPull), fire with the one answer.
+    def logPrefix(self) -> str:  # noqa: N802
+        """What Twisted's log says is "starting on" the port."""
+        return "TCP for members"
 
-        Fails within *timeout* seconds with PeerError (an Err's words, nonsense), or
-        its kind Unreachable, whose ``refused`` tells that nothing listens there.
-        """
-        return self._streams.ask(to, message, timeout)
 
-    def answer_stream(self, stream: int, message: Message) -> None:
-        """Send *message* on *stream* while its ``StreamReceived`` is being handled."""
-        self._streams.answer(stream, message)
+class FirstByte(TcpConnection):
+    """A caller that has not said anything yet. Its outcome is its first bytes."""
 
-    # --- links ------------------------------------------------------------------
+    def connectionMade(self) -> None:
+        self.net.counters["connections.accepted"] += 1
+        self.net.callers.take(self)
+        limit = self.net.config.first_byte_timeout
+        silent = PeerError(f"a connection that said nothing for {limit:g} s")
+        self.set_timer(limit, self.abort, silent)
 
-    @property
-    def links(self) -> int:
-        """Links that are open."""
-        return len(self._links)
+    def dataReceived(self, data: bytes) -> None:
+        self.settle(data)
 
-    def dial(self, peer: AuthorKey, address: Address) -> None:
-        """
-        Open a link to *peer*: exactly one ``LinkOpened`` or ``DialFailed``.
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        self.forget()
+        self.abort(Unreachable(f"{self.address} hung up"))
 
-        While a dial to it is under way there is none for this one.
-        """
-        self._links.dial(peer, address)
 
-    def prove(self, peer: AuthorKey, address: Address) -> Deferred[None]:
-        """
-        Fires when whoever is at *address* has proven to be *peer*, and to hold the
-        cluster key; fails with PeerError. The link that is open then is like any
-        other: ``LinkOpened`` follows.
-        """
-        return self._links.prove(peer, address)
+class SlowAcceptPort(tcp.Port):
+    """
+    Takes in few callers a turn. Twisted's own port takes 100, and 20 more each time
+    that was not enough: under a flood of connections that is 0.1 s and more a turn.
+    """
 
-    def send_frames(self, link: int, frames: Iterable[Frame]) -> bool:
-        """
-        Write *frames* to the link. True: there is room for more; else ``Drained``
-        follows (once for all of several), unless the link is gone.
-        """
-        return self._links.send_frames(link, frames)
+    def doRead(self) -> None:  # noqa: N802
+        self.numberAccepts = ACCEPTS_A_TURN
+        super().doRead()  # type: ignore[no-untyped-call]
 
-    def end_link(self, link: int, reason: str) -> None:
-        """Send CLOSE(*reason*), then close. No ``LinkEnded`` follows."""
-        self._links.end_link(link, reason)
+    def createInternetSocket(self) -> socket.socket:  # noqa: N802
+        return _dual_stack(super().createInternetSocket())  # type: ignore[no-untyped-call]
 
-    def keys_changed(self) -> None:
-        """The key ring is another: end the links that were proven by a key gone."""
-        keyring = self._keyring
-        self._links.change_keys((OPEN_KEY,) if keyring is None else keyring.keys)
+
+def cannot_listen(address: Address, problem: OSError) -> UsageError:
+    """What a person reads, with what to do."""
+    match problem.errno:
+        case errno.EADDRNOTAVAIL:
+            return foreign(address.host)
+        case errno.EADDRINUSE:
+            return UsageError(
+                f"port {address.port} at {address.host} is taken: choose another with"
+                " --listen HOST:PORT, or stop what uses it"
+            )
+        case errno.EACCES | errno.EPERM:
+            why = f"not permitted to listen on {address}: choose a port above 1023"
+        case _:
+            why = f"can't listen on {address}: {problem.strerror}; choose another"
+    return UsageError(f"{why} with --listen HOST:PORT")
+
+
+def _dual_stack(unbound: socket.socket) -> socket.socket:
+    """``[::]`` means IPv4 too, on systems as well that don't think so by themselves."""
+    with suppress(OSError):  # it is no socket of IPv6
+        unbound.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+    return unbound
+
+
+def _ask_for_buffer(bound: socket.socket, wanted: int) -> None:
+    """Linux grants silently what it allows; others refuse, so ask for less."""
+    while wanted > bound.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF):
+        with suppress(OSError):
+            return bound.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, wanted)
+        wanted //= 2

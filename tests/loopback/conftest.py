@@ -1,17 +1,17 @@
-"""
-A network for each test, closed at its end.
-"""
+from collections.abc import Iterator
 
-from collections.abc import AsyncIterator
-
-import pytest_twisted
+import pytest
 
 from tests.loopback.net import Net
 
 
-@pytest_twisted.async_yield_fixture
-async def net() -> AsyncIterator[Net]:
-    """Nodes and callers on loopback; nothing of them is left afterwards."""
-    opened = Net()
-    yield opened
-    await opened.stop()
+@pytest.fixture
+def net() -> Iterator[Net]:
+    """A transport that has stopped leaves no socket and no timer behind."""
+    made = Net()
+    yield made
+    made.opened.close()
+    made.until(lambda: not made.getReaders() and not made.getWriters())
+    made.advance(0)
+    assert made.getDelayedCalls() == []
+    assert made.failures == []

@@ -1,52 +1,112 @@
-"""
-Transports on loopback, and callers that misbehave.
-"""
+"""Transports on real sockets in virtual time, and callers that misbehave."""
+
+from __future__ import annotations
 
 import socket
+import time
 from collections.abc import Callable
-from typing import Any
+from contextlib import ExitStack
+from typing import Any, TypeVar
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from OpenSSL import SSL
 from twisted.internet import reactor as global_reactor
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IHandshakeListener
-from twisted.internet.protocol import Protocol, connectionDone
+from twisted.internet.interfaces import IHandshakeListener, IOpenSSLContextFactory
+from twisted.internet.pollreactor import PollReactor
+from twisted.internet.protocol import ClientFactory, Protocol, connectionDone
 from twisted.internet.task import deferLater
+from twisted.logger import globalLogPublisher
+from twisted.protocols.tls import TLSMemoryBIOFactory, TLSMemoryBIOProtocol
 from twisted.python.failure import Failure
+from twisted.python.threadpool import ThreadPool
 from zope.interface import implementer
 
 from gossipchat.net.config import NetConfig
-from gossipchat.net.connections import Outgoing
-from gossipchat.net.link_tls import (
-    LinkTLSFactory,
-    exporter,
-    make_context,
-    prove,
-    raw_key,
-)
-from gossipchat.net.transport import Transport, wall_ms
+from gossipchat.net.link_tls import exporter, make_context, prove
+from gossipchat.net.transport import Transport
+from gossipchat.replication.events import FrameReceived, FramesReceived, LinkOpened
 from gossipchat.types import Address, AuthorKey, NodeName
-from gossipchat.wire.frames import Frame, Proof, encode_frame
+from gossipchat.wire.frames import Frame, Proof, encode_frame, take_frame
 from gossipchat.wire.keyring import KeyRing
-from tests.shell.net.recorded import Recorded
 
 reactor: Any = global_reactor
-DEADLINE = 20.0
-LOOPBACK = Address("127.0.0.1", 0)
-
-
-async def turn(seconds: float = 0) -> None:
-    """Let the reactor do other things."""
-    await deferLater(reactor, seconds)
+DEADLINE = 30.0
+V4, V6 = Address("127.0.0.1", 0), Address("::1", 0)
+KEY, OTHER_KEY = bytes(range(16)), bytes(range(32))
+T = TypeVar("T")
 
 
 async def until(true: Callable[[], object]) -> None:
-    """Wait for a condition."""
+    """Wait for a condition, on the reactor of the process."""
     end = reactor.seconds() + DEADLINE
     while not true():
         assert reactor.seconds() < end, "it did not come to that"
-        await turn(0.005)
+        await deferLater(reactor, 0.005)
+
+
+class Net(PollReactor):
+    """A reactor that its test turns by hand. Time passes only when the test says so."""
+
+    now = 0.0
+    getReaders: Callable[[], list[Any]]  # noqa: N815
+    getWriters: Callable[[], list[Any]]  # noqa: N815
+
+    def __init__(self) -> None:
+        super().__init__()  # type: ignore[no-untyped-call]
+        self.opened = ExitStack()
+        self.failures: list[Failure] = []
+        self.threadpool = ThreadPool(0, 2)
+        self.threadpool.start()
+        self.opened.callback(self.threadpool.stop)
+        observer: Any = self._logged
+        globalLogPublisher.addObserver(observer)
+        self.opened.callback(globalLogPublisher.removeObserver, observer)
+
+    def _logged(self, event: dict[str, Any]) -> None:
+        """Not what the garbage of earlier tests says."""
+        failure = event.get("log_failure")
+        if failure and "gossipchat/net/" in failure.getTraceback():
+            self.failures.append(failure)
+
+    def seconds(self) -> float:
+        return self.now
+
+    def installWaker(self) -> None:
+        """It never sleeps for long."""
+
+    def advance(self, seconds: float) -> None:
+        self.now += seconds
+        for _ in range(20):
+            self.iterate()
+
+    def until(self, true: Callable[[], T], step: float = 0.0) -> T:
+        """Turn until something is true; *step* seconds pass in each turn."""
+        end = time.monotonic() + DEADLINE
+        while not (found := true()):
+            assert time.monotonic() < end, "it did not come to that"
+            self.now += step
+            self.iterate(0.001)
+        return found
+
+    def outcome(self, asked: Deferred[Any]) -> Any:
+        """The result, or the error that it failed with."""
+        got: list[Any] = []
+        asked.addErrback(lambda why: why.value).addCallback(got.append)
+        return self.until(lambda: got)[0]
+
+    def bound(self, kind: int, at: Address = V4) -> tuple[socket.socket, Address]:
+        """A socket that is no transport's."""
+        family = socket.AF_INET6 if ":" in at.host else socket.AF_INET
+        other = self.opened.enter_context(socket.socket(family, kind))
+        other.bind(at)
+        return other, Address(*other.getsockname()[:2])
+
+    def silent(self) -> Address:
+        """Where connections are taken, and nothing is said."""
+        listening, address = self.bound(socket.SOCK_STREAM)
+        listening.listen()
+        return address
 
 
 class Node:
@@ -54,154 +114,87 @@ class Node:
 
     def __init__(
         self,
-        number: int,
-        keys: tuple[bytes, ...] = (),
+        net: Net,
+        *keys: bytes,
         label: bytes = b"",
-        config: NetConfig | None = None,
-        at: Address = LOOPBACK,
-        ahead: float = 0.0,
+        at: Address = V4,
+        **config: Any,
     ) -> None:
-        self.private = identity(number)
-        self.key = public(self.private)
+        self.net = net
+        self.private = Ed25519PrivateKey.generate()
+        self.key = AuthorKey(self.private.public_key().public_bytes_raw())
         self.keyring = KeyRing(keys) if keys else None
-        self.seen = Recorded()
+        self.ahead = 0.0
+        self.events: list[object] = []
+        self.turns: list[int] = []
+        """How many frames were told together."""
+        self.on: dict[type, Callable[[Any], object]] = {}
         self.transport = Transport(
-            reactor,
-            self.private,
-            self.keyring,
-            label,
-            self.seen.take,
-            config or NetConfig(),
-            NodeName(f"node{number}"),
-            lambda: wall_ms() + int(ahead * 1000),
+            *(net, self.private, self.keyring, label, self._take, NetConfig(**config)),
+            wall_ms=lambda: round((1e9 + net.now + self.ahead) * 1000),
         )
+        self.transport.name = NodeName("node")
+        self.counters = self.transport.counters
         self.address = self.transport.start(at)
+        net.opened.callback(self.stop)
 
-    async def link_to(self, other: "Node") -> tuple[int, int]:
+    def _take(self, event: object) -> None:
+        several = event.frames if isinstance(event, FramesReceived) else (event,)
+        self.events += several
+        if isinstance(several[0], FrameReceived):
+            self.turns.append(len(several))
+        if react := self.on.get(type(event)):
+            react(event)
+
+    def told(self, kind: type[T], at_least: int = 1) -> list[T]:
+        """All events of *kind*, once there are so many."""
+        self.net.until(lambda: list(map(type, self.events)).count(kind) >= at_least)
+        return [event for event in self.events if isinstance(event, kind)]
+
+    def never_told(self, *kinds: type) -> bool:
+        self.net.advance(0)
+        return not any(isinstance(event, kinds) for event in self.events)
+
+    def frames(self, at_least: int) -> list[Frame]:
+        return [each.frame for each in self.told(FrameReceived, at_least)]
+
+    def link_to(self, other: Node) -> list[int]:
         """Both sides' numbers of a new link."""
-        mine, theirs = len(self.seen.opened), len(other.seen.opened)
+        before = {node: len(node.told(LinkOpened, 0)) for node in (self, other)}
         self.transport.dial(other.key, other.address)
-        await until(
-            lambda: len(self.seen.opened) > mine and len(other.seen.opened) > theirs
-        )
-        return self.seen.opened[-1].link, other.seen.opened[-1].link
+        return [node.told(LinkOpened, had + 1)[-1].link for node, had in before.items()]
 
-    def frames(self) -> list[Frame]:
-        return [each.frame for each in self.seen.frames]
-
-
-class Net:
-    """All that a test opens; closed at its end."""
-
-    def __init__(self) -> None:
-        self.nodes: list[Node] = []
-        self.sockets: list[socket.socket] = []
-        self.callers: list[Caller] = []
-
-    def node(self, *args: Any, **settings: Any) -> Node:
-        node = Node(len(self.nodes) + 1, *args, **settings)
-        self.nodes.append(node)
-        return node
-
-    def bound(
-        self, kind: socket.SocketKind, at: Address = LOOPBACK
-    ) -> tuple[socket.socket, Address]:
-        """A socket that is not ours."""
-        family = socket.AF_INET6 if ":" in at.host else socket.AF_INET
-        other = socket.socket(family, kind)
-        other.setblocking(False)
-        other.bind((at.host, at.port))
-        self.sockets.append(other)
-        return other, Address(*other.getsockname()[:2])
-
-    def caller(self, to: Node, private: Ed25519PrivateKey, **how: Any) -> "Caller":
-        caller = Caller(private, to.key, **how)
-        caller.dial(to.address)
-        self.callers.append(caller)
-        return caller
-
-    def raw(self, to: Node, first: bytes = b"") -> "Raw":
-        """A TCP connection that says *first*."""
-        raw = Raw(first)
-        reactor.connectTCP(to.address.host, to.address.port, Outgoing(raw, raw.failed))
-        return raw
-
-    async def stop(self) -> None:
-        for caller in self.callers:
-            caller.hang_up()
-        for node in self.nodes:
-            await node.transport.stop()
-        for other in self.sockets:
-            other.close()
-        await until(lambda: all(caller.lost for caller in self.callers))
+    def stop(self) -> None:
+        stopped = self.transport.stop()
+        self.net.advance(NetConfig.close_grace)
+        assert self.net.outcome(stopped) is None
 
 
-class Raw(Protocol):
-    """Plain TCP."""
+class Raw(Protocol, ClientFactory):
+    """A TCP connection that *says* something. Returns when it is accepted."""
 
     transport: Any
+    lost = False
+    received = b""
 
-    def __init__(self, first: bytes) -> None:
-        self.first = first
-        self.received = b""
-        self.up = False
-        self.lost = False
+    def __init__(self, to: Node, says: bytes = b"") -> None:
+        self.to, self.says = to, says
+        before = to.counters["connections.accepted"]
+        to.net.connectTCP(*to.address, self)
+        to.net.opened.callback(self.hang_up)
+        to.net.until(lambda: to.counters["connections.accepted"] > before)
 
-    def connectionMade(self) -> None:
-        self.up = True
-        self.transport.write(self.first)
+    def hang_up(self) -> None:
+        if self.transport and not self.lost:
+            self.transport.abortConnection()
 
-    def dataReceived(self, data: bytes) -> None:
-        self.received += data
+    def until_lost(self, step: float = 0.0) -> None:
+        self.to.net.until(lambda: self.lost, step)
 
-    def failed(self, reason: Failure) -> None:
-        self.lost = True
-
-    def connectionLost(self, reason: Failure = connectionDone) -> None:
-        self.lost = True
-
-
-@implementer(IHandshakeListener)
-class Caller(Protocol):
-    """Dials a link by hand: proves what it wants, says what it wants, reads slowly."""
-
-    transport: Any
-
-    def __init__(
-        self,
-        private: Ed25519PrivateKey,
-        peer: AuthorKey,
-        cluster_key: bytes | None = b"",
-        says: bytes = b"",
-        context: SSL.Context | None = None,
-    ) -> None:
-        self.private = private
-        self.peer = peer
-        self.cluster_key = cluster_key
-        self.says = says
-        self.context = context or make_context(private)
-        self.received = bytearray()
-        self.shook_hands = False
-        self.lost = False
-
-    def dial(self, to: Address) -> None:
-        tls = LinkTLSFactory(self.context, True, reactor, 1 << 20, 10.0).around(self)
-        reactor.connectTCP(to.host, to.port, Outgoing(tls, self._failed))
+    def buildProtocol(self, addr: object) -> Any:
+        return self
 
     def connectionMade(self) -> None:
-        self.transport.write(b"")
-
-    def handshakeCompleted(self) -> None:
-        self.shook_hands = True
-        self.transport.unproven = False  # it may hear as much as it likes
-        connection = self.transport.getHandle()
-        assert raw_key(self.transport.getPeerCertificate()) == self.peer
-        if self.cluster_key is not None:
-            own = public(self.private)
-            mac = prove(
-                self.cluster_key, exporter(connection), own, self.peer, dials=True
-            )
-            self.transport.write(encode_frame(Proof(1, mac, NodeName("mallory"))))
         self.transport.write(self.says)
 
     def dataReceived(self, data: bytes) -> None:
@@ -210,25 +203,47 @@ class Caller(Protocol):
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self.lost = True
 
-    def hang_up(self) -> None:
-        if self.transport is not None and not self.lost:
-            self.transport.abortConnection()
 
-    def _failed(self, reason: Failure) -> None:
-        self.lost = True
+@implementer(IHandshakeListener, IOpenSSLContextFactory)
+class Caller(Raw):
+    """Dials a link by hand: proves *key*, if any, and *says* what it likes."""
+
+    shook_hands = False
+
+    def __init__(
+        self, to: Node, says: bytes = b"", key: bytes | None = b"", tls: Any = None
+    ) -> None:
+        private = Ed25519PrivateKey.generate()
+        self.own = AuthorKey(private.public_key().public_bytes_raw())
+        self.key = key
+        self.context: SSL.Context = tls or make_context(private)
+        super().__init__(to, says)
+        to.net.until(lambda: self.shook_hands or self.lost)
+
+    def say(self, *frames: Frame) -> None:
+        self.transport.write(encoded(*frames))
+
+    def frames(self) -> list[Any]:
+        unread = bytearray(self.received)
+        return list(iter(lambda: take_frame(unread), None))
+
+    def getContext(self) -> SSL.Context:
+        return self.context
+
+    def buildProtocol(self, addr: object) -> Any:
+        return TLSMemoryBIOProtocol(TLSMemoryBIOFactory(self, True, self), self)
+
+    def connectionMade(self) -> None:
+        self.transport.setTcpNoDelay(True)
+
+    def handshakeCompleted(self) -> None:
+        self.shook_hands = True
+        if self.key is not None:
+            secret = exporter(self.transport.getHandle())
+            mac = prove(self.key, secret, self.own, self.to.key, dials=True)
+            self.say(Proof(1, mac, NodeName("mallory")))
+        self.transport.write(self.says)
 
 
-def identity(number: int) -> Ed25519PrivateKey:
-    return Ed25519PrivateKey.from_private_bytes(number.to_bytes(32))
-
-
-def public(private: Ed25519PrivateKey) -> AuthorKey:
-    return AuthorKey(private.public_key().public_bytes_raw())
-
-
-async def outcome(asked: "Deferred[Any]") -> Any:
-    """The result, or the error that it failed with."""
-    try:
-        return await asked
-    except Exception as problem:
-        return problem
+def encoded(*frames: Frame) -> bytes:
+    return b"".join(map(encode_frame, frames))

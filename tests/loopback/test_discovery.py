@@ -17,8 +17,9 @@ from gossipchat.net.discovery import (
     MAX_NEWCOMERS,
     Beacon,
     Discovery,
-    MulticastGroup,
+    join_group,
 )
+from gossipchat.net.udp import UdpPort
 from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.keyring import KeyRing
 
@@ -40,7 +41,7 @@ class Lan:
         self.beacons_at: list[float] = []
         self._heard: list[bytes] = []
         (card,) = cards_of("127.0.0.1")
-        self.other = MulticastGroup(self.reactor, card, self._hear)
+        self.other = UdpPort(self.reactor, join_group(card), self._hear)
         self.anna = Discovery(
             *(self.reactor, Random(1), self.ring, b"", ANNA.key, ANNA.address, None),
             *(lambda: self.living, self.joined.append),
@@ -50,7 +51,7 @@ class Lan:
     def send(self, datagram: bytes) -> None:
         """Returns when all have read it, and so what was sent before."""
         self._heard.clear()
-        self.other.send(datagram)
+        self.other.socket.sendto(datagram, self.other.socket.getsockname())
         readers = self.reactor.getReaders()
         while ready := select.select(
             readers, [], [], 30 * (datagram not in self._heard)
@@ -63,7 +64,7 @@ class Lan:
             self.send(os.urandom(8))
             self.reactor.advance(1)
 
-    def _hear(self, datagram: bytes) -> None:
+    def _hear(self, datagram: bytes, source: object) -> None:
         self._heard.append(datagram)
         with suppress(DecodeError):
             if Beacon.decrypted(datagram, self.ring, b"") == ANNA:

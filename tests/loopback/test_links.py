@@ -1,177 +1,417 @@
-"""How links between two transports open, and who may have one."""
+"""Links: who gets one, how they end, and how fast they are written and read."""
 
+import hmac
+import select
 import socket
-from collections.abc import Callable
+import struct
+from datetime import UTC, datetime
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.hashes import SHA256
+from OpenSSL import SSL
 
+from gossipchat.membership.events import PacketRefused
+from gossipchat.net import links
 from gossipchat.net.config import NetConfig
-from gossipchat.replication.events import LinkOpened
-from gossipchat.types import Address, NodeName
-from gossipchat.wire.frames import Frame, Proof, take_frame
-from tests.loopback.frames import KEY, LARGE, MALLORY, OTHER_KEY, SHORT, numbered
-from tests.loopback.net import Net, Node, public, turn, until
+from gossipchat.net.connections import ClockRead
+from gossipchat.net.link_tls import exporter, make_context
+from gossipchat.replication.events import (
+    DialFailed,
+    Drained,
+    FrameReceived,
+    LinkEnded,
+    LinkOpened,
+    LinkSilent,
+)
+from gossipchat.types import Address, AuthorKey, NodeName
+from gossipchat.wire.frames import Clock, Close, Digest, Frame, Proof, Runs
+from tests.loopback.net import KEY, OTHER_KEY, V4, V6, Caller, Net, Node, Raw, encoded
 
 pytestmark = pytest.mark.loopback
 
-
-async def dial_failure(alice: Node, bob: Node) -> str:
-    """Why a dial that must fail does; nothing opens on either side."""
-    alice.transport.dial(bob.key, bob.address)
-    await until(lambda: alice.seen.failed)
-    [(peer, why)] = alice.seen.failed
-    assert peer == bob.key
-    await turn(0.01)
-    assert alice.seen.opened == []
-    assert bob.seen.opened == []
-    return why
+MANY = [Digest(number.to_bytes(32)) for number in range(10_000)]
+SMALL, ONE_RUN, LARGE = MANY[0], Runs((b"run",)), Runs((bytes(500_000),))
+NOBODY = AuthorKey(bytes(32))
+NOISE, ENDLESS = b"\0\0\0\1\xc1", b"\xff\xff\xff\xff"
 
 
-@pytest.mark.parametrize("keys", [(), (KEY,)], ids=["open", "keyed"])
-@pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
-async def test_both_sides_learn_who_the_other_is(
-    net: Net, keys: tuple[bytes, ...], host: str
+def called(net: Net, says: bytes = b"") -> tuple[Node, Caller, int]:
+    """A node, somebody who has a link to it, and its number."""
+    caller = Caller(bob := Node(net), says)
+    net.until(lambda: len(caller.frames()) >= 2)  # the proof, and "what time is it?"
+    return bob, caller, bob.told(LinkOpened)[0].link
+
+
+def black_hole(net: Net) -> Address:
+    """Where nothing answers, for the queue of callers is full."""
+    listening, address = net.bound(socket.SOCK_STREAM)
+    listening.listen(0)
+    net.opened.enter_context(socket.create_connection(address))
+    select.select([listening], [], [], 30)
+    return address
+
+
+def kernel_says(node: Node, link: int, retransmits: int, unacked: int) -> None:
+    """Loopback loses nothing; real cuts are in tests/processes."""
+    info = struct.pack("=2xB21xI", retransmits, unacked)
+    lossy: Any = SimpleNamespace(getsockopt=lambda *_: info)
+    node.transport._links.open[link]._socket = lossy
+
+
+# --- who gets one
+
+
+@pytest.mark.parametrize("keys", [(), (KEY, OTHER_KEY)], ids=["open", "keyed"])
+@pytest.mark.parametrize("at", [V4, V6], ids=str)
+def test_any_key_of_the_ring_opens_a_link_for_frames_in_order_at_once(
+    net: Net, keys: tuple[bytes, ...], at: Address
 ) -> None:
-    """Its key, proven, and who dialled."""
-    alice, bob = (net.node(keys, at=Address(host, 0)) for _ in range(2))
-    here, there = await alice.link_to(bob)
-    assert alice.seen.opened == [LinkOpened(here, bob.key, True)]
-    assert bob.seen.opened == [LinkOpened(there, alice.key, False)]
+    alice, bob = Node(net, *keys, at=at), Node(net, *keys[::-1], at=at)
+    said: list[Frame] = [LARGE, *MANY[:3]]
+    bob.on[LinkOpened] = lambda opened: bob.transport.send_frames(opened.link, said)
+    here, there = alice.link_to(bob)
+    alice.transport.send_frames(here, said[::-1])
+    assert alice.told(LinkOpened) == [LinkOpened(here, bob.key, True)]
+    assert bob.told(LinkOpened) == [LinkOpened(there, alice.key, False)]
+    assert alice.frames(4) == bob.frames(4)[::-1] == said
 
 
-async def test_frames_keep_their_order_both_ways(net: Net) -> None:
-    """Large ones and small ones."""
-    alice, bob = net.node(), net.node()
-    here, there = await alice.link_to(bob)
-    said: list[Frame] = [numbered(1), LARGE, numbered(2), numbered(3)]
-    alice.transport.send_frames(here, said)
-    bob.transport.send_frames(there, said[::-1])
-    await until(lambda: len(bob.frames()) == len(alice.frames()) == 4)
-    assert bob.frames() == said
-    assert alice.frames() == said[::-1]
+def test_a_proof_is_what_the_documentation_says_with_the_name_of_now(net: Net) -> None:
+    """Bound to connection, pair and direction, it can't be passed on or sent back."""
+    bob = Node(net, KEY)
+    bob.transport.name = name = NodeName("renamed")
+    caller = Caller(bob, key=KEY)
+    said = exporter(caller.transport.getHandle()) + bob.key + caller.own + b"\1"
+    mac = hmac.digest(KEY, b"gossipchat link 1\0" + said, "sha256")
+    assert net.until(caller.frames)[0] == Proof(1, mac, name)
 
 
-async def test_frames_may_follow_the_proof_at_once(net: Net) -> None:
-    """Each side speaks as soon as it knows the other, large frames too."""
-    alice, bob = net.node((KEY,)), net.node((KEY,))
-    for node in (alice, bob):
-        node.seen.on_opened = greeting(node)
+@pytest.mark.parametrize("keys", [([KEY], [OTHER_KEY]), ([KEY], []), ([], [KEY])])
+def test_both_sides_are_told_of_another_cluster_key(net: Net, keys: Any) -> None:
+    alice, bob = Node(net, *keys[0]), Node(net, *keys[1])
     alice.transport.dial(bob.key, bob.address)
-    await until(lambda: alice.seen.frames and bob.seen.frames)
-    assert alice.frames() == bob.frames() == [LARGE]
+    why = "holds another cluster key, or none: the keys must be equal"
+    assert alice.told(DialFailed) == [DialFailed(bob.key, f"{bob.address} {why}")]
+    assert why in bob.told(PacketRefused)[0].why
+    assert alice.never_told(LinkOpened) and bob.never_told(LinkOpened)
 
 
-def greeting(node: Node) -> Callable[[int], object]:
-    return lambda link: node.transport.send_frames(link, [LARGE])
+def test_only_who_was_meant_proves_an_address(net: Net) -> None:
+    alice, bob = Node(net), Node(net)
+    assert str(net.outcome(alice.transport.prove(NOBODY, bob.address))) == (
+        f"{bob.address} is not the member that was meant: it shows the key"
+        f" {bob.key.hex()[:16]}…, not {'0' * 16}…"
+    )
+    assert alice.never_told(LinkOpened, DialFailed) and bob.never_told(LinkOpened)
+    assert net.outcome(alice.transport.prove(bob.key, bob.address)) is None
+    assert alice.told(LinkOpened)
 
 
-async def test_any_key_of_the_ring_proves(net: Net) -> None:
-    """While the cluster moves from one primary to the next, both are good."""
-    alice, bob = net.node((KEY, OTHER_KEY)), net.node((OTHER_KEY, KEY))
-    await alice.link_to(bob)
+def test_a_node_links_neither_to_itself_nor_to_its_twin(net: Net) -> None:
+    alice = Node(net)
+    alice.transport.dial(alice.key, alice.address)
+    assert alice.events == []  # not from inside the call
+    assert "to itself" in alice.told(DialFailed)[0].why
+    Caller(alice, tls=make_context(alice.private)).until_lost()
+    assert "is this node itself" in alice.told(PacketRefused)[0].why
+
+
+def test_a_dial_says_what_it_found_instead_of_a_member(net: Net) -> None:
+    alice = Node(net)
+    other, there = net.bound(socket.SOCK_STREAM)
+    alice.transport.dial(NOBODY, there)
+    assert "nothing listens there" in alice.told(DialFailed)[0].why
+    other.listen()
+    other.settimeout(30)
+    for nth, says, waits, why in (
+        (2, b"220 mail ESMTP\r\n", 0, "hung up before the link was proven"),
+        (3, b"", 5, "did not prove itself within 5 s"),
+    ):
+        alice.transport.dial(NOBODY, there)
+        net.advance(0)
+        net.opened.enter_context(other.accept()[0]).send(says)
+        net.advance(0)
+        net.advance(waits)
+        assert alice.told(DialFailed, nth)[-1].why == f"{there} {why}"
+
+
+def test_an_unanswered_dial_is_begun_anew_twice_and_fails_once(net: Net) -> None:
+    alice, there = Node(net), black_hole(net)
+    attempts = set()
+    for _ in range(10):
+        alice.transport.dial(NOBODY, there)
+        net.advance(0.5)
+        attempts |= set(net.getWriters())
+    assert len(attempts) == 3
+    assert alice.events == [DialFailed(NOBODY, f"{there} did not answer within 5 s")]
+
+
+@pytest.mark.parametrize("retransmits", [0, 1])
+def test_a_dial_ends_when_the_old_link_works_both_ways(
+    net: Net, retransmits: int
+) -> None:
+    bob, caller, link = called(net)
+    kernel_says(bob, link, retransmits, 1)
+    bob.transport.dial(caller.own, black_hole(net))
+    caller.say(SMALL)
+    bob.frames(1)
+    assert bob.never_told(DialFailed) == bool(retransmits)
+
+
+UNPROVEN = {
+    "another cluster key": encoded(Proof(1, bytes(32), NodeName("carol"))),
+    "speaks version 2 of links": encoded(Proof(2, bytes(32), NodeName("carol"))),
+    "want a proof": encoded(SMALL),
+    "4096": (4097).to_bytes(4),
+    "frame": NOISE,
+    "ended the link at once": encoded(Close("full")),
+    "did not prove itself": b"",
+}
+
+
+@pytest.mark.parametrize("why", UNPROVEN)
+def test_a_caller_without_proof_gets_nothing(net: Net, why: str) -> None:
+    caller = Caller(bob := Node(net, KEY), UNPROVEN[why], key=None)
+    caller.until_lost(step=0 if UNPROVEN[why] else 1)
+    assert caller.frames() in ([], [Close("key")])
+    assert why in bob.told(PacketRefused)[0].why
+    assert len(bob.events) == bob.counters["links.refused"] == 1
+
+
+@pytest.mark.parametrize("flaw", ["no certificate", "no Ed25519", "TLS 1.2"])
+def test_only_identities_over_tls_1_3_are_let_in(net: Net, flaw: str) -> None:
+    bob = Node(net)
+    tls: Any = SSL.Context(SSL.TLS_METHOD)
+    if flaw == "TLS 1.2":
+        tls = make_context(Node(net).private)
+        tls.set_min_proto_version(SSL.TLS1_2_VERSION)
+        tls.set_max_proto_version(SSL.TLS1_2_VERSION)
+    elif flaw == "no Ed25519":
+        key = ec.generate_private_key(ec.SECP256R1())
+        name, now = x509.Name([]), datetime.now(UTC)
+        unsigned = x509.CertificateBuilder(name, name, key.public_key(), 1, now, now)
+        tls.use_certificate(unsigned.sign(key, SHA256()))
+        tls.use_privatekey(key)
+    Caller(bob, key=None, tls=tls).until_lost()
+    net.until(lambda: bob.counters["links.refused"] == 1)
+
+
+def test_an_endless_handshake_is_cut(net: Net) -> None:
+    bob = Node(net, max_handshake_bytes=1_000)
+    Raw(bob, b"\x16\x03\x01\x40\x00" + bytes(2_000)).until_lost()
+
+
+# --- how they end
+
+
+def test_only_the_other_side_is_told_why_a_link_ends(net: Net) -> None:
+    alice, bob = Node(net), Node(net)
+    here, there = alice.link_to(bob)
+    alice.transport.send_frames(here, [LARGE])
+    alice.transport.end_link(here, "spare")
+    assert not alice.transport.send_frames(here, [SMALL])
+    assert bob.told(LinkEnded) == [LinkEnded(there, "spare")]
+    assert bob.frames(0) == [LARGE]
+    assert alice.never_told(LinkEnded, Drained)
 
 
 @pytest.mark.parametrize(
-    ("ours", "theirs"),
-    [((KEY,), (OTHER_KEY,)), ((KEY,), ()), ((), (KEY,))],
-    ids=["another", "none there", "none here"],
+    ("last", "reason"),
+    [(b"\0", None), (NOISE, "error"), (ENDLESS, "error"), (encoded(Close("x")), "x")],
 )
-async def test_another_cluster_key_opens_no_link(
-    net: Net, ours: tuple[bytes, ...], theirs: tuple[bytes, ...]
+def test_the_end_of_a_link_is_told_after_all_that_came_before_it(
+    net: Net, last: bytes, reason: str | None
 ) -> None:
-    """And both sides are told why."""
-    alice, bob = net.node(ours), net.node(theirs)
-    why = await dial_failure(alice, bob)
-    assert why == (
-        f"{bob.address} holds another cluster key, or none: the keys must be equal"
-    )
-    assert bob.transport.counters["links.refused"] == 1
-    assert "another cluster key" in bob.seen.refused[0].why
+    bob, caller, link = called(net)
+    caller.transport.write(encoded(*MANY[:300]) + last)
+    if reason is None:
+        caller.transport.loseConnection()
+    else:
+        caller.say(SMALL)
+    caller.until_lost()
+    assert bob.told(LinkEnded) == bob.events[-1:] == [LinkEnded(link, reason)]
+    assert bob.frames(0) == MANY[:300]
+    errors = caller.frames().count(Close("error"))
+    assert errors == bob.counters["frames.dropped"] == (reason == "error")
 
 
-async def test_another_identity_than_the_one_dialled_opens_no_link(net: Net) -> None:
-    """Whoever answers must be who was meant."""
-    alice, bob, carol = net.node(), net.node(), net.node()
-    alice.transport.dial(carol.key, bob.address)
-    await until(lambda: alice.seen.failed)
-    [(peer, why)] = alice.seen.failed
-    assert peer == carol.key
-    assert why == (
-        f"{bob.address} is not the member that was meant: it shows the key"
-        f" {bob.key.hex()[:16]}…, not {carol.key.hex()[:16]}…"
-    )
-    await turn(0.01)
-    assert bob.seen.opened == []
+def test_a_removed_key_ends_the_links_that_it_proved(net: Net) -> None:
+    alice, bob = Node(net, KEY, OTHER_KEY), Node(net, OTHER_KEY, KEY)
+    here, there = alice.link_to(bob)
+    Node(net, OTHER_KEY).link_to(bob)
+    assert bob.keyring is not None
+    bob.keyring.remove(KEY)
+    bob.transport.keys_changed()
+    assert bob.told(LinkEnded, 0) == []  # not from inside the call
+    assert alice.told(LinkEnded) == [LinkEnded(here, "key")]
+    assert bob.told(LinkEnded) == [LinkEnded(there, "key")]
 
 
-async def test_a_node_does_not_link_to_itself(net: Net) -> None:
-    """Neither by its own key nor by its twin's."""
-    alice = net.node()
-    alice.transport.dial(alice.key, alice.address)
-    assert alice.seen.failed == []  # not from inside the call
-    await until(lambda: alice.seen.failed)
-    twin = net.caller(alice, alice.private)
-    await until(lambda: twin.lost)
-    assert alice.seen.opened == []
+def test_a_stop_says_goodbye_on_links_cuts_the_rest_and_tells_nothing(net: Net) -> None:
+    alice, bob = Node(net), Node(net)
+    _, there = alice.link_to(bob)
+    alice.transport.dial(NOBODY, net.silent())
+    callers = [Raw(alice, says) for says in (b"", b"\x16", b"\x06")]
+    alice.transport.dial(bob.key, bob.address)  # not even connected
+    alice.events.clear()
+    net.outcome(alice.transport.stop())
+    net.until(lambda: all(caller.lost for caller in callers))
+    assert bob.told(LinkEnded) == [LinkEnded(there, "leaving")]
+    assert alice.events == []
 
 
-async def test_a_dial_to_nobody_fails(net: Net) -> None:
-    """Refused, or in time when nothing answers."""
-    alice = net.node(config=SHORT)
-    listening, silent = net.bound(socket.SOCK_STREAM)
-    listening.listen()
-    _, free = net.bound(socket.SOCK_STREAM)
-    for number, nobody in enumerate((free, silent), 1):
-        alice.transport.dial(public(MALLORY), nobody)
-        await until(lambda number=number: len(alice.seen.failed) == number)  # type: ignore[misc]
-    assert [why for _, why in alice.seen.failed] == [
-        f"{free} refused the connection: nothing listens there",
-        f"{silent} did not prove itself within 0.2 s",
-    ]
+@pytest.mark.parametrize(("reason", "grace"), [("replaced", 0), ("spare", 1)])
+def test_a_link_to_a_sleeping_peer_ends_in_time(
+    net: Net, reason: str, grace: float
+) -> None:
+    bob, caller, link = called(net)
+    caller.transport.pauseProducing()
+    bob.transport.send_frames(link, [LARGE] * 20)
+    bob.transport.end_link(link, reason)
+    net.advance(grace)
+    assert net.outcome(bob.transport.stop()) is None
 
 
-async def test_a_dial_to_something_else_fails(net: Net) -> None:
-    """A server that hangs up, or speaks no TLS."""
-    alice, bob = net.node(), net.node()
-    listening, elsewhere = net.bound(socket.SOCK_STREAM)
-    listening.listen()
-    alice.transport.dial(bob.key, elsewhere)
-
-    def accepted() -> bool:
-        try:
-            caller, _ = listening.accept()
-        except BlockingIOError:
-            return False
-        with caller:
-            caller.send(b"220 mail.example ESMTP\r\n")
-        return True
-
-    await until(accepted)
-    await until(lambda: alice.seen.failed)
-    assert "hung up before the link was proven" in alice.seen.failed[0][1]
+def test_a_link_that_repeats_itself_in_vain_is_told_of_at_each_check(net: Net) -> None:
+    """One lost packet happens; and once all is acknowledged nobody looks any more."""
+    bob, _, link = called(net)
+    bob.transport.send_frames(link, [SMALL])
+    for *info, told in ((1, 3, 0), (2, 3, 1), (2, 3, 2), (0, 0, 2), (9, 9, 2)):
+        kernel_says(bob, link, *info)
+        net.advance(links.DELIVERY_CHECK)
+        assert bob.told(LinkSilent, 0) == [LinkSilent(link)] * told
 
 
-async def test_a_proof_says_the_name_of_now(net: Net) -> None:
-    """A node learns its name after its port."""
-    bob = net.node()
-    bob.transport.name = NodeName("renamed")
-    caller = net.caller(bob, MALLORY)
-    await until(lambda: caller.received)
-    proof = take_frame(bytearray(caller.received))
-    assert isinstance(proof, Proof)
-    assert proof.name == "renamed"
+def test_a_dead_peer_is_noticed_by_the_kernel(net: Net) -> None:
+    bob, _, link = called(net)
+    option = bob.transport._links.open[link]._socket.getsockopt
+    assert option(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 10_000
+    assert option(socket.SOL_SOCKET, socket.SO_KEEPALIVE) == 0
+    assert option(socket.IPPROTO_TCP, socket.TCP_NODELAY) == 1
 
 
-async def test_both_sides_learn_how_far_apart_their_clocks_are(net: Net) -> None:
-    """When the link opens, and again each interval."""
-    alice = net.node(config=NetConfig(clock_interval=0.1))
-    bob = net.node(ahead=3600.0)
-    await alice.link_to(bob)
-    await until(lambda: len(alice.seen.clocks) > 1 and bob.seen.clocks)
-    for (key, ahead), peer, wanted in (
-        (alice.seen.clocks[1], bob, 3600.0),
-        (bob.seen.clocks[0], alice, -3600.0),
-    ):
-        assert key == peer.key
-        assert abs(ahead - wanted) < 2
-    assert alice.frames() == bob.frames() == []
+# --- how fast
+
+
+def test_small_writes_leave_at_once_but_apart_and_large_ones_each_turn(
+    net: Net,
+) -> None:
+    bob, _, link = called(net)
+    room = [bob.transport.send_frames(link, [SMALL]) for _ in range(3)]
+    assert room == [True, False, False]
+    assert net.getWriters() == []
+    assert bob.never_told(Drained)
+    net.advance(links.WRITE_INTERVAL)
+    assert not bob.transport.send_frames(link, [Runs((bytes(links.LARGE_WRITE),))])
+    assert bob.told(Drained, 0) == [Drained(link)]
+    assert bob.told(Drained, 2)
+
+
+def test_a_slow_reader_gets_no_more_than_it_takes(net: Net) -> None:
+    bob, caller, link = called(net)
+    caller.transport.pauseProducing()
+    assert not bob.transport.send_frames(link, [LARGE] * 20)
+    net.advance(1)
+    assert bob.never_told(Drained)
+    caller.transport.resumeProducing()
+    assert bob.told(Drained) == [Drained(link)]
+
+
+def test_a_flood_waits_in_the_kernel_and_takes_turns_with_other_links(net: Net) -> None:
+    bob, calm, _ = called(net)
+    Caller(bob, encoded(*MANY))
+    bob.frames(500)
+    loud = bob.transport._links.open[bob.told(LinkOpened, 2)[1].link]
+    assert len(loud.unread) < 2 * 65_536
+    calm.say(ONE_RUN)
+    came = bob.frames(len(MANY) + 1)
+    assert came[-1] != came.pop(came.index(ONE_RUN))
+    assert came == MANY
+    assert max(bob.turns) == links.COST_A_TURN
+
+
+@pytest.mark.parametrize(
+    "frame",
+    [
+        Runs((b"run",) * links.COST_A_TURN),
+        Runs((bytes(links.COST_A_TURN * links.BYTES_PER_COST),)),
+    ],
+)
+def test_a_frame_with_much_to_check_takes_a_turn(net: Net, frame: Frame) -> None:
+    bob, _, _ = called(net, encoded(frame) * 5)
+    bob.frames(5)
+    assert bob.turns == [1] * 5
+
+
+@pytest.mark.parametrize(
+    ("said", "every"),
+    [
+        pytest.param([ONE_RUN, SMALL, SMALL], 1.1 / links.BUSY_RATE, id="calm talk"),
+        pytest.param([ONE_RUN] * links.COST_A_TURN, 0, id="history"),
+        pytest.param([SMALL], -7200, id="a clock that goes back"),
+    ],
+)
+def test_reading_never_pauses_for(net: Net, said: list[Frame], every: float) -> None:
+    bob, caller, _ = called(net)
+    for times in range(1, 150):
+        caller.say(*said)
+        bob.frames(times * len(said))
+        net.advance(every)
+
+
+def test_while_much_is_said_all_links_pause_and_new_ones_too(net: Net) -> None:
+    bob, caller, _ = called(net)
+    for times in range(int(links.BUSY_RATE) + 1):
+        caller.say(ONE_RUN)
+        bob.frames(times + 1)
+    late = Caller(bob)
+    bob.told(LinkOpened, 2)
+    bob.events.clear()
+    for each in (caller, late):
+        each.say(SMALL)
+    assert bob.never_told(FrameReceived)
+    net.until(lambda: len(bob.events) == 2, step=links.READ_PAUSE)
+
+
+# --- clocks
+
+
+def test_the_two_sides_take_turns_to_read_each_others_clock(net: Net) -> None:
+    alice, bob = Node(net), Node(net)
+    bob.ahead = 3600
+    alice.link_to(bob)
+    for hers, his in ((1, 1), (1, 2), (2, 2), (2, 3)):
+        assert alice.told(ClockRead, hers) == [ClockRead(bob.key, 3600)] * hers
+        assert bob.told(ClockRead, his) == [ClockRead(alice.key, -3600)] * his
+        net.advance(NetConfig.clock_interval / 2)
+    assert alice.never_told(FrameReceived)
+
+
+@pytest.mark.parametrize(
+    ("took", "set_by", "read"), [(1, 0, [4.5]), (2.1, 0, []), (0, 60, [])]
+)
+def test_one_answer_counts_unless_it_took_long_or_our_clock_was_set(
+    net: Net, took: float, set_by: float, read: list[float]
+) -> None:
+    bob, caller, _ = called(net)
+    question = caller.frames()[1]
+    net.advance(took)
+    bob.ahead = set_by
+    answer = Clock(question.asked, question.wall_ms + 5000, answers=True)
+    caller.say(Clock(77, 0, answers=True), answer, answer, SMALL)
+    bob.frames(1)
+    assert [each.ahead for each in bob.told(ClockRead, 0)] == read
+
+
+def test_who_asks_for_the_time_on_and_on_is_answered_once_a_second(net: Net) -> None:
+    bob, caller, _ = called(net)
+    for asked in range(9):
+        caller.say(Clock(asked, 0), SMALL)
+        bob.frames(asked + 1)
+        net.advance(0.25)
+    net.until(lambda: caller.frames()[-1].asked == 8)
+    assert [each.asked for each in caller.frames()[2:]] == [0, 4, 8]

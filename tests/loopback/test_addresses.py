@@ -1,0 +1,77 @@
+"""Names to addresses, and the one to tell others."""
+
+from threading import Event, current_thread
+from typing import Any
+
+import pytest
+
+from gossipchat.errors import NoAddress, UsageError
+from gossipchat.net.addresses import advertised, find_own, resolve
+from gossipchat.types import Address
+from tests.loopback.net import Net
+
+ALL = "0.0.0.0"  # noqa: S104
+BY_V4, BY_V6 = {"192.0.2.1": "10.0.0.5"}, {"2001:db8::1": "2001:db8::5"}
+
+
+@pytest.mark.parametrize(
+    ("bound", "wanted", "routes", "told"),
+    [
+        ("192.0.2.9", None, BY_V4, "192.0.2.9:7"),
+        (ALL, Address("198.51.100.1", 0), BY_V4, "198.51.100.1:7"),
+        (ALL, Address("198.51.100.1", 5), BY_V4, "198.51.100.1:5"),
+        (ALL, None, BY_V4 | BY_V6, "10.0.0.5:7"),
+        ("::", None, BY_V4 | BY_V6, "[2001:db8::5]:7"),
+        ("::", None, BY_V4, "10.0.0.5:7"),
+        (ALL, None, {}, "169.254.3.4:7"),  # two laptops and a cable
+    ],
+)
+def test_others_are_told_what_is_wanted_or_bound_or_leads_outside(
+    bound: str, wanted: Address | None, routes: dict[str, str], told: str
+) -> None:
+    found = advertised(Address(bound, 7), wanted, routes.get, lambda _: ["169.254.3.4"])
+    assert str(found) == told
+
+
+@pytest.mark.parametrize("own", [[], ["10.0.0.5", "10.1.0.5"]])
+def test_without_a_way_outside_a_person_must_say(own: list[str]) -> None:
+    """A loopback address would be a lie, and one of two a guess."""
+    with pytest.raises(NoAddress, match="--advertise HOST:7"):
+        advertised(
+            Address("::", 7), None, {"192.0.2.1": "127.0.0.1"}.get, lambda _: own
+        )
+
+
+@pytest.mark.parametrize(
+    ("listen", "advertise", "why"),
+    [
+        ("x" * 70 + ".invalid", None, "no address is known for"),
+        ("fe80::1%eth0", None, "is link-local"),
+        ("localhost", ("fe80::1", 1), "is link-local"),
+        ("192.0.2.1", None, "is not an address of this machine"),
+        (ALL, (ALL, 1), "can't reach"),
+    ],
+)
+def test_an_address_that_will_not_do_is_told(
+    listen: str, advertise: Any, why: str
+) -> None:
+    with pytest.raises(UsageError, match=why):
+        find_own((listen, 1), advertise)
+
+
+def test_names_that_hang_keep_no_other_from_its_answer(net: Net) -> None:
+    """Addresses come in order, once, and in one spelling; a literal at once."""
+    enough = Event()
+
+    def look_up(host: str, port: int) -> list[str]:
+        if host == "quick" and current_thread().daemon:
+            return ["10.0.0.2", "10.0.0.1", "fe80::1%eth0", "::ffff:10.0.0.2"]
+        enough.wait(60)
+        raise RuntimeError if port else OSError
+
+    slow = [resolve(net, "slow", port, look_up) for port in range(20)]
+    assert resolve(net, "::1", 7, look_up).result == (("::1", 7),)
+    found = net.outcome(resolve(net, "quick", 7, look_up))
+    assert found == (("10.0.0.2", 7), ("10.0.0.1", 7))
+    enough.set()
+    assert all("known for 'slow'" in str(net.outcome(each)) for each in slow)
