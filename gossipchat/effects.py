@@ -6,7 +6,7 @@ knows is in its own ``events`` file. Here is what all need, and what they say to
 other: an effect of one that ``gossipchat.peer`` hands to another as an event.
 """
 
-from collections.abc import Callable, Hashable, Iterable
+from collections.abc import Callable, Hashable
 from typing import NamedTuple, TypeVar
 
 from msgspec import Struct
@@ -15,7 +15,6 @@ from gossipchat.log.run import Run
 from gossipchat.types import Address, AuthorKey, EntryId, FeedId, NodeName
 from gossipchat.wire.frames import MembershipFrame
 
-What = TypeVar("What")
 Follows = TypeVar("Follows")
 
 
@@ -230,32 +229,11 @@ class NotKept(Struct, frozen=True):
     runs: tuple[Run, ...]
 
 
-# --- one of several that came together may fail alone ---------------------------------
-
-
 def guarded(
     what: object, follow: Callable[[], list[Follows]]
 ) -> list[Follows | Notify]:
-    """
-    What *follow* says that follows from *what*; or that it raised.
-
-    For one of several alone: what was taken in of those before it must not be lost.
-    """
+    """What follows from *what*, one of several; or that *follow* has raised."""
     try:
         return [*follow()]
     except Exception as problem:
         return [Notify(HandlingFailed(what, problem))]
-
-
-def sifted(
-    many: Iterable[What], follow: Callable[[What], Follows]
-) -> tuple[list[Follows], list[Notify]]:
-    """What *follow* makes of each; and those at which it raised."""
-    made: list[Follows] = []
-    failed: list[Notify] = []
-    for what in many:
-        try:
-            made.append(follow(what))
-        except Exception as problem:
-            failed.append(Notify(HandlingFailed(what, problem)))
-    return made, failed

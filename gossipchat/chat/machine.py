@@ -28,7 +28,7 @@ from gossipchat.chat.outgoing import OwnFeed, TokenBucket
 from gossipchat.chat.private_rooms import PrivateRooms
 from gossipchat.chat.room_actions import RoomActions
 from gossipchat.chat.rules import KINDS, RuleEntry, Rules, addressed
-from gossipchat.effects import Moment, Notify, sifted
+from gossipchat.effects import Moment, Notify
 from gossipchat.errors import TooFast, UsageError
 from gossipchat.log.clock import HybridClock
 from gossipchat.log.feed import Author, Feed
@@ -292,21 +292,28 @@ class Chat:
 
     def _read(self, arrived: effects.RunsArrived, moment: Moment) -> list[Effect]:
         self._own_feed.pace.others_spent(len(arrived.runs), moment.now)
-        tips, take = iter(arrived.tips), self.reader.take
-        came, failed = sifted(arrived.runs, lambda run: take(run, next(tips)))
+        came, failed = [], []
+        for run, tip in zip(arrived.runs, arrived.tips, strict=True):
+            try:
+                came.append(self.reader.take(run, tip))
+            except Exception as problem:  # those that came with it stand
+                failed.append(Notify(effects.HandlingFailed(run, problem)))
         follows = self._settle()
-        signed = self._sign(moment) if follows else []
+        follows += self._sign(moment) if follows else []
         for run in (one.run for one in came):
             follows += self.private_rooms.want_keys(run, self._log.reach(run.feed))
-        return [*failed, *follows, *signed, *self._admit(came, moment)]
+        return [*failed, *follows, *self._admit(came, moment)]
 
     def _admit(self, came: list[incoming.ArrivedRun], moment: Moment) -> list[Effect]:
         """Write what need not wait, or has waited long enough, for what it answers."""
-        ready = self._buffer.admit(came, moment.now)
-        read, failed = sifted(ready, lambda one: self.reader.read(one, moment.wall_ms))
-        batch = self._write(map(self._named, read), False, moment)
-        wait = self._buffer.deadline - moment.now
-        return [*failed, *batch, *self._start_timer(ChatTimer.ADMIT, wait)]
+        read, failed = [], []
+        for one in self._buffer.admit(came, moment.now):
+            try:
+                read.append(self._named(self.reader.read(one, moment.wall_ms)))
+            except Exception as problem:
+                failed.append(Notify(effects.HandlingFailed(one, problem)))
+        timer = self._start_timer(ChatTimer.ADMIT, self._buffer.deadline - moment.now)
+        return [*failed, *self._write(read, False, moment), *timer]
 
     def _named(self, stored: StoredRun) -> StoredRun:
         """*stored* with the feed that it belongs to by now, as that may have forked."""
