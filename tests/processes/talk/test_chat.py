@@ -13,7 +13,7 @@ pytestmark = pytest.mark.processes
 @pytest.fixture
 def friend(lab: Lab) -> Node:
     """Another node, whose user will be spoken to."""
-    return lab.start("friend")
+    return lab.start("friend", "--nick", "fay")
 
 
 @pytest.fixture
@@ -26,29 +26,35 @@ def screen(lab: Lab, friend: Node) -> Iterator[Screen]:
         *NO_FACES,
     )
     opened = Screen(lab, *command)
+    lab.wait_for(lambda: friend.status_of("me") == "alive", "the friend sees me")
     yield opened
     opened.close()
 
 
-def test_what_is_typed_is_shown_on_another_node(
+def test_what_is_typed_arrives_and_leaving_ends_the_node_that_was_started(
     lab: Lab, friend: Node, screen: Screen
 ) -> None:
-    """And what is said there appears here; it opens in #lobby."""
-    lab.wait_for(lambda: friend.status_of("me") == "alive", "the friend sees me")
-    screen.type("hello from a terminal")
-    lab.wait_for(
-        lambda: friend.texts() == ["hello from a terminal"], "the friend hears me"
-    )
-    assert friend.history()[0]["nick"] == "mia"
-    friend.say("hello back")
-    screen.wait_for("hello back")
+    friend.say("who is there")
+    screen.wait_for("who is there")
+    screen.type("/react +1")
+    lines = friend.history
+    lab.wait_for(lambda: lines()[0].get("reactions") == {"+1": ["mia"]}, "the reaction")
+    screen.type("me, ofcourse")
+    screen.wait_for("<mia> me, ofcourse")
+    screen.type("/edit me, of course")
+    lab.wait_for(lambda: lines()[-1].get("edited") == "me, of course", "the edit")
+    assert lines()[-1]["nick"] == "mia"
+    screen.type("/redact")
+    lab.wait_for(lambda: lines()[-1].get("redacted"), "the line is taken back")
+    screen.type("/msg fay only for you")
+    lab.wait_for(lambda: friend.texts("@mia") == ["only for you"], "the private line")
+    screen.type("/join garden")
+    screen.type("/me waves")
+    lab.wait_for(lambda: friend.texts("garden") == ["waves"], "the friend sees it")
+    assert friend.history("garden")[0]["kind"] == "emote"
+    screen.type("/who")
+    screen.wait_for("friend")
 
-
-def test_leaving_ends_the_node_that_was_started(
-    lab: Lab, friend: Node, screen: Screen
-) -> None:
-    """Gracefully: the others list it as left, and no process stays."""
-    lab.wait_for(lambda: friend.status_of("me") == "alive", "the friend sees me")
     nodes = children(screen.process.pid)
     assert len(nodes) == 1
     screen.type(":q")
@@ -62,7 +68,6 @@ def test_the_node_of_a_killed_terminal_ends_when_the_last_one_has_gone(
     lab: Lab, friend: Node, screen: Screen
 ) -> None:
     """Gracefully, and not before: it is another terminal's, too."""
-    lab.wait_for(lambda: friend.status_of("me") == "alive", "the friend sees me")
     screen.type("hello")  # it is up, not only its node
     lab.wait_for(lambda: friend.texts() == ["hello"], "the friend hears me")
     nodes = children(screen.process.pid)
@@ -94,14 +99,3 @@ def test_node_options_while_a_node_runs_are_refused(lab: Lab, friend: Node) -> N
     ran = friend.command_line("chat", "--seed", "127.0.0.1:1")
     assert ran.status == 1, ran
     assert "runs" in ran.last_line or "running" in ran.last_line, ran
-
-
-def test_rooms_and_actions(lab: Lab, friend: Node, screen: Screen) -> None:
-    """/join, /me and /who."""
-    lab.wait_for(lambda: friend.status_of("me") == "alive", "the friend sees me")
-    screen.type("/join garden")
-    screen.type("/me waves")
-    lab.wait_for(lambda: friend.texts("garden") == ["waves"], "the friend sees it")
-    assert friend.history("garden")[0]["kind"] == "emote"
-    screen.type("/who")
-    screen.wait_for("friend")

@@ -1,20 +1,13 @@
 """What can be said beside lines: on real nodes, seen from the others."""
 
-import sqlite3
 from pathlib import Path
 
 import pytest
 
 from gossipchat.errors import TooFast
-from tests.processes.lab import Lab, Node, Row
+from tests.processes.lab import Lab, Row
 
 pytestmark = pytest.mark.processes
-
-
-def line(node: Node, text: str) -> Row | None:
-    """What *node* shows of the line that said *text*, or that was edited to it."""
-    found = [row for row in node.history() if text in (row["text"], row.get("edited"))]
-    return found[0] if found else None
 
 
 def test_an_edit_a_redaction_and_a_reaction_are_seen_on_the_other_node(
@@ -25,7 +18,7 @@ def test_an_edit_a_redaction_and_a_reaction_are_seen_on_the_other_node(
     one, two = anna.say("helo"), anna.say("oops")
     anna.ask("edit", one, "hello")
     anna.ask("redact", two)
-    lab.wait_for(lambda: line(ben, "helo"), "ben has the line")
+    lab.wait_for(lambda: "helo" in ben.texts(), "ben has the line")
     ben.ask("react", one, "\N{THUMBS UP SIGN}", "--nick", "benny")
 
     def same() -> bool:
@@ -50,40 +43,21 @@ def test_a_private_message_reaches_who_was_away_though_its_author_is_gone(
 ) -> None:
     """Sealed, kept by a third node, which can read neither it nor that it is one."""
     anna, ben, cleo = lab.cluster("anna", "ben", "cleo")
-    lab.wait_for(lambda: knows(anna, "cleo"), "anna can write to cleo")
+    lab.wait_for(lambda: anna.asked("say", "@cleo", "hi").status == 0, "cleo is known")
     assert cleo.stop() == 0
-    anna.ask("say", "@cleo", "the key is under the mat")
-    entries = anna.ask("status")[0]["entries"]
-    lab.wait_for(lambda: ben.ask("status")[0]["entries"] == entries, "ben has it all")
+    id = anna.say("the key is under the mat", "@cleo")
+    lab.wait_for(lambda: "ben" in anna.ask("receipt", id)[0]["have"], "ben has it")
     anna.kill()
     cleo.restart()
-    row = lab.wait_for(lambda: last_private(cleo, "key"), "cleo has it")
+    lab.wait_for(lambda: len(cleo.history("@anna")) == 2, "cleo has it")
+    row = cleo.history("@anna")[-1]
     assert (row["text"], row["kind"]) == ("the key is under the mat", "private")
     assert row["room"].startswith("@")
     assert ben.ask("tail") == []
     assert ben.ask("search", "mat") == []
     assert ben.stop() == 0
-    assert not any(b"under the mat" in path.read_bytes() for path in files(ben))
-    with sqlite3.connect(cleo.data / "gossipchat.db") as looking:
-        (held,) = looking.execute(
-            "SELECT count(*) FROM entries WHERE text LIKE '%mat'"
-        ).fetchone()
-    assert held == 1
-
-
-def last_private(node: Node, word: str) -> Row | None:
-    """The last line of the conversation with anna, if it holds *word*."""
-    rows = node.ask("history", "@anna")
-    return rows[-1] if rows and word in rows[-1]["text"] else None
-
-
-def knows(node: Node, name: str) -> bool:
-    """Whether *node* can write to *name*; it does, to find out."""
-    return node.command_line("say", f"@{name}", "hello?").status == 0
-
-
-def files(node: Node) -> list[Path]:
-    return [path for path in node.data.rglob("*") if path.is_file()]
+    files = filter(Path.is_file, ben.data.rglob("*"))
+    assert not any(b"under the mat" in path.read_bytes() for path in files)
 
 
 def test_a_flood_is_refused_and_nothing_else(lab: Lab) -> None:

@@ -47,6 +47,7 @@ def test_a_line_said_on_any_is_shown_on_all_once(three: list[Node]) -> None:
     )
     for watcher in watching:
         assert Counter(watcher.texts) == Counter(said)
+    assert len({tuple(node.ids("once")) for node in three}) == 1, "in one order"
 
 
 def test_ok_said_twice_is_shown_twice(three: list[Node]) -> None:
@@ -59,18 +60,6 @@ def test_ok_said_twice_is_shown_twice(three: list[Node]) -> None:
     anna.lab.wait_for(lambda: "end" in watcher.texts, "the end is shown")
     assert watcher.texts == ["ok", "ok", "end"]
     assert [row["id"] for row in watcher.rows][:2] == [first, second]
-
-
-def test_all_show_a_room_in_the_same_order(three: list[Node]) -> None:
-    """Nodes that have converged agree on the history, whoever spoke when."""
-    for number in range(4):
-        for node in three:
-            node.say(f"{node.name} {number}", "order")
-    three[0].lab.wait_for_each(
-        three, lambda node: len(node.ids("order")) == 12, "12 lines everywhere"
-    )
-    first, *others = (node.ids("order") for node in three)
-    assert all(ids == first for ids in others)
 
 
 def test_rooms_keep_their_lines_apart(three: list[Node]) -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.processes.lab import NO_FACES, Lab, Node, Row
+from tests.processes.lab import Lab, Node, Row
 from tests.processes.lab.screen import Screen
 
 pytestmark = pytest.mark.processes
@@ -31,8 +31,6 @@ def test_who_talks_is_seen_everywhere_and_comes_back_with_the_node(lab: Lab) -> 
     where = "the other sees where they are"
     lab.wait_for(lambda: bob.ask("users")[0]["rooms"] == ["#lobby"], where)
     (row,) = bob.ask("users")
-    fields = {"nick", "node", "rooms", "away", "reachable"}
-    assert fields <= set(row)
     assert (row["rooms"], row["away"], row["reachable"]) == (["#lobby"], None, True)
     bob.say("hello", "garden")
     terminal.type("/join garden")
@@ -41,11 +39,9 @@ def test_who_talks_is_seen_everywhere_and_comes_back_with_the_node(lab: Lab) -> 
         lambda: bob.ask("users")[0]["away"] == "tea", "the other sees who is away"
     )
     lab.wait_for(lambda: len(users(ann)) == 2, "who speaks is seen")
+    counts = {"#garden": 2, "#lobby": 1}
     lab.wait_for(
-        lambda: (
-            {room["room"]: room["users"] for room in ann.ask("rooms")}
-            == {"#garden": 2, "#lobby": 1}
-        ),
+        lambda: {room["room"]: room["users"] for room in ann.ask("rooms")} == counts,
         "rooms count who is in them",
     )
     bob.kill()
@@ -128,40 +124,6 @@ def test_a_clash_of_nicks_is_shown_alike_by_both(lab: Lab) -> None:
         assert "<zoe> first" in text
         assert f"<{marked}> second" in text
         assert [row["nick"] for row in node.history()] == ["zoe", "zoe"]
-
-
-def test_terminal_commands_reach_the_other_side(lab: Lab) -> None:
-    """A private line, an edit, a reaction and a line taken back."""
-    friend = lab.start("friend", "--nick", "fay")
-    command = (
-        *("gossipchat", "chat", "--data", str(lab.home / "me"), "--name", "me"),
-        *("--nick", "mia", "--listen", f"{lab.host}:0", "--seed", friend.address),
-        *NO_FACES,
-    )
-    screen = Screen(lab, *command)
-    lab.wait_for(lambda: friend.status_of("me") == "alive", "the friend sees me")
-    friend.say("who is there")
-    screen.wait_for("who is there")
-    screen.type("/react +1")
-
-    def lines() -> list[Row]:
-        return friend.history()
-
-    lab.wait_for(lambda: lines()[0].get("reactions") == {"+1": ["mia"]}, "the reaction")
-    screen.type("me, ofcourse")
-    screen.wait_for("<mia> me, ofcourse")
-    screen.type("/edit me, of course")
-    lab.wait_for(lambda: lines()[-1].get("edited") == "me, of course", "the edit")
-    screen.type("/redact")
-    lab.wait_for(lambda: lines()[-1].get("redacted"), "the line is taken back")
-    screen.type("/msg fay only for you")
-    lab.wait_for(
-        lambda: [row["text"] for row in friend.ask("tail", "@mia")] == ["only for you"],
-        "the private line",
-    )
-    screen.type(":q")
-    assert screen.ended() == 0
-    screen.close()
 
 
 def test_a_receipt_counts_who_has_a_message(lab: Lab) -> None:

@@ -1,22 +1,22 @@
 """What the chat tests are not about."""
 
 import os
-from collections.abc import Callable
-from dataclasses import replace
+from collections.abc import Callable, Iterable
+from typing import Any, TypeVar
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from gossipchat.chat import events
 from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.encryption import NodeCipher
-from gossipchat.chat.events import Effect, Event, Persist, Persisted, SayAsked
+from gossipchat.chat.events import Effect, Event, Line, Persist, SayAsked
 from gossipchat.chat.incoming import Holds
 from gossipchat.chat.machine import Chat
 from gossipchat.chat.messages import AuthorIntroduction, spoken_body
-from gossipchat.effects import Moment
-from gossipchat.log.entry import GENESIS, Entry
+from gossipchat.effects import Moment, RunsArrived, StartTimer, TimerFired
+from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author, Feed
-from gossipchat.log.run import Run, check, seal_run
-from gossipchat.types import Address, AuthorKey, EntryId, FeedId, Reference, RoomName
+from gossipchat.log.run import Run, check
+from gossipchat.types import Address, AuthorKey, EntryId, FeedId, RoomName
 
 ANN = Ed25519PrivateKey.from_private_bytes(b"a" * 32)
 BOB = Ed25519PrivateKey.from_private_bytes(b"b" * 32)
@@ -24,6 +24,7 @@ CARL = Ed25519PrivateKey.from_private_bytes(b"c" * 32)
 WALL = 1_790_000_000_000
 LOBBY = RoomName("#lobby")
 HERE = Address("127.0.0.1", 7946)
+Kind = TypeVar("Kind")
 
 
 def key_of(signing: Ed25519PrivateKey) -> AuthorKey:
@@ -32,10 +33,6 @@ def key_of(signing: Ed25519PrivateKey) -> AuthorKey:
 
 def at(seconds: float) -> Moment:
     return Moment(seconds, WALL + int(seconds * 1000))
-
-
-def cipher_of(signing: Ed25519PrivateKey) -> NodeCipher:
-    return NodeCipher(Author(signing, 1), os.urandom)
 
 
 class Log:
@@ -59,90 +56,80 @@ class Log:
         return run
 
 
-def chat(
-    config: ChatConfig | None = None,
-    highest_hlc: int = 0,
-    *,
-    key: Ed25519PrivateKey = ANN,
-    last: tuple[int, int, bytes] | None = None,
-    highest_own: int = 0,
-    next_due_ms: int | None = None,
-    holds: Holds = lambda id: True,
-) -> Chat:
-    """Ann's chat (or that of *key*) in a fresh epoch."""
-    opening = AuthorIntroduction("ann-node", last, "test")
-    return Chat(
-        Author(key, 7),
-        opening,
-        replace(config or ChatConfig(), speaker_linger=0),  # test_presence has that
-        {},
-        highest_hlc,
-        highest_own=highest_own,
-        next_due_ms=next_due_ms,
-        chance=os.urandom,
-        log=Log(holds),
-    )
+def only(kind: type[Kind], effects: Iterable[object]) -> list[Kind]:
+    return [effect for effect in effects if isinstance(effect, kind)]
 
 
-def refer(kind: str, text: str, target: EntryId) -> SayAsked:
-    return SayAsked(kind, kind, "lobby", "ann", text, target=Reference(target, 5))
+def say(text: str, kind: str = "say", room: str = "lobby", **more: Any) -> SayAsked:
+    asked: Any = {"ask": text, "nick": "ann", **more}
+    return SayAsked(kind=kind, room=room, text=text, **asked)
 
 
-def say(text: str, ask: object = None, **more: str) -> SayAsked:
-    kind, room = more.pop("kind", "say"), more.pop("room", "lobby")
-    nick, token = more.pop("nick", "ann"), more.pop("token", None)
-    return SayAsked(text if ask is None else ask, kind, room, nick, text, token)
-
-
-def bobs_run(
-    *texts: str,
-    first: int = 1,
-    prev: bytes = GENESIS,
-    hlc: int = 0,
-    wall_ms: int = WALL,
-    after: tuple[EntryId, ...] = (),
-    key: Ed25519PrivateKey = BOB,
-    epoch: int = 9,
-) -> Run:
-    """What Bob (or whose *key* it is) said, sealed."""
-    contents = []
-    for index, text in enumerate(texts):
-        body = spoken_body(LOBBY, "bob", text, None)
-        clock = (hlc or (wall_ms << 16)) + index
-        contents.append(Entry(clock, wall_ms, after, "say", body).encode())
-    return seal_run(key, FeedId(key_of(key), epoch), first, prev, tuple(contents))
-
-
-def carls_run(
-    *texts: str,
-    first: int = 1,
-    prev: bytes = GENESIS,
-    after: tuple[EntryId, ...] = (),
-    epoch: int = 9,
-) -> Run:
-    """What Carl said, sealed."""
-    return bobs_run(*texts, first=first, prev=prev, after=after, key=CARL, epoch=epoch)
-
-
-def tip_of(run: Run) -> bytes:
-    return check(run)
+def run_of(author: Author, text: str, *after: Run, wall_ms: int = WALL) -> Run:
+    """What *author* says next, having seen *after*."""
+    seen = tuple(EntryId(*run.feed, run.last) for run in after)
+    hlc, body = (wall_ms << 16) + author.next_seq, spoken_body(LOBBY, "bob", text, None)
+    return author.compose([Entry(hlc, wall_ms, seen, "say", body)])
 
 
 class World:
-    """A chat with a disk that answers at once, and all effects so far."""
+    """A chat and its disk, which answers at once unless it *is_busy*."""
 
-    def __init__(self, chat: Chat) -> None:
-        self.chat = chat
+    def __init__(
+        self, key: Ed25519PrivateKey = ANN, stored: Any = (), **settings: Any
+    ) -> None:
+        self.held: set[EntryId] = set()
         self.effects: list[Effect] = []
-        self.next_n = 1
+        self.now, self.next_n, self.is_busy = 0.0, 1, False
+        config = ChatConfig(speaker_linger=0, **settings)  # test_presence has that
+        more = dict(stored, chance=os.urandom, log=Log(self.held.__contains__))
+        opening = AuthorIntroduction("node", more.pop("last", None))
+        self.chat = Chat(Author(key, 7), opening, config, {}, **more)
 
-    def feed(self, event: Event, seconds: float = 0.0) -> list[Effect]:
+    def feed(self, event: Event) -> list[Effect]:
         """Effects of *event*, and of the disk's answers to them."""
-        new = self.chat.handle(event, at(seconds))
-        for effect in list(new):
-            if isinstance(effect, Persist):
-                first_n = self.next_n
-                self.next_n += sum(len(stored.lines) for stored in effect.runs)
-                new += self.feed(Persisted(effect.number, first_n), seconds)
-        self.effects += [effect for effect in new if effect not in self.effects]
-        return new
+        start = len(self.effects)
+        self.effects += self.chat.handle(event, at(self.now))
+        for batch in [] if self.is_busy else only(Persist, self.effects[start:]):
+            self.write(batch)
+        return self.effects[start:]
+
+    def write(self, batch: Persist) -> list[Effect]:
+        self.is_busy, first_n = False, self.next_n
+        self.next_n += sum(len(stored.lines) for stored in batch.runs)
+        return self.feed(events.Persisted(batch.number, first_n))
+
+    def fail(self, batch: Persist) -> list[Effect]:
+        self.is_busy = False
+        effects = self.feed(events.PersistFailed(batch.number, "full"))
+        self.held -= {line.id for stored in batch.runs for line in stored.lines}
+        return effects
+
+    def begin(self, what: SayAsked | Run) -> Persist:
+        """The batch of *what*, which keeps the disk busy; nothing else has followed."""
+        self.is_busy = True
+        (batch,) = self.bring(what) if isinstance(what, Run) else self.feed(what)
+        assert isinstance(batch, Persist)
+        return batch
+
+    def bring(self, *runs: Run) -> list[Effect]:
+        for run in runs:
+            self.held |= {EntryId(*run.feed, n) for n in range(run.first, run.last + 1)}
+        return self.feed(RunsArrived(runs, tuple(map(check, runs))))
+
+    def wait(self) -> list[Effect]:
+        """Until the last timer fires."""
+        timer = only(StartTimer, self.effects)[-1]
+        self.now += timer.delay
+        return self.feed(TimerFired(timer.key))
+
+    def refuses(self, text: str, kind: str = "say", **more: Any) -> str:
+        """Why that can't be said; empty: it is taken."""
+        refusals = only(events.Refuse, self.feed(say(text, kind, **more)))
+        return "".join(one.why for one in refusals)
+
+    @property
+    def lines(self) -> list[Line]:
+        """All that was shown, but for openings."""
+        shown = (x for one in only(events.Deliver, self.effects) for x in one.lines)
+        return [line for line in shown if line.kind != "open"]

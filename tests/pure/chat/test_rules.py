@@ -1,29 +1,16 @@
 """Rules of rooms: all nodes make the same of the same entries, whatever came first."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gossipchat.chat.rules import (
-    MAX_MASKS,
-    MAX_REGISTERS,
-    ModeChange,
-    Person,
-    RoomRules,
-    RuleEntry,
-    Rules,
-    UserId,
-    addressed,
-    asked_changes,
-    full_mask,
-    matches,
-    named,
-    read_changes,
-)
+from gossipchat.chat import rules as modes
+from gossipchat.chat.events import Kicked, SessionOpened, UserChanged
+from gossipchat.chat.rules import Person, RoomRules, RuleEntry, Rules, UserId, named
+from gossipchat.effects import Notify
 from gossipchat.errors import UsageError
 from gossipchat.types import AuthorKey, EntryId, RoomName
+from tests.pure.chat.builders import LOBBY, World, only, say
 
 ROOM = RoomName("#lobby")
 ANN, BEN = (UserId(AuthorKey(bytes([n]) * 32), nick) for n, nick in enumerate("ab", 1))
@@ -86,16 +73,14 @@ def test_what_somebody_else_wrote_never_raises(text: str) -> None:
     ],
 )
 def test_masks_mean_what_they_do_on_irc(mask: str, text: str, fits: bool) -> None:
-    assert matches(mask, text) is fits
+    assert modes.matches(mask, text) is fits
 
 
 def test_a_banned_user_stays_outside_until_an_exception_or_an_invitation() -> None:
     assert rules("+b:*!*@*.01010101").objection_to_join(ANNA, None, 0) == "b"
     excepted = rules("+b:*!*@*.01010101", "+e:anna!*@*")
     assert excepted.objection_to_join(ANNA, None, 0) == ""
-    invited = Rules(
-        10, [entry(1, "+b:*!*@* +i"), entry(2, named("anna", ANN), "invite")]
-    )
+    invited = Rules(10, [entry(1, "+b:*!*@* +i"), entry(2, ANN.word("a"), "invite")])
     assert invited.of(ROOM).objection_to_join(ANNA, None, 0) == ""
     invited.add(entry(3, f"{named('anna', ANN)} enough", "kick"))
     assert invited.of(ROOM).objection_to_join(ANNA, None, 0) == "b"
@@ -115,40 +100,34 @@ def test_in_a_moderated_room_speaks_who_has_a_voice() -> None:
 
 
 def test_changes_are_typed_as_on_irc_and_kept_one_by_one() -> None:
-    asked = asked_changes("+mb-o *!*@evil bert")
-    assert asked == [
-        ModeChange(True, "m"),
-        ModeChange(True, "b", "*!*@evil"),
-        ModeChange(False, "o", "bert"),
-    ]
-    assert read_changes(" ".join(map(str, asked[:2]))) == asked[:2]
+    asked = modes.asked_changes("+mb-o *!*@evil bert")
+    assert list(map(str, asked)) == ["+m", "+b:*!*@evil", "-o:bert"]
+    assert not modes.read_changes("+b +k: +l:x +l:\u0663 -o m +x +mm")
+    assert modes.read_changes(" ".join(map(str, asked[:2]))) == asked[:2]
     for mistake in ("+x", "+o", "+b"):
         with pytest.raises(UsageError):
-            asked_changes(mistake)
+            modes.asked_changes(mistake)
 
 
 def test_a_mask_is_filled_up_with_stars() -> None:
-    assert full_mask("bert") == "bert!*@*"
-    assert full_mask("*@evil") == "*!*@evil"
-    assert full_mask("a!b@c") == "a!b@c"
+    assert modes.full_mask("bert") == "bert!*@*"
+    assert modes.full_mask("*@evil") == "*!*@evil"
+    assert modes.full_mask("a!b@c") == "a!b@c"
 
 
 def test_a_nick_may_hold_any_sign_and_is_kicked_all_the_same() -> None:
     who = named("a=b", BEN)
-    assert addressed(f"{who} that is enough") == ("a=b", BEN, "that is enough")
+    assert modes.addressed(f"{who} that is enough") == ("a=b", BEN, "that is enough")
     assert rules(f"+o:{who}").ranks(BEN) == "@"
-    assert read_changes(f"+o:{who}")[0].shown == "a=b"
+    assert modes.read_changes(f"+o:{who}")[0].shown == "a=b"
 
 
 def test_nodes_agree_where_there_is_more_than_is_remembered() -> None:
     """Who rules there is remembered longer than who was invited."""
-    many = [
-        entry(n, named("x", UserId(ANN.author, f"user{n}")), "invite")
-        for n in range(2, MAX_REGISTERS + 50)
-    ]
+    invited = [UserId(ANN.author, f"user{n}") for n in range(modes.MAX_REGISTERS + 50)]
+    many = [entry(n, id.word("x"), "invite") for n, id in enumerate(invited, 2)]
     entries = [entry(1, f"+o:{named('a', ANN)} +m"), *many, entry(10**6, "+b:x!*@*")]
     one, other = Rules(10, entries).of(ROOM), Rules(10, entries[::-1]).of(ROOM)
-    invited = [UserId(ANN.author, f"user{n}") for n in range(2, MAX_REGISTERS + 50)]
     assert [*map(one.is_invited, invited)] == [*map(other.is_invited, invited)]
     assert one.created_ms == other.created_ms == 1000
     for each in (one, other):
@@ -158,5 +137,52 @@ def test_nodes_agree_where_there_is_more_than_is_remembered() -> None:
 
 def test_no_more_masks_are_looked_at_than_costs_little() -> None:
     """Another node's program may set any number, and each message is held to them."""
-    many = rules(" ".join(f"+b:{n}!*@*" for n in range(10 * MAX_MASKS)))
-    assert len(many.masks("b")) == 2 * MAX_MASKS
+    many = rules(" ".join(f"+b:{n}!*@*" for n in range(10 * modes.MAX_MASKS)))
+    assert len(many.masks("b")) == 2 * modes.MAX_MASKS
+
+
+# --- Who may do what, asked before it is said.
+
+
+def room() -> World:
+    """#lobby with ann, who is its operator, and ben."""
+    world = World()
+    for nick in ("ann", "ben"):
+        world.feed(SessionOpened(nick, nick, nick, (LOBBY,)))
+    world.feed(say("+no ann", kind="mode"))
+    return world
+
+
+def test_rules_are_for_operators() -> None:
+    world = room()
+    assert "no operator" in world.refuses("+m", kind="mode", nick="ben")
+    assert "no operator" in world.refuses("+o ben", kind="mode", nick="ben")
+    assert world.refuses("+m", kind="mode") == ""
+    assert "(+m)" in world.refuses("hello", nick="ben")
+    assert world.refuses("+v ben", kind="mode") == ""
+    assert world.refuses("hello", nick="ben") == ""
+
+
+def test_a_room_without_an_operator_can_get_one() -> None:
+    """Rules of nobody who is there bind nobody for ever."""
+    world = room()
+    world.feed(SessionOpened("ann", "ann", "ann"))  # she leaves the room
+    assert "take that with +o" in world.refuses("+m", kind="mode", nick="ben")
+    assert world.refuses("+o ben", kind="mode", nick="ben") == ""
+    assert world.refuses("+m", kind="mode", nick="ben") == ""
+
+
+def test_who_is_kicked_is_there_no_more() -> None:
+    world = room()
+    told = [one.happening for one in only(Notify, world.feed(say("ben bye", "kick")))]
+    assert world.lines[-1].text.endswith("/ben bye")
+    assert Kicked("ben", LOBBY) in told
+    (user,) = (one.user for one in only(UserChanged, told))
+    assert (user.nick, user.rooms, user.reason) == ("ben", (), "bye")
+
+
+def test_who_speaks_from_outside_must_be_let_in() -> None:
+    world = room()
+    assert world.refuses("hello", nick="eve") == ""
+    assert world.refuses("+b eve!*@*", kind="mode") == ""
+    assert "banned" in world.refuses("hello again", nick="eve")

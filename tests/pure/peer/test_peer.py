@@ -11,41 +11,21 @@ from typing import Any, cast
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.effects import (
-    Count,
-    HandlingFailed,
-    MemberForgotten,
-    MemberNamed,
-    Moment,
-    Notify,
-    RunsArrived,
-    Started,
-)
-from gossipchat.membership.events import (
-    FrameHeard,
-    JoinAsked,
-    Member,
-    MemberChanged,
-    PacketReceived,
-    SendPacket,
-    Status,
-)
-from gossipchat.peer import Effect, Peer
+from gossipchat import effects as shared
+from gossipchat.effects import Count, MemberNamed, Moment, Notify, RunsArrived, Started
+from gossipchat.membership import events
+from gossipchat.membership.events import Member, PacketReceived, SendPacket, Status
+from gossipchat.peer import Peer
 from gossipchat.replication.events import FrameReceived, FramesReceived, PageWanted
 from gossipchat.types import Address, AuthorKey, NodeName
-from gossipchat.wire.datagrams import (
-    DatagramReceived,
-    DigestTold,
-    OwnDatagram,
-    SendDatagram,
-    UnknownDatagram,
-)
+from gossipchat.wire import datagrams
+from gossipchat.wire.datagrams import DatagramReceived, OwnDatagram, SendDatagram
 from gossipchat.wire.frames import Digest, Heal
 from gossipchat.wire.memberlist import Ack, encode
 
 ME, BEN, EVE = (AuthorKey(bytes([n]) * 32) for n in range(3))
 HERE, THERE = Address("127.0.0.1", 7946), Address("127.0.0.2", 7946)
-TOLD = DigestTold(b"d" * 32)
+TOLD = datagrams.DigestTold(b"d" * 32)
 BEN_LIVES = Member(NodeName("ben"), HERE, Status.ALIVE, 1, BEN)
 NOW = Moment(0.0, 0)
 
@@ -81,54 +61,37 @@ class Stage:
     def members(self, *changed: Member | NodeName) -> None:
         """Membership tells of each; of a mere name that it is forgotten."""
         for one in changed:
-            told: object = MemberForgotten(cast(NodeName, one))
+            told: object = shared.MemberForgotten(cast(NodeName, one))
             if isinstance(one, Member):
-                told = MemberChanged(one, None)
+                told = events.MemberChanged(one, None)
             self._news = [Notify(told)]
-            self.peer.handle(JoinAsked(HERE), NOW)
+            self.peer.handle(events.JoinAsked(HERE), NOW)
         self._news = []
 
 
-def asks_of(*keys: AuthorKey) -> Answer:
-    """A replication that sends a datagram to each of *keys* when a page is wanted."""
-    sends = [SendDatagram(key, TOLD) for key in keys]
-    return lambda event: [*sends] if isinstance(event, PageWanted) else []
-
-
-def sent(stage: Stage) -> list[Effect]:
-    return stage.peer.handle(PageWanted(()), NOW)
-
-
-def packet_to(address: Address) -> SendPacket:
-    return SendPacket(address, (encode(OwnDatagram(ME, TOLD)),))
-
-
-def test_a_datagram_goes_to_where_the_member_is_now() -> None:
-    """In a packet of its own, whether the member lives or not."""
-    stage = Stage(replication=asks_of(BEN))
-    stage.members(BEN_LIVES, replace(BEN_LIVES, address=THERE, status=Status.DEAD))
-    assert sent(stage) == [packet_to(THERE)]
-
-
 @pytest.mark.parametrize(
-    "changed", [[], [BEN_LIVES, replace(BEN_LIVES, key=None)], [BEN_LIVES, "ben"]]
+    ("changed", "is_sent"),
+    [
+        ([BEN_LIVES, replace(BEN_LIVES, address=THERE, status=Status.DEAD)], True),
+        ([BEN_LIVES, replace(BEN_LIVES, key=None)], False),
+        ([BEN_LIVES, "ben"], False),
+        ([], False),
+    ],
 )
-def test_who_does_not_run_gossipchat_gets_no_datagram(changed: list[Any]) -> None:
-    """Neither a stranger, nor who has lost its tag, nor who was forgotten."""
-    stage = Stage(replication=asks_of(BEN))
+def test_a_datagram_goes_to_where_the_key_is_now(changed: Any, is_sent: bool) -> None:
+    stage = Stage(replication=lambda event: [SendDatagram(BEN, TOLD)])
     stage.members(*changed)
-    assert sent(stage) == [Count("datagrams.unaddressed")]
+    packet = SendPacket(THERE, (encode(OwnDatagram(ME, TOLD)),))
+    (effect,) = stage.peer.handle(PageWanted(()), NOW)
+    assert effect == (packet if is_sent else Count("datagrams.unaddressed"))
 
 
 def test_a_packet_is_divided_among_the_machines() -> None:
     """What comes from nobody we know, or is of no kind we know, is counted."""
     stage = Stage()
     stage.members(BEN_LIVES)
-    own = (
-        OwnDatagram(BEN, TOLD),
-        OwnDatagram(EVE, TOLD),
-        OwnDatagram(BEN, UnknownDatagram(9)),
-    )
+    unknown = OwnDatagram(BEN, datagrams.UnknownDatagram(9))
+    own = OwnDatagram(BEN, TOLD), OwnDatagram(EVE, TOLD), unknown
     dropped = stage.peer.handle(PacketReceived(HERE, (Ack(1), *own)), NOW)
     assert [type(each) for each in dropped] == [Count, Count]
     assert stage.heard["membership"][-1] == PacketReceived(HERE, (Ack(1),))
@@ -166,8 +129,8 @@ def test_what_breaks_a_machine_takes_no_other_frame_with_it() -> None:
     good, bad = Heal(b"good".ljust(16), ()), Heal(b"bad".ljust(16), ())
     arrived = RunsArrived((), ())
 
-    def membership(event: object) -> list[object]:
-        return [Count(f"healed {1 // (cast(FrameHeard, event).frame == good)}")]
+    def membership(event: Any) -> list[object]:
+        return [Count(f"healed {1 // (event.frame == good)}")]
 
     def chat(event: object) -> list[object]:
         raise ZeroDivisionError
@@ -180,12 +143,8 @@ def test_what_breaks_a_machine_takes_no_other_frame_with_it() -> None:
     frames = [FrameReceived(1, frame) for frame in (good, bad, good)]
     frames.append(FrameReceived(2, Digest(bytes(32))))
     effects = stage.peer.handle(FramesReceived(tuple(frames)), NOW)
-    broke = [
-        cast(HandlingFailed, one.happening).what
-        for one in effects
-        if isinstance(one, Notify)
-    ]
-    assert broke == [frames[1], arrived]
+    broke: Any = [one.happening for one in effects if isinstance(one, Notify)]
+    assert [one.what for one in broke] == [frames[1], arrived]
     counted = [one.what for one in effects if isinstance(one, Count)]
     assert counted == ["healed 1", "healed 1", "before", "after"]
 
