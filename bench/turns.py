@@ -194,7 +194,7 @@ def summed(seconds: list[float]) -> dict[str, float]:
 
 def read(node: Cluster) -> int:
     """Datagrams that the node has read so far."""
-    counters: dict[str, int] = node._running.transport.counters
+    counters: dict[str, int] = node.membership.transport.counters
     return counters["packets.received"]
 
 

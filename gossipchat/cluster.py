@@ -13,63 +13,57 @@ never stops the reactor. docs/library.md has it all.
 from __future__ import annotations
 
 import asyncio
+import sys
 from base64 import b64decode, b64encode
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from importlib import import_module
-from inspect import isawaitable
-from itertools import count
 from pathlib import Path
-from typing import Any, Generic, Self, TypeVar, cast
+from threading import Thread
+from typing import Any, Generic, Self, TypeVar
 
 from msgspec import Struct
 from twisted.application.service import Service
+from twisted.internet.asyncioreactor import AsyncioSelectorReactor
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
+from twisted.internet.posixbase import PosixReactorBase
 from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
 from twisted.python.failure import Failure
+from twisted.python.threadpool import ThreadPool
 
 from gossipchat.chat.events import Line, SayAsked
 from gossipchat.chat.messages import CAST
-from gossipchat.effects import MemberForgotten
 from gossipchat.errors import FellBehind, Refused, UsageError, shortened
-from gossipchat.membership.events import (
-    Joined,
-    MemberChanged,
-    QueryAnswered,
-    QueryCame,
-    QueryReply,
-)
+from gossipchat.membership.events import Joined, QueryAnswered, QueryCame, QueryReply
 from gossipchat.membership.events import Member as Member
 from gossipchat.membership.events import Status as Status
 from gossipchat.net.addresses import resolve
-from gossipchat.net.transport import wall_ms
-from gossipchat.node.api import NodeStatus as NodeStatus
-from gossipchat.node.api import Stop
-from gossipchat.node.api import UserEvent as UserEvent
-from gossipchat.node.arguments import AwaitableByAll, public
-from gossipchat.node.asyncio_support import (
-    LoopReactor,
-    current_reactor,
+from gossipchat.node.calls import (
+    AwaitableByAll,
+    Signal,
+    Stop,
+    Watchers,
+    deferred,
+    public,
 )
-from gossipchat.node.chat_node import NodeMembership
+from gossipchat.node.driver import use_steady_clock
+from gossipchat.node.member import Change as Change
+from gossipchat.node.member import News as News
 from gossipchat.node.member import RunningMember
-from gossipchat.node.news import Change as Change
-from gossipchat.node.news import News as News
-from gossipchat.node.news import NewsFilter
-from gossipchat.node.settings import NO_FOLDER, NodeSettings, is_loopback
-from gossipchat.node.watchers import Watchers
+from gossipchat.node.member import UserEvent as UserEvent
+from gossipchat.node.settings import NO_FOLDER, NodeSettings
+from gossipchat.node.status import NodeStatus as NodeStatus
 from gossipchat.types import Address, AuthorKey, EntryId, NodeName, split_host_port
 from gossipchat.wire.keyring import KeyRing, parse_key
 
 log = Logger()
-
 Item = TypeVar("Item")
 
 MAX_UNREAD = 1000
 """Items that are held for an ``async for`` whose reader is busy elsewhere."""
-
 MAX_ANSWERING = 256
 """Queries that are being answered; more at once are left unanswered."""
 
@@ -150,79 +144,54 @@ class Cluster:
         self._keyring: KeyRing | None = None
         if keyring is not None and not isinstance(keyring, Path):
             self._keyring = KeyRing([parse_key(key) for key in keyring])
-        self._require_key()
+        elif self._settings.lacks_key:
+            raise Refused(
+                f"{self._settings.listen[0]} can be reached from other machines, and"
+                " there are no keys: give the cluster's keyring, or open=True to let"
+                " anyone join and read"
+            )
         self._reactor: Any = reactor
         self._seeds = tuple(seeds)
         self._member: RunningMember | None = None
-        self._membership: NodeMembership | None = None
-        self._started = False
-        self._ended: Deferred[None] | None = None
-        self._why_gone: str | None = None
+        self._is_started = self._is_ending = False
         self._joined: Signal[None] = Signal()
         self._gone: Signal[str | None] = Signal()
-        self._asks = count(1)
-        self._news = NewsFilter()
         self._changes: Watchers[Change] = Watchers()
         self._events: Watchers[UserEvent] = Watchers()
         self._casts: Watchers[Cast] = Watchers()
-        self._followings: dict[Following[Any], Stop] = {}
-        self._answerers = Answerers(lambda answer: self._running.driver.feed(answer))
-
-    def _require_key(self) -> None:
-        settings = self._settings
-        has_key = self._keyring is not None or settings.keyring_file is not None
-        if not (settings.open or has_key or is_loopback(settings.listen[0])):
-            raise Refused(
-                f"{settings.listen[0]} can be reached from other machines, and there"
-                " are no keys: give the cluster's keyring, or open=True to let anyone"
-                " join and read"
-            )
+        self._answerers: dict[str, Answerer] = {}
+        self._answering = 0
 
     # --- start and end ------------------------------------------------------
 
     @public
-    def start(self) -> Deferred[None]:
+    @deferred
+    async def start(self) -> None:
         """
         Fires when this member can be reached and looks for its seeds. Fails with a
         GossipChatError (a port that is taken, a folder in use); nothing is open then.
         """
-        return Deferred.fromCoroutine(self._start())
-
-    async def _start(self) -> None:
-        if self._started:
+        if self._is_started or self._is_ending:
             raise UsageError("a Cluster is started once: make another")
-        self._started = True
-        if self._reactor is None:
-            self._reactor = current_reactor()
-        self._answerers.are_tasks = isinstance(self._reactor, LoopReactor)
-        settings = self._settings
+        self._is_started = True
+        reactor = self._reactor = self._reactor or _current_reactor()
+        settings, advertise = self._settings, None
         try:
-            (listen, *_) = await resolve(self._reactor, *settings.listen)
-            advertise = None
+            (listen, *_) = await resolve(reactor, *settings.listen)
             if settings.advertise is not None:
-                (advertise, *_) = await resolve(self._reactor, *settings.advertise)
-            if self._ended is not None:
+                (advertise, *_) = await resolve(reactor, *settings.advertise)
+            if self._is_ending:
                 raise UsageError("this Cluster was ended before it was up")
-            member = self._member = RunningMember(
-                settings,
-                self._reactor,
-                self._happened,
-                self._crashed,
-                self._keyring,
+            self._member = RunningMember(
+                settings, reactor, self._happened, self._crashed, self._keyring
             )
-            member.open(listen, advertise)
-            store = None if settings.no_chat else member.store
-            self._membership = NodeMembership(
-                self._reactor, member.peer, member.driver, wall_ms, store
-            )
-            self._membership.watch_events(self._events.tell)
-            member.start()
-            if not self._seeds:
-                self._joined.fire(None)
+            self._member.open(listen, advertise)
+            self._member.start()
         except BaseException as problem:
-            self._why_gone = str(problem)
-            await self._end(say_goodbye=False)
+            await self._end(why=str(problem))
             raise
+        if not self._seeds:
+            self._joined.fire(None)
 
     @public
     def joined(self) -> Deferred[None]:
@@ -242,18 +211,15 @@ class Cluster:
         return self._gone.wait()
 
     @public
-    def join(self, *seeds: str) -> Deferred[int]:
+    @deferred
+    async def join(self, *seeds: str) -> int:
         """
         Ask *seeds* (none: those of the start) to let us join, now and once.
-
         Fires with how many have answered; fails with Refused when none did.
         """
-        return Deferred.fromCoroutine(self._join(seeds or self._seeds))
-
-    async def _join(self, seeds: Sequence[str]) -> int:
-        if not seeds:
+        if not (seeds := seeds or self._seeds):
             raise UsageError("join: there are no seeds")
-        return await self._running.join_any(seeds)
+        return await self.membership.join_any(seeds)
 
     @public
     def leave(self) -> Deferred[None]:
@@ -261,36 +227,38 @@ class Cluster:
         Say goodbye, then close all: others see us as left. Fires when all is closed,
         5 s at most; a second call fires with the first.
         """
-        return self._end_once(say_goodbye=True)
+        return self._end(say_goodbye=True)
 
     @public
     def stop(self) -> Deferred[None]:
         """Close all without a word: others will find that we have failed."""
-        return self._end_once(say_goodbye=False)
+        return self._end()
 
-    def _end_once(self, say_goodbye: bool) -> Deferred[None]:
-        if self._ended is None:
-            self._started = True
-            self._ended = Deferred.fromCoroutine(self._end(say_goodbye))
-            return self._ended
-        again: Deferred[None] = Deferred()
-        self._ended.chainDeferred(again)
-        return again
+    def _end(self, say_goodbye: bool = False, why: str | None = None) -> Deferred[None]:
+        if not self._is_ending:
+            self._is_ending = True
+            self._close(say_goodbye, why)  # goes on though whoever waits is cancelled
+        return self._gone.wait().addCallback(lambda _: None)
 
-    async def _end(self, say_goodbye: bool) -> None:
-        member = self._member
-        if member is not None:
-            if say_goodbye and self._membership is not None:
+    @deferred
+    async def _close(self, say_goodbye: bool, why: str | None) -> None:
+        if (member := self._member) is not None:
+            if say_goodbye:
                 await member.driver.settled()
                 await member.leave()
+            elif why is not None:
+                self._member = None  # it may be half open, and can't be asked
             await member.close()
             self._member = None
-        for following in list(self._followings):
-            following.stop()
         if isinstance(self._reactor, LoopReactor):
             self._reactor.end()
-        self._joined.fail("this member is gone")
-        self._gone.fire(self._why_gone)
+        self._joined.fire(Failure(Refused("this member is gone")))
+        self._gone.fire(why)
+
+    def _crashed(self) -> None:
+        why = "this member ends because of a mistake in gossipchat"
+        log.critical("{why}", why=why)
+        self._reactor.callLater(0, self._end, why=why)
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -304,22 +272,25 @@ class Cluster:
     @property
     def name(self) -> NodeName:
         """What this member is called, once it is started."""
-        return self._running.peer.membership.name
+        return self.membership.name
 
     @property
     def key(self) -> AuthorKey:
         """Its identity, once it is started."""
-        return self._running.peer.membership.me.key
+        return self.membership.key
 
     @property
     def address(self) -> Address:
         """Where others reach it, once it is started."""
-        return self._running.address
+        return self.membership.address
 
     @property
-    def membership(self) -> NodeMembership:
+    def membership(self) -> RunningMember:
         """All that can be asked: keys, reachability, round trips, forgetting, too."""
-        return self._running_node[1]
+        if self._member is None:
+            state = "gone" if self._is_ending else "not started"
+            raise UsageError(f"this Cluster is {state}")
+        return self._member
 
     def members(self) -> list[Member]:
         """All that are known, this one and the dead included, by name."""
@@ -348,7 +319,7 @@ class Cluster:
 
     def changes(self) -> Following[Change]:
         """The same for ``async for``."""
-        return self._follow(self._changes)
+        return Following(self._changes, self._gone)
 
     def set_tags(
         self, put: Mapping[str, str], drop: Sequence[str] = ()
@@ -374,7 +345,7 @@ class Cluster:
 
     def events(self) -> Following[UserEvent]:
         """The same for ``async for``."""
-        return self._follow(self._events)
+        return Following(self._events, self._gone)
 
     @public
     def query(
@@ -394,7 +365,17 @@ class Cluster:
         Answer the query *name*: *answerer* gets an ``Asked``, and returns bytes or
         None (no answer), or something to await that gives them.
         """
-        return self._answerers.add(name, answerer)
+        if name in self._answerers:
+            raise UsageError(f"query {name!r} has an answerer already")
+        if name.startswith("_serf_"):
+            raise UsageError(f"query {name!r} is Serf's own")
+        self._answerers[name] = answerer
+
+        def stop() -> None:
+            if self._answerers.get(name) is answerer:
+                del self._answerers[name]
+
+        return stop
 
     @public
     def broadcast(self, payload: bytes, topic: str = "") -> Deferred[EntryId]:
@@ -407,8 +388,8 @@ class Cluster:
             topic.encode()
         except UnicodeEncodeError:
             raise UsageError("a topic is text in proper Unicode") from None
-        ask, text = ("cast", next(self._asks)), b64encode(payload).decode("ascii")
-        return self._running.driver.say(SayAsked(ask, CAST, topic, "", text))
+        text = b64encode(payload).decode("ascii")
+        return self.membership.driver.ask(SayAsked(object(), CAST, topic, "", text))
 
     @public
     def subscribe_broadcasts(self, watcher: Callable[[Cast], None]) -> Stop:
@@ -419,7 +400,7 @@ class Cluster:
     def broadcasts(self) -> Following[Cast]:
         """The same for ``async for``."""
         self._require_chat()
-        return self._follow(self._casts)
+        return Following(self._casts, self._gone)
 
     def _require_chat(self) -> None:
         if self._settings.no_chat:
@@ -431,60 +412,41 @@ class Cluster:
     # --- what happens -------------------------------------------------------
 
     def _happened(self, happening: object) -> None:
-        if self._membership is None:
+        if (us := self._member) is None:
             return
-        if isinstance(happening, Line):
-            self._line_came(happening)
-            return
-        self._membership.happened(happening)
         match happening:
-            case MemberChanged(member):
-                if member.name != self.name and member.status is Status.ALIVE:
+            case Line() as line if line.kind == CAST and (line.text or line.nick):
+                data, sender = b64decode(line.text), us.peer.name_of(line.id.author)
+                self._casts.tell(Cast(line.id, line.nick, data, sender, line.wall_ms))
+            case Change(_, member):
+                if member.name != us.name and member.status is Status.ALIVE:
                     self._joined.fire(None)
-                change = self._news.change(happening)
-                if change is not None:
-                    self._changes.tell(change)
-            case MemberForgotten(name):
-                change = self._news.forget(name)
-                if change is not None:
-                    self._changes.tell(change)
-            case QueryCame():
-                self._answerers.answer(happening)
+                self._changes.tell(happening)
             case Joined():
                 self._joined.fire(None)
+            case UserEvent():
+                self._events.tell(happening)
+            case QueryCame() if self._answering < MAX_ANSWERING:
+                if answerer := self._answerers.get(happening.name):
+                    self._answer(us, answerer, happening)
 
-    def _line_came(self, line: Line) -> None:
-        if line.kind == CAST and (line.text or line.nick):
-            payload = b64decode(line.text)
-            sender = self._running.peer.name_of(line.id.author)
-            self._casts.tell(Cast(line.id, line.nick, payload, sender, line.wall_ms))
-
-    def _crashed(self) -> None:
-        self._fail("this member ends because of a mistake in gossipchat")
-
-    def _fail(self, why: str) -> None:
-        log.critical("{why}", why=why)
-        self._why_gone = why
-        self._reactor.callLater(0, self.stop)
-
-    def _follow(self, watchers: Watchers[Item]) -> Following[Item]:
-        def ended(one: Following[Item]) -> None:
-            self._followings.pop(one, lambda: None)()
-
-        following: Following[Item] = Following(MAX_UNREAD, ended)
-        self._followings[following] = watchers.add(following.put)
-        return following
-
-    @property
-    def _running(self) -> RunningMember:
-        return self._running_node[0]
-
-    @property
-    def _running_node(self) -> tuple[RunningMember, NodeMembership]:
-        if self._member is None or self._membership is None:
-            gone = "is gone" if self._ended else "is not started"
-            raise UsageError(f"this Cluster {gone}")
-        return self._member, self._membership
+    @deferred
+    async def _answer(self, us: RunningMember, by: Answerer, came: QueryCame) -> None:
+        self._answering += 1
+        try:
+            answer = by(Asked(came.name, came.payload, came.source))
+            if isinstance(answer, Awaitable):
+                if isinstance(self._reactor, LoopReactor):
+                    answer = Deferred.fromFuture(asyncio.ensure_future(answer))
+                answer = await answer
+            if isinstance(answer, bytes):
+                us.driver.feed(QueryAnswered(came.query, answer))
+            elif answer is not None:
+                raise UsageError(f"it gave {shortened(answer)}, want bytes or None")
+        except Exception:
+            log.failure("the answerer of query {name!r} raised", name=came.name)
+        finally:
+            self._answering -= 1
 
 
 class ClusterService(Service):
@@ -541,58 +503,21 @@ class Asked(Struct, frozen=True):
 Answerer = Callable[[Asked], bytes | Awaitable[bytes | None] | None]
 
 
-class Signal(Generic[Item]):
-    """Something that happens once, for all who wait for it, before and after."""
-
-    def __init__(self) -> None:
-        self._waiting: list[Deferred[Item]] = []
-        self._outcome: Item | Failure | None = None
-        self._is_over = False
-
-    def wait(self) -> Deferred[Item]:
-        """Fires when it has happened."""
-        waits: Deferred[Item] = Deferred(self._waiting.remove)
-        self._waiting.append(waits)
-        if self._is_over:
-            self._settle(self._outcome)
-        return waits
-
-    def fire(self, outcome: Item) -> None:
-        """It happened; a second time means nothing."""
-        self._settle(outcome)
-
-    def fail(self, why: str) -> None:
-        """It will never happen, unless it has."""
-        self._settle(Failure(Refused(why)))
-
-    def _settle(self, outcome: Item | Failure | None) -> None:
-        if not self._is_over:
-            self._is_over, self._outcome = True, outcome
-        waiting, self._waiting = self._waiting, []
-        for waits in waiting:
-            waits.callback(cast(Item, self._outcome))
-
-
 class Following(Generic[Item]):
     """
-    All that comes from its making on, in order; for one reader.
+    All that comes from its making on, in order, for one ``async for``.
 
-        following = cluster.changes()
-        async for change in following:
-            ...
-
-    It ends when the member is gone, or at ``stop``. It holds *limit* items for a
-    reader that is busy elsewhere; what came after them is lost, and said to be: the
-    reader gets those, then FellBehind.
+    It ends when the member is *gone*, or at ``stop``. It holds 1,000 items for a reader
+    that is busy elsewhere; if more came, the reader gets those, then FellBehind.
     """
 
-    def __init__(self, limit: int, ended: Callable[[Following[Item]], None]) -> None:
-        self._limit = limit
-        self._ended = ended
+    def __init__(self, source: Watchers[Item], gone: Signal[Any]) -> None:
         self._unread: deque[Item] = deque()
         self._waiting: Deferred[None] | None = None
         self._missed = False
-        self._over = False
+        self._unsubscribe = source.add(self._put)
+        self._over = gone.wait()
+        self._over.addBoth(self._ended)
 
     def __aiter__(self) -> Self:
         return self
@@ -602,12 +527,11 @@ class Following(Generic[Item]):
             raise UsageError("somebody waits here already: make one for each reader")
         while not self._unread:
             if self._missed:
-                self.stop()
                 raise FellBehind(
-                    f"more than {self._limit} things came that were not read: read"
+                    f"more than {MAX_UNREAD} things came that were not read: read"
                     " faster, or look at all again"
                 )
-            if self._over:
+            if self._over.called:
                 raise StopAsyncIteration
             self._waiting = AwaitableByAll()
             try:
@@ -616,78 +540,67 @@ class Following(Generic[Item]):
                 self._waiting = None
         return self._unread.popleft()
 
-    def put(self, item: Item) -> None:
-        """*item* came."""
-        if self._over or self._missed:
-            return
-        if len(self._unread) >= self._limit:
-            self._missed = True
-        else:
-            self._unread.append(item)
-        self._wake()
-
     def stop(self) -> None:
         """Nothing comes any more; what has come may still be read."""
-        if not self._over:
-            self._over = True
-            self._ended(self)
+        self._over.cancel()
+
+    def _put(self, item: Item) -> None:
+        if len(self._unread) < MAX_UNREAD:
+            self._unread.append(item)
             self._wake()
+        else:
+            self._missed = True
+            self.stop()
+
+    def _ended(self, why: object) -> None:
+        self._unsubscribe()
+        self._wake()
 
     def _wake(self) -> None:
-        waiting = self._waiting
-        if waiting is not None and not waiting.called:
-            waiting.callback(None)
+        if self._waiting is not None and not self._waiting.called:
+            self._waiting.callback(None)
 
 
-class Answerers:
-    """
-    Who answers which query.
+class LoopReactor(AsyncioSelectorReactor):
+    """A reactor on the asyncio loop that runs now, which it neither starts nor ends."""
 
-    Args:
-        send: takes the answers, on their way to who asked.
-    """
+    def __init__(self) -> None:
+        super().__init__(asyncio.get_running_loop())
+        use_steady_clock(self)
+        self.startRunning(installSignalHandlers=False)
 
-    def __init__(self, send: Callable[[QueryAnswered], None]) -> None:
-        self._send = send
-        self._answerers: dict[str, Answerer] = {}
-        self._answering = 0
-        self.are_tasks = False
-        """Whether what they want awaited is for asyncio."""
+    def getThreadPool(self) -> ThreadPool:  # noqa: N802
+        """Its threads keep no program alive that ends without ``leave``."""
+        pool = super().getThreadPool()
+        pool.threadFactory = partial(Thread, daemon=True)  # type: ignore[assignment]
+        return pool
 
-    def add(self, name: str, answerer: Answerer) -> Callable[[], None]:
-        """Let *answerer* answer *name*; what is returned ends it."""
-        if name in self._answerers:
-            raise UsageError(f"query {name!r} has an answerer already")
-        if name.startswith("_serf_"):
-            raise UsageError(f"query {name!r} is Serf's own")
-        self._answerers[name] = answerer
+    def callFromThread(  # type: ignore[override]  # noqa: N802
+        self, call: Callable[..., Any], *args: Any, **kwargs: Any
+    ) -> None:
+        """A loop that has ended is told nothing more."""
+        if not self._asyncioEventloop.is_closed():
+            super().callFromThread(call, *args, **kwargs)  # type: ignore[no-untyped-call]
 
-        def stop() -> None:
-            if self._answerers.get(name) is answerer:
-                del self._answerers[name]
+    def crash(self) -> None:
+        """End what is the reactor's own; asyncio's would end the loop, too."""
+        PosixReactorBase.crash(self)
 
-        return stop
+    def end(self) -> None:
+        """Close all that it has open, its threads included."""
+        self.fireSystemEvent("shutdown")
+        self.removeReader(self.waker)  # type: ignore[no-untyped-call]
+        self.waker.connectionLost(None)
 
-    def answer(self, came: QueryCame) -> None:
-        """Let whoever answers *came* do so."""
-        answerer = self._answerers.get(came.name)
-        if answerer is not None and self._answering < MAX_ANSWERING:
-            self._answering += 1
-            Deferred.fromCoroutine(self._answer(answerer, came))
 
-    async def _answer(self, answerer: Answerer, came: QueryCame) -> None:
-        try:
-            answer = answerer(Asked(came.name, came.payload, came.source))
-            if self.are_tasks and isawaitable(answer):
-                answer = Deferred.fromFuture(asyncio.ensure_future(answer))
-            if isinstance(answer, Awaitable):
-                answer = await answer
-            if not isinstance(answer, bytes | None):
-                raise UsageError(f"it gave {shortened(answer)}, want bytes or None")
-        except Exception:
-            log.failure("the answerer of query {name!r} raised", name=came.name)
-            return
-        finally:
-            self._answering -= 1
-        if answer is not None:
-            self._send(QueryAnswered(came.query, answer))
+def _current_reactor() -> Any:
+    """In a task of asyncio a ``LoopReactor``, unless Twisted's own runs on its loop."""
+    try:
+        task = asyncio.current_task()
+    except RuntimeError:  # no loop runs
+        task = None
+    installed: Any = sys.modules.get("twisted.internet.reactor")
+    loop = getattr(installed, "_asyncioEventloop", None)
+    if task and not (loop is task.get_loop() and installed.running):
+        return LoopReactor()
+    return import_module("twisted.internet.reactor")

@@ -83,7 +83,7 @@ def clean_reactor(request: pytest.FixtureRequest) -> Iterator[None]:
     assert timers_after <= timers, "timers left running"
     if isinstance(request.instance, SynchronousTestCase):
         return  # trial has looked, and knows which failures were flushed
-    texts = [event["log_failure"].getTraceback() for event in failures]
+    texts = [e["log_failure"].getTraceback() for e in failures if "expected" not in e]
     assert not texts, "failures that nobody handled:\n" + "\n".join(texts)
 
 

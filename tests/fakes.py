@@ -9,45 +9,43 @@ A node in memory, for tests of what faces, commands and programs do with a node.
 
 from __future__ import annotations
 
+import atexit
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
+from tempfile import TemporaryDirectory, mkdtemp
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, execute, fail, succeed
-from zope.interface import implementer
+from twisted.internet.task import Clock
 
 from gossipchat.chat.events import Line, Receipt, ReceiptChanged, User
 from gossipchat.chat.messages import checked_nick
+from gossipchat.chat.rules import RoomRules
 from gossipchat.errors import GossipChatError, Refused, UsageError
-from gossipchat.membership.events import Member, Status
-from gossipchat.node.accounts import Accounts
+from gossipchat.membership.events import Member, QueryEnd, Status
 from gossipchat.node.api import (
+    ChatNode,
     Conversation,
-    IChatNode,
-    ISession,
     KeysOutcome,
     NodeStatus,
     PrivateRoom,
-    QueryEnd,
     QueryReply,
     Reachability,
     Room,
     RoomMember,
-    RoomRules,
     Stop,
     Unread,
     UserEvent,
     UserId,
+    UserSession,
 )
+from gossipchat.node.calls import Watchers
 from gossipchat.node.invitations import Invitations
-from gossipchat.node.log_output import LogOutput
-from gossipchat.node.metrics import StatusMetrics
-from gossipchat.node.muted import MutedPlaces
-from gossipchat.node.read_marks import ReadMarks
+from gossipchat.node.log_events import LogOutput
 from gossipchat.node.settings import NO_FOLDER, NodeSettings
-from gossipchat.node.watchers import Watchers
+from gossipchat.node.user_files import Accounts, MutedPlaces, ReadMarks
 from gossipchat.options import settings_of
 from gossipchat.types import (
     Address,
@@ -60,12 +58,17 @@ from gossipchat.types import (
 )
 from gossipchat.wire.keyring import KeyRing, format_key
 
+FOLDERS = TemporaryDirectory()
+atexit.register(FOLDERS.cleanup)
 
-class FakeSelf:
+
+class FakeSelf(ChatNode):
     """A name, a user, a key, and a clock that stands until it is set."""
 
+    name = NodeName("")
+
     def __init__(self, name: str, nick: str) -> None:
-        self.name = name
+        self.name = NodeName(name)
         self.nick = nick
         self.account = nick
         self.key = AuthorKey(bytes(31) + b"\x01")
@@ -88,9 +91,9 @@ class FakeLines(FakeSelf):
         super().__init__(name, nick)
         self.fail: GossipChatError | None = None
         """What the next ``say`` fails with; None: it works."""
-        self.muted = MutedPlaces()
-        self.read_marks = ReadMarks()
-        self.accounts = Accounts(Path("/nonexistent"))
+        folder = Path(mkdtemp(dir=FOLDERS.name))
+        self.muted, self.accounts = MutedPlaces(folder), Accounts(folder)
+        self.read_marks = ReadMarks(Clock(), folder, 0)
         self.kept: deque[Line] = deque(maxlen=MAX_LINES)
         """All lines, in order of arrival."""
         self._seqs: dict[AuthorKey, int] = {}
@@ -117,53 +120,53 @@ class FakeLines(FakeSelf):
         token: str | None,
         tags: str = "",
     ) -> Deferred[EntryId]:
-        """See ``IChatNode``; rules hold nobody."""
-        return execute(self._say, room, text, kind, nick, token)
+        """See ``ChatNode``; rules hold nobody."""
+        return execute(self._said, room, text, kind, nick, token)
 
     def rules(self, room: str) -> RoomRules:
-        """See ``IChatNode``."""
+        """See ``ChatNode``."""
         return RoomRules()
 
     def invitations(self, user: UserId) -> list[str]:
-        """See ``IChatNode``."""
+        """See ``ChatNode``."""
         return []
 
     def make_private_room(self, name: str, nick: str | None) -> Deferred[str]:
-        """See ``IChatNode``: private rooms are tested with real nodes."""
+        """See ``ChatNode``: private rooms are tested with real nodes."""
         return fail(Refused("this node has no key for private rooms"))
 
     def private_rooms(self, account: str | None) -> list[str]:
-        """See ``IChatNode``."""
+        """See ``ChatNode``."""
         return []
 
     def private_room(self, room: str, account: str) -> PrivateRoom | None:
-        """See ``IChatNode``."""
+        """See ``ChatNode``."""
         return None
 
     def room_member(self, room: str, account: str, who: str) -> RoomMember:
-        """See ``IChatNode``."""
+        """See ``ChatNode``."""
         raise Refused(f"you are no member of {room}")
 
     def may_read(self, room: str | None, account: str) -> bool:
-        """See ``IChatNode``."""
+        """See ``ChatNode``."""
         return not (room or "").startswith("&")
 
     def watch_private_rooms(self, watcher: Callable[[str], None]) -> Stop:
-        """See ``IChatNode``."""
+        """See ``ChatNode``."""
         return lambda: None
 
     def topic(self, room: str) -> Deferred[str]:
-        """See ``IChatNode``."""
+        """See ``ChatNode``."""
         return self.rooms().addCallback(
             lambda rooms: next((one.topic for one in rooms if one.name == room), "")
         )
 
     def line(self, target: EntryId) -> Deferred[Line | None]:
-        """See ``IChatNode``."""
+        """See ``ChatNode``."""
         return succeed(next((one for one in self.kept if one.id == target), None))
 
     def correspondents(self, nick: str) -> Deferred[list[tuple[Conversation, int]]]:
-        """See ``IChatNode``; nobody has written to anybody."""
+        """See ``ChatNode``; nobody has written to anybody."""
         return succeed([])
 
     def span(
@@ -175,11 +178,11 @@ class FakeLines(FakeSelf):
         oldest: bool,
         kinds: Sequence[str],
     ) -> Deferred[list[Line]]:
-        """See ``IChatNode``; bounds are not looked at."""
+        """See ``ChatNode``; bounds are not looked at."""
         found = [one for one in self.kept if one.room == place and one.kind in kinds]
         return succeed(found[:limit] if oldest else found[-limit:])
 
-    def _say(
+    def _said(
         self, room: str, text: str, kind: str, nick: str | None, token: str | None
     ) -> EntryId:
         failing, self.fail = self.fail, None
@@ -205,7 +208,7 @@ class FakeLines(FakeSelf):
         token: str | None,
         tags: str = "",
     ) -> Deferred[EntryId]:
-        """See ``IChatNode``; whose line it is is not asked."""
+        """See ``ChatNode``; whose line it is is not asked."""
         found = [number for number, line in enumerate(self.kept) if line.id == target]
         if not found:
             return fail(Refused(f"{target} is not here (yet)"))
@@ -217,7 +220,7 @@ class FakeLines(FakeSelf):
         return self.say(str(line.room), text or " ", kind, nick, token)
 
     def search(self, words: str, room: str | None, limit: int) -> Deferred[list[Line]]:
-        """See ``IChatNode``; words are looked for as they stand."""
+        """See ``ChatNode``; words are looked for as they stand."""
         found = [
             line
             for line in self.kept
@@ -228,13 +231,13 @@ class FakeLines(FakeSelf):
         return succeed(found[-limit:])
 
     def belongs(self, line: Line, room: str) -> bool:
-        """See ``IChatNode``; nodes have no names here."""
+        """See ``ChatNode``; nodes have no names here."""
         return line.room == place_name(room)
 
     def lines(
         self, room: str | None, since: int | None, limit: int
     ) -> Deferred[list[Line]]:
-        """See ``IChatNode``."""
+        """See ``ChatNode``."""
         name = None if room is None else place_name(room)
         found = [line for line in self.kept if name in (None, line.room)]
         if since is None:
@@ -249,7 +252,7 @@ class FakeLines(FakeSelf):
         all_kinds: bool,
         after: EntryId | None = None,
     ) -> Deferred[list[Line]]:
-        """See ``IChatNode``; arrival is the order here."""
+        """See ``ChatNode``; arrival is the order here."""
         found = [
             line
             for line in self.kept
@@ -262,7 +265,7 @@ class FakeLines(FakeSelf):
         return succeed(found[:end][-limit:])
 
     def unread(self, account: str, nick: str) -> Deferred[list[Unread]]:
-        """See ``IChatNode``."""
+        """See ``ChatNode``."""
         marks = self.read_marks.of(account)
         newest = {line.room: line.n for line in self.kept if line.room is not None}
         found = []
@@ -278,11 +281,11 @@ class FakeLines(FakeSelf):
         return succeed(found)
 
     def watch_lines(self, watcher: Callable[[Line], None]) -> Stop:
-        """See ``IChatNode``."""
+        """See ``ChatNode``."""
         return self._line_watchers.add(watcher)
 
     def rooms(self) -> Deferred[list[Room]]:
-        """See ``IChatNode``."""
+        """See ``ChatNode``."""
         rooms: dict[str, Room] = {}
         nicks: dict[str, set[str]] = {}
         for line in self.kept:
@@ -360,27 +363,27 @@ class FakeMembers(FakeSelf):
         self._member_watchers.tell(member)
 
     def members(self) -> list[Member]:
-        """See ``IChatNode``."""
+        """See ``ChatNode``."""
         return [self._members[name] for name in sorted(self._members)]
 
     def names(self) -> list[NodeName]:
-        """See ``IMembership``."""
+        """See ``RunningMember``."""
         return sorted(map(NodeName, self._members))
 
     def member_named(self, name: str) -> Member | None:
-        """See ``IMembership``."""
+        """See ``RunningMember``."""
         return self._members.get(name)
 
     def watch_members(self, watcher: Callable[[Member], None]) -> Stop:
-        """See ``IChatNode``."""
+        """See ``ChatNode``."""
         return self._member_watchers.add(watcher)
 
     def changed_ms(self, member: Member) -> int:
-        """See ``IMembership``: *changed* counts from when the clock stands."""
+        """See ``RunningMember``: *changed* counts from when the clock stands."""
         return self.wall_ms + round(member.changed * 1000)
 
     def forget(self, name: str) -> Deferred[None]:
-        """See ``IChatNode``."""
+        """See ``ChatNode``."""
         return execute(self._forget, NodeName(name))
 
     def _forget(self, name: NodeName) -> None:
@@ -404,17 +407,17 @@ class FakeMembers(FakeSelf):
     def event(
         self, name: str, payload: bytes, coalesce: bool = True
     ) -> Deferred[UserEvent]:
-        """See ``IMembership``; names of more than 512 bytes are declined."""
+        """See ``RunningMember``; names of more than 512 bytes are declined."""
         if len(name.encode() + payload) > MAX_EVENT_BYTES:
             return fail(Refused(f"an event has {MAX_EVENT_BYTES} bytes at most"))
         return succeed(self.hear_event(name, payload))
 
-    def events(self) -> list[UserEvent]:
-        """See ``IMembership``."""
+    def recent_events(self) -> list[UserEvent]:
+        """See ``RunningMember``."""
         return list(self.heard_events)
 
     def watch_events(self, watcher: Callable[[UserEvent], None]) -> Stop:
-        """See ``IMembership``."""
+        """See ``RunningMember``."""
         return self._event_watchers.add(watcher)
 
     def query(
@@ -426,7 +429,7 @@ class FakeMembers(FakeSelf):
         names: Sequence[str] = (),
         tags: Mapping[str, str] | None = None,
     ) -> Deferred[QueryEnd]:
-        """See ``IMembership``; it is over at once. The tags of others are unknown."""
+        """See ``RunningMember``; it is over at once. The tags of others are unknown."""
         self.asked.append((tuple(names), dict(tags or {})))
         replies = [one for one in self.replies if not names or one.sender in names]
         for reply in replies:
@@ -435,7 +438,7 @@ class FakeMembers(FakeSelf):
         return succeed(QueryEnd(acks, len(replies) - acks))
 
     def keys(self, operation: str, key: bytes | None = None) -> Deferred[KeysOutcome]:
-        """See ``IMembership``."""
+        """See ``RunningMember``."""
         return execute(self._keys, operation, key)
 
     def _keys(self, operation: str, key: bytes | None) -> KeysOutcome:
@@ -447,14 +450,14 @@ class FakeMembers(FakeSelf):
     def set_tags(
         self, put: Mapping[str, str], drop: Sequence[str]
     ) -> Deferred[dict[str, str]]:
-        """See ``IMembership``."""
+        """See ``RunningMember``."""
         me = self._members[self.name]
         left = {key: me.tags[key] for key in me.tags if key not in drop}
         self.change(replace(me, tags={**left, **put}))
         return succeed(self._members[self.name].tags)
 
     def reachability(self) -> Deferred[Reachability]:
-        """See ``IMembership``: the living ack."""
+        """See ``RunningMember``: the living ack."""
         living = [one for one in self.members() if one.status is Status.ALIVE]
         silent = [one for one in self.members() if one.status is Status.SUSPECT]
         return succeed(
@@ -464,7 +467,7 @@ class FakeMembers(FakeSelf):
         )
 
     def rtt(self, one: str, other: str | None = None) -> Deferred[float]:
-        """See ``IMembership``: as far as ``member`` says, whoever asks."""
+        """See ``RunningMember``: as far as ``member`` says, whoever asks."""
         if one not in self._members or (other or self.name) not in self._members:
             return fail(Refused(f"nobody here is called {one}, or {other}"))
         return succeed(0.0125)
@@ -509,43 +512,43 @@ class FakeUsers(FakeSelf):
         real: str = "",
         bot: bool = False,
     ) -> FakeSession:
-        """See ``IChatNode``; two sessions of one user know nothing of each other."""
+        """See ``ChatNode``; two sessions of one user know nothing of each other."""
         nick = nick or self.nick
         return FakeSession(self, nick, account or nick, real, bot)
 
     def rename(self, nick: str) -> None:
-        """See ``IChatNode``; sessions stay as they are."""
+        """See ``ChatNode``; sessions stay as they are."""
         self.nick = checked_nick(nick)
 
     def users(self) -> list[User]:
-        """See ``IChatNode``."""
+        """See ``ChatNode``."""
         return [self._users[key] for key in sorted(self._users)]
 
     def watch_users(self, watcher: Callable[[User], None]) -> Stop:
-        """See ``IChatNode``."""
+        """See ``ChatNode``."""
         return self._user_watchers.add(watcher)
 
     def receipt(self, target: EntryId) -> Deferred[Receipt]:
-        """See ``IChatNode``: this node has everything, and is alone."""
+        """See ``ChatNode``: this node has everything, and is alone."""
         return succeed(Receipt((NodeName(self.name),), 1, 1))
 
     def watch_receipts(self, watcher: Callable[[ReceiptChanged], None]) -> Stop:
-        """See ``IChatNode``."""
+        """See ``ChatNode``."""
         return self.receipt_watchers.add(watcher)
 
     def shown_nick(self, author: AuthorKey, nick: str) -> str:
-        """See ``IChatNode``."""
+        """See ``ChatNode``."""
         known = (author, nick) in self.marked
         return f"{nick}~{author.hex()[:4]}" if known else nick
 
     def exact_place(self, author: AuthorKey, nick: str) -> str | None:
-        """See ``IChatNode``; nodes have no names here."""
+        """See ``ChatNode``; nodes have no names here."""
         return None
 
 
-@implementer(ISession)
-class FakeSession:
-    """See ``ISession``."""
+class FakeSession(UserSession):
+    nick = ""
+    _node: FakeUsers
 
     def __init__(
         self, node: FakeUsers, nick: str, account: str, real: str, bot: bool
@@ -560,35 +563,35 @@ class FakeSession:
         self._tell()
 
     def rename(self, nick: str) -> None:
-        """See ``ISession``."""
+        """See ``UserSession``."""
         self.nick = nick
         self._tell()
 
     def describe(
         self, real: str | None, bot: bool | None, modes: str | None = None
     ) -> None:
-        """See ``ISession``; nobody has modes."""
+        """See ``UserSession``; nobody has modes."""
         self._real = self._real if real is None else real
         self._bot = self._bot if bot is None else bot
         self._tell()
 
     def join(self, room: str, key: str | None = None) -> None:
-        """See ``ISession``."""
+        """See ``UserSession``."""
         self._rooms[room_name(room)] = None
         self._tell()
 
     def part(self, room: str, reason: str | None = None) -> None:
-        """See ``ISession``."""
+        """See ``UserSession``."""
         self._rooms.pop(room_name(room), None)
         self._node.put_user(replace(self._user(), reason=reason))
 
     def away(self, why: str | None) -> None:
-        """See ``ISession``."""
+        """See ``UserSession``."""
         self._away = why
         self._tell()
 
     def end(self, reason: str | None = None) -> None:
-        """See ``ISession``."""
+        """See ``UserSession``."""
         if not self._ended:
             self._ended = True
             self._node.put_user(replace(self._user(), here=False, reason=reason))
@@ -614,7 +617,6 @@ class FakeSession:
         )
 
 
-@implementer(IChatNode)
 class FakeNode(FakeLines, FakeMembers, FakeUsers):
     """
     A node in memory: alone, without disk or network, answering at once.
@@ -631,7 +633,7 @@ class FakeNode(FakeLines, FakeMembers, FakeUsers):
         self.entrance = self.inviting(NodeSettings(NO_FOLDER))
         self.has_chat = True
         self.log = LogOutput(None)
-        self.left = False
+        self.has_left = False
         """Whether ``leave`` was called."""
 
     @property
@@ -641,7 +643,7 @@ class FakeNode(FakeLines, FakeMembers, FakeUsers):
         return chat + len(self._event_watchers) + self.user_watchers
 
     def status(self) -> Deferred[NodeStatus]:
-        """See ``IChatNode``."""
+        """See ``ChatNode``."""
         by_status = dict.fromkeys(Status, 0)
         for member in self._members.values():
             by_status[member.status] += 1
@@ -669,11 +671,11 @@ class FakeNode(FakeLines, FakeMembers, FakeUsers):
         def restart() -> None:
             self.restarts += 1
 
-        reread = partial(settings_of, {"data": str(settings.data)}, {}, None)
+        reread = partial(settings_of, {"data": str(settings.data)}, {})
         return Invitations(settings, reread, keyring, self.members, restart)
 
     def watch_status(self, watcher: Callable[[NodeStatus], None]) -> Stop:
-        """See ``IChatNode``: at once, and with each change of a member."""
+        """See ``ChatNode``: at once, and with each change of a member."""
 
         def look(_: object = None) -> None:
             self.status().addCallback(watcher)
@@ -682,19 +684,15 @@ class FakeNode(FakeLines, FakeMembers, FakeUsers):
         return self.watch_members(look)
 
     def info(self) -> dict[str, object]:
-        """See ``IChatNode``."""
+        """See ``ChatNode``."""
         return {"agent": {"name": self.name}}
 
-    def metrics(self) -> Deferred[str]:
-        """See ``IChatNode``."""
-        return self.status().addCallback(lambda now: StatusMetrics(now, True).text())
-
     def join_any(self, seeds: Sequence[str]) -> Deferred[int]:
-        """See ``IChatNode``: all answer but those on port 1."""
+        """See ``ChatNode``: all answer but those on port 1."""
         count = sum(not seed.endswith(":1") for seed in seeds)
         return succeed(count) if count else fail(Refused("nobody let us join"))
 
     def leave(self) -> Deferred[None]:
-        """See ``IChatNode``; the process goes on."""
-        self.left = True
+        """See ``ChatNode``; the process goes on."""
+        self.has_left = True
         return succeed(None)

@@ -15,7 +15,6 @@ from pathlib import Path
 from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from twisted.internet.defer import succeed
 
 from gossipchat import Cluster
 from gossipchat.effects import StartTimer, TimerFired
@@ -23,8 +22,6 @@ from gossipchat.faces.socket.server import SocketFace
 from gossipchat.membership.events import StreamReceived
 from gossipchat.membership.identity import TAG, identity_tag
 from gossipchat.membership.pacing import WorkDue
-from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.user_files import UserFiles
 from gossipchat.replication.events import FrameReceived, LinkOpened
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName
 from gossipchat.wire.frames import Have, Holding
@@ -53,14 +50,17 @@ def newcomers(node: Cluster) -> Begin:
 
     def begin() -> Done:
         threading.Thread(target=send, daemon=True).start()
-        return lambda: len(node._running.peer.membership.names()) > NEWCOMERS
+        return lambda: len(node.membership.peer.membership.names()) > NEWCOMERS
 
     return begin
 
 
 def members(node: Cluster) -> Begin:
     """A program lists them, and reads as fast as they come."""
-    membership, now = node._running.peer.membership, node._running._reactor.seconds()
+    membership, now = (
+        node.membership.peer.membership,
+        node.membership._reactor.seconds(),
+    )
     told = push_pull(LISTED - 1, tagged=False)
     effects = membership.handle(StreamReceived("", where(0), told), now)
     while StartTimer(WorkDue(), 0.0) in effects:
@@ -73,7 +73,7 @@ def status(node: Cluster) -> Begin:
     peer = AuthorKey(bytes(31) + b"\1")
     feeds = [FeedId(AuthorKey(one.to_bytes(32)), 7) for one in range(LACKING)]
     lots = [feeds[first : first + PART] for first in range(0, LACKING, PART)]
-    driver = node._running.driver
+    driver = node.membership.driver
     driver.feed(LinkOpened(-1, peer, True))
     for lot in lots:
         held = tuple(Holding(feed, ((1, 100),)) for feed in lot)
@@ -112,11 +112,8 @@ def meta(name: NodeName, tagged: bool) -> bytes:
 
 def asked(node: Cluster, do: str) -> Done:
     """Ask over a socket, as programs do."""
-    up: Any = node._running
-    reactor = up._reactor
-    inside = up.peer, up.driver, up.store
-    ends = lambda: succeed(None)  # noqa: E731
-    door = ChatNode(reactor, *inside, UserFiles("me"), ends, lambda: 0)
+    door: Any = node.membership
+    door.faces, reactor = {}, door._reactor
     ticks = count()  # so that each item is written at once
     path = Path(tempfile.mkdtemp()) / "api.sock"
     face = SocketFace(door, path, reactor, lambda: next(ticks))

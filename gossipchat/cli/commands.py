@@ -468,9 +468,9 @@ def account(operation: str, name: str | None, data: Path, as_json: bool) -> None
 
     add reads the password from standard input. The node need not run.
     """
-    from gossipchat.node.accounts import FILE, Accounts
+    from gossipchat.node.user_files import Accounts
 
-    accounts = Accounts(data / FILE)
+    accounts = Accounts(data)
     if operation != "list" and not name:
         raise UsageError(f"account {operation}: name the account")
     if operation == "add":

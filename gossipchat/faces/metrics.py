@@ -25,7 +25,7 @@ from twisted.internet.defer import (
 from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
 
-from gossipchat.node.api import IChatNode, face_port
+from gossipchat.node.api import ChatNode, face_port
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
@@ -51,7 +51,7 @@ class MetricsFace(Service, Factory[Protocol]):
     noisy = False
 
     def __init__(
-        self, node: IChatNode, endpoint: str, folder: Path, reactor: Any
+        self, node: ChatNode, endpoint: str, folder: Path, reactor: Any
     ) -> None:
         self._node = node
         self._endpoint = endpoint

@@ -30,7 +30,7 @@ from gossipchat.lines.fields import MAX_NUMBER, is_whole
 from gossipchat.lines.protocol import ERRORS, VERSION, Object
 from gossipchat.lines.requests import ClientRequests
 from gossipchat.lines.streams import ItemStream
-from gossipchat.node.api import IChatNode, Refused, UsageError
+from gossipchat.node.api import ChatNode, Refused, UsageError
 
 log = Logger()
 
@@ -62,7 +62,7 @@ class Connection(LineReceiver):
 
     def __init__(
         self,
-        node: IChatNode,
+        node: ChatNode,
         wall_ms: Callable[[], int],
         reactor: IReactorTime,
         may_ask: frozenset[str] | None = None,

@@ -10,8 +10,8 @@ from datetime import UTC, datetime
 from gossipchat.lines.protocol import Object
 from gossipchat.node.api import (
     VOID,
+    ChatNode,
     EntryId,
-    IChatNode,
     KeysOutcome,
     Line,
     Member,
@@ -71,7 +71,7 @@ def line_object(line: Line) -> Object:
     return {**line_as_said, **said_of_it}
 
 
-def tail_object(node: IChatNode, line: Line) -> Object:
+def tail_object(node: ChatNode, line: Line) -> Object:
     """The same with what is this node's own view: a history is alike on all."""
     shown = shown_object(node, line)
     if line.kind == VOID:
@@ -79,7 +79,7 @@ def tail_object(node: IChatNode, line: Line) -> Object:
     return {**shown, "gap": True} if line.gap else shown
 
 
-def shown_object(node: IChatNode, line: Line) -> Object:
+def shown_object(node: ChatNode, line: Line) -> Object:
     """*line* with what this node's user sees: another nick, perhaps, or nothing."""
     shown = node.shown_nick(line.id.author, line.nick)
     seen = line_object(line)
@@ -96,7 +96,7 @@ def shown_object(node: IChatNode, line: Line) -> Object:
     return seen
 
 
-def member_object(node: IChatNode, member: Member) -> Object:
+def member_object(node: ChatNode, member: Member) -> Object:
     """
     One member; ``id`` null unless it is gossipchat, ``rtt_ms`` null if unknown, ``how``
     null unless it is dead.
@@ -160,7 +160,7 @@ def unread_object(unread: Unread) -> Object:
     }
 
 
-def rules_object(node: IChatNode, room: str) -> Object:
+def rules_object(node: ChatNode, room: str) -> Object:
     """
     What holds in *room*: letters as on IRC, nicks of those who are here, and masks;
     what there is nothing of is left out.
@@ -189,7 +189,7 @@ def receipt_object(receipt: Receipt) -> Object:
     }
 
 
-def user_object(node: IChatNode, user: User) -> Object:
+def user_object(node: ChatNode, user: User) -> Object:
     """One user; ``away`` null unless they are, ``id`` that of the node."""
     nick = user.nick.removesuffix(f"~{user.author.hex()[:4]}")
     place = node.exact_place(user.author, nick)
@@ -208,7 +208,7 @@ def user_object(node: IChatNode, user: User) -> Object:
     }
 
 
-def status_object(node: IChatNode, status: NodeStatus) -> Object:
+def status_object(node: ChatNode, status: NodeStatus) -> Object:
     """How the node is doing."""
     return {
         "name": node.name,

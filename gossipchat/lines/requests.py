@@ -55,8 +55,7 @@ from gossipchat.lines.objects import (
 from gossipchat.lines.protocol import VERSION, Object
 from gossipchat.lines.streams import ItemStream, Listing, Tail
 from gossipchat.node.api import (
-    IChatNode,
-    ISession,
+    ChatNode,
     Line,
     Member,
     QueryReply,
@@ -69,6 +68,7 @@ from gossipchat.node.api import (
     Unread,
     UsageError,
     User,
+    UserSession,
     any_room_name,
     new_private_room,
 )
@@ -152,7 +152,7 @@ class ClientRequests:
 
     def __init__(
         self,
-        node: IChatNode,
+        node: ChatNode,
         wall_ms: Callable[[], int],
         stop_stream: Callable[[int], bool],
         may_ask: frozenset[str] | None = None,
@@ -161,7 +161,7 @@ class ClientRequests:
         self._wall_ms = wall_ms
         self._stop_stream = stop_stream
         self._may_ask = may_ask
-        self._session: ISession | None = None
+        self._session: UserSession | None = None
 
     def carry_out(self, do: str, given: Object) -> Answer | ItemStream:
         """What the request *do* with the fields *given* is answered with."""
@@ -514,7 +514,7 @@ class ClientRequests:
     def do_away(self, text: Text | None = None) -> Answer:
         return self._with_session(lambda session: session.away(text))
 
-    def _with_session(self, change: Callable[[ISession], None]) -> Answer:
+    def _with_session(self, change: Callable[[UserSession], None]) -> Answer:
         if self._session is None:
             raise Refused("nobody is logged in over this connection: log in first")
         change(self._session)
@@ -536,11 +536,11 @@ class ClientRequests:
         """Mute a room or ``@NICK``; all that is muted then."""
         if room is not None:
             self._node.muted.add(room)
-        return {"muted": list(self._node.muted.names)}
+        return {"muted": sorted(self._node.muted.names)}
 
     def do_unmute(self, room: Place) -> Answer:
         self._node.muted.remove(room)
-        return {"muted": list(self._node.muted.names)}
+        return {"muted": sorted(self._node.muted.names)}
 
     # --- the cluster --------------------------------------------------------
 
@@ -596,7 +596,7 @@ class ClientRequests:
         if open and not invitations.is_open:
             invitations.open()
             return {"line": None, "restarts": True}
-        return {"line": str(invitations.make(self._node.name)), "restarts": False}
+        return {"line": invitations.make(self._node.name), "restarts": False}
 
     def do_accept(self, line: Text) -> Answer:
         """Join the cluster of that line: the node restarts."""
@@ -620,7 +620,7 @@ class ClientRequests:
 
     def do_events(self, follow: Flag = False) -> ItemStream:
         if not follow:
-            return Listing(self._node.events, event_object)
+            return Listing(self._node.recent_events, event_object)
         watch, most = self._node.watch_events, MAX_WAITING_EVENTS
         return Listing(_nothing, event_object, watch=watch, most=most)
 

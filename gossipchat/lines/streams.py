@@ -17,7 +17,7 @@ from twisted.python.failure import Failure
 
 from gossipchat.lines.objects import tail_object
 from gossipchat.lines.protocol import Object
-from gossipchat.node.api import IChatNode, Line, Stop
+from gossipchat.node.api import ChatNode, Line, Stop
 
 Item = TypeVar("Item")
 
@@ -142,7 +142,7 @@ class Tail(ItemStream):
 
     def __init__(
         self,
-        node: IChatNode,
+        node: ChatNode,
         room: str | None,
         since: int | None,
         last: int,

@@ -1,210 +1,268 @@
 """
-The data directory: who this node is, its keys, and the lock that keeps it one.
+The data directory: its lock, who this node is, the cluster's keys, and what a member
+without a database remembers. docs/disk.md lists the files.
 
-docs/disk.md lists its files.
+What can't be opened or read raises StoreError with a sentence.
 """
 
-import base64
 import fcntl
 import json
 import os
+from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
-from typing import Any, Self
+from typing import Any, cast
 
+import msgspec
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from msgspec import Struct
+from msgspec import Struct, convert
+from twisted.internet.defer import Deferred, DeferredLock
+from twisted.internet.interfaces import IReactorTime
+from twisted.logger import Logger
 
 from gossipchat.errors import StoreError, UsageError
-from gossipchat.types import AuthorKey
-from gossipchat.wire.keyring import KeyRing, parse_keyring_file
+from gossipchat.membership import events
+from gossipchat.node.calls import Deadline, deferred
+from gossipchat.store.opening import StoredState
+from gossipchat.types import Address, AuthorKey, NodeName
+from gossipchat.wire import keyring
 
-LOCK = "lock"
-IDENTITY = "identity.json"
-KEYRING = "keyring.json"
-DATABASE = "gossipchat.db"
-NETWORK = "network.json"
-SOCKET = "api.sock"
+log = Logger()
 
-
-class Identity(Struct, frozen=True):
-    """A node's own keys. Their private halves are never printed or logged."""
-
-    signing: Ed25519PrivateKey
-
-    @classmethod
-    def new(cls) -> Self:
-        """Somebody who was never there before."""
-        return cls(Ed25519PrivateKey.generate())
-
-    @property
-    def key(self) -> AuthorKey:
-        """The public signing key: what others know this node by."""
-        return AuthorKey(self.signing.public_key().public_bytes_raw())
-
-    def __repr__(self) -> str:
-        return f"<Identity {self.key.hex()[:16]}…>"
+WRITE_DELAY = 1.0
+"""Seconds for which changes of members are collected. Counters are written at once:
+they keep a command that was obeyed from being obeyed again after a restart."""
 
 
-class DataDir:
-    """A data directory, opened and locked. Raises StoreError with a sentence."""
+def lock_folder(path: Path) -> int:
+    """Make the directory if need be, and lock it until this descriptor is closed."""
+    try:
+        with suppress(FileExistsError):  # what it is then, the next step tells
+            path.mkdir(mode=0o700, parents=True)
+        _check_owner(path)
+        lock = os.open(path / "lock", os.O_RDWR | os.O_CREAT, 0o600)
+    except OSError as problem:
+        raise _unusable(path, problem) from None
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except OSError:
+        os.close(lock)
+        raise StoreError(
+            f"{path} is in use: a node runs on it already; stop that one"
+            " (`gossipchat leave --data DIR`) or choose another with --data DIR"
+        ) from None
+    return lock
 
-    def __init__(self, path: Path) -> None:
-        self.path = path
-        self._lock: int | None = None
 
-    def open(self) -> None:
-        """Make the directory if need be (0700) and lock it."""
-        try:
-            with suppress(FileExistsError):  # what it is then, the next step tells
-                self.path.mkdir(mode=0o700, parents=True)
-            self._check_owner()
-            flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
-            lock = os.open(self.path / LOCK, flags, 0o600)
-        except OSError as problem:
-            raise self._unusable(problem) from None
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except OSError:
-            os.close(lock)
-            raise StoreError(
-                f"{self.path} is in use: a node runs on it already; stop that one"
-                " (`gossipchat leave --data DIR`) or choose another with --data DIR"
-            ) from None
-        self._lock = lock
-
-    def _check_owner(self) -> None:
-        """
-        Raises StoreError when others can replace what is in the directory, and so take
-        this node's place: who owns it, or may write there. The groups of this process
-        are trusted: containers are given their volumes so.
-        """
-        found = self.path.stat()
-        if found.st_uid not in (0, os.geteuid()):
-            raise StoreError(
-                f"{self.path} is another user's (number {found.st_uid}), who could read"
-                " what is said here: run the node as that user, give the directory to"
-                " this one with `chown`, or choose another with --data DIR"
-            )
-        groups = (os.getegid(), *os.getgroups())
-        by_group = found.st_mode & 0o020 and found.st_gid not in groups
-        if found.st_mode & 0o002 or by_group:
-            raise StoreError(
-                f"other users may write in {self.path}, and could read what is said"
-                f" here: take that from them with `chmod go-w {self.path}`, or choose"
-                " another directory with --data DIR"
-            )
-
-    def close(self) -> None:
-        """Let another node use the directory."""
-        if self._lock is not None:
-            os.close(self._lock)
-            self._lock = None
-
-    def identity(self) -> Identity:
-        """The node's keys; made at the first call ever."""
-        path = self.path / IDENTITY
-        try:
-            if not path.exists():
-                write_secret(path, _new_identity())
-            keep_private(path)
-            saved = json.loads(path.read_text(encoding="ascii"))
-            return Identity(
-                Ed25519PrivateKey.from_private_bytes(_unpacked(saved, "ed25519")),
-            )
-        except OSError as problem:
-            raise self._unusable(problem) from None
-        except (ValueError, KeyError, TypeError):
-            raise StoreError(
-                f"{path} holds no identity: restore it from a backup, or move it away"
-                " and this node starts as somebody new"
-            ) from None
-
-    def keyring(self, explicit: Path | None) -> KeyRing | None:
-        """The cluster's keys from *explicit*, else from DIR/keyring.json, else None."""
-        path = explicit or self.path / KEYRING
-        if explicit is None and not path.exists():
-            return None
-        try:
-            if explicit is None:  # of another file somebody else decides
-                keep_private(path)
-            return KeyRing(parse_keyring_file(path.read_text(encoding="utf-8")))
-        except OSError as problem:
-            raise StoreError(
-                f"can't read the key ring {path}: {problem.strerror}"
-            ) from None
-        except (UsageError, ValueError):
-            raise StoreError(
-                f"{path} is no key ring: want a JSON array of base64 keys of 16, 24"
-                " or 32 bytes (`gossipchat keygen --write` makes one)"
-            ) from None
-
-    def _unusable(self, problem: OSError) -> StoreError:
-        return StoreError(
-            f"can't use the data directory {self.path}: {problem.strerror};"
-            " choose another with --data DIR"
+def _check_owner(path: Path) -> None:
+    """
+    Who owns the directory, or may write there, can take this node's place. The groups
+    of this process are trusted: containers are given their volumes so.
+    """
+    found = path.stat()
+    if found.st_uid not in (0, os.geteuid()):
+        raise StoreError(
+            f"{path} is another user's (number {found.st_uid}), who could read what is"
+            " said here: run the node as that user, give the directory to this one with"
+            " `chown`, or choose another with --data DIR"
+        )
+    is_our_group = found.st_gid in (os.getegid(), *os.getgroups())
+    if found.st_mode & (0o002 if is_our_group else 0o022):
+        raise StoreError(
+            f"other users may write in {path}, and could read what is said here: take"
+            f" that from them with `chmod go-w {path}`, or choose another directory"
+            " with --data DIR"
         )
 
 
-def write_secret(path: Path, text: str) -> None:
-    """
-    Write *text* to *path* (0600), whole or not at all, on disk at return.
+def _unusable(path: Path, problem: OSError) -> StoreError:
+    why = f"{problem.strerror}; choose another with --data DIR"
+    return StoreError(f"can't use the data directory {path}: {why}")
 
-    Into no file that was there before: it might be a link, or open to others.
-    """
-    beside = path.with_name(path.name + ".new")
-    beside.unlink(missing_ok=True)
-    flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
-    with os.fdopen(os.open(beside, flags, 0o600), "w", encoding="ascii") as file:
-        file.write(text)
-        file.flush()
-        os.fsync(file.fileno())
-    beside.replace(path)
-    folder = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
+
+def read_identity(folder: Path | None) -> Ed25519PrivateKey:
+    """The node's own key, which is made at the first call; None: somebody new."""
+    if folder is None:
+        return Ed25519PrivateKey.generate()
+    path = folder / "identity.json"
     try:
-        os.fsync(folder)
-    finally:
-        os.close(folder)
+        if not path.exists():
+            new = msgspec.json.encode({"ed25519": os.urandom(32)})
+            replace_file(path, new + b"\n", sync=True)
+        _keep_private(path)
+        saved = json.loads(path.read_bytes())
+        return Ed25519PrivateKey.from_private_bytes(convert(saved["ed25519"], bytes))
+    except OSError as problem:
+        raise _unusable(folder, problem) from None
+    except (ValueError, KeyError, TypeError):
+        raise StoreError(
+            f"{path} holds no identity: restore it from a backup, or move it away"
+            " and this node starts as somebody new"
+        ) from None
+
+
+def read_keyring(path: Path, is_ours: bool) -> keyring.KeyRing:
+    """The cluster's keys. Unless the file *is_ours*, others decide who may read it."""
+    try:
+        if is_ours:
+            _keep_private(path)
+        return keyring.KeyRing(keyring.parse_keyring_file(path.read_text("utf-8")))
+    except OSError as why:
+        raise StoreError(f"can't read the key ring {path}: {why.strerror}") from None
+    except (UsageError, ValueError):
+        raise StoreError(
+            f"{path} is no key ring: want a JSON array of base64 keys of 16, 24"
+            " or 32 bytes (`gossipchat keygen --write` makes one)"
+        ) from None
+
+
+class KeyKeeper(Struct):
+    """
+    Changes the cluster's keys, one task after the other. The file comes first: a key
+    that is used but not kept would lock the node out of its cluster at its next start.
+    """
+
+    ring: keyring.KeyRing | None
+    path: Path | None
+    """None: the keys live in memory only."""
+    in_thread: Callable[..., Deferred[Any]]
+    changed: Callable[[], None]
+    turn: DeferredLock = msgspec.field(default_factory=DeferredLock)
+
+    @deferred
+    async def carry_out(self, task: events.KeyTask) -> events.KeyTaskDone:
+        """Fires with how it went, once the keys are changed and on disk."""
+        ring, why = self.ring, ""
+        if ring is None:
+            why = "this node has no key ring: its cluster is not encrypted"
+            return events.KeyTaskDone(task.task, False, why)
+        async with self.turn:
+            try:
+                if task.operation != "list":
+                    await self._change(ring, task.operation, task.key or b"")
+            except UsageError as mistake:
+                why = str(mistake)
+            except OSError as problem:
+                why = f"can't write the key ring {self.path}: {problem.strerror}"
+            keys = tuple(map(keyring.format_key, ring.keys))
+        return events.KeyTaskDone(task.task, not why, why, keys, keys[0])
+
+    async def _change(self, ring: keyring.KeyRing, operation: str, key: bytes) -> None:
+        wanted = keyring.KeyRing(ring.keys)
+        getattr(wanted, operation)(key)  # install, use or remove
+        if wanted.keys != ring.keys:
+            if self.path is not None:  # a link to the file stays a link
+                text = keyring.format_keyring_file(wanted.keys).encode()
+                await self.in_thread(replace_file, self.path.resolve(), text, sync=True)
+            getattr(ring, operation)(key)
+            self.changed()
+
+
+class _Known(Struct):
+    name: bytes  # it may be no proper text
+    host: str
+    port: int
+    key: AuthorKey | None
+    wall_ms: int
+    left: bool
+
+
+class _Kept(Struct):
+    members: list[_Known] = []
+    counters: dict[str, int] = {}
+
+
+class MemberFile:
+    """Whom a member without chat knows, and its counters; *folder* None: not kept."""
+
+    def __init__(self, reactor: IReactorTime, folder: Path | None) -> None:
+        self._path = folder and folder / "members.json"
+        self._members: dict[NodeName, _Known] = {}
+        self._counters: dict[str, int] = {}
+        self._writing = Deadline(reactor, self._write)
+        self._is_failing = False
+
+    def open(self) -> StoredState:
+        """What was kept. A file that can't be read costs no more than a search."""
+        kept = self._path and kept_json(self._path, _Kept)
+        if not kept and self._path and self._path.exists():
+            log.warn("{path} can't be read, and begins anew", path=str(self._path))
+        kept = kept or _Kept()
+        self._counters.update(kept.counters)
+        members = []
+        for one in sorted(kept.members, key=lambda one: -one.wall_ms):
+            name = NodeName(one.name.decode(errors="surrogateescape"))
+            self._members[name] = one
+            rest = Address(one.host, one.port), one.key, one.wall_ms, one.left
+            members.append(events.RememberMember(name, *rest))
+        return StoredState({}, {}, {}, tuple(members), kept.counters, 0, 0, 0)
+
+    def remember(self, changes: Iterable[object]) -> None:
+        """As the store's."""
+        for change in changes if self._path else ():
+            self._writing.within(WRITE_DELAY)
+            match change:
+                case events.RememberMember(name, address, key, wall_ms, left):
+                    raw = name.encode(errors="surrogateescape")
+                    self._members[name] = _Known(raw, *address, key, wall_ms, left)
+                case events.ForgetMember(name):
+                    self._members.pop(name, None)
+                case events.RememberCounter(what, value):
+                    self._counters[what] = value
+                    self.flush()
+
+    def flush(self) -> None:
+        if self._writing.cancel():
+            self._write()
+
+    def _write(self) -> None:
+        kept = _Kept(list(self._members.values()), self._counters)
+        try:
+            replace_file(cast(Path, self._path), msgspec.json.encode(kept))
+            self._is_failing = False
+        except OSError as why:
+            if not self._is_failing:
+                log.error("can't write {to}: {why}", to=self._path, why=why.strerror)
+            self._is_failing = True
 
 
 def keep_json(path: Path, value: object) -> None:
-    """
-    Write *value* to *path* (0600), whole or not at all. It may be older after a crash:
-    who wants to be sure takes ``write_secret``. Raises StoreError with a sentence.
-    """
-    beside = path.with_name(path.name + ".new")
+    """Replace *path* by *value*; after a crash it may be older. Raises StoreError."""
     try:
-        flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC
-        with os.fdopen(os.open(beside, flags, 0o600), "w") as file:
-            json.dump(value, file)
-        beside.replace(path)
+        replace_file(path, json.dumps(value, default=msgspec.to_builtins).encode())
     except OSError as problem:
         raise StoreError(f"can't write {path}: {problem.strerror}") from None
 
 
-def kept_json(path: Path | None) -> Any:
-    """What ``keep_json`` wrote there; None: nothing, or nothing that makes sense."""
+def kept_json(path: Path | None, shape: Any = Any) -> Any:
+    """What is in *path*; None: nothing, or nothing that is of the type *shape*."""
     try:
-        return None if path is None else json.loads(path.read_bytes())
+        return path and convert(json.loads(path.read_bytes()), shape)
     except (OSError, ValueError, RecursionError):
         return None
 
 
-def keep_private(path: Path) -> None:
-    """
-    Take it from others, if they may read it: it was copied here, perhaps. Where a link
-    leads to, somebody else decides.
-    """
+def replace_file(path: Path, content: bytes, sync: bool = False) -> None:
+    """Write it (0600) whole or not at all, with *sync* durably. Raises OSError."""
+    beside = path.with_name(path.name + ".new")
+    beside.unlink(missing_ok=True)  # it might be a link, or open to others
+    with open(beside, "xb", opener=partial(os.open, mode=0o600)) as file:
+        file.write(content)
+        if sync:
+            file.flush()
+            os.fsync(file)
+    beside.replace(path)
+    if sync:
+        folder = os.open(path.parent, os.O_RDONLY)
+        try:
+            os.fsync(folder)
+        finally:
+            os.close(folder)
+
+
+def _keep_private(path: Path) -> None:
+    """It was copied here, perhaps. Where a link leads to, somebody else decides."""
     if path.stat().st_mode & 0o077 and not path.is_symlink():
         with suppress(OSError):  # not ours, but readable: that is how it was meant
             path.chmod(0o600)
-
-
-def _new_identity() -> str:
-    made = Identity.new()
-    keys = {"ed25519": made.signing.private_bytes_raw()}
-    return json.dumps({k: base64.b64encode(v).decode() for k, v in keys.items()}) + "\n"
-
-
-def _unpacked(saved: dict[str, str], name: str) -> bytes:
-    return base64.b64decode(saved[name], validate=True)

@@ -6,13 +6,9 @@ Scripts written for Serf rely on running one after the other, so they do. Only q
 wait apart, for each handler by itself: a long deployment does not keep them unanswered.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections import deque
-from collections.abc import Callable, Sequence
-from pathlib import Path
 from typing import Any
 
 from msgspec import Struct
@@ -20,20 +16,12 @@ from twisted.internet.defer import Deferred
 from twisted.internet.protocol import ProcessProtocol
 from twisted.logger import Logger
 
-from gossipchat.effects import MemberForgotten
-from gossipchat.membership.events import (
-    Member,
-    MemberChanged,
-    QueryAnswered,
-    QueryCame,
-    UserEventHeard,
-)
+from gossipchat.membership.events import Member, QueryAnswered, QueryCame
 from gossipchat.membership.serf.queries import MAX_RESPONSE_BYTES
-from gossipchat.node.chat_node import NodeMembership
+from gossipchat.node.calls import deferred
 from gossipchat.node.log_events import one_line
-from gossipchat.node.news import Change, News, NewsFilter
+from gossipchat.node.member import Change, MemberReaped, News, RunningMember, UserEvent
 from gossipchat.node.settings import EventHandler
-from gossipchat.types import NodeName
 from gossipchat.wire.serf import QueryResponse, encode_serf
 
 log = Logger()
@@ -45,26 +33,19 @@ MEMBER_EVENTS = {
     News.UPDATED: "member-update",
 }
 
-MAX_WAITING = 1024
-"""User events, or queries for one handler, that wait; further ones are dropped."""
-
-MAX_WAITING_MEMBERS = 16_384
-"""The same for news of members: the largest cluster is met in one moment."""
-
+MAX_WAITING, MAX_WAITING_MEMBERS = 1024, 16_384
+"""User events, or queries for one handler, that wait; further ones are dropped. And the
+same for news of members: the largest cluster is met in one moment."""
 MAX_OUTPUT_BYTES = 8192
 """Of what a handler prints, the end is kept."""
-
 SLOW = 60.0
 """Seconds after which a handler is named in the log. It is never ended: nobody knows
 what it is in the middle of."""
-
 OUTPUT_GRACE = 0.5
 """Seconds that output is waited for after a handler's end: what it has started in the
 background may keep the pipe open for ever."""
-
 WARN_EVERY = 10.0
 """Seconds between warnings of one kind: others decide how often handlers run."""
-
 NOT_INHERITED = ("NOTIFY_SOCKET", "WATCHDOG_", "SERF_TAG_", "GOSSIPCHAT_")
 """Variables that begin so are meant for the node."""
 
@@ -84,46 +65,24 @@ class HandlerEvent(Struct, frozen=True):
 
 
 class EventHandlers:
-    """
-    Runs ``handlers``, which may be replaced at any time, for what ``happened``.
+    """Runs the handlers that the settings of *node* have when an event's turn comes."""
 
-    Args:
-        data: the node's directory, so that `gossipchat` in a handler asks this node.
-        answer: takes the answers to queries.
-        known: members that are no news.
-    """
-
-    def __init__(
-        self,
-        reactor: Any,
-        node: NodeMembership,
-        data: Path,
-        answer: Callable[[QueryAnswered], None],
-        known: Sequence[Member] = (),
-    ) -> None:
-        self.handlers: Sequence[EventHandler] = ()
+    def __init__(self, reactor: Any, node: RunningMember) -> None:
         self._reactor = reactor
         self._node = node
-        self._data = data
-        self._answer = answer
         self._queues: dict[EventHandler | None, deque[HandlerEvent]] = {}
         """Queries by their handler, all else under None; there while worked on."""
         self._warned: dict[tuple[str, str], float] = {}
-        self._news = NewsFilter()
-        for member in known:
-            self._news.change(MemberChanged(member, None))
 
     def happened(self, happening: object) -> None:
-        """Run the handlers that want *happening*, when its turn has come."""
         match happening:
-            case MemberChanged():
-                self._put_change(self._news.change(happening))
-            case MemberForgotten(name):
-                member = self._news.last_told(name)
-                self._put_change(self._news.forget(name))
-                if member is not None:
-                    self._put(HandlerEvent("member-reap", _member_line(member)))
-            case UserEventHeard(ltime, event, payload):
+            case Change(News.LEFT, member) if member.name == self._node.name:
+                pass  # an agent ends before it runs anything for its own leaving
+            case Change(news, member):
+                self._put(HandlerEvent(MEMBER_EVENTS[news], _member_line(member)))
+            case MemberReaped(member):
+                self._put(HandlerEvent("member-reap", _member_line(member)))
+            case UserEvent(ltime, event, payload):
                 told = ("USER_EVENT", event), ("USER_LTIME", str(ltime))
                 self._put(HandlerEvent("user", _ended(payload), event, told))
             case QueryCame((ltime, _), query, payload):
@@ -132,22 +91,12 @@ class EventHandlers:
                 for handler in self._wanting(asked):
                     self._put(asked, handler)
 
-    # --- waiting ------------------------------------------------------------
-
-    def _put_change(self, change: Change | None) -> None:
-        if change is None:
-            return
-        # an agent ends before it runs anything for its own leaving
-        if (change.news, change.member.name) != (News.LEFT, self._node.name):
-            kind = MEMBER_EVENTS[change.news]
-            self._put(HandlerEvent(kind, _member_line(change.member)))
-
     def _put(self, event: HandlerEvent, only: EventHandler | None = None) -> None:
         if not self._wanting(event):
             return
         if only not in self._queues:
             self._queues[only] = deque()
-            self._reactor.callLater(0, lambda: Deferred.fromCoroutine(self._work(only)))
+            self._reactor.callLater(0, self._work, only)
         queue = self._queues[only]
         if len(queue) < (MAX_WAITING_MEMBERS if event.is_of_member else MAX_WAITING):
             queue.append(event)
@@ -155,8 +104,10 @@ class EventHandlers:
             self._warn(f"{event.kind} events", "are dropped", "handlers are too slow")
 
     def _wanting(self, event: HandlerEvent) -> list[EventHandler]:
-        return [one for one in self.handlers if one.wants(event.kind, event.name)]
+        handlers = self._node.settings.event_handlers
+        return [one for one in handlers if one.wants(event.kind, event.name)]
 
+    @deferred
     async def _work(self, only: EventHandler | None) -> None:
         queue = self._queues[only]
         try:
@@ -167,19 +118,15 @@ class EventHandlers:
                     inputs.append(queue.popleft().input)
                 for handler in self._wanting(event):
                     if only in (None, handler):
-                        await self._run(handler, event, b"".join(inputs))
+                        await self._run(handler.command, event, b"".join(inputs))
         finally:
             del self._queues[only]
 
-    # --- running ------------------------------------------------------------
-
-    async def _run(
-        self, handler: EventHandler, event: HandlerEvent, given: bytes
-    ) -> None:
-        who = f"the handler {handler.command!r}"
+    async def _run(self, command: str, event: HandlerEvent, given: bytes) -> None:
+        who = f"the handler {command!r}"
         process = HandlerProcess(self._reactor, given)
         # one pipe for both outputs, so that their order is kept
-        words = ["/bin/sh", "-c", f"exec 2>&1; {handler.command}"]
+        words = ["/bin/sh", "-c", f"exec 2>&1; {command}"]
         try:
             self._reactor.spawnProcess(process, words[0], words, self._variables(event))
         except OSError as problem:
@@ -193,27 +140,23 @@ class EventHandlers:
         output = process.output.decode(errors="replace").strip()
         log.debug("{who} ran for {kind}: {out!r}", who=who, kind=event.kind, out=output)
         if failure:
-            last = output.rpartition("\n")[2][-200:]
-            self._warn(
-                who, "failed", f"{failure} at {event.kind}: {last or 'no output'}"
-            )
+            last = output.rpartition("\n")[2][-200:] or "no output"
+            self._warn(who, "failed", f"{failure} at {event.kind}: {last}")
         elif event.query is not None and process.output:
             self._respond(who, event.query, process.output)
 
     def _respond(self, who: str, came: QueryCame, output: bytes) -> None:
-        name = NodeName(self._node.name)
-        full = QueryResponse(*came.query, name, 0, bytes(256))
+        full = QueryResponse(*came.query, self._node.name, 0, bytes(256))
         room = MAX_RESPONSE_BYTES - (len(encode_serf(full)) - 256)
         if len(output) > room:
             self._warn(who, "printed too much", f"an answer has {room} bytes at most")
         elif self._reactor.seconds() > came.deadline:
             self._warn(who, "answered too late", f"the query {came.name!r} was over")
         else:
-            self._answer(QueryAnswered(came.query, output))
+            self._node.driver.feed(QueryAnswered(came.query, output))
 
     def _variables(self, event: HandlerEvent) -> dict[bytes, bytes]:
-        us = self._node.member_named(self._node.name)
-        tags = us.tags if us else {}
+        tags = self._node.tags
         told = {
             "EVENT": event.kind,
             "SELF_NAME": self._node.name,
@@ -224,7 +167,8 @@ class EventHandlers:
         variables = {
             **{k: v for k, v in os.environ.items() if not k.startswith(NOT_INHERITED)},
             **{f"{by}_{k}": told[k] for by in ("SERF", "GOSSIPCHAT") for k in told},
-            "GOSSIPCHAT_DATA": str(self._data),
+            # so that `gossipchat` in a handler asks this node
+            "GOSSIPCHAT_DATA": str(self._node.settings.data),
         }
         # no variable can hold a NUL; left out, "de\0ploy" would pass for "deploy"
         return {_bytes(k): _bytes(v.replace("\0", "\\0")) for k, v in variables.items()}

@@ -7,8 +7,6 @@ agreed is kept in its folder, ``network.json`` and ``keyring.json``, and the nod
 again. What its command line or configuration file says still comes first.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode, urlsafe_b64encode
 from collections.abc import Callable
 from contextlib import suppress
@@ -21,181 +19,117 @@ from msgspec import Struct
 from gossipchat.errors import GossipChatError, Refused, UsageError
 from gossipchat.membership.events import Member, Status
 from gossipchat.net.addresses import find_own
-from gossipchat.node.data_dir import (
-    KEYRING,
-    NETWORK,
-    keep_json,
-    kept_json,
-    write_secret,
-)
-from gossipchat.node.settings import DEFAULT_PORT, NodeSettings, is_loopback
+from gossipchat.node.data_dir import keep_json, kept_json, replace_file
+from gossipchat.node.settings import DEFAULT_PORT, NETWORK, NodeSettings, is_loopback
 from gossipchat.types import split_host_port
 from gossipchat.wire.keyring import KeyRing, format_keyring_file
 
 SCHEME = "gossipchat:"
-KEY_BYTES = 32
+EVERYWHERE = "0.0.0.0"  # noqa: S104
 MOST_ADDRESSES = 3
 """In an invitation: the first one's machine may be off tomorrow."""
 
-EVERYWHERE = "0.0.0.0"  # noqa: S104
-NOT_ALONE = (
-    "this node's cluster has other members and no key: to let machines in, give every"
-    " node one key ring (`gossipchat keygen --write`), and restart them all"
-)
-ON_LOOPBACK = (
-    "This node talks with this machine alone. To let others in it must listen to the"
-    " network, with a key that keeps strangers out, and start again."
-)
 
-
-class Invitation(Struct, frozen=True):
+class Invitations(Struct):
     """
-    ``gossipchat:10.0.0.2:7946,10.0.0.3:7946/KEY/LABEL``; the label if there is one.
+    Makes and takes lines such as ``gossipchat:10.0.0.2:7946,10.0.0.3:7946/KEY/LABEL``.
+    What raises GossipChatError has changed nothing.
     """
 
-    addresses: tuple[str, ...]
-    key: bytes
-    label: str = ""
+    settings: NodeSettings
+    reread: Callable[[], NodeSettings]
+    """Gives the settings as they would be at a start now."""
+    keyring: KeyRing | None
+    members: Callable[[], list[Member]]
+    restart: Callable[[], None]
 
-    def __str__(self) -> str:
-        key = urlsafe_b64encode(self.key).decode().rstrip("=")
-        label = f"/{quote(self.label, safe='')}" if self.label else ""
-        return f"{SCHEME}{','.join(self.addresses)}/{key}{label}"
+    @property
+    def is_open(self) -> bool:
+        """Whether other machines can be invited. If not, see ``open``."""
+        return self.keyring is not None and not is_loopback(self.settings.listen[0])
 
-    @classmethod
-    def read(cls, line: str) -> Invitation:
-        """Raises UsageError when *line* is none."""
+    def make(self, own_name: str) -> str:
+        if self.keyring is None or not self.is_open:
+            raise Refused(
+                "This node talks with this machine alone. To let others in it must"
+                " listen to the network, with a key that keeps strangers out, and start"
+                " again."
+            )
+        living = [m for m in self.members() if m.status is Status.ALIVE and m.key]
+        living.sort(key=lambda one: one.name != own_name)
+        places = [str(m.address) for m in living if not is_loopback(m.address.host)]
+        first = ",".join(list(dict.fromkeys(places))[:MOST_ADDRESSES])
+        key = urlsafe_b64encode(self.keyring.primary).decode().rstrip("=")
+        label = quote(self.settings.label, safe="")
+        return f"{SCHEME}{first}/{key}/{label}".removesuffix("/")
+
+    def open(self) -> None:
+        """Listen to the network from now on, with a key: starts the node again."""
+        self._restart_with({}, urandom(32))
+
+    def accept(self, line: str) -> None:
+        """Join the cluster that *line* invites to: starts the node again."""
         text = "".join(line.split())  # as it was pasted, over two rows perhaps
         places, _, rest = text.removeprefix(SCHEME).partition("/")
-        key, _, label = rest.partition("/")
-        addresses = tuple(places.split(","))
+        secret, _, label = rest.partition("/")
+        network: dict[str, Any] = {"seed": places.split(",")}
         try:
             if not text.startswith(SCHEME):
-                raise UsageError("it begins with gossipchat:")
-            for address in addresses:
+                raise ValueError
+            for address in network["seed"]:
                 split_host_port(address)
-            secret = b64decode(key + "=" * (-len(key) % 4), b"-_", validate=True)
-            KeyRing([secret])
-            return cls(addresses, secret, unquote(label, errors="strict"))
+            padded = secret + "=" * (-len(secret) % 4)
+            key = KeyRing([b64decode(padded, b"-_", validate=True)]).primary
+            if label:
+                network["label"] = unquote(label, errors="strict")
         except (ValueError, UsageError):
             raise UsageError(
                 "that is no invitation: paste the whole line that `gossipchat invite`"
                 " prints, from gossipchat: to its end"
             ) from None
-
-
-class Invitations:
-    """
-    Makes them and takes them.
-
-    Args:
-        settings: of this node, as it was started.
-        reread: gives the settings as they would be now.
-        keyring: the cluster's keys; None: there are none.
-        members: all that are known.
-        restart: ends this node and starts it again, a moment later.
-    """
-
-    def __init__(
-        self,
-        settings: NodeSettings,
-        reread: Callable[[], NodeSettings],
-        keyring: KeyRing | None,
-        members: Callable[[], list[Member]],
-        restart: Callable[[], None],
-    ) -> None:
-        self._settings = settings
-        self._reread = reread
-        self._keyring = keyring
-        self._members = members
-        self._restart = restart
-
-    @property
-    def is_open(self) -> bool:
-        """Whether other machines can be invited. If not, see ``open``."""
-        return self._keyring is not None and not is_loopback(self._settings.listen[0])
-
-    def make(self, own_name: str) -> Invitation:
-        """Raises Refused when this node is not open to other machines."""
-        if self._keyring is None or not self.is_open:
-            raise Refused(ON_LOOPBACK)
-        living = [
-            one
-            for one in self._members()
-            if one.status is Status.ALIVE and one.key is not None
-        ]
-        living.sort(key=lambda one: one.name != own_name)
-        places = dict.fromkeys(
-            str(one.address) for one in living if not is_loopback(one.address.host)
-        )
-        first = tuple(places)[:MOST_ADDRESSES]
-        return Invitation(first, self._keyring.primary, self._settings.label)
-
-    def open(self) -> None:
-        """
-        Listen to the network from now on, with a key: starts the node again. Raises
-        GossipChatError with a sentence, and changes nothing then.
-        """
-        if self.is_open:
-            return
-        self._check_alone()
-        self._begin({}, self._keyring.primary if self._keyring else urandom(KEY_BYTES))
-
-    def accept(self, line: str) -> None:
-        """
-        Join the cluster that *line* invites to: starts the node again. Raises
-        GossipChatError with a sentence, and changes nothing then.
-        """
-        invitation = Invitation.read(line)
-        if self._keyring is not None and invitation.key not in self._keyring.keys:
+        if self.keyring is not None and key not in self.keyring.keys:
             raise Refused(
                 "this node has the key of another cluster: choose another directory"
                 " with --data DIR, or move its keyring.json away and start it again"
             )
-        self._check_alone()
-        network: dict[str, Any] = {"seed": list(invitation.addresses)}
-        if invitation.label:
-            network["label"] = invitation.label
-        self._begin(network, invitation.key)
+        self._restart_with(network, key)
 
-    def _check_alone(self) -> None:
-        others = [one for one in self._members() if one.status is not Status.LEFT]
-        if self._keyring is None and len(others) > 1:
-            raise Refused(NOT_ALONE)
-
-    def _begin(self, network: dict[str, Any], key: bytes) -> None:
-        """Keep *network* and *key* for the next start, and start."""
-        folder = self._settings.data
-        path = folder / NETWORK
-        before = kept_json(path)
-        if is_loopback(self._settings.listen[0]):
-            port = self._settings.listen[1] or DEFAULT_PORT
-            find_own((EVERYWHERE, port), None)
-            network["listen"] = f"{EVERYWHERE}:{port}"
+    def _restart_with(self, network: dict[str, Any], key: bytes) -> None:
+        """Keep *network* for the next start, and *key* unless there is one."""
+        known = [one for one in self.members() if one.status is not Status.LEFT]
+        if self.keyring is None and len(known) > 1:
+            raise Refused(
+                "this node's cluster has other members and no key: to let machines in,"
+                " give every node one key ring (`gossipchat keygen --write`), and"
+                " restart them all"
+            )
+        host, port = self.settings.listen
+        if is_loopback(host):
+            find_own((EVERYWHERE, port or DEFAULT_PORT), None)
+            network["listen"] = f"{EVERYWHERE}:{port or DEFAULT_PORT}"
+        path = self.settings.data / NETWORK
+        before = kept_json(path, dict)
         keep_json(path, {**(before or {}), **network})
         try:
-            _check(self._reread(), network)
-            if self._keyring is None:
-                write_secret(folder / KEYRING, format_keyring_file((key,)))
+            then = self.reread()
+            if "listen" in network and is_loopback(then.listen[0]):
+                raise _overruled("--listen")
+            if set(map(split_host_port, network.get("seed", ()))) - set(then.seeds):
+                raise _overruled("--seed")
+            if self.keyring is None:
+                ring = format_keyring_file((key,)).encode()
+                replace_file(path.with_name("keyring.json"), ring, sync=True)
         except (GossipChatError, OSError) as problem:
             with suppress(OSError):
                 path.unlink() if before is None else keep_json(path, before)
             if isinstance(problem, OSError):
                 raise Refused(f"can't write the key: {problem.strerror}") from None
             raise
-        self._restart()
+        self.restart()
 
 
-def _check(new: NodeSettings, network: dict[str, Any]) -> None:
-    """What was typed at the start, or is in the configuration, comes first."""
-    seeds = network.get("seed", ())
-    lacks = None
-    if not set(map(split_host_port, seeds)) <= set(new.seeds):
-        lacks = "seed"
-    if "listen" in network and is_loopback(new.listen[0]):
-        lacks = "listen"
-    if lacks is not None:
-        raise Refused(
-            f"this node was started with --{lacks}, which comes first: start it again"
-            " without that, and repeat this"
-        )
+def _overruled(option: str) -> Refused:
+    return Refused(
+        f"this node was started with {option}, which comes first: start it again"
+        " without that, and repeat this"
+    )

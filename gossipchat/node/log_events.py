@@ -1,50 +1,41 @@
 """
-What a node says of itself to people: in its log, and in the warnings of ``status``.
-
-``EventLog`` writes a line when something happens; ``Troubles`` remembers what is wrong
-for as long as it goes on. Texts from the network are quoted, so that nobody can forge a
-line.
+A node's log for people: ``EventLog`` says what is worth a line, ``LogOutput`` where the
+lines go. Texts from the network are quoted, so that nobody can forge a line.
 """
 
-from __future__ import annotations
-
-from collections.abc import Callable
+import json
+import os
+import signal
+import sys
+from collections import deque
+from collections.abc import Callable, Mapping
+from datetime import UTC, datetime
 from pathlib import Path
+from typing import Any
 
 from msgspec import Struct
-from twisted.logger import Logger
+from msgspec.structs import asdict
+from twisted.logger import ILogObserver, LogEvent, Logger, eventAsText, formatTime
+from zope.interface import implementer
 
-from gossipchat.effects import LinkLost, LinkMade, MemberForgotten, Warned, WarningOver
-from gossipchat.membership.events import (
-    Joined,
-    JoinFailed,
-    Member,
-    MemberChanged,
-    PacketRefused,
-    QueryCame,
-    Status,
-    UserEventHeard,
-)
-from gossipchat.node.api import Trouble
-from gossipchat.node.seeds import SeedAnswered, SeedSilent, SeedUnresolved
-from gossipchat.node.upkeep import CheckFailed, RunDamaged, SaidMuch
+from gossipchat.effects import LinkLost, LinkMade, MemberForgotten, Warned
+from gossipchat.membership import events
+from gossipchat.membership.events import Joined, JoinFailed, MemberChanged, Status
+from gossipchat.node.calls import Stop, Watchers
+from gossipchat.node.seeds import SeedAnswered, SeedUnresolved
+from gossipchat.node.upkeep import CheckFailed, RunDamaged
 from gossipchat.replication.events import ForkSeen
-from gossipchat.types import AuthorKey, NodeName
+from gossipchat.types import LOG_LEVELS, AuthorKey
 
 log = Logger("gossipchat")
 
-MAX_SUBJECTS = 1000
-"""Of how many hosts, seeds and members it is remembered what was logged."""
-
-MAX_REASONS = 16
-"""How many different complaints about one of them."""
-
-MOST_LINES = 5000
-"""At once: a cluster of thousands is met in a moment, but whoever has the key could
-tell of new members for ever, and fill the disk."""
-
-LINES_A_SECOND = 5.0
-"""For long: some 50 MB a day."""
+MAX_SUBJECTS, MAX_REASONS = 1000, 16
+"""Hosts, seeds and members of which it is remembered what was logged; and how much."""
+MOST_LINES, LINES_A_SECOND = 5000, 5.0
+"""At once, and for long (50 MB a day): a cluster of thousands is met in a moment, but
+whoever has the key could tell of new members for ever, and fill the disk."""
+MAX_RECENT = 512
+"""Lines that `monitor` begins with, as Serf's."""
 
 STATUS_WORDS = {
     Status.ALIVE: "is alive",
@@ -52,7 +43,6 @@ STATUS_WORDS = {
     Status.DEAD: "is dead",
     Status.LEFT: "has left",
 }
-
 COPIED_KEY = (
     "somebody else speaks in this node's name: a copy of this machine that was made"
     " while it ran, or a stolen key. What both said is kept and marked; end one of the"
@@ -88,7 +78,6 @@ class EventLog:
     """Writes happenings to the log; a complaint that repeats is written once."""
 
     def __init__(self, now: Callable[[], float]) -> None:
-        """*now*: seconds on a clock that only goes forward."""
         self._now = now
         self._lines_left = float(MOST_LINES)
         self._counted_at = now()
@@ -101,7 +90,10 @@ class EventLog:
         """Log *happening*, if it is worth a line."""
         match happening:
             case MemberChanged(member, was, why) if member.status is not was:
-                self._write_status(member, why)
+                level = log.warn if member.status is Status.DEAD else log.info
+                who = f"member {member.name!r} at {member.address}"
+                because = f" ({why})" if why else ""
+                self._write(level, f"{who} {STATUS_WORDS[member.status]}{because}")
             case MemberForgotten(name):
                 self._write(log.info, f"member {str(name)!r} is forgotten")
             case Joined(address):
@@ -116,7 +108,7 @@ class EventLog:
                 self._reasons.pop(f"can't join by {seed}", None)
             case Warned(name, what):
                 self._warn_once(f"member {str(name)!r}", what)
-            case PacketRefused(source, why):
+            case events.PacketRefused(source, why):
                 # By what was wrong, not by the bytes: any sender can vary those.
                 reason = why.partition(":")[0]
                 self._warn_once(f"packets from {source.host!r}", why, reason)
@@ -140,12 +132,6 @@ class EventLog:
                 log.error("the database could not be checked: {why}", why=why)
             case StoreSetAside():
                 log.error("{what}", what=str(happening))
-
-    def _write_status(self, member: Member, why: str) -> None:
-        level = log.warn if member.status is Status.DEAD else log.info
-        who = f"member {str(member.name)!r} at {member.address}"
-        because = f" ({why})" if why else ""
-        self._write(level, f"{who} {STATUS_WORDS[member.status]}{because}")
 
     def _warn_once(self, subject: str, what: str, reason: str | None = None) -> None:
         """Warn, unless the same was logged about *subject* for the same *reason*."""
@@ -176,14 +162,12 @@ class EventLog:
         level("{text}", text=one_line(text))
 
 
-def log_details(
-    happening: object, name_of: Callable[[AuthorKey], NodeName | None]
-) -> None:
+def log_details(happening: object, name_of: Callable[[AuthorKey], str | None]) -> None:
     """Log what helps to find a fault, at the level debug. Payloads are left out."""
     match happening:
-        case UserEventHeard(_, name, payload):
+        case events.UserEventHeard(_, name, payload):
             text = f"event {name!r} came, with {len(payload)} bytes"
-        case QueryCame(_, name, payload, source):
+        case events.QueryCame(_, name, payload, source):
             text = f"query {name!r} came from {source!r}, with {len(payload)} bytes"
         case MemberChanged(member, was) if member.status is was:
             text = f"member {member.name!r} at {member.address} is updated"
@@ -204,112 +188,89 @@ def one_line(text: str) -> str:
     return "".join(one if one.isprintable() else repr(one)[1:-1] for one in text)
 
 
-MAX_TROUBLES = 100
-"""Of what members are warned of, and of hosts that send nonsense: so many each."""
+class LogLine(Struct, frozen=True):
+    """One thing that was logged; a traceback is part of its *message*."""
 
-UNREADABLE_FOR = 60.0
-"""Seconds without another unreadable packet of a host after which that is over: four
-tries of a node that looks for its seeds."""
+    time: str
+    """ISO 8601, in UTC."""
+    level: str
+    message: str
 
-ANOTHER_KEY = (
-    "it is sealed with a key that is not in our ring, so one of the two has an old or a"
-    " wrong keyring.json"
-)
-
-MIB = 1 << 20
+    def reaches(self, level: str) -> bool:
+        """Whether it is as grave as *level*, or graver."""
+        return LOG_LEVELS[self.level] <= LOG_LEVELS[level]
 
 
-class Troubles:
+@implementer(ILogObserver)
+class LogOutput:
     """
-    What a person should know of this node and its members, for as long as it goes on,
-    each thing once.
-
-    Args:
-        now: seconds on a clock that only goes forward.
+    Takes all that this process logs, from any thread, and writes it in the *form*
+    ``text`` or ``json`` if it reaches *level*, which may be changed at any time.
     """
 
-    def __init__(self, now: Callable[[], float]) -> None:
-        self._now = now
-        self._of_members: dict[tuple[NodeName, str], str] = {}
-        self._unreadable: dict[str, tuple[float, str]] = {}
-        """Hosts, when they last sent what can't be read, and why it can't."""
-        self._of_seeds: dict[str, str] = {}
-        """As many at most as the settings name."""
-        self._of_store: dict[str, None] = {}
-        self._has_copied_key = False
-        self._said_too_much: str | None = None
+    def __init__(self, reactor: Any, level: str = "info", form: str = "text") -> None:
+        self.level = level
+        self._form = form
+        self._reactor = reactor
+        self._recent: deque[LogLine] = deque(maxlen=MAX_RECENT)
+        self._watchers: Watchers[LogLine] = Watchers()
+        self._file: Any = sys.stdout  # twistd replaces it later
+        self._write: Callable[[int, str], None] = self._to_file
 
-    def note(self, happening: object) -> None:
-        """Remember *happening*, if it begins or ends a trouble."""
-        match happening:
-            case Warned(member, what, kind):
-                key = member, kind or what
-                if len(self._of_members) < MAX_TROUBLES or key in self._of_members:
-                    self._of_members[key] = what
-            case WarningOver(member, kind):
-                self._of_members.pop((member, kind), None)
-            case MemberChanged(member) if member.status is Status.LEFT:
-                self._forget(member.name)
-            case MemberForgotten(name):
-                self._forget(name)
-            case ForkSeen(own=True):
-                self._has_copied_key = True
-            case SeedUnresolved(seed, why) | SeedSilent(seed, why):
-                self._of_seeds[seed] = why
-            case SeedAnswered(seed):
-                self._of_seeds.pop(seed, None)
-            case StoreSetAside():
-                self._of_store[str(happening)] = None
-            case SaidMuch(said, most):
-                self._said_too_much = _too_much(said, most) if said else None
-            case CheckFailed(why):
-                self._of_store[why] = None
-            case PacketRefused(source, why, another_key):
-                self._note_unreadable(source.host, ANOTHER_KEY if another_key else why)
+    def open(self, twistd: Mapping[str, Any]) -> None:
+        """Write where these options of *twistd* say. Raises OSError."""
+        is_daemon = not twistd.get("nodaemon", True)
+        path = twistd.get("logfile") or ("twistd.log" if is_daemon else "-")
+        if twistd.get("syslog"):
+            import syslog
 
-    def list(self, *now: str) -> tuple[Trouble, ...]:
-        """All that goes on; *now*: what else is wrong with this node."""
-        self._forget_unreadable()
-        own = [
-            *now,
-            *[COPIED_KEY] * self._has_copied_key,
-            *([self._said_too_much] if self._said_too_much else []),
-            *self._of_store,
-            *(
-                f"no contact with the seed {seed}: {why}"
-                for seed, why in self._of_seeds.items()
-            ),
-        ]
-        hosts = (
-            f"what {host} sends can't be read: {why}"
-            for host, (_, why) in self._unreadable.items()
-        )
-        return (
-            *(Trouble(None, what) for what in own),
-            *(Trouble(name, what) for (name, _), what in self._of_members.items()),
-            *(Trouble(None, what) for what in hosts),
-        )
+            syslog.openlog(twistd["prefix"])
+            self._write = syslog.syslog
+        elif path != "-":
+            from twisted.python.logfile import LogFile
 
-    def _forget(self, name: NodeName) -> None:
-        for key in [one for one in self._of_members if one[0] == name]:
-            del self._of_members[key]
+            file = self._file = LogFile.fromFullPath(path)
+            rotate = self._reactor.callFromThread
+            signal.signal(signal.SIGUSR1, lambda *_: rotate(file.rotate))
+        elif is_daemon:
+            raise OSError(0, "a daemon has no standard output", path)
+        elif journal := os.environ.get("JOURNAL_STREAM"):
+            # the variable alone may be inherited from far above: see systemd.exec(5)
+            found = os.fstat(self._file.fileno())
+            if journal == f"{found.st_dev}:{found.st_ino}":
+                self._write = lambda level, row: self._to_file(level, f"<{level}>{row}")
 
-    def _note_unreadable(self, host: str, why: str) -> None:
-        if host not in self._unreadable and len(self._unreadable) >= MAX_TROUBLES:
-            self._forget_unreadable()
-            if len(self._unreadable) >= MAX_TROUBLES:
-                return
-        self._unreadable[host] = self._now(), why
+    def recent(self, level: str) -> list[LogLine]:
+        """The last lines of *level* or graver."""
+        return [line for line in self._recent if line.reaches(level)]
 
-    def _forget_unreadable(self) -> None:
-        oldest = self._now() - UNREADABLE_FOR
-        for host in [h for h, (when, _) in self._unreadable.items() if when < oldest]:
-            del self._unreadable[host]
+    def watch(self, level: str, told: Callable[[LogLine], None]) -> Stop:
+        """Call *told* with each such line from now on, written or not."""
+        return self._watchers.add(lambda one: told(one) if one.reaches(level) else None)
 
+    def __call__(self, event: LogEvent) -> None:
+        level = event["log_level"].name
+        if level == "debug" and self.level != "debug" and not self._watchers:
+            return
+        when = datetime.fromtimestamp(event["log_time"], UTC).replace(tzinfo=None)
+        text = eventAsText(event, includeTimestamp=False, includeSystem=False)
+        text = text.rstrip("\n").encode(errors="backslashreplace").decode()
+        line = LogLine(when.isoformat(timespec="milliseconds") + "Z", level, text)
+        self._reactor.callFromThread(self._tell, line)
+        if not line.reaches(self.level):
+            return
+        if self._form == "json":
+            text = json.dumps(asdict(line))
+        elif self._write == self._to_file:  # the others keep time and level themselves
+            text = text.replace("\n", "\n\t")
+            text = f"{formatTime(event['log_time'])} [{level}] {text}"
+        for row in text.split("\n"):
+            self._write(LOG_LEVELS[level], row)
 
-def _too_much(said: int, most: int) -> str:
-    return (
-        f"this node has said {said / MIB:.0f} MiB today: others keep the newest"
-        f" {most / MIB:.0f} MiB of that, unless author_bytes_a_day in their settings"
-        " is more"
-    )
+    def _tell(self, line: LogLine) -> None:
+        self._recent.append(line)
+        self._watchers.tell(line)
+
+    def _to_file(self, priority: int, row: str) -> None:
+        self._file.write(row + "\n")
+        self._file.flush()

@@ -1,26 +1,35 @@
 """
-A member that runs: what is opened in which order, started, and closed again.
+A member that runs: what it opens and closes, and what it can be asked about members.
 
-``open`` takes the folder, the database and the port, and makes the peer of what they
-hold; ``start`` lets it look for the others; ``leave`` says goodbye; ``close`` closes
-all, the last thing first.
-
-``gossipchat node`` is this with a process of its own around it (``service``), a member
-of the library is this inside of somebody else's program (``cluster``).
+``gossipchat node`` adds chat (``chat_node``) and a process around it (``service``); a
+member of the library is this inside of somebody else's program (``cluster``).
 """
 
 from __future__ import annotations
 
 import os
+import re
 import secrets
 import socket
-from collections.abc import Callable, Coroutine, Sequence
+from collections import Counter, deque
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from contextlib import suppress
+from enum import Enum
 from functools import partial
 from random import Random, SystemRandom
-from typing import Any
+from typing import Any, TypeVar
 
-from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
-from twisted.internet.interfaces import IDelayedCall
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from msgspec import Struct
+from msgspec.structs import replace
+from twisted.internet.defer import (
+    CancelledError,
+    Deferred,
+    execute,
+    fail,
+    maybeDeferred,
+)
+from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -28,69 +37,105 @@ from twisted.python.failure import Failure
 from gossipchat import __version__
 from gossipchat.chat.events import Line
 from gossipchat.chat.messages import AuthorIntroduction
-from gossipchat.effects import LeaveAsked, Started
-from gossipchat.errors import NoAddress, Refused
-from gossipchat.log.feed import Author, Feed
-from gossipchat.membership.events import (
-    AddressChanged,
-    JoinAsked,
-    Joined,
-    JoinFailed,
-    LeaveDone,
-    NameChanged,
-    Remembered,
-    StreamReceived,
-)
-from gossipchat.membership.identity import (
-    GUEST,
-    KIND_TAG,
-    MEMBER,
-    TAG,
-    identity_tag,
-    second_name,
-)
+from gossipchat.effects import LeaveAsked, MemberForgotten, Started
+from gossipchat.errors import GossipChatError, NoAddress, Refused, UsageError
+from gossipchat.log.feed import MAX_BRANCHES, Author, Feed
+from gossipchat.membership import events, identity
+from gossipchat.membership.events import KeysOutcome, Member, QueryReply, Status
 from gossipchat.membership.machine import Membership
 from gossipchat.membership.members import LocalNode
 from gossipchat.net.addresses import advertised, is_own, resolve, route_to
-from gossipchat.net.connections import TransportEvent
+from gossipchat.net.connections import ClockRead, TransportEvent
 from gossipchat.net.discovery import Discovery
 from gossipchat.net.transport import Transport, wall_ms
-from gossipchat.node.data_dir import DATABASE, DataDir, Identity
+from gossipchat.node import data_dir, upkeep
+from gossipchat.node.calls import Deadline, Signal, Stop, Watchers, deferred, public
 from gossipchat.node.driver import Driver
-from gossipchat.node.keys import KeyKeeper
 from gossipchat.node.log_events import EventLog, StoreSetAside
-from gossipchat.node.member_file import MemberFile
 from gossipchat.node.seeds import OwnAddress, Seeds, watch_bound_address
-from gossipchat.node.settings import NO_FOLDER, NodeSettings, is_loopback
-from gossipchat.node.upkeep import (
-    ClockWarnings,
-    check_database,
-    take_over_damaged,
-    trim_database,
-)
+from gossipchat.node.settings import NO_FOLDER, NodeSettings, check_tags, is_loopback
+from gossipchat.node.status import NodeStatus, StatusWatch, Troubles
 from gossipchat.peer import Peer
 from gossipchat.replication.machine import Replication
 from gossipchat.store.opening import StoredState
+from gossipchat.store.reader import Reader
 from gossipchat.store.repair import salvage
 from gossipchat.types import Address, AuthorKey, NodeName, split_host_port
 from gossipchat.wire.keyring import KeyRing
 from gossipchat.wire.memberlist import PushPull
 
 log = Logger()
+Found = TypeVar("Found")
 
 LONGEST_LEAVE = 4.0
 """Seconds that the news of our leaving may take; a stop takes 5 in all."""
-
 JOIN_GRACE = 0.5
 """Seconds that a goodbye waits for joins under way: who is just taking us in must not
 be left to find that we have failed."""
+MAX_EVENTS = 128
+"""User events that are remembered, each at most a packet long."""
+MAX_QUERY_SECONDS = 3600
+FEEDS_AT_ONCE = 256
+"""Looked at in one turn of the reactor for ``status``: some 2 ms."""
+MAX_SILENCED = 8
+"""So many are named in the status."""
 
-Job = Callable[[], Coroutine[Any, Any, None]]
+STORE_FAILS = "; until then what is said here is refused, and nothing of others is kept"
+TOO_MANY_AUTHORS = (
+    "more authors (or starts of them) than this node may know have spoken, and what"
+    " they say is not taken: raise max_authors, max_vouched and max_feeds in"
+    " [replication] of its --config FILE"
+)
+SILENCED = (
+    "so many copies of {} have run at once (more than {} branches of what it said) that"
+    " what it says is passed on no longer: give it a new identity"
+)
+
+
+class UserEvent(Struct, frozen=True):
+    """A Serf user event, of any member, this one included."""
+
+    ltime: int
+    """Its Lamport time: of two, the one that was sent later in knowledge of the other
+    has the greater."""
+    name: str
+    payload: bytes
+    heard_ms: int
+    """Wall time at which it came here, in milliseconds since 1970."""
+
+
+class News(Enum):
+    """What happened to a member, as Serf tells programs; a suspicion is no news."""
+
+    JOINED = "joined"
+    """It is new, or back."""
+    FAILED = "failed"
+    """It is dead; it may come back."""
+    LEFT = "left"
+    """It said goodbye, or was told to be gone for good."""
+    UPDATED = "updated"
+    """It lives on with other tags, or at another address."""
+
+
+class Change(Struct, frozen=True):
+    """What happened to *member*, which is as it is after that."""
+
+    news: News
+    member: Member
+
+
+class MemberReaped(Struct, frozen=True):
+    """*member*, of which there was news, is remembered no more."""
+
+    member: Member
 
 
 class RunningMember:
     """
-    The member that *settings* describe.
+    The member that *settings* describe: ``open``, ``start``, ``leave``, ``close``.
+
+    Its Deferreds fail with a ``GossipChatError`` whose text is made for people; after a
+    ``UsageError``, such as ``Refused``, nothing has happened.
 
     Args:
         told: takes every happening and every line; the log has them already.
@@ -106,26 +151,33 @@ class RunningMember:
         crashed: Callable[[], None],
         keyring: KeyRing | None = None,
     ) -> None:
-        self._settings = settings
+        self.settings = settings
+        self.keyring = keyring
+        """Shared by all who encrypt and decrypt; None: there are no keys."""
+        self.has_chat = not settings.no_chat
+        self.left: Signal[None] = Signal()
+        """The others are told that we leave, or there is nobody left to tell them."""
         self._reactor = reactor
         self._told = told
         self._crashed = crashed
-        self._keyring = keyring
-        self._event_log = EventLog(reactor.seconds)
         self._closers: list[Callable[[], Any]] = []
         """What closes all that is open, in the order in which it was opened."""
-        self._aside: StoreSetAside | None = None
-        self._jobs: list[Job] = []
+        self._jobs: list[Callable[[], Coroutine[Any, Any, None]]] = []
         """What goes on beside the peer from the start on."""
-        self._finders: list[Seeds | Discovery] = []
-        """What looks for the others, from the start until the leave."""
-        self._joining: dict[Address, list[Deferred[str | None]]] = {}
-        """Whom we have asked, and who waits for that: for why there was no answer, or
-        None."""
-        self._goodbye: IDelayedCall | None = None
-        self._waiting_to_leave: list[Deferred[None]] = []
-        self._left = False
-        self.driver = Driver(reactor, wall_ms, self._happened, self._fail)
+        self._aside: StoreSetAside | None = None
+        self._joining: dict[Address, Signal[str | None]] = {}
+        """Whom we have asked; fires with why there was no answer, or None."""
+        self._goodbye = Deadline(reactor, lambda: self.driver.feed(LeaveAsked()))
+        self._is_leaving = False
+        self._event_log = EventLog(reactor.seconds)
+        self._troubles = Troubles(reactor.seconds)
+        self._status_watch = StatusWatch(reactor, self.status)
+        self._member_watchers: Watchers[Member] = Watchers()
+        self._event_watchers: Watchers[UserEvent] = Watchers()
+        self._events: deque[UserEvent] = deque(maxlen=MAX_EVENTS)
+        self._last_news: dict[NodeName, Change] = {}
+
+    # --- start and end ------------------------------------------------------
 
     def open(
         self, listen: Address, advertise: Address | None, may_be_offline: bool = False
@@ -136,48 +188,39 @@ class RunningMember:
 
         One that *may_be_offline* starts though the machine has no address yet.
         """
-        settings, feed = self._settings, self.driver.feed
+        settings, reactor = self.settings, self._reactor
+        folder = None if settings.data == NO_FOLDER else settings.data
+        if folder is not None:
+            self._closers.append(partial(os.close, data_dir.lock_folder(folder)))
+        own = data_dir.read_identity(folder)
+        self.key = _key_of(own)
+        ring_file = settings.keyring_file if self.keyring is None else None
+        if ring_file is not None:
+            self.keyring = data_dir.read_keyring(ring_file, settings.keyring is None)
 
-        folder = DataDir(settings.data)
-        if settings.data == NO_FOLDER:
-            identity = Identity.new()
-        else:
-            folder.open()
-            self._closers.append(folder.close)
-            identity = folder.identity()
-        keyring, keyring_file = self._keyring, None
-        if keyring is None:
-            keyring = folder.keyring(settings.keyring)
-            keyring_file = settings.keyring_file
-
-        self.keyring = keyring
-        """The cluster's keys, shared by all who use them; None: there are none."""
-
-        memory: Store | MemberFile
-        if settings.no_chat:
-            kept_in = None if settings.data == NO_FOLDER else settings.data
-            memory = MemberFile(self._reactor, kept_in)
-            stored = memory.open()
-            self._closers.append(memory.close)
-        else:
+        memory: Store | data_dir.MemberFile
+        if self.has_chat:
             from gossipchat.store.store import Store  # others are spared its memory
 
-            memory = self.store = Store(settings.data / DATABASE, self._store_failed)
-            stored = self.store.open(own=identity.key)
-            self._closers.append(lambda: self._in_thread(self.store.close))
+            broke = partial(reactor.callFromThread, self._store_failed)
+            memory = self.store = Store(settings.data / "gossipchat.db", broke)
+            stored = self.store.open(own=self.key)
+            self._closers.append(partial(self._in_thread, self.store.close))
+        else:
+            memory = data_dir.MemberFile(reactor, folder)
+            stored = memory.open()
+            self._closers.append(memory.flush)
 
-        self.transport = Transport(
-            self._reactor,
-            identity.signing,
-            keyring,
+        transport = self.transport = Transport(
+            reactor,
+            own,
+            self.keyring,
             settings.label.encode(),
             self._received,
             settings.of_table("net"),
             wall_ms=wall_ms,
             has_log=not settings.no_chat,
         )
-        self.newest: int = stored.last_n
-        """The last arrival number when it was opened."""
         bound = self.transport.start(listen)
         self._closers.append(self.transport.stop)
         try:
@@ -190,16 +233,26 @@ class RunningMember:
         is_known = advertise is not None or address == bound
         self._own_address = OwnAddress(address, is_known, route_to, self._moved)
 
-        budget = self.transport.packet_budget
-        self.peer = make_peer(settings, identity, address, stored, budget)
-        name = self.transport.name = self.peer.membership.name
-        keys = KeyKeeper(
-            keyring, keyring_file, self._in_thread, self.transport.keys_changed
+        self.peer = make_peer(settings, own, address, stored, transport.packet_budget)
+        transport.name = self.name
+        keys = data_dir.KeyKeeper(
+            self.keyring, ring_file, self._in_thread, transport.keys_changed
         )
-        self.driver.connect(self.peer, self.transport, memory, keys)
-        self._closers += [keys.idle, self.driver.stop]
+        self.driver: Driver = Driver(
+            reactor, self.peer, transport, memory, keys, self._happened, self._fail
+        )
+        self._closers += [keys.turn.acquire, self.driver.stop]
+        self._clocks = upkeep.ClockWarnings(
+            self.name, self.peer.name_of, self.driver.feed, self._happened
+        )
+        self._up_since, self._started_ms = reactor.seconds(), wall_ms()
+        self._plan_search(stored, bound, is_known)
+        if self.has_chat:
+            self._open_chat(stored)
 
-        self._clocks = ClockWarnings(name, self.peer.name_of, feed, self._happened)
+    def _plan_search(self, stored: StoredState, bound: Address, is_known: bool) -> None:
+        """How others are found, and our own address unless that *is_known*."""
+        settings, keyring, name = self.settings, self.keyring, self.name
         self._seeds = Seeds(
             self._reactor,
             SystemRandom(),
@@ -210,16 +263,16 @@ class RunningMember:
             self.peer.membership.lives_at,
             self._happened,
         )
-        self._finders.append(self._seeds)
+        self._finders: list[Seeds | Discovery] = [self._seeds]
         if keyring is not None and settings.discovers:
             discovery = Discovery(
                 self._reactor,
                 SystemRandom(),
                 keyring,
                 settings.label.encode(),
-                identity.key,
+                self.key,
                 bound,
-                address if is_known else None,
+                self.address if is_known else None,
                 self.peer.membership.living_keys,
                 self.join,
             )
@@ -230,25 +283,20 @@ class RunningMember:
                 " with `gossipchat keygen --write` and copy it to every node"
             )
         self._closers += [finder.stop for finder in self._finders]
-        if not settings.no_chat:
-            self._plan_jobs(stored)
         if not is_known:
-            guess = partial(advertised, bound)
-            self._jobs.append(
-                partial(self._own_address.watch, self._reactor, is_own, guess)
-            )
+            self._plan(self._own_address.watch, is_own, partial(advertised, bound))
         elif not is_loopback(bound.host):
             self._plan(watch_bound_address, name, bound, is_own, self._happened)
 
-    def _plan_jobs(self, stored: StoredState) -> None:
-        store, peer, feed = self.store, self.peer, self.driver.feed
-        self._plan(check_database, store, stored.last_n, feed, self._happened)
-        config = self._settings.of_table("store")
-        self._plan(trim_database, store, config, wall_ms, feed, self._happened)
+    def _open_chat(self, stored: StoredState) -> None:
+        store, feed = self.store, self.driver.feed
+        self._plan(upkeep.check_database, store, stored.last_n, feed, self._happened)
+        config = self.settings.of_table("store")
+        self._plan(upkeep.trim_database, store, config, wall_ms, feed, self._happened)
         if stored.salvage_from is not None:
             read = partial(salvage, stored.salvage_from)
-            holds = peer.replication.holds
-            self._plan(take_over_damaged, store, read, holds, feed)
+            holds = self.peer.replication.holds
+            self._plan(upkeep.take_over_damaged, store, read, holds, feed)
         if stored.aside is not None:
             self._aside = StoreSetAside(stored.aside, stored.is_unread, stored.is_old)
 
@@ -261,8 +309,7 @@ class RunningMember:
         for finder in self._finders:
             finder.start()
         for job in self._jobs:
-            running = Deferred.fromCoroutine(job())
-            running.addErrback(_job_ended)
+            running = Deferred.fromCoroutine(job()).addErrback(_job_ended)
             self._closers.append(running.cancel)
         if self._aside is not None:
             self._happened(self._aside)
@@ -270,9 +317,10 @@ class RunningMember:
     def join(self, address: Address) -> None:
         """Ask whoever is at *address* to let us join, once."""
         self._own_address.ask(address.host)
-        self._joining.setdefault(address, [])
-        self.driver.feed(JoinAsked(address))
+        self._joining.setdefault(address, Signal())
+        self.driver.feed(events.JoinAsked(address))
 
+    @deferred
     async def join_any(self, seeds: Sequence[str]) -> int:
         """
         Ask all of *seeds* (``HOST:PORT``) to let us join, once; how many addresses have
@@ -281,10 +329,8 @@ class RunningMember:
         addresses: dict[Address, None] = {}
         for host, port in list(map(split_host_port, seeds)):
             addresses.update(dict.fromkeys(await resolve(self._reactor, host, port)))
-        answers: list[Deferred[str | None]] = []
+        answers = [self._joining.setdefault(one, Signal()).wait() for one in addresses]
         for address in addresses:
-            answers.append(Deferred())
-            self._joining.setdefault(address, []).append(answers[-1])
             self.join(address)
         problems = [why for answer in answers if (why := await answer) is not None]
         if len(problems) == len(answers):
@@ -292,35 +338,230 @@ class RunningMember:
         return len(answers) - len(problems)
 
     def leave(self) -> Deferred[None]:
-        """Tell the others; fires when the news is out, or after LONGEST_LEAVE."""
-        told: Deferred[None] = Deferred()
-        if self._left:
-            told.callback(None)
-            return told
-        self._waiting_to_leave.append(told)
-        if len(self._waiting_to_leave) == 1:
+        """
+        Tell the others; fires when the news is out, or after LONGEST_LEAVE. A node's
+        process ends then.
+        """
+        if not self._is_leaving:
+            self._is_leaving = True
             for finder in self._finders:
                 finder.stop()
-            late = self._reactor.callLater(LONGEST_LEAVE, self._has_left)
-            told.addCallback(lambda _: (late.active() and late.cancel()) or None)
-            grace = JOIN_GRACE if self._joining else 0.0
-            self._goodbye = self._reactor.callLater(grace, self._say_goodbye)
-        return told
+            late = Deadline(self._reactor, partial(self.left.fire, None))
+            late.within(LONGEST_LEAVE)
+            self._goodbye.within(JOIN_GRACE if self._joining else 0)
+            self.left.wait().addBoth(lambda _: (late.cancel(), self._goodbye.cancel()))
+        return self.left.wait()
+
+    async def close(self) -> None:
+        """Close what is open, last things first; what fails keeps nothing else open."""
+        while self._closers:
+            with log.failuresHandled("something could not be closed"):
+                await maybeDeferred(self._closers.pop())
+        for address in list(self._joining):
+            self._join_settled(address, "this member is gone")
+
+    # --- members ------------------------------------------------------------
+
+    @property
+    def name(self) -> NodeName:
+        """What this member is called: not its own name while another one has that."""
+        return self.peer.membership.name
 
     @property
     def address(self) -> Address:
         """What others are told."""
         return self._own_address.address
 
-    async def close(self) -> None:
-        """Close what is open, last things first; what fails keeps nothing else open."""
-        while self._closers:
+    @property
+    def tags(self) -> dict[str, str]:
+        us = self.member_named(self.name)
+        return us.tags if us else {}
+
+    def members(self) -> list[Member]:
+        """Every member known, this one included, by name."""
+        return self.peer.membership.members()
+
+    def names(self) -> list[NodeName]:
+        """Their names, sorted: who shows thousands asks for each when it is shown."""
+        return self.peer.membership.names()
+
+    def member_named(self, name: str) -> Member | None:
+        return self.peer.membership.member(NodeName(name))
+
+    @public
+    def watch_members(self, watcher: Callable[[Member], None]) -> Stop:
+        """Call *watcher* with each member whose status, address or tags changed."""
+        return self._member_watchers.add(watcher)
+
+    def changed_ms(self, member: Member) -> int:
+        """Wall time at which the status of *member* changed last."""
+        return wall_ms() - int((self._reactor.seconds() - member.changed) * 1000)
+
+    @public
+    @deferred
+    async def forget(self, name: str) -> None:
+        """Forget a dead member, on all nodes."""
+        member = self.member_named(name)
+        if name == self.name:
+            raise Refused("a node can't forget itself; `gossipchat leave` ends it")
+        if member is None:
+            raise Refused(f"nobody here is called {name}; see `gossipchat members`")
+        if (status := member.status) in (Status.ALIVE, Status.SUSPECT):
+            raise Refused(f"{name} is {status.value}: only the dead are forgotten")
+        self.driver.feed(events.ForgetAsked(member.name))
+
+    @public
+    def set_tags(
+        self, put: Mapping[str, str], drop: Sequence[str]
+    ) -> Deferred[dict[str, str]]:
+        """Change this member's tags, until its next start. Fires with all it has."""
+        asked = events.TagsAsked(object(), dict(put), tuple(drop))
+        return execute(check_tags, put).addCallback(lambda _: self.driver.ask(asked))
+
+    @public
+    def rtt(self, one: str, other: str | None = None) -> Deferred[float]:
+        """Seconds from *one* to *other* (None: this member) and back, as estimated."""
+        to = None if other is None else NodeName(other)
+        return self.driver.ask(events.RttAsked(object(), NodeName(one), to))
+
+    @public
+    def reachability(self) -> Deferred[events.Reachability]:
+        """Ask all members to ack. Fires with who has, and who of the living not."""
+        return self.driver.ask(events.ReachabilityAsked(object()))
+
+    # --- events, queries and keys -------------------------------------------
+
+    @public
+    def event(
+        self, name: str, payload: bytes, coalesce: bool = True
+    ) -> Deferred[UserEvent]:
+        """
+        Tell all members of a user event. Fires once it is on its way.
+        *coalesce*: programs that fall behind may be given the last of that name alone.
+        """
+        sent = self.driver.ask(events.EventAsked(object(), name, payload, coalesce))
+        return sent.addCallback(UserEvent, name, payload, wall_ms())
+
+    def recent_events(self) -> list[UserEvent]:
+        """The last user events that came here, oldest first."""
+        return list(self._events)
+
+    @public
+    def watch_events(self, watcher: Callable[[UserEvent], None]) -> Stop:
+        """Call *watcher* with each user event, our own included."""
+        return self._event_watchers.add(watcher)
+
+    @public
+    def query(
+        self,
+        name: str,
+        payload: bytes,
+        timeout: float | None,
+        on_reply: Callable[[QueryReply], None],
+        names: Sequence[str] = (),
+        tags: Mapping[str, str] | None = None,
+    ) -> Deferred[events.QueryEnd]:
+        """
+        Ask all members, or only those of *names* (if there are any) whose *tags* match
+        all of these regular expressions (as Go has them). *on_reply* is called with
+        each ack and answer until *timeout* seconds are over (None: Serf's default for
+        so many members); then it fires.
+        """
+        if timeout is not None and not 0 < timeout <= MAX_QUERY_SECONDS:
+            most = f"a query may wait for up to {MAX_QUERY_SECONDS} seconds"
+            return fail(UsageError(f"{most}, not {timeout}"))
+        filters = tuple(map(NodeName, names)), tuple((tags or {}).items())
+        asked = events.QueryAsked(object(), name, payload, timeout, *filters, acks=True)
+        return self.driver.ask(asked, on_reply)
+
+    @public
+    @deferred
+    async def keys(self, operation: str, key: bytes | None = None) -> KeysOutcome:
+        """
+        ``list`` the keys of all members (*key* None), or ``install``, ``use`` or
+        ``remove`` *key* on all of them. Fires when all have answered or time is over,
+        with the keys as they are then.
+        """
+        if operation not in ("list", "install", "use", "remove"):
+            raise UsageError("keys: want one of list, install, use, remove")
+        if (key is None) != (operation == "list"):
+            wants = "takes no key" if key is not None else "needs a key"
+            raise UsageError(f"keys {operation} {wants}")
+        if self.keyring is None:
+            raise Refused(
+                "this node has no keys, so its cluster is open: to close it, give every"
+                " node one key ring (`gossipchat keygen --write`) and restart them all"
+            )
+        asked = events.KeysAsked(object(), operation, key)
+        done: KeysOutcome = await self.driver.ask(asked)
+        if operation != "list":
+            with suppress(Refused):  # it is done, whether or not all say what they have
+                held = await self.keys("list")
+                return replace(done, primary=held.primary, keys=held.keys)
+        return done
+
+    # --- status -------------------------------------------------------------
+
+    @public
+    @deferred
+    async def status(self) -> NodeStatus:
+        """How this member is doing."""
+        membership, replication = self.peer.membership, self.peer.replication
+        behind: Counter[AuthorKey] = Counter()
+        store_ok, store_bytes = True, 0
+        if self.has_chat:
+            feeds = replication.offered()  # thousands, just after a join
+            for first in range(0, len(feeds), FEEDS_AT_ONCE):
+                if first:
+                    await deferLater(self._reactor, 0)
+                behind.update(replication.behind(feeds[first : first + FEEDS_AT_ONCE]))
             try:
-                await maybeDeferred(self._closers.pop())
-            except Exception:
-                log.failure("something could not be closed")
-        for address in list(self._joining):
-            self._join_settled(address, "this member is gone")
+                store_bytes = await self._read(lambda reader: reader.bytes_on_disk())
+                store_ok = self.store.ok
+            except GossipChatError:
+                store_ok = False
+        members = membership.statuses()
+        linked = map(self.peer.name_of, replication.links())
+        return NodeStatus(
+            members={**dict.fromkeys(Status, 0), **Counter(members.values())},
+            cut=tuple(sorted(name for name in members if members[name] is Status.DEAD)),
+            linked=tuple(sorted(filter(None, linked))),
+            warnings=self._troubles.list(*self._troubles_of_log()),
+            uptime_s=self._reactor.seconds() - self._up_since,
+            counts=dict(sorted(self.driver.counts.items())),
+            entries=replication.entries,
+            behind=dict(behind),
+            store_ok=store_ok,
+            store_bytes=store_bytes,
+            refused_name=membership.refused_name,
+            is_leaving=membership.is_leaving,
+            started_ms=self._started_ms,
+            health_score=membership.health_score,
+            traffic=dict(self.transport.counters),
+            probes=membership.probe_durations,
+            commits=self.driver.commits,
+        )
+
+    def _troubles_of_log(self) -> Iterator[str]:
+        if not self.has_chat:
+            return
+        if self.store.failure:
+            yield self.store.failure + STORE_FAILS
+        if self.peer.replication.turned_away:
+            yield TOO_MANY_AUTHORS
+        for author in self.peer.replication.silenced[:MAX_SILENCED]:
+            name = "this node" if author == self.key else self.peer.name_of(author)
+            yield SILENCED.format(name or f"the node {author.hex()[:8]}", MAX_BRANCHES)
+
+    def metrics(self) -> Deferred[str]:
+        """The status in Prometheus' text format."""
+        from gossipchat.node.metrics import metrics_text
+
+        return self.status().addCallback(metrics_text, self.has_chat)
+
+    def watch_status(self, watcher: Callable[[NodeStatus], None]) -> Stop:
+        """Call *watcher* in a moment, and whenever more than counters has changed."""
+        return self._status_watch.add(watcher)
 
     # --- what happens meanwhile ---------------------------------------------
 
@@ -330,64 +571,83 @@ class RunningMember:
             return
         self._event_log.write(happening)
         self._clocks.note(happening)
+        self._troubles.note(happening)
+        self._status_watch.look()
         match happening:
-            case Joined(address):
+            case events.MemberChanged(member, was):
+                if member.status is not was:
+                    self.driver.counts[f"members.{member.status.value}"] += 1
+                self._member_watchers.tell(member)
+                if news := news_of(member, self._last_news.get(member.name)):
+                    change = self._last_news[member.name] = Change(news, member)
+                    self._told(change)
+            case MemberForgotten(name) if last := self._last_news.pop(name, None):
+                if last.news in _HERE:  # a second name, after the first one is back
+                    gone = replace(last.member, status=Status.LEFT)
+                    self._told(Change(News.LEFT, gone))
+                self._told(MemberReaped(last.member))
+            case events.UserEventHeard(ltime, event_name, payload):
+                event = UserEvent(ltime, event_name, payload, wall_ms())
+                self._events.append(event)
+                self._event_watchers.tell(event)
+                self._told(event)
+            case events.Joined(address):
                 self._own_address.met(address.host)
                 self._seeds.joined(address)
                 self._join_settled(address, None)
-            case JoinFailed(address, why):
+            case events.JoinFailed(address, why):
                 self._seeds.failed(address, why)
                 self._join_settled(address, why)
-            case NameChanged(name):
+            case events.NameChanged(name):
                 self.transport.name = name
-            case LeaveDone():
-                self._has_left()
+            case events.LeaveDone():
+                self.left.fire(None)
         self._told(happening)
 
     def _received(self, event: TransportEvent) -> None:
-        if isinstance(event, StreamReceived) and isinstance(event.message, PushPull):
-            self._own_address.met(event.source.host)  # so that our answer has it
-        self.driver.received(event)
+        match event:
+            case ClockRead():
+                return self._happened(event)
+            case events.PacketRefused():
+                self.driver.counts["dropped.undecodable"] += 1
+                self._happened(event)
+            case events.StreamReceived(message=PushPull()):
+                self._own_address.met(event.source.host)  # so that our answer has it
+        self.driver.feed(event)
 
     def _moved(self, address: Address) -> None:
         log.info("others are told that this node is at {address} now", address=address)
-        self.driver.feed(AddressChanged(address))
+        self.driver.feed(events.AddressChanged(address))
 
     def _join_settled(self, address: Address, why: str | None) -> None:
-        for answer in self._joining.pop(address, ()):
-            answer.callback(why)
-        if self._goodbye is not None and not self._joining:
-            self._goodbye.reset(0)
-
-    def _say_goodbye(self) -> None:
-        self._goodbye = None
-        self.driver.feed(LeaveAsked())
-
-    def _has_left(self) -> None:
-        """There is nothing to tell the others, or it is told."""
-        self._left = True
-        if self._goodbye is not None:
-            self._goodbye.cancel()
-            self._goodbye = None
-        waiting, self._waiting_to_leave = self._waiting_to_leave, []
-        for told in waiting:
-            told.callback(None)
-
-    def _fail(self) -> None:
-        self._has_left()  # there is nobody left who could tell it
-        self._crashed()
+        if answer := self._joining.pop(address, None):
+            answer.fire(why)
+        if not self._joining and self._goodbye.cancel():
+            self._goodbye.within(0)
 
     def _store_failed(self, problem: BaseException) -> None:
-        """On one of its threads, which ends: nobody would be answered any more."""
+        log.failure("the database stopped working", Failure(problem))
+        self._fail()
 
-        def end() -> None:
-            log.failure("the database stopped working", failure=Failure(problem))
-            self._fail()
+    def _fail(self) -> None:
+        self.left.fire(None)
+        self._crashed()
 
-        self._reactor.callFromThread(end)
+    def _in_thread(self, *call: Any, **named: Any) -> Deferred[Any]:
+        pool = self._reactor.getThreadPool()
+        return deferToThreadPool(self._reactor, pool, *call, **named)
 
-    def _in_thread(self, work: Callable[[], None]) -> Deferred[None]:
-        return deferToThreadPool(self._reactor, self._reactor.getThreadPool(), work)
+    @deferred
+    async def _read(self, question: Callable[[Reader], Found]) -> Found:
+        answer: Deferred[Found | GossipChatError] = Deferred()
+        self.store.ask(question, partial(self._reactor.callFromThread, answer.callback))
+        if isinstance(found := await answer, GossipChatError):
+            raise found
+        return found
+
+
+def _key_of(own: Ed25519PrivateKey) -> AuthorKey:
+    return AuthorKey(own.public_key().public_bytes_raw())
 
 
 def _job_ended(why: Failure) -> None:
@@ -395,57 +655,60 @@ def _job_ended(why: Failure) -> None:
         log.failure("the upkeep of the database failed", failure=why)
 
 
+_HERE = (News.JOINED, News.UPDATED)
+
+
+def news_of(member: Member, last: Change | None) -> News | None:
+    """What *member*, as it is now, means to programs that were *last* told that."""
+    if member.status in (Status.DEAD, Status.LEFT):
+        gone = News.LEFT if member.status is Status.LEFT else News.FAILED
+        return gone if last and last.news is not gone else None
+    if last is None or last.news not in _HERE:
+        return News.JOINED
+    is_same = (last.member.tags, last.member.address) == (member.tags, member.address)
+    return None if is_same else News.UPDATED
+
+
 def make_peer(
     settings: NodeSettings,
-    identity: Identity,
+    own: Ed25519PrivateKey,
     address: Address,
     stored: StoredState,
-    packet_budget: int,
+    budget: int,
 ) -> Peer:
-    """
-    The peer that lives at *address* and remembers what is *stored*.
-
-    *packet_budget*: bytes that a datagram has for messages.
-    """
-    chance = Random(secrets.randbits(64))
-    name = node_name(settings, identity.key)
+    """The peer that remembers what is *stored*; its datagrams have *budget* bytes."""
+    chance, key = Random(secrets.randbits(64)), _key_of(own)
+    host = re.sub("[^A-Za-z0-9]", "-", socket.gethostname().partition(".")[0])
+    name = NodeName(settings.name or f"{host.strip('-') or 'node'}-{key.hex()[:4]}")
     label, now_ms = settings.label.encode(), wall_ms()
-    tags = {**settings.tags, TAG: identity_tag(identity.signing, name, label)}
+    tags = dict(settings.tags)
+    tags[identity.TAG] = identity.identity_tag(own, name, label)
     if settings.no_chat:
         is_guest = settings.name is None and settings.data == NO_FOLDER
-        tags[KIND_TAG] = GUEST if is_guest else MEMBER
-    second = second_name(name, identity.key)
+        tags[identity.KIND_TAG] = identity.GUEST if is_guest else identity.MEMBER
+    second = identity.second_name(name, key)
+    spare = second, identity.identity_tag(own, second, label)
+    me = LocalNode.restored(name, address, key, tags, stored.counters, spare, now_ms)
+    remembered = [
+        events.Remembered(
+            m.name, m.address, m.key, max(0, now_ms - m.wall_ms) / 1000, m.left
+        )
+        for m in stored.members
+        if m.name != name
+    ]
+    config = settings.of_table("membership")
     membership = Membership(
-        LocalNode.restored(
-            name,
-            address,
-            identity.key,
-            tags,
-            stored.counters,
-            (second, identity_tag(identity.signing, second, label)),
-            now_ms,
-        ),
-        settings.of_table("membership"),
-        chance,
-        label=label,
-        budget=packet_budget,
-        remembered=[
-            Remembered(
-                m.name, m.address, m.key, max(0, now_ms - m.wall_ms) / 1000, m.left
-            )
-            for m in stored.members
-            if m.name != name
-        ],
+        me, config, chance, label=label, budget=budget, remembered=remembered
     )
     config = settings.of_table("replication")
     if settings.no_chat:
-        links = Replication(identity.key, config, chance, {}, has_log=False)
+        links = Replication(key, config, chance, {}, has_log=False)
         return Peer(membership, links, None)
     from gossipchat.chat.machine import Chat  # others are spared its memory
 
     # fresh random bits at each start: an id that was used can't come again,
     # whatever became of the disk meanwhile
-    author = Author(identity.signing, secrets.randbits(64))
+    author = Author(own, secrets.randbits(64))
     # a feed of which retention has let go of all keeps its floor
     feeds = {
         feed: Feed(
@@ -456,15 +719,14 @@ def make_peer(
         )
         for feed in dict.fromkeys([*stored.feeds, *stored.floors])
     }
-    replication = Replication(identity.key, config, chance, feeds, author)
+    replication = Replication(key, config, chance, feeds, author)
+    last_own = None
+    for feed, held in stored.feeds.items():
+        if feed.author == key:
+            last_own = feed.epoch, held[-1].last, held[-1].tip
     chat = Chat(
         author,
-        AuthorIntroduction(
-            name,
-            _last_own(stored, identity.key),
-            __version__,
-            settings.nick,
-        ),
+        AuthorIntroduction(name, last_own, __version__, settings.nick),
         settings.of_table("chat"),
         stored.rooms,
         stored.highest_hlc,
@@ -479,21 +741,3 @@ def make_peer(
         log=replication,
     )
     return Peer(membership, replication, chat)
-
-
-def node_name(settings: NodeSettings, key: AuthorKey) -> NodeName:
-    """The name of ``--name``, or HOST-xxxx with the first hex digits of the id."""
-    if settings.name is not None:
-        return NodeName(settings.name)
-    host = socket.gethostname().partition(".")[0]
-    plain = "".join(c if c.isascii() and c.isalnum() else "-" for c in host).strip("-")
-    return NodeName(f"{plain or 'node'}-{key.hex()[:4]}")
-
-
-def _last_own(stored: StoredState, key: AuthorKey) -> tuple[int, int, bytes] | None:
-    """(epoch, seq, hash) of the last entry that this node knows of itself."""
-    own = [(feed, held) for feed, held in stored.feeds.items() if feed.author == key]
-    if not own:
-        return None
-    feed, held = own[-1]
-    return feed.epoch, held[-1].last, held[-1].tip

@@ -4,122 +4,82 @@ A node's status in Prometheus' text format. docs/monitoring.md explains the name
 No member, room or nick is a label: there is no bound to how many there are.
 """
 
-from collections.abc import Iterator, Mapping
+from collections import Counter
+from collections.abc import Iterator
 from itertools import accumulate
+from types import SimpleNamespace
 
-from prometheus_client import generate_latest
-from prometheus_client.core import (
-    CounterMetricFamily,
-    GaugeMetricFamily,
-    HistogramMetricFamily,
-    Metric,
-)
+from prometheus_client import core, generate_latest
 
 from gossipchat import __version__
-from gossipchat.node.api import NodeStatus, Status
+from gossipchat.node.status import NodeStatus
 from gossipchat.types import DURATION_BOUNDS, Durations
 
-PREFIX = "gossipchat_"
-DIRECTIONS = ("sent", "received")
+Value = float | Durations | tuple[str, dict[str, int]]
+"""A number; a histogram; or a label, and a number for each of its values."""
 
 
-class StatusMetrics:
+def metrics_text(status: NodeStatus, has_chat: bool) -> str:
     """The numbers of *status*; without *has_chat*, none about the log and its disk."""
-
-    def __init__(self, status: NodeStatus, has_chat: bool) -> None:
-        self._status = status
-        self._has_chat = has_chat
-
-    def text(self) -> str:
-        """What a scrape is answered with."""
-        return generate_latest(self).decode()
-
-    def collect(self) -> Iterator[Metric]:
-        """See prometheus_client's ``Collector``."""
-        yield from _of_membership(self._status)
-        if self._has_chat:
-            yield from _of_log(self._status)
+    families = [_family(*row) for row in _rows(status, has_chat)]
+    return generate_latest(SimpleNamespace(collect=lambda: families)).decode()
 
 
-def _of_membership(status: NodeStatus) -> Iterator[Metric]:
-    counts, traffic = status.counts, status.traffic
-    members = {one.value: status.members.get(one, 0) for one in Status}
-    yield _labelled("build_info", "Always 1.", "version", {__version__: 1})
-    yield _plain("start_time_seconds", "Since 1970.", status.started_ms / 1000)
-    yield _labelled("cluster_members", "Members, with this one.", "status", members)
-    yield _plain(
-        "cluster_health_score",
-        "How much this node doubts itself; 0 is healthy.",
-        status.health_score,
-    )
+def _rows(status: NodeStatus, has_chat: bool) -> Iterator[tuple[str, str, Value]]:
+    counts, traffic = Counter(status.counts), Counter(status.traffic)
+    members = {one.value: count for one, count in status.members.items()}
+    yield "build_info", "Always 1.", ("version", {__version__: 1})
+    yield "start_time_seconds", "Since 1970.", status.started_ms / 1000
+    yield "cluster_members", "Members, with this one.", ("status", members)
+    doubt = "How much this node doubts itself; 0 is healthy."
+    yield "cluster_health_score", doubt, status.health_score
     is_alone = members["alive"] + members["suspect"] <= 1
-    yield _plain("alone", "1 while no other member is known to live.", is_alone)
-    yield _labelled(
-        "member_status_changes_total",
-        "How often a member has come to have this status.",
-        "status",
-        {one: counts.get(f"members.{one}", 0) for one in members},
-    )
-    yield _plain("probes_total", "Probes begun.", counts.get("probes", 0))
-    failed = counts.get("probes.failed", 0)
-    yield _plain("probe_failures_total", "Probes without any answer.", failed)
-    yield _histogram("probe_duration_seconds", "From ping to ack.", status.probes)
-    for name, what, counter in (
-        ("packets_total", "UDP packets.", "packets"),
-        ("packet_bytes_total", "Bytes in UDP packets.", "packet_bytes"),
-    ):
-        ways = {way: traffic.get(f"{counter}.{way}", 0) for way in DIRECTIONS}
-        yield _labelled(name, what, "direction", ways)
+    yield "alone", "1 while no other member is known to live.", is_alone
+    changes = "status", {one: counts[f"members.{one}"] for one in members}
+    yield "member_status_changes_total", "How often a member got this status.", changes
+    yield "probes_total", "Probes begun.", counts["probes"]
+    yield "probe_failures_total", "Probes without any answer.", counts["probes.failed"]
+    yield "probe_duration_seconds", "From ping to ack.", status.probes
+    for name, what in ("packets", "UDP packets."), ("packet_bytes", "Bytes over UDP."):
+        ways = {way: traffic[f"{name}.{way}"] for way in ("sent", "received")}
+        yield f"{name}_total", what, ("direction", ways)
     dropped = {
         name.removeprefix("dropped.").replace("-", "_"): count
         for name, count in counts.items()
         if name.startswith("dropped.")
     }
     # of a flood the peer is told only a little; the transport counts all of it
-    dropped["undecodable"] = sum(
-        traffic.get(f"{what}.dropped", 0) for what in ("packets", "streams", "frames")
-    )
-    yield _labelled("dropped_total", "What came and was not used.", "reason", dropped)
-    yield _plain("links", "Members that there is a connection to.", status.links)
-    yield _plain("heals_total", "Heals after a split.", counts.get("heals", 0))
-    yield _plain("warnings", "Warnings in `gossipchat status`.", len(status.warnings))
-    yield _plain(
-        "reactor_stall_seconds_total",
-        "How long the process stood still, in pauses above 0.2 s.",
-        counts.get("stalls.ms", 0) / 1000,
-    )
-
-
-def _of_log(status: NodeStatus) -> Iterator[Metric]:
-    yield _plain("entries", "Entries of all logs that are here.", status.entries)
+    kinds = ("packets", "streams", "frames")
+    dropped["undecodable"] = sum(traffic[f"{kind}.dropped"] for kind in kinds)
+    yield "dropped_total", "What came and was not used.", ("reason", dropped)
+    yield "links", "Members that there is a connection to.", status.links
+    yield "heals_total", "Heals after a split.", counts["heals"]
+    yield "warnings", "Warnings in `gossipchat status`.", len(status.warnings)
+    stalls = "How long the process stood still, in pauses above 0.2 s."
+    yield "reactor_stall_seconds_total", stalls, counts["stalls.ms"] / 1000
+    if not has_chat:
+        return
+    yield "entries", "Entries of all logs that are here.", status.entries
     missing = sum(status.behind.values())
-    yield _plain("entries_missing", "Entries that only others have.", missing)
-    kinds = ("sent", "taken", "duplicate")
-    runs = {one: status.counts.get(f"runs.{one}", 0) for one in kinds}
-    yield _labelled("runs_total", "Signed batches of entries.", "what", runs)
-    yield _plain("store_up", "1 while the disk takes what is said.", status.store_ok)
-    yield _plain("store_size_bytes", "The database on disk.", status.store_bytes)
-    yield _histogram(
-        "store_commit_duration_seconds", "Until a batch is on disk.", status.commits
-    )
+    yield "entries_missing", "Entries that only others have.", missing
+    runs = {one: counts[f"runs.{one}"] for one in ("sent", "taken", "duplicate")}
+    yield "runs_total", "Signed batches of entries.", ("what", runs)
+    yield "store_up", "1 while the disk takes what is said.", status.store_ok
+    yield "store_size_bytes", "The database on disk.", status.store_bytes
+    yield "store_commit_duration_seconds", "Until a batch is on disk.", status.commits
 
 
-def _family(name: str) -> type[CounterMetricFamily | GaugeMetricFamily]:
-    return CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
-
-
-def _plain(name: str, what: str, value: float) -> Metric:
-    return _family(name)(PREFIX + name, what, value)
-
-
-def _labelled(name: str, what: str, label: str, values: Mapping[str, int]) -> Metric:
-    family = _family(name)(PREFIX + name, what, labels=[label])
-    for one, value in values.items():
-        family.add_metric([one], value)
+def _family(name: str, what: str, value: Value) -> core.Metric:
+    name = f"gossipchat_{name}"
+    if isinstance(value, Durations):
+        bounds = [*map(str, DURATION_BOUNDS), "+Inf"]
+        buckets = list(zip(bounds, accumulate(value.counts), strict=True))
+        return core.HistogramMetricFamily(name, what, buckets, value.seconds)
+    is_counter = name.endswith("_total")
+    kind = core.CounterMetricFamily if is_counter else core.GaugeMetricFamily
+    if not isinstance(value, tuple):
+        return kind(name, what, value)
+    family = kind(name, what, labels=[value[0]])
+    for one, count in value[1].items():
+        family.add_metric([one], count)
     return family
-
-
-def _histogram(name: str, what: str, durations: Durations) -> Metric:
-    bounds = [*map(str, DURATION_BOUNDS), "+Inf"]
-    buckets = list(zip(bounds, accumulate(durations.counts), strict=True))
-    return HistogramMetricFamily(PREFIX + name, what, buckets, durations.seconds)

@@ -1,62 +1,46 @@
 """
-``gossipchat node``: a member, its faces and the process around them, start to end.
+``gossipchat node``: a node, its faces and the process around them, start to end.
 
-Everything that can fail at a start is done before the reactor runs and raises
-one sentence; nothing is opened or bound before the service starts, because
-twistd forks in between. What a member itself opens and closes is in ``member``.
+twistd forks between making and starting a service, so nothing is opened before the
+start. It would log what goes wrong, and end with 143 on SIGTERM. What people and
+scripts are promised is simpler: one sentence and exit status 1 when a start fails (as a
+daemon too), one line when the node is up, a graceful end with status 0 on the first
+signal, and an end at once on the second.
 """
 
-from __future__ import annotations
-
+import atexit
 import gc
 import os
+import signal
+import socket
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import fields, replace
-from typing import TYPE_CHECKING, Any, cast
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any
 
 from twisted.application.service import IService, Service
-from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.internet.defer import maybeDeferred
+from twisted.internet.task import deferLater
 from twisted.logger import ILogObserver, Logger
 
-from gossipchat import __version__
 from gossipchat.errors import GossipChatError, NoAddress, UsageError
 from gossipchat.net.addresses import find_own
-from gossipchat.net.transport import wall_ms
-from gossipchat.node.api import IChatNode, Member
-from gossipchat.node.chat_node import ChatNode, MemberNode
-from gossipchat.node.data_dir import NETWORK, SOCKET
+from gossipchat.node.calls import deferred
+from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.invitations import EVERYWHERE, Invitations
-from gossipchat.node.log_events import log_details
-from gossipchat.node.log_output import LogOutput
-from gossipchat.node.member import RunningMember
-from gossipchat.node.process import (
-    Launch,
-    end_badly,
-    end_on_signals,
-    end_unused,
-    feed_watchdog,
-    has_terminal,
-    notify_systemd,
-    say_up,
-    start_again,
-)
-from gossipchat.node.settings import NodeSettings
-from gossipchat.node.user_files import UserFiles
+from gossipchat.node.log_events import LogOutput, log_details
+from gossipchat.node.settings import NETWORK, NodeSettings
 from gossipchat.types import Address
-
-if TYPE_CHECKING:
-    from gossipchat.node.handlers import EventHandlers
 
 log = Logger()
 
 NETWORK_WITHIN = 60.0
 """Seconds that a start waits for this machine's own address."""
-
-NETWORK_CHECK = 0.5
-
-FaceMaker = Callable[[IChatNode], IService]
+ENDS_UNUSED = "GOSSIPCHAT_ENDS_UNUSED"
+"""In the environment: after so many seconds without a user this node ends. A terminal
+that starts a node says so, and waits for what becomes of the start."""
 
 
 class NodeService(Service):
@@ -64,8 +48,7 @@ class NodeService(Service):
     The node that *settings* describe.
 
     Args:
-        faces: each is made when the node is there, started with it and stopped before
-            it. ``options.makeService`` says which there are.
+        faces: makes them when the node is there; they are stopped before it.
         reread: gives the settings as they are written now; raises UsageError.
         twistd: its own options, which say where the log goes; None: standard output.
     """
@@ -74,20 +57,20 @@ class NodeService(Service):
         self,
         settings: NodeSettings,
         reactor: Any,
-        faces: Sequence[FaceMaker] = (),
-        reread: Callable[[], NodeSettings] | None = None,
-        twistd: Mapping[str, Any] | None = None,
+        faces: Callable[[ChatNode], Iterable[IService]],
+        reread: Callable[[], NodeSettings],
+        twistd: Mapping[str, Any] | None,
     ) -> None:
-        self._settings = settings
-        self._reread = reread or (lambda: settings)
         self._reactor = reactor
-        self._face_makers = faces
+        self._make_faces = faces
+        self._reread = reread
+        self._twistd = twistd or {}
         self._launch = Launch()
         self._faces: list[IService] = []
-        self._ending = False
-        self._handlers: EventHandlers | None = None
-        self._twistd = twistd or {}
-        self._log = LogOutput(reactor, settings.log_level, settings.log_format)
+        self._is_ending = False
+        self._run_handlers: Callable[[object], None] | None = None
+        self.node = ChatNode(settings, reactor, self._happened, self._crashed)
+        self.node.log = LogOutput(reactor, settings.log_level, settings.log_format)
 
     # --- start --------------------------------------------------------------
 
@@ -95,11 +78,11 @@ class NodeService(Service):
         """twistd logs to the observer that its application, *parent*, has."""
         super().setServiceParent(parent)  # type: ignore[no-untyped-call]
         try:
-            self._log.open(self._twistd)
+            self.node.log.open(self._twistd)
         except OSError as problem:
             why = f"can't log to {problem.filename}: {problem.strerror}; see --logfile"
             raise self._launch.failed(why) from None
-        parent.setComponent(ILogObserver, self._log)
+        parent.setComponent(ILogObserver, self.node.log)
 
     def startService(self) -> None:
         """Open all that a node needs; ends the process with a sentence if it can't."""
@@ -112,43 +95,21 @@ class NodeService(Service):
         self._reactor.callWhenRunning(self._up)
 
     def _open(self) -> None:
-        settings = self._settings
+        node, settings = self.node, self.node.settings
         settings.require_key()
-        self._member = RunningMember(
-            settings, self._reactor, self._happened, self._crashed
-        )
         host, port = settings.listen
         was_invited = host == EVERYWHERE and (settings.data / NETWORK).exists()
         if was_invited and settings.advertise is None:
             # Often a laptop, whose user wants to read and write on a train, too.
-            self._member.open(Address(host, port), None, may_be_offline=True)
+            node.open(Address(host, port), None, may_be_offline=True)
         else:
-            self._member.open(*self._find_addresses())
-        member = self._member
-        known = (self._reactor, member.peer, member.driver)
-        ends = (self._leave_for_good, wall_ms)
-        self._user = UserFiles(
-            settings.nick, settings.data, self._reactor, member.newest
+            node.open(*self._find_addresses())
+        node.entrance = Invitations(
+            settings, self._reread, node.keyring, node.members, self._restart
         )
-        self.node = (
-            MemberNode(*known, settings.nick, *ends)
-            if settings.no_chat
-            else ChatNode(*known, member.store, self._user, *ends)
-        )
-        self.node.entrance = Invitations(
-            settings,
-            self._reread,
-            member.keyring,
-            self.node.members,
-            self._restart,
-        )
-        self.node.join_any = lambda seeds: Deferred.fromCoroutine(
-            member.join_any(seeds)
-        )
-        self.node.log, self.node.info = self._log, self._info
-        self._use_handlers()
-        for make in self._face_makers:
-            face = make(cast(IChatNode, self.node))
+        # a moment later, so that whoever asked it to leave gets the answer
+        node.left.wait().addCallback(lambda _: self._reactor.callLater(0.05, self._end))
+        for face in self._make_faces(node):
             face.startService()
             self._faces.append(face)
 
@@ -157,8 +118,8 @@ class NodeService(Service):
         What to listen on, and to tell others if that is set. When a machine boots, its
         network may come after the node; who waits for the start is told at once.
         """
-        settings, until = self._settings, time.monotonic() + NETWORK_WITHIN
-        is_told = self._launch.is_watched
+        settings, until = self.node.settings, time.monotonic() + NETWORK_WITHIN
+        is_told = False
         while True:
             try:
                 return find_own(settings.listen, settings.advertise)
@@ -169,148 +130,203 @@ class NodeService(Service):
                     is_told = True
                     log.warn("waiting for the network: {why}", why=str(why))
                     notify_systemd(f"STATUS=waiting for the network: {why}")
-            time.sleep(NETWORK_CHECK)
+            time.sleep(0.5)
 
     def _up(self) -> None:
-        reread = None if has_terminal() else self._read_settings_again
+        node, reread = self.node, None if _has_terminal() else self._read_settings_again
         end_on_signals(self._reactor, self._end, reread)
-        end_unused(self._reactor, lambda: self.node.is_used, self._end)
-        self._member.start()
-        name, where = self.node.name, self._member.address
-        others = {"api": self._settings.data / SOCKET, **self.node.faces}
-        others.pop("socket", None)
-        others.pop("metrics", None)  # the line keeps its form; `status` has it
-        places = " ".join(f"{face}={place}" for face, place in sorted(others.items()))
-        say_up(f"gossipchat up: {name} {where} {places}")
-        self._launch.succeeded()
-        notify_systemd("READY=1", f"STATUS={places}")
-        feed_watchdog(self._reactor)
+        if (seconds := os.environ.get(ENDS_UNUSED, "")).isdecimal():
+            idle = unused(self._reactor, node.sessions, int(seconds))
+            idle.addCallback(lambda _: self._end())
+        node.start()
+        places = "api={} irc={irc} web={web}".format(node.settings.socket, **node.faces)
+        print_bare(1, f"gossipchat up: {node.name} {node.address} {places}")
+        self._launch.report("")
+        notify_systemd(f"READY=1\nSTATUS={places}")
+        usec, own = os.environ.get("WATCHDOG_USEC", ""), str(os.getpid())
+        if usec.isdecimal() and int(usec) and os.getenv("WATCHDOG_PID", own) == own:
+            self._feed_watchdog(int(usec) / 1e6 / 3)
         # what is there now stays: looking through it all would take 40 ms each time
         gc.freeze()
 
     # --- life ---------------------------------------------------------------
 
-    def _use_handlers(self, known: Sequence[Member] = ()) -> None:
-        """Run those of the settings from now on. Who is *known* has joined before."""
-        wanted, data = self._settings.event_handlers, self._settings.data
-        if wanted and self._handlers is None:
+    def _feed_watchdog(self, every: float) -> None:
+        notify_systemd("WATCHDOG=1")
+        self._reactor.callLater(every, self._feed_watchdog, every)
+
+    def _happened(self, happening: object) -> None:
+        log_details(happening, self.node.peer.name_of)
+        if self._run_handlers is None and self.node.settings.event_handlers:
             from gossipchat.node.handlers import EventHandlers
 
-            feed = self._member.driver.feed
-            self._handlers = EventHandlers(self._reactor, self.node, data, feed, known)
-        if self._handlers is not None:
-            self._handlers.handlers = wanted
+            self._run_handlers = EventHandlers(self._reactor, self.node).happened
+        if self._run_handlers is not None:
+            self._run_handlers(happening)
 
-    def _info(self) -> dict[str, Any]:
-        settings, member = self._settings, self._member
-        us = self.node.member_named(self.node.name)
-        return {
-            "agent": {
-                "name": self.node.name,
-                "address": str(member.address),
-                "version": __version__,
-                "data": str(settings.data),
-                "chat": not settings.no_chat,
-                "profile": settings.profile,
-                "log_level": settings.log_level,
-            },
-            "event_handlers": list(map(str, settings.event_handlers)),
-            "runtime": {
-                "os": sys.platform,
-                "arch": os.uname().machine,
-                "version": f"python{sys.version.split()[0]}",
-                "pid": os.getpid(),
-            },
-            "serf": {
-                "encrypted": member.keyring is not None,
-                **member.peer.membership.stats(),
-            },
-            "tags": us.tags if us else {},
-        }
-
-    def _read_settings_again(self) -> None:
+    @deferred
+    async def _read_settings_again(self) -> None:
         """Take over tags, handlers and log level, and name what else has changed."""
-        old = self._settings
+        node, old = self.node, self.node.settings
         try:
             new = self._reread()
         except UsageError as mistake:
             log.error("the settings stay as they are: {what}", what=str(mistake))
             return
-        self._settings = replace(
-            old, event_handlers=new.event_handlers, log_level=new.log_level
-        )
-        self._log.level = new.log_level
-        self._use_handlers(self.node.members())
-
-        def taken(tags: object) -> None:
-            self._settings = replace(self._settings, tags=new.tags)
+        node.log.level, handlers = new.log_level, new.event_handlers
+        node.settings = replace(old, event_handlers=handlers, log_level=new.log_level)
+        try:
+            await node.set_tags(new.tags, sorted(old.tags.keys() - new.tags.keys()))
+            node.settings = replace(node.settings, tags=new.tags)
             log.info("the settings were read again")
-
-        dropped = sorted(old.tags.keys() - new.tags.keys())
-        self.node.set_tags(new.tags, dropped).addCallbacks(
-            taken,
-            lambda why: log.error("the tags stay: {why}", why=why.getErrorMessage()),
-        )
-        later = [
-            one.name
-            for one in fields(new)
-            if one.name != "tags"
-            and getattr(new, one.name) != getattr(self._settings, one.name)
-        ]
-        if later:
+        except UsageError as mistake:
+            log.error("the tags stay: {why}", why=str(mistake))
+        now = vars(node.settings) | {"tags": new.tags}
+        if later := [name for name, value in vars(new).items() if value != now[name]]:
             log.warn("{names} will change at the next start", names=", ".join(later))
-
-    def _happened(self, happening: object) -> None:
-        self.node.happened(happening)
-        log_details(happening, self._member.peer.name_of)
-        if self._handlers is not None:
-            self._handlers.happened(happening)
-
-    def _crashed(self) -> None:
-        self._fail(
-            "the node ends because of a mistake in gossipchat; what was said is on disk"
-        )
-
-    def _fail(self, why: str) -> None:
-        """End the process with exit status 1, and *why* as its last line."""
-        log.critical("{why}", why=why)
-        self._reactor.addSystemEventTrigger("after", "shutdown", end_badly, why)
-        self._end()
 
     # --- end ----------------------------------------------------------------
 
-    def stopService(self) -> Deferred[None]:
+    @deferred
+    async def stopService(self) -> None:
         """Leave if we have not yet, then close all; fires when all is closed."""
         super().stopService()  # type: ignore[no-untyped-call]
-        return Deferred.fromCoroutine(self._close())
+        self._is_ending = True
+        await self.node.driver.settled()
+        await self.node.leave()
+        # no more are begun; nor is one waited for, which may have asked for this end
+        self.node.settings = replace(self.node.settings, event_handlers=())
+        for face in reversed(self._faces):
+            with log.failuresHandled("a face could not be closed"):
+                await maybeDeferred(face.stopService)
+        await self.node.close()
 
     def _end(self) -> None:
         """End the process; the reactor calls ``stopService`` first."""
-        if not self._ending:
-            self._ending = True
+        if not self._is_ending:
+            self._is_ending = True
             self._reactor.callLater(0, self._reactor.stop)
 
-    def _leave_for_good(self) -> Deferred[None]:
-        left = self._member.leave()
-        # a moment later, so that whoever asked gets the answer
-        left.addCallback(lambda _: self._reactor.callLater(0.05, self._end))
-        return left.addCallback(lambda _: None)
-
     def _restart(self) -> None:
-        """End as if asked to leave, then begin anew."""
-        start_again()
-        self._leave_for_good()
+        """Leave, then begin anew as the same process, for those who watch it."""
+        atexit.register(os.execv, sys.executable, [sys.executable, *sys.orig_argv[1:]])
+        self.node.leave()
 
-    async def _close(self) -> None:
-        self._ending = True
-        await self._member.driver.settled()
-        await self._member.leave()
-        if self._handlers is not None:
-            self._handlers.handlers = ()  # one that runs may have asked for this end
-        for face in reversed(self._faces):
-            try:
-                await maybeDeferred(face.stopService)
-            except Exception:  # its folder may be gone; the rest shall be closed
-                log.failure("a face could not be closed")
-        self._user.read_marks.close()
-        await self._member.close()
+    def _crashed(self) -> None:
+        why = (
+            "the node ends because of a mistake in gossipchat; what was said is on disk"
+        )
+        log.critical("{why}", why=why)
+        self._reactor.addSystemEventTrigger("after", "shutdown", _end_badly, why)
+        self._end()
+
+
+class Launch:
+    """
+    Tells whoever started twistd how the start went; it is made before twistd forks.
+    The parent of a daemon waits for its word, prints a failure, and exits with 1.
+    """
+
+    def __init__(self) -> None:
+        self.is_watched = _has_terminal() or ENDS_UNUSED in os.environ
+        """Somebody waits for what becomes of the start."""
+        self._parent: int | None = os.getpid()
+        self._pipe: tuple[int, int] | None = None
+        os.register_at_fork(before=self._before_fork, after_in_parent=self._wait)
+
+    def started(self) -> None:
+        """The service starts: who forks from now on is not twistd."""
+        self._parent = None
+
+    def failed(self, why: str) -> SystemExit:
+        """The start failed; *why* is the last line that its starter reads. Raise it."""
+        self.report(why)
+        return SystemExit(1)
+
+    def report(self, failure: str) -> None:
+        """Once. Empty: the node is up."""
+        if self._pipe is not None:
+            print_bare(self._pipe[1], failure)
+            os.close(self._pipe[1])
+        elif failure:
+            print_bare(2, failure)
+
+    def _before_fork(self) -> None:
+        if os.getpid() == self._parent:
+            self._pipe = os.pipe()
+
+    def _wait(self) -> None:
+        if os.getpid() == self._parent and self._pipe is not None:
+            os.close(self._pipe[1])
+            with open(self._pipe[0], "rb") as daemon:
+                report = daemon.read().decode(errors="surrogateescape")
+            if report != "\n":
+                _end_badly(report.rstrip("\n") or "the node ended while it started")
+
+
+def end_on_signals(
+    reactor: Any, leave: Callable[[], None], reread: Callable[[], object] | None = None
+) -> None:
+    """
+    Call *leave* on the first SIGTERM, SIGINT or SIGHUP, end at once on the second.
+
+    With *reread* that is called on SIGHUP, each time. Without, a SIGHUP that is
+    ignored, as under ``nohup``, stays so. Call it while the reactor runs: Twisted
+    installs its own when it starts.
+    """
+    signals = 0
+
+    def on_signal(number: int, frame: object) -> None:
+        nonlocal signals
+        signals += 1
+        if signals > 1:
+            os._exit(128 + number)
+        reactor.callFromThread(leave)
+
+    signal.signal(signal.SIGTERM, on_signal)
+    signal.signal(signal.SIGINT, on_signal)
+    if reread is not None:
+        signal.signal(signal.SIGHUP, lambda *_: reactor.callFromThread(reread))
+    elif signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:
+        signal.signal(signal.SIGHUP, on_signal)  # its terminal is gone
+
+
+@deferred
+async def unused(reactor: Any, sessions: Sequence[object], seconds: int) -> None:
+    """Fires when there have been no *sessions* for so many *seconds*."""
+    used = reactor.seconds()
+    while True:
+        await deferLater(reactor, 1)
+        if sessions:
+            used = reactor.seconds()
+        elif reactor.seconds() - used >= seconds:
+            return
+
+
+def notify_systemd(text: str) -> None:
+    """Tell systemd *text* (sd_notify(3)), if it has started this process."""
+    if not (where := os.environ.get("NOTIFY_SOCKET")):
+        return
+    address = "\0" + where[1:] if where.startswith("@") else where
+    with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.sendto(text.encode(errors="replace"), socket.MSG_DONTWAIT, address)
+
+
+def print_bare(descriptor: int, line: str) -> None:
+    """Past twistd's log, and with paths as they are, even those that are no UTF-8."""
+    sys.stdout.flush()
+    with suppress(OSError):  # a closed pipe must not stop a node
+        os.write(descriptor, line.encode(errors="surrogateescape") + b"\n")
+
+
+def _end_badly(why: str) -> None:
+    print_bare(2, why)
+    os._exit(1)
+
+
+def _has_terminal() -> bool:
+    """Whether somebody has started this process by hand."""
+    with suppress(OSError):
+        os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NOCTTY))
+        return True
+    return False

@@ -10,7 +10,7 @@ import ipaddress
 import os
 import unicodedata
 from collections.abc import Mapping
-from dataclasses import dataclass, field, fields, replace
+from dataclasses import dataclass, field, replace
 from importlib import import_module
 from pathlib import Path
 from typing import Any, NamedTuple, Self
@@ -20,15 +20,14 @@ from gossipchat.errors import ConfigError, Refused, UsageError
 from gossipchat.membership.identity import MAX_NAME_BYTES, OWN_TAGS
 from gossipchat.types import written_out
 
-PROFILES = ("lan", "wan", "local")
 DEFAULT_PORT = 7946
+MAX_LABEL_BYTES = 255
 MAX_SOCKET_PATH_BYTES = 107
 """A Linux sockaddr_un has 108 bytes, one of them the end."""
-
-MAX_LABEL_BYTES = 255
-
 NO_FOLDER = Path("/nonexistent")
 """The ``data`` of a member that keeps nothing on disk."""
+NETWORK = "network.json"
+"""In ``data``: the settings that an invitation has left."""
 
 HostPort = tuple[str, int]
 
@@ -79,19 +78,12 @@ Each is a field in the ``config.py`` of the folder that the table is named after
 other fields there are constants of the protocol, which only tests and benches vary.
 """
 
-_TYPES: Mapping[object, tuple[str, tuple[type, ...]]] = {
-    bool: ("true or false", (bool,)),
-    int: ("a whole number", (int,)),
-    float: ("a number", (int, float)),
-}
-"""For each type of setting: what people call it, and which values it takes."""
-
+_TYPE_WORDS = {bool: "true or false", int: "a whole number", float: "a number"}
 
 EVENT_TYPES = (
     *("member-join", "member-leave", "member-failed", "member-update", "member-reap"),
     *("user", "query", "*"),
 )
-NAMED_EVENTS = ("user:", "query:")
 
 
 class EventHandler(NamedTuple):
@@ -108,7 +100,7 @@ class EventHandler(NamedTuple):
             before, command = "*", text
         types = tuple(one.strip() or "*" for one in before.split(","))
         for one in types:
-            if one not in EVENT_TYPES and not one.startswith(NAMED_EVENTS):
+            if one not in EVENT_TYPES and not one.startswith(("user:", "query:")):
                 raise UsageError(
                     f"--event-handler: {one!r} is no type of event; there are"
                     f" user:NAME, query:NAME, {', '.join(EVENT_TYPES)}. A command with"
@@ -132,108 +124,98 @@ class NodeSettings:
 
     data: Path
     """Absolute directory of identity, log and sockets, at most 98 bytes long."""
-
     listen: HostPort = ("127.0.0.1", DEFAULT_PORT)
     """Where UDP and TCP of the cluster are taken. Port 0: any free one."""
-
     advertise: HostPort | None = None
     """What others are told, if not what ``listen`` says."""
-
     name: str | None = None
     """1 to 128 bytes, nothing invisible, unique in the cluster; else HOST-xxxx."""
-
     seeds: tuple[HostPort, ...] = ()
     """Members to join by. Tried for ever, their names looked up anew each time."""
-
     discover: bool | None = None
     """Find members of the same key on the LAN. Left out: yes with a key beyond
     loopback, unless ``open``."""
-
     keyring: Path | None = None
     """Absolute path of the cluster's keys, if not DIR/keyring.json."""
-
     no_chat: bool = False
     """Be a member only: nothing that people say is kept here, or passed on."""
-
     open: bool = False
     """Run beyond loopback without a key: whoever reaches the port reads all."""
-
     label: str = ""
     """memberlist's label, at most 255 bytes in each packet: keeps clusters apart."""
-
     profile: str = "lan"
     """Timings: ``lan``, ``wan`` (slow paths) or ``local`` (loopback)."""
-
     tags: Mapping[str, str] = field(default_factory=dict)
     """Serf's tags, which others see: 512 bytes at most, with our own."""
-
     nick: str = "user"
     """Who speaks when nobody is named: 1 to 32 characters, no space or comma."""
-
     irc: str | None = None
     """Where IRC clients connect, as Twisted writes it (``tcp:6667``), on this machine
     alone unless it says ``interface=``; or ``none``. Left out: port 6667, or a free
     one."""
-
     web: str | None = None
     """Where browsers find the page, as Twisted writes it (``tcp:8080``), on this
     machine alone unless it says ``interface=``; or ``none``. Left out: port 8080, or a
     free one."""
-
     metrics: str = "none"
     """Where /metrics, /livez and /readyz are served (``tcp:9746``), on this machine
     alone unless it says ``interface=``."""
-
     socket_group: str | None = None
     """A group, by name or number, whose members may do all that the command can."""
-
     event_handlers: tuple[EventHandler, ...] = ()
     """Commands that are run at events, each ``[TYPE=]COMMAND``."""
-
     log_level: str = "info"
     """What is less grave is not logged: ``debug``, ``info``, ``warn`` or ``error``."""
-
     log_format: str = "text"
     """``text``, or ``json``: one object a line."""
-
     faces: Mapping[str, Mapping[str, object]] = field(default_factory=dict)
     """Settings of the faces, by name: see their pages."""
-
-    overrides: Mapping[str, Mapping[str, object]] = field(default_factory=dict)
+    overrides: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
     """Single settings by table and name, over those of *profile*."""
 
     def __post_init__(self) -> None:
         for where, given in (("data", self.data), ("keyring", self.keyring)):
-            if given is not None and not (
-                given.is_absolute() and "\0" not in str(given)
-            ):
+            if given and (not given.is_absolute() or "\0" in str(given)):
                 raise ConfigError(where, str(given), "must be an absolute path")
-        if self.profile not in PROFILES:
-            needs = f"must be {', '.join(PROFILES[:-1])} or {PROFILES[-1]}"
-            raise ConfigError("profile", self.profile, needs)
+        if self.profile not in ("lan", "wan", "local"):
+            raise ConfigError("profile", self.profile, "must be lan, wan or local")
         if self.log_format not in ("text", "json"):
             raise ConfigError("log-format", self.log_format, "must be text or json")
-        self._check_lengths()
+        if (size := len(os.fsencode(self.socket))) > MAX_SOCKET_PATH_BYTES:
+            raise UsageError(
+                f"{self.socket} has {size} bytes, and a socket's path ends at"
+                f" {MAX_SOCKET_PATH_BYTES}: choose a shorter --data DIR"
+            )
+        if (name := self.name) is not None:
+            is_plain = name == written_out(name) == " ".join(name.split())
+            if not (is_plain and 1 <= len(name.encode()) <= MAX_NAME_BYTES):
+                rule = "no character that can't be seen but single spaces inside"
+                needs = f"must have 1 to {MAX_NAME_BYTES} bytes, and {rule}"
+                raise ConfigError("name", name, needs)
+        if not _proper(self.label) or len(self.label.encode()) > MAX_LABEL_BYTES:
+            needs = f"must be text of {MAX_LABEL_BYTES} bytes at most"
+            raise ConfigError("label", self.label, needs)
         checked_nick(self.nick)
         check_tags(self.tags)
-        for tag in OWN_TAGS:
-            if tag in self.tags:
-                raise UsageError(
-                    f"tag {tag} is this program's own; choose another name"
-                )
+        if own := [tag for tag in OWN_TAGS if tag in self.tags]:
+            raise UsageError(f"tag {own[0]} is this program's own; choose another name")
         for table in self.overrides:
             self.of_table(table)
 
     def of_table(self, table: str) -> Any:
-        """
-        The settings of *table*: those of *profile* (where it has profiles), with
-        *overrides*. Raises UsageError when there is no such table or setting.
-        """
-        config = table_config(table)
-        preset = getattr(config, self.profile, config)()
-        changes = self.overrides.get(table, {})
-        _check_overrides(table, changes)
-        return replace(preset, **changes)
+        """The settings of *table*: those of *profile*, with *overrides*."""
+        config, changes = table_config(table), self.overrides.get(table, {})
+        least, types = TABLES[table], config.__annotations__
+        for name, value in changes.items():
+            where = f"{table}.{name}"
+            if name not in least:
+                raise UsageError(f"{where} is no setting; there are {', '.join(least)}")
+            wanted = types[name]
+            if type(value) not in ((int, float) if wanted is float else (wanted,)):
+                raise ConfigError(where, value, f"must be {_TYPE_WORDS[wanted]}")
+            if not least[name] <= value < 2**63:
+                raise ConfigError(where, value, f"must be from {least[name]} to 2^63")
+        return replace(getattr(config, self.profile, config)(), **changes)
 
     @property
     def socket(self) -> Path:
@@ -253,35 +235,20 @@ class NodeSettings:
             return not (self.open or is_loopback(self.listen[0]))
         return self.discover
 
-    def require_key(self) -> None:
-        """
-        Raises Refused with what to do when this node would be open to a network
-        without having been told so.
-        """
-        if self.open or is_loopback(self.listen[0]) or self.keyring_file is not None:
-            return
-        raise Refused(
-            f"{self.listen[0]} can be reached from other machines, and there is no key:"
-            f" make one with `gossipchat keygen --write --data {self.data}` and copy"
-            f" {self.data}/keyring.json to every node, or run without one with --open"
-        )
+    @property
+    def lacks_key(self) -> bool:
+        """Whether this node would be open to a network without having been told so."""
+        return not (self.open or is_loopback(self.listen[0]) or self.keyring_file)
 
-    def _check_lengths(self) -> None:
-        size = len(os.fsencode(self.socket))
-        if size > MAX_SOCKET_PATH_BYTES:
-            raise UsageError(
-                f"{self.socket} has {size} bytes, and a socket's path ends at"
-                f" {MAX_SOCKET_PATH_BYTES}: choose a shorter --data DIR"
+    def require_key(self) -> None:
+        """Raises Refused with what to do if it ``lacks_key``."""
+        if self.lacks_key:
+            raise Refused(
+                f"{self.listen[0]} can be reached from other machines, and there is no"
+                f" key: make one with `gossipchat keygen --write --data {self.data}`"
+                f" and copy {self.data}/keyring.json to every node, or run without one"
+                " with --open"
             )
-        if self.name is not None and not _fit_to_be_named(self.name):
-            needs = (
-                f"must have 1 to {MAX_NAME_BYTES} bytes, and no character that can't be"
-                " seen but single spaces inside"
-            )
-            raise ConfigError("name", self.name, needs)
-        if not _proper(self.label) or len(self.label.encode()) > MAX_LABEL_BYTES:
-            needs = f"must be text of {MAX_LABEL_BYTES} bytes at most"
-            raise ConfigError("label", self.label, needs)
 
 
 def check_tags(tags: Mapping[str, str]) -> None:
@@ -292,40 +259,17 @@ def check_tags(tags: Mapping[str, str]) -> None:
         raise UsageError("a tag needs a name")
 
 
-def _check_overrides(table: str, changes: Mapping[str, Any]) -> None:
-    """Raises UsageError unless every one of *changes* is a setting of *table*."""
-    types = {one.name: one.type for one in fields(table_config(table))}
-    smallest = TABLES[table]
-    for name, value in changes.items():
-        where = f"{table}.{name}"
-        if name not in smallest:
-            raise UsageError(f"{where} is no setting; there are {', '.join(smallest)}")
-        words, taken = _TYPES[types[name]]
-        if type(value) not in taken:
-            raise ConfigError(where, value, f"must be {words}")
-        if not smallest[name] <= value < 2**63:
-            raise ConfigError(where, value, f"must be from {smallest[name]} to 2^63")
-
-
-def table_config(table: str) -> type[Any]:
+def table_config(table: str) -> Any:
     """The dataclass of *table*'s settings. Raises UsageError when there is none."""
     if table not in TABLES:
         raise UsageError(f"[{table}] is no table; there are {', '.join(TABLES)}")
     module = import_module(f"gossipchat.{table}.config")
-    config: type[Any] = getattr(module, f"{table.capitalize()}Config")
-    return config
+    return getattr(module, f"{table.capitalize()}Config")
 
 
 def _proper(text: str) -> bool:
     """Whether *text* is Unicode through and through."""
     return not any(unicodedata.category(character) == "Cs" for character in text)
-
-
-def _fit_to_be_named(name: str) -> bool:
-    """Whether *name* can go over the wire, and looks like no other."""
-    if written_out(name) != name or name != " ".join(name.split()):
-        return False
-    return 1 <= len(name.encode()) <= MAX_NAME_BYTES
 
 
 def is_loopback(host: str) -> bool:

@@ -1,54 +1,211 @@
 """
-What a node keeps for its users beside what is said: the nick that its own user has
-chosen, what they want to see nothing of, how far each has read, and the accounts.
+What a node keeps for its users beside what is said: what is muted, how far each has
+read, and their accounts. Each is a small JSON file in the node's *folder*.
 """
 
-from __future__ import annotations
-
+import fcntl
+import os
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from hashlib import scrypt
+from hmac import compare_digest
 from pathlib import Path
 
+from msgspec import Struct, json
 from twisted.internet.interfaces import IReactorTime
+from twisted.logger import Logger
 
-from gossipchat.node.accounts import FILE, Accounts
+from gossipchat.chat.events import Line
+from gossipchat.chat.messages import checked_nick, folded
+from gossipchat.errors import Refused, StoreError, UsageError
+from gossipchat.node.calls import Deadline, Watchers
 from gossipchat.node.data_dir import keep_json, kept_json
-from gossipchat.node.muted import MutedPlaces
-from gossipchat.node.read_marks import ReadMarks
-from gossipchat.node.settings import NO_FOLDER
+from gossipchat.types import place_name
+
+log = Logger()
+
+MAX_MUTED = 1000
+MAX_ACCOUNTS = 10_000
+MAX_PASSWORD_BYTES = 1_000
+MAX_READERS = 100
+MAX_ROOMS = 1000
+"""With a mark, of one reader; the mark that was set longest ago goes first."""
+SAVE_AFTER = 2.0
+"""Seconds from a mark to the disk: a mark moves with each line that is read. What a
+crash takes is read once more."""
 
 
-class UserFiles:
+class MutedPlaces:
     """
-    A nick that was chosen stays over restarts for as long as the settings give the same
-    one as before: who changes those wants another one.
-
-    Args:
-        given: the nick of the settings.
-        folder: where all is kept; None: nowhere.
-        newest: the last arrival number at the start.
+    Rooms (``#logs``) and users (``@bob``, or ``@bob~1a2b`` as they are shown) that
+    terminal and page hide. A change that raises UsageError or StoreError is not made.
     """
 
-    def __init__(
-        self,
-        given: str,
-        folder: Path | None = None,
-        reactor: IReactorTime | None = None,
-        newest: int = 0,
-    ) -> None:
-        def path(name: str) -> Path | None:
-            return None if folder is None else folder / name
+    def __init__(self, folder: Path) -> None:
+        self._path = folder / "muted.json"
+        self.names: set[str] = set()
+        with suppress(UsageError):
+            self.names = set(map(place_name, kept_json(self._path, list[str]) or ()))
 
-        self.given = given
-        self.muted = MutedPlaces(path("muted.json"))
-        self.accounts = Accounts((folder or NO_FOLDER) / FILE)
-        self.read_marks = ReadMarks(reactor, path("read.json"), newest)
-        self._nick_file = path("nick.json")
-        kept = kept_json(self._nick_file)
-        is_of_now = isinstance(kept, dict) and kept.get("in_place_of") == given
-        self.nick: str = kept["nick"] if is_of_now else given
-        """What the user is called."""
+    def add(self, place: str) -> None:
+        name = place_name(place)
+        if "@" in name[1:]:
+            raise UsageError(f"{place}: mute @NICK, as it stands before their lines")
+        if len(self.names) >= MAX_MUTED:
+            raise Refused(f"{MAX_MUTED} rooms and users are muted: unmute some first")
+        keep_json(self._path, sorted(self.names | {name}))
+        self.names.add(name)
 
-    def keep_nick(self, nick: str) -> None:
-        """They are *nick* from now on. Raises StoreError, and changes nothing then."""
-        if self._nick_file is not None:
-            keep_json(self._nick_file, {"nick": nick, "in_place_of": self.given})
-        self.nick = nick
+    def remove(self, place: str) -> None:
+        name = place_name(place)
+        if name not in self.names:
+            raise Refused(f"{name} is not muted")
+        keep_json(self._path, sorted(self.names - {name}))
+        self.names.remove(name)
+
+    def hides(self, line: Line, shown_nick: str) -> str | None:
+        """By which name *line* is muted; None: it is not."""
+        if (by_nick := f"@{folded(shown_nick)}") in self.names:
+            return by_nick
+        return line.room if line.room in self.names else None
+
+
+class ReadMark(Struct, frozen=True):
+    """*account* has read *room* up to the line that came here as number *n*."""
+
+    account: str
+    room: str
+    n: int
+
+
+class ReadMarks:
+    """
+    How far each account has read each room, so that all faces agree on what is new.
+    Marks above *newest*, the last arrival number, are of a database that is gone.
+    """
+
+    def __init__(self, reactor: IReactorTime, folder: Path, newest: int) -> None:
+        self._path = folder / "read.json"
+        kept = kept_json(self._path, dict[str, dict[str, int]]) or {}
+        self._marks: dict[str, dict[str, int]] = {
+            account: {room: n if n <= newest else 0 for room, n in marks.items()}
+            for account, marks in kept.items()
+        }
+        self._saving = Deadline(reactor, self._save)
+        self._watchers: Watchers[ReadMark] = Watchers()
+        self.watch = self._watchers.add
+        """Calls a watcher with each mark that moves."""
+
+    def of(self, account: str) -> dict[str, int]:
+        """The marks of *account* by room; where there is none, nothing was read."""
+        return dict(self._marks.get(account, {}))
+
+    def read(self, account: str, place: str, n: int) -> int:
+        """
+        *account* has read *place* up to *n*; what its mark is then, for it never goes
+        back. Raises UsageError when *place* is none.
+        """
+        room = place_name(place)
+        marks = self._marks.pop(account, {})
+        known = marks.pop(room, 0)
+        marks[room] = max(n, known)
+        self._marks[account] = marks  # the latest goes last
+        for table, most in (marks, MAX_ROOMS), (self._marks, MAX_READERS):
+            if len(table) > most:
+                del table[next(iter(table))]
+        if n > known:
+            self._watchers.tell(ReadMark(account, room, n))
+            self._saving.within(SAVE_AFTER)
+        return marks[room]
+
+    def flush(self) -> None:
+        if self._saving.cancel():
+            self._save()
+
+    def _save(self) -> None:
+        try:
+            keep_json(self._path, self._marks)
+        except StoreError as problem:
+            log.warn("what was read is not kept: {why}", why=str(problem))
+
+
+class Account(Struct, frozen=True, array_like=True):
+    name: str
+    """As its user wrote it; upper and lower case are one."""
+    salt: bytes
+    hash: bytes
+    made_ms: int
+    """Wall time. What was written to its name before that is not for its user."""
+
+
+class Accounts:
+    """
+    Names with passwords, for IRC clients. They never travel: a password's hash would be
+    a gift to every node. The file is all there is, so what `gossipchat account` changes
+    counts at once. Calls block (a node asks in a thread), and may raise StoreError.
+    """
+
+    def __init__(self, folder: Path) -> None:
+        self._path = folder / "accounts.json"
+
+    @property
+    def names(self) -> list[str]:
+        return sorted(account.name for account in self._read().values())
+
+    def add(self, name: str, password: str) -> None:
+        """Make the account *name*. Raises UsageError, or Refused if there is one."""
+        checked_nick(name)
+        if not 1 <= len(password.encode()) <= MAX_PASSWORD_BYTES:
+            raise UsageError(f"a password has 1 to {MAX_PASSWORD_BYTES} bytes")
+        salt = os.urandom(16)
+        account = Account(name, salt, _hashed(password, salt), int(time.time() * 1000))
+        with self._changing() as known:
+            if folded(name) in known:
+                raise Refused(f"there is an account {name} already")
+            if len(known) >= MAX_ACCOUNTS:
+                raise Refused(f"there are {MAX_ACCOUNTS} accounts: remove some first")
+            known[folded(name)] = account
+
+    def remove(self, name: str) -> None:
+        """Raises Refused when there is no account *name*."""
+        with self._changing() as known:
+            if known.pop(folded(name), None) is None:
+                raise Refused(f"there is no account {name}")
+
+    def check(self, name: str, password: str) -> Account | None:
+        """The account *name* if *password* is right."""
+        account = self._read().get(folded(name))
+        if account is None or len(password.encode()) > MAX_PASSWORD_BYTES:
+            return None
+        found = _hashed(password, account.salt)
+        return account if compare_digest(found, account.hash) else None
+
+    @contextmanager
+    def _changing(self) -> Iterator[dict[str, Account]]:
+        """Nobody else changes the file meanwhile."""
+        try:
+            with suppress(FileExistsError):  # what it is then, the next step tells
+                self._path.parent.mkdir(mode=0o700, parents=True)
+            private = partial(os.open, mode=0o600)
+            with open(self._path.with_suffix(".lock"), "a", opener=private) as lock:
+                fcntl.flock(lock, fcntl.LOCK_EX)
+                known = self._read()
+                yield known
+                keep_json(self._path, list(known.values()))
+        except OSError as problem:
+            raise StoreError(f"can't write {self._path}: {problem.strerror}") from None
+
+    def _read(self) -> dict[str, Account]:
+        try:
+            accounts = json.decode(self._path.read_bytes(), type=list[Account])
+        except FileNotFoundError:
+            return {}
+        except (OSError, ValueError) as problem:
+            raise StoreError(f"can't read {self._path}: {problem}") from None
+        return {folded(account.name): account for account in accounts}
+
+
+def _hashed(password: str, salt: bytes) -> bytes:
+    return scrypt(password.encode(), salt=salt, n=2**14, r=8, p=1)  # 16 MiB, 50 ms

@@ -50,7 +50,7 @@ REACTOR = "twisted.internet.reactor"
 CLIENT = (
     "gossipchat.faces.socket.client",
     "gossipchat.faces.socket.readable",
-    "gossipchat.node.accounts",
+    "gossipchat.node.user_files.Accounts",
 )
 """All of gossipchat that the programs (``PROGRAMS``) may import: what asks a node, and
 a file that needs none."""

@@ -75,7 +75,7 @@ def test_an_import_up_or_sideways_is_noticed(path: str, text: str) -> None:
         ("peer.py", "from gossipchat.wire.packets import Packet"),
         ("membership/machine.py", "from . import events"),
         ("types.py", "from gossipchat.errors import UsageError"),
-        ("faces/irc/server.py", "from gossipchat.node.api import IChatNode"),
+        ("faces/irc/server.py", "from gossipchat.node.api import ChatNode"),
         ("faces/web/server.py", "from gossipchat.lines.connection import Connection"),
         ("cli/main.py", "from gossipchat.faces.socket.client import call"),
         ("cli/main.py", "from gossipchat import __version__"),

@@ -171,7 +171,7 @@ async def test_leave_and_forget_do_it(served: Served) -> None:
     served.node.change(FakeNode.member("bob", Status.DEAD))
     assert (await run("forget", "bob", *data(served))).lines == ["bob is forgotten"]
     assert (await run("leave", *data(served))).lines == ["alice has left"]
-    assert served.node.left
+    assert served.node.has_left
 
 
 async def test_a_refusal_ends_with_1_and_one_line(served: Served) -> None:

@@ -34,7 +34,7 @@ def test_every_sub_command_is_described(name: str) -> None:
 def test_every_option_of_a_node_is_described() -> None:
     """Those of twistd's own `--help` and `--version` aside."""
     text = page("commands.md")
-    for name in Options().longOpt:
+    for name in Options().longOpt:  # type: ignore[no-untyped-call]
         option = f"--{name.rstrip('=')}"
         assert f"`{option}" in text or option in ("--help", "--version"), option
 
@@ -44,7 +44,7 @@ def shown_settings(name: str, folder: Path) -> NodeSettings:
     (shown,) = re.findall(r"```toml\n(.*?)```", page(name), re.DOTALL)
     path = folder / "node.toml"
     path.write_text(shown, encoding="utf-8")
-    options = Options()
+    options = Options()  # type: ignore[no-untyped-call]
     options.parseOptions(["--config", str(path)])  # type: ignore[no-untyped-call]
     return options.settings
 

@@ -34,7 +34,7 @@ from gossipchat.faces.irc.config import IrcSettings
 from gossipchat.faces.irc.message import MAX_LINE, MAX_TAGS
 from gossipchat.faces.irc.network import Network
 from gossipchat.faces.irc.websocket import MAX_HEAD_BYTES, REFUSED, WebSocket, welcome
-from gossipchat.node.api import IChatNode, connection_user
+from gossipchat.node.api import ChatNode, connection_user
 
 COMMANDS = {
     **registration.COMMANDS,
@@ -52,7 +52,7 @@ MAX_CLIENTS = 600
 
 
 def open_network(
-    node: IChatNode,
+    node: ChatNode,
     settings: IrcSettings,
     path: Path | None,
     reactor: Any,

@@ -23,9 +23,8 @@ from gossipchat.faces.irc.message import Reply
 from gossipchat.faces.irc.private_rooms import PrivateChannels
 from gossipchat.node.api import (
     AuthorKey,
+    ChatNode,
     EntryId,
-    IChatNode,
-    ISession,
     Line,
     Member,
     NodeName,
@@ -33,6 +32,7 @@ from gossipchat.node.api import (
     Status,
     User,
     UserId,
+    UserSession,
     addressed,
     folded,
     host_of,
@@ -73,7 +73,7 @@ class IrcUser:
     """A user of this node who is here by one or several IRC clients."""
 
     def __init__(
-        self, network: Network, session: ISession, login: str | None, now_ms: int
+        self, network: Network, session: UserSession, login: str | None, now_ms: int
     ) -> None:
         self.network = network
         self.session = session
@@ -133,7 +133,7 @@ class Network:
 
     def __init__(
         self,
-        node: IChatNode,
+        node: ChatNode,
         settings: IrcSettings,
         reactor: Any,
         wall_ms: Callable[[], int],

@@ -20,7 +20,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from gossipchat.faces.irc.config import IrcSettings
-from gossipchat.node.api import IChatNode, Refused, face_port
+from gossipchat.node.api import ChatNode, Refused, face_port
 
 if TYPE_CHECKING:
     from twisted.internet.ssl import CertificateOptions
@@ -48,7 +48,7 @@ class IrcFace(Service):
 
     def __init__(
         self,
-        node: IChatNode,
+        node: ChatNode,
         endpoint: str | None,
         settings: IrcSettings,
         folder: Path,

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 
 from gossipchat.faces.irc.client import Call
 from gossipchat.faces.irc.message import Reply
-from gossipchat.node.api import IChatNode, Status
+from gossipchat.node.api import ChatNode, Status
 
 STATUS = "*status"
 
@@ -33,7 +33,7 @@ async def answer(call: Call, text: str) -> None:
         call.add(Reply(source, "PRIVMSG", [nick, more]))
 
 
-async def _rows(node: IChatNode, asked: str) -> AsyncIterator[str]:
+async def _rows(node: ChatNode, asked: str) -> AsyncIterator[str]:
     if asked == "members":
         for member in node.members():
             rtt = "" if member.rtt is None else f", {member.rtt * 1000:.1f} ms away"

@@ -24,7 +24,7 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.task import LoopingCall
 
 from gossipchat.lines.connection import Connection
-from gossipchat.node.api import IChatNode, StoreError
+from gossipchat.node.api import ChatNode, StoreError
 
 MAX_CONNECTIONS = 128
 """At once. Descriptors are for members, too."""
@@ -63,7 +63,7 @@ class SocketFace(Service):
 
     def __init__(
         self,
-        node: IChatNode,
+        node: ChatNode,
         path: Path,
         reactor: Any = None,
         wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,

@@ -18,7 +18,7 @@ from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from gossipchat.node.api import IChatNode, Refused, face_port, is_loopback
+from gossipchat.node.api import ChatNode, Refused, face_port, is_loopback
 
 if TYPE_CHECKING:
     from gossipchat.faces.web.site import PageSite
@@ -54,7 +54,7 @@ class WebFace(Service):
 
     def __init__(
         self,
-        node: IChatNode,
+        node: ChatNode,
         endpoint: str | None,
         folder: Path,
         reactor: Any,

@@ -39,7 +39,7 @@ from wsproto.utilities import ProtocolError
 from gossipchat.lines.connection import MAX_LINE_BYTES, Connection
 from gossipchat.lines.protocol import Object
 from gossipchat.lines.requests import FOR_OWN_PAGES, FOR_PAGES
-from gossipchat.node.api import IChatNode, connection_user, is_loopback
+from gossipchat.node.api import ChatNode, connection_user, is_loopback
 
 STATIC = Path(__file__).with_name("static")
 
@@ -133,7 +133,7 @@ class PageSite(HTTPFactory):
 
     def __init__(
         self,
-        node: IChatNode,
+        node: ChatNode,
         reactor: Any,
         wall_ms: Callable[[], int],
         static: Path = STATIC,

@@ -12,7 +12,7 @@ import pytest
 
 from gossipchat.log.feed import Author
 from gossipchat.log.run import Run
-from gossipchat.node.data_dir import DataDir
+from gossipchat.node.data_dir import read_identity
 from gossipchat.types import EntryId
 from tests.processes.lab import Lab, Node
 from tests.store.builders import opened, said
@@ -127,7 +127,7 @@ def twin_of(node: Node, tip_of: Node) -> Author:
     The pen of a machine that was cloned while it ran: the key of *node*, and the
     place where its newest feed ends in the database of *tip_of*. Neither runs.
     """
-    key = DataDir(node.data).identity().signing
+    key = read_identity(node.data)
     author = key.public_key().public_bytes_raw()
     with opened(tip_of.data / "gossipchat.db") as kept:
         own = [feed for feed in kept.opening.feeds if feed.author == author]

@@ -224,7 +224,7 @@ def test_leave_and_forget_reach_the_node() -> None:
     node = FakeNode()
     talker = Talker(node)
     assert talker.ask(1, "leave") == [{"id": 1, "ok": {}}]
-    assert node.left
+    assert node.has_left
     (answer,) = talker.ask(2, "forget", name="nobody")
     assert answer["error"]["kind"] == "refused"
 

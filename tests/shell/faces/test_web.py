@@ -96,7 +96,7 @@ async def test_what_only_commands_may_do_is_refused_to_a_page(shown: Shown) -> N
 
         refused = await in_page(shown.port, ask)
         assert refused["error"]["kind"] == "refused"
-    assert not shown.node.left
+    assert not shown.node.has_left
 
 
 @pytest.mark.parametrize("host", ["rebound.example", "localhost.evil.example", ""])

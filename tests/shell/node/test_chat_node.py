@@ -1,250 +1,154 @@
-"""
-A page that is not all here is fetched while whoever asked waits.
-"""
-
-from __future__ import annotations
+"""A node on a peer and a store that are made up: its pages, status, news and end."""
 
 from collections import Counter
-from collections.abc import Callable
-from types import SimpleNamespace
-from typing import Any, cast
+from pathlib import Path
+from typing import Any
+from unittest.mock import MagicMock
 
-from twisted.internet.defer import Deferred, succeed
-from twisted.internet.interfaces import IReactorFromThreads
-from twisted.internet.task import Clock
-from twisted.trial.unittest import SynchronousTestCase
-from zope.interface import alsoProvides
+import pytest
+from twisted.internet.defer import Deferred
 
-from gossipchat.chat.events import Line
-from gossipchat.membership.events import Status
-from gossipchat.node.api import NodeStatus
-from gossipchat.node.chat_node import (
-    FEEDS_AT_ONCE,
-    PAGE_STALLED,
-    PAGE_TIMEOUT,
-    ChatNode,
-)
-from gossipchat.node.user_files import UserFiles
-from gossipchat.node.watchers import Watchers
+from gossipchat.effects import MemberForgotten
+from gossipchat.membership.events import Member, MemberChanged, Status
+from gossipchat.node.chat_node import PAGE_STALLED, PAGE_TIMEOUT, ChatNode
+from gossipchat.node.member import FEEDS_AT_ONCE, Change
+from gossipchat.node.settings import NodeSettings
+from gossipchat.node.status import LOOK_EVERY, LOOK_SOON, NodeStatus
 from gossipchat.replication.events import Hole, PageWanted
-from gossipchat.types import AuthorKey, Durations, FeedId, NodeName
+from gossipchat.types import Address, AuthorKey, FeedId, NodeName
+from tests.shell.node.builders import Reactor, logging_failures, outcome
 
-FEED = FeedId(AuthorKey(b"a" * 32), 7)
-OTHER = FeedId(AuthorKey(b"b" * 32), 7)
-AUTHOR = AuthorKey(bytes(32))
-
-
-class Reactor(Clock):
-    """Time, and a thread's way in."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        alsoProvides(self, IReactorFromThreads)
-
-    def callFromThread(self, call: Callable[..., Any], *given: Any) -> None:
-        call(*given)
+FEED, OTHER = FeedId(AuthorKey(b"a" * 32), 7), FeedId(AuthorKey(b"b" * 32), 7)
 
 
-def chat_node(
-    reactor: Reactor, replication: object, driver: object, store: object
-) -> ChatNode:
-    """A node called ``me`` with two dead members."""
-    dead = {NodeName("zoe"): Status.DEAD, NodeName("amy"): Status.DEAD}
-    membership = SimpleNamespace(
-        me=SimpleNamespace(name=NodeName("me"), key=AUTHOR),
-        name=NodeName("me"),
-        refused_name=None,
-        is_leaving=False,
-        health_score=0,
-        probe_durations=Durations(),
-        statuses=lambda: {NodeName("me"): Status.ALIVE, **dead},
-    )
-    chat = SimpleNamespace(receipts=SimpleNamespace(), directory=None)
-    peer: Any = SimpleNamespace(
-        membership=membership,
-        replication=replication,
-        chat=chat,
-        name_of=lambda key: NodeName(f"n{key}"),
-    )
-    return ChatNode(
-        cast(Any, reactor),
-        peer,
-        cast(Any, driver),
-        cast(Any, store),
-        UserFiles("amy"),
-        lambda: succeed(None),
-        lambda: 0,
-    )
+class Node(ChatNode):
+    """Its database has no lines, and all ``holes`` are in every page."""
 
+    peer: Any
+    driver: Any
 
-class PageTests(SynchronousTestCase):
-    """Asked about one room whose lines all may stand in the holes there are."""
+    def __init__(self, folder: Path = Path("/nowhere"), nick: str = "amy") -> None:
+        self.clock, self.looks = Reactor(), 0
+        self.holes, self.fed, self.told = list[Hole](), list[Any](), list[Any]()
+        settings = NodeSettings(folder, nick=nick)
+        super().__init__(settings, self.clock, self.told.append, pytest.fail)
+        self.key, self._up_since, self._started_ms = FEED.author, 0, 0
+        self.peer = self.transport = self._clocks = MagicMock()
+        self.peer.replication = MagicMock(holes=lambda: self.holes, turned_away=False)
+        self.peer.chat.presence.check = lambda session: session
+        self.driver = MagicMock(feed=self.fed.append, counts=Counter())
+        self.store = MagicMock(failure="", ask=self.ask)
+        self._open_chat(MagicMock())
+        self.fed.clear()
 
-    def setUp(self) -> None:
-        self.clock = Reactor()
-        self.holes: list[Hole] = []
-        self.wanted: list[PageWanted] = []
-        self.looks = 0
-        replication = SimpleNamespace(holes=lambda: self.holes)
-        driver = SimpleNamespace(feed=self.wanted.append)
-        self.node = chat_node(self.clock, replication, driver, self)
-        self.wanted.clear()  # but for who watches
-
-    def ask(
-        self, question: Callable[[Any], Any], answered: Callable[[Any], None]
-    ) -> None:
-        """As the store is asked."""
+    def ask(self, question: Any, answered: Any) -> None:
         self.looks += 1
-        reader = SimpleNamespace(
-            history=lambda *page: [],
-            holes_in=lambda page, before, limit, holes, after: [*holes],
-        )
+        reader = MagicMock(history=lambda *_: [], holes_in=lambda *_: self.holes)
         answered(question(reader))
 
-    def page(self) -> Deferred[list[Line]]:
-        return self.node.history("#lobby", None, 50, False)
+    def page(self, *holes: Hole) -> list[Any]:
+        self.holes = list(holes)
+        return outcome(self.history("#lobby", None, 50, False))
 
-    def test_a_page_without_holes_is_answered_at_once(self) -> None:
-        """It costs one look."""
-        assert self.successResultOf(self.page()) == []
-        assert (self.looks, self.wanted) == (1, [])
-
-    def test_what_it_lacks_is_asked_for_until_it_is_here(self) -> None:
-        """Then it is answered."""
-        self.holes = [Hole(FEED, 1, 200)]
-        asked = self.page()
+    def then_lacks(self, *holes: Hole) -> None:
+        self.holes = list(holes)
         self.clock.advance(0.05)
-        self.holes = [Hole(FEED, 1, 100)]
-        self.clock.advance(0.05)
-        assert not asked.called
-        assert self.wanted[0] == PageWanted((Hole(FEED, 1, 200),))
-        assert self.wanted[-1] == PageWanted((Hole(FEED, 1, 100),))
-        self.holes = []
-        self.clock.advance(0.05)
-        assert self.successResultOf(asked) == []
-
-    def test_what_is_said_meanwhile_keeps_nobody_waiting(self) -> None:
-        """Or a page would never be whole where people talk."""
-        self.holes = [Hole(FEED, 1, 200)]
-        asked = self.page()
-        self.holes = [Hole(FEED, 201, 202), Hole(OTHER, 1, 3)]
-        self.clock.advance(0.05)
-        assert self.successResultOf(asked) == []
-
-    def test_nobody_waits_for_what_does_not_come(self) -> None:
-        """Nothing new for a while, or not all in time: what is here is shown."""
-        self.holes = [Hole(FEED, 1, 200)]
-        asked = self.page()
-        self.clock.pump([0.05] * round(PAGE_STALLED / 0.05 + 1))
-        assert asked.called
-        asked = self.page()
-        for left in range(round(PAGE_TIMEOUT / 0.05) + 1):
-            self.holes = [Hole(FEED, 1, 300 - left)]
-            self.clock.advance(0.05)
-        assert asked.called and not self.clock.getDelayedCalls()
 
 
-# --- Those who watch are called in order, until they stop.
+def test_a_page_without_holes_costs_one_look() -> None:
+    node = Node()
+    assert (node.page(), node.looks, node.fed) == ([[]], 1, [])
 
 
-class WatchersTests(SynchronousTestCase):
-    """Watchers of anything."""
-
-    def test_each_hears_until_it_stops(self) -> None:
-        """Stopping twice is fine."""
-        changed: list[int] = []
-        watchers: Watchers[int] = Watchers(lambda: changed.append(len(watchers)))
-        seen: list[int] = []
-        stop = watchers.add(seen.append)
-        watchers.add(seen.append)()
-        watchers.tell(1)
-        stop()
-        stop()
-        watchers.tell(2)
-        assert seen == [1]
-        assert changed == [1, 0]
-
-    def test_one_that_raises_is_logged_and_hears_the_next_thing_as_well(self) -> None:
-        """And so do the others."""
-        watchers: Watchers[int] = Watchers()
-        seen: list[int] = []
-        watchers.add(lambda number: seen[number])  # type: ignore[arg-type]
-        watchers.add(seen.append)
-        watchers.tell(5)
-        watchers.tell(6)
-        flushed = self.flushLoggedErrors(IndexError)  # type: ignore[no-untyped-call]
-        assert len(flushed) == 2
-        assert seen == [5, 6]
+@pytest.mark.parametrize("newer", [(), (Hole(FEED, 201, 202), Hole(OTHER, 1, 3))])
+def test_a_page_waits_for_what_it_lacks_but_not_for_newer_lines(newer: Any) -> None:
+    node, holes = Node(), (Hole(FEED, 1, 200), Hole(FEED, 1, 100))
+    page = node.page(holes[0])
+    node.then_lacks(holes[1])
+    assert (page, node.fed) == ([], [PageWanted((hole,)) for hole in holes])
+    node.then_lacks(*newer)
+    assert page == [[]]
 
 
-# --- Status: asked in pieces, so that no answer holds up the node.
+@pytest.mark.parametrize(("pace", "seconds"), [(0, PAGE_STALLED), (1, PAGE_TIMEOUT)])
+def test_nobody_waits_long_for_a_page(pace: int, seconds: float) -> None:
+    node = Node()
+    page = node.page(Hole(FEED, 1, 200))
+    for step in range(round(seconds / 0.05) + 1):
+        node.then_lacks(Hole(FEED, 1, 200 - pace * step))
+    assert page == [[]] and not node.clock.getDelayedCalls()
 
 
-FEEDS = [FeedId(AUTHOR, epoch) for epoch in range(2 * FEEDS_AT_ONCE + 1)]
-
-
-class Store:
-    """Has a size, or fails."""
-
-    ok = True
-    failure = ""
-
-    def ask(self, question: object, answered: Callable[[object], None]) -> None:
-        answered(4096)
-
-
-class Fetching:
-    """A node that fetches a long past, and what it says of itself."""
-
-    def __init__(self) -> None:
-        self.asked: list[int] = []
-        self.told: list[NodeStatus] = []
-        replication = SimpleNamespace(
-            offered=lambda: FEEDS,
-            behind=self.behind,
-            links=lambda: (1, 2),
-            entries=7,
-            turned_away=False,
-            silenced=[AUTHOR],
-        )
-        self.reactor = Reactor()
-        driver = SimpleNamespace(
-            feed=lambda event: None,
-            counts=Counter(stalls=1),
-            traffic={},
-            commits=Durations(),
-        )
-        node = chat_node(self.reactor, replication, driver, Store())
-        node.status().addCallback(self.told.append)
-
-    def behind(self, feeds: list[FeedId]) -> dict[AuthorKey, int]:
-        self.asked.append(len(feeds))
-        return {AUTHOR: len(feeds)}
-
-
-def test_what_is_lacking_is_counted_a_few_feeds_a_turn() -> None:
+def test_the_status_counts_what_is_lacking_a_few_feeds_a_turn() -> None:
     """3,000 feeds at once held the reactor for 20 ms."""
-    node = Fetching()
-    assert (node.asked, node.told) == ([FEEDS_AT_ONCE], [])
-    node.reactor.pump([0] * 2)
-    assert node.asked == [FEEDS_AT_ONCE, FEEDS_AT_ONCE, 1]
-    assert node.told[0].behind == {AUTHOR: len(FEEDS)}
+    node, feeds = Node(), [FEED] * (2 * FEEDS_AT_ONCE + 1)
+    replication = node.peer.replication
+    replication.offered.return_value = feeds
+    replication.behind.side_effect = lambda some: {FEED.author: len(some)}
+    told = outcome(node.status())
+    assert (replication.behind.call_count, told) == (1, [])
+    node.clock.pump([0, 0])
+    assert told[0].behind == {FEED.author: len(feeds)}
 
 
-def test_members_are_counted_and_the_dead_named() -> None:
-    """Each status is there, and names are sorted."""
-    node = Fetching()
-    node.reactor.pump([0] * 2)
-    (status,) = node.told
-    counts = {Status.ALIVE: 1, Status.SUSPECT: 0, Status.DEAD: 2, Status.LEFT: 0}
-    assert status.members == counts
+def test_the_status_names_the_dead_and_who_is_passed_on_no_longer() -> None:
+    node = Node()
+    node.peer.membership.statuses = lambda: {"zoe": Status.DEAD, "amy": Status.DEAD}
+    node.peer.replication.silenced = [node.key]
+    (status,) = outcome(node.status())
+    assert status.members == dict.fromkeys(Status, 0) | {Status.DEAD: 2}
     assert status.cut == ("amy", "zoe")
-    assert status.store_bytes == 4096
+    assert "copies of this node have run at once" in status.warnings[0].what
 
 
-def test_it_is_told_who_is_passed_on_no_longer() -> None:
-    """Its words are acknowledged, and go nowhere: it is to know."""
-    node = Fetching()
-    node.reactor.pump([0] * 2)
-    (warning,) = node.told[0].warnings
-    assert "copies of this node have run at once" in warning.what
+def test_who_watches_the_status_hears_it_at_once_and_when_it_changes() -> None:
+    node, seen, late = Node(), list[NodeStatus](), list[NodeStatus]()
+    stop = node.watch_status(seen.append)
+    node.clock.pump([0, LOOK_EVERY, LOOK_EVERY])
+    node.peer.membership.statuses = lambda: {"bob": Status.DEAD}
+    node._happened("something")
+    node.clock.advance(LOOK_SOON)
+    assert [one.cut for one in seen] == [(), ("bob",)]
+    stop_late = node.watch_status(late.append)
+    node.clock.advance(0)
+    assert (len(seen), len(late)) == (2, 1)
+    stop()
+    stop_late()
+    node._happened("something")
+    assert not node.clock.getDelayedCalls(), "nobody looks while nobody watches"
+
+
+@pytest.mark.parametrize(
+    ("steps", "news"),
+    [
+        ("alive suspect alive", "joined"),
+        ("alive suspect dead alive", "joined failed joined"),
+        ("alive left alive", "joined left joined"),
+        ("alive dead dead left forgotten", "joined failed left"),
+        ("dead dead suspect alive", "joined"),
+        ("alive tagged tagged alive moved", "joined updated updated updated"),
+        ("alive tagged forgotten forgotten alive", "joined updated left joined"),
+    ],
+)
+def test_programs_are_told_news_once_and_no_suspicion(steps: str, news: str) -> None:
+    node, bob = Node(), NodeName("bob")
+    for step in steps.split():
+        status = Status.__members__.get(step.upper(), Status.ALIVE)
+        where = Address("192.0.2.1", 2 if step == "moved" else 1)
+        tags = {"a": "1"} if step == "tagged" else {}
+        changed = MemberChanged(Member(bob, where, status, 1, None, tags), None)
+        node._happened(MemberForgotten(bob) if step == "forgotten" else changed)
+    assert [c.news.value for c in node.told if isinstance(c, Change)] == news.split()
+
+
+def test_a_chosen_nick_stays_until_the_settings_name_another(tmp_path: Path) -> None:
+    Node(tmp_path, "anna").rename("ann")
+    assert [Node(tmp_path, nick).nick for nick in ("anna", "bert")] == ["ann", "bert"]
+
+
+def test_all_is_closed_though_something_fails() -> None:
+    node, closed = Node(), list[str]()
+    node._closers += [lambda: closed.append("port"), Path("/nowhere").rmdir]
+    with logging_failures(FileNotFoundError):
+        Deferred.fromCoroutine(node.close())
+    assert closed == ["port"]

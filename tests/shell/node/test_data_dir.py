@@ -1,17 +1,33 @@
-"""The data directory: nobody else reads what is secret, whoever put it there."""
+"""The data directory: nobody else reads what is secret, and what is kept comes back."""
 
 import os
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
+from twisted.internet.defer import execute
+from twisted.internet.task import Clock, deferLater
 
 from gossipchat.errors import StoreError
-from gossipchat.node.data_dir import IDENTITY, KEYRING, DataDir, write_secret
+from gossipchat.membership.events import (
+    ForgetMember,
+    KeyTask,
+    RememberCounter,
+    RememberMember,
+)
+from gossipchat.node import data_dir
+from gossipchat.node.data_dir import KeyKeeper, MemberFile, lock_folder, read_keyring
 from gossipchat.store.store import Store
-from gossipchat.wire.keyring import format_keyring_file
+from gossipchat.types import Address, AuthorKey, NodeName
+from gossipchat.wire.keyring import KeyRing, format_key, format_keyring_file
+from tests.shell.node.builders import outcome
 
-OPEN_TO_ALL = 0o644
+OLD, NEW = bytes(16), bytes(range(16))
+RING = format_keyring_file([OLD]).encode()
+BEN = RememberMember(NodeName("b\udcffn"), Address("10.0.0.1", 1), AuthorKey(OLD), 5)
+CLEO = RememberMember(NodeName("cleo"), Address("2001:db8::1", 1), None, 9, left=True)
 
 
 @pytest.fixture(autouse=True)
@@ -22,83 +38,51 @@ def careless() -> Iterator[None]:
     os.umask(before)
 
 
-def modes(folder: Path) -> dict[str, str]:
-    return {file.name: oct(file.stat().st_mode & 0o777) for file in folder.iterdir()}
+def modes(folder: Path) -> set[int]:
+    return {file.stat().st_mode & 0o777 for file in folder.iterdir()}
 
 
-def test_all_that_is_made_is_ours_alone(tmp_path: Path) -> None:
-    """In a folder that is open to all, too."""
-    tmp_path.chmod(0o755)
-    home, store = DataDir(tmp_path), Store(tmp_path / "gossipchat.db")
-    home.open()
-    home.identity()
-    write_secret(tmp_path / KEYRING, format_keyring_file([bytes(16)]))
-    store.open()
-    try:
-        assert len(modes(tmp_path)) >= 6
-        assert set(modes(tmp_path).values()) == {"0o600"}
-    finally:
+def test_all_is_ours_alone_even_when_it_was_put_back_open(tmp_path: Path) -> None:
+    os.close(lock_folder(tmp_path))
+    data_dir.replace_file(tmp_path / "keyring.json", RING)
+    key = data_dir.read_identity(tmp_path).public_key()
+    assert modes(tmp_path) == {0o600}
+    for _ in range(2):
+        store = Store(tmp_path / "gossipchat.db")
+        store.open()
+        assert data_dir.read_identity(tmp_path).public_key() == key
+        read_keyring(tmp_path / "keyring.json", is_ours=True)
+        found = modes(tmp_path)
         store.close()
-        home.close()
+        assert found == {0o600}
+        for file in tmp_path.glob("*.*"):
+            file.chmod(0o644)
 
 
-def test_what_was_put_back_open_to_all_is_closed(tmp_path: Path) -> None:
-    """A backup's mode is that of whoever unpacked it."""
-    home, store = DataDir(tmp_path), Store(tmp_path / "gossipchat.db")
-    identity = home.identity().key
-    write_secret(tmp_path / KEYRING, format_keyring_file([bytes(16)]))
-    store.open()
-    store.close()
-    for file in tmp_path.iterdir():
-        file.chmod(OPEN_TO_ALL)
-    assert home.identity().key == identity
-    assert home.keyring(None) is not None
-    again = Store(tmp_path / "gossipchat.db")
-    again.open()
-    assert set(modes(tmp_path).values()) == {"0o600"}
-    again.close()
+def test_a_key_ring_elsewhere_or_behind_a_link_is_left_open(tmp_path: Path) -> None:
+    (tmp_path / "shared").write_bytes(RING)
+    (tmp_path / "link").symlink_to("shared")
+    read_keyring(tmp_path / "shared", is_ours=False)
+    read_keyring(tmp_path / "link", is_ours=True)
+    assert modes(tmp_path) == {0o666}
 
 
-def test_a_key_ring_elsewhere_is_left_as_it_is(tmp_path: Path) -> None:
-    """It may be root's, for several services to read."""
-    shared = tmp_path / "shared.json"
-    write_secret(shared, format_keyring_file([bytes(16)]))
-    shared.chmod(0o640)
-    assert DataDir(tmp_path).keyring(shared) is not None
-    assert modes(tmp_path) == {"shared.json": "0o640"}
+@pytest.mark.parametrize("link", [os.symlink, os.link])
+def test_no_secret_is_written_into_what_was_there(tmp_path: Path, link: Any) -> None:
+    theirs, secret = tmp_path / "theirs", tmp_path / "secret"
+    theirs.touch()
+    link(theirs, tmp_path / "secret.new")
+    data_dir.replace_file(secret, b"{}")
+    assert (theirs.read_text(), secret.read_text()) == ("", "{}")
 
 
-def test_no_secret_is_written_into_what_was_there(tmp_path: Path) -> None:
-    """A file that others opened before, or a link to one of theirs."""
-    theirs, secret = tmp_path / "theirs", tmp_path / IDENTITY
-    theirs.touch(OPEN_TO_ALL)
-    (tmp_path / "identity.json.new").symlink_to(theirs)
-    write_secret(secret, "{}")
-    assert theirs.read_text() == ""
-    assert (secret.read_text(), secret.is_symlink()) == ("{}", False)
-    (tmp_path / "identity.json.new").touch(OPEN_TO_ALL)
-    write_secret(secret, "[]")
-    assert modes(tmp_path)[IDENTITY] == "0o600"
-
-
-def test_a_directory_that_others_may_write_in_is_refused(tmp_path: Path) -> None:
-    """They could put their own socket into the place of ours."""
-    tmp_path.chmod(0o757)
-    with pytest.raises(StoreError, match=r"chmod go-w .*--data DIR"):
-        DataDir(tmp_path).open()
-    tmp_path.chmod(0o755)
-    home = DataDir(tmp_path)
-    home.open()
-    home.close()
-
-
-def test_a_group_that_is_ours_may_write(tmp_path: Path) -> None:
-    """As in the volumes of containers, and the homes of users with their own group."""
+def test_our_group_may_write_in_the_directory_but_no_others(tmp_path: Path) -> None:
     os.chown(tmp_path, -1, os.getegid())
     tmp_path.chmod(0o775)
-    home = DataDir(tmp_path)
-    home.open()
-    home.close()
+    os.close(lock_folder(tmp_path))
+    tmp_path.chmod(0o757)
+    with pytest.raises(StoreError, match=r"chmod go-w .*--data DIR"):
+        lock_folder(tmp_path)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a directory away")
@@ -106,16 +90,66 @@ def test_a_directory_of_another_user_is_refused(tmp_path: Path) -> None:
     """Its owner can replace all that is in it."""
     os.chown(tmp_path, 65534, 65534)
     with pytest.raises(StoreError, match=r"another user's.*chown"):
-        DataDir(tmp_path).open()
+        lock_folder(tmp_path)
     assert list(tmp_path.iterdir()) == []
 
 
-def test_where_a_link_leads_nothing_is_changed(tmp_path: Path) -> None:
-    """Whoever made the link may have meant others to read that file."""
-    elsewhere, home = tmp_path / "elsewhere.json", tmp_path / "home"
-    elsewhere.write_text(format_keyring_file([bytes(16)]))
-    elsewhere.chmod(OPEN_TO_ALL)
-    home.mkdir()
-    (home / KEYRING).symlink_to(elsewhere)
-    assert DataDir(home).keyring(None) is not None
-    assert modes(tmp_path)["elsewhere.json"] == oct(OPEN_TO_ALL)
+def test_keys_are_kept_before_they_are_used_one_task_a_time(tmp_path: Path) -> None:
+    clock, ring, path = Clock(), KeyRing([OLD]), tmp_path / "keyring.json"
+    path.symlink_to("real.json")
+    used: list[object] = []
+    slowly = partial(deferLater, clock, 1)
+    keeper = KeyKeeper(ring, path, slowly, lambda: used.append(ring.keys))
+    for task in ("install", NEW), ("use", NEW), ("remove", OLD):
+        done = outcome(keeper.carry_out(KeyTask(7, *task)))
+    assert ring.keys == (OLD,)
+    for keys in (OLD, NEW), (NEW, OLD), (NEW,):
+        clock.advance(1)
+        assert used.pop() == read_keyring(path, False).keys == keys
+    assert (done[0].task, done[0].ok, done[0].primary) == (7, True, format_key(NEW))
+    assert path.is_symlink() and modes(tmp_path) == {0o600}
+
+
+@pytest.mark.parametrize(
+    ("operation", "key", "why"),
+    [
+        ("list", None, ""),
+        ("install", OLD, ""),
+        ("use", OLD, ""),
+        ("use", NEW, "install it first"),
+        ("remove", OLD, "primary"),
+        ("install", b"short", "16, 24 or 32"),
+        ("install", NEW, "/nowhere/ring: No such file"),
+    ],
+)
+def test_keys_that_stay_as_they_are(operation: str, key: bytes, why: str) -> None:
+    keeper = KeyKeeper(KeyRing([OLD]), Path("/nowhere/ring"), execute, pytest.fail)
+    (done,) = outcome(keeper.carry_out(KeyTask(7, operation, key)))
+    assert (done.ok, done.keys) == (not why, (format_key(OLD),))
+    assert why in done.message
+    keeper.ring = None
+    (done,) = outcome(keeper.carry_out(KeyTask(7, operation, key)))
+    assert not done.ok and "no key ring" in done.message
+
+
+def test_members_are_kept_in_a_moment_and_counters_at_once(tmp_path: Path) -> None:
+    """Over a damaged file. Who was alive last comes first."""
+    (tmp_path / "members.json").write_text('{"members": [{"name"')
+    clock = Clock()
+    file, reopen = MemberFile(clock, tmp_path), MemberFile(clock, tmp_path).open
+    file.open()
+    file.remember([BEN, CLEO])
+    assert reopen().members == ()
+    clock.advance(data_dir.WRITE_DELAY)
+    assert reopen().members == (CLEO, BEN)
+    file.remember([RememberCounter("clock", 7), ForgetMember(BEN.name)])
+    assert reopen().counters == {"clock": 7}
+    file.flush()
+    assert (reopen().members, clock.getDelayedCalls()) == ((CLEO,), [])
+
+
+@pytest.mark.parametrize("folder", [None, Path("/nowhere")])
+def test_members_that_can_not_be_kept_stop_nobody(folder: Path | None) -> None:
+    file = MemberFile(clock := Clock(), folder)
+    file.remember([BEN, RememberCounter("clock", 1)])
+    assert (file.open().members, clock.getDelayedCalls()) == ((), [])

@@ -5,64 +5,100 @@ from pathlib import Path
 import pytest
 from twisted.internet.task import Clock
 
-from gossipchat.errors import UsageError
-from gossipchat.node.read_marks import MAX_ROOMS, SAVE_AFTER, ReadMark, ReadMarks
-from gossipchat.node.user_files import UserFiles
-
-
-def test_a_chosen_nick_stays_until_the_settings_name_another(tmp_path: Path) -> None:
-    """Whoever changes --nick means it."""
-    UserFiles("anna", tmp_path).keep_nick("ann")
-    assert UserFiles("anna", tmp_path).nick == "ann"
-    assert UserFiles("bert", tmp_path).nick == "bert"
+from gossipchat.errors import Refused, StoreError, UsageError
+from gossipchat.node import user_files
+from gossipchat.node.user_files import Accounts, MutedPlaces, ReadMark, ReadMarks
+from tests.fakes import FakeNode
 
 
 def test_marks_are_kept_in_a_moment_and_at_the_end(tmp_path: Path) -> None:
-    """One write for many lines that are read."""
-    clock, path = Clock(), tmp_path / "read.json"
-    marks = ReadMarks(clock, path, newest=0)
-    for n in range(1, 50):
-        marks.read("anna", "lobby", n)
-    assert not path.exists()
-    clock.advance(SAVE_AFTER)
-    assert ReadMarks(clock, path, newest=60).of("anna") == {"#lobby": 49}
-    marks.read("anna", "@Bob", 55)
-    marks.close()
-    marks.close()
-    assert ReadMarks(clock, path, newest=60).of("anna")["@bob"] == 55
+    """Those of a database that is gone count for nothing."""
+    marks = ReadMarks(clock := Clock(), tmp_path, newest=0)
+    assert [marks.read("anna", "lobby", n) for n in (1, 49, 2)] == [1, 49, 49]
+    assert list(tmp_path.iterdir()) == []
+    clock.advance(user_files.SAVE_AFTER)
+    assert ReadMarks(clock, tmp_path, newest=60).of("anna") == {"#lobby": 49}
+    marks.read("anna", "@Bob", 5)
+    marks.flush()
+    assert ReadMarks(clock, tmp_path, newest=10).of("anna") == {"#lobby": 0, "@bob": 5}
     assert clock.getDelayedCalls() == []
 
 
-def test_marks_of_a_database_that_is_gone_count_for_nothing(tmp_path: Path) -> None:
-    """Or nothing would be new until as much was said again."""
-    clock, path = Clock(), tmp_path / "read.json"
-    marks = ReadMarks(clock, path)
-    marks.read("anna", "lobby", 900)
-    marks.close()
-    assert ReadMarks(clock, path, newest=10).of("anna") == {"#lobby": 0}
+def test_marks_are_bounded_and_watched(tmp_path: Path) -> None:
+    marks, seen = ReadMarks(Clock(), tmp_path, 0), list[ReadMark]()
+    marks.watch(seen.append)
+    rooms = [f"#r{number}" for number in range(user_files.MAX_ROOMS + 1)]
+    for room in rooms:
+        marks.read("anna", room, 1)
+    assert list(marks.of("anna")) == rooms[1:]
+    assert seen == [ReadMark("anna", room, 1) for room in rooms]
 
 
-@pytest.mark.parametrize(
-    "found", ["", "[1]", '{"a": 1}', '{"a": {"#b": "c"}}', "[" * 9999]
-)
-def test_a_file_that_makes_no_sense_marks_nothing(tmp_path: Path, found: str) -> None:
-    """A node does not end for that."""
-    path = tmp_path / "read.json"
-    path.write_text(found)
-    assert ReadMarks(None, path).of("a") == {}
+def test_a_file_that_makes_no_sense_marks_and_mutes_nothing(tmp_path: Path) -> None:
+    for text in "", "null", "[1]", '["a,b"]', '{"a":1}', '{"a":{"#b":""}}', "[" * 9999:
+        (tmp_path / "read.json").write_text(text)
+        (tmp_path / "muted.json").write_text(text)
+        assert not ReadMarks(Clock(), tmp_path, 0).of("a")
+        assert not MutedPlaces(tmp_path).names
 
 
-def test_marks_are_bounded_and_watched() -> None:
-    """The oldest go first."""
-    marks, seen = ReadMarks(), list[ReadMark]()
-    stop = marks.watch(seen.append)
-    for number in range(MAX_ROOMS + 1):
-        marks.read("anna", f"r{number}", 1)
-    assert len(marks.of("anna")) == MAX_ROOMS
-    assert "#r0" not in marks.of("anna")
-    stop()
-    marks.read("anna", "lobby", 1)
-    assert seen[0] == ReadMark("anna", "#r0", 1)
-    assert len(seen) == MAX_ROOMS + 1
-    with pytest.raises(UsageError):
-        marks.read("anna", "a,b", 1)
+def test_rooms_and_users_are_muted_until_they_are_unmuted(tmp_path: Path) -> None:
+    """Over restarts; by the nick that their lines show."""
+    muted = MutedPlaces(tmp_path)
+    muted.add("Logs")
+    muted.add("@Bob")
+    again = MutedPlaces(tmp_path)
+    assert again.names == {"#logs", "@bob"}
+    node = FakeNode()
+    log, bob = node.hear("logs", "cron", "x"), node.hear("lobby", "bob", "x")
+    assert again.hides(log, "cron") == "#logs"
+    assert again.hides(bob, "bob") == "@bob"
+    assert again.hides(bob, "bob~b0b0") is None, "another one of that name"
+    again.remove("#logs")
+    again.remove("@bob")
+    assert MutedPlaces(tmp_path).names == set()
+
+
+def test_what_can_not_be_muted_changes_nothing(tmp_path: Path) -> None:
+    """In a sentence."""
+    muted = MutedPlaces(tmp_path / "gone")
+    with pytest.raises(UsageError, match="mute @NICK"):
+        muted.add("@bob@node")
+    with pytest.raises(Refused, match="#lobby is not muted"):
+        muted.remove("lobby")
+    with pytest.raises(StoreError, match="can't write"):
+        muted.add("lobby")
+    assert muted.names == set()
+
+
+def test_an_account_opens_to_its_password_alone(tmp_path: Path) -> None:
+    accounts = Accounts(tmp_path / "node")
+    assert accounts.check("anna", "sesame") is None
+    accounts.add("Anna", "sesame")
+    found = Accounts(tmp_path / "node").check("anna", "sesame")
+    assert found is not None
+    assert found.name == "Anna"
+    assert accounts.check("anna", "millet") is None
+    assert "sesame" not in (tmp_path / "node" / "accounts.json").read_text()
+
+
+def test_one_name_is_one_account(tmp_path: Path) -> None:
+    accounts = Accounts(tmp_path)
+    accounts.add("anna", "sesame")
+    with pytest.raises(Refused):
+        accounts.add("ANNA", "other")
+    accounts.remove("anna")
+    assert accounts.names == []
+    with pytest.raises(Refused):
+        accounts.remove("anna")
+    for name, password in (("a b", "sesame"), ("anna", "")):
+        with pytest.raises(UsageError):
+            accounts.add(name, password)
+
+
+def test_a_damaged_file_is_named_and_kept(tmp_path: Path) -> None:
+    path = tmp_path / "accounts.json"
+    path.write_text("{")
+    with pytest.raises(StoreError, match=r"accounts\.json"):
+        Accounts(tmp_path).add("anna", "sesame")
+    assert path.read_text() == "{"

@@ -16,7 +16,7 @@ from gossipchat.options import Options
 
 def parsed(*words: str) -> NodeSettings:
     """The settings that *words* give."""
-    options = Options()
+    options = Options()  # type: ignore[no-untyped-call]
     options.parseOptions(list(words))  # type: ignore[no-untyped-call]
     return options.settings
 

@@ -37,7 +37,7 @@ class SlowNode(FakeNode):
         self.clock = Threads()
 
     def watch_lines(self, watcher: Callable[[Line], None]) -> Stop:
-        """See ``IChatNode``."""
+        """See ``ChatNode``."""
 
         def later(line: Line) -> None:
             self.clock.callLater(0, watcher, line)

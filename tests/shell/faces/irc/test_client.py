@@ -18,8 +18,8 @@ from gossipchat.faces.irc.client import (
 from gossipchat.faces.irc.config import IrcSettings
 from gossipchat.faces.irc.connection import MAX_CLIENTS, IrcConnection
 from gossipchat.faces.irc.history import PUSHED
-from gossipchat.node.accounts import Accounts
 from gossipchat.node.api import Status
+from gossipchat.node.user_files import Accounts
 from gossipchat.types import EntryId
 from tests.fakes import FakeNode
 from tests.shell.faces.irc.builders import Person, Server, commands
@@ -214,7 +214,7 @@ def test_who_is_gone_enters_no_room(
 def test_nobody_registers_the_account_of_the_nodes_own_user(tmp_path: Path) -> None:
     """With it come their rights in rooms."""
     server = Server(IrcSettings(password="sesame", registration="open"))
-    server.node.accounts = Accounts(tmp_path / "accounts.json")
+    server.node.accounts = Accounts(tmp_path)
     eve = Person(server, trusted=False)
     eve.say("PASS sesame", "NICK eve", "USER eve 0 * :eve")
     assert eve.client.user is not None

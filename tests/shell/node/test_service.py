@@ -1,0 +1,87 @@
+"""The process around a node: how its start is told, its signals, its clock."""
+
+import subprocess
+import sys
+
+import pytest
+from twisted.internet.base import ReactorBase
+from twisted.internet.task import Clock
+
+from gossipchat.node.driver import use_steady_clock
+from gossipchat.node.service import unused
+
+PROGRAM = """
+import os
+from signal import *
+from gossipchat.node.service import Launch, end_on_signals, print_bare
+launch = Launch()
+class Reactor: callFromThread = lambda word: print(word, end=" ")
+def hang_up(before, reread=None):
+    signal(SIGHUP, before); end_on_signals(Reactor, "leaves", reread)
+    raise_signal(SIGHUP)
+{}
+print("on")
+"""
+DAEMON = "if os.fork() == 0: launch.started(); "
+
+
+@pytest.mark.parametrize(
+    ("does", "status", "says"),
+    [
+        ("launch.started(); raise launch.failed('no room')", 1, b"no room"),
+        (DAEMON + "os.close(2); raise launch.failed('/\\udce9')", 1, b"/\xe9"),
+        (DAEMON + "launch.report(''); os._exit(0)", 0, b"on"),
+        (DAEMON + "os._exit(9)", 1, b"the node ended while it started"),
+        ("launch.started(); os.fork() or os._exit(0)", 0, b"on"),
+        ("hang_up(SIG_DFL)", 0, b"leaves on"),
+        ("hang_up(SIG_IGN); hang_up(SIG_IGN, 'reads')", 0, b"reads on"),  # under nohup
+    ],
+)
+def test_what_the_starter_sees(does: str, status: int, says: bytes) -> None:
+    command = [sys.executable, "-c", PROGRAM.format(does)]
+    done = subprocess.run(command, capture_output=True, timeout=120)
+    out, err = (b"", says + b"\n") if status else (says + b"\n", b"")
+    assert (done.returncode, done.stdout, done.stderr) == (status, out, err)
+
+
+class Reactor(ReactorBase):
+    """Twisted's calls, by the clock of the day; it waits for nothing else."""
+
+    def __init__(self) -> None:
+        self.day = 1_800_000_000.0
+        super().__init__()
+
+    def installWaker(self) -> None:
+        """Nobody wakes it."""
+
+    def seconds(self) -> float:
+        return self.day
+
+
+def test_a_clock_that_is_set_holds_no_call_up_and_hastens_none() -> None:
+    """Whether it was asked for before or after, back or ahead."""
+    reactor, steady, came = Reactor(), [17.0], list[str]()
+    reactor.callLater(5, came.append, "asked before")
+    put_off = reactor.callLater(1, came.append, "put off")
+    use_steady_clock(reactor, lambda: steady[0])
+    reactor.callLater(6, came.append, "asked after")
+    for set_to in (0.0, 3_600_000_000.0):
+        reactor.day = set_to
+        reactor.runUntilCurrent()
+        assert came == []
+    put_off.reset(8)
+    for after, one_more in ((5, "asked before"), (6, "asked after"), (8, "put off")):
+        steady[0] = 17.0 + after
+        reactor.runUntilCurrent()
+        assert came.pop() == one_more
+    assert came == []
+
+
+def test_a_node_is_unused_when_nobody_was_there_for_a_while() -> None:
+    clock, users = Clock(), list[str]()
+    idle = unused(clock, users, 30)
+    for users[:], seconds in (["amy"], 100), ([], 29), (["amy"], 1), ([], 29):
+        clock.pump([1] * seconds)
+    assert not idle.called
+    clock.advance(1)
+    assert idle.called
