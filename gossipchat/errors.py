@@ -1,24 +1,11 @@
 """
-Every error this package raises on purpose.
-
-    GossipChatError
-    +-- UsageError          our caller's mistake; raised before any state changes
-    |   +-- ConfigError     a setting outside its range
-    |   +-- NoAddress       an address that this machine does not have, or not yet
-    |   +-- Refused         a request that can't be granted now; says what to do
-    |   |   +-- NoNode      no node runs where one was asked for
-    |   |   +-- NotThere    something that this version can't do
-    |   |   +-- NotAdmitted a room that a rule keeps its user out of
-    |   |   +-- TooFast     said faster than one user may; says when to try again
-    |   +-- FellBehind      more came than was read of it
-    +-- PeerError           a peer's mistake; drop the input, count it, carry on
-    |   +-- DecodeError     bytes that are not what they should be
-    |   +-- Unreachable     a connection that could not be made, or brought nothing
-    +-- StoreError          the disk is full, failing or not ours
-        +-- StoreDamaged    it does not hold any more what was written to it
+Every error this package raises on purpose: our caller's (``UsageError``), a peer's
+(``PeerError``) or the disk's (``StoreError``).
 
 The text of each is what a person reads: where, what came, what would do.
 """
+
+import reprlib
 
 
 class GossipChatError(Exception):
@@ -115,5 +102,6 @@ def shortened(what: object, limit: int = 80) -> str:
     """*what* as it would print, cut to about *limit* characters."""
     if isinstance(what, bytes | bytearray | str):
         what = what[:limit]  # before repr: hostile input may be megabytes
-    text = repr(what)
+    # ... or nested so deeply that repr() raises RecursionError
+    text = reprlib.repr(what) if type(what) in (list, tuple, dict) else repr(what)
     return text if len(text) <= limit else text[:limit] + "…"

@@ -3,6 +3,7 @@ What things are called: members, addresses, authors, feeds, entries, rooms.
 """
 
 import ipaddress
+import re
 import unicodedata
 from bisect import bisect_left
 from functools import lru_cache
@@ -112,22 +113,13 @@ class EntryId(NamedTuple):
     @classmethod
     def parse(cls, text: str) -> "EntryId":
         """AUTHOR/EPOCH/SEQ. Raises UsageError with the form that is wanted."""
-        author, _, rest = text.partition("/")
-        epoch, _, seq = rest.partition("/")
-        try:
-            key = bytes.fromhex(author)
-        except ValueError:
-            key = b""
-        digits = all(
-            part.isascii() and part.isdigit() and len(part) <= 20
-            for part in (epoch, seq)
-        )
-        if len(key) != 32 or not digits or int(epoch) > MAX_EPOCH or int(seq) < 1:
+        found = re.fullmatch("([0-9a-fA-F]{64})/([0-9]{1,20})/([0-9]{1,20})", text)
+        if not found or int(found[2]) > MAX_EPOCH or int(found[3]) < 1:
             raise UsageError(
                 f"{text!r} is no message id: write AUTHOR/EPOCH/SEQ,"
                 " 64 hex digits and two numbers, as `say` printed it"
             )
-        return cls(AuthorKey(key), int(epoch), int(seq))
+        return cls(AuthorKey(bytes.fromhex(found[1])), int(found[2]), int(found[3]))
 
 
 class Reference(NamedTuple):
@@ -196,10 +188,7 @@ def _folded_room(text: str) -> RoomName:
     return RoomName("#" + bare)
 
 
-@lru_cache(maxsize=4096)
-def _known_room(text: str) -> RoomName:
-    """The same few rooms come with every line."""
-    return _folded_room(text)
+_known_room = lru_cache(4096)(_folded_room)  # the same few come with every line
 
 
 def any_room_name(text: str) -> RoomName:

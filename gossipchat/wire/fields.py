@@ -1,393 +1,250 @@
 """
 How memberlist and Serf write a message: as a Go struct, which is a msgpack map.
 
-A message of ours and its struct are matched by a :class:`Layout`, a row of fields:
+A :class:`Layout` gives each attribute of a message its name and its type in Go:
 
-    Layout(Suspect, uint("Incarnation", U32), member("Node"), name("From"))
+    Layout(Suspect, Incarnation=U32, Node=MEMBER, From=NAME)
 
-Go writes the msgpack of before 2013 (no str8, no bin), the fields of a struct in
-the order of their names, and a nil slice as nil. We do the same, so that captures
-compare byte for byte. Read are: bin and raw alike, any order, unknown fields
-(ignored), missing or nil ones (zero), and structs as arrays in the order in which
-Go declares them: all that a real peer takes.
-
-What is too long to become Python objects at once is walked through by a
-:class:`Cursor`.
+Go writes the msgpack of before 2013, in which bytes are strings (so msgspec can neither
+read nor write it), with fields in the order of their names. We do the same, so that
+captures compare byte for byte. Read is all that a real peer takes: bin and raw, any
+order, unknown fields (ignored), missing or nil ones (zero), and structs as arrays.
 """
 
-from __future__ import annotations
-
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import lru_cache
-from typing import Any, NamedTuple
+from itertools import count
+from typing import Any, Generic, NoReturn, TypeVar
 
 import msgpack
 from msgspec import Struct
 from msgspec.structs import astuple
 
-from gossipchat.errors import DecodeError, UsageError
-from gossipchat.types import Address, NodeName
-
-Fields = dict[Any, Any]
-"""A struct as it came: keys and strings are bytes, nothing is checked yet."""
-
-U8 = 2**8 - 1
-U16 = 2**16 - 1
-U32 = 2**32 - 1
-U64 = 2**64 - 1
-I64 = 2**63 - 1
-
-MAX_FIELDS = 256
-"""In one map: a struct has at most eleven, 512 bytes of tags at most 255."""
-
-MAX_ITEMS = 1024
-"""In one array: a node filter has what fits into a query of 1,024 bytes."""
+from gossipchat.errors import DecodeError, UsageError, shortened
+from gossipchat.types import Address
 
 MAX_NAME_BYTES = 512
 """A member's name. Host names have at most 255; with 512 bytes of tags beside it a
 longer one would not fit into a gossip packet. memberlist itself has no limit."""
+MAX_SHORT_BYTES, MAX_ITEMS = 65_536, 1024
+"""What is unpacked at once, and the items of one array in it: objects may need fifty
+times their bytes, and an array takes its room before its items have come."""
+MAX_VALUES = 300_000
+"""In what is larger: Serf's state of the most members and events that we take."""
+
+MISFIT = (ValueError, TypeError, AttributeError)
+Value = TypeVar("Value")
 
 
-class Field(NamedTuple):
-    """One attribute of a message, and the key or keys that it has in the struct."""
+class GoType(Struct, frozen=True):
+    """From msgpack's value to ours, and back. Both raise a ``MISFIT``."""
 
-    keys: tuple[str, ...]
-    read: Callable[[Fields], Any]
-    """The attribute, out of the struct. Raises DecodeError."""
+    wants: str
+    read: Callable[[Any], Any]
     write: Callable[[Any], Any]
-    """What goes out for the attribute; for several keys, a value each. Raises
-    UsageError."""
     omitempty: bool = False
     """Left out of the struct when it is empty: so Go calls it, and does it."""
 
 
-class Layout:
+class Layout(Generic[Value]):
     """
     A message as a struct: a field for each attribute, in Go's order and ours.
+    ``Addr_Port`` is two fields that make one attribute.
 
-    *message* is called with what the fields have read.
+    Reading raises DecodeError; writing raises UsageError, for what a peer could not
+    read or would come to harm by.
     """
 
-    def __init__(self, message: Callable[..., Any], *fields: Field) -> None:
+    def __init__(self, message: Callable[..., Value], **fields: GoType) -> None:
         self.message = message
-        self._reads = [field.read for field in fields]
-        self._writes = [(field.keys, field.write) for field in fields]
-        keys = [key for field in fields for key in field.keys]
-        self._order = [key.encode() for key in keys]
-        self._empty = dict.fromkeys(sorted(keys))
-        self._omitempty = [key for one in fields if one.omitempty for key in one.keys]
+        self.type = GoType("a struct", self.read, self.write)
+        named = [(name.encode().split(b"_"), go) for name, go in fields.items()]
+        # each with its only key, if it has but one
+        self._fields = [(len(keys) == 1 and keys[0], keys, go) for keys, go in named]
+        self._keys = [key for keys, _ in named for key in keys]
+        self._sorted = dict.fromkeys(sorted(self._keys))
+        self._omitempty = [key for keys, go in named if go.omitempty for key in keys]
 
-    def pack(self, message: Struct) -> bytes:
-        """Raises UsageError for what a peer could not read or would come to harm by."""
-        struct = self._empty.copy()
-        for (keys, write), value in zip(self._writes, astuple(message), strict=True):
-            if len(keys) == 1:
-                struct[keys[0]] = write(value)
-            else:
-                struct.update(zip(keys, write(value), strict=True))
+    def pack(self, message: Value) -> bytes:
+        return pack_value(self.write(message))
+
+    def unpack(self, body: bytes) -> Value:
+        return self.read(unpack_value(body))
+
+    def read(self, struct: Any) -> Value:
+        if type(struct) is list:
+            struct = dict(zip(self._keys, struct, strict=False))
+        elif type(struct) is not dict:
+            raise DecodeError("body", struct, "a map of fields")
+        values = []
+        for key, keys, go in self._fields:
+            value = struct.get(key) if key else [*map(struct.get, keys)]
+            try:
+                values.append(go.read(value))
+            except MISFIT:
+                raise DecodeError(keys[0].decode(), value, go.wants) from None
+        return self.message(*values)
+
+    def write(self, message: Any) -> dict[bytes, Any]:
+        struct = self._sorted.copy()
+        values = message if self.message is row else astuple(message)
+        for (key, keys, go), value in zip(self._fields, values, strict=True):
+            try:
+                if key:
+                    struct[key] = go.write(value)
+                else:
+                    struct.update(zip(keys, go.write(value), strict=True))
+            except MISFIT:
+                what = f"{keys[0].decode()} = {shortened(value)}"
+                raise UsageError(f"{what}, but it must be {go.wants}") from None
         for key in self._omitempty:
             if not struct[key]:
                 del struct[key]
-        return pack_value(struct)
-
-    def unpack(self, body: bytes) -> Any:
-        """The message in *body*, which has nothing behind it. Raises DecodeError."""
-        struct = unpack(body, self._order)
-        return self.message(*[read(struct) for read in self._reads])
+        return struct
 
 
-def _as_it_is(value: object) -> object:
-    return value
+def row(*values: Any) -> tuple[Any, ...]:
+    """The message of a struct that needs no class."""
+    return values
 
 
-def uint(key: str, limit: int) -> Field:
-    """An integer in 0..*limit*, in whichever width; newer Go writes signed ones."""
-    raw_key = key.encode()
+def misfit() -> NoReturn:
+    raise ValueError
 
-    def read(struct: Fields) -> int:
-        value = struct.get(raw_key)
-        if type(value) is int and 0 <= value <= limit:
+
+def plain(wants: str, kind: Any, zero: object, most: int | None = None) -> GoType:
+    """What is the same here and there, up to the number *most*; nil is *zero*."""
+
+    def check(value: Any) -> Any:
+        if type(value) is kind and (most is None or 0 <= value <= most):
             return value
-        if value is None:
-            return 0
-        raise DecodeError(key, value, f"an integer in 0..{limit}")
+        return zero if value is None else misfit()
 
-    def write(value: int) -> int:
-        if 0 <= value <= limit:
-            return value
-        raise UsageError(f"{key} = {value}, but it must lie in 0..{limit}")
-
-    return Field((key,), read, write)
+    return GoType(wants, check, check)
 
 
-def flag(key: str) -> Field:
-    """True or false; nil is false."""
-    raw_key = key.encode()
-
-    def read(struct: Fields) -> bool:
-        value = struct.get(raw_key)
-        if value is None or type(value) is bool:
-            return bool(value)
-        raise DecodeError(key, value, "true or false")
-
-    return Field((key,), read, _as_it_is)
+def uint(most: int) -> GoType:
+    return plain(f"an integer in 0..{most}", int, 0, most)
 
 
-def blob(key: str, nil: bytes | None = None) -> Field:
-    """Bytes; what comes as nil is read as *nil*."""
-    raw_key = key.encode()
+def string(least: int, most: int) -> GoType:
+    """Text of so many bytes, which may be any (surrogateescape)."""
 
-    def read(struct: Fields) -> bytes | None:
-        value = struct.get(raw_key)
-        if type(value) is bytes:
-            return value
-        if value is None:
-            return nil
-        raise DecodeError(key, value, "bytes")
+    def read(value: Any) -> Any:
+        raw = b"" if value is None else value
+        fits = least <= len(raw) <= most
+        return raw.decode("utf-8", "surrogateescape") if fits else misfit()
 
-    return Field((key,), read, _as_it_is)
+    def write(text: str) -> bytes:
+        raw = text.encode("utf-8", "surrogateescape")
+        return raw if least <= len(raw) <= most else misfit()
 
-
-def text(key: str) -> Field:
-    """A string of any bytes (surrogateescape)."""
-    read_bytes = blob(key, b"").read
-
-    def read(struct: Fields) -> str:
-        string: str = read_bytes(struct).decode("utf-8", "surrogateescape")
-        return string
-
-    return Field((key,), read, raw)
+    return GoType(f"text of {least} to {most} bytes", read, write)
 
 
-def name(key: str) -> Field:
-    """The name of a member, or ``""``."""
-    raw_key = key.encode()
+def array(item: GoType, most: int = MAX_ITEMS, least: int = 0) -> GoType:
+    def items(value: Any) -> Any:
+        value = () if value is None else value
+        fits = type(value) in (list, tuple) and least <= len(value) <= most
+        return value if fits else misfit()
 
-    def read(struct: Fields) -> NodeName:
-        value = struct.get(raw_key)
-        return NodeName("") if value is None else read_name(key, value)
-
-    return Field((key,), read, raw_name)
-
-
-def member(key: str) -> Field:
-    """The name of the member that a claim is about: never empty."""
-    raw_key = key.encode()
-
-    def read(struct: Fields) -> NodeName:
-        value = struct.get(raw_key)
-        if not value:
-            raise DecodeError(key, value, "a name")
-        return read_name(key, value)
-
-    def write(value: str) -> bytes:
-        if not value:
-            raise UsageError(f"{key} needs a name")
-        return raw_name(value)
-
-    return Field((key,), read, write)
+    return GoType(
+        f"{least} to {most} items, each {item.wants}",
+        lambda value: tuple(map(item.read, items(value))),
+        lambda value: list(map(item.write, items(value))),
+    )
 
 
-def address(host: str, port: str) -> Field:
-    """An address of 4 or 16 bytes; port 0 stays 0 (the receiver's own is meant)."""
-    read_host, (_, read_port, write_port, _) = blob(host, b"").read, uint(port, U16)
+def mapping(key: GoType, item: GoType, most: int) -> GoType:
+    def pairs(value: Any) -> Any:
+        value = {} if value is None else value
+        return value.items() if len(value) <= most else misfit()
 
-    def read(struct: Fields) -> Address:
-        return _address(read_host(struct), read_port(struct))
-
-    def write(value: Address) -> tuple[bytes, int]:
-        try:
-            return value.packed, write_port(value.port)
-        except ValueError:
-            raise UsageError(f"{value.host!r} is no IP address") from None
-
-    return Field((host, port), read, write)
+    return GoType(
+        f"a map of up to {most}, from {key.wants} to {item.wants}",
+        lambda value: {key.read(k): item.read(v) for k, v in pairs(value)},
+        lambda value: {key.write(k): item.write(v) for k, v in pairs(value)},
+    )
 
 
+def or_nil(go: GoType, nil: object = None) -> GoType:
+    """Go has nil for what is *nil* here."""
+    return GoType(
+        go.wants,
+        lambda value: nil if value is None else go.read(value),
+        lambda value: None if value == nil else go.write(value),
+    )
+
+
+U8, U16, U32, I64, U64 = (uint(2**bits - 1) for bits in (8, 16, 32, 63, 64))
+BOOL = plain("true or false", bool, False)
+BYTES, PAYLOAD = plain("bytes", bytes, b""), plain("bytes", bytes, None)
+TEXT = string(0, MAX_SHORT_BYTES)
+NAME, MEMBER = string(0, MAX_NAME_BYTES), string(1, MAX_NAME_BYTES)
 _address = lru_cache(4096)(Address.from_packed)  # ten times what the rest costs
-
-
-def read_name(where: str, value: object) -> NodeName:
-    """*value* as a name of at most MAX_NAME_BYTES, any bytes (surrogateescape)."""
-    if type(value) is not bytes or len(value) > MAX_NAME_BYTES:
-        raise DecodeError(where, value, f"a name of up to {MAX_NAME_BYTES} bytes")
-    return NodeName(value.decode("utf-8", "surrogateescape"))
-
-
-def raw_name(string: str) -> bytes:
-    """The name of a member as it goes out. Raises UsageError when it is too long."""
-    encoded = raw(string)
-    if len(encoded) > MAX_NAME_BYTES:
-        raise UsageError(
-            f"a name has at most {MAX_NAME_BYTES} bytes: {encoded[:40]!r}…"
-        )
-    return encoded
-
-
-def raw(string: str) -> bytes:
-    """*string* as it goes out. Raises UsageError for text that is no Unicode."""
-    try:
-        return string.encode("utf-8", "surrogateescape")
-    except UnicodeEncodeError:
-        raise UsageError(f"{string!r} can't be written as UTF-8") from None
-
-
-def pack_struct(fields: Mapping[str, object]) -> bytes:
-    """A struct as Go writes it. Strings are handed in as bytes (:func:`raw`)."""
-    return pack_value(dict(sorted(fields.items())))
+ADDRESS = GoType(
+    "an IP address and a port",
+    lambda pair: _address(BYTES.read(pair[0]), U16.read(pair[1])),
+    lambda address: (address.packed, U16.write(address.port)),
+)
+"""Port 0 stays 0: the receiver's own is meant."""
 
 
 def pack_value(value: object) -> bytes:
-    """An array or map whose order the caller knows, in the same dialect."""
     packed: bytes = msgpack.Packer(use_bin_type=False).pack(value)
     return packed
 
 
-def unpack(body: bytes, order: Sequence[bytes] = ()) -> Fields:
-    """
-    The struct in *body*; *order* names its fields as Go declares them.
-
-    Raises DecodeError.
-    """
-    fields = unpack_value(body)
-    if type(fields) is dict:
-        return fields
-    if type(fields) is list and order:
-        return dict(zip(order, fields, strict=False))
-    raise DecodeError("body", body, "a map of fields")
-
-
 def unpack_value(body: bytes) -> Any:
-    """
-    The one msgpack value in *body*, strings as bytes.
-
-    Only for short bodies (a datagram, a member): the objects may need fifty
-    times their bytes. Raises DecodeError; bytes behind the value are refused.
-    """
+    """The one msgpack value in a short *body*, strings as bytes. Raises DecodeError."""
+    if len(body) > MAX_SHORT_BYTES:
+        raise DecodeError("body", f"{len(body)} bytes", f"at most {MAX_SHORT_BYTES}")
     try:
-        return msgpack.unpackb(
-            body,
-            raw=True,
-            strict_map_key=False,
-            max_map_len=MAX_FIELDS,
-            max_array_len=MAX_ITEMS,
-        )
-    except (ValueError, TypeError):
+        return msgpack.unpackb(body, raw=True, max_array_len=MAX_ITEMS)
+    except MISFIT:
         raise DecodeError("body", body, "one msgpack value") from None
 
 
-class Cursor:
+def unpack_large(body: bytes) -> Any:
+    """The same of any length, counting: 20 MB of lists would become a gigabyte."""
+    with suppress(DecodeError):
+        return unpack_value(body)
+    try:
+        return _walk(body, _unpacker(body), count())
+    except (ValueError, IndexError, RecursionError, msgpack.OutOfData):
+        raise DecodeError("body", body, f"up to {MAX_VALUES} msgpack values") from None
+
+
+def _walk(body: bytes, unpacker: Any, made: Iterator[int]) -> Any:
+    first = body[unpacker.tell()] if next(made) < MAX_VALUES else misfit()
+    if 0x90 <= first <= 0x9F or first in (0xDC, 0xDD):
+        items = range(unpacker.read_array_header())
+        return [_walk(body, unpacker, made) for _ in items]
+    if 0x80 <= first <= 0x8F or first in (0xDE, 0xDF):
+        return {
+            BYTES.read(_walk(body, unpacker, made)): _walk(body, unpacker, made)
+            for _ in range(unpacker.read_map_header())
+        }
+    return unpacker.unpack()
+
+
+def split_values(body: bytes) -> Iterator[tuple[bytes, int]]:
     """
-    A walk through *body* from *start* on: each method takes the next item.
-
-    Unpacked at once, twenty megabytes of nested lists would become a gigabyte of
-    objects; a walk makes only what it is asked for.
-
-    All raise DecodeError where the body ends early, is no msgpack, or holds
-    something else; after that the walk can't go on. *where* names the item in it.
+    The values behind the type byte of *body*, each still packed, and where it ends.
+    Raises DecodeError when one more is asked for than there is.
     """
-
-    def __init__(self, body: bytes, start: int = 0) -> None:
-        self._body = body
-        self._start = start
-        self._unpacker = msgpack.Unpacker(
-            raw=True, strict_map_key=False, max_buffer_size=len(body) or 1
-        )
-        self._unpacker.feed(memoryview(body)[start:])
-
-    @property
-    def offset(self) -> int:
-        """Where in the body the next item starts."""
-        walked: int = self._unpacker.tell()
-        return self._start + walked
-
-    def array(self, where: str, limit: int) -> int:
-        """How many items of an array follow (nil: none), at most *limit*."""
-        return self._header(where, limit, self._unpacker.read_array_header)
-
-    def map(self, where: str, limit: int) -> int:
-        """How many pairs of a map follow (nil: none), at most *limit*."""
-        return self._header(where, limit, self._unpacker.read_map_header)
-
-    def pairs(self, where: str, limit: int) -> Iterable[tuple[Any, Any]]:
-        """A map (nil: an empty one) of at most *limit* plain values, unchecked."""
-        start = self.offset
-        body = self.piece(where)
-        if len(body) > SHORT_BYTES:
-            long = Cursor(self._body, start)
-            for _ in range(long.map(where, limit)):
-                yield long.leaf(where), long.leaf(where)
-            return
-        try:
-            found = msgpack.unpackb(
-                body, raw=True, strict_map_key=False, max_array_len=0, max_ext_len=0
-            )
-        except (ValueError, TypeError):
-            raise DecodeError(where, body[:32], "a map of plain values") from None
-        if found is not None and (type(found) is not dict or len(found) > limit):
-            raise DecodeError(where, body[:32], f"a map of at most {limit}")
-        yield from (found or {}).items()
-
-    def leaf(self, where: str) -> Any:
-        """None, a bool, a number or bytes: nothing that holds others."""
-        if self._peek(where) in NO_LEAF:
-            raise DecodeError(where, "a container", "a plain value")
-        return self._take(where, self._unpacker.unpack)
-
-    def struct(self, where: str) -> Fields:
-        """A struct's plain fields; whatever holds others is passed over."""
-        fields: Fields = {}
-        for _ in range(self.map(where, MAX_FIELDS)):
-            key = self.leaf(where)
-            if self._peek(where) in NO_LEAF:
-                self.piece(where)
-            else:
-                fields[key] = self.leaf(where)
-        return fields
-
-    def piece(self, where: str) -> bytes:
-        """Whatever comes, as its bytes."""
-        start = self.offset
-        self._take(where, self._unpacker.skip)
-        return self._body[start : self.offset]
-
-    def passes(self, expected: bytes) -> bool:
-        """Whether just *expected* comes, one value whole; takes it only then."""
-        if not self._body.startswith(expected, self.offset):
-            return False
-        self._take("value", self._unpacker.skip)
-        return True
-
-    def _peek(self, where: str) -> int:
-        offset = self.offset
-        if offset >= len(self._body):
-            raise DecodeError(where, "the end of the body", "more")
-        return self._body[offset]
-
-    def _header(self, where: str, limit: int, read: Any) -> int:
-        if self.passes(NIL):
-            return 0
-        count: int = self._take(where, read)
-        if count > limit:
-            raise DecodeError(where, f"{count} items", f"at most {limit}")
-        return count
-
-    def _take(self, where: str, read: Any) -> Any:
-        try:
-            return read()
-        except (ValueError, msgpack.OutOfData):
-            raise DecodeError(
-                where, self._body[self.offset :][:32], "msgpack"
-            ) from None
+    unpacker, end = _unpacker(body), 1
+    unpacker.read_bytes(1)
+    with suppress(ValueError, msgpack.OutOfData):
+        while True:
+            unpacker.skip()
+            start, end = end, unpacker.tell()
+            yield body[start:end], end
+    raise DecodeError("body", body[end : end + 32], "one more msgpack value")
 
 
-SHORT_BYTES = 65_536
-"""Maps up to here are unpacked at once: 4 MB as values, were they all nonsense. Longer
-ones are walked through."""
-
-NIL = b"\xc0"
-NO_LEAF = {
-    *(*range(0x80, 0xA0), 0xDC, 0xDD, 0xDE, 0xDF),
-    *(0xC7, 0xC8, 0xC9, *range(0xD4, 0xD9)),
-}
-"""First bytes of what may hold more than it says: arrays and maps, extensions."""
+def _unpacker(body: bytes) -> Any:
+    unpacker = msgpack.Unpacker(raw=True, max_buffer_size=len(body) or 1)
+    unpacker.feed(body)
+    return unpacker

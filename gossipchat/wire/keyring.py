@@ -9,8 +9,6 @@ Keys come and go while the cluster runs: one KeyRing is shared by all who encryp
 decrypt, and changes in place; long streams are decrypted in other threads meanwhile.
 """
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Sequence
@@ -27,11 +25,8 @@ MAX_KEYS = 64
 """Each packet that no key decrypts costs a try with every one, 2 µs."""
 
 NONCE_BYTES = 12
-TAG_BYTES = 16
-OVERHEAD = 1 + NONCE_BYTES + TAG_BYTES
+OVERHEAD = 1 + NONCE_BYTES + 16
 """What encryption adds to a packet."""
-
-BLOCK_BYTES = 16
 
 
 def random_nonce() -> bytes:
@@ -48,13 +43,8 @@ class KeyRing:
     """
     One or more keys. The first, the *primary*, encrypts; each may decrypt.
 
-    Args:
-        keys: the primary first; repeats are dropped.
-        nonces: gives 12 bytes that never come twice. Only tests and simulations
-            pass their own.
-
-    Raises:
-        ConfigError: no key, one of a wrong length, more than MAX_KEYS.
+    *nonces* gives 12 bytes that never come twice; only simulations pass their own.
+    Raises ConfigError for no key, one of a wrong length, and more than MAX_KEYS.
     """
 
     def __init__(
@@ -135,8 +125,8 @@ def _unpadded(plain: bytes) -> bytes:
     """PKCS7: the last byte says how many were added, 1 to 16, all of them alike."""
     count = plain[-1] if plain else 0
     padding = bytes([count]) * count
-    if not 1 <= count <= BLOCK_BYTES or not plain.endswith(padding):
-        raise DecodeError("padding", plain[-BLOCK_BYTES:], "1 to 16 equal bytes")
+    if not 1 <= count <= 16 or not plain.endswith(padding):
+        raise DecodeError("padding", plain[-16:], "1 to 16 equal bytes")
     return plain[:-count]
 
 

@@ -1,50 +1,24 @@
 """
 memberlist's messages (ping, suspect, alive, push/pull ...), as values and as bytes.
 
-On the wire a message is a type byte and one struct. Its fields, in the order and
-with the names that memberlist gives them, stand in one row of ``_LAYOUTS``: a new
-message needs its class, its row and its place in ``Message``. Push/pulls, which are
-longer than one struct, and Serf's messages (``serf.py``), which travel as user
-messages, are written apart.
-
-The shapes are those of memberlist's protocol as seen on the wire (docs/wire.md);
-the names of attributes are the SWIM paper's. A message is checked once, here: what
-has been decoded is within its bounds.
+On the wire a message is a type byte and one struct (docs/wire.md). A new one needs its
+class, its row in ``_LAYOUTS`` and its place in ``Message``. What has been decoded is
+within its bounds. The names of attributes are the SWIM paper's.
 """
-
-from __future__ import annotations
 
 from contextlib import suppress
 from enum import IntEnum
 from functools import lru_cache
+from typing import Any
 
 from msgspec import Struct
 
 from gossipchat.errors import DecodeError, UsageError
 from gossipchat.types import Address, NodeName
-from gossipchat.wire.datagrams import (
-    UNUSED_SEQ_NO,
-    OwnDatagram,
-    decode_datagram,
-    encode_datagram,
-    is_datagram,
-)
-from gossipchat.wire.fields import (
-    I64,
-    U32,
-    Cursor,
-    Field,
-    Fields,
-    Layout,
-    address,
-    blob,
-    flag,
-    member,
-    name,
-    pack_struct,
-    text,
-    uint,
-)
+from gossipchat.wire import datagrams
+from gossipchat.wire import fields as go
+from gossipchat.wire.datagrams import OwnDatagram
+from gossipchat.wire.fields import ADDRESS, BOOL, MEMBER, NAME, U32, GoType, Layout
 
 Vsn = tuple[int, int, int, int, int, int]
 """Protocol min, max, current, then the delegate's (Serf's) min, max, current."""
@@ -63,21 +37,8 @@ MAX_NODE_BYTES = 4_096
 Larger ones are refused alone."""
 MAX_USER_STATE_BYTES = 20 << 20
 """Serf's part of a push/pull, as in memberlist."""
-MAX_USER_MESSAGE_BYTES = 65_536
-"""A Serf message, by stream or datagram. Serf makes none above 9 KiB and sends none
-by stream; memberlist would take 20 MiB."""
 
-PUSH_PULL = 6
-USER = 8
-
-CLAIMS_KEPT = 1024
-"""Claims that are kept as they were read and written last: each comes several times,
-and is told several times."""
-MAX_KEPT_BYTES = 1024
-"""Of a claim that is kept: a name and tags may have 512 each, and hardly ever do."""
-NODES_KEPT = 4096
-"""The same for members in push/pulls, of 100 to 700 bytes each."""
-
+PUSH_PULL, USER = 6, 8
 NO_NAME = NodeName("")
 
 
@@ -184,208 +145,118 @@ class PushPull(Struct, frozen=True):
     """Members left out while decoding because their entry was malformed."""
 
 
-Message = (
-    Ping
-    | IndirectPing
-    | Ack
-    | Nack
-    | Suspect
-    | Alive
-    | Dead
-    | UserMessage
-    | Err
-    | PushPull
-    | OwnDatagram
-)
+_Probe = Ping | IndirectPing | Ack | Nack
+Message = _Probe | Suspect | Alive | Dead | UserMessage | Err | PushPull | OwnDatagram
 
 
 def encode(message: Message) -> bytes:
     """
-    *message* as its type byte and body.
-
-    Raises UsageError when a peer could not read it or would come to harm, and
-    for a PushPull, which is no single body.
+    *message* as its type byte and body. Raises UsageError when a peer could not read it
+    or would come to harm, and for a PushPull, which is no single body.
     """
-    if type(message) is UserMessage:
-        if not message.body:
-            raise UsageError("a user message needs a body")
-        return bytes([USER]) + message.body
-    if type(message) in CLAIMS:
+    if type(message) in (Suspect, Alive, Dead):
         return _encode_claim(message)
+    if type(message) is UserMessage and message.body:
+        return bytes([USER]) + message.body
     if type(message) is OwnDatagram:
-        return _encode(Ack(UNUSED_SEQ_NO, encode_datagram(message)))
+        message = Ack(0, datagrams.encode_datagram(message))
     return _encode(message)
 
 
 def decode(body: bytes) -> Message:
     """The message in *body*, its type byte first. Raises DecodeError."""
-    if not body:
-        raise DecodeError("message", body, "a type byte")
-    if body[0] == USER:
-        if len(body) == 1:
-            raise DecodeError("user message", body, "a body")
+    if len(body) > 1 and body[0] == USER:
         return UserMessage(body[1:])
-    if body[0] in CLAIM_TYPES and len(body) <= MAX_KEPT_BYTES:
+    if 0 < len(body) <= 1024 and body[0] in (3, 4, 5):  # nothing long is kept
         return _decode_claim(body)
     message = _decode(body)
-    if type(message) is Ack and is_datagram(message.seq_no, message.payload):
-        return decode_datagram(message.payload or b"")
+    if type(message) is Ack and datagrams.is_datagram(message.seq_no, message.payload):
+        return datagrams.decode_datagram(message.payload or b"")
     return message
 
 
 def encode_push_pull(message: PushPull) -> bytes:
-    """
-    The message with its type byte. Raises UsageError above the limits.
-
-    Behind its header come the members, a struct each, and Serf's state as it is.
-    """
-    if len(message.nodes) > MAX_NODES:
-        raise UsageError(f"{len(message.nodes)} members, {MAX_NODES} at most")
-    if len(message.user_state) > MAX_USER_STATE_BYTES:
-        raise UsageError(f"a user state of {len(message.user_state)} bytes is too long")
-    header = {
-        "Nodes": len(message.nodes),
-        "UserStateLen": len(message.user_state),
-        "Join": message.join,
-    }
+    """Type byte, header, a struct for each member, Serf's state. Raises UsageError."""
+    header = HEADER.pack((len(message.nodes), len(message.user_state), message.join))
     nodes = map(_encode_node, message.nodes)
-    start = bytes([PUSH_PULL]) + pack_struct(header)
-    return b"".join((start, *nodes, message.user_state))
+    return b"".join((bytes([PUSH_PULL]), header, *nodes, message.user_state))
 
 
 def decode_push_pull(body: bytes) -> PushPull:
-    """
-    The message in *body*, its type byte first; what comes behind it is ignored.
-
-    A malformed member is left out and counted. Raises DecodeError when the whole
-    can't be read.
-    """
-    cursor = Cursor(body, start=1)
-    count, state_bytes, join = read_header(cursor.struct("push/pull header"))
-    nodes = []
+    """The reverse; a malformed member is left out and counted. Raises DecodeError."""
+    values, nodes = go.split_values(body), []
+    header, end = next(values)
+    count, state_bytes, join = HEADER.unpack(header)
     for _ in range(count):
-        entry = cursor.piece("member")
-        with suppress(DecodeError):
-            if len(entry) > MAX_NODE_BYTES:
-                raise DecodeError("member", len(entry), f"at most {MAX_NODE_BYTES}")
-            nodes.append(_decode_node(entry))
-    end = cursor.offset + state_bytes
-    if len(body) < end:
-        missing = end - len(body)
-        raise DecodeError("user state", "the end of the body", f"{missing} bytes more")
-    state = body[cursor.offset : end]
+        node, end = next(values)
+        if len(node) <= MAX_NODE_BYTES:
+            with suppress(DecodeError):
+                nodes.append(_decode_node(node))
+    state = body[end : end + state_bytes]
+    if len(state) < state_bytes:
+        raise DecodeError("user state", f"{len(state)} bytes", str(state_bytes))
     return PushPull(join, tuple(nodes), state, count - len(nodes))
-
-
-def read_header(header: Fields) -> tuple[int, int, bool]:
-    """How many members and bytes of state follow, and whether this is a join."""
-    nodes, state_bytes, join = (field.read(header) for field in _HEADER)
-    if nodes > MAX_NODES:
-        raise DecodeError("Nodes", nodes, f"at most {MAX_NODES}")
-    if state_bytes > MAX_USER_STATE_BYTES:
-        raise DecodeError("UserStateLen", state_bytes, "20 MiB at most")
-    return nodes, state_bytes, join
 
 
 def _encode(message: Message) -> bytes:
     kind = _TYPES.get(type(message))
     if kind is None:
-        raise UsageError(f"{type(message).__name__} is not sent by itself")
-    return kind + _LAYOUTS[kind[0]].pack(message)
+        raise UsageError(f"this {type(message).__name__} can't be sent in a packet")
+    return bytes([kind]) + _LAYOUTS[kind].pack(message)
 
 
 def _decode(body: bytes) -> Message:
-    layout = _LAYOUTS.get(body[0])
+    layout = _LAYOUTS.get(body[0]) if body else None
     if layout is None:
-        raise DecodeError("type byte", body[0], f"one of {[*_LAYOUTS, USER]}")
-    message: Message = layout.unpack(body[1:])
-    return message
+        raise DecodeError("type byte", body[:1], "a message of memberlist's")
+    return layout.unpack(body[1:])
 
 
-CLAIMS = (Suspect, Alive, Dead)
-CLAIM_TYPES = b"\x03\x04\x05"
-_encode_claim = lru_cache(CLAIMS_KEPT)(_encode)
-_decode_claim = lru_cache(CLAIMS_KEPT)(_decode)
+def _meta(meta: Any) -> Any:
+    return meta if type(meta) is bytes and len(meta) <= MAX_META_BYTES else go.misfit()
 
 
-def _read_meta(struct: Fields) -> bytes:
-    meta: bytes = _TAGS.read(struct)
-    if len(meta) > MAX_META_BYTES:
-        raise DecodeError("Meta", meta, f"at most {MAX_META_BYTES} bytes")
-    return meta
+def _vsn(vsn: Any) -> bytes:
+    """A shorter one ends the process of a memberlist up to 0.6.0: never pass it on."""
+    return bytes(vsn) if len(vsn) == 6 else go.misfit()
 
 
-def _write_meta(meta: bytes) -> bytes | None:
-    """Go has nil for a member without tags, and so have we."""
-    if len(meta) > MAX_META_BYTES:
-        raise UsageError(f"Meta has {len(meta)} bytes, {MAX_META_BYTES} at most")
-    return meta or None
-
-
-def _read_vsn(struct: Fields) -> Vsn:
-    """
-    The six version bytes. Raises DecodeError for any other number of them.
-
-    A shorter Vsn ends the process of a memberlist up to 0.6.0, so it must neither
-    be believed nor passed on.
-    """
-    value = struct.get(b"Vsn")
-    if type(value) is list and all(type(n) is int and 0 <= n < 256 for n in value):
-        value = bytes(value)
-    if type(value) is bytes and len(value) == 6:
-        a, b, c, d, e, f = value
-        return a, b, c, d, e, f
-    raise DecodeError("Vsn", value, "6 bytes")
-
-
-def _write_vsn(vsn: Vsn) -> bytes:
-    if len(vsn) != 6 or not all(0 <= version < 256 for version in vsn):
-        raise UsageError(f"Vsn = {vsn}, but it has six numbers in 0..255")
-    return bytes(vsn)
-
-
-def _read_source(struct: Fields) -> Address | None:
-    if not struct.get(b"SourceAddr") or not struct.get(b"SourcePort"):
-        return None
-    source: Address = _SOURCE.read(struct)
-    return source
-
-
-def _write_source(source: Address | None) -> tuple[bytes | None, int | None]:
-    return _SOURCE.write(source) if source else (None, None)
-
-
-_TAGS = blob("Meta", b"")
-_META = Field(("Meta",), _read_meta, _write_meta)
-_VSN = Field(("Vsn",), _read_vsn, _write_vsn)
-_NUMBER = uint("State", max(State))
-_STATE = Field(("State",), lambda struct: State(_NUMBER.read(struct)), _NUMBER.write)
-_SEQ_NO = uint("SeqNo", U32)
-_INCARNATION = uint("Incarnation", U32)
-_ADDRESS = address("Addr", "Port")
-_SOURCE = address("SourceAddr", "SourcePort")
-_ASKER = (
-    Field(_SOURCE.keys, _read_source, _write_source, omitempty=True),
-    name("SourceNode")._replace(omitempty=True),
+_VSN = GoType("6 bytes", lambda vsn: tuple(_vsn(vsn)), _vsn)
+_META = go.or_nil(GoType(f"at most {MAX_META_BYTES} bytes", _meta, _meta), b"")
+_STATE = GoType("0..3", lambda number: State(go.U8.read(number)), State)
+_SOURCE = GoType(
+    ADDRESS.wants,
+    lambda pair: ADDRESS.read(pair) if all(pair) else None,
+    lambda source: ADDRESS.write(source) if source else (None, None),
+    omitempty=True,
 )
-_CLAIM = (_INCARNATION, member("Node"), name("From"))
-_HEADER = (uint("Nodes", I64), uint("UserStateLen", I64), flag("Join"))
+_SOURCE_NODE = GoType(NAME.wants, NAME.read, NAME.write, omitempty=True)
+_ASKER = {"SourceAddr_SourcePort": _SOURCE, "SourceNode": _SOURCE_NODE}
+_PLACE = {"Addr_Port": ADDRESS, "Meta": _META}
 
-_LAYOUTS = {
-    0: Layout(Ping, _SEQ_NO, name("Node"), *_ASKER),
+_LAYOUTS: dict[int, Layout[Message]] = {
+    0: Layout(Ping, SeqNo=U32, Node=NAME, **_ASKER),
     1: Layout(
-        IndirectPing,
-        *(_SEQ_NO, address("Target", "Port"), name("Node"), flag("Nack"), *_ASKER),
+        IndirectPing, SeqNo=U32, Target_Port=ADDRESS, Node=NAME, Nack=BOOL, **_ASKER
     ),
-    2: Layout(Ack, _SEQ_NO, blob("Payload")),
-    3: Layout(Suspect, *_CLAIM),
-    4: Layout(Alive, _INCARNATION, member("Node"), _ADDRESS, _META, _VSN),
-    5: Layout(Dead, *_CLAIM),
-    11: Layout(Nack, _SEQ_NO),
-    13: Layout(Err, text("Error")),
+    2: Layout(Ack, SeqNo=U32, Payload=go.PAYLOAD),
+    3: Layout(Suspect, Incarnation=U32, Node=MEMBER, From=NAME),
+    4: Layout(Alive, Incarnation=U32, Node=MEMBER, **_PLACE, Vsn=_VSN),
+    5: Layout(Dead, Incarnation=U32, Node=MEMBER, From=NAME),
+    11: Layout(Nack, SeqNo=U32),
+    13: Layout(Err, Error=go.TEXT),
 }
-"""By type byte; the fields in the order in which memberlist declares them."""
-_TYPES = {layout.message: bytes([kind]) for kind, layout in _LAYOUTS.items()}
-_NODE = Layout(NodeState, member("Name"), _ADDRESS, _META, _INCARNATION, _STATE, _VSN)
-_encode_node = lru_cache(NODES_KEPT)(_NODE.pack)
-_decode_node = lru_cache(NODES_KEPT)(_NODE.unpack)
+_TYPES = {layout.message: kind for kind, layout in _LAYOUTS.items()}
+HEADER = Layout(
+    go.row,
+    Nodes=go.uint(MAX_NODES),
+    UserStateLen=go.uint(MAX_USER_STATE_BYTES),
+    Join=BOOL,
+)
+_NODE = Layout(
+    NodeState, Name=MEMBER, **_PLACE, Incarnation=U32, State=_STATE, Vsn=_VSN
+)
+
+# Each claim and each member comes several times, and is told several times.
+_encode_claim, _decode_claim = lru_cache(1024)(_encode), lru_cache(1024)(_decode)
+_encode_node, _decode_node = lru_cache(4096)(_NODE.pack), lru_cache(4096)(_NODE.unpack)

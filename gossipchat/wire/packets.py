@@ -1,22 +1,10 @@
 """
-A datagram: memberlist's messages in their wrappers, which are, outermost first,
+A datagram: memberlist's messages in their wrappers, each only where it is needed.
 
-1. the label, which says which of several clusters on one network is meant:
-   ``f4 | length u8 | label``, always in clear
-2. encryption with the cluster's key (``keyring.py``), which also authenticates the
-   label: so a packet can't be moved from one labelled cluster to another
-3. a checksum: ``0c | crc32 (IEEE) u32be`` over all that follows; memberlist puts it
-   on gossip for members that read it, and never requires it
-4. compression, when that makes it shorter: ``09 | {Algo: 0, Buf: packed}``, Algo 0
-   being LZW
-5. a compound, several messages in one: ``07 | count u8 | count x length u16be | parts``
-6. the message: type byte and struct (``memberlist.py``)
-
-Each is left out where it isn't needed. Compressions and compounds may hold each
-other, down to MAX_NESTING; the others stand once, in this order.
+Outermost first (docs/wire.md has their bytes): the label, which says in clear which
+cluster is meant; encryption, which authenticates the label, too; a checksum;
+compression; a compound of several messages. The last two may hold each other.
 """
-
-from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
@@ -25,42 +13,29 @@ from typing import NamedTuple
 from zlib import crc32
 
 from gossipchat.errors import ConfigError, DecodeError, UsageError
-from gossipchat.wire.fields import U8, Fields, blob, pack_struct, uint, unpack
+from gossipchat.wire import fields as go
 from gossipchat.wire.keyring import OVERHEAD, KeyRing
 from gossipchat.wire.memberlist import Message, decode
 
 MAX_DATAGRAM_BYTES = 65_507
 """The most that UDP over IPv4 carries: nothing longer is ever made."""
-
 PACKET_BYTES = 1_400
 """What a packet is built for, so that it crosses any path in one piece."""
-
 MAX_DATAGRAM_EXPANDED = 65_536
-"""What all compressed parts of one datagram may expand to together. A real one was
-built for 1,400 bytes before it was compressed, and could not have been longer than
-a datagram."""
-
+"""What all compressed parts of one datagram may expand to together."""
 MAX_NESTING = 4
-"""Wrappers around a message, compounds and compressions. Real packets have two."""
-
+"""Compounds and compressions around a message. Real packets have two."""
 MAX_MESSAGES = 512
 """Messages in one datagram: two full compounds. Real ones hold some thirty."""
-
 MIN_PACKET_COMPRESSED = 64
 """Shorter packets are not worth trying: the wrapper alone has 13 bytes."""
-
-MAX_LABEL_BYTES = 255
-
 MAX_PARTS = 127
 """In a compound that we send. The format has room for 255, but memberlist up to 0.2.3
 counts the bytes of the lengths in eight bits and reads nonsense from 128 parts on."""
 
-LABEL = 0xF4
-COMPOUND = 7
-COMPRESS = 9
-HAS_CRC = 12
-CRC_BYTES = 5
-WRAPPERS = (COMPOUND, COMPRESS)
+COMPOUND, COMPRESS, HAS_CRC, LABEL = 7, 9, 12, 0xF4
+COMPRESSED = go.Layout(go.row, Algo=go.uint(0), Buf=go.BYTES)
+"""Algorithm 0 is LZW, and there has never been another."""
 
 
 class Unpacked(NamedTuple):
@@ -83,26 +58,12 @@ class Packets:
     """
 
     def __init__(
-        self,
-        keyring: KeyRing | None = None,
-        label: bytes = b"",
-        compress: bool = True,
+        self, keyring: KeyRing | None = None, label: bytes = b"", compress: bool = True
     ) -> None:
+        self._keyring, self._label, self._compress = keyring, label, compress
         self._header = label_header(label)
-        self._label = label
-        self._encrypt = keyring and keyring.encrypt
-        self._decrypt = keyring and keyring.decrypt
-        self._compress = compress
-
-    @property
-    def budget(self) -> int:
-        """
-        Bytes for the parts of a packet that crosses any path in one piece.
-
-        A lone part may fill it; of several, a compound takes 2 bytes and 2 a part.
-        """
-        encryption = OVERHEAD if self._encrypt else 0
-        return PACKET_BYTES - len(self._header) - encryption
+        self.budget = PACKET_BYTES - len(self._header) - (OVERHEAD if keyring else 0)
+        """Bytes for the parts of a packet; a compound takes 2 of them, and 2 a part."""
 
     def pack(self, parts: Sequence[bytes], crc: bool = False) -> bytes:
         """
@@ -118,9 +79,9 @@ class Packets:
         if self._compress and len(packet) >= MIN_PACKET_COMPRESSED:
             packet = min(packet, wrap(packet), key=len)
         if crc:
-            packet = add_crc(packet)
-        if self._encrypt:
-            packet = self._encrypt(packet, self._label)
+            packet = bytes([HAS_CRC]) + crc32(packet).to_bytes(4) + packet
+        if self._keyring:
+            packet = self._keyring.encrypt(packet, self._label)
         datagram = self._header + packet
         if len(datagram) > MAX_DATAGRAM_BYTES:
             raise UsageError(f"{len(datagram)} bytes are too many for one datagram")
@@ -133,157 +94,86 @@ class Packets:
         Raises DecodeError when there is none that can be read: not our label, not
         our key, a wrong checksum, or nothing but nonsense inside.
         """
-        packet = strip_label(datagram, self._header)
-        if self._decrypt:
-            packet = self._decrypt(packet, self._label)
-        packet = strip_crc(packet)
-        if not packet or packet[0] not in WRAPPERS:
-            return Unpacked((decode(packet),))
-        unfolding = _Unfolding()
-        unfolding.unfold(packet, MAX_NESTING)
-        return unfolding.result()
+        check_label(datagram, self._header)
+        packet = datagram[len(self._header) :]
+        if self._keyring:
+            packet = self._keyring.decrypt(packet, self._label)
+        if packet and packet[0] == HAS_CRC:
+            claimed, packet = packet[1:5], packet[5:]
+            if claimed != crc32(packet).to_bytes(4):
+                raise DecodeError("crc32", claimed.hex(), f"{crc32(packet):08x}")
+        if packet and packet[0] in (COMPOUND, COMPRESS):
+            return _unfold(packet)
+        return Unpacked((decode(packet),))
 
 
-class _Unfolding:
-    """One datagram's compounds and compressions, with what may still come out."""
-
-    def __init__(self) -> None:
-        self._messages: list[Message] = []
-        self._refused: list[DecodeError] = []
-        self._may_expand = MAX_DATAGRAM_EXPANDED
-
-    def result(self) -> Unpacked:
-        if not self._messages:
-            raise self._refused[0]
-        return Unpacked(tuple(self._messages), tuple(self._refused))
-
-    def unfold(self, packet: bytes, depth: int) -> None:
-        """Take what *packet* holds, *depth* wrappers down at most."""
+def _unfold(packet: bytes) -> Unpacked:
+    messages: list[Message] = []
+    refused: list[DecodeError] = []
+    stack, may_expand = [(packet, MAX_NESTING)], MAX_DATAGRAM_EXPANDED
+    while stack and len(messages) + len(refused) < MAX_MESSAGES:
+        packet, depth = stack.pop()
         try:
-            if not packet or packet[0] not in WRAPPERS:
-                self._messages.append(decode(packet))
+            if not packet or packet[0] not in (COMPOUND, COMPRESS):
+                messages.append(decode(packet))
             elif not depth:
                 raise DecodeError("packet", "more wrappers", f"at most {MAX_NESTING}")
             elif packet[0] == COMPOUND:
-                self._unfold_compound(packet, depth - 1)
+                stack += [(part, depth - 1) for part in reversed(_split_parts(packet))]
             else:
-                fields = unpack(packet[1:], (b"Algo", b"Buf"))
-                limit, self._may_expand = self._may_expand, 0
-                plain = unwrap(fields, limit)
-                self._may_expand = limit - len(plain)
-                self.unfold(plain, depth - 1)
+                _, packed = COMPRESSED.unpack(packet[1:])
+                limit, may_expand = may_expand, 0  # what fails has used it all up
+                plain = expand(packed, limit)
+                may_expand = limit - len(plain)
+                stack.append((plain, depth - 1))
         except DecodeError as problem:
-            self._refuse(problem)
-
-    def _unfold_compound(self, packet: bytes, depth: int) -> None:
-        parts, problem = split_parts(packet)
-        for part in parts:
-            if len(self._messages) + len(self._refused) >= MAX_MESSAGES:
-                raise DecodeError("packet", "more messages", f"at most {MAX_MESSAGES}")
-            self.unfold(part, depth)
-        if problem:
-            self._refuse(problem)
-
-    def _refuse(self, problem: DecodeError) -> None:
-        # its traceback would keep all that was read here alive
-        self._refused.append(problem.with_traceback(None))
+            problem.__traceback__ = problem.__context__ = None  # they hold all this
+            refused.append(problem)
+    if stack:
+        refused.append(DecodeError("packet", "more messages", f"up to {MAX_MESSAGES}"))
+    if not messages:
+        raise refused[0]
+    return Unpacked(tuple(messages), tuple(refused))
 
 
 def label_header(label: bytes) -> bytes:
     """What goes before packets and streams. Raises ConfigError above 255 bytes."""
-    if len(label) > MAX_LABEL_BYTES:
-        raise ConfigError("label", label, f"has at most {MAX_LABEL_BYTES} bytes")
+    if len(label) > 255:
+        raise ConfigError("label", label, "has at most 255 bytes")
     return bytes([LABEL, len(label)]) + label if label else b""
 
 
-def strip_label(datagram: bytes, expected: bytes) -> bytes:
-    """
-    *datagram* without its label header *expected* (``b""``: we have no label).
-
-    Raises DecodeError (``where`` is "label") when it has none or another.
-    """
-    if expected:
-        if not datagram.startswith(expected):
-            raise DecodeError(
-                "label", datagram[: 2 + len(expected)], repr(expected[2:])
-            )
-        return datagram[len(expected) :]
-    if datagram and datagram[0] == LABEL:
-        raise DecodeError("label", datagram[:257], "none")
-    return datagram
+def check_label(data: bytes | bytearray, header: bytes) -> None:
+    """Raises DecodeError unless *data* begins with *header*, and no other label."""
+    if not data.startswith(header) or data.startswith(b"\xf4", len(header)):
+        wants = repr(header[2:]) if header else "none"
+        raise DecodeError("label", bytes(data[:40]), wants)
 
 
 def join_parts(parts: Sequence[bytes]) -> bytes:
-    """
-    *parts* as one packet.
-
-    Raises UsageError for none, more than MAX_PARTS, and for empty ones, which old
-    peers look into without asking.
-    """
-    if not 1 <= len(parts) <= MAX_PARTS:
-        raise UsageError(f"a compound has 1 to {MAX_PARTS} parts, not {len(parts)}")
+    """A compound. Raises UsageError; old peers look into empty parts without asking."""
     lengths = [len(part) for part in parts]
-    if not min(lengths) or max(lengths) > 65_535:
-        raise UsageError("a part of a compound has 1 to 65,535 bytes")
+    if not 1 <= len(parts) <= MAX_PARTS or not min(lengths) or max(lengths) > 65_535:
+        raise UsageError(f"a compound has 1 to {MAX_PARTS} parts of 1 to 65,535 bytes")
     head = struct.pack(f">BB{len(parts)}H", COMPOUND, len(parts), *lengths)
     return b"".join((head, *parts))
 
 
-def split_parts(packet: bytes) -> tuple[tuple[bytes, ...], DecodeError | None]:
-    """
-    The parts of *packet*, and what is wrong with the rest of it.
-
-    A part that runs past the end ends the packet: those before it stand. Up to
-    255 parts. Raises DecodeError when not even the lengths are there.
-    """
+def _split_parts(packet: bytes) -> list[bytes]:
     count = packet[1] if len(packet) > 1 else 0
-    offset = 2 + 2 * count
-    if not count or len(packet) < offset:
+    end, parts = 2 + 2 * count, list[bytes]()
+    if not count or len(packet) < end:
         raise DecodeError("compound", packet, "a count of parts and their lengths")
-    parts: list[bytes] = []
     for length in struct.unpack_from(f">{count}H", packet, 2):
-        if offset + length > len(packet):
-            cut = f"{len(packet) - offset} bytes"
-            return tuple(parts), DecodeError("compound", cut, f"a part of {length}")
-        parts.append(packet[offset : offset + length])
-        offset += length
-    return tuple(parts), None
+        if (end := end + length) > len(packet):
+            return [*parts, b""]  # cut off: this one is refused, those before it stand
+        parts.append(packet[end - length : end])
+    return parts
 
 
 def wrap(plain: bytes) -> bytes:
-    """*plain* compressed; can come out longer."""
-    return bytes([COMPRESS]) + pack_struct({"Algo": 0, "Buf": compress(plain)})
-
-
-def unwrap(fields: Fields, limit: int) -> bytes:
-    """
-    What *fields*, the struct behind the type byte, hold: at most *limit* bytes.
-
-    Raises DecodeError for more, and for a way of packing that is not LZW.
-    """
-    algorithm = _ALGORITHM.read(fields)
-    if algorithm:
-        raise DecodeError("Algo", algorithm, "0, which is LZW")
-    return expand(_PACKED.read(fields), limit)
-
-
-_ALGORITHM = uint("Algo", U8)
-_PACKED = blob("Buf", b"")
-
-
-def add_crc(packet: bytes) -> bytes:
-    return bytes([HAS_CRC]) + crc32(packet).to_bytes(4) + packet
-
-
-def strip_crc(packet: bytes) -> bytes:
-    """*packet* without its checksum, if it has one. Raises DecodeError if it lies."""
-    if len(packet) < CRC_BYTES or packet[0] != HAS_CRC:
-        return packet
-    claimed = int.from_bytes(packet[1:CRC_BYTES])
-    actual = crc32(packet[CRC_BYTES:])
-    if claimed != actual:
-        raise DecodeError("crc32", f"{claimed:08x}", f"{actual:08x}")
-    return packet[CRC_BYTES:]
+    """*plain* as a compressed message; can come out longer."""
+    return bytes([COMPRESS]) + COMPRESSED.pack((0, compress(plain)))
 
 
 # LZW as memberlist uses it is GIF's kind, low bits first, bytes as literals. Codes
@@ -291,33 +181,18 @@ def strip_crc(packet: bytes) -> bytes:
 # sequences. They start 9 bits wide and grow to 12. Both sides count codes since the
 # last clear; each time the count reaches a power of two, codes get a bit wider.
 # The loops are written out: this is the slowest code on the wire.
-#
-# Source: T. Welch, "A Technique for High-Performance Data Compression", Computer
-# 17(6), 1984.
+# Source: Welch, A Technique for High-Performance Data Compression (1984).
 
-CLEAR = 256
-END = 257
-FIRST_WIDTH = 9
-MAX_WIDTH = 12
-LAST_CODE = 4095
-"""Where the writer clears its table."""
-
+CLEAR, END, LAST_CODE = 256, 257, 4095
+FIRST_WIDTH, MAX_WIDTH = 9, 12
 FLUSH_BITS = 512
 """Bits that gather in one integer before they become bytes."""
-
-_NO_BYTE = 256
-"""Behind the last byte: no sequence goes on with it."""
-
 _LITERALS = (*(bytes([byte]) for byte in range(256)), b"", b"")
 """The table after a clear; CLEAR and END themselves stand for nothing."""
 
 
 def compress(plain: bytes) -> bytes:
-    """
-    *plain* packed, byte for byte as Go's writer packs it.
-
-    Can come out longer. Costs some 0.2 ms a kilobyte.
-    """
+    """*plain* packed, byte for byte as Go's writer packs it; some 0.2 ms a kilobyte."""
     if not plain:
         return (CLEAR | END << FIRST_WIDTH).to_bytes(3, "little")
     packed = bytearray()
@@ -325,7 +200,7 @@ def compress(plain: bytes) -> bytes:
     sequences: dict[int, int] = {}
     width, last = FIRST_WIDTH, END
     pending = plain[0]  # the code of what has been read, but is not written yet
-    for byte in chain(plain[1:], (_NO_BYTE,)):
+    for byte in chain(plain[1:], (END,)):  # with END no sequence goes on
         longer = pending << 9 | byte
         if longer in sequences:
             pending = sequences[longer]
@@ -360,10 +235,9 @@ def expand(packed: bytes, limit: int) -> bytes:
     end is missing. Costs some 0.4 µs a byte of *packed*.
     """
     plain: list[bytes] = []
-    size = 0
     sequences = list(_LITERALS)
     before = b""
-    bits = held = 0
+    size = bits = held = 0
     width = FIRST_WIDTH
     for byte in packed:
         bits |= byte << held

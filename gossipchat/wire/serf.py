@@ -1,61 +1,25 @@
 """
 Serf's messages (intents, user events, queries ...), as values and as bytes.
 
-They travel as memberlist's user messages, and inside the payloads of queries and
-their responses: a type byte, then one struct, whose fields stand in one row of
-``_LAYOUTS``. A new message needs its class, its row and its place in
-``SerfMessage``. Three are written apart, since they have more to them: Serf's state
-in a push/pull, a relay, and the answer about a member's name.
-
-Here, too, are a member's tags, which memberlist calls its meta, and the network
-coordinate that an ack brings along.
+They travel as memberlist's user messages, and inside the payloads of queries and their
+responses: a type byte, then one struct. A new message needs its class, its row in
+``_LAYOUTS`` and its place in ``SerfMessage``. Here, too, are a member's tags, which
+memberlist calls its meta, and the network coordinate that an ack brings along.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
+from contextlib import suppress
 from math import isfinite
-from types import NoneType
 from typing import Any, TypeVar
 
 from msgspec import Struct, field
+from msgspec.structs import astuple
 
 from gossipchat.errors import DecodeError, UsageError
 from gossipchat.types import Address, NodeName
-from gossipchat.wire.fields import (
-    I64,
-    MAX_ITEMS,
-    NIL,
-    U8,
-    U32,
-    U64,
-    Cursor,
-    Field,
-    Fields,
-    Layout,
-    address,
-    blob,
-    flag,
-    member,
-    name,
-    pack_struct,
-    pack_value,
-    raw,
-    raw_name,
-    read_name,
-    text,
-    uint,
-    unpack,
-    unpack_value,
-)
-from gossipchat.wire.memberlist import (
-    MAX_META_BYTES,
-    MAX_NODES,
-    MAX_USER_MESSAGE_BYTES,
-    MAX_USER_STATE_BYTES,
-    USER,
-    Vsn,
-)
+from gossipchat.wire import fields as go
+from gossipchat.wire.fields import BOOL, NAME, PAYLOAD, TEXT, U32, U64, GoType, Layout
+from gossipchat.wire.memberlist import MAX_META_BYTES, MAX_NODES, USER, Vsn
 
 ACK_FLAG = 1
 """Query: acks are wanted. Response: this is an ack."""
@@ -64,6 +28,16 @@ NO_BROADCAST_FLAG = 2
 
 EVENT_SLOTS = 512
 """The size of Serf's ring of recent events."""
+MAX_EVENTS = 8_192
+"""Slots of another's ring, and events in it: users of Serf's library set its size."""
+KEY_QUERIES = ("_serf_install-key", "_serf_use-key", "_serf_remove-key")
+"""Serf looks into their payload without asking whether there is one."""
+
+STATE, RELAY, TAGS = b"\x02", b"\x09", b"\xff"
+NOBODY = b"\x06\xc0"
+"""The conflict response of who knows nobody of that name."""
+
+Kind = TypeVar("Kind")
 
 
 class LeaveIntent(Struct, frozen=True):
@@ -89,12 +63,7 @@ class EventsAt(Struct, frozen=True):
 
 
 class SerfState(Struct, frozen=True):
-    """
-    The user state of a push/pull.
-
-    ``events`` holds the used slots only, in the order of the ring; on the wire
-    each sits at ``ltime % EVENT_SLOTS`` in a ring whose free slots are nil.
-    """
+    """The user state of a push/pull; *events* are the used slots of Serf's ring."""
 
     ltime: int
     status_ltimes: dict[NodeName, int] = field(default_factory=dict)
@@ -200,18 +169,9 @@ class Relay(Struct, frozen=True):
     inner: bytes
 
 
-SerfMessage = (
-    LeaveIntent
-    | JoinIntent
-    | SerfState
-    | UserEventMessage
-    | Query
-    | QueryResponse
-    | ConflictResponse
-    | KeyRequest
-    | KeyResponse
-    | Relay
-)
+_Gossip = LeaveIntent | JoinIntent | UserEventMessage | Query
+_Payload = ConflictResponse | KeyRequest | KeyResponse
+SerfMessage = _Gossip | _Payload | SerfState | QueryResponse | Relay
 
 
 class Coordinate(Struct, frozen=True):
@@ -223,57 +183,46 @@ class Coordinate(Struct, frozen=True):
     height: float = 1e-5
 
 
-def encode_serf(message: SerfMessage) -> bytes:
-    """
-    *message* as its type byte and body.
-
-    Raises UsageError for what a peer could not read or would come to harm by.
-    """
+def encode_serf(message: SerfMessage | ConflictMember) -> bytes:
+    """Type byte and body. Raises UsageError for what would be unreadable or harmful."""
     match message:
-        case SerfState():
-            return bytes([STATE]) + _write_state(message)
-        case Relay():
-            return bytes([RELAY]) + _write_relay(message)
         case ConflictResponse(member):
-            return _encode(member) if member else NOBODY
-        case Query(name=name) if name in KEY_QUERIES and not message.payload:
+            return encode_serf(member) if member else NOBODY
+        case Relay(inner=b""):
+            raise UsageError("a relay needs a message to pass on")
+        case Relay(address, node, inner):
+            return RELAY + _RELAY.pack(((address, ""), node)) + inner
+        case Query(name=name, payload=None | b"") if name in KEY_QUERIES:
             raise UsageError(f"{name} without a key would stop its receivers")
-    return _encode(message)
+    kind = _TYPES[type(message)]
+    return bytes([kind]) + _LAYOUTS[kind].pack(message)
 
 
 def decode_serf(body: bytes) -> SerfMessage:
     """The message in *body*, its type byte first. Raises DecodeError."""
-    if body[:1] == bytes([STATE]):
-        return _read_state(body)
-    if not 1 < len(body) <= MAX_USER_MESSAGE_BYTES:
-        wanted = f"2 to {MAX_USER_MESSAGE_BYTES} bytes"
-        raise DecodeError("Serf message", f"{len(body)} bytes", wanted)
-    if body[0] == RELAY:
-        return _read_relay(body[1:])
     if body == NOBODY:
         return ConflictResponse(None)
-    layout = _LAYOUTS.get(body[0])
-    if layout is None:
-        raise DecodeError("Serf's type byte", body[0], f"one of {[*_LAYOUTS]}")
-    message = layout.unpack(body[1:])
+    if body[:1] == RELAY:
+        header, end = next(go.split_values(body))
+        (address, _), node = _RELAY.unpack(header)
+        if end == len(body):
+            raise DecodeError("relay", body, "an address, then a message")
+        return Relay(address, node, body[end:])
+    if not body or body[0] not in _LAYOUTS:
+        raise DecodeError("Serf's type byte", body[:1], f"one of {[*_LAYOUTS]}")
+    unpack = go.unpack_large if body[:1] == STATE else go.unpack_value
+    message = _LAYOUTS[body[0]].read(unpack(body[1:]))
     if type(message) is Query and message.name in KEY_QUERIES and not message.payload:
         raise DecodeError("query", message.name, "a key in its payload")
-    read: SerfMessage = (
-        ConflictResponse(message) if type(message) is ConflictMember else message
-    )
-    return read
-
-
-Kind = TypeVar("Kind")
+    return ConflictResponse(message) if isinstance(message, ConflictMember) else message
 
 
 def decode_as(kind: type[Kind], body: bytes | None) -> Kind | None:
     """The message in *body*; None unless it can be read, and is of that *kind*."""
-    try:
-        message = decode_serf(body or b"")
-    except DecodeError:
-        return None
-    return message if isinstance(message, kind) else None
+    with suppress(DecodeError):
+        if isinstance(message := decode_serf(body or b""), kind):
+            return message
+    return None
 
 
 def user_message(body: bytes) -> bytes:
@@ -283,7 +232,10 @@ def user_message(body: bytes) -> bytes:
 
 def encode_tags(tags: Mapping[str, str]) -> bytes:
     """*tags* in their order as a member's meta. Raises UsageError above 512 bytes."""
-    meta = bytes([TAGS]) + pack_value(_write_tags(tags))
+    try:
+        meta = TAGS + go.pack_value(_TAGS.write(tags))
+    except go.MISFIT:
+        raise UsageError(f"tags are UTF-8, {MAX_META_BYTES} bytes in all") from None
     if len(meta) > MAX_META_BYTES:
         raise UsageError(
             f"the tags need {len(meta)} bytes, but {MAX_META_BYTES} is the most:"
@@ -293,358 +245,131 @@ def encode_tags(tags: Mapping[str, str]) -> bytes:
 
 
 def decode_tags(meta: bytes) -> dict[str, str]:
-    """
-    The tags in *meta*. Raises DecodeError; the member itself may be kept then.
-
-    Without the leading ``ff`` all of it is the role, as in the first Serfs; so the
-    empty ``Meta`` of plain memberlist nodes gives an empty role.
-    """
-    if not meta.startswith(bytes([TAGS])):
-        return {"role": meta.decode("utf-8", "surrogateescape")}
-    return _read_tags(unpack_value(meta[1:]))
+    """The tags in *meta*. Raises DecodeError; the member itself may be kept then."""
+    if meta[:1] != TAGS:  # as in the first Serfs, and of plain memberlist nodes
+        return {"role": TEXT.read(meta)}
+    try:
+        return dict(_TAGS.read(go.unpack_value(meta[1:])))
+    except go.MISFIT:
+        raise DecodeError("tags", meta, "a map of strings") from None
 
 
 def encode_coordinate(coordinate: Coordinate, digest: bytes = b"") -> bytes:
     """
-    The payload of an ack: a version byte and a struct.
-
-    *digest*, of the members that we know, is a field of our own, which agents skip.
-    Raises UsageError for what a peer would not take.
+    The payload of an ack. *digest*, of the members that we know, is a field of our own,
+    which agents skip. Raises UsageError for what a peer would not take.
     """
-    numbers = (coordinate.adjustment, coordinate.error, coordinate.height)
-    if len(coordinate.vec) != DIMENSIONS or not all(
-        map(isfinite, (*coordinate.vec, *numbers))
-    ):
-        raise UsageError(f"{coordinate} is no place among {DIMENSIONS} dimensions")
-    fields = {
-        "Adjustment": float(coordinate.adjustment),
-        "Error": float(coordinate.error),
-        "Height": float(coordinate.height),
-        "Vec": [float(axis) for axis in coordinate.vec],
-    }
-    if digest:
-        fields[DIGEST] = digest
-    return bytes([COORDINATE_VERSION]) + pack_struct(fields)
+    return b"\1" + _COORDINATE.pack((*astuple(coordinate), digest))
 
 
 def decode_coordinate(payload: bytes) -> tuple[Coordinate, bytes]:
-    """
-    The coordinate in an ack's *payload*, and its sender's digest, if it has one.
-
-    Many acks have no payload (None or empty): those are not for this function.
-    Raises DecodeError.
-    """
-    if payload[:1] != bytes([COORDINATE_VERSION]):
-        raise DecodeError("coordinate", payload[:1], f"version {COORDINATE_VERSION}")
-    fields = unpack(payload[1:])
-    axes = fields.get(b"Vec")
-    if type(axes) is not list or len(axes) != DIMENSIONS:
-        raise DecodeError("Vec", axes, f"{DIMENSIONS} numbers")
-    coordinate = Coordinate(
-        vec=tuple([_finite("Vec", axis) for axis in axes]),
-        error=_finite("Error", fields.get(b"Error", 0.0)),
-        adjustment=_finite("Adjustment", fields.get(b"Adjustment", 0.0)),
-        height=_finite("Height", fields.get(b"Height", 0.0)),
-    )
-    digest = fields.get(DIGEST.encode(), b"")
-    if type(digest) is not bytes or len(digest) > MAX_DIGEST_BYTES:
-        digest = b""
-    return coordinate, digest
+    """The reverse; a digest out of shape counts as none. Raises DecodeError."""
+    if payload[:1] != b"\1":
+        raise DecodeError("coordinate", payload[:1], "version 1")
+    *place, digest = _COORDINATE.unpack(payload[1:])
+    return Coordinate(*place), digest
 
 
-TAGS = 0xFF
-"""What a meta begins with; a map of strings follows."""
-
-COORDINATE_VERSION = 1
-DIMENSIONS = 8
-DIGEST = "gc"
-MAX_DIGEST_BYTES = 32
-
-STATE = 2
-RELAY = 9
-NOBODY = b"\x06\xc0"
-"""The conflict response of who knows nobody of that name."""
-
-KEY_QUERIES = ("_serf_install-key", "_serf_use-key", "_serf_remove-key")
-"""Serf looks into their payload without asking whether there is one."""
-
-MAX_EVENTS = 8_192
-"""Slots of a ring, and events in it: Serf's has 512 slots and hardly ever two events
-in one, but users of its library may set another size."""
-MAX_STATE_FIELDS = 32
-NO_EVENTS = pack_value([None] * EVENT_SLOTS)
-"""A ring of Serf's size in which nothing is: nearly every one."""
-
-
-def _encode(message: SerfMessage | ConflictMember) -> bytes:
-    kind = _TYPES[type(message)]
-    return bytes([kind]) + _LAYOUTS[kind].pack(message)
-
-
-def _finite(where: str, value: Any) -> float:
-    if (type(value) is float or type(value) is int) and isfinite(value):
+def _finite(value: Any) -> float:
+    if type(value) in (float, int) and isfinite(value):
         return float(value)
-    raise DecodeError(where, value, "a finite number")
+    return 0.0 if value is None else go.misfit()
 
 
-def _write_tags(tags: Mapping[str, str]) -> dict[bytes, bytes]:
-    return {raw(tag): raw(value) for tag, value in tags.items()}
+def _digest(value: Any) -> bytes:
+    return value if type(value) is bytes and len(value) <= 32 else b""
 
 
-def _read_tags(value: Any) -> dict[str, str]:
-    """A map of strings; nil is an empty one."""
-    if value is None:
-        return {}
-    if type(value) is not dict or not all(
-        type(string) is bytes for pair in value.items() for string in pair
-    ):
-        raise DecodeError("tags", value, "a map of strings")
-    return {
-        tag.decode("utf-8", "surrogateescape"): text.decode("utf-8", "surrogateescape")
-        for tag, text in value.items()
-    }
-
-
-def _write_relay(relay: Relay) -> bytes:
-    if not relay.inner:
-        raise UsageError("a relay needs a message to pass on")
-    host, port = _DESTINATION.write(relay.address)
-    destination = {"IP": host, "Port": port, "Zone": b""}
-    header = {"DestAddr": destination, "DestName": raw_name(relay.node)}
-    return pack_struct(header) + relay.inner
-
-
-def _read_relay(body: bytes) -> Relay:
-    header = Cursor(body).piece("relay")
-    fields = unpack(header)
-    destination = fields.get(b"DestAddr")
-    if type(destination) is not dict or len(header) == len(body):
-        raise DecodeError("relay", body, "an address, then a message")
-    to, node = _DESTINATION.read(destination), name("DestName").read(fields)
-    return Relay(to, node, body[len(header) :])
-
-
-def _write_state(state: SerfState) -> bytes:
-    statuses = {
-        raw_name(member): _STATUS_LTIME.write(ltime)
-        for member, ltime in state.status_ltimes.items()
-    }
-    body = pack_struct(
-        {
-            "LTime": _LTIME.write(state.ltime),
-            "StatusLTimes": statuses,
-            "LeftMembers": [raw_name(member) for member in state.left_members],
-            "EventLTime": _EVENT_LTIME.write(state.event_ltime),
-            "Events": _write_ring(state.events),
-            "QueryLTime": _QUERY_LTIME.write(state.query_ltime),
-        }
-    )
-    if len(body) >= MAX_USER_STATE_BYTES:
-        raise UsageError(f"{len(body)} bytes are too many for a user state")
-    return body
-
-
-def _write_ring(events: tuple[EventsAt, ...]) -> list[object]:
-    """Serf's ring as it stands, nil for free slots: a fresh one has 512 of them."""
-    ring: list[object] = [None] * EVENT_SLOTS
-    for at in events:
-        ltime = _LTIME.write(at.ltime)
-        slot = at.ltime % EVENT_SLOTS
-        if ring[slot] is not None:
-            raise UsageError(f"two lots of events for slot {slot} of the ring")
-        told = [{"Name": raw(name), "Payload": payload} for name, payload in at.events]
-        ring[slot] = {"Events": told, "LTime": ltime}
-    return ring
-
-
-def _read_state(body: bytes) -> SerfState:
-    """Walks through it: a state may have 20 MiB."""
-    if len(body) > MAX_USER_STATE_BYTES:
-        raise DecodeError("user state", f"{len(body)} bytes", "20 MiB at most")
-    clocks: Fields = {}
-    statuses: dict[NodeName, int] = {}
-    left: tuple[NodeName, ...] = ()
-    events: tuple[EventsAt, ...] = ()
-    cursor = Cursor(body, start=1)
-    for _ in range(cursor.map("user state", MAX_STATE_FIELDS)):
-        match cursor.leaf("user state"):
-            case b"LTime" | b"EventLTime" | b"QueryLTime" as key:
-                clocks[key] = cursor.leaf(key.decode())
-            case b"StatusLTimes":
-                statuses = _read_statuses(cursor)
-            case b"LeftMembers":
-                left = tuple(
-                    read_name("LeftMembers", cursor.leaf("LeftMembers"))
-                    for _ in range(cursor.array("LeftMembers", MAX_NODES))
-                )
-            case b"Events":
-                events = _read_ring(cursor)
-            case _:
-                cursor.piece("user state")
-    return SerfState(
-        ltime=_LTIME.read(clocks),
-        status_ltimes=statuses,
-        left_members=left,
-        event_ltime=_EVENT_LTIME.read(clocks),
-        events=events,
-        query_ltime=_QUERY_LTIME.read(clocks),
-    )
-
-
-def _read_statuses(cursor: Cursor) -> dict[NodeName, int]:
-    statuses = {}
-    for node, ltime in cursor.pairs("StatusLTimes", MAX_NODES):
-        if type(ltime) is not int or not 0 <= ltime <= U64:
-            ltime = _STATUS_LTIME.read({b"StatusLTimes": ltime})
-        statuses[read_name("StatusLTimes", node)] = ltime
-    return statuses
-
-
-def _read_ring(cursor: Cursor) -> tuple[EventsAt, ...]:
-    if cursor.passes(NO_EVENTS):
-        return ()
-    ring = []
-    left = MAX_EVENTS
-    for _ in range(cursor.array("Events", MAX_EVENTS)):
-        if cursor.passes(NIL):
-            continue
-        slot = _read_events(cursor.piece("Events"))
-        left -= len(slot.events)
-        if left < 0:
-            raise DecodeError("Events", "more", f"at most {MAX_EVENTS}")
-        ring.append(slot)
-    return tuple(ring)
-
-
-def _read_events(slot: bytes) -> EventsAt:
-    """Events are short, but several may have one time."""
-    if len(slot) > MAX_USER_MESSAGE_BYTES:
-        raise DecodeError("Events", f"{len(slot)} bytes at one time", "64 KiB at most")
-    fields = unpack_value(slot)
-    if type(fields) is not dict or type(fields.get(b"Events")) not in (list, NoneType):
-        raise DecodeError("Events", slot, "LTime and Events")
-    events = fields.get(b"Events") or []
-    if not all(type(event) is dict for event in events):
-        raise DecodeError("Events", slot, "events with Name and Payload")
-    told = tuple((_NAME.read(event), _PAYLOAD.read(event)) for event in events)
-    return EventsAt(_LTIME.read(fields), told)
-
-
-def write_filter(wanted: Filter) -> bytes:
-    """
-    A type byte and a value.
-
-    Raises UsageError for an empty one, into which peers look without asking.
-    """
-    match wanted:
-        case NodeFilter(names):
-            if len(names) > MAX_ITEMS:
-                raise UsageError(f"a filter has at most {MAX_ITEMS} names")
-            return b"\0" + pack_value([raw_name(member) for member in names])
-        case TagFilter():
-            return b"\1" + _TAG_FILTER.pack(wanted)
-        case UnknownFilter(body):
-            if not body:
-                raise UsageError("an empty filter can't be sent")
-            return body
-
-
-def read_filter(body: Any) -> Filter:
-    """
-    The filter in *body*; one that can't be read matches nobody, as in Serf.
-
-    Raises DecodeError for an empty one.
-    """
-    if type(body) is not bytes or not body:
-        raise DecodeError("filter", body, "a type byte and a value")
-    try:
-        if body[0] == 0:
-            names = _list("filter", unpack_value(body[1:]))
-            return NodeFilter(tuple(read_name("filter", member) for member in names))
-        if body[0] == 1:
-            tag: TagFilter = _TAG_FILTER.unpack(body[1:])
-            return tag
-    except DecodeError:
-        pass
+def _read_filter(body: Any) -> Filter:
+    """One that can't be read matches nobody; an empty one would stop Serf's agents."""
+    kind = (go.BYTES.read(body) or go.misfit())[0]
+    with suppress(DecodeError, *go.MISFIT):
+        if kind == 0 and (names := go.unpack_value(body[1:])) is not None:
+            return NodeFilter(go.array(NAME).read(names))
+        if kind == 1:
+            return _TAG_FILTER.unpack(body[1:])
     return UnknownFilter(body)
 
 
-def _list(where: str, value: Any) -> list[Any]:
-    if type(value) is list:
-        return value
-    raise DecodeError(where, value, "an array")
+def _write_filter(wanted: Filter) -> bytes:
+    if isinstance(wanted, NodeFilter):
+        return b"\0" + go.pack_value(go.array(NAME).write(wanted.names))
+    if isinstance(wanted, TagFilter):
+        return b"\1" + _TAG_FILTER.pack(wanted)
+    return wanted.body or go.misfit()
 
 
-def _read_keys(struct: Fields) -> tuple[str, ...] | None:
-    if struct.get(b"Keys") is None:
-        return None
-    keys = _list("Keys", struct[b"Keys"])
-    if not all(type(key) is bytes for key in keys):
-        raise DecodeError("Keys", keys, "strings")
-    return tuple(key.decode("utf-8", "surrogateescape") for key in keys)
+def _read_ring(ring: Any) -> Any:
+    used = [slot for slot in ring or () if slot is not None]
+    events = sum(len(slot.get(b"Events") or ()) for slot in used)
+    fits = max(len(used), events) <= MAX_EVENTS
+    return tuple(map(_SLOT.read, used)) if fits else go.misfit()
 
 
-def _write_versions(vsn: Vsn) -> list[int]:
-    if len(vsn) != len(_VERSIONS):
-        raise UsageError("a member has six version numbers")
-    return [field.write(number) for field, number in zip(_VERSIONS, vsn, strict=True)]
+def _write_ring(used: tuple[EventsAt, ...]) -> list[object]:
+    """As it stands in Serf, with nil for free slots."""
+    ring: list[object] = [None] * EVENT_SLOTS
+    for at in used:
+        slot = at.ltime % EVENT_SLOTS
+        ring[slot] = _SLOT.write(at) if ring[slot] is None else go.misfit()
+    return ring
 
 
-_LTIME = uint("LTime", U64)
-_EVENT_LTIME = uint("EventLTime", U64)
-_QUERY_LTIME = uint("QueryLTime", U64)
-_STATUS_LTIME = uint("StatusLTimes", U64)
-_ID = uint("ID", U32)
-_FLAGS = uint("Flags", U32)
-_NAME = text("Name")
-_PAYLOAD = blob("Payload")
-_DESTINATION = address("IP", "Port")
-_FILTERS = Field(
-    ("Filters",),
-    lambda struct: tuple(
-        map(read_filter, _list("Filters", struct.get(b"Filters") or []))
+_FLOAT = GoType("a finite number", _finite, _finite)
+_COORDINATE = Layout(
+    go.row,
+    Vec=go.array(_FLOAT, 8, least=8),
+    Error=_FLOAT,
+    Adjustment=_FLOAT,
+    Height=_FLOAT,
+    gc=GoType("a digest", _digest, _digest, omitempty=True),
+)
+_TAGS = go.mapping(TEXT, TEXT, 256)
+_KEYS = go.or_nil(go.array(TEXT))
+_FILTER = GoType("a filter by names or by a tag", _read_filter, _write_filter)
+_TAG_FILTER = Layout(TagFilter, Tag=TEXT, Expr=TEXT)
+_EVENT = Layout(go.row, Name=TEXT, Payload=PAYLOAD)
+_SLOT = Layout(EventsAt, LTime=U64, Events=go.array(_EVENT.type))
+_DESTINATION = Layout(go.row, IP_Port=go.ADDRESS, Zone=TEXT)
+_RELAY = Layout(go.row, DestAddr=_DESTINATION.type, DestName=NAME)
+_VERSIONS = "ProtocolMin_ProtocolMax_ProtocolCur_DelegateMin_DelegateMax_DelegateCur"
+
+_LAYOUTS: dict[int, Layout[SerfMessage | ConflictMember]] = {
+    0: Layout(LeaveIntent, LTime=U64, Node=go.MEMBER, Prune=BOOL),
+    1: Layout(JoinIntent, LTime=U64, Node=go.MEMBER),
+    2: Layout(
+        SerfState,
+        LTime=U64,
+        StatusLTimes=go.mapping(NAME, U64, MAX_NODES),
+        LeftMembers=go.array(NAME, MAX_NODES),
+        EventLTime=U64,
+        Events=GoType(f"a ring of up to {MAX_EVENTS} events", _read_ring, _write_ring),
+        QueryLTime=U64,
     ),
-    lambda filters: [*map(write_filter, filters)] or None,
-)
-_KEYS = Field(
-    ("Keys",),
-    _read_keys,
-    lambda keys: None if keys is None else [*map(raw, keys)],
-)
-_MEMBER_TAGS = Field(
-    ("Tags",),
-    lambda struct: _read_tags(struct.get(b"Tags")),
-    _write_tags,
-)
-_VERSIONS = [
-    uint(which + end, U8)
-    for which in ("Protocol", "Delegate")
-    for end in ("Min", "Max", "Cur")
-]
-_MEMBER_VSN = Field(
-    tuple(key for field in _VERSIONS for key in field.keys),
-    lambda struct: tuple(field.read(struct) for field in _VERSIONS),
-    _write_versions,
-)
-_TAG_FILTER = Layout(TagFilter, text("Tag"), text("Expr"))
-
-_LAYOUTS = {
-    0: Layout(LeaveIntent, _LTIME, member("Node"), flag("Prune")),
-    1: Layout(JoinIntent, _LTIME, member("Node")),
-    3: Layout(UserEventMessage, _LTIME, _NAME, _PAYLOAD, flag("CC")),
+    3: Layout(UserEventMessage, LTime=U64, Name=TEXT, Payload=PAYLOAD, CC=BOOL),
     4: Layout(
         Query,
-        *(_LTIME, _ID, address("Addr", "Port"), name("SourceNode"), _FILTERS, _FLAGS),
-        *(uint("RelayFactor", U8), uint("Timeout", I64), _NAME, _PAYLOAD),
+        LTime=U64,
+        ID=U32,
+        Addr_Port=go.ADDRESS,
+        SourceNode=NAME,
+        Filters=go.or_nil(go.array(_FILTER), ()),
+        Flags=U32,
+        RelayFactor=go.U8,
+        Timeout=go.I64,
+        Name=TEXT,
+        Payload=PAYLOAD,
     ),
-    5: Layout(QueryResponse, _LTIME, _ID, name("From"), _FLAGS, _PAYLOAD),
+    5: Layout(QueryResponse, LTime=U64, ID=U32, From=NAME, Flags=U32, Payload=PAYLOAD),
     6: Layout(
         ConflictMember,
-        *(name("Name"), address("Addr", "Port"), _MEMBER_TAGS, uint("Status", U8)),
-        _MEMBER_VSN,
+        Name=NAME,
+        Addr_Port=go.ADDRESS,
+        Tags=_TAGS,
+        Status=go.U8,
+        **{_VERSIONS: go.array(go.U8)},
     ),
-    7: Layout(KeyRequest, blob("Key", b"")),
-    8: Layout(KeyResponse, flag("Result"), text("Message"), _KEYS, text("PrimaryKey")),
+    7: Layout(KeyRequest, Key=go.BYTES),
+    8: Layout(KeyResponse, Result=BOOL, Message=TEXT, Keys=_KEYS, PrimaryKey=TEXT),
 }
-"""By type byte; the fields in the order in which Serf declares them."""
 _TYPES = {layout.message: kind for kind, layout in _LAYOUTS.items()}

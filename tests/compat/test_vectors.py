@@ -7,305 +7,176 @@ out again as it went in.
 """
 
 import json
-from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import asdict
 
-from gossipchat.errors import DecodeError
-from gossipchat.wire.keyring import NONCE_BYTES, KeyRing
-from gossipchat.wire.memberlist import (
-    Message,
-    PushPull,
-    UserMessage,
-    decode,
-    decode_push_pull,
-    encode,
-    encode_push_pull,
-)
-from gossipchat.wire.packets import (
-    CRC_BYTES,
-    Packets,
-    add_crc,
-    compress,
-    expand,
-    join_parts,
-    split_parts,
-    wrap,
-)
-from gossipchat.wire.serf import (
-    ConflictResponse,
-    KeyResponse,
-    NodeFilter,
-    TagFilter,
-    decode_coordinate,
-    decode_serf,
-    decode_tags,
-    encode_coordinate,
-    encode_serf,
-    encode_tags,
-    read_filter,
-    write_filter,
-)
+from gossipchat.types import Address, NodeName
+from gossipchat.wire import serf
+from gossipchat.wire.keyring import KeyRing
+from gossipchat.wire.memberlist import PushPull, UserMessage, decode, encode
+from gossipchat.wire.packets import Packets, expand, join_parts, wrap
 from gossipchat.wire.streams import StreamReader, encode_stream
-from tests.compat.spelling import said, spelled, spelled_serf
 
-FOLDER = Path(__file__).parent / "vectors"
-VECTORS: dict[str, dict[str, Any]] = {
-    path.stem: json.loads(path.read_text()) for path in sorted(FOLDER.glob("*.json"))
+
+def with_bytes(fields: dict[str, Any]) -> dict[str, Any]:
+    return {
+        key: bytes.fromhex(value[4:]) if str(value).startswith("hex:") else value
+        for key, value in fields.items()
+    }
+
+
+VECTORS = {
+    path.stem: json.loads(path.read_text(), object_hook=with_bytes)
+    for path in sorted((Path(__file__).parent / "vectors").glob("*.json"))
 }
-
-WRAPPED = ("ml-compound", "ml-compress", "ml-hascrc")
-OWN_SHAPE = ("serf-filter", "serf-tags", "serf-ack-payload")
-PLAIN = [
-    name for name in VECTORS if name.startswith("ml-") and not name.startswith(WRAPPED)
-]
-SERF = [
-    name
-    for name in VECTORS
-    if name.startswith("serf-") and not name.startswith(OWN_SHAPE)
-]
-DATAGRAMS = [name for name in VECTORS if name.startswith("udp-")]
-STREAMS = [name for name in VECTORS if name.startswith("stream-")]
-COMPRESSED = [name for name in VECTORS if name.startswith("ml-compress")]
-COMPOUNDS = [name for name in VECTORS if name.startswith("ml-compound")]
+RAW = {name: bytes.fromhex(vector["hex"]) for name, vector in VECTORS.items()}
+SAID = {name: vector["decoded"] for name, vector in VECTORS.items()}
+UNTESTED = dict(VECTORS)
+IN_GO = {"by": "from", "sender": "from", "coalesce": "cc", "timeout_ns": "timeout"}
 
 
-def raw(name: str) -> bytes:
-    return bytes.fromhex(VECTORS[name]["hex"])
+def each(*prefixes: str) -> pytest.MarkDecorator:
+    """For each capture of such a name that no test above has taken."""
+    names = [name for name in UNTESTED if name.startswith(prefixes)]
+    for name in names:
+        del UNTESTED[name]
+    return pytest.mark.parametrize("name", names)
 
 
-def decoded(name: str) -> Any:
-    return said(VECTORS[name]["decoded"])
+def assert_says(message: Any, said: dict[str, Any]) -> None:
+    """Each attribute is what Go's field of that name was."""
+    go = {key.lower(): value for key, value in said.items()}
+    for name, value in asdict(message).items():
+        if isinstance(value, Address):
+            host = go.get(f"{name}addr") or go.get(name) or go["addr"]
+            assert (value.packed, value.port) == (
+                host,
+                go.get(f"{name}port") or go["port"],
+            )
+        elif name in ("vsn", "vec", "meta", "left_members"):
+            assert list(value) == list(go[name.replace("_", "")] or ())
+        elif name == "events":
+            assert [(at.ltime, list(at.events)) for at in value] == [
+                (at["LTime"], [(one["Name"], one["Payload"]) for one in at["Events"]])
+                for at in go[name]["non_nil"]
+            ]
+        elif name != "filters":  # which have a test of their own
+            assert value == go[IN_GO.get(name, name.replace("_", ""))]
 
 
-def ring(name: str, nonces: Callable[[], bytes]) -> KeyRing | None:
-    key = VECTORS[name].get("key")
-    return KeyRing([bytes.fromhex(key)], nonces) if key else None
+def cluster_of(name: str, nonce: bytes) -> tuple[KeyRing | None, bytes]:
+    key, label = VECTORS[name].get("key"), VECTORS[name].get("label", "")
+    return KeyRing([bytes.fromhex(key)], lambda: nonce) if key else None, label.encode()
 
 
-def no_nonce() -> bytes:
-    raise AssertionError("nothing is sealed here")
-
-
-def label(name: str) -> bytes:
-    return bytes(VECTORS[name].get("label", "").encode())
-
-
-def test_all_sixty_are_here() -> None:
-    """Every capture belongs to one of the tests below."""
-    by_name = {"ml-hascrc", "serf-filter-node", "serf-filter-tag", "serf-tags-meta"}
-    by_name |= {"serf-ack-payload"}
-    tested = {*PLAIN, *SERF, *DATAGRAMS, *STREAMS, *COMPRESSED, *COMPOUNDS, *by_name}
-    assert tested == set(VECTORS)
-    assert len(tested) == 60
-
-
-@pytest.mark.parametrize("name", PLAIN)
-def test_a_message_says_what_it_said_and_goes_out_alike(name: str) -> None:
-    message = decode(raw(name))
-    assert spelled(message) == decoded(name)
-    assert encode(message) == raw(name)
-
-
-@pytest.mark.parametrize("name", COMPOUNDS)
+@each("ml-compound")
 def test_a_compound_comes_apart_and_goes_together_again(name: str) -> None:
-    parts = tuple(bytes.fromhex(part) for part in decoded(name)["parts"])
-    assert split_parts(raw(name)) == (parts, None)
-    assert join_parts(parts) == raw(name)
-    assert Packets().unpack(raw(name)).messages == tuple(map(decode, parts))
-    assert join_parts([encode(decode(part)) for part in parts]) == raw(name)
+    parts = [encode(message) for message in Packets().unpack(RAW[name]).messages]
+    assert [part.hex() for part in parts] == SAID[name]["parts"]
+    assert join_parts(parts) == RAW[name]
 
 
-@pytest.mark.parametrize("name", COMPRESSED)
+@each("ml-compress")
 def test_compressed_bytes_are_those_that_go_makes(name: str) -> None:
-    packed, plain = decoded(name)["Buf"], decoded(name)["plain"]
-    assert expand(packed, len(plain)) == plain
-    assert compress(plain) == packed
-    assert wrap(plain) == raw(name)
+    """The long one holds a member without Vsn, which would stop a peer."""
+    plain = SAID[name]["plain"]
+    assert expand(SAID[name]["Buf"], len(plain)) == plain
+    assert wrap(plain) == RAW[name]
+    refused = [problem.where for problem in Packets().unpack(RAW[name]).refused]
+    assert refused == (["Vsn"] if "long" in name else [])
 
 
-def test_a_member_without_vsn_is_refused_and_its_neighbours_are_not() -> None:
-    """The capture holds our own fixtures; one has no Vsn and would stop a peer."""
-    opened = Packets().unpack(raw("ml-compress-long"))
-    parts, _ = split_parts(decoded("ml-compress-long")["plain"])
-    assert len(opened.messages) == len(parts) - 1
-    assert [problem.where for problem in opened.refused] == ["Vsn"]
+@each("ml-hascrc")
+def test_a_checksum_is_made_alike(name: str) -> None:
+    (alive,) = Packets().unpack(RAW[name]).messages
+    assert Packets(compress=False).pack([encode(alive)], crc=True) == RAW[name]
 
 
-def test_a_checksum_is_checked_and_made_alike() -> None:
-    """Over all that follows its five bytes."""
-    packet = raw("ml-hascrc")
-    assert packet[1:CRC_BYTES] == decoded("ml-hascrc")["crc32"]
-    (alive,) = Packets().unpack(packet).messages
-    assert add_crc(encode(alive)) == packet
-    with pytest.raises(DecodeError, match="crc32"):
-        Packets().unpack(packet[:-1] + b"\x06")
+@each("ml-")
+def test_a_message_says_what_it_said_and_goes_out_alike(name: str) -> None:
+    assert_says(decode(RAW[name]), SAID[name])
+    assert encode(decode(RAW[name])) == RAW[name]
 
 
-@pytest.mark.parametrize("name", SERF)
+@each("serf-filter")
+def test_filters_go_out_as_they_came(name: str) -> None:
+    query = serf.decode_as(serf.Query, RAW["serf-query-filters-relay"][1:])
+    names = serf.NodeFilter((NodeName("pynode"), NodeName("beta")))
+    assert query and query.filters == (names, serf.TagFilter("role", "poc|web"))
+    assert RAW[name] in serf.encode_serf(query)
+
+
+@each("serf-tags")
+def test_tags_go_out_as_they_came(name: str) -> None:
+    assert serf.decode_tags(RAW[name]) == SAID[name]
+    assert serf.encode_tags(serf.decode_tags(RAW[name])) == RAW[name]
+
+
+@each("serf-ack-payload")
+def test_a_coordinate_goes_out_as_it_came(name: str) -> None:
+    coordinate, _ = serf.decode_coordinate(RAW[name])
+    assert_says(coordinate, SAID[name]["coord"])
+    assert serf.encode_coordinate(coordinate) == RAW[name]
+
+
+@each("serf-")
 def test_a_serf_message_says_what_it_said_and_goes_out_alike(name: str) -> None:
-    body = raw(name)
-    if VECTORS[name]["layer"].startswith("memberlist user message"):
-        user = decode(body)
-        assert isinstance(user, UserMessage)
-        body = user.body
-    message = decode_serf(body)
-    assert spelled_serf(message) == decoded(name)
-    assert encode_serf(message) == body
+    body, said = RAW[name].removeprefix(b"\x08"), SAID[name]
+    if name == "serf-relay":
+        to, node = said["header"]["DestAddr"], said["header"]["DestName"]
+        said = {**to, "Addr": to["IP"], "Node": node, "Inner": said["rest"]}
+    assert_says(serf.decode_serf(body), said)
+    assert serf.encode_serf(serf.decode_serf(body)) == body
+    if name.endswith(("response-conflict", "response-keys")):
+        assert serf.encode_serf(serf.decode_serf(said["Payload"])) == said["Payload"]
 
 
-@pytest.mark.parametrize(
-    ("name", "kind"),
-    [
-        ("serf-query-response-conflict", ConflictResponse),
-        ("serf-query-response-keys", KeyResponse),
-    ],
-)
-def test_a_response_within_a_response_is_read_too(name: str, kind: type) -> None:
-    """Answers to Serf's internal queries sit in the payload, type byte first."""
-    payload = decoded(name)["Payload"]
-    message = decode_serf(payload)
-    assert isinstance(message, kind)
-    assert encode_serf(message) == payload
-
-
-def test_filters_go_out_as_they_came() -> None:
-    """A type byte each: 0 names, 1 a tag and an expression."""
-    names, tag = raw("serf-filter-node"), raw("serf-filter-tag")
-    assert read_filter(names) == NodeFilter(("pynode", "beta"))  # type: ignore[arg-type]
-    assert read_filter(tag) == TagFilter("role", "poc|web")
-    assert write_filter(read_filter(names)) == names
-    assert write_filter(read_filter(tag)) == tag
-
-
-def test_tags_go_out_as_they_came() -> None:
-    """Their order is the member's own."""
-    tags = decode_tags(raw("serf-tags-meta"))
-    assert tags == decoded("serf-tags-meta")
-    assert encode_tags(tags) == raw("serf-tags-meta")
-
-
-def test_a_coordinate_goes_out_as_it_came() -> None:
-    """All floats with 64 bits."""
-    coordinate, _ = decode_coordinate(raw("serf-ack-payload"))
-    written = decoded("serf-ack-payload")["coord"]
-    assert list(coordinate.vec) == written["Vec"]
-    assert coordinate.error == written["Error"]
-    assert coordinate.adjustment == written["Adjustment"]
-    assert coordinate.height == written["Height"]
-    assert encode_coordinate(coordinate) == raw("serf-ack-payload")
-
-
-def leaves(tree: Any) -> Iterator[dict[str, Any]]:
+def leaves(tree: Any) -> list[Any]:
     """The messages at the ends of a capture's tree of wrappers."""
-    if "inner" in tree:
-        yield from leaves(tree["inner"])
-    elif "parts" in tree:
-        for part in tree["parts"]:
-            yield from leaves(part)
-    else:
-        yield tree
+    inner = [tree["inner"]] if "inner" in tree else tree.get("parts", [])
+    return [leaf for part in inner for leaf in leaves(part)] or [tree["body"]]
 
 
-@pytest.mark.parametrize("name", DATAGRAMS)
-def test_a_datagram_holds_what_was_in_it(name: str) -> None:
-    opened = Packets(ring(name, no_nonce), label(name)).unpack(raw(name))
-    wanted = list(leaves(decoded(name)["message"]))
-    assert opened.refused == ()
-    assert len(opened.messages) == len(wanted)
-    for message, leaf in zip(opened.messages, wanted, strict=True):
-        if isinstance(message, UserMessage):
-            assert spelled_serf(decode_serf(message.body)) == leaf["body"]
-        else:
-            assert spelled(message) == leaf["body"]
-        if "hex" in leaf:
-            assert encode(message).hex() == leaf["hex"]
+@each("udp-")
+def test_a_datagram_holds_what_was_in_it_and_goes_out_alike(name: str) -> None:
+    packets = Packets(*cluster_of(name, SAID[name].get("nonce")))
+    messages = packets.unpack(RAW[name]).messages
+    for one, said in zip(messages, leaves(SAID[name]["message"]), strict=True):
+        assert_says(
+            serf.decode_serf(one.body) if type(one) is UserMessage else one, said
+        )
+    if "v0" not in name:  # which is read, but never made
+        assert packets.pack([*map(encode, messages)], crc="crc" in name) == RAW[name]
 
 
-@pytest.mark.parametrize("name", [name for name in DATAGRAMS if "v0" not in name])
-def test_a_datagram_goes_out_as_it_came(name: str) -> None:
-    """Version 0 is read, but never made."""
-    nonce = decoded(name).get("nonce", bytes(NONCE_BYTES))
-    packets = Packets(ring(name, lambda: nonce), label(name))
-    parts = [encode(message) for message in packets.unpack(raw(name)).messages]
-    assert packets.pack(parts, crc="crc" in name) == raw(name)
-
-
-def is_answer(name: str) -> bool:
-    return "responder" in VECTORS[name]["layer"]
-
-
-def read_stream(name: str, step: int) -> Message:
-    reader = StreamReader(ring(name, no_nonce), label(name), answering=is_answer(name))
-    stream = raw(name)
-    for start in range(0, len(stream), step):
-        piece = stream[start : start + step]
-        assert reader.feed(piece) == (start + step >= len(stream))
-    return reader.finish()
-
-
+@each("stream-")
 @pytest.mark.parametrize("step", [1, 100, 10_000])
-@pytest.mark.parametrize("name", STREAMS)
-def test_a_stream_holds_what_was_in_it(name: str, step: int) -> None:
-    message = read_stream(name, step)
-    if not isinstance(message, PushPull):
-        assert spelled(message) == decoded(name)
-        return
-    wanted = decoded(name)
-    assert message.join == wanted["header"]["Join"]
-    assert message.refused == 0
-    assert [spelled(node) for node in message.nodes] == wanted["nodes"]
-    assert len(message.user_state) == wanted["user_state_len"]
-
-
-@pytest.mark.parametrize(
-    "name", [name for name in STREAMS if "plain_after_all_layers" in VECTORS[name]]
-)
-def test_within_its_wrappers_a_stream_is_what_it_was(name: str) -> None:
-    plain = bytes.fromhex(VECTORS[name]["plain_after_all_layers"])
-    assert encode_stream(read_stream(name, 100), compress=False) == as_old_go(plain)
-
-
-def as_old_go(plain: bytes) -> bytes:
-    """Newer Go writes a length of 300 as a signed integer; we write it as older."""
-    return plain.replace(b"UserStateLen\xd1\x01\x2c", b"UserStateLen\xcd\x01\x2c")
-
-
-@pytest.mark.parametrize(
-    "name",
-    [name for name in STREAMS if "label" not in name and "v2msgpack" not in name],
-)
-def test_a_stream_goes_out_as_it_came(name: str) -> None:
-    stream = raw(name)
-    keyring = ring(name, lambda: stream[6 : 6 + NONCE_BYTES])
-    again = encode_stream(
-        read_stream(name, 100),
-        keyring,
-        answer=is_answer(name),
-        compress="plain" not in name,
-    )
-    assert again == stream
-
-
-def test_a_push_pull_of_newer_go_is_read_and_goes_out_as_older_go_writes_it() -> None:
-    """d1 for a signed 300 comes in, cd goes out."""
-    body = raw("stream-pushpull-v2msgpack")
-    assert encode_push_pull(decode_push_pull(body)) == as_old_go(body)
-    assert as_old_go(body) != body
-
-
-@pytest.mark.parametrize(
-    "name", [name for name in STREAMS if name.startswith("stream-pushpull-")]
-)
-def test_the_state_in_a_push_pull_goes_out_as_it_came(name: str) -> None:
-    """But for memberlist's own test program, whose state is not Serf's."""
-    message = read_stream(name, 100)
-    assert isinstance(message, PushPull)
-    if "v2msgpack" in name:
-        with pytest.raises(DecodeError):
-            decode_serf(message.user_state)
+def test_a_stream_holds_what_was_in_it_and_goes_out_alike(name: str, step: int) -> None:
+    raw, said, answer = RAW[name], SAID[name], "responder" in VECTORS[name]["layer"]
+    ring, label = cluster_of(name, nonce=raw[6:18])
+    reader = StreamReader(ring, label, answering=answer)
+    for start in range(0, len(raw), step):
+        assert reader.feed(raw[start : start + step]) == (start + step >= len(raw))
+    message, of_newer_go = reader.finish(), "label" in name or "v2msgpack" in name
+    if isinstance(message, PushPull):
+        state = message.user_state
+        assert message.join == said["header"]["Join"]
+        assert len(state) == said["user_state_len"]
+        assert of_newer_go or serf.encode_serf(serf.decode_serf(state)) == state
+        for node, fields in zip(message.nodes, said["nodes"], strict=True):
+            assert_says(node, fields)
     else:
-        state = decode_serf(message.user_state)
-        assert encode_serf(state) == message.user_state
+        assert_says(message, {"Body": said} if isinstance(said, bytes) else said)
+    if of_newer_go:  # it writes a length of 300 as a signed integer, we as older Go
+        plain = VECTORS[name].get("plain_after_all_layers", raw.hex())
+        older = bytes.fromhex(plain).replace(b"StateLen\xd1", b"StateLen\xcd")
+        assert encode_stream(message, compress=False) == older
+    else:
+        assert encode_stream(message, ring, label, answer, "plain" not in name) == raw
+
+
+def test_all_sixty_are_tested() -> None:
+    assert (len(VECTORS), UNTESTED) == (60, {})

@@ -15,7 +15,7 @@ import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from gossipchat.types import Address, NodeName
-from gossipchat.wire.fields import pack_struct
+from gossipchat.wire.fields import pack_value
 from gossipchat.wire.keyring import KeyRing, parse_key
 from gossipchat.wire.memberlist import OUR_VSN, Alive, PushPull, UserMessage, encode
 from gossipchat.wire.packets import COMPOUND, join_parts, wrap
@@ -120,7 +120,7 @@ def test_an_agent_speaks_no_older_delegate_protocol_than_2(
 
 def backwards(number: int) -> bytes:
     """A ping whose fields stand in the other order."""
-    return b"\0" + pack_struct({"SeqNo": number, "Node": "", "Later": 1})
+    return b"\0" + pack_value({"SeqNo": number, "Node": "", "Later": 1})
 
 
 def nested() -> bytes:
@@ -134,7 +134,7 @@ READ: dict[str, tuple[Callable[[], bytes], set[int]]] = {
     "nested": (nested, {1, 2, 3}),
     "127-parts": (lambda: join_parts([ping(n) for n in range(127)]), set(range(127))),
     "three-kilobytes": (lambda: join_parts([ping(1), b"\x08" * 3000]), {1}),
-    "lower-case": (lambda: b"\0" + pack_struct({"seqno": 5, "node": "no"}), {0}),
+    "lower-case": (lambda: b"\0" + pack_value({"seqno": 5, "node": "no"}), {0}),
     "text-as-bytes": (lambda: b"\0\x82\xa4Node\xc4\x01x\xa5SeqNo\x01", set()),
     "nonsense": (lambda: b"\0\xc1", set()),
 }

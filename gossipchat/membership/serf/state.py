@@ -24,7 +24,7 @@ far below Serf's window of 512, or it would make others' events too old."""
 LEAST_LIMIT = 2**40
 """Times up to this one are always taken: some clocks on the wall are wrong."""
 MAX_SLOT_BYTES = 32_768
-"""Events of one time: receivers of our push/pulls refuse more than twice that."""
+"""Events of one time: 512 at most, and receivers of our push/pulls take 1,024."""
 MAX_SLOT_QUERIES = 64
 
 Item = TypeVar("Item")

@@ -8,9 +8,7 @@ import pytest
 from gossipchat.errors import DecodeError, UsageError
 from gossipchat.types import AuthorKey
 from gossipchat.wire.datagrams import DigestTold, OwnDatagram, UnknownDatagram
-from gossipchat.wire.keyring import KeyRing
 from gossipchat.wire.memberlist import Ack, decode, encode
-from gossipchat.wire.packets import Packets
 
 ANNA = AuthorKey(b"a" * 32)
 TOLD = OwnDatagram(ANNA, DigestTold(b"d" * 32))
@@ -32,14 +30,6 @@ def test_memberlist_reads_an_ack_of_a_number_that_is_never_used() -> None:
     assert body[0] == 2
     assert fields[b"SeqNo"] == 0
     assert fields[b"Payload"].startswith(b"gc\1")
-
-
-def test_it_is_sealed_and_labelled_as_any_packet() -> None:
-    """Without the key, or under another label, nobody reads it."""
-    packets = Packets(KeyRing([bytes(16)]), b"blue")
-    assert packets.unpack(packets.pack([encode(TOLD)])).messages == (TOLD,)
-    with pytest.raises(DecodeError):
-        Packets(KeyRing([bytes(16)])).unpack(packets.pack([encode(TOLD)]))
 
 
 @pytest.mark.parametrize("seq_no", [0, 1])

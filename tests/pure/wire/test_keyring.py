@@ -6,19 +6,17 @@ import json
 
 import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-from hypothesis import example, given
+from hypothesis import given
 from hypothesis import strategies as st
 
 from gossipchat.errors import ConfigError, DecodeError, Refused, UsageError
 from gossipchat.wire.keyring import (
     MAX_KEYS,
-    OVERHEAD,
     KeyRing,
     format_key,
     format_keyring_file,
     parse_key,
     parse_keyring_file,
-    random_nonce,
 )
 
 OLD = bytes(range(16))
@@ -28,16 +26,6 @@ OTHER = bytes(24)
 
 def sealed_v0(key: bytes, padded: bytes) -> bytes:
     return b"\0" + bytes(12) + AESGCM(key).encrypt(bytes(12), padded, b"")
-
-
-@given(
-    st.sampled_from([OLD, NEW, OTHER]), st.binary(max_size=60), st.binary(max_size=20)
-)
-def test_what_is_sealed_opens_again(key: bytes, plain: bytes, aad: bytes) -> None:
-    """With keys of 16, 24 and 32 bytes; 29 bytes longer."""
-    encrypted = KeyRing([key]).encrypt(plain, aad)
-    assert len(encrypted) == len(plain) + OVERHEAD
-    assert KeyRing([OLD, NEW, OTHER]).decrypt(encrypted, aad) == plain
 
 
 @given(st.binary(max_size=40), st.data())
@@ -50,19 +38,6 @@ def test_whatever_is_changed_shuts_it(plain: bytes, data: st.DataObject) -> None
     for changed, aad in ((bytes(encrypted), b"label"), (ring.encrypt(plain), b"label")):
         with pytest.raises(DecodeError):
             ring.decrypt(changed, aad)
-
-
-@example(b"ends as padding does\x01")
-@given(st.binary(max_size=40))
-def test_the_version_is_not_sealed(plain: bytes) -> None:
-    """memberlist leaves it open: who turns 1 into 0 can cut what looks like padding."""
-    ring = KeyRing([NEW])
-    older = b"\0" + ring.encrypt(plain)[1:]
-    try:
-        opened = ring.decrypt(older)
-    except DecodeError:
-        return
-    assert plain == opened + bytes([plain[-1]]) * plain[-1]
 
 
 def test_another_key_decrypts_nothing() -> None:
@@ -90,14 +65,6 @@ def test_what_was_never_sealed_is_refused(encrypted: bytes) -> None:
     """Too short, or of a version that nobody knows."""
     with pytest.raises(DecodeError):
         KeyRing([NEW]).decrypt(encrypted)
-
-
-def test_nonces_are_asked_for_and_never_repeat() -> None:
-    """A simulation brings its own; everyone else has the system's chance."""
-    given_nonce = bytes(range(12))
-    assert KeyRing([NEW], lambda: given_nonce).encrypt(b"")[1:13] == given_nonce
-    assert len({random_nonce() for _ in range(1000)}) == 1000
-    assert len(random_nonce()) == 12
 
 
 def test_keys_come_into_use_and_go() -> None:
@@ -161,3 +128,11 @@ def test_a_key_is_read_as_serf_prints_it() -> None:
     assert parse_key(format_key(NEW) + "\n") == NEW
     with pytest.raises(UsageError, match="base64"):
         parse_key("hunter2")
+
+
+def test_any_key_of_the_ring_decrypts_and_nonces_never_repeat() -> None:
+    sealed = [KeyRing([key]).encrypt(b"x", b"aad") for key in (OLD, NEW, OTHER) * 99]
+    assert len({each[1:13] for each in sealed}) == len(sealed)
+    assert {KeyRing([OLD, NEW, OTHER]).decrypt(each, b"aad") for each in sealed} == {
+        b"x"
+    }

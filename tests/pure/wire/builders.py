@@ -1,9 +1,11 @@
-"""
-Bytes that grow when they are read.
-"""
+"""Bytes as others might write them."""
+
+from collections.abc import Callable
 
 import msgpack
+import pytest
 
+from gossipchat.errors import DecodeError
 from gossipchat.wire.packets import CLEAR, END
 
 
@@ -29,8 +31,12 @@ def lzw_bomb(rounds: int) -> bytes:
     return lzw_codes(one_round * rounds + [END])
 
 
-def compressed_bomb(rounds: int) -> bytes:
-    """The same as a message."""
-    fields = {"Algo": 0, "Buf": lzw_bomb(rounds)}
-    packed: bytes = msgpack.packb(fields, use_bin_type=False)
-    return b"\x09" + packed
+def packed(kind: int, fields: object, *, bin: bool = False) -> bytes:
+    return bytes([kind]) + bytes(msgpack.packb(fields, use_bin_type=bin))
+
+
+def refused(read: Callable[..., object], *arguments: object) -> str:
+    """Where the DecodeError is that *read* must raise."""
+    with pytest.raises(DecodeError) as refusal:
+        read(*arguments)
+    return refusal.value.where
