@@ -198,9 +198,10 @@ def _next_run(old: sqlite3.Connection, after_n: int) -> list[tuple[int, bytes]] 
     """
 
     def behind(stride: int) -> list[tuple[int, bytes]] | None:
-        query = "SELECT n, encoded FROM runs WHERE n > ? ORDER BY n LIMIT 1"
+        # with > SQLite would begin on the page before, which may be the damaged one
+        query = "SELECT n, encoded FROM runs WHERE n >= ? ORDER BY n LIMIT 1"
         with suppress(sqlite3.Error, UnicodeError, OverflowError):
-            return old.execute(query, (after_n + stride,)).fetchall()
+            return old.execute(query, (after_n + 1 + stride,)).fetchall()
         return None
 
     def reads(stride: int) -> bool:
