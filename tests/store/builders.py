@@ -1,40 +1,31 @@
-"""
-What tests of the store are made of: pens, batches, answers waited for.
-"""
+"""What tests of the store are made of: pens, batches, answers waited for."""
 
 import sqlite3
-import subprocess
-import sys
-import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
 from queue import SimpleQueue
-from typing import TypeVar
+from threading import Event
+from typing import Any, TypeVar, cast
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
-from gossipchat.chat.events import (
-    Line,
-    Persist,
-    Persisted,
-    Reveal,
-    Revealed,
-    StoredRun,
-)
+from gossipchat.chat.events import Line, Persist, Persisted, Reveal, Revealed, StoredRun
 from gossipchat.chat.incoming import read_line
 from gossipchat.chat.messages import spoken_body
-from gossipchat.errors import GossipChatError, StoreError
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
 from gossipchat.log.run import Run, check
-from gossipchat.membership.events import ForgetMember, RememberCounter, RememberMember
-from gossipchat.store.database import mark
+from gossipchat.replication.events import FloorRaised
+from gossipchat.store.config import StoreConfig
+from gossipchat.store.database import mark, value
 from gossipchat.store.opening import StoredState
 from gossipchat.store.reader import Reader
+from gossipchat.store.search import search
 from gossipchat.store.store import Store
+from gossipchat.store.tables import Fact
 from gossipchat.types import AuthorKey, EntryId, Reference, RoomName
 
 Found = TypeVar("Found")
@@ -80,115 +71,111 @@ def stored(run: Run) -> StoredRun:
     return StoredRun(run, check(run), tuple(rows))
 
 
-def batch(*runs: Run, own: bool = False, number: int = 1) -> Persist:
-    return Persist(number, tuple(stored(run) for run in runs), own, WALL + 5)
+def batch(*runs: Run, own: bool = False) -> Persist:
+    return Persist(1, tuple(map(stored, runs)), own, WALL + 5)
+
+
+def altered(run: Run, **changes: Any) -> Persist:
+    """A batch of *run* whose last line has *changes*."""
+    *lines, last = stored(run).lines
+    made = replace(stored(run), lines=(*lines, replace(last, **changes)))
+    return replace(batch(), runs=(made,))
 
 
 class Kept:
-    """A store that is waited for: each call returns what the store answers."""
+    """A store that is waited for: each call returns, or raises, what it answers."""
 
-    def __init__(self, store: Store, opening: StoredState) -> None:
-        self.store = store
-        self.opening = opening
-        """What the store found when it was opened."""
+    def __init__(self, path: Path, own: AuthorKey | None = None) -> None:
+        self.path, self.store, self.ann = path, Store(path), pen()
+        self.restart(own=own)
 
-    def put(self, *runs: Run, own: bool = False) -> int:
-        """The arrival number of the first entry. Raises StoreError."""
-        return self.write(batch(*runs, own=own)).first_n
+    def restart(
+        self, *statements: str, wall_ms: int = WALL, own: AuthorKey | None = None
+    ) -> StoredState:
+        """What it finds at its next start, after *statements* of another program."""
+        self.store.close()
+        for statement in statements:
+            with closing(sqlite3.connect(self.path)) as database:
+                database.executescript(f"PRAGMA writable_schema = ON; {statement}")
+        self.store = Store(self.path)
+        self.opening = self.store.open(wall_ms, own)
+        self.reader = self.ask(lambda reader: reader)
+        return self.opening
 
-    def persist(self, made: Persist) -> int:
-        return self.write(made).first_n
+    def say(
+        self, *entries: Entry | str, by: Author | None = None, own: bool = False
+    ) -> Run:
+        """Write *entries* as one run, of ann unless it is *by* another."""
+        made = [said(one) if isinstance(one, str) else one for one in entries]
+        self.put(run := (by or self.ann).compose(made), own=own)
+        return run
 
-    def write(self, made: Persist) -> Persisted:
-        """Where it stands now. Raises StoreError."""
-        answers: SimpleQueue[Persisted | StoreError] = SimpleQueue()
-        self.store.persist(made, answers.put)
-        return raised(answers.get(timeout=PATIENCE_S))
+    def put(self, *runs: Run, own: bool = False) -> Persisted:
+        return self.persist(batch(*runs, own=own))
 
-    def remember(self, *facts: RememberMember | ForgetMember | RememberCounter) -> None:
-        answers: SimpleQueue[StoreError | None] = SimpleQueue()
-        self.store.remember(facts, answers.put)
-        raised(answers.get(timeout=PATIENCE_S))
+    def persist(self, made: Persist) -> Persisted:
+        return cast(Persisted, answer(self.store.persist, made))
+
+    def remember(self, *facts: Fact) -> None:
+        answer(self.store.remember, facts)
+
+    def reveal(self, wall_ms: int) -> Revealed:
+        return cast(Revealed, answer(self.store.reveal, Reveal(wall_ms, wall_ms)))
+
+    def trim(self, **limits: Any) -> list[FloorRaised]:
+        """Until nothing more goes."""
+        step = answer(self.store.trim, StoreConfig(**limits), WALL)
+        return [*step, *self.trim(**limits)] if step else []
 
     def ask(self, question: Callable[[Reader], Found]) -> Found:
-        """Raises what the store answers with, if that is an error."""
-        answers: SimpleQueue[Found | GossipChatError] = SimpleQueue()
-        self.store.ask(question, answers.put)
-        return raised(answers.get(timeout=PATIENCE_S))
+        return cast(Found, answer(self.store.ask, question))
 
-    def line(self, id: EntryId) -> Line | None:
-        return self.ask(lambda reader: reader.line(id))
+    def value(self, query: str) -> Any:
+        return self.ask(lambda reader: value(reader.database, query))
 
-    def entries(self) -> int:
-        """How many the runs hold that are kept."""
-        count = "SELECT coalesce(sum(last - first + 1), 0) FROM runs"
-        return int(self.ask(lambda r: r.database.execute(count).fetchone()[0]))
+    def line(self, id: EntryId) -> Line:
+        found = self.reader.line(id)
+        assert found is not None
+        return found
+
+    def lines(self) -> list[Line]:
+        """All that was said, in order of arrival."""
+        return self.reader.lines(None, 0, 10**6)
 
     def texts(self) -> list[str]:
-        """All that was said, in order of arrival."""
-        return [line.text for line in self.ask(lambda r: r.lines(None, 0, 10**6))]
+        return [line.text for line in self.lines()]
+
+    def found(
+        self, words: str, room: RoomName | None = None, most: int = 50
+    ) -> list[str]:
+        return [line.text for line in self.ask(lambda r: search(r, words, room, most))]
+
+    def index_words(self) -> None:
+        """Wait until the words of all entries are in the index."""
+        last = self.value("SELECT max(n) FROM entries")
+        until(lambda: mark(self.reader.database, "words") >= last)
 
 
-def dated_ahead(made: Persist, seqs: Sequence[int]) -> Persist:
-    """*made* with the rows *seqs* dated ahead: they are due at ``DUE``."""
-    (stored,) = made.runs
-    rows = tuple(
-        replace(row, due_ms=DUE if row.id.seq in seqs else None) for row in stored.lines
-    )
-    return replace(made, runs=(replace(stored, lines=rows),))
+def answer(call: Callable[..., None], *values: object) -> Any:
+    answers: SimpleQueue[object] = SimpleQueue()
+    call(*values, answers.put)
+    if isinstance(found := answers.get(timeout=PATIENCE_S), Exception):
+        raise found
+    return found
 
 
-def reveal(kept: Kept, wall_ms: int) -> Revealed:
-    answers: SimpleQueue[Revealed | StoreError] = SimpleQueue()
-    kept.store.reveal(Reveal(wall_ms, wall_ms), answers.put)
-    came = answers.get(timeout=PATIENCE_S)
-    assert isinstance(came, Revealed)
-    return came
-
-
-def index_words(kept: Kept) -> None:
-    """Wait until the words of all entries are in the index."""
-    with sqlite3.connect(kept.store.path) as looking:
-        (last,) = looking.execute("SELECT max(n) FROM entries").fetchone()
-        until(lambda: mark(looking, "words") >= last, PATIENCE_S)
-    looking.close()
-
-
-def raised(answer: Found | GossipChatError) -> Found:
-    if isinstance(answer, GossipChatError):
-        raise answer
-    return answer
-
-
-def until(condition: Callable[[], bool], patience: float) -> None:
-    """Wait until *condition* is so; AssertionError after *patience* seconds."""
-    ends = time.monotonic() + patience
-    pause = threading.Event()
+def until(condition: Callable[[], object]) -> None:
+    ends = time.monotonic() + PATIENCE_S
     while not condition():
         assert time.monotonic() < ends, "not in time"
-        pause.wait(0.05)
+        Event().wait(0.05)
 
 
 @contextmanager
 def opened(path: Path, own: AuthorKey | None = None) -> Iterator[Kept]:
     """The store of *own* at *path*, opened, and closed at the end."""
-    store = Store(path)
-    opening = store.open(own=own)
+    kept = Kept(path, own)
     try:
-        yield Kept(store, opening)
+        yield kept
     finally:
-        store.close()
-
-
-def talker(
-    path: Path, *options: str, under: Sequence[str] = ()
-) -> "subprocess.Popen[str]":
-    """A process that talks to the store at *path*; see ``talker.py``."""
-    return subprocess.Popen(
-        [*under, sys.executable, "-m", "tests.store.talker", str(path), *options],
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-        cwd=Path(__file__).parents[2],
-    )
+        kept.store.close()

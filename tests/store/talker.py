@@ -1,73 +1,33 @@
 """
-A process that says something again and again, to be killed in the middle.
+A process that writes a run for each line of its input, to be killed in the middle.
 
-    python -m tests.store.talker PATH [--others] [--times N] [--batch N]
+    python -m tests.store.talker PATH own|others ENTRIES
 
-Each line of its output is one batch that the store has acknowledged: the epoch, the
-last seq, the arrival number of the first entry; or ``refused`` and why. With
---others the batches are somebody else's. It goes on for ever unless --times says
-how often; with --times each batch waits for a line of input. First it says ``open``.
+First it says ``open``. Then each line is a batch that the store has acknowledged: the
+epoch, the last seq, the arrival number of the first entry; or ``refused`` and why.
 """
 
-import argparse
 import os
 import secrets
 import sys
 from pathlib import Path
-from queue import SimpleQueue
 
-from gossipchat.chat.events import Persisted
 from gossipchat.errors import StoreError
-from gossipchat.store.store import Store
-from tests.store.builders import batch, pen, said
+from tests.store.builders import opened, pen, said
 
 
-def main() -> None:
-    options = argparse.ArgumentParser()
-    options.add_argument("path", type=Path)
-    options.add_argument("--others", action="store_true")
-    options.add_argument("--times", type=int)
-    options.add_argument("--batch", type=int, default=3)
-    talk(options.parse_args())
-
-
-def talk(options: argparse.Namespace) -> None:
-    store = Store(options.path)
-    try:
-        store.open()
-    except StoreError as problem:
-        tell(f"refused {problem}")
-        sys.exit(1)
-    tell("open")
+def main(path: str, whose: str, entries: str) -> None:
     author = pen(epoch=secrets.randbits(64))
-    answers: SimpleQueue[str] = SimpleQueue()
-    under_way = 0
-    while options.times is None or options.times > 0:
-        if options.times is not None:
-            options.times -= 1
-            sys.stdin.readline()
-        run = author.compose([said(f"{author.next_seq}")] * options.batch)
-
-        def done(
-            outcome: Persisted | StoreError,
-            epoch: int = run.feed.epoch,
-            last: int = run.last,
-        ) -> None:
-            if isinstance(outcome, StoreError):
-                answers.put(f"refused {outcome}")
-            else:
-                answers.put(f"{epoch} {last} {outcome.first_n}")
-
-        store.persist(batch(run, own=not options.others), done)
-        under_way += 1
-        if under_way < 5 and options.times is None:
-            continue  # some are always under way, so that a kill hits some
-        under_way -= 1
-        answer = answers.get()
-        tell(answer)
-        if answer.startswith("refused"):
-            author.take_back(run)
-    store.close()
+    with opened(Path(path)) as kept:
+        tell("open")
+        for _ in sys.stdin:
+            run = author.compose([said(f"{author.next_seq}")] * int(entries))
+            try:
+                first_n = kept.put(run, own=whose == "own").first_n
+                tell(f"{run.feed.epoch} {run.last} {first_n}")
+            except StoreError as problem:
+                author.take_back(run)
+                tell(f"refused {problem}")
 
 
 def tell(what: str) -> None:
@@ -76,4 +36,4 @@ def tell(what: str) -> None:
 
 
 if __name__ == "__main__":
-    main()
+    main(*sys.argv[1:])

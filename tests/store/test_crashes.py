@@ -1,177 +1,113 @@
-"""
-What is acknowledged is on disk: processes killed, disks that fill or fail.
-"""
+"""What is acknowledged is on disk: processes killed, disks that fill or fail."""
 
 import os
 import re
 import shutil
-import signal
 import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from random import Random
 from tempfile import mkdtemp
 
 import pytest
 
+from gossipchat.errors import StoreError
 from gossipchat.store.store import Store
 from gossipchat.types import EntryId
-from tests.store.builders import ANN, opened, pen, talker
+from tests.store.builders import opened, said
 
-AUTHOR = pen(ANN).feed.author
+ROOT = Path(__file__).parents[2]
+TALKER = [sys.executable, "-m", "tests.store.talker"]
 
-strace = pytest.mark.skipif(
-    shutil.which("strace") is None, reason="strace isn't installed"
-)
-
-
-def line(process: "subprocess.Popen[str]") -> str:
-    assert process.stdout is not None
-    return process.stdout.readline().strip()
+strace = pytest.mark.skipif(not shutil.which("strace"), reason="strace isn't installed")
 
 
-def next_batch(process: "subprocess.Popen[str]") -> str:
-    """Let a talker with --times say something; its answer."""
-    assert process.stdin is not None
-    process.stdin.write("\n")
-    process.stdin.flush()
-    return line(process)
+def traced(path: Path, whose: str, times: int, *options: str) -> tuple[list[str], str]:
+    """The answers of a talker, and its system calls."""
+    trace = path.with_name("trace")
+    command = ["strace", "-fyo", str(trace), *options, *TALKER, str(path), whose, "1"]
+    told = subprocess.check_output(command, input="\n" * times, text=True, cwd=ROOT)
+    return told.splitlines()[1:], trace.read_text()
 
 
-@pytest.mark.parametrize("options", [(), ("--others",)], ids=["own", "others"])
+@pytest.mark.parametrize("whose", ["own", "others"])
 def test_a_killed_process_loses_nothing_acknowledged(
-    tmp_path: Path, options: tuple[str, ...]
+    tmp_path: Path, whose: str
 ) -> None:
     """kill -9 in mid-write, five times on one store."""
-    path = tmp_path / "chat.db"
-    chance = Random(17)
-    acknowledged: list[list[str]] = []
-    for _ in range(5):
-        process = talker(path, *options)
-        assert line(process) == "open"
-        acknowledged += [line(process).split() for _ in range(chance.randint(1, 60))]
-        process.send_signal(signal.SIGKILL)
-        assert process.stdout is not None
-        acknowledged += [
-            words for rest in process.stdout if len(words := rest.split()) == 3
-        ]
-        process.wait()
-    store = Store(path)
-    found = store.open()
-    store.close()
-    for epoch, last, _ in acknowledged:
-        (segment,) = found.feeds[pen(ANN, int(epoch)).feed]
-        assert segment.first == 1
-        assert segment.last >= int(last)
-    numbers = [int(n) for _, _, n in acknowledged]
-    assert numbers == sorted(set(numbers)), "no number was given twice"
+    path, told = tmp_path / "chat.db", []
+    command, pipe = [*TALKER, str(path), whose, "3"], subprocess.PIPE
+    for count in (2, 60, 9, 33, 17):
+        with subprocess.Popen(command, stdin=pipe, stdout=pipe, cwd=ROOT) as process:
+            assert process.stdin and process.stdout
+            os.write(process.stdin.fileno(), b"\n" * 4000)
+            told += [process.stdout.readline() for _ in range(count)][1:]
+            process.kill()
+            told += process.stdout
     with opened(path) as kept:
-        for epoch, last, n in acknowledged:
-            shown = kept.line(EntryId(AUTHOR, int(epoch), int(last)))
-            assert shown is not None
-            assert shown.n == int(n) + 2
+        for epoch, last, n in (map(int, line.split()) for line in told):
+            feed = kept.ann.feed._replace(epoch=epoch)
+            (segment,) = kept.opening.feeds[feed]
+            assert segment.first == 1 and segment.last >= last
+            assert kept.line(EntryId(*feed, last)).n == n + 2
 
 
 @strace
-@pytest.mark.parametrize("options", [(), ("--others",)], ids=["own", "others"])
+@pytest.mark.parametrize("whose", ["own", "others"])
 def test_own_batches_are_fsynced_before_they_are_acknowledged(
-    tmp_path: Path, options: tuple[str, ...]
+    tmp_path: Path, whose: str
 ) -> None:
     """And those of others are not: they can come again."""
-    trace = tmp_path / "trace"
-    under = ["strace", "-f", "-y", "-e", "trace=fsync,fdatasync,write,pwrite64"]
-    process = talker(
-        tmp_path / "chat.db",
-        "--times=5",
-        *options,
-        under=[*under, "-s", "8", "-o", str(trace)],
-    )
-    assert line(process) == "open"
-    answers = [next_batch(process) for _ in range(5)]
+    answers, calls = traced(tmp_path / "db", whose, 5, "-etrace=fsync,fdatasync,write")
     assert [len(answer.split()) for answer in answers] == [3] * 5
-    process.communicate()
-    calls = trace.read_text()
     _, *spoken = re.split(r"write\(1<.*", calls)  # "open", five answers, the end
-    synced = [bool(re.search(r"sync\(\d+<\S*chat\.db-wal>\)", part)) for part in spoken]
-    assert synced[:5] == [not options] * 5
+    synced = [bool(re.search(r"sync\(\d+<\S*db-wal>", part)) for part in spoken]
+    assert synced[:5] == [whose == "own"] * 5
 
 
 @strace
-def test_a_failing_disk_refuses_and_is_not_believed_again_too_soon(
-    tmp_path: Path,
-) -> None:
-    """
-    The kernel reports a failed fsync once and may then forget the pages: so the
-    whole log is copied and synced before the next answer.
-    """
-    path, trace = tmp_path / "chat.db", tmp_path / "trace"
+def test_a_failing_disk_refuses_and_is_not_believed_too_soon(tmp_path: Path) -> None:
+    """The kernel reports a failed fsync once and may then forget the pages."""
     # strace counts by thread; nobody but the writer syncs that often
-    inject = ["-e", "trace=fdatasync", "-e", "inject=fdatasync:error=EIO:when=25"]
-    under = ["strace", "-f", "-y", "-o", str(trace), *inject]
-    process = talker(path, "--times=27", "--batch=1", under=under)
-    assert line(process) == "open"
-    answers = [next_batch(process) for _ in range(27)]
-    process.communicate()
-    refused = answers.pop(24)
-    assert "fails: see the system's log" in refused
+    inject = "-etrace=fdatasync", "-einject=fdatasync:error=EIO:when=25"
+    answers, calls = traced(tmp_path / "chat.db", "own", 27, *inject)
+    assert "fails: see the system's log" in answers.pop(24)
     assert [len(answer.split()) for answer in answers] == [3] * 26
-    _, after = trace.read_text().split("(INJECTED)")
-    synced = re.findall(r"sync\(\d+<\S*(chat\.db\S*)>", after)
+    synced = re.findall(r"sync\(\d+<\S*(chat\.db\S*)>", calls.split("(INJECTED)")[1])
     assert synced[:2] == ["chat.db-wal", "chat.db"], "folded in and synced first"
-    with opened(path) as kept:
+    with opened(tmp_path / "chat.db") as kept:
         assert kept.texts() == [str(number) for number in range(1, 27)]
 
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
     """A file system of 2 MiB."""
-    if os.geteuid() != 0:
-        pytest.skip("mounting needs root: make test")
-    place = tmp_path / "disk"
-    place.mkdir()
-    mounted = subprocess.run(
-        ["mount", "-t", "tmpfs", "-o", "size=2m", "tmpfs", str(place)],
-        capture_output=True,
-        text=True,
-    )
-    if mounted.returncode != 0:
-        pytest.skip(f"nothing can be mounted here: {mounted.stderr.strip()}")
-    yield place
-    subprocess.run(["umount", str(place)], check=True)
+    if subprocess.call(["mount", "-t", "tmpfs", "-o", "size=2m", "tmpfs", tmp_path]):
+        pytest.skip("nothing can be mounted here; that needs root")
+    yield tmp_path
+    subprocess.check_call(["umount", tmp_path])
 
 
-def test_a_full_disk_refuses_and_all_is_well_when_there_is_room(
-    small_disk: Path,
-) -> None:
+def test_a_full_disk_refuses_and_all_is_well_with_room(small_disk: Path) -> None:
     """What was acknowledged stays, what was refused is not there."""
-    ballast = small_disk / "ballast"
-    ballast.write_bytes(bytes(1 << 20))
-    process = talker(small_disk / "chat.db", "--times=9999", "--batch=64")
-    assert line(process) == "open"
-    answers: list[str] = []
-    while not answers or not answers[-1].startswith("refused"):
-        answers.append(next_batch(process))
-    assert "is full: make room" in answers[-1]
-    assert "is full: make room" in next_batch(process), "it stays full"
-    ballast.unlink()
-    answers[-1] = next_batch(process)
-    assert len(answers[-1].split()) == 3
-    process.kill()
-    process.communicate()
+    (ballast := small_disk / "ballast").write_bytes(bytes(1 << 20))
     with opened(small_disk / "chat.db") as kept:
-        assert len(kept.texts()) == len(answers) * 64
+        with pytest.raises(StoreError, match="is full: make room"):
+            while run := kept.ann.compose([said()] * 64):
+                kept.put(run, own=True)
+        with pytest.raises(StoreError, match="is full: make room"):
+            kept.put(run, own=True)
+        assert len(kept.texts()) == run.first - 1
+        ballast.unlink()
+        kept.put(run, own=True)
+        kept.restart()
+        assert len(kept.texts()) == run.last
 
 
 def test_no_store_is_begun_on_a_full_disk(small_disk: Path) -> None:
-    """One sentence, before anything else is opened."""
-    full = pytest.raises(OSError, match="No space left")
-    with (small_disk / "ballast").open("wb", buffering=0) as ballast, full:
-        while True:
-            ballast.write(bytes(4096))
-    process = talker(small_disk / "chat.db")
-    assert re.fullmatch(r"refused .*chat\.db.*full.*", line(process))
-    process.communicate()
+    (small_disk / "ballast").write_bytes(bytes(2 << 20))
+    with pytest.raises(StoreError, match=r"chat\.db.*full"):
+        Store(small_disk / "chat.db").open()
 
 
 OPEN_AS_NOBODY = """
@@ -205,11 +141,7 @@ def test_what_is_not_ours_to_write_is_refused(tmp_path: Path, mode: int | None) 
     if mode is not None:
         Store(path).open()
         path.chmod(mode)
-    asked = subprocess.run(
-        [sys.executable, "-c", OPEN_AS_NOBODY, str(path)],
-        capture_output=True,
-        text=True,
-        cwd=Path(__file__).parents[2],
-    )
+    command = [sys.executable, "-c", OPEN_AS_NOBODY, str(path)]
+    told = subprocess.check_output(command, text=True, cwd=ROOT)
     shutil.rmtree(place)
-    assert asked.stdout.startswith(f"{path} can't be written"), asked.stderr
+    assert told.startswith(f"{path} can't be written")

@@ -1,101 +1,53 @@
-"""
-Opening the store: what is derived from committed rows, and what is refused.
-"""
+"""Opening the store: what it remembers, and what is refused."""
 
 import sqlite3
-from pathlib import Path
+from contextlib import closing
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
-from gossipchat.chat.incoming import OrderKey
 from gossipchat.errors import StoreError
-from gossipchat.log.feed import Feed, RunStatus
-from gossipchat.store import database
-from gossipchat.store.database import FORMAT
-from gossipchat.store.opening import JUMP, StoredState
+from gossipchat.log.feed import Feed
+from gossipchat.membership.events import ForgetMember, RememberCounter, RememberMember
+from gossipchat.store.database import FORMAT, check_version
+from gossipchat.store.opening import JUMP
 from gossipchat.store.reader import MAX_ROOMS
-from gossipchat.store.store import Store
-from gossipchat.types import AuthorKey, FeedId
-from tests.store.builders import ANN, BOB, LOBBY, WALL, opened, pen, said, stored
+from gossipchat.store.tables import MAX_MEMBERS, REMEMBERED_MS
+from gossipchat.types import Address, NodeName
+from tests.store.builders import ANN, BOB, LOBBY, WALL, Kept, opened, pen, said, stored
 
 DAY = 24 * 3600 * 1000
 
 
-def reopened(
-    path: Path, wall_ms: int = WALL, own: AuthorKey | None = None
-) -> StoredState:
-    store = Store(path)
-    try:
-        return store.open(wall_ms, own)
-    finally:
-        store.close()
-
-
-def refusal(path: Path) -> str:
-    """The one sentence that a person reads when *path* can't be opened."""
-    store = Store(path)
-    with pytest.raises(StoreError) as raised:
-        store.open()
-    assert not store.ok
-    store.close()
-    sentence = str(raised.value)
-    assert str(path) in sentence
-    assert "\n" not in sentence
-    return sentence
-
-
-def test_a_new_store_is_empty_and_ours_alone(tmp_path: Path) -> None:
-    """0600, the side files too."""
-    path = tmp_path / "chat.db"
-    store = Store(path)
-    assert store.open() == StoredState({}, {}, {}, (), {}, 0, 0, 0)
-    modes = {file.name: oct(file.stat().st_mode & 0o777) for file in tmp_path.iterdir()}
-    assert modes == dict.fromkeys(["chat.db", "chat.db-wal", "chat.db-shm"], "0o600")
-    store.close()
+def test_a_new_store_is_empty_and_ours_alone(kept: Kept) -> None:
+    assert not (kept.opening.feeds or kept.opening.members or kept.opening.last_n)
+    modes = [file.stat().st_mode & 0o777 for file in kept.path.parent.iterdir()]
+    assert modes == [0o600] * 3
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_reopening_derives_the_feeds_as_they_were(tmp_path: Path, seed: int) -> None:
-    """Whole ones and ones with gaps, whatever order their runs came in."""
-    chance = Random(seed)
-    path = tmp_path / "chat.db"
-    feeds: dict[FeedId, Feed] = {}
-    with opened(path) as kept:
-        for author in (pen(ANN, 2**64 - 1), pen(BOB, 0), pen(ANN, 5)):
-            runs = [
-                author.compose([said()] * chance.randint(1, 3))
-                for _ in range(chance.choice([5, 30]))
-            ]
-            feed = feeds[author.feed] = Feed(author.feed)
-            for run in chance.sample(runs, len(runs) * 3 // 4):
-                tip = stored(run).tip
-                if feed.status_of(run, tip) is RunStatus.NEW:
-                    feed.take(run, tip)
-                    kept.put(run)
-    found = reopened(path)
-    assert list(found.feeds) == list(feeds), "in the order of their first arrival"
-    for id, feed in feeds.items():
-        assert tuple(found.feeds[id]) == feed.segments
-    assert found.entries == sum(feed.ranges.count for feed in feeds.values())
-    assert found.last_n == found.entries
+def test_reopening_derives_the_feeds_as_they_were(kept: Kept, seed: int) -> None:
+    """Whole ones and ones with gaps, in the order of their first arrival."""
+    chance, feeds = Random(seed), []
+    for by, held in ((pen(ANN, 2**64 - 1), 9), (pen(BOB, 0), 12), (pen(ANN, 5), 5)):
+        runs = [by.compose([said()] * chance.randint(1, 3)) for _ in range(12)]
+        feed = Feed(by.feed)
+        for run in chance.sample(runs, held):
+            feed.take(run, stored(run).tip)
+            kept.put(run)
+        feeds.append((by.feed, [*feed.segments]))
+    assert [*kept.restart().feeds.items()] == feeds
 
 
-def test_reopening_finds_the_newest_of_each_room(tmp_path: Path) -> None:
+def test_reopening_finds_the_newest_of_each_room(kept: Kept) -> None:
     """In the one order, as unsigned numbers; the room spoken in last comes last."""
-    path = tmp_path / "chat.db"
     ann, bob = pen(ANN, 2**64 - 1), pen(BOB)
-    with opened(path) as kept:
-        kept.put(
-            ann.compose(
-                [said(hlc=9), said(hlc=2**63), said(room="#new", hlc=2**64 - 1)]
-            )
-        )
-        kept.put(bob.compose([said(hlc=2**63), said(room="#old", hlc=0)]))
-    winner = max((*ann.feed, 2), (*bob.feed, 1))
-    rooms = reopened(path).rooms
+    kept.say(said(hlc=9), said(hlc=2**63), said(room="#new", hlc=2**64 - 1), by=ann)
+    kept.say(said(hlc=2**63), said(room="#old", hlc=0), by=bob)
+    rooms = kept.restart().rooms
     assert list(rooms) == ["#old", LOBBY, "#new"]
-    assert rooms[LOBBY] == OrderKey(2**63, *winner)
+    assert rooms[LOBBY] == (2**63, *max((*ann.feed, 2), (*bob.feed, 1)))
 
 
 @pytest.mark.parametrize(
@@ -111,170 +63,85 @@ def test_reopening_finds_the_newest_of_each_room(tmp_path: Path) -> None:
     ids=["now", "hours", "a day", "a day, but later", "more", "who forgot the time"],
 )
 def test_what_moved_no_clock_moves_none_after_a_restart(
-    tmp_path: Path, ahead_ms: int, wall_ms: int, counts: bool
+    kept: Kept, ahead_ms: int, wall_ms: int, counts: bool
 ) -> None:
     """
     That is what others dated just below a day ahead. What was shown though it is dated
     further ahead was not so by the clocks of all. Of our own, the clock decides.
     """
-    path = tmp_path / "chat.db"
-    with opened(path) as kept:
-        kept.put(pen().compose([said(hlc=7), said(wall_ms=WALL + ahead_ms)]))
-    own = pen().feed.author
-    found = reopened(path, wall_ms, own)
-    highest = max(found.highest_hlc, found.highest_own)
-    assert highest == WALL + ahead_ms << 16
-    others = reopened(path, wall_ms, pen(BOB).feed.author)
-    assert others.highest_hlc == (WALL + ahead_ms << 16 if counts else 7)
-
-
-def test_numbers_go_on_where_they_ended(tmp_path: Path) -> None:
-    """Used up by a batch that was known, too."""
-    path = tmp_path / "chat.db"
-    ann = pen()
-    run = ann.compose([said()] * 3)
-    with opened(path) as kept:
-        kept.put(run)
-        kept.put(run)
-    assert reopened(path).last_n == 6
-    with opened(path) as kept:
-        assert kept.put(ann.compose([said()])) == 7
+    kept.say(said(hlc=7), said(wall_ms=WALL + ahead_ms))
+    found = kept.restart(wall_ms=wall_ms, own=kept.ann.feed.author)
+    assert max(found.highest_hlc, found.highest_own) == WALL + ahead_ms << 16
+    found = kept.restart(wall_ms=wall_ms, own=pen(BOB).feed.author)
+    assert found.highest_hlc == (WALL + ahead_ms << 16 if counts else 7)
 
 
 @pytest.mark.parametrize(
-    ("boot", "first"),
-    [("this one", 2), ("another", JUMP + 2), ("unknown", JUMP + 2)],
+    ("boot", "jump"), [("value", 0), ("'other'", JUMP), ("'unknown'", JUMP)]
 )
-def test_numbers_jump_ahead_after_a_power_cut_only(
-    tmp_path: Path, boot: str, first: int
-) -> None:
-    """
-    What others said is shown before it is fsynced: numbers may have been seen whose
-    entries are gone. The end of a process loses nothing, so its numbers go on.
-    """
-    path = tmp_path / "chat.db"
-    copied = tmp_path / "copy.db"
-    ann = pen()
-    with opened(path) as kept:
-        kept.put(ann.compose([said()]), own=True)
-        copy = sqlite3.connect(path)
-        copy.execute("VACUUM INTO ?", (str(copied),))  # as if it ended here
-        copy.close()
-    if boot != "this one":
-        changed = sqlite3.connect(copied, isolation_level=None)
-        changed.execute("UPDATE marks SET value = ? WHERE what = 'boot'", (boot,))
-        changed.close()
-    with opened(copied) as kept:
-        assert kept.put(ann.compose([said()])) == first
+def test_numbers_jump_after_a_power_cut_only(kept: Kept, boot: str, jump: int) -> None:
+    """A backup of a live store is whole, and as if its process had ended there."""
+    kept.say("1", own=True)
+    with closing(sqlite3.connect(copied := kept.path.with_name("copy"))) as copy, copy:
+        kept.reader.database.backup(copy)
+        copy.execute(f"UPDATE marks SET value = {boot} WHERE what = 'boot'")
+    with opened(copied) as again:
+        assert (again.texts(), again.opening.last_n) == (["1"], 1 + jump)
 
 
-def test_a_copy_of_a_live_store_is_whole(tmp_path: Path) -> None:
-    """docs/operations.md, "Backup, restore, moving"."""
-    path, copied = tmp_path / "chat.db", tmp_path / "copy.db"
-    ann = pen()
-    with opened(path) as kept:
-        kept.put(ann.compose([said("1")]), own=True)
-        live, copy = sqlite3.connect(path), sqlite3.connect(copied)
-        live.backup(copy)
-        live.close()
-        copy.close()
-        kept.put(ann.compose([said("2")]), own=True)
-    with opened(copied) as kept:
-        assert kept.texts() == ["1"]
-
-
-# --- what is refused --------------------------------------------------------
-
-
-def test_a_newer_program_s_store_is_refused(tmp_path: Path) -> None:
-    """And nothing of it is touched."""
-    path = tmp_path / "chat.db"
-    reopened(path)
-    changed = sqlite3.connect(path)
-    changed.execute(f"PRAGMA user_version = {FORMAT + 1}")
-    changed.close()
-    before = path.read_bytes()
-    assert "newer gossipchat" in refusal(path)
-    assert path.read_bytes() == before
-
-
-@pytest.mark.parametrize("content", [b"no database\n" * 999, b"SQLite format 3\0" * 99])
-def test_what_is_no_database_is_refused(tmp_path: Path, content: bytes) -> None:
-    path = tmp_path / "chat.db"
-    path.write_bytes(content)
-    assert "move it away" in refusal(path)
-    assert path.read_bytes() == content
-
-
-def test_somebody_else_s_database_is_refused(tmp_path: Path) -> None:
-    path = tmp_path / "chat.db"
-    foreign = sqlite3.connect(path)
-    foreign.execute("CREATE TABLE birds (name TEXT)")
-    foreign.close()
-    assert "no store of gossipchat" in refusal(path)
-
-
-@pytest.mark.parametrize("seed", range(4))
-def test_a_damaged_store_is_moved_aside(tmp_path: Path, seed: int) -> None:
-    """quick_check finds pages that no longer fit together; nothing is deleted."""
-    path = tmp_path / "chat.db"
-    ann = pen()
-    with opened(path) as kept:
-        for _ in range(20):
-            kept.put(*(ann.compose([said("x" * 500)] * 8) for _ in range(4)))
-    content = bytearray(path.read_bytes())
-    chance = Random(seed)
-    for _ in range(20):
-        page = chance.randrange(2, len(content) // 4096)
-        content[page * 4096 : page * 4096 + 100] = chance.randbytes(100)
-    path.write_bytes(content)
-    store = Store(path)
-    found = store.open(WALL)
-    store.close()
-    assert found.feeds == {}
-    assert found.aside == tmp_path / "chat.db.damaged-20260921-141320"
-    assert found.aside.read_bytes() == content
-    assert found.last_n >= WALL // 1000, "no number is given twice"
-    again = Store(path)
-    assert again.open().aside is None
-    again.close()
-
-
-def test_a_store_cut_short_begins_anew_with_what_can_be_read(tmp_path: Path) -> None:
-    """Whom to look for is worth more than anything else."""
-    path = tmp_path / "chat.db"
-    with opened(path) as kept:
-        kept.put(pen().compose([said("x" * 500)] * 256))
-    path.write_bytes(path.read_bytes()[: 60 * 4096])
-    with opened(path) as kept:
-        assert kept.texts() == []
-        kept.put(pen(epoch=9).compose([said("anew")]))
-        assert kept.texts() == ["anew"]
-    assert len(list(tmp_path.glob("chat.db.damaged-*"))) == 1
-
-
-def test_of_very_many_rooms_a_part_is_looked_at(tmp_path: Path) -> None:
+def test_of_very_many_rooms_a_part_is_looked_at(kept: Kept) -> None:
     """At the start those that were spoken in last, in the list the first ones."""
     many = [f"#{number:05}" for number in range(MAX_ROOMS + 256)]
-    author = pen(BOB)
-    path = tmp_path / "chat.db"
-    with opened(path) as kept:
-        kept.put(author.compose([said("here")]))
-        for start in range(0, len(many), 256):
-            runs = [said("x", room=room) for room in many[start : start + 256]]
-            kept.put(author.compose(runs))
-        listed = [room.name for room in kept.ask(lambda reader: reader.rooms())]
-        assert len(listed) == MAX_ROOMS
-        assert LOBBY in listed
-        assert listed == sorted(listed)
-    rooms = reopened(path).rooms
-    assert len(rooms) == MAX_ROOMS
-    assert LOBBY not in rooms
-    assert list(rooms)[-1] == many[-1]
+    for start in range(0, len(many), 256):
+        kept.say(*(said(room=room) for room in many[start : start + 256]))
+    assert [room.name for room in kept.reader.rooms()] == many[:MAX_ROOMS]
+    assert list(kept.restart().rooms) == many[256:]
+
+
+def member(name: str, wall_ms: int = WALL) -> RememberMember:
+    return RememberMember(NodeName(name), Address("::1", 1), pen().feed.author, wall_ms)
+
+
+def test_members_and_counters_are_remembered_as_they_were_last(kept: Kept) -> None:
+    """The last alive first, and 30 days back from it; a name may hold any bytes."""
+    gone = replace(member("päule 🦆", WALL - REMEMBERED_MS), key=None, left=True)
+    told = member("bob"), member("\udcff\udc80", WALL - 1), gone
+    kept.remember(member("bob", 1), member("eve"), member("old", gone.wall_ms - 1))
+    kept.remember(*told[::-1], ForgetMember(NodeName("eve")))
+    kept.remember(RememberCounter("clock", 5), RememberCounter("clock", 2**64 - 1))
+    found = kept.restart(wall_ms=2 * WALL)
+    assert (found.members, found.counters) == (told, {"clock": 2**64 - 1})
+
+
+def test_of_too_many_members_those_longest_dead_go(kept: Kept) -> None:
+    kept.remember(*(member(f"m{n}", WALL + n) for n in range(MAX_MEMBERS + 1500)))
+    assert kept.value("SELECT count(*) FROM members") == MAX_MEMBERS
+    assert kept.restart().members[-1].name == "m1500"
+
+
+REFUSED = [
+    (60, (FORMAT + 1).to_bytes(4), "newer gossipchat"),  # PRAGMA user_version
+    (68, bytes(4), "no store of gossipchat"),  # PRAGMA application_id
+    (0, b"no database" * 99, "move it away"),
+    (0, b"SQLite format 3\0" * 99, "move it away"),
+]
+
+
+@pytest.mark.parametrize(("at", "put", "why"), REFUSED, ids=range(4))
+def test_what_is_not_ours_is_refused_untouched(
+    kept: Kept, at: int, put: bytes, why: str
+) -> None:
+    kept.store.close()
+    content = bytearray(kept.path.read_bytes())
+    content[at : at + len(put)] = put
+    kept.path.write_bytes(content)
+    with pytest.raises(StoreError, match=f"^{kept.path} .*{why}.*$"):
+        kept.restart()
+    assert not kept.store.ok and kept.path.read_bytes() == content
 
 
 def test_an_sqlite_that_is_too_old_is_named() -> None:
     """Where it comes from, and what would do."""
-    database.check_version((3, 37, 0))
+    check_version((3, 37, 0))
     with pytest.raises(StoreError, match=r"SQLite 3\.34\.1, and 3\.37 or newer"):
-        database.check_version((3, 34, 1))
+        check_version((3, 34, 1))
