@@ -76,7 +76,7 @@ def status(node: Cluster) -> Begin:
     driver = node.membership.driver
     driver.feed(LinkOpened(-1, peer, True))
     for lot in lots:
-        held = tuple(Holding(feed, ((1, 100),)) for feed in lot)
+        held = tuple(Holding.of(feed, ((1, 100),)) for feed in lot)
         driver.feed(FrameReceived(-1, Have(held)))
     return lambda: asked(node, "status")
 

@@ -17,7 +17,6 @@ don't pile up, and are kept in memory alone.
 from __future__ import annotations
 
 import struct
-from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 from enum import Enum
 from hashlib import sha256, sha512
@@ -25,11 +24,10 @@ from hashlib import sha256, sha512
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec import Struct
-from msgspec.structs import astuple
 
 from gossipchat.errors import UsageError
 from gossipchat.log.entry import GENESIS, Entry
-from gossipchat.log.ranges import Ranges
+from gossipchat.log.ranges import NONE, Ranges
 from gossipchat.log.run import Run, hashes, seal_run
 from gossipchat.types import MAX_EPOCH, AuthorKey, FeedId
 
@@ -49,7 +47,7 @@ _BRANCH = struct.Struct(">20s32sQQ32s")
 _BRANCH_DOMAIN = b"gossipchat branch 1\0"
 
 
-class Segment(Struct, frozen=True):
+class Segment(Struct, frozen=True, order=True):
     """Entries *first* to *last* without a gap, and the hashes at its two ends."""
 
     first: int
@@ -90,19 +88,11 @@ class Feed:
         """What its runs are sealed for: another feed when this is a branch of it."""
         self.floor = floor
         """Nothing at or below it is wanted any more; 0: everything is."""
-        self._segments: list[Segment] = []
-        for segment in sorted(segments, key=lambda segment: segment.first):
-            self.add(segment)
-
-    @property
-    def segments(self) -> tuple[Segment, ...]:
+        self.segments: tuple[Segment, ...] = ()
         """Ascending, never touching."""
-        return tuple(self._segments)
-
-    @property
-    def ranges(self) -> Ranges:
-        """The numbers that are held."""
-        return Ranges((segment.first, segment.last) for segment in self._segments)
+        self.ranges = NONE
+        """The numbers in them."""
+        self.add(*segments)
 
     def status_of(self, run: Run, tip: bytes) -> RunStatus:
         """
@@ -116,96 +106,35 @@ class Feed:
         """
         if run.last <= self.floor:
             return RunStatus.KNOWN
-        place = self._place(run.first)
-        below = self._segments[place - 1] if place else None
-        above = self._segments[place] if place < len(self._segments) else None
-        if below and run.first <= below.last:
+        if held := self.segment_at(run.first):
             forked = (
-                run.last > below.last
-                or (run.first == below.first and run.prev != below.prev)
-                or (run.last == below.last and tip != below.tip)
+                run.last > held.last
+                or (run.first == held.first and run.prev != held.prev)
+                or (run.last == held.last and tip != held.tip)
             )
             return RunStatus.FORKED if forked else RunStatus.KNOWN
-        if above and run.last >= above.first:
+        below, above = self.segment_at(run.first - 1), self.segment_at(run.last + 1)
+        breaks = (below and below.tip != run.prev) or (above and above.prev != tip)
+        if breaks or self.ranges.within(run.first, run.last):
             return RunStatus.FORKED
-        joins = 0
-        if below and below.last + 1 == run.first:
-            joins += 1
-            if below.tip != run.prev:
-                return RunStatus.FORKED
-        if above and run.last + 1 == above.first:
-            joins += 1
-            if above.prev != tip:
-                return RunStatus.FORKED
-        if len(self._segments) + 1 - joins > MAX_SEGMENTS:
-            return RunStatus.TOO_SCATTERED
-        return RunStatus.NEW
-
-    def proves(self, run: Run, tip: bytes) -> bool:
-        """
-        Whether *run*, which is KNOWN, is surely what is held (or wanted no more):
-        it ends where a segment ends, with the same hash.
-        """
-        ends = any(
-            segment.last == run.last and segment.tip == tip
-            for segment in self._segments
-        )
-        return ends or run.last <= self.floor
+        fits = below or above or len(self.segments) < MAX_SEGMENTS
+        return RunStatus.NEW if fits else RunStatus.TOO_SCATTERED
 
     def holds(self, seq: int) -> bool:
-        """Whether number *seq* is held."""
-        place = self._place(seq)
-        return bool(place) and seq <= self._segments[place - 1].last
+        return self.segment_at(seq) is not None
+
+    def segment_at(self, seq: int) -> Segment | None:
+        """The segment that number *seq* is in, if it is held."""
+        for segment in self.segments:
+            if segment.first <= seq <= segment.last:
+                return segment
+        return None
 
     def tip_at(self, seq: int) -> bytes | None:
         """The hash of entry *seq*, if a segment ends there; GENESIS for 0."""
-        if seq == 0:
-            return GENESIS
-        place = self._place(seq)
-        ends = place and self._segments[place - 1].last == seq
-        return self._segments[place - 1].tip if ends else None
-
-    def lose(self, first: int, last: int, prev: bytes, tip: bytes) -> bool:
-        """
-        Hold *first* to *last* no more; *prev* comes before them, *tip* is their
-        last hash. False: they were not held, all of them in one segment.
-        """
-        place = self._place(first) - 1
-        if place < 0 or self._segments[place].last < last:
-            return False
-        whole = self._segments[place]
-        left = []
-        if whole.first < first:
-            left.append(Segment(whole.first, first - 1, whole.prev, prev))
-        if last < whole.last:
-            left.append(Segment(last + 1, whole.last, tip, whole.tip))
-        self._segments[place : place + 1] = left
-        return True
-
-    def raise_floor(self, floor: int, tip: bytes) -> None:
-        """Hold nothing up to *floor*, whose hash is *tip*, and want none of it."""
-        self.floor = max(self.floor, floor)
-        kept = []
-        for segment in self._segments:
-            if segment.first <= floor < segment.last:
-                kept.append(Segment(floor + 1, segment.last, tip, segment.tip))
-            elif segment.first > floor:
-                kept.append(segment)
-        self._segments = kept
-
-    def cut(self, first: int, prev: bytes) -> Segment | None:
-        """
-        Give up the rest of its segment from *first* on, which *prev* comes before.
-
-        Returns what was given up; None when *first* is not held.
-        """
-        place = self._place(first) - 1
-        if place < 0 or self._segments[place].last < first:
-            return None
-        whole = self._segments[place]
-        cut = Segment(first, whole.last, prev, whole.tip)
-        self.lose(*astuple(cut))
-        return cut
+        if (held := self.segment_at(seq)) and held.last == seq:
+            return held.tip
+        return None if seq else GENESIS
 
     def take(self, run: Run, tip: bytes) -> None:
         """Hold *run*. Raises UsageError, and changes nothing, unless it is NEW."""
@@ -214,34 +143,41 @@ class Feed:
             raise UsageError(f"{run.first} to {run.last} of a feed: {status.value}")
         self.add(Segment(run.first, run.last, run.prev, tip))
 
-    def drop(self, run: Run) -> None:
-        """
-        Undo ``take(run, …)``: it could not be written.
+    def add(self, *new: Segment) -> None:
+        """Hold *new* ones, which are not held and chain where they touch."""
+        self._keep(*self.segments, *new)
 
-        What was taken before or after it stays. Does nothing when it is not held.
-        """
-        if self.holds(run.first):
-            self.lose(run.first, run.last, run.prev, hashes(run)[-1])
+    def lose(self, first: int, last: int, prev: bytes, tip: bytes) -> bool:
+        """Hold that segment no more. False: not all of it was held."""
+        whole = self.segment_at(first)
+        if whole is None or whole.last < last:
+            return False
+        below = Segment(whole.first, first - 1, whole.prev, prev)
+        above = Segment(last + 1, whole.last, tip, whole.tip)
+        self._keep(below, above, *[one for one in self.segments if one != whole])
+        return True
 
-    def add(self, new: Segment) -> None:
-        """Hold *new*, which is not held and chains where it touches."""
-        place = self._place(new.first)
-        start = end = place
-        if place and self._segments[place - 1].last + 1 == new.first:
-            below = self._segments[place - 1]
-            new = Segment(below.first, new.last, below.prev, new.tip)
-            start -= 1
-        if place < len(self._segments) and self._segments[place].first == new.last + 1:
-            above = self._segments[place]
-            new = Segment(new.first, above.last, new.prev, above.tip)
-            end += 1
-        self._segments[start:end] = [new]
+    def cut(self, first: int, prev: bytes) -> Segment | None:
+        """Give up and return the rest of its segment from *first* on, after *prev*."""
+        if whole := self.segment_at(first):
+            self.lose(first, whole.last, prev, whole.tip)
+        return whole and Segment(first, whole.last, prev, whole.tip)
 
-    def _place(self, first: int) -> int:
-        """How many segments begin at or below *first*: all, where that is new."""
-        if not self._segments or first >= self._segments[-1].first:
-            return len(self._segments)
-        return bisect_right(self._segments, first, key=lambda segment: segment.first)
+    def raise_floor(self, floor: int, tip: bytes) -> None:
+        """Hold nothing up to *floor*, whose hash is *tip*, and want none of it."""
+        self.floor = max(self.floor, floor)
+        self.lose(floor, floor, b"", tip)
+        self._keep(*[one for one in self.segments if one.first > floor])
+
+    def _keep(self, *segments: Segment) -> None:
+        kept: list[Segment] = []
+        for one in sorted([one for one in segments if one.first <= one.last]):
+            if kept and kept[-1].last + 1 == one.first:
+                kept[-1] = Segment(kept[-1].first, one.last, kept[-1].prev, one.tip)
+            else:
+                kept.append(one)
+        self.segments = tuple(kept)
+        self.ranges = Ranges([(one.first, one.last) for one in kept])
 
 
 class Author:

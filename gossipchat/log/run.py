@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
+from hashlib import sha256
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import Struct
@@ -19,7 +20,7 @@ from nacl.bindings import crypto_sign_open
 from nacl.exceptions import BadSignatureError
 
 from gossipchat.errors import DecodeError, UsageError
-from gossipchat.log.entry import GENESIS, MAX_ENTRY_BYTES, MAX_SEQ, Entry, entry_hash
+from gossipchat.log.entry import GENESIS, MAX_ENTRY_BYTES, MAX_SEQ, Entry
 from gossipchat.types import AuthorKey, FeedId
 
 VERSION = 1
@@ -31,7 +32,8 @@ PREV_OFFSET = 51
 """Where the hash before stands in the encoding."""
 
 _HEADER = struct.Struct(">B32sQQH32s64s")
-_LENGTH = struct.Struct(">I")
+_HASHED = struct.Struct(">19s32sQQ32s32s")
+_HASH_DOMAIN = b"gossipchat entry 1\0"
 _SEALED = struct.Struct(">18s32sQQQ32s")
 _SEAL_DOMAIN = b"gossipchat seal 1\0"
 
@@ -79,24 +81,14 @@ class Run(Struct, frozen=True, eq=False):
         return self.first + len(self.contents) - 1
 
     def entries(self) -> tuple[Entry, ...]:
-        """
-        The contents, decoded once however often they are looked at.
-
-        Raises DecodeError.
-        """
-        if self._entries is None:
-            entries = tuple(map(Entry.decode, self.contents))
-            force_setattr(self, "_entries", entries)
-            return entries
-        return self._entries
+        """The contents, decoded once for all who ask. Raises DecodeError."""
+        entries = self._entries or tuple(map(Entry.decode, self.contents))
+        force_setattr(self, "_entries", entries)
+        return entries
 
     @classmethod
     def parse(cls, encoded: bytes) -> Run:
-        """
-        Read the structure; neither seal nor entries are looked at (see ``check``).
-
-        Raises DecodeError.
-        """
+        """Read the structure alone (see ``check``). Raises DecodeError."""
         if not _HEADER.size <= len(encoded) <= MAX_RUN_BYTES:
             wants = f"{_HEADER.size} to {MAX_RUN_BYTES} bytes"
             raise DecodeError("run", len(encoded), wants)
@@ -109,8 +101,17 @@ class Run(Struct, frozen=True, eq=False):
             raise DecodeError("run.first", first, "1 to 2**63 - 1, the last one too")
         if (first == 1) != (prev == GENESIS):
             raise DecodeError("run.prev", prev, "zeros before the first entry only")
+        contents, end = [], _HEADER.size
+        for _ in range(count):
+            length = int.from_bytes(encoded[end : end + 4])
+            if not 1 <= length <= MAX_ENTRY_BYTES:
+                raise DecodeError("run.length", length, f"1 to {MAX_ENTRY_BYTES}")
+            end += 4 + length
+            contents.append(encoded[end - length : end])
+        if end != len(encoded):
+            raise DecodeError("run", len(encoded), f"{end} bytes, as its lengths say")
         feed = FeedId(AuthorKey(author), epoch)
-        return cls(feed, first, prev, _contents(encoded, count), seal, encoded, feed)
+        return cls(feed, first, prev, tuple(contents), seal, encoded, feed)
 
 
 def hashes(run: Run) -> tuple[bytes, ...]:
@@ -126,7 +127,7 @@ def check(run: Run) -> bytes:
     """
     run.entries()
     tip = hashes(run)[-1]
-    sealed = _sealed(run.signed, run.first, run.last, tip)
+    sealed = _SEALED.pack(_SEAL_DOMAIN, *run.signed, run.first, run.last, tip)
     if not is_signed(run.signed.author, run.seal, sealed):
         raise DecodeError("run.seal", run.seal, "its author's signature")
     return tip
@@ -144,24 +145,16 @@ def seal_run(
 
     Raises UsageError when they are too many, too long or out of bounds.
     """
-    if not 1 <= len(contents) <= MAX_RUN_ENTRIES:
-        raise UsageError(
-            f"a run has 1 to {MAX_RUN_ENTRIES} entries, not {len(contents)}"
-        )
-    last = first + len(contents) - 1
-    if not 1 <= first <= last <= MAX_SEQ:
-        raise UsageError(f"a run cannot begin at {first}")
-    if len(prev) != 32 or (first == 1) != (prev == GENESIS):
-        raise UsageError("GENESIS comes before entry 1, a hash before all others")
-    tip = _chain(feed, first, prev, contents)[-1]
-    seal = key.sign(_sealed(feed, first, last, tip))
-    parts = [_HEADER.pack(VERSION, *feed, first, len(contents), prev, seal)]
-    for content in contents:
-        parts += (_LENGTH.pack(len(content)), content)
-    encoded = b"".join(parts)
-    if len(encoded) > MAX_RUN_BYTES:
-        raise UsageError(f"a run has at most {MAX_RUN_BYTES} bytes; seal two")
-    return Run(feed, first, prev, tuple(contents), seal, encoded, feed)
+    if not contents or len(prev) != 32:
+        raise UsageError("a run has entries, and a hash of 32 bytes before them")
+    try:
+        last, tip = first + len(contents) - 1, _chain(feed, first, prev, contents)[-1]
+        seal = key.sign(_SEALED.pack(_SEAL_DOMAIN, *feed, first, last, tip))
+        header = _HEADER.pack(VERSION, *feed, first, len(contents), prev, seal)
+        entries = [len(content).to_bytes(4) + content for content in contents]
+        return Run.parse(header + b"".join(entries))
+    except (DecodeError, struct.error) as problem:
+        raise UsageError(f"nobody could read that run: {problem}") from None
 
 
 def is_signed(key: bytes, signature: bytes, message: bytes) -> bool:
@@ -189,31 +182,13 @@ def is_signed(key: bytes, signature: bytes, message: bytes) -> bool:
 def _chain(
     feed: FeedId, first: int, prev: bytes, contents: Sequence[bytes]
 ) -> tuple[bytes, ...]:
-    """The hash of each of *contents*; *prev* is that of the entry before them."""
+    """
+    An entry's hash covers the SHA-256 of its content, not the content itself: so a
+    later version can drop what was said in one room, and still prove the rest.
+    """
     chain = []
     for seq, content in enumerate(contents, first):
-        prev = entry_hash(feed, seq, prev, content)
+        hashed = _HASHED.pack(_HASH_DOMAIN, *feed, seq, prev, sha256(content).digest())
+        prev = sha256(hashed).digest()
         chain.append(prev)
     return tuple(chain)
-
-
-def _sealed(feed: FeedId, first: int, last: int, tip: bytes) -> bytes:
-    """What the seal signs."""
-    return _SEALED.pack(_SEAL_DOMAIN, *feed, first, last, tip)
-
-
-def _contents(encoded: bytes, count: int) -> tuple[bytes, ...]:
-    contents = []
-    offset = _HEADER.size
-    for _ in range(count):
-        start = offset + _LENGTH.size
-        if start > len(encoded):
-            raise DecodeError("run", len(encoded), f"{count} whole entries")
-        (length,) = _LENGTH.unpack_from(encoded, offset)
-        if not 1 <= length <= MAX_ENTRY_BYTES:
-            raise DecodeError("run.length", length, f"1 to {MAX_ENTRY_BYTES}")
-        offset = start + length
-        contents.append(encoded[start:offset])
-    if offset != len(encoded):
-        raise DecodeError("run", len(encoded), f"{offset} bytes, as its lengths say")
-    return tuple(contents)

@@ -1,6 +1,4 @@
-"""
-The settings of replication.
-"""
+"""The settings of replication."""
 
 from dataclasses import dataclass
 from math import ceil, log2

@@ -6,54 +6,50 @@ The feeds that a node holds are spread over buckets by name. A
 it holds in there. So what is equal costs 4 KiB at most, however much it is.
 """
 
-from __future__ import annotations
-
-from collections.abc import Hashable
 from hashlib import sha256
-from typing import Generic, TypeVar
 from zlib import crc32
 
+from gossipchat.types import FeedId
 from gossipchat.wire.frames import BUCKET_HASH_BYTES, MAX_BUCKETS, Digest
 
-Key = TypeVar("Key", bound=Hashable)
-
 IN_A_BUCKET = 4
-"""So many things share a hash, while there are buckets enough."""
+"""So many feeds share a hash, while there are buckets enough."""
 
 IN_FULL = 4
-"""While things change all the time, one in so many differences is told in full."""
+"""While feeds change all the time, one in so many differences is told in full."""
 
 
-class Buckets(Generic[Key]):
+class Buckets:
     """
-    Hashes over a set of things that change.
+    Hashes over a set of feeds that change.
 
-    A bucket's hash is made from the sum of a SHA-256 over each thing in it: that
+    A bucket's hash is made from the sum of a SHA-256 over each feed in it: that
     depends on no order, and a change costs one hash (Bellare and Micciancio, 1997).
     """
 
     def __init__(self) -> None:
-        self._things: dict[int, dict[Key, tuple[int, int]]] = {}
-        """By bucket: each thing's hash, and the number of its last change."""
+        self._feeds: dict[int, dict[FeedId, tuple[int, int]]] = {}
+        """By bucket: each feed's hash, and the number of its last change."""
         self._sums: dict[int, int] = {}
         self.size = 0
-        """How many things there are."""
+        """How many feeds there are."""
         self.changes = 0
         """Counts up with every change."""
 
-    def put(self, key: Key, name: bytes, content: bytes) -> None:
-        """*key*, which is *name* in bytes, has *content* now; empty: it is gone."""
+    def put(self, feed: FeedId, content: bytes) -> None:
+        """*feed* has *content* now; empty: it is gone."""
+        name = feed.author + feed.epoch.to_bytes(8)
         bucket = crc32(name) % MAX_BUCKETS
-        things = self._things.setdefault(bucket, {})
+        feeds = self._feeds.setdefault(bucket, {})
         self.changes += 1
-        self.size += bool(content) - (key in things)
-        before, _ = things.pop(key, (0, 0))
+        self.size += bool(content) - (feed in feeds)
+        before, _ = feeds.pop(feed, (0, 0))
         after = int.from_bytes(sha256(name + content).digest()) if content else 0
         self._sums[bucket] = self._sums.get(bucket, 0) + after - before
         if content:
-            things[key] = after, self.changes
-        elif not things:
-            del self._things[bucket], self._sums[bucket]
+            feeds[feed] = after, self.changes
+        elif not feeds:
+            del self._feeds[bucket], self._sums[bucket]
 
     def hashes(self, count: int) -> bytes:
         """*count* hashes in a row; bucket *n* is part of hash number ``n % count``."""
@@ -63,7 +59,7 @@ class Buckets(Generic[Key]):
         hashed = (sha256((added % 2**256).to_bytes(32)).digest() for added in sums)
         return b"".join(each[:BUCKET_HASH_BYTES] for each in hashed)
 
-    def differing(self, theirs: bytes, since: int) -> list[Key] | None:
+    def differing(self, theirs: bytes, since: int) -> list[FeedId] | None:
         """
         What is in the buckets for which *theirs* has other hashes, and has changed
         after change number *since*. None: all hashes are equal.
@@ -75,15 +71,15 @@ class Buckets(Generic[Key]):
         starts = range(0, len(ours), size)
         differs = [ours[at : at + size] != theirs[at : at + size] for at in starts]
         return [
-            key
-            for bucket, things in self._things.items()
+            feed
+            for bucket, feeds in self._feeds.items()
             if differs[bucket % len(differs)]
-            for key, (_, changed) in things.items()
+            for feed, (_, changed) in feeds.items()
             if changed > since
         ]
 
 
-class DigestExchange(Generic[Key]):
+class DigestExchange:
     """
     When one link is sent a digest of *buckets*, and what is made of its own.
 
@@ -91,7 +87,7 @@ class DigestExchange(Generic[Key]):
     is silent. That holds for nodes that differ for good, too, as when one keeps less.
     """
 
-    def __init__(self, buckets: Buckets[Key]) -> None:
+    def __init__(self, buckets: Buckets) -> None:
         self._buckets = buckets
         self.is_due = True
         """Whether a digest is to be sent."""
@@ -118,19 +114,19 @@ class DigestExchange(Generic[Key]):
         self._sent = self._buckets.changes
         return digest
 
-    def compare(self, theirs: Digest) -> list[Key]:
+    def compare(self, theirs: Digest) -> list[FeedId]:
         """
         Of what the peer must be told. Mostly what has changed since it was last told
         explains a difference; whether it did shows at the next tick.
         """
         changes = self._buckets.changes
         in_full = self._told == changes or self._differences % IN_FULL == 0
-        keys = self._buckets.differing(theirs.hashes, 0 if in_full else self._told)
-        if keys is None:
+        feeds = self._buckets.differing(theirs.hashes, 0 if in_full else self._told)
+        if feeds is None:
             self._differences = 0
             return []
         self._differences += 1
         self._told = changes
         self.in_doubt |= not in_full
         self.is_due |= theirs.asks
-        return keys
+        return feeds

@@ -4,31 +4,11 @@ What goes into replication and what comes out of it.
 What it says to membership and chat, and hears of them, is in ``gossipchat.effects``.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from msgspec import Struct
 
-from gossipchat.effects import (
-    Count,
-    Kept,
-    LeaveAsked,
-    MemberNamed,
-    Notify,
-    NotKept,
-    PageArrived,
-    Publish,
-    Rename,
-    RoundTrip,
-    RunsArrived,
-    SendOverLinks,
-    Stalled,
-    Started,
-    StartTimer,
-    TimerFired,
-    WantLink,
-)
+from gossipchat import effects as shared
 from gossipchat.log.run import Run
 from gossipchat.types import Address, AuthorKey, FeedId
 from gossipchat.wire.datagrams import DatagramReceived, SendDatagram
@@ -159,32 +139,15 @@ class PageWanted(Struct, frozen=True):
     holes: tuple[Hole, ...]
 
 
-Event = (
-    Started
-    | LeaveAsked
-    | MemberNamed
-    | RoundTrip
-    | WantLink
-    | SendOverLinks
-    | LinkOpened
-    | LinkSilent
-    | LinkEnded
-    | DialFailed
-    | FrameReceived
-    | FramesReceived
-    | Drained
-    | DatagramReceived
-    | Publish
-    | Kept
-    | NotKept
-    | Loaded
-    | EntriesLost
-    | Salvaged
-    | FloorRaised
-    | PageWanted
-    | TimerFired
-    | Stalled
+_OfLinks = LinkOpened | LinkSilent | LinkEnded | DialFailed | Drained
+_OfOthers = FrameReceived | FramesReceived | DatagramReceived
+_OfDisk = Loaded | EntriesLost | Salvaged | FloorRaised
+_OfChat = shared.Publish | shared.Kept | shared.NotKept | PageWanted
+_OfMembers = (
+    shared.MemberNamed | shared.RoundTrip | shared.WantLink | shared.SendOverLinks
 )
+_OfDriver = shared.Started | shared.LeaveAsked | shared.TimerFired | shared.Stalled
+Event = _OfLinks | _OfOthers | _OfDisk | _OfChat | _OfMembers | _OfDriver
 
 # --- effects --------------------------------------------------------------------------
 
@@ -220,19 +183,10 @@ class Load(Struct, frozen=True):
     max_bytes: int
 
 
-Effect = (
-    Dial
-    | EndLink
-    | SendFrames
-    | SendDatagram
-    | Load
-    | RunsArrived
-    | PageArrived
-    | Rename
-    | StartTimer
-    | Notify
-    | Count
-)
+_ForNetwork = Dial | EndLink | SendFrames | SendDatagram
+_ForChat = shared.RunsArrived | shared.PageArrived | shared.Rename
+_ForDriver = Load | shared.StartTimer | shared.Notify | shared.Count
+Effect = _ForNetwork | _ForChat | _ForDriver
 
 # --- happenings (inside Notify), beside LinkMade and LinkLost -------------------------
 

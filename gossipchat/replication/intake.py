@@ -1,341 +1,271 @@
 """
-Runs that come in: read, checked, and put where they belong.
+Runs that come in: checked, put where they belong, and passed on.
 
 A neighbour's word is worth nothing: every seal is checked, once. A run that is held
 already is recognised by its bytes and dropped before that.
+
+An author that runs twice writes two different entries under one number: its feed has
+*branches* from there on (docs/protocol.md, "Forks"). Which one a run is of is told from
+what it chains to, never from what a neighbour calls it, so all nodes that hold the same
+runs name them alike. A neighbour that has not noticed hears of the branches from us,
+asks for their first runs, and comes to the same names.
 """
 
-from __future__ import annotations
+from itertools import dropwhile
 
-from collections import Counter
-
-from msgspec import Struct, field
-
-from gossipchat.effects import Rename
-from gossipchat.errors import DecodeError
+from gossipchat.effects import Count, Notify, PageArrived, Rename, RunsArrived
+from gossipchat.log import feed as log
 from gossipchat.log.feed import PAGES, Feed, RunStatus, branch_of
+from gossipchat.log.ranges import span
 from gossipchat.log.run import Run, check, hashes
-from gossipchat.replication.config import ReplicationConfig
-from gossipchat.replication.events import ForkSeen, Link, Load, Loaded
-from gossipchat.replication.holdings import Holdings, Root, Sealed
+from gossipchat.replication import pull, push
+from gossipchat.replication.events import Effect, ForkSeen, Link, Load, Loaded
+from gossipchat.replication.holdings import Root, Sealed
+from gossipchat.replication.state import ReplicationState
 from gossipchat.types import FeedId
 
 FROM_DISK: Link = -1
-"""Stands for a link where runs are read from disk to be compared."""
+"""Stands for a link where runs are salvaged, or read to be compared."""
 
-MAX_COMPARED = 64
-"""Places where runs wait to be compared with what is on disk, and runs at each."""
-
+MAX_COMPARED = 1024
 MAX_COMPARED_BYTES = 8 << 20
-"""Of all of these together."""
+"""Of all runs that wait to be compared with what is on disk."""
 
+STRIDE = 256
+"""Entries asked for at a time on the way down to where two branches part."""
 
-class CheckedRun(Struct, frozen=True):
-    """A run whose seal was checked, and how it came."""
-
-    run: Run
-    tip: bytes
-    link: Link | None
-    """None: it is our own, and on disk."""
-
-
-class IntakeResult(Struct):
-    """What one frame, or one look at the disk, brought."""
-
-    seen: list[Sealed] = field(default_factory=list)
-    """Every whole run, whatever became of it: its sender has these."""
-    known: list[Sealed] = field(default_factory=list)
-    """Those that were held before."""
-    fresh: list[CheckedRun] = field(default_factory=list)
-    """Those taken."""
-    pages: list[Run] = field(default_factory=list)
-    """Those of pages that chat is to hear of."""
-    unfit: list[Sealed] = field(default_factory=list)
-    """Those that what we hold of their feed keeps from being taken."""
-    below: list[CheckedRun] = field(default_factory=list)
-    """Those of a branch that parts from what we hold further below."""
-    branches: list[FeedId] = field(default_factory=list)
-    """Those that were not known before."""
-    renames: list[Rename] = field(default_factory=list)
-    loads: list[Load] = field(default_factory=list)
-    forks: list[ForkSeen] = field(default_factory=list)
-    counts: Counter[str] = field(default_factory=Counter)
-    bad: DecodeError | None = None
-    """Why the rest of the frame was not looked at: its sender has not checked it."""
-
-    def repeated(self, known: Sealed) -> None:
-        """It was held before."""
-        self.seen.append(known)
-        self.known.append(known)
-        self.counts["runs.duplicate"] += 1
-
-    def refuse(self, run: Run, why: str) -> None:
-        """*run* can't be taken as things are."""
-        sealed = Sealed.of(run)
-        self.seen.append(sealed)
-        self.unfit.append(sealed)
-        self.counts[why] += 1
-
-    def parts_below(self, came: CheckedRun) -> None:
-        """*came* is of a branch that parts from what we hold further below."""
-        self.below.append(came)
-        self.refuse(came.run, "dropped.fork")
+MAX_SEARCHES = 64
+"""Feeds in which one link is asked for that; and places read from disk at a time."""
 
 
 class Intake:
-    """Takes runs into *holdings*."""
+    """The way of one run that *link* has brought; None: it is our own, and on disk."""
 
-    def __init__(self, config: ReplicationConfig, holdings: Holdings) -> None:
-        self._config = config
-        self._holdings = holdings
-        self._waiting: dict[tuple[FeedId, int], list[CheckedRun]] = {}
-        """Runs to be compared with the one that is on disk at that place."""
-        self._waiting_bytes = 0
+    def __init__(self, state: ReplicationState, link: Link | None, now: float) -> None:
+        self._state = state
+        self._holdings = state.holdings
+        self._link = link
+        self._near = None if link is None else state.links.get(link)
+        self._now = now
 
-    def read(self, runs: tuple[bytes, ...], link: Link) -> IntakeResult:
-        """Take what is new of *runs*, up to the first bad one."""
-        result = IntakeResult()
-        for encoded in runs:
-            known = self._holdings.cache.get(encoded)
-            if known is not None:  # the very bytes: its seal was checked before
-                result.repeated(known)
-                continue
-            try:
-                self._read_one(Run.parse(encoded), link, result)
-            except DecodeError as problem:
-                result.counts["dropped.run"] += 1
-                result.bad = problem
-                break
-        return result
+    def read(self, encoded: bytes) -> list[Effect]:
+        """Take it, if it is new. Raises DecodeError: its sender has not checked it."""
+        cache = self._holdings.cache
+        if known := cache.runs.get(encoded):
+            return self._repeated(known)
+        run = Run.parse(encoded)
+        if run.feed.epoch not in PAGES:
+            if not self._holdings.has_room_for(run.feed):
+                return [Count("dropped.feed_limit")]
+            if cache.unkept_bytes > self._state.config.max_unkept_bytes:
+                self._seen(Sealed.of(run))
+                return [Count("dropped.busy")]
+        return self.place(run, check(run))
 
-    def publish(self, run: Run, tip: bytes) -> IntakeResult:
-        """Take an own run, which is on disk."""
-        result = IntakeResult()
-        self._place(CheckedRun(run, tip, None), result)
-        return result
-
-    def compare(self, loaded: Loaded) -> IntakeResult:
-        """Go on with what waited for *loaded*, our own run at that place."""
-        result = IntakeResult()
-        waited = self._waiting.pop((loaded.feed, loaded.first), [])
-        self._waiting_bytes -= sum(len(came.run.encoded) for came in waited)
-        for came in waited:
-            self._place(came, result, loaded)
-        return result
-
-    def _read_one(self, run: Run, link: Link, result: IntakeResult) -> None:
-        if run.feed.epoch in PAGES:
-            self._place(CheckedRun(run, check(run), link), result)
-        elif not self._holdings.has_room_for(run.feed):
-            result.counts["dropped.feed_limit"] += 1
-        elif self._holdings.cache.unkept_bytes > self._config.max_unkept_bytes:
-            result.seen.append(Sealed.of(run))
-            result.counts["dropped.busy"] += 1
-        else:
-            self._place(CheckedRun(run, check(run), link), result)
-
-    def _place(
-        self, came: CheckedRun, result: IntakeResult, loaded: Loaded | None = None
-    ) -> None:
+    def place(self, run: Run, tip: bytes, loaded: Loaded | None = None) -> list[Effect]:
         """
-        Put *came* into the feed that it is sealed for, or into a branch of that.
-
-        Which one is told from what the run chains to, never from what a neighbour
-        calls it, so all nodes that hold the same runs name them alike.
+        Put *run*, whose seal is good and whose last hash *tip*, into its feed or a
+        branch of that. *loaded*: what the disk has at its place, if it waited for that.
         """
-        run, tip = came.run, came.tip
         if run.feed.epoch in PAGES:
-            return self._replace(came, result)
-        branches = self._holdings.branches.of(run.signed)
-        feeds = branches or [self._holdings.feed(run.signed) or Feed(run.signed)]
-        followed = next((feed for feed in feeds if _follows(run, feed)), None)
+            return self._replace(run, tip)
+        branches = self._holdings.branches(run.signed)
+        feeds = branches or [self._holdings.feeds.get(run.signed) or Feed(run.signed)]
+        if feeds[0].signed != run.signed:
+            return self._repeated(Sealed.of(run))  # a name drawn to clash
         holders = [feed for feed in feeds if feed.holds(run.first)]
-        if not branches and feeds[0].signed != run.signed:
-            return result.repeated(Sealed.of(run))  # a name drawn to clash
-        root = Root(run.first, run.prev)
-        if branches and (
-            siblings := self._holdings.branches.children(run.signed, root)
-        ):
+        followed = [one for one in feeds if one not in holders and _follows(run, one)]
+        if siblings := self._holdings.branches_at(run.signed, _root(run)):
             name = branch_of(run.signed, run.first, tip)
-            if any(feed.id == name and feed in holders for feed in siblings):
-                return result.repeated(Sealed.of(run).named(name))
+            if name in siblings and self._holdings[name] in holders:
+                return self._repeated(Sealed.of(run.named(name)))
             if run.first == 1 or followed:
-                return self._begin_branch(came, name, result)
+                return self._begin_branch(run, tip)
         if holders and not followed:
-            return self._look_closer(came, holders, result, loaded)
+            return self._compare(run, tip, holders, loaded)
         if branches and not followed:  # only what comes before it can show its branch
-            return result.refuse(run, "dropped.scattered")
-        return self._add(came, followed or feeds[0], result)
-
-    def _replace(self, came: CheckedRun, result: IntakeResult) -> None:
-        """Of a page the run with the highest number counts; of two such, one hash."""
-        run, held = came.run, self._holdings.feed(came.run.feed)
-        end = held and held.segments[-1]
-        is_old = end and (run.last, came.tip) <= (end.last, end.tip)
-        if is_old:
-            result.repeated(Sealed.of(run))
-        elif self._holdings.take_page(run, came.tip):
-            result.seen.append(Sealed.of(run))
-            result.fresh.append(came)
-            result.counts["runs.taken"] += came.link is not None
-        else:
-            return result.refuse(run, "dropped.page_limit")
-        is_own = run.feed.author == self._holdings.me
-        if came.link is not None and (is_own or not is_old):
-            result.pages.append(run)
-        return None
-
-    def _add(self, came: CheckedRun, feed: Feed, result: IntakeResult) -> None:
-        """*came* belongs to *feed*, which holds nothing where it begins."""
-        match feed.status_of(came.run, came.tip):
+            return self._refuse(run, "dropped.scattered")
+        feed = (followed or feeds)[0]
+        match feed.status_of(run, tip):
             case RunStatus.NEW:
-                self._take(came, feed.id, result)
+                return self._take(run.named(feed.id), tip)
             case RunStatus.KNOWN:
-                result.repeated(Sealed.of(came.run).named(feed.id))
+                return self._repeated(Sealed.of(run.named(feed.id)))
             case RunStatus.TOO_SCATTERED:
-                result.refuse(came.run, "dropped.scattered")
-            case RunStatus.FORKED if _follows(came.run, feed):
-                self._evict(feed.id, came.run.first, result)
-                self._take(came, feed.id, result)
-            case RunStatus.FORKED:
-                result.parts_below(came)
+                return self._refuse(run, "dropped.scattered")
+            case RunStatus.FORKED if followed:  # what is above is of another branch
+                above = next(one for one in feed.segments if one.first > run.first)
+                return self._part(feed, _root(above)) + self.place(run, tip)
+        return self._search_below(run)
 
-    def _take(self, came: CheckedRun, feed: FeedId, result: IntakeResult) -> None:
-        run = came.run.named(feed)
-        sealed = Sealed.of(run)
-        self._holdings.take(run, came.tip, sealed, kept=came.link is None)
-        result.seen.append(sealed)
-        result.fresh.append(came)
-        result.counts["runs.taken"] += came.link is not None
-        if came.link is None and feed != run.signed:
-            renamed = Rename(run.signed, feed, run.first, run.prev, came.tip)
-            result.renames.append(renamed)
-        self._join(run, result)
+    def _take(self, run: Run, tip: bytes) -> list[Effect]:
+        sealed, author = self._holdings.take(run, tip), self._state.author
+        effects = self._join(run) if self._holdings.branches(run.signed) else []
+        effects += self._pass_on(sealed)
+        if self._link is not None:
+            if author and author.feed == run.signed:  # a copy of us, or a thief
+                effects.append(self._forked(run.signed, run.first, tip))
+            return [*effects, Count("runs.taken"), RunsArrived((run,), (tip,))]
+        self._holdings.cache.kept(run.encoded)
+        if run.feed != run.signed:
+            effects.insert(0, self._rename(run.signed, run.feed, _root(run), tip))
+        return effects
+
+    def _replace(self, run: Run, tip: bytes) -> list[Effect]:
+        """Of a page the run with the highest number counts; of two such, one hash."""
+        told = [] if self._link is None else [PageArrived(run)]
+        held = self._holdings[run.feed].segments
+        if held and (run.last, tip) <= (held[0].last, held[0].tip):
+            is_own = run.feed.author == self._state.me
+            return [*self._repeated(Sealed.of(run)), *(told if is_own else [])]
+        longest = max(map(len, run.contents))
+        fits = run.count <= log.PAGE_ENTRIES and longest <= log.PAGE_ENTRY_BYTES
+        if fits and (page := self._holdings.take_page(run, tip)):
+            return [*self._pass_on(page), *told]
+        return self._refuse(run, "dropped.page_limit")
+
+    def _seen(self, run: Sealed) -> bool:
+        """Its sender has *run*, whatever becomes of it. Returns whether it is news."""
+        if self._near:
+            self._near.learn(run.feed, run.span)
+            if self._holdings.lacking(run.feed, run.span):
+                self._near.offer(run.feed)  # it could not be taken this time
+        is_history = pull.arrived(self._state, self._near, run, self._now)
+        return not is_history and self._link != FROM_DISK
+
+    def _pass_on(self, run: Sealed) -> list[Effect]:
+        is_news = self._seen(run) or self._link is None
+        if is_news and self._near:
+            push.make_parent(self._state, self._near, run.feed.author, self._now)
+        return push.pass_on(self._state, run, is_news, self._now)
+
+    def _repeated(self, run: Sealed) -> list[Effect]:
+        if self._seen(run) and self._near:
+            push.came_twice(self._state, self._near, run.feed.author, self._now)
+        return [] if run.feed.epoch in PAGES else [Count("runs.duplicate")]
+
+    def _refuse(self, run: Run, why: str) -> list[Effect]:
+        self._seen(sealed := Sealed.of(run))
+        if self._near:
+            self._near.unlearn(run.feed, sealed.span)  # or it would be asked for again
+        return [Count(why)]
 
     # --- forks ------------------------------------------------------------------------
 
-    def _look_closer(
-        self,
-        came: CheckedRun,
-        holders: list[Feed],
-        result: IntakeResult,
-        loaded: Loaded | None = None,
-    ) -> None:
-        """Compare *came* with what *holders* have there, in memory or on disk."""
-        run, tip = came.run, came.tip
-        for feed in holders:
-            if feed.status_of(run, tip) is RunStatus.KNOWN and feed.proves(run, tip):
-                return result.repeated(Sealed.of(run).named(feed.id))
-        result.seen.append(Sealed.of(run))
-        if loaded and any(feed.id == loaded.feed for feed in holders):
-            held = loaded.runs[0] if loaded.runs else None
-            return self._compare(came, holders, loaded.feed, held, result)
-        for feed in holders:
-            if cached := self._holdings.cache.find(feed.id, run.first):
-                held = Run.parse(cached.encoded).named(feed.id)
-                return self._compare(came, holders, feed.id, held, result)
-        return self._load(came, holders[0].id, result)
-
-    def _load(self, came: CheckedRun, feed: FeedId, result: IntakeResult) -> None:
-        """Let *came* wait until what *feed* has at its place is read from disk."""
-        size = len(came.run.encoded)
-        if len(self._waiting) >= MAX_COMPARED or (
-            self._waiting_bytes + size > MAX_COMPARED_BYTES
-        ):
-            result.counts["dropped.not_compared"] += 1
-            return
-        where = feed, came.run.first
-        waiting = self._waiting.setdefault(where, [])
-        if not waiting:
-            result.loads.append(Load(FROM_DISK, *where, came.run.first, 1))
-        if len(waiting) < MAX_COMPARED:
-            waiting.append(came)
-            self._waiting_bytes += size
-
     def _compare(
-        self,
-        came: CheckedRun,
-        holders: list[Feed],
-        feed: FeedId,
-        held: Run | None,
-        result: IntakeResult,
-    ) -> None:
-        """*held* is what *feed* has at the place of *came*."""
-        run = came.run
-        if held is None:  # renamed or gone meanwhile; whoever has it will say so again
-            result.counts["dropped.not_compared"] += 1
-        elif (held.first, held.prev) == (run.first, run.prev):
-            tip = hashes(held)[-1]
-            if held.last == run.last and tip == came.tip:
-                result.repeated(Sealed.of(run).named(feed))
+        self, run: Run, tip: bytes, holders: list[Feed], loaded: Loaded | None
+    ) -> list[Effect]:
+        """Compare *run* with what *holders* have there, in memory or on disk."""
+        for feed in holders:
+            if feed.tip_at(run.last) == tip:
+                return self._repeated(Sealed.of(run.named(feed.id)))
+        self._seen(Sealed.of(run))
+        if loaded:  # those before it were looked at
+            holders = list(dropwhile(lambda one: one.id != loaded.feed, holders))
+        if loaded and not (holders and loaded.runs):
+            return [Count("dropped.not_compared")]  # whoever has it will say so again
+        for feed in holders:
+            if loaded and loaded.feed == feed.id:
+                ours = loaded.runs[0]
+            elif cached := self._holdings.cache.find(feed.id, run.first):
+                ours = Run.parse(cached.encoded)
             else:
-                self._part(came, feed, Root(held.first, held.prev), tip, result)
-        elif others := [other for other in holders if other.id != feed]:
-            self._look_closer(came, others, result)
-        else:
-            result.parts_below(came)
+                return self._load(run, tip, feed.id)
+            if _root(ours) == _root(run):
+                if hashes(ours)[-1] == tip:
+                    return [Count("runs.duplicate")]
+                parted = self._part(feed, _root(run), hashes(ours)[-1])
+                return parted + self._begin_branch(run, tip)
+        return self._search_below(run)
 
-    def _part(
-        self,
-        came: CheckedRun,
-        feed: FeedId,
-        root: Root,
-        tip: bytes,
-        result: IntakeResult,
-    ) -> None:
-        """Two runs follow the same entry, ours up to *tip*: two branches from here."""
-        run = came.run
-        name = branch_of(run.signed, root.first, tip)
-        if name != feed:
-            self._holdings.part(feed, name, root)
-            result.renames.append(Rename(feed, name, *root, tip))
-        result.forks.append(ForkSeen(run.signed, run.first))
-        result.branches.append(name)
-        self._begin_branch(came, branch_of(run.signed, run.first, came.tip), result)
+    def _load(self, run: Run, tip: bytes, feed: FeedId) -> list[Effect]:
+        """Let *run* wait until what *feed* has at its place is read from disk."""
+        waiting, seq = self._state.uncompared, run.first
+        sizes = [len(one.encoded) for some in waiting.values() for one, _, _ in some]
+        too_many = len(waiting) >= MAX_SEARCHES or len(sizes) >= MAX_COMPARED
+        if too_many or sum(sizes) > MAX_COMPARED_BYTES:
+            return [Count("dropped.not_compared")]
+        is_asked = (feed, seq) in waiting
+        waiting.setdefault((feed, seq), []).append((run, tip, self._link))
+        return [] if is_asked else [Load(FROM_DISK, feed, seq, seq, 1)]
 
-    def _begin_branch(
-        self, came: CheckedRun, name: FeedId, result: IntakeResult
-    ) -> None:
-        """*came* is the first run of the branch *name*."""
-        if self._holdings.branches.is_full(name.author):
-            result.counts["dropped.branches"] += 1
-            return
-        self._holdings.begin_branch(came.run.named(name))
-        result.branches.append(name)
-        self._take(came, name, result)
+    def _search_below(self, run: Run) -> list[Effect]:
+        """
+        *run* is of another branch than ours: ask for what comes before it, unless the
+        fork is known; then its branches are asked for by their names.
+        """
+        near, feed = self._near, run.signed
+        low = max(self._holdings[feed].floor + 1, run.first - STRIDE)
+        if near and not self._holdings.branches(feed):
+            may_begin = len(near.fork_searches) < MAX_SEARCHES
+            asked = near.fork_searches.get(feed, run.first if may_begin else 0)
+            if low < run.first <= asked:
+                near.fork_searches[feed] = low
+                near.want(feed, span(low, run.first - 1))
+        return self._refuse(run, "dropped.fork")
 
-    def _evict(self, feed: FeedId, first: int, result: IntakeResult) -> None:
-        """What is held of *feed* above *first* belongs to a branch not yet known."""
-        held = self._holdings.feed(feed)
-        above = [each for each in held.segments if each.first >= first] if held else []
-        if held and above:
-            root = Root(above[0].first, above[0].prev)
-            name = branch_of(held.signed, *root)
-            self._holdings.part(feed, name, root)
-            result.renames.append(Rename(feed, name, *root))
-            result.forks.append(ForkSeen(held.signed, root.first))
+    def _part(self, feed: Feed, root: Root, tip: bytes | None = None) -> list[Effect]:
+        """
+        What *feed* has from *root* on is a branch, whose first run ends with *tip*;
+        None: it begins further below, and has a provisional name until that has come.
+        """
+        name = branch_of(feed.signed, root.first, tip or root.prev)
+        effects: list[Effect] = [self._forked(feed.signed, root.first)]
+        if name != feed.id:
+            self._holdings.move(feed, name, root)
+            self._holdings.begin_branch(name, feed.signed, root)
+            effects.append(self._rename(feed.id, name, root, tip))
+        if tip:
+            self._state.tell_all_of(name)
+        return effects
 
-    def _join(self, run: Run, result: IntakeResult) -> None:
-        """What waited under a name of its own and chains to *run* is one with it."""
-        feed = self._holdings.feed(run.feed)
-        branches = self._holdings.branches
-        if feed is None or not branches.of(run.signed):
-            return
-        end = next(s for s in feed.segments if s.first <= run.last <= s.last)
+    def _begin_branch(self, run: Run, tip: bytes) -> list[Effect]:
+        if self._holdings.is_silenced(run.feed.author):
+            return [Count("dropped.branches")]
+        name = branch_of(run.signed, run.first, tip)
+        self._holdings.begin_branch(name, run.signed, _root(run))
+        self._state.tell_all_of(name)
+        return self._take(run.named(name), tip)
+
+    def _join(self, run: Run) -> list[Effect]:
+        """What waited under another name and chains to *run* is one with it."""
+        holdings = self._holdings
+        end = next(one for one in holdings[run.feed].segments if one.last >= run.last)
         root = Root(end.last + 1, end.tip)
-        parts = branches.children(run.signed, root)
-        trunk = self._holdings.feed(run.signed)
-        segments = trunk.segments if trunk and trunk is not feed else ()
-        if not parts and any((each.first, each.prev) == root for each in segments):
-            parts = [trunk] if trunk else []
-        if len(parts) == 1 and parts[0] is not feed:
-            self._holdings.move(parts[0].id, feed.id, root)
-            branches.end(parts[0])
-            result.renames.append(Rename(parts[0].id, feed.id, *root))
+        parts = holdings.branches_at(run.signed, root)
+        if not parts and root in map(_root, holdings[run.signed].segments):
+            parts = [run.signed]
+        if len(parts) != 1 or parts[0] == run.feed:
+            return []
+        holdings.move(holdings[parts[0]], run.feed, root)
+        holdings.roots[run.feed.author].pop(parts[0], None)
+        return [self._rename(parts[0], run.feed, root, None)]
+
+    def _rename(
+        self, old: FeedId, new: FeedId, root: Root, tip: bytes | None
+    ) -> Rename:
+        """Nobody knows what has moved by its new name yet."""
+        moved = self._holdings[new].ranges
+        for near in self._state.neighbours:
+            near.unlearn(old, moved)
+            near.outbox.push(new, near.outbox.due(old).common(moved))
+            near.outbox.remove(old, moved)
+            near.fork_searches.clear()
+        return Rename(old, new, *root, tip)
+
+    def _forked(self, feed: FeedId, seq: int, other_tip: bytes = b"") -> Notify:
+        """If it is the feed that this node writes now, it begins a new epoch."""
+        author = self._state.author
+        if author and author.feed == feed:
+            author.begin_anew(other_tip)
+        return Notify(ForkSeen(feed, seq, own=feed.author == self._state.me))
+
+
+def _root(part: Run | log.Segment) -> Root:
+    return Root(part.first, part.prev)
 
 
 def _follows(run: Run, feed: Feed) -> bool:
-    """Whether *run* chains to a segment of *feed*, and nothing else does."""
-    if run.first == 1:
-        return feed.id == run.signed and not feed.holds(1)
-    return feed.tip_at(run.first - 1) == run.prev and not feed.holds(run.first)
+    """Whether *run* chains to a segment of *feed*, or begins it."""
+    may_begin = run.first > 1 or feed.id == run.signed
+    return may_begin and feed.tip_at(run.first - 1) == run.prev

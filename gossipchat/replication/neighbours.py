@@ -7,17 +7,25 @@ its link takes more, so one that reads nothing costs no more than one that keeps
 
 from __future__ import annotations
 
-from msgspec import Struct, field
+from collections.abc import Iterator
+from itertools import islice
+
+from msgspec import Struct
 
 from gossipchat.log.feed import PAGES
-from gossipchat.log.ranges import NONE, Ranges, covers
+from gossipchat.log.ranges import NONE, Ranges, span
 from gossipchat.replication.config import LONG_AGO, MAX_PAIRS
 from gossipchat.replication.digests import DigestExchange
 from gossipchat.replication.events import Link
-from gossipchat.replication.holdings import Holdings
-from gossipchat.replication.outbox import Outbox
-from gossipchat.types import AuthorKey, FeedId
+from gossipchat.replication.holdings import Holdings, RunCache, Sealed
+from gossipchat.types import Address, AuthorKey, FeedId
 from gossipchat.wire.frames import MAX_HOLDINGS_IN_FRAME
+
+TURNS_IN_BATCH = 4
+"""A feed's turn is over when it has filled this part of a batch."""
+
+LOOKED_AT = 64
+"""Feeds that are tried in one round; as many as an honest peer asks for at a time."""
 
 
 class Request(Struct):
@@ -43,60 +51,59 @@ class Neighbour(Struct, eq=False):
     """Whether logs travel over it: both sides keep one."""
     since: float
     outbox: Outbox
-    feeds_compared: DigestExchange[FeedId]
+    digests: DigestExchange
     busy: bool = False
     """A batch is under way; ``Drained`` ends that."""
     moved: float = 0.0
     """When a batch was last handed over, or a frame came."""
-    fault: str | None = None
-    """What it did that must not be done: the link ends."""
+    last_address: Address | None = None
+    """Where it was, if it is no member any more."""
 
     # --- for ``pull``
-    has: dict[FeedId, Ranges] = field(default_factory=dict)
+    has: dict[FeedId, Ranges] = {}
     """What it holds, as far as we know: what it told, what it sent, what we sent.
     Rather too little than too much, for what is in here is not pushed to it."""
     ranges: int = 0
     """How many ranges there are in that; a feed with none counts as one."""
-    offers: dict[FeedId, bool] = field(default_factory=dict)
+    offers: dict[FeedId, bool] = {}
     """Feeds of which it may have what we lack, and whether that is fresh."""
-    page_offers: dict[FeedId, bool] = field(default_factory=dict)
+    page_offers: dict[FeedId, bool] = {}
     """The same of pages, which wait neither for history nor for the disk."""
     may_ask: bool = False
     """Whether it is worth looking through these again."""
-    requests: dict[FeedId, Request] = field(default_factory=dict)
+    requests: dict[FeedId, Request] = {}
     answered: float = LONG_AGO
     """When it last brought something of these."""
-    wants: dict[tuple[FeedId, bool], Ranges] = field(default_factory=dict)
+    wants: dict[tuple[FeedId, bool], Ranges] = {}
     """What the next ``Want`` names, by feed and by whether it is urgent."""
-    haves: dict[FeedId, bool] = field(default_factory=dict)
+    haves: dict[FeedId, bool] = {}
     """The feeds that the next ``Have`` names, and whether as fresh."""
 
     # --- for ``push``
-    lazy: set[AuthorKey] = field(default_factory=set)
+    lazy: set[AuthorKey] = set()
     """Authors for whom it has pruned us."""
-    pruned: set[AuthorKey] = field(default_factory=set)
+    pruned: set[AuthorKey] = set()
     """Authors for whom we have pruned it."""
-    tree_changes: dict[AuthorKey, None] = field(default_factory=dict)
+    tree_changes: dict[AuthorKey, None] = {}
     """Authors for whom it has yet to hear that it was pruned or grafted."""
-    unannounced: dict[FeedId, Ranges] = field(default_factory=dict)
+    unannounced: dict[FeedId, Ranges] = {}
     """What others should push to it; it is told of that at the next tick."""
-    deferred: dict[FeedId, Ranges] = field(default_factory=dict)
+    deferred: dict[FeedId, Ranges] = {}
     """The same, which the last tick has passed over."""
-    awaited: dict[FeedId, tuple[int, float]] = field(default_factory=dict)
+    awaited: dict[FeedId, tuple[int, float]] = {}
     """Up to which entry it has announced what others should push to us, and when."""
 
-    # --- for ``forks``
-    fork_searches: dict[FeedId, int] = field(default_factory=dict)
+    # --- for forks
+    fork_searches: dict[FeedId, int] = {}
     """How far down it was asked for where the branches of a feed part."""
-    warned: set[AuthorKey] = field(default_factory=set)
+    warned: set[AuthorKey] = set()
     """Authors with too many branches of whom it was told."""
 
     def is_owed(self) -> bool:
         """Whether there may be anything to send to it."""
-        digests = self.feeds_compared.is_due
         words = self.may_ask or self.wants or self.haves or self.tree_changes
         runs = self.outbox.urgent or self.outbox.normal
-        return bool(digests or words or runs)
+        return bool(self.digests.is_due or words or runs)
 
     def knows(self, feed: FeedId) -> Ranges:
         """What it holds of *feed*, as far as we know."""
@@ -124,7 +131,7 @@ class Neighbour(Struct, eq=False):
         """Name *ranges* in the next ``Want``, if there is room."""
         if len(self.wants) < MAX_HOLDINGS_IN_FRAME:
             wanted = self.wants.get((feed, urgent), NONE).union(ranges)
-            self.wants[feed, urgent] = wanted.first_pairs(MAX_PAIRS)
+            self.wants[feed, urgent] = Ranges(wanted[:MAX_PAIRS])
 
     def tell_of(self, feed: FeedId) -> None:
         """Tell it what we hold of *feed*, so that it asks for what it lacks."""
@@ -158,25 +165,127 @@ class Neighbour(Struct, eq=False):
         if len(self.outbox.urgent) + len(self.outbox.normal) > most:
             self.outbox.urgent.clear()
             self.outbox.normal.clear()
-            self.feeds_compared.in_doubt = True
+            self.digests.in_doubt = True
         if self.ranges <= most:
             return
 
         def worth(feed: FeedId) -> int:
-            if covers(holdings.ranges(feed), self.has[feed]):
+            if not self.has[feed].minus(holdings[feed].ranges):
                 return 0
-            return 2 if holdings.knows(feed.author) else 1
+            is_known = (
+                feed.author in holdings.authors or feed.author in holdings.members
+            )
+            return 2 if is_known else 1
 
         for feed in sorted(self.has, key=worth):
             if self.ranges <= most * 3 // 4:  # or the next frame would sort all again
                 break
-            self.ranges -= len(self.has.pop(feed).bounds) or 1
+            self.ranges -= len(self.has.pop(feed)) or 1
             self.offers_like(feed).pop(feed, None)
 
     def _remember(self, feed: FeedId, ranges: Ranges) -> None:
-        if len(ranges.bounds) > MAX_PAIRS:
-            ranges = ranges.first_pairs(MAX_PAIRS)
+        ranges = Ranges(ranges[:MAX_PAIRS])
         if feed in self.has:
-            self.ranges -= len(self.has[feed].bounds) or 1
-        self.ranges += len(ranges.bounds) or 1
+            self.ranges -= len(self.has[feed]) or 1
+        self.ranges += len(ranges) or 1
         self.has[feed] = ranges
+
+
+class Outbox:
+    """
+    Which runs are due to one link. They come from memory or, by ``Load``, from disk.
+
+    What is urgent goes first. Feeds take turns, so a flood delays only itself. Within
+    a feed the lowest goes first: what arrives then chains to what is there.
+    """
+
+    def __init__(self, cache: RunCache, batch_bytes: int) -> None:
+        self._cache = cache
+        self._batch_bytes = batch_bytes
+        self.urgent: dict[FeedId, Ranges] = {}
+        """What is due, in the order of turns; the same in *normal*."""
+        self.normal: dict[FeedId, Ranges] = {}
+        self._loading: tuple[FeedId, int, int] | None = None
+        self._loaded: list[Sealed] = []
+
+    def __bool__(self) -> bool:
+        return bool(self.urgent or self.normal)
+
+    def due(self, feed: FeedId) -> Ranges:
+        """What will be sent of *feed*."""
+        return self.urgent.get(feed, NONE).union(self.normal.get(feed, NONE))
+
+    def add(self, feed: FeedId, ranges: Ranges, urgent: bool = False) -> None:
+        """Let *ranges* be due. Of too many, the gaps between them are sent as well."""
+        turns = self.urgent if urgent else self.normal
+        due = turns.get(feed, NONE).union(ranges)
+        if len(due) > MAX_PAIRS:
+            due = span(due.lowest, due.highest)
+        if due:
+            turns[feed] = due
+
+    def push(self, feed: FeedId, ranges: Ranges) -> None:
+        """What is fresh is urgent, unless more of its feed is still waiting."""
+        self.add(feed, ranges, feed not in self.urgent and feed not in self.normal)
+
+    def remove(self, feed: FeedId, ranges: Ranges) -> None:
+        """The peer has *ranges*, or they are gone here."""
+        for turns in (self.urgent, self.normal):
+            if feed in turns:
+                turns[feed] = turns[feed].minus(ranges)
+                if not turns[feed]:
+                    del turns[feed]
+
+    def next_batch(self) -> list[Sealed]:
+        """What was loaded, and about a batch from memory; these are due no more."""
+        batch = [run for run in self._loaded if run.span.common(self.due(run.feed))]
+        self._loaded = []
+        for run in batch:
+            self.remove(run.feed, run.span)
+        room = self._batch_bytes
+        for turns in (self.urgent, self.normal):
+            for run in self._in_turns(turns):
+                batch.append(run)
+                room -= len(run.encoded)
+                if room <= 0:
+                    return batch
+        return batch
+
+    def next_load(self) -> tuple[FeedId, int, int] | None:
+        """What to read from disk now; None while a load is under way or unneeded."""
+        if self._loading or self._loaded:
+            return None
+        for turns in (self.urgent, self.normal):
+            for feed, due in islice(turns.items(), LOOKED_AT):
+                first, last = due[0]
+                if self._cache.find(feed, first) is None:
+                    turns[feed] = turns.pop(feed)  # that is its turn
+                    self._loading = feed, first, self._cache.gap_end(feed, first, last)
+                    return self._loading
+        return None
+
+    def loaded(self, feed: FeedId, first: int, last: int, runs: list[Sealed]) -> None:
+        """What a load has passed over is not on disk any more, so it is due no more."""
+        if self._loading != (feed, first, last):
+            return
+        self._loading, self._loaded = None, runs
+        if self._cache.find(feed, first) is None:
+            end = self._cache.gap_end(feed, first, runs[0].first - 1 if runs else last)
+            self.remove(feed, span(first, end))
+
+    def _in_turns(self, turns: dict[FeedId, Ranges]) -> Iterator[Sealed]:
+        """Take out the runs that are in memory, round after round."""
+        found = True
+        while found:
+            found = False
+            for feed in list(islice(turns, LOOKED_AT)):
+                share = self._batch_bytes / TURNS_IN_BATCH
+                while share > 0 and feed in turns:
+                    run = self._cache.find(feed, turns[feed].lowest)
+                    if run is None:
+                        break
+                    found = True
+                    share -= len(run.encoded)
+                    turns[feed] = turns.pop(feed)  # behind the others
+                    self.remove(feed, run.span)
+                    yield run

@@ -1,19 +1,35 @@
 """
-Whom to dial: everyone in a small cluster, else the next on the ring and some others.
+Which links there are: whom to dial, whose call to take, and when a link ends.
+
+Everyone is dialled in a small cluster, else the next on the ring of keys and some
+others. Of two links to one peer one stays, and there is a bound on what others dial. A
+link to somebody who is no member stays: it is better evidence than what is gossiped.
 """
-
-from __future__ import annotations
-
-from collections.abc import Sequence
-from random import Random
 
 from msgspec import Struct
 
-from gossipchat.effects import StartTimer
-from gossipchat.replication.config import ReplicationConfig
-from gossipchat.replication.events import Dial
+from gossipchat.effects import Count, LinkLost, LinkMade, Notify, StartTimer
+from gossipchat.replication import pull, push
+from gossipchat.replication.digests import DigestExchange
+from gossipchat.replication.events import Dial, Effect, EndLink, LinkOpened
+from gossipchat.replication.neighbours import Neighbour, Outbox
+from gossipchat.replication.state import ReplicationState
 from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.datagrams import DialBack, DigestTold, SendDatagram
+
+MAX_ASKED_BACK = 64
+"""Dials under way above which nobody is dialled for having asked. Whoever has the
+cluster key can make up thousands of members, at any addresses, and ask for all."""
+
+UNWELCOME = ("full", "key", "self", "stalled", "bad run", "error")
+"""Reasons of a CLOSE after which asking again soon is of no use."""
+
+QUIET = 1.0
+"""Seconds after the last new run by which that has mostly arrived everywhere."""
+
+IN_QUIET, IN_TALK = 2, 8
+"""Digests in a row that differ and get who told them a link. While something is said
+hardly two nodes hold the same: fewer would open links that nobody needs."""
 
 
 class RedialDue(Struct, frozen=True):
@@ -27,341 +43,302 @@ class LookDue(Struct, frozen=True):
     """Timer: members and links have been gathered, choose one more."""
 
 
-MAX_ASKED_BACK = 64
-"""Dials under way above which nobody is dialled for having asked. Whoever has the
-cluster key can make up thousands of members, at addresses of their choice, and ask for
-all of them."""
+class Candidate(Struct):
+    """A living member that may be dialled, and how that has gone lately."""
 
-Effects = list[Dial | StartTimer | SendDatagram]
-
-UNWELCOME = ("full", "key", "self", "stalled", "bad run", "error")
-"""Reasons of a CLOSE after which asking again soon is of no use."""
+    address: Address
+    failures: int = 0
+    waited_for: bool = False
+    """It has had its time to dial us."""
+    on_request: bool = False
+    """It is dialled because it can't dial us."""
 
 
 class Overlay:
-    """
-    Decides who is dialled and when; what becomes of it is told to it.
+    """Opens and ends the links of *state*."""
 
-    Members are the live ones that run gossipchat, without this node. A link to somebody
-    who is no member stays: it is better evidence than what is gossiped.
-    """
-
-    def __init__(
-        self, me: AuthorKey, config: ReplicationConfig, chance: Random
-    ) -> None:
-        self._me = me
-        self._config = config
-        self._chance = chance
-        self._members: dict[AuthorKey, Address] = {}
+    def __init__(self, state: ReplicationState) -> None:
+        self._state = state
+        self._config = state.config
+        self._chance = state.chance
+        self.members: dict[AuthorKey, Candidate] = {}
         self._linked: dict[AuthorKey, bool] = {}
-        """Whether we dialled, for our own sake."""
-        self._last_addresses: dict[AuthorKey, Address] = {}
-        """Where those linked are, who are no members any more."""
-        self._dialling: dict[AuthorKey, None] = {}
+        """Of the links that count for our number: whether we have sought it."""
+        self._dialling: set[AuthorKey] = set()
         self._backing_off: dict[AuthorKey, int] = {}
         """Those not to be dialled until the ``RedialDue`` with that serial comes."""
-        self._waited_for: dict[AuthorKey, None] = {}
-        """Those whose dial has been waited for long enough."""
-        self._failures: dict[AuthorKey, int] = {}
-        self._on_request: dict[AuthorKey, None] = {}
-        """Those dialled because they can't dial us, until that is settled."""
         self._serial = 0
-        self._gathering = False
-        self.leaving = False
-        """Whether nobody is dialled any more."""
+        self._leaving = False
+        self._compared: AuthorKey | None = None
+        self._differed = 0
+        """How often in a row that one has answered with another digest."""
 
-    def member_up(self, peer: AuthorKey, address: Address) -> Effects:
+    # --- whom to dial -----------------------------------------------------------------
+
+    def member_up(self, peer: AuthorKey, address: Address) -> list[Effect]:
         """*peer* lives, and whatever kept us from dialling it is forgotten."""
-        if peer == self._me:
+        if peer == self._state.me:
             return []
-        self._members[peer] = address
-        self._last_addresses.pop(peer, None)
-        self._reset(peer)
+        self.members[peer] = Candidate(address)
+        self._backing_off.pop(peer, None)
         return self._gather()
 
-    def member_down(self, peer: AuthorKey) -> Effects:
+    def member_down(self, peer: AuthorKey) -> list[Effect]:
         """Stop dialling *peer*; another may have to take its place."""
-        if peer in self._linked and peer in self._members:
-            self._last_addresses[peer] = self._members[peer]
-        self._forget(peer)
-        return self.fill()
-
-    def wanted(self, peer: AuthorKey, address: Address) -> Effects:
-        """Dial *peer* now, whatever has failed, unless that is done already."""
-        if self.leaving or peer == self._me:
-            return []
-        if peer in self._linked or peer in self._dialling:
-            return []
         self._backing_off.pop(peer, None)
-        self._dialling[peer] = None
-        return [Dial(peer, address)]
-
-    def renew(self, peer: AuthorKey) -> Effects:
-        """
-        The link to *peer* is silent: dial it beside that, member or not. After a cut
-        the old link may be silent for as long again; a new one replaces it at once.
-        """
-        address = self._members.get(peer, self._last_addresses.get(peer))
-        return [] if self.leaving or address is None else [Dial(peer, address)]
-
-    def linked(self, peer: AuthorKey, dialled: bool) -> None:
-        """There is a link to *peer*."""
-        self._linked[peer] = dialled and peer not in self._on_request
-        self._on_request.pop(peer, None)
-        self._backing_off.pop(peer, None)
-        if dialled:
-            self._dialling.pop(peer, None)
-
-    def refused(self, peer: AuthorKey) -> None:
-        """The link to *peer* that we dialled opened, and we ended it at once."""
-        self._dialling.pop(peer, None)
-
-    def unlinked(self, peer: AuthorKey, reason: str | None, lasted: float) -> Effects:
-        """There is none any more, after *lasted* seconds."""
-        self._linked.pop(peer, None)
-        self._last_addresses.pop(peer, None)
-        if reason == "leaving":
-            self._forget(peer)
-        elif reason in UNWELCOME:
-            return [*self._back_off(peer, self._config.redial_longest), *self.fill()]
-        elif lasted < self._config.settled_after:
-            return [*self._back_off_after_failure(peer), *self.fill()]
-        else:
-            self._reset(peer)
+        if (gone := self.members.pop(peer, None)) and (near := self._link_to(peer)):
+            near.last_address = gone.address
         return self.fill()
 
-    def dial_failed(self, peer: AuthorKey) -> Effects:
-        """The dial came to nothing."""
-        self._dialling.pop(peer, None)
-        if peer in self._linked:
-            return self.fill()
-        asked = self._ask_to_dial_us(peer)
-        return [*asked, *self._back_off_after_failure(peer), *self.fill()]
-
-    def dial_back(self, peer: AuthorKey) -> Effects:
-        """
-        *peer* can't dial us: dial it, unless that is under way or was in vain.
-
-        What comes of it is asked of nobody again, or two that can't reach each other
-        would keep each other dialling.
-        """
-        busy = (
-            peer in self._linked or peer in self._dialling or peer in self._on_request
-        )
-        busy = busy or len(self._dialling) >= MAX_ASKED_BACK
-        if busy or self.leaving or peer not in self._members:
-            return []
-        self._on_request[peer] = None
-        self._backing_off.pop(peer, None)
-        return [self._dial(peer)]
-
-    def knows(self, peer: AuthorKey) -> bool:
-        """Whether *peer* is a live member."""
-        return peer in self._members
-
-    def unlinked_members(self) -> list[AuthorKey]:
-        """Members without a link."""
-        return [peer for peer in self._members if peer not in self._linked]
-
-    def redial_due(self, due: RedialDue) -> Effects:
-        """That timer has fired."""
-        if self._backing_off.get(due.peer) != due.serial:
-            return []
-        del self._backing_off[due.peer]
-        self._on_request.pop(due.peer, None)
-        return self.fill()
-
-    def look_due(self) -> Effects:
-        """That timer has fired."""
-        self._gathering = False
-        return self.fill()
-
-    def has_room_for(self, peer: AuthorKey, inbound: int, unheard: int = 0) -> bool:
-        """
-        Whether one more link that others dialled, besides *inbound*, is taken.
-
-        *unheard*: how many of these lead to members that have never said anything here,
-        if *peer* is such a one: they get the places of a small cluster, however many
-        they are.
-        """
-        if self._is_mesh() and peer in self._members:
-            return True
-        places = self._config.inbound_for(len(self._members) + 1)
-        return inbound < places and unheard < self._config.inbound_for(1)
-
-    def spare(self) -> AuthorKey | None:
-        """
-        A peer whose link may go, since members that came and went left us too many.
-
-        Only links that we dialled: of others we don't know what they are for.
-        """
-        target = self._config.links_for(len(self._members) + 1)
-        surplus = len(self._linked) - target - self._config.spare_links
-        if self._is_mesh() or surplus <= 0:
-            return None
-        successor = self._successor()
-        own = [peer for peer, dialled in self._linked.items() if dialled]
-        return self._chance.choice(
-            [peer for peer in own if peer != successor] or [None]
-        )
-
-    def fill(self) -> Effects:
+    def fill(self) -> list[Effect]:
         """Dial whom the overlay lacks."""
-        if self.leaving or not self._members:
+        if self._leaving or not self.members:
             return []
+        effects: list[Effect] = []
+        busy = {*self._linked, *self._dialling, *self._backing_off}
         if self._is_mesh():
-            return self._fill_mesh()
-        successor = self._successor()
-        effects = [self._dial(successor)] if self._is_free(successor) else []
-        return [*effects, *self._fill_with_others()]
-
-    def _fill_mesh(self) -> Effects:
-        effects: Effects = []
-        for peer in self._members:
-            if not self._is_free(peer):
-                continue
-            if self._me < peer or peer in self._waited_for:
-                effects.append(self._dial(peer))
-            else:
-                self._waited_for[peer] = None
-                effects += self._back_off(peer, self._config.mesh_patience)
+            for peer in [peer for peer in self.members if peer not in busy]:
+                if self._state.me < peer or self.members[peer].waited_for:
+                    effects.append(self._dial(peer))
+                else:
+                    self.members[peer].waited_for = True
+                    effects += self._back_off(peer, self._config.mesh_patience)
+            return effects
+        if (successor := self._successor()) not in busy:
+            effects.append(self._dial(successor))
+            busy.add(successor)
+        # One other at a time, so that the links which others dial count. While many
+        # dials fail it is rather we who are cut off: that must end first.
+        tried = max(len({*self._linked, *self._dialling}), len(self._backing_off))
+        target = self._config.links_for(len(self.members) + 1)
+        seeks = tried < target and LookDue() not in self._state.timers
+        if seeks and (free := [peer for peer in self.members if peer not in busy]):
+            effects += [self._dial(self._chance.choice(free)), *self._gather()]
         return effects
 
-    def _fill_with_others(self) -> Effects:
-        """
-        One random member at a time, so that the links which others dial count.
+    def wanted(self, peer: AuthorKey, address: Address) -> list[Effect]:
+        """Dial *peer* now, whatever has failed, unless that is done already."""
+        is_done = (
+            peer == self._state.me or peer in self._dialling or self._link_to(peer)
+        )
+        return [] if is_done or self._leaving else [self._dial(peer, address)]
 
-        While many dials fail it is rather we who are cut off: that must end first.
-        """
-        target = self._config.links_for(len(self._members) + 1)
-        links = len({**self._linked, **self._dialling})
-        if self._gathering or links >= target or len(self._backing_off) >= target:
+    def dial_back(self, peer: AuthorKey) -> list[Effect]:
+        """*peer* can't dial us: dial it, unless that is under way or was in vain."""
+        member = self.members.get(peer)
+        if not member or member.on_request or len(self._dialling) >= MAX_ASKED_BACK:
             return []
-        free = [peer for peer in self._members if self._is_free(peer)]
-        if not free:
-            return []
-        return [self._dial(self._chance.choice(free)), *self._gather()]
+        effects = self.wanted(peer, member.address)
+        member.on_request = bool(effects)
+        return effects
 
-    def _gather(self) -> Effects:
-        if self._gathering:
+    def dial_failed(self, peer: AuthorKey) -> list[Effect]:
+        """
+        A link needs one direction only: let *peer* dial us, asked directly and, since
+        what keeps us from dialling may stop datagrams too, through a neighbour. Not if
+        it has asked us, or two that can't reach each other would never end.
+        """
+        self._dialling.discard(peer)
+        if peer in self._linked or peer not in self.members:
+            return self.fill()
+        asked = [] if self.members[peer].on_request else [peer]
+        if asked and self._linked:
+            asked.append(self._chance.choice(list(self._linked)))
+        sent = [SendDatagram(to, DialBack(self._state.me, peer)) for to in asked]
+        return [*sent, *self._back_off(peer), *self.fill()]
+
+    def redial_due(self, peer: AuthorKey, serial: int) -> list[Effect]:
+        if self._backing_off.get(peer) != serial:
             return []
-        self._gathering = True
-        delay = self._config.gather * self._chance.uniform(0.5, 1.5)
-        return [StartTimer(LookDue(), delay)]
+        del self._backing_off[peer]
+        self.members[peer].on_request = False
+        return self.fill()
+
+    def _dial(self, peer: AuthorKey, address: Address | None = None) -> Dial:
+        self._dialling.add(peer)
+        self._backing_off.pop(peer, None)
+        return Dial(peer, address or self.members[peer].address)
+
+    def _back_off(self, peer: AuthorKey, wait: float | None = None) -> list[Effect]:
+        """Leave *peer* alone for about *wait* seconds; None: longer each time."""
+        if wait is None:
+            wait = self._config.redial_first * 2 ** min(self.members[peer].failures, 16)
+            wait = min(wait, self._config.redial_longest)
+            self.members[peer].failures += 1
+        self._backing_off[peer] = self._serial = self._serial + 1
+        wait *= self._chance.uniform(0.75, 1.25)
+        return [StartTimer(RedialDue(peer, self._serial), wait)]
+
+    def _gather(self) -> list[Effect]:
+        return self._state.start_timer(LookDue(), self._config.gather, spread=0.5)
 
     def _is_mesh(self) -> bool:
-        return len(self._members) + 1 <= self._config.mesh_members
-
-    def _is_free(self, peer: AuthorKey) -> bool:
-        return not (
-            peer in self._linked or peer in self._dialling or peer in self._backing_off
-        )
+        return len(self.members) < self._config.mesh_members
 
     def _successor(self) -> AuthorKey:
         """The member with the next larger key; after the largest the smallest."""
-        larger = [peer for peer in self._members if peer > self._me]
-        return min(larger or self._members)
+        return min(
+            [key for key in self.members if key > self._state.me] or self.members
+        )
 
-    def _dial(self, peer: AuthorKey) -> Dial:
-        self._dialling[peer] = None
-        return Dial(peer, self._members[peer])
+    # --- links open and end -----------------------------------------------------------
 
-    def _ask_to_dial_us(self, peer: AuthorKey) -> Effects:
+    def opened(self, event: LinkOpened, now: float) -> list[Effect]:
+        """It is refused, or is its peer's link from now on."""
+        state, peer, has_log = self._state, event.peer, event.has_log
+        outbox = Outbox(state.holdings.cache, self._config.batch_bytes)
+        digests = DigestExchange(state.holdings.buckets)
+        has_log &= state.has_log
+        new = Neighbour(event.link, peer, event.dialled, has_log, now, outbox, digests)
+        if new.dialled or has_log != state.has_log:
+            self._dialling.discard(peer)
+        loser, reason = self._loser(new)
+        effects: list[Effect] = []
+        if loser is new:
+            return [EndLink(new.link, reason), Count(f"links.refused.{reason}")]
+        if loser and reason == "full":
+            effects = [*self.end(loser, reason, now), Count("links.refused.full")]
+        elif loser:
+            self._forget(loser)
+            effects = [EndLink(loser.link, reason)]
+        state.links[new.link] = new
+        if has_log:
+            state.neighbours.append(new)
+            push.link_opened(state, new)
+        if has_log == state.has_log:  # else it seeks links with us, we none with it
+            self._backing_off.pop(peer, None)
+            self._linked[peer] = new.dialled
+            if peer in self.members and self.members[peer].on_request:
+                self._linked[peer] = self.members[peer].on_request = False
+        return [*effects, Notify(LinkMade(peer))]
+
+    def _loser(self, new: Neighbour) -> tuple[Neighbour | None, str]:
+        """The link that ends because *new* has opened, if one does, and why."""
+        state, config = self._state, self._config
+        if new.peer == state.me or self._leaving:
+            return new, "self" if new.peer == state.me else "leaving"
+        if old := self._link_to(new.peer):
+            # When both sides dialled at once, the smaller key keeps the one it dialled.
+            # Else the other side has lost the older one; or another process has its
+            # key, and each must have its turn.
+            at_once = new.since - old.since < config.settled_after
+            stays = new.dialled in (old.dialled, state.me < new.peer) or not at_once
+            return old if stays else new, "replaced"
+        if new.dialled or (self._is_mesh() and new.peer in self.members):
+            return None, ""
+        # Whoever has the cluster key could take all places under names made up. So
+        # those who never said anything here get the places of a small cluster; members
+        # go before others, and of members who has spoken here first.
+        links, heard = state.links.values(), state.holdings.authors
+        calls = [one for one in links if one.has_log == new.has_log and not one.dialled]
+        fits = len(calls) < config.inbound_for(len(self.members) + 1)
+        if new.has_log and new.peer not in heard:
+            fits &= sum(one.peer not in heard for one in calls) < config.inbound_for(1)
+        if fits:
+            return None, ""
+        places = {author: place for place, author in enumerate(heard)}
+
+        def rank(near: Neighbour) -> tuple[bool, int]:
+            return near.peer not in self.members, places.get(near.peer, len(places))
+
+        return max([new, *calls], key=rank), "full"
+
+    def end(self, near: Neighbour, reason: str, now: float) -> list[Effect]:
+        """End a link ourselves."""
+        return [EndLink(near.link, reason), *self.ended(near, reason, now)]
+
+    def ended(self, near: Neighbour, reason: str | None, now: float) -> list[Effect]:
+        """A link has ended. *reason*: of a CLOSE frame; None: it just broke."""
+        peer = near.peer
+        self._forget(near)
+        self._linked.pop(peer, None)
+        effects: list[Effect] = [Notify(LinkLost(peer, reason))]
+        if reason == "leaving" or peer not in self.members:
+            return effects + self.member_down(peer)
+        if reason in UNWELCOME:
+            effects += self._back_off(peer, self._config.redial_longest)
+        elif now - near.since < self._config.settled_after:
+            effects += self._back_off(peer)
+        else:
+            self.members[peer] = Candidate(self.members[peer].address)
+        return effects + self.fill()
+
+    def silent(self, near: Neighbour, now: float) -> list[Effect]:
         """
-        A link needs one direction only: let *peer* dial us, asked directly and, since
-        what keeps us from dialling may stop datagrams too, through a neighbour.
+        The network takes nothing from us. With full buffers the link is cut: when the
+        network is back they would come beside what others were asked for by then. Else
+        it stays, and its peer is dialled beside it, member or not: after a cut the old
+        link may be silent for as long again, and a new one replaces it at once.
         """
-        if peer not in self._members or peer in self._on_request:
+        if near.busy:
+            return [*self.end(near, "silent", now), Count("links.cut")]
+        member = self.members.get(near.peer)
+        address = member.address if member else near.last_address
+        return [Dial(near.peer, address)] if address else []
+
+    def end_stalled(self, now: float) -> list[Effect]:
+        """End links over which nothing has moved for too long, though it should."""
+        effects: list[Effect] = []
+        for near in [one for one in self._state.neighbours if one.busy or one.requests]:
+            if now - near.moved >= self._config.stall_after:
+                effects += [*self.end(near, "stalled", now), Count("links.stalled")]
+        return effects
+
+    def end_spare(self, now: float) -> list[Effect]:
+        """
+        End one link if members that came and went left us too many, while nothing is
+        fetched. Only one that we sought: of others we don't know what they are for.
+        """
+        most = self._config.links_for(len(self.members) + 1) + self._config.spare_links
+        if self._is_mesh() or len(self._linked) <= most:
             return []
-        back = DialBack(self._me, peer)
-        asked: Effects = [SendDatagram(peer, back)]
-        if self._linked:
-            via = self._chance.choice(list(self._linked))
-            asked.append(SendDatagram(via, back))
-        return asked
-
-    def _back_off_after_failure(self, peer: AuthorKey) -> Effects:
-        failures = self._failures.get(peer, 0)
-        if peer in self._members:
-            self._failures[peer] = failures + 1
-        wait = self._config.redial_first * 2 ** min(failures, 16)
-        return self._back_off(peer, min(wait, self._config.redial_longest))
-
-    def _back_off(self, peer: AuthorKey, wait: float) -> Effects:
-        """Leave *peer* alone for about *wait* seconds."""
-        if peer not in self._members:
+        sought = self._linked | {self._successor(): False}
+        own = [self._link_to(peer) for peer in sought if sought[peer]]
+        near = self._chance.choice(own or [None])
+        if not near or near.outbox or any(n.requests for n in self._state.neighbours):
             return []
-        self._serial += 1
-        self._backing_off[peer] = self._serial
-        due = RedialDue(peer, self._serial)
-        return [StartTimer(due, wait * self._chance.uniform(0.75, 1.25))]
+        return self.end(near, "spare", now)
 
-    def _reset(self, peer: AuthorKey) -> None:
-        self._failures.pop(peer, None)
-        self._waited_for.pop(peer, None)
-        self._on_request.pop(peer, None)
-        self._backing_off.pop(peer, None)
+    def leave(self, now: float) -> list[Effect]:
+        """End all links, and dial and take no more."""
+        self._leaving = True
+        links = list(self._state.links.values())
+        return [effect for near in links for effect in self.end(near, "leaving", now)]
 
-    def _forget(self, peer: AuthorKey) -> None:
-        self._reset(peer)
-        self._members.pop(peer, None)
+    def _link_to(self, peer: AuthorKey) -> Neighbour | None:
+        links = self._state.links.values()
+        return next((near for near in links if near.peer == peer), None)
 
+    def _forget(self, near: Neighbour) -> None:
+        """What *near* was asked for, or brought by itself, others shall bring."""
+        del self._state.links[near.link]
+        if near.has_log:
+            self._state.neighbours.remove(near)
+            push.link_ended(self._state, near)
+            pull.ask_again(self._state)
 
-# --- anti-entropy: members without a link compare digests, by UDP ---------------------
+    # --- anti-entropy: members without a link compare digests, by UDP -----------------
 
-
-IN_QUIET = 2
-"""Answers in a row that differ and get who gave them a link, while little is said."""
-
-IN_TALK = 8
-"""The same while something is said all the time, for then hardly two nodes hold the
-same: about two minutes. Fewer open links that nobody needs, and trees change."""
-
-
-class AntiEntropyDue(Struct, frozen=True):
-    """Timer: compare with somebody who is not linked."""
-
-
-class AntiEntropy:
-    """
-    One random member without a link is told our digest at a time.
-
-    Who holds the same says nothing. Who does not answers with its own, is told again
-    next time, and gets a link when it differs once more, or a few times more while
-    much is said: that may be what is on its way.
-    """
-
-    def __init__(self, chance: Random) -> None:
-        self._chance = chance
-        self._asked: AuthorKey | None = None
-        self._differed = 0
-        """How often in a row who is asked has answered with another digest."""
-
-    def ask(self, others: Sequence[AuthorKey], digest: bytes) -> list[SendDatagram]:
-        """Tell one of *others* our digest."""
-        if not (self._differed and self._asked in others):
-            self._differed = 0
-            self._asked = self._chance.choice(others) if others else None
-        if self._asked is None:
+    def tell_digest(self) -> list[Effect]:
+        """To who differed last time, or else to any member without a link."""
+        others = [peer for peer in self.members if peer not in self._linked]
+        if not others or not self._state.has_log:
             return []
-        return [SendDatagram(self._asked, DigestTold(digest))]
+        if not (self._differed and self._compared and self._compared in others):
+            self._compared, self._differed = self._chance.choice(others), 0
+        return [SendDatagram(self._compared, DigestTold(self._state.holdings.digest()))]
 
-    def told(
-        self, sender: AuthorKey, told: DigestTold, ours: bytes, quiet: bool
-    ) -> tuple[list[SendDatagram], bool]:
-        """
-        What to answer; and whether *sender* should get a link.
-
-        *quiet*: hardly anything is being said.
-        """
-        if not told.answer:
-            same = told.digest == ours
-            answer = SendDatagram(sender, DigestTold(ours, answer=True))
-            return ([] if same else [answer]), False
-        if sender != self._asked:
-            return [], False
-        self._differed = self._differed + 1 if told.digest != ours else 0
-        if self._differed < (IN_QUIET if quiet else IN_TALK):
-            return [], False
-        self._differed = 0
-        return [], True
+    def digest_told(
+        self, peer: AuthorKey, told: DigestTold, now: float
+    ) -> list[Effect]:
+        """Who holds the same says nothing; who keeps differing gets a link."""
+        ours = self._state.holdings.digest()
+        if not told.answer and told.digest != ours:
+            return [SendDatagram(peer, DigestTold(ours, answer=True))]
+        if told.answer and peer == self._compared:
+            self._differed = self._differed + 1 if told.digest != ours else 0
+            is_quiet = now > self._state.news_at + QUIET
+            if self._differed >= (IN_QUIET if is_quiet else IN_TALK):
+                self._differed = 0
+                return self.dial_back(peer)
+        return []

@@ -6,17 +6,14 @@ for a share of that. Each missing range is asked of one neighbour at a time; wha
 not come in time, or whose link ends, is asked of another.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import islice
 
 from gossipchat.log.feed import MAX_SEGMENTS, PAGES
-from gossipchat.log.ranges import NONE, Ranges, common, span
+from gossipchat.log.ranges import NONE, Ranges, span
 from gossipchat.log.run import Run
-from gossipchat.replication import forks
 from gossipchat.replication.config import MAX_PAIRS, PART
-from gossipchat.replication.events import EntriesLost, FloorRaised, Hole
+from gossipchat.replication.events import Hole
 from gossipchat.replication.holdings import Sealed
 from gossipchat.replication.neighbours import Neighbour, Request
 from gossipchat.replication.state import ReplicationState
@@ -41,27 +38,40 @@ def next_haves(state: ReplicationState, near: Neighbour) -> list[Have]:
     ours = state.holdings
     for feed in list(islice(near.haves, PART)):
         fresh = near.haves.pop(feed)
-        ranges = ours.ranges(feed).minus(near.outbox.due(feed))
+        ranges = ours[feed].ranges.minus(near.outbox.due(feed))
         for waiting in (near.unannounced, near.deferred):
             ranges = ranges.minus(waiting.get(feed, NONE))
-        if ranges or ours.floor(feed):
-            holding = ours.holding(feed, ranges.first_pairs(MAX_PAIRS))
+        if ranges or ours[feed].floor:
+            holding = ours.holding(feed, Ranges(ranges[:MAX_PAIRS]))
             told.setdefault(fresh, []).append(holding)
     return [Have(tuple(holdings), fresh) for fresh, holdings in told.items()]
 
 
-def receive_have(state: ReplicationState, near: Neighbour, have: Have) -> list[FeedId]:
-    """Remember what *near* has. Returns the feeds of which we lack some of that."""
-    lacking = []
-    for holding in have.holdings:
-        feed, ranges = holding.feed, Ranges(holding.ranges[:MAX_PAIRS])
-        if forks.believe(state, near, holding, ranges):
-            near.learn(feed, ranges)
-            if holding.floor:
-                near.unlearn(feed, span(1, holding.floor))
-            if state.holdings.lacking(feed, near.knows(feed)):
-                lacking.append(feed)
-    return lacking
+def receive_have(state: ReplicationState, near: Neighbour, holding: Holding) -> bool:
+    """Remember that *near* has *holding*. Returns whether we lack some of that."""
+    feed, ranges, ours = (
+        holding.feed,
+        Ranges(holding.ranges[:MAX_PAIRS]),
+        state.holdings,
+    )
+    if holding.signed is not None and holding.signed != feed.epoch:
+        ours.hint(feed, FeedId(feed.author, holding.signed))
+    if ours.is_silenced(feed.author):
+        if feed.author not in near.warned:  # the first run of each branch proves it
+            near.warned.add(feed.author)
+            for branch, (first, _) in ours.roots[feed.author].items():
+                near.outbox.push(branch, span(first, first))
+        return False
+    held, last = ours.feeds.get(feed), ranges.highest
+    if held and (end := held.segment_at(last)) and not end.tip.startswith(holding.tip):
+        # a fork; or an older page of ours, which tells who had which nick since when
+        is_own_page = feed.epoch in PAGES and feed.author == state.me
+        if end.last == last or is_own_page:
+            near.want(feed, span(last, last))
+    near.learn(feed, ranges)
+    if holding.floor:
+        near.unlearn(feed, span(1, holding.floor))
+    return bool(ours.lacking(feed, near.knows(feed)))
 
 
 # --- asking ---------------------------------------------------------------------------
@@ -75,7 +85,7 @@ def next_wants(state: ReplicationState, near: Neighbour, now: float) -> list[Wan
         _fill_window(state, near, now)
     wanted: dict[bool, list[Holding]] = {}
     for (feed, urgent), ranges in near.wants.items():
-        wanted.setdefault(urgent, []).append(Holding(feed, ranges.bounds))
+        wanted.setdefault(urgent, []).append(Holding.of(feed, ranges))
     near.wants.clear()
     return [Want(tuple(holdings), urgent) for urgent, holdings in wanted.items()]
 
@@ -85,27 +95,29 @@ def receive_want(state: ReplicationState, near: Neighbour, want: Want) -> None:
     ours = state.holdings
     for holding in want.holdings:
         feed, asked = holding.feed, Ranges(holding.ranges[:MAX_PAIRS])
-        if asked.within(1, ours.floor(feed)):
+        if asked.within(1, ours[feed].floor):
             near.tell_of(feed)  # it has not heard of our floor
-        wanted = common(ours.ranges(feed), asked)
-        if wanted and not ours.branches.is_full(feed.author):
+        wanted = ours[feed].ranges.common(asked)
+        if wanted and not ours.is_silenced(feed.author):
             near.unlearn(feed, wanted)
             near.outbox.add(feed, wanted, want.urgent)
 
 
-def ask_for_page(state: ReplicationState, wanted: Iterable[Hole], now: float) -> None:
+def ask_out_of_turn(
+    state: ReplicationState, wanted: Iterable[Hole], now: float
+) -> None:
     """
     Somebody waits for the newest entries of these holes: ask for them out of turn.
     Who has been asked for them already is asked again, and then sends them first.
     """
     for feed, first, last in wanted:
         first = max(first, last - state.config.newest_first + 1)
-        page = state.holdings.lacking(feed, span(first, last))
+        top = state.holdings.lacking(feed, span(first, last))
         for near in state.neighbours:
-            chosen = _unasked(state, near, feed, common(page, near.knows(feed)))
+            chosen = _unasked(state, near, feed, top.common(near.knows(feed)))
             if request := near.requests.get(feed):
                 queued = request.ranges.minus(request.urgent)
-                chosen = chosen.union(common(page, queued))
+                chosen = chosen.union(top.common(queued))
             if chosen:
                 _request(near, feed, chosen, now, urgent=True)
 
@@ -126,15 +138,15 @@ def _fill_window(state: ReplicationState, near: Neighbour, now: float) -> None:
     if now < state.paused_until or 2 * unkept > config.max_unkept_bytes:
         return
     most = min(MAX_ENTRIES, max(1, int(config.max_wanted_bytes / state.entry_bytes)))
-    room = most - sum(request.ranges.count for request in near.requests.values())
+    room = most - sum(request.ranges.size for request in near.requests.values())
     slots = config.max_wanted_feeds - len(near.requests)
     if room < most / 2 or slots < config.max_wanted_feeds / 2:
         return
     wanted, urgent = _choose(state, near, slots)
     for feed, ranges in wanted.items():
-        if chosen := ranges.first_pairs(MAX_SEGMENTS).first_numbers(room):
+        if chosen := Ranges(ranges[:MAX_SEGMENTS]).first_numbers(room):
             _request(near, feed, chosen, now, urgent)
-            room -= chosen.count
+            room -= chosen.size
 
 
 def _choose(
@@ -158,14 +170,14 @@ def _choose(
         if not missing:
             settled.append(feed)
         elif free := _unasked(state, near, feed, missing):
-            end = max(missing.highest, state.holdings.ranges(feed).highest)
-            page = (1 if fresh else end - state.config.newest_first + 1, end)
-            if state.holdings.has_forked(feed):
+            end = max(missing.highest, state.holdings[feed].ranges.highest)
+            top = (1 if fresh else end - state.config.newest_first + 1, end)
+            if state.holdings.branches(state.holdings[feed].signed):
                 rest[feed] = free
-            elif free.within(*page):
-                newest[feed] = free.within(*page)
-                urgent |= missing.lowest < page[0]  # or it has nothing to overtake
-            elif not missing.within(*page):
+            elif free.within(*top):
+                newest[feed] = free.within(*top)
+                urgent |= missing.lowest < top[0]  # or it has nothing to overtake
+            elif not missing.within(*top):
                 rest[feed] = free  # not sooner: the run at the border would come twice
     for feed in settled:
         del near.offers[feed]
@@ -177,7 +189,7 @@ def _unasked(
 ) -> Ranges:
     """What of *missing* nobody was asked for, if *near* may be asked at all."""
     asked = [other for other in state.neighbours if feed in other.requests]
-    most = 1 if state.holdings.has_forked(feed) else MAX_ASKED
+    most = 1 if state.holdings.branches(state.holdings[feed].signed) else MAX_ASKED
     if len(asked) >= most and near not in asked:
         return NONE
     for other in asked:
@@ -206,7 +218,7 @@ def arrived(
     is_history = False
     for near in state.neighbours:
         request = near.requests.get(run.feed)
-        if request is None or not common(request.ranges, run.span):
+        if request is None or not request.ranges.common(run.span):
             continue
         is_history |= not request.fresh
         request.ranges = request.ranges.minus(run.span)
@@ -216,7 +228,7 @@ def arrived(
         if near is sender:
             near.answered = request.since = now
         if near is sender and run.feed.epoch not in PAGES:
-            size = len(run.encoded) / run.span.count
+            size = len(run.encoded) / run.span.size
             state.entry_bytes += (size - state.entry_bytes) / 16
     return is_history
 
@@ -234,9 +246,9 @@ def expire_requests(state: ReplicationState, now: float) -> None:
                 continue
             del near.requests[feed]
             for other in state.neighbours:
-                if other is not near and common(other.knows(feed), request.ranges):
+                if other is not near and other.knows(feed).common(request.ranges):
                     near.unlearn(feed, request.ranges)
-                    near.feeds_compared.in_doubt = True
+                    near.digests.in_doubt = True
             near.offers_like(feed).pop(feed, None)
             near.offer(feed)  # behind what has not been tried
     ask_again(state)
@@ -248,47 +260,15 @@ def ask_again(state: ReplicationState) -> None:
         near.may_ask = bool(near.offers or near.page_offers)
 
 
-# --- what the disk says ---------------------------------------------------------------
-
-
-def runs_kept(state: ReplicationState, runs: Iterable[Run]) -> None:
-    """*runs* are on disk, so the disk works and has room for more."""
-    for run in runs:
-        state.holdings.cache.kept(run.encoded)
-    state.pause = state.paused_until = 0.0
-    ask_again(state)
-
-
 def runs_not_kept(state: ReplicationState, runs: Iterable[Run], now: float) -> None:
-    """They are not, and can be served to nobody: ask again after a pause."""
+    """*runs* are not on disk, and can be served to nobody: ask again after a pause."""
     for run in runs:
-        feed = state.holdings.drop(run)
+        state.holdings.drop(run)
         for near in state.neighbours:
-            near.outbox.remove(feed, span(run.first, run.last))
-            if feed in near.has:
-                near.offer(feed)
+            near.outbox.remove(run.feed, span(run.first, run.last))
+            if run.feed in near.has:
+                near.offer(run.feed)
     if now >= state.paused_until:
         longer = min(2 * state.pause, state.config.want_longest)
         state.pause = max(state.config.want_patience, longer)
         state.paused_until = now + state.pause
-
-
-def entries_lost(state: ReplicationState, lost: EntriesLost) -> None:
-    """
-    What was damaged on disk is held no more. Two links are asked for it, though they
-    may lack it as well; then digests find who has it.
-    """
-    gap = span(lost.first, lost.last)
-    state.holdings.lose(lost)
-    for near in state.neighbours:
-        near.outbox.remove(lost.feed, gap)
-    for near in state.neighbours[:2]:
-        near.want(lost.feed, gap)
-
-
-def floor_raised(state: ReplicationState, raised: FloorRaised) -> None:
-    """Retention has let go of something: the others hear of it."""
-    state.holdings.raise_floor(raised)
-    for near in state.neighbours:
-        near.outbox.remove(raised.feed, span(1, raised.floor))
-        near.tell_of(raised.feed)

@@ -11,21 +11,14 @@ An author's *parent* is the link that last brought something new of it. It is ne
 pruned, so there is always one eager link.
 """
 
-from __future__ import annotations
-
-from collections.abc import Collection, Iterable
 from itertools import islice
 
 from msgspec import Struct
 
-from gossipchat.effects import Count, PageArrived, RunsArrived
-from gossipchat.log.feed import PAGES
-from gossipchat.log.ranges import NONE, common, covers
-from gossipchat.replication import forks, pull
+from gossipchat.log.ranges import NONE
 from gossipchat.replication.config import PART, SOON
 from gossipchat.replication.events import Effect
 from gossipchat.replication.holdings import Sealed
-from gossipchat.replication.intake import FROM_DISK, IntakeResult
 from gossipchat.replication.neighbours import Neighbour
 from gossipchat.replication.state import Parent, ReplicationState
 from gossipchat.types import AuthorKey, FeedId
@@ -49,78 +42,18 @@ class GraftDue(Struct, frozen=True):
     """Timer: see whether what was announced has come."""
 
 
-# --- runs come in, and are passed on --------------------------------------------------
-
-
-def receive_runs(
-    state: ReplicationState, near: Neighbour, runs: tuple[bytes, ...], now: float
-) -> list[Effect]:
-    """*near* has sent *runs*: pushed by itself, or asked for."""
-    result = state.intake.read(runs, near.link)
-    history = set()
-    for run in result.seen:
-        near.learn(run.feed, run.span)
-        if state.holdings.lacking(run.feed, run.span):
-            near.offer(run.feed)  # it could not be taken this time
-        if pull.arrived(state, near, run, now):
-            history.add(run.encoded)
-    for run in result.known:
-        if run.encoded not in history:
-            _came_twice(state, near, run.feed.author, now)
-    for came in result.fresh:
-        if came.run.encoded not in history:
-            _make_parent(state, near, came.run.feed.author, now)
-    effects = pass_on(state, result, now, history)
-    for run in result.unfit:
-        near.unlearn(run.feed, run.span)  # or it would be asked for again
-    if result.bad:
-        near.fault = "bad run"
-    return effects
-
-
-def take_salvaged(
-    state: ReplicationState, runs: Iterable[bytes], now: float
-) -> list[Effect]:
-    """*runs* are history; one that has rotted says nothing of the others."""
-    effects: list[Effect] = []
-    for encoded in runs:
-        result = state.intake.read((encoded,), FROM_DISK)
-        for run in result.seen:
-            pull.arrived(state, None, run, now)
-        effects += pass_on(state, result, now, (encoded,))
-    return effects
-
-
 def pass_on(
-    state: ReplicationState,
-    result: IntakeResult,
-    now: float,
-    history: Collection[bytes] = (),
+    state: ReplicationState, run: Sealed, is_news: bool, now: float
 ) -> list[Effect]:
-    """Tell neighbours and chat what is new here; of it *history* was said long ago."""
-    effects: list[Effect] = [Count(what, by) for what, by in result.counts.items()]
-    effects += forks.follow(state, result)
-    for came in result.fresh:
-        state.news_at = now
-        run = state.holdings.cache.get(came.run.encoded)
-        if run is not None and not state.holdings.branches.is_full(run.feed.author):
-            effects += _push(state, run, run.encoded in history, now)
-    effects += map(PageArrived, result.pages)
-    others = [came for came in result.fresh if came.link is not None]
-    if others := [came for came in others if came.run.feed.epoch not in PAGES]:
-        runs = tuple(state.holdings.named(came.run) for came in others)
-        effects.append(RunsArrived(runs, tuple(came.tip for came in others)))
-    return effects
-
-
-def _push(
-    state: ReplicationState, run: Sealed, is_history: bool, now: float
-) -> list[Effect]:
+    """*run* is new here: it was said just now (*is_news*), or is history."""
+    state.news_at = now
+    if state.holdings.is_silenced(run.feed.author):
+        return []
     feed, waits = run.feed, False
     for near in state.neighbours:
-        if near.peer == feed.author or covers(near.knows(feed), run.span):
+        if near.peer == feed.author or not run.span.minus(near.knows(feed)):
             continue  # an author that has lost its own runs asks for them
-        if is_history:
+        if not is_news:
             near.tell_of(feed)  # or a node that comes back would get it from everybody
         elif feed.author in near.lazy:
             near.unannounced[feed] = near.unannounced.get(feed, NONE).union(run.span)
@@ -150,7 +83,7 @@ def announce(state: ReplicationState, now: float) -> list[Effect]:
             ripe += near.unannounced.items()
         near.unannounced = {}
         for feed, ranges in ripe:
-            if not covers(near.knows(feed), ranges):
+            if ranges.minus(near.knows(feed)):
                 near.haves.setdefault(feed, True)
     waits = any(near.deferred for near in state.neighbours)
     return _next_tick(state, now) if waits else []
@@ -168,7 +101,7 @@ def expect(
     state: ReplicationState, near: Neighbour, feed: FeedId, now: float
 ) -> list[Effect]:
     """
-    *near* has announced entries of *feed*: wait for them, or ask it.
+    *near* has announced entries of *feed*: wait for them, or graft it.
 
     While the parent brings other runs the wait begins anew, ``graft_longest`` in all:
     a parent with a queue is slow, not broken.
@@ -177,7 +110,7 @@ def expect(
     up_to, since = near.awaited.pop(feed, (0, now))
     if not missing:
         return []
-    if missing.count > MAX_AWAITED or len(near.awaited) >= PART:
+    if missing.size > MAX_AWAITED or len(near.awaited) >= PART:
         near.offer(feed)
         return []
     if missing.lowest > up_to:  # all that was waited for has come
@@ -189,44 +122,31 @@ def expect(
         if now + SOON < due:
             near.awaited[feed] = up_to, since
             return state.start_timer(GraftDue(), HOP)
-    _graft(state, near, feed, now)
-    return []
-
-
-def graft_overdue(state: ReplicationState, now: float) -> list[Effect]:
-    """Graft links for what they have announced and should be here by now."""
-    effects: list[Effect] = []
-    for near in state.neighbours:
-        for feed in list(near.awaited):
-            effects += expect(state, near, feed, now)
-    return effects
-
-
-def _graft(state: ReplicationState, near: Neighbour, feed: FeedId, now: float) -> None:
     asked = [other for other in state.neighbours if feed in other.requests]
-    if not all(other.requests[feed].fresh for other in asked):
-        near.offer(feed)  # its history is being fetched: that is why something lacks
-        return
-    for other in asked:
-        if other is not near and now + SOON >= other.requests[feed].since + HOPS * HOP:
-            del other.requests[feed]  # it was grafted in vain
-    _make_parent(state, near, feed.author, now)
-    near.offer(feed, fresh=True)
+    # if its history is being fetched, that is why something lacks
+    if is_broken := all(other.requests[feed].fresh for other in asked):
+        for other in asked:
+            is_late = now + SOON >= other.requests[feed].since + HOPS * HOP
+            if is_late and other is not near:
+                del other.requests[feed]  # it was grafted in vain
+        make_parent(state, near, feed.author, now)
+    near.offer(feed, fresh=is_broken)
+    return []
 
 
 # --- how the trees change -------------------------------------------------------------
 
 
-def _make_parent(
+def make_parent(
     state: ReplicationState, near: Neighbour, author: AuthorKey, now: float
 ) -> None:
-    if state.holdings.has_author(author):  # which bounds them
+    if author in state.holdings.authors:  # which bounds them
         near.graft(author)
         state.parents.pop(author, None)
         state.parents[author] = Parent(near, now)
 
 
-def _came_twice(
+def came_twice(
     state: ReplicationState, near: Neighbour, author: AuthorKey, now: float
 ) -> None:
     """
@@ -238,7 +158,7 @@ def _came_twice(
         return
     if near.peer == author and now - parent.at <= HOP:
         parent.near.prune(author)
-        _make_parent(state, near, author, now)
+        make_parent(state, near, author, now)
     else:
         near.prune(author)
 
@@ -273,4 +193,4 @@ def receive_graft(state: ReplicationState, near: Neighbour, graft: Graft) -> Non
     for waiting in (near.deferred, near.unannounced):
         for feed in [feed for feed in waiting if feed.author not in near.lazy]:
             unknown = waiting.pop(feed).minus(near.knows(feed))
-            near.outbox.push(feed, common(state.holdings.ranges(feed), unknown))
+            near.outbox.push(feed, state.holdings[feed].ranges.common(unknown))

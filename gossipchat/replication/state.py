@@ -1,26 +1,23 @@
 """
 All that one node knows of logs: what it holds, what others have, what is under way.
 
-The rules are functions on it, each in the file that one looks for by its name: ``push``
-passes on what is new, ``pull`` asks for what is lacking, ``links`` opens and ends
-links, ``forks`` copes with an author who has written two different entries under one
-number.
+The rules are in files that one looks for by name: ``intake`` takes runs in, ``push``
+passes on what is new, ``pull`` asks for what is lacking, ``overlay`` makes links.
 """
 
-from __future__ import annotations
-
-from collections.abc import Hashable, Mapping
+from collections.abc import Hashable
 from random import Random
 from typing import NamedTuple
 
+from msgspec import Struct
+
 from gossipchat.effects import StartTimer
-from gossipchat.log.feed import Author, Feed
+from gossipchat.log.feed import Author
+from gossipchat.log.run import Run
 from gossipchat.replication.config import LONG_AGO, ReplicationConfig
 from gossipchat.replication.events import Effect, Link
 from gossipchat.replication.holdings import Holdings
-from gossipchat.replication.intake import Intake
 from gossipchat.replication.neighbours import Neighbour
-from gossipchat.replication.overlay import AntiEntropy, Overlay
 from gossipchat.types import AuthorKey, FeedId
 
 
@@ -31,58 +28,47 @@ class Parent(NamedTuple):
     at: float
 
 
-class ReplicationState:
-    """See ``Replication`` for the arguments."""
+class ReplicationState(Struct):
+    """See ``Replication`` for the first fields."""
 
-    def __init__(
-        self,
-        me: AuthorKey,
-        config: ReplicationConfig,
-        chance: Random,
-        feeds: Mapping[FeedId, Feed],
-        author: Author | None,
-        has_log: bool = True,
-    ) -> None:
-        self.me = me
-        self.has_log = has_log
-        self.config = config
-        self.chance = chance
-        self.author = author
-        self.round_trips: dict[AuthorKey, float] = {}
-        """Seconds to members and back, as membership has measured them last."""
+    me: AuthorKey
+    config: ReplicationConfig
+    chance: Random
+    author: Author | None
+    has_log: bool
+    holdings: Holdings
+    links: dict[Link, Neighbour] = {}
+    """All links, one to a peer, the oldest first."""
+    neighbours: list[Neighbour] = []
+    """Those of them over which logs travel."""
+    timers: set[Hashable] = set()
+    """Those of ``start_timer`` that run."""
+    uncompared: dict[tuple[FeedId, int], list[tuple[Run, bytes, Link | None]]] = {}
+    """Runs, with last hash and origin, that wait for what the disk has there."""
+    round_trips: dict[AuthorKey, float] = {}
+    """Seconds to members and back, as membership has measured them last."""
+    parents: dict[AuthorKey, Parent] = {}
+    """Of authors whose entries are held; who spoke last is at the end."""
+    news_at: float = LONG_AGO
+    """When the last run was taken."""
+    announced_at: float = LONG_AGO
+    entry_bytes: float = 512.0
+    """The mean size of the entries that were pulled lately; at first a guess."""
+    paused_until: float = 0.0
+    """Until then no history is asked for, since the disk took nothing."""
+    pause: float = 0.0
+    """Seconds of the last such pause; the next one is twice as long."""
 
-        self.holdings = Holdings(config, feeds, me)
-        self.intake = Intake(config, self.holdings)
+    def tell_all_of(self, feed: FeedId) -> None:
+        for near in self.neighbours:
+            near.tell_of(feed)
 
-        self.overlay = Overlay(me, config, chance)
-        self.anti_entropy = AntiEntropy(chance)
-        self.links: dict[Link, Neighbour] = {}
-        """All links, one to a peer, the oldest first."""
-        self.neighbours: list[Neighbour] = []
-        """Those of them over which logs travel."""
-        self.timers: set[Hashable] = set()
-        """Those of ``start_timer`` that run."""
-
-        self.parents: dict[AuthorKey, Parent] = {}
-        """Of authors whose entries are held; who spoke last is at the end."""
-        self.news_at = LONG_AGO
-        """When the last run was taken."""
-        self.announced_at = LONG_AGO
-
-        self.entry_bytes = 512.0
-        """The mean size of the entries that were pulled lately; at first a guess."""
-        self.paused_until = 0.0
-        """Until then nothing is asked for, since the disk took nothing."""
-        self.pause = 0.0
-        """Seconds of the last such pause; the next one is twice as long."""
-
-    def link_to(self, peer: AuthorKey | None) -> Neighbour | None:
-        """The link to *peer*, if there is one."""
-        return next((near for near in self.links.values() if near.peer == peer), None)
-
-    def start_timer(self, key: Hashable, delay: float) -> list[Effect]:
-        """Start the timer *key*, unless it runs."""
+    def start_timer(
+        self, key: Hashable, delay: float, spread: float = 0
+    ) -> list[Effect]:
+        """Start the timer *key*, unless it runs; give or take *spread* of *delay*."""
         if key in self.timers:
             return []
         self.timers.add(key)
-        return [StartTimer(key, delay)]
+        around = self.chance.uniform(1 - spread, 1 + spread) if spread else 1
+        return [StartTimer(key, delay * around)]

@@ -8,7 +8,7 @@ Serf does not know). Its payload is ``"gc"``, a version byte, and a msgpack arra
 ``[type, sender, *fields]``. Newer nodes may add types, and fields behind the known
 ones.
 
-A new datagram needs its class, its row in ``_FORMS``, its place in ``Datagram``, and a
+A new datagram needs its class, with its type as tag, its place in ``Datagram``, and a
 row in ``MACHINE_OF`` of ``peer.py``, which says who handles it.
 
 Datagrams are sent to members that are known to be gossipchat's. They prove the
@@ -16,52 +16,55 @@ cluster's key (where there is one), not who sent them: *sender* is its claim. So
 may hint, ask and report, and must never be the last word on anything.
 """
 
-from __future__ import annotations
+from typing import get_args
 
 from msgspec import Struct
 
-from gossipchat.errors import DecodeError, UsageError
+from gossipchat.errors import DecodeError
 from gossipchat.types import Address, AuthorKey, FeedId
 from gossipchat.wire.frames import (
-    MAX_SEQ,
-    Form,
-    boolean,
-    integer,
-    read_epoch,
-    read_key,
-    read_type,
+    Array,
+    Hash,
+    Key,
+    Seq,
+    pack_array,
+    read_array,
     unpack_array,
 )
 
 
-class DigestTold(Struct, frozen=True):
+class DigestTold(Array, frozen=True, tag=0):
     """A hash over all that I have, to a member without a link."""
 
-    digest: bytes
-    """32 bytes."""
+    digest: Hash
     answer: bool = False
     """Tells mine in return for yours, so it is not answered again."""
 
 
-class DialBack(Struct, frozen=True):
+class DialBack(Array, frozen=True, tag=1):
     """I can't open a link to *target*: let it open one to me, *asker*."""
 
-    asker: AuthorKey
-    target: AuthorKey
+    asker: Key
+    target: Key
 
 
-class HasUpTo(Struct, frozen=True):
+class _OfFeed(Array, frozen=True):
+    feed: FeedId
+
+    def is_sound(self) -> bool:
+        return len(self.feed.author) == 32 and self.feed.epoch >= 0
+
+
+class HasUpTo(_OfFeed, frozen=True, tag=2):
     """I have *feed* on disk from its first entry (or my floor) to *end*; 0: nothing."""
 
-    feed: FeedId
-    end: int
+    end: Seq
 
 
-class HasAsked(Struct, frozen=True):
+class HasAsked(_OfFeed, frozen=True, tag=3):
     """Do you have *feed* up to *seq*? ``HasUpTo`` answers."""
 
-    feed: FeedId
-    seq: int
+    seq: Seq
 
 
 class UnknownDatagram(Struct, frozen=True):
@@ -71,6 +74,7 @@ class UnknownDatagram(Struct, frozen=True):
 
 
 Datagram = DigestTold | DialBack | HasUpTo | HasAsked | UnknownDatagram
+_TYPES = {kind.__struct_config__.tag: kind for kind in get_args(Datagram)}
 
 
 class OwnDatagram(Struct, frozen=True):
@@ -113,14 +117,7 @@ def is_datagram(seq_no: int, payload: bytes | None) -> bool:
 
 def encode_datagram(own: OwnDatagram) -> bytes:
     """The payload. Raises UsageError when it is outside the bounds readers check."""
-    kind = _TYPES.get(type(own.datagram))
-    if kind is None:
-        raise UsageError(f"{type(own.datagram).__name__} can't be sent")
-    body = _FORMS[kind].pack(own.datagram, kind, own.sender)
-    payload = MARK + bytes([VERSION]) + body
-    if len(payload) > MAX_OWN_BYTES:
-        raise UsageError(f"{len(payload)} bytes are too many for one datagram")
-    return payload
+    return MARK + bytes([VERSION]) + pack_array(own.datagram, own.sender)
 
 
 def decode_datagram(payload: bytes) -> OwnDatagram:
@@ -129,28 +126,11 @@ def decode_datagram(payload: bytes) -> OwnDatagram:
         return OwnDatagram(NOBODY, UnknownDatagram(-1))
     if len(payload) > MAX_OWN_BYTES:
         raise DecodeError("datagram", len(payload), f"at most {MAX_OWN_BYTES} bytes")
-    array = unpack_array(payload[len(MARK) + 1 :])
-    if len(array) < 2:
-        raise DecodeError("datagram", payload, "an array with type and sender")
-    kind, sender = read_type(array[0]), AuthorKey(read_key(array[1]))
-    form = _FORMS.get(kind)
-    return OwnDatagram(sender, form.read(array[2:]) if form else UnknownDatagram(kind))
-
-
-_FORMS = {
-    0: Form(DigestTold, read_key, boolean("answer")),
-    1: Form(DialBack, read_key, read_key),
-    2: Form(
-        HasUpTo,
-        *(read_key, read_epoch, integer("end", 0, MAX_SEQ)),
-        make=lambda author, epoch, end: HasUpTo(FeedId(author, epoch), end),
-        take=lambda told: (*told.feed, told.end),
-    ),
-    3: Form(
-        HasAsked,
-        *(read_key, read_epoch, integer("seq", 1, MAX_SEQ)),
-        make=lambda author, epoch, seq: HasAsked(FeedId(author, epoch), seq),
-        take=lambda asked: (*asked.feed, asked.seq),
-    ),
-}
-_TYPES = {form.message: kind for kind, form in _FORMS.items()}
+    match unpack_array(payload[len(MARK) + 1 :]):
+        case (tag, bytes(sender), *fields) if len(sender) == 32:
+            kind = _TYPES.get(tag)
+            datagram = (
+                read_array([tag, *fields], kind) if kind else UnknownDatagram(tag)
+            )
+            return OwnDatagram(AuthorKey(sender), datagram)
+    raise DecodeError("datagram", payload, "an array with type and sender")

@@ -2,9 +2,9 @@
 What gossipchat's nodes say to each other over links, as values and as bytes.
 
 A link is a TLS connection on the cluster's port. On it a frame is ``length u32be |
-msgpack array [type, *fields]``. A new frame needs its class, its row in ``FORMS``
-(its type, and how each of its fields is read) and its place in ``Frame``. Replication
-handles it, or membership, if it is in ``MembershipFrame``, too.
+msgpack array [type, *fields]``. A new frame needs its class, whose tag is its type,
+and its place in ``Frame``. Replication handles it, or membership, if it is in
+``MembershipFrame``, too.
 
 This is our own protocol, so bytes are msgpack's bin and strings its str. A type that
 we do not know is skipped, and fields behind the known ones are ignored, so that newer
@@ -12,19 +12,15 @@ nodes can talk to older ones (docs/wire.md). Everything is checked here,
 on the way in as on the way out, so that nobody else has to.
 """
 
-from __future__ import annotations
-
-from collections.abc import Callable
-from itertools import chain
-from operator import call
-from typing import Any
+from itertools import chain, count, pairwise
+from typing import Annotated, Any, Self, get_args
 
 import msgpack
-from msgspec import Struct
-from msgspec.structs import astuple
+import msgspec
+from msgspec import Meta, Struct
 
 from gossipchat.errors import DecodeError, UsageError
-from gossipchat.types import MAX_EPOCH, AuthorKey, FeedId, NodeName
+from gossipchat.types import AuthorKey, FeedId, NodeName
 from gossipchat.wire.fields import MAX_NAME_BYTES
 
 MAX_FRAME_BYTES = 1 << 20
@@ -51,77 +47,119 @@ MAX_NAMED = 64
 """Members that one Heal names."""
 MAX_BRIEFS = 1024
 MAX_TOLD = 128
-MAX_TOLD_BYTES = 2048
-"""Of one message: a name and tags of 512 bytes each, and what is around them."""
 
 LENGTH_BYTES = 4
-MAX_SEQ = 2**63 - 1
 MAX_RANGES = 64
 """In one holding. We keep at most 8, newer nodes may keep more."""
 MAX_ITEMS = 4_096
 """Of one array, and arrays in one frame: a megabyte of empty ones would need 64."""
 
 Bounds = tuple[tuple[int, int], ...]
-"""Sequence numbers as inclusive (low, high) pairs, ascending, not touching."""
+Key = Annotated[AuthorKey, Meta(min_length=32, max_length=32)]
+Hash = Annotated[bytes, Meta(min_length=32, max_length=32)]
+Seq = Annotated[int, Meta(ge=0, le=2**63 - 1)]
+_U32 = Annotated[int, Meta(ge=0, lt=2**32)]
+_Epoch = Annotated[int, Meta(ge=0)]
+_Name = Annotated[NodeName, Meta(max_length=MAX_NAME_BYTES)]
+_Eight = Annotated[bytes, Meta(min_length=8, max_length=8)]
+_Message = Annotated[bytes, Meta(min_length=1, max_length=2048)]
+_MANY = Meta(max_length=MAX_HOLDINGS_IN_FRAME)
 
 
-class Proof(Struct, frozen=True):
+class Array(Struct, frozen=True, array_like=True):
+    """A message of ours. Fields with a default may be missing on the wire."""
+
+    def is_sound(self) -> bool:
+        """Whether it keeps the bounds that the types of its fields can't express."""
+        return True
+
+
+class Proof(Array, frozen=True, tag=0):
     """The first frame of each side: I hold the cluster key, here and now."""
 
-    version: int
-    mac: bytes
+    version: _U32
+    mac: Hash
     """HMAC-SHA256 over the TLS exporter and both identities, 32 bytes."""
-    name: NodeName
+    name: _Name
     has_log: bool = True
     """Whether this side keeps what people say. If not, membership alone speaks here."""
 
 
-class Holding(Struct, frozen=True):
+class Holding(Array, frozen=True):
     """What a node has of one feed."""
 
-    feed: FeedId
-    ranges: Bounds
-    floor: int = 0
+    author: Key
+    epoch: _Epoch
+    floor: Seq
     """Nothing at or below this is kept (retention); 0: everything is."""
-    tip: bytes = b""
+    ends: Annotated[tuple[Seq, ...], Meta(max_length=2 * MAX_RANGES)]
+    """The lowest and the highest number of each range: ascending, not touching."""
+    tip: Annotated[bytes, Meta(max_length=8)] = b""
     """How the hash of the highest entry begins: 8 bytes, or none."""
-    signed: int | None = None
+    signed: _Epoch | None = None
     """Of a branch: the epoch that its runs are sealed for."""
 
+    @classmethod
+    def of(cls, feed: FeedId, ranges: Bounds, floor: int = 0, *rest: Any) -> Self:
+        return cls(*feed, floor, tuple(chain(*ranges)), *rest)
 
-class Have(Struct, frozen=True):
+    @property
+    def feed(self) -> FeedId:
+        return FeedId(self.author, self.epoch)
+
+    @property
+    def ranges(self) -> Bounds:
+        return tuple(zip(self.ends[::2], self.ends[1::2], strict=True))
+
+    def is_sound(self) -> bool:
+        return len(self.ends) % 2 == 0 and all(
+            end + 1 < low <= high
+            for (_, end), (low, high) in pairwise([(0, -1), *self.ranges])
+        )
+
+
+class _Holdings(Array, frozen=True):
+    holdings: Annotated[tuple[Holding, ...], _MANY]
+
+    def is_sound(self) -> bool:
+        return all(map(Holding.is_sound, self.holdings))
+
+
+class Have(_Holdings, frozen=True, tag=1):
     """I have these. *fresh*: since just now, and others should push them to you."""
 
-    holdings: tuple[Holding, ...]
     fresh: bool = False
 
 
-class Want(Struct, frozen=True):
+class Want(_Holdings, frozen=True, tag=2):
     """Please send these. *urgent*: a person waits for them, so before all else."""
 
-    holdings: tuple[Holding, ...]
     urgent: bool = False
 
 
-class Runs(Struct, frozen=True):
+class Runs(Array, frozen=True, tag=3):
     """Sealed runs as their author made them (``log.run``)."""
 
-    runs: tuple[bytes, ...]
+    runs: Annotated[tuple[bytes, ...], Meta(max_length=MAX_RUNS_IN_FRAME)]
+
+    def is_sound(self) -> bool:
+        sizes = [*map(len, self.runs)]
+        return all(sizes) and (len(sizes) == 1 or sum(sizes) <= MAX_RUNS_BYTES)
 
 
-class Graft(Struct, frozen=True):
+class Graft(Array, frozen=True, tag=5):
     """Push me what these authors say from now on."""
 
-    authors: tuple[AuthorKey, ...]
+    authors: Annotated[tuple[Key, ...], _MANY]
 
 
-class Prune(Struct, frozen=True):
+class Prune(Array, frozen=True, tag=6):
     """Only announce what these authors say: I get it from others."""
 
-    authors: tuple[AuthorKey, ...]
+    authors: Annotated[tuple[Key, ...], _MANY]
 
 
-class Digest(Struct, frozen=True):
+class Digest(Array, frozen=True, tag=7):
     """Hashes over what I hold, bucket by bucket: tell me where you differ."""
 
     hashes: bytes
@@ -129,82 +167,86 @@ class Digest(Struct, frozen=True):
     asks: bool = False
     """If you do, send me yours as well."""
 
+    def is_sound(self) -> bool:
+        buckets, rest = divmod(len(self.hashes), BUCKET_HASH_BYTES)
+        return 1 <= buckets <= MAX_BUCKETS and not rest
 
-class Close(Struct, frozen=True):
+
+class Close(Array, frozen=True, tag=8):
     """
     The link ends on purpose: ``replaced``, ``full``, ``spare``, ``stalled``,
     ``leaving``, ``key``; or for what this side did: ``self``, ``bad run``,
     ``error``.
     """
 
-    reason: str
+    reason: Annotated[str, Meta(max_length=64)]
 
 
-class Clock(Struct, frozen=True):
+class Clock(Array, frozen=True, tag=24):
     """
     What time my machine has; and, unless *answers*, please tell me yours. Asked now
     and then, which also shows that an idle link is still there.
     """
 
-    asked: int
+    asked: Seq
     """Of the question; an answer repeats it. Means something to the asker alone."""
-    wall_ms: int
+    wall_ms: Annotated[int, Meta(ge=0, le=2**53)]
     """Milliseconds since 1970 UTC."""
     answers: bool = False
 
 
-class Heal(Struct, frozen=True):
+class Heal(Array, frozen=True, tag=32):
     """
     A cut is over: each member named raises its incarnation above the one given.
 
     *nonce* (8 bytes) and *everyone* are not used.
     """
 
-    nonce: bytes
-    named: tuple[tuple[NodeName, int], ...]
+    nonce: _Eight
+    named: Annotated[tuple[tuple[_Name, _U32], ...], Meta(max_length=MAX_NAMED)]
     everyone: bool = False
 
 
-class Brief(Struct, frozen=True):
+class Brief(Array, frozen=True):
     """*name* lives, by its own word of *incarnation*."""
 
-    name: NodeName
-    incarnation: int
-    digest: bytes
+    name: _Name
+    incarnation: _U32
+    digest: _Eight
     """8 bytes of a hash over its address, tags and versions: who holds the same ones
     needs no more."""
 
 
-class Claims(Struct, frozen=True):
+class Claims(Array, frozen=True, tag=33):
     """What is new of members, in brief."""
 
-    briefs: tuple[Brief, ...]
+    briefs: Annotated[tuple[Brief, ...], Meta(max_length=MAX_BRIEFS)]
 
 
-class ClaimsWanted(Struct, frozen=True):
+class ClaimsWanted(Array, frozen=True, tag=34):
     """Tell me of these in full."""
 
-    names: tuple[NodeName, ...]
+    names: Annotated[tuple[_Name, ...], Meta(max_length=MAX_BRIEFS)]
 
 
-class Told(Struct, frozen=True):
+class Told(Array, frozen=True, tag=35):
     """memberlist messages (alive, dead), each as in a datagram."""
 
-    messages: tuple[bytes, ...]
+    messages: Annotated[tuple[_Message, ...], Meta(max_length=MAX_TOLD)]
 
 
-class Verify(Struct, frozen=True):
+class Verify(Array, frozen=True, tag=36):
     """Please test whether the process of *name* is gone."""
 
-    nonce: bytes
-    name: NodeName
-    incarnation: int
+    nonce: _Eight
+    name: _Name
+    incarnation: _U32
 
 
-class Verified(Struct, frozen=True):
+class Verified(Array, frozen=True, tag=37):
     """*gone*: its address refuses connections and nobody answers there."""
 
-    nonce: bytes
+    nonce: _Eight
     gone: bool
 
 
@@ -215,33 +257,14 @@ class UnknownFrame(Struct, frozen=True):
 
 
 MembershipFrame = Heal | Claims | ClaimsWanted | Told | Verify | Verified
-
-Frame = (
-    Proof
-    | Have
-    | Want
-    | Runs
-    | Graft
-    | Prune
-    | Digest
-    | Close
-    | Clock
-    | MembershipFrame
-    | UnknownFrame
-)
+_LogFrame = Have | Want | Runs | Graft | Prune | Digest
+Frame = Proof | Close | Clock | _LogFrame | MembershipFrame | UnknownFrame
+_TYPES = {kind.__struct_config__.tag: kind for kind in get_args(Frame)}
 
 
 def encode_frame(frame: Frame) -> bytes:
-    """
-    *frame* as it goes over a link, with its length.
-
-    Raises UsageError when it is outside the bounds that every reader checks, and
-    for an UnknownFrame, of which nothing was kept.
-    """
-    kind = _TYPES.get(type(frame))
-    if kind is None:
-        raise UsageError(f"{type(frame).__name__} can't be sent")
-    body = FORMS[kind].pack(frame, kind)
+    """*frame* with its length. Raises UsageError for what readers would refuse."""
+    body = pack_array(frame)
     if len(body) > MAX_FRAME_BYTES:
         raise UsageError(f"{len(body)} bytes are too many for one frame")
     return len(body).to_bytes(LENGTH_BYTES) + body
@@ -250,9 +273,8 @@ def encode_frame(frame: Frame) -> bytes:
 def decode_frame(body: bytes) -> Frame:
     """The frame in *body*, its length taken off. Raises DecodeError."""
     array = unpack_array(body)
-    kind = read_type(array[0])
-    form = FORMS.get(kind)
-    frame: Frame = form.read(array[1:]) if form else UnknownFrame(kind)
+    kind = _TYPES.get(array[0])
+    frame: Frame = read_array(array, kind) if kind else UnknownFrame(array[0])
     return frame
 
 
@@ -276,69 +298,41 @@ def take_frame(buffer: bytearray, limit: int = MAX_FRAME_BYTES) -> Frame | None:
     return decode_frame(body)
 
 
-Read = Callable[[Any], Any]
-"""Takes a field as it came, and returns what it means. Raises DecodeError."""
+def pack_array(message: Struct, *head: object) -> bytes:
+    """``[type, *head, *fields]``. Raises UsageError for what readers would refuse."""
+    name = type(message).__name__
+    if not isinstance(message, Array):
+        raise UsageError(f"{name} can't be sent")
+    kind, *fields = array = msgspec.to_builtins(message, builtin_types=(bytes,))
+    try:
+        read_array(array, type(message))
+        array = [kind, *head, *fields]
+        return bytes(msgpack.packb(array, unicode_errors="surrogateescape"))
+    except (DecodeError, UnicodeError, OverflowError) as problem:
+        raise UsageError(f"{name} can't be sent: {problem}") from None
 
 
-class Form:
-    """
-    A message, or a part of one, as an array: how each field of it is read.
-
-    Fields behind these are ignored: newer nodes may add some. The last ones may be
-    missing if *message* has defaults for them: older nodes did not know them.
-
-    Args:
-        make: called with what *fields* have read; *message* itself, if not given.
-        take: the fields of a message as they go out, where these are not just its
-            attributes.
-    """
-
-    def __init__(
-        self,
-        message: type,
-        *fields: Read,
-        make: Callable[..., Any] | None = None,
-        take: Callable[[Any], tuple[Any, ...]] = astuple,
-    ) -> None:
-        self.message = message
-        self._fields = fields
-        can_be_missing = () if make else getattr(message, "__struct_defaults__", ())
-        self._least = len(fields) - len(can_be_missing)
-        self._make = make or message
-        self._take = take
-
-    def read(self, array: Any) -> Any:
-        """Raises DecodeError."""
-        if not isinstance(array, tuple) or len(array) < self._least:
-            wanted = f"{self._least} fields"
-            raise DecodeError(self.message.__name__, array, wanted)
-        return self._make(*map(call, self._fields, array))
-
-    def pack(self, message: Struct, *head: object) -> bytes:
-        """
-        *head* and the fields of *message* as one array.
-
-        Raises UsageError for what the other side would refuse.
-        """
-        fields = self._take(message)
-        try:
-            self.read(fields)
-            packer = msgpack.Packer(unicode_errors="surrogateescape")
-            packed: bytes = packer.pack((*head, *fields))
-        except (DecodeError, UnicodeEncodeError) as problem:
-            name = type(message).__name__
-            raise UsageError(f"{name} can't be sent: {problem}") from None
-        return packed
+def read_array(array: object, kind: type[Array]) -> Any:
+    """``[type, *fields]`` as a *kind*. Raises DecodeError."""
+    try:
+        message = msgspec.convert(array, kind, builtin_types=(bytes,))
+    except (msgspec.ValidationError, UnicodeError) as problem:
+        raise DecodeError(kind.__name__, str(problem), "fields in bounds") from None
+    if not message.is_sound():
+        raise DecodeError(kind.__name__, array, "fields in bounds")
+    return message
 
 
 def unpack_array(body: bytes) -> tuple[Any, ...]:
-    """The one array in *body*, never an empty one. Raises DecodeError."""
-    left = MAX_ITEMS
+    """
+    The one array in *body*, which begins with a type. Raises DecodeError.
 
-    def count(container: Any) -> Any:
-        nonlocal left
-        left -= 1
-        if left < 0:
+    msgspec can't do this step: names of members need not be UTF-8.
+    """
+    made = count()
+
+    def counted(container: object) -> object:
+        if next(made) >= MAX_ITEMS:
             raise ValueError
         return container
 
@@ -346,199 +340,14 @@ def unpack_array(body: bytes) -> tuple[Any, ...]:
         array = msgpack.unpackb(
             body,
             use_list=False,
-            list_hook=count,
-            object_hook=count,
+            list_hook=counted,
+            object_hook=counted,
             ext_hook=lambda code, content: None,
             max_array_len=MAX_ITEMS,
             unicode_errors="surrogateescape",
         )
     except (ValueError, TypeError):
         array = None
-    if type(array) is not tuple or not array:
-        raise DecodeError("frame", body, "one msgpack array that starts with a type")
-    return array
-
-
-def integer(where: str, low: int, high: int) -> Read:
-    """A number in *low* to *high*, both included; no boolean is one."""
-
-    def read(value: object) -> int:
-        if type(value) is int and low <= value <= high:
-            return value
-        raise DecodeError(where, value, f"an integer in {low}..{high}")
-
-    return read
-
-
-def boolean(where: str) -> Read:
-    """True or false, and no number."""
-
-    def read(value: object) -> bool:
-        if type(value) is bool:
-            return value
-        raise DecodeError(where, value, "true or false")
-
-    return read
-
-
-def fixed(where: str, *lengths: int) -> Read:
-    """Bytes of one of *lengths*."""
-
-    def read(value: object) -> bytes:
-        if type(value) is bytes and len(value) in lengths:
-            return value
-        raise DecodeError(where, value, f"{' or '.join(map(str, lengths))} bytes")
-
-    return read
-
-
-def _some_bytes(where: str, most: int = MAX_FRAME_BYTES) -> Read:
-    """Something sealed, which is not parsed here: at least a byte of it."""
-
-    def read(value: object) -> bytes:
-        if type(value) is bytes and 0 < len(value) <= most:
-            return value
-        raise DecodeError(where, value, f"1 to {most} bytes")
-
-    return read
-
-
-def _many(where: str, read_one: Read, most: int) -> Read:
-    """A tuple of at most *most*."""
-
-    def read(value: object) -> tuple[Any, ...]:
-        if isinstance(value, tuple) and len(value) <= most:
-            return tuple(map(read_one, value))
-        raise DecodeError(where, value, f"an array of up to {most}")
-
-    return read
-
-
-def _text(where: str, most: int) -> Read:
-    """Text of at most *most* characters."""
-
-    def read(value: object) -> str:
-        if type(value) is str and len(value) <= most:
-            return value
-        raise DecodeError(where, value, f"text of up to {most} characters")
-
-    return read
-
-
-def _read_name(value: object) -> NodeName:
-    """A member's name of at most MAX_NAME_BYTES."""
-    if (
-        type(value) is not str
-        or len(value.encode("utf-8", "surrogateescape")) > MAX_NAME_BYTES
-    ):
-        raise DecodeError("name", value, f"text of up to {MAX_NAME_BYTES} bytes")
-    return NodeName(value)
-
-
-def _read_hashes(value: object) -> bytes:
-    """Hashes of buckets, one behind the other."""
-    size = BUCKET_HASH_BYTES
-    if type(value) is bytes and len(value) in range(size, MAX_BUCKETS * size + 1, size):
-        return value
-    raise DecodeError("hashes", value, f"1 to {MAX_BUCKETS} of {size} bytes each")
-
-
-def _runs(runs: tuple[bytes, ...]) -> Runs:
-    size = sum(map(len, runs))
-    if len(runs) > 1 and size > MAX_RUNS_BYTES:
-        raise DecodeError("runs", f"{size} bytes", f"one run, or {MAX_RUNS_BYTES}")
-    return Runs(runs)
-
-
-def _read_holding(value: Any) -> Holding:
-    """``[author, epoch, floor, [low, high, low, high, ...]]``, then tip and signed."""
-    if not isinstance(value, tuple) or len(value) < 4:
-        raise DecodeError("holding", value, "author, epoch, floor, ranges")
-    if len(value) < 6:  # the last two may be left out
-        value += (b"", None)[len(value) - 4 :]
-    author, epoch, floor, ranges, tip, signed = value[:6]
-    return Holding(
-        FeedId(read_key(author), read_epoch(epoch)),
-        _read_bounds(ranges),
-        _read_floor(floor),
-        _read_tip(tip),
-        None if signed is None else read_epoch(signed),
-    )
-
-
-def _flat(message: Struct) -> tuple[Any, ...]:
-    """The fields of a frame that has holdings or briefs, these as arrays."""
-    return tuple(
-        [
-            tuple(map(_write_part, field)) if type(field) is tuple else field
-            for field in astuple(message)
-        ]
-    )
-
-
-def _write_part(part: object) -> object:
-    if type(part) is not Holding:
-        return astuple(part) if type(part) is Brief else part
-    ranges = tuple(chain.from_iterable(part.ranges))
-    fields = (*part.feed, part.floor, ranges)
-    if part.signed is not None:
-        return (*fields, part.tip, part.signed)
-    return (*fields, part.tip) if part.tip else fields
-
-
-def _read_bounds(value: Any) -> Bounds:
-    """Ascending and not touching, so that one set has one encoding."""
-    if type(value) is not tuple or len(value) % 2 or len(value) > 2 * MAX_RANGES:
-        raise DecodeError("ranges", value, f"up to {MAX_RANGES} pairs of numbers")
-    bounds = []
-    lowest = 1
-    for low, high in zip(value[::2], value[1::2], strict=True):
-        if not (type(low) is type(high) is int and lowest <= low <= high <= MAX_SEQ):
-            raise DecodeError("range", (low, high), f"{lowest} to {MAX_SEQ}, ascending")
-        bounds.append((low, high))
-        lowest = high + 2
-    return tuple(bounds)
-
-
-read_type = integer("type", 0, 2**32)
-read_key = fixed("key", 32)
-"""An author's key, a hash, a mac."""
-read_epoch = integer("epoch", 0, MAX_EPOCH)
-_read_floor = integer("floor", 0, MAX_SEQ)
-_read_tip = fixed("tip", 0, 8)
-_read_nonce = fixed("nonce", NONCE_BYTES)
-_read_incarnation = integer("incarnation", 0, 2**32 - 1)
-_read_holdings = _many("holdings", _read_holding, MAX_HOLDINGS_IN_FRAME)
-_read_authors = _many("authors", read_key, MAX_HOLDINGS_IN_FRAME)
-
-_NAMED = Form(tuple, _read_name, _read_incarnation, make=lambda *pair: pair)
-_BRIEF = Form(Brief, _read_name, _read_incarnation, fixed("digest", DIGEST_BYTES))
-
-FORMS = {
-    0: Form(
-        Proof, integer("version", 0, 2**32), read_key, _read_name, boolean("has_log")
-    ),
-    1: Form(Have, _read_holdings, boolean("fresh"), take=_flat),
-    2: Form(Want, _read_holdings, boolean("urgent"), take=_flat),
-    3: Form(Runs, _many("runs", _some_bytes("run"), MAX_RUNS_IN_FRAME), make=_runs),
-    5: Form(Graft, _read_authors),
-    6: Form(Prune, _read_authors),
-    7: Form(Digest, _read_hashes, boolean("asks")),
-    8: Form(Close, _text("reason", 64)),
-    24: Form(
-        Clock, integer("asked", 0, 2**63), integer("wall", 0, 2**53), boolean("answers")
-    ),
-    32: Form(
-        Heal,
-        _read_nonce,
-        _many("named", _NAMED.read, MAX_NAMED),
-        boolean("everyone"),
-    ),
-    33: Form(Claims, _many("briefs", _BRIEF.read, MAX_BRIEFS), take=_flat),
-    34: Form(ClaimsWanted, _many("names", _read_name, MAX_BRIEFS)),
-    35: Form(Told, _many("messages", _some_bytes("message", MAX_TOLD_BYTES), MAX_TOLD)),
-    36: Form(Verify, _read_nonce, _read_name, _read_incarnation),
-    37: Form(Verified, _read_nonce, boolean("gone")),
-}
-"""By type on the wire."""
-_TYPES = {form.message: kind for kind, form in FORMS.items()}
+    if type(array) is tuple and array and type(array[0]) is int and array[0] >= 0:
+        return array
+    raise DecodeError("frame", body, "one msgpack array that starts with a type")

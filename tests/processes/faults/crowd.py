@@ -142,7 +142,7 @@ def claims(number: int) -> Iterator[Have]:
     for _ in range(0, CLAIMED, MAX_HOLDINGS_IN_FRAME):
         author = AuthorKey(chance.randbytes(32))
         holdings = tuple(
-            Holding(FeedId(author, chance.getrandbits(62)), HOLES)
+            Holding.of(FeedId(author, chance.getrandbits(62)), HOLES)
             for _ in range(MAX_HOLDINGS_IN_FRAME)
         )
         yield Have(holdings)

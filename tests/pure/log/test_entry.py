@@ -3,7 +3,6 @@ Entries: one encoding each, and nothing else is let in.
 """
 
 from contextlib import suppress
-from hashlib import sha256
 from typing import Any
 
 import msgpack
@@ -13,8 +12,8 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from gossipchat.errors import DecodeError, UsageError
-from gossipchat.log.entry import GENESIS, MAX_ENTRY_BYTES, Entry, entry_hash
-from gossipchat.types import AuthorKey, EntryId, FeedId
+from gossipchat.log.entry import MAX_ENTRY_BYTES, Entry
+from gossipchat.types import AuthorKey, EntryId
 from tests.pure.log.builders import entries, entry
 
 AUTHOR = AuthorKey(bytes(range(32)))
@@ -34,16 +33,6 @@ def test_the_encoding_is_what_the_document_says() -> None:
         "a3736179"  # "say"
         "c4026869"
     )  # fmt: skip
-
-
-def test_the_hash_is_what_the_document_says() -> None:
-    """docs/protocol.md, "Formats": of the content it covers the SHA-256 alone."""
-    feed = FeedId(AUTHOR, 7)
-    content = Entry(1, 2, (), "say", b"hi").encode()
-    assert content.hex() == "9601010290a3736179c4026869"
-    place = b"gossipchat entry 1\0" + AUTHOR + (7).to_bytes(8) + (1).to_bytes(8)
-    covered = place + GENESIS + sha256(content).digest()
-    assert entry_hash(feed, 1, GENESIS, content) == sha256(covered).digest()
 
 
 @given(entries)
@@ -177,18 +166,3 @@ def test_the_longest_content_has_32_kib() -> None:
     assert Entry.decode(longest.encode()) == longest
     with pytest.raises(UsageError, match="too long"):
         replace(entry(), body=bytes(30001 + spare)).encode()
-
-
-def test_every_part_of_the_place_changes_the_hash() -> None:
-    """An entry moved elsewhere is another entry."""
-    feed = FeedId(AUTHOR, 1)
-    content = entry().encode()
-    places = [
-        (feed, 1, GENESIS, content),
-        (FeedId(AUTHOR, 2), 1, GENESIS, content),
-        (FeedId(AuthorKey(bytes(32)), 1), 1, GENESIS, content),
-        (feed, 2, GENESIS, content),
-        (feed, 1, bytes(31) + b"\1", content),
-        (feed, 1, GENESIS, content + b"\0"),
-    ]
-    assert len({entry_hash(*place) for place in places}) == len(places)

@@ -46,7 +46,7 @@ def test_runs_in_order_make_one_segment() -> None:
 def test_a_run_that_fills_the_gap_joins_both_sides() -> None:
     first, second, third = runs_of([2, 3, 1])
     feed = holding(first, third)
-    assert feed.ranges.bounds == ((1, 2), (6, 6))
+    assert feed.ranges == ((1, 2), (6, 6))
     feed.take(second, tip_of(second))
     assert feed.segments == (Segment(1, 6, GENESIS, tip_of(third)),)
 
@@ -73,7 +73,7 @@ def test_dropping_undoes_taking(data: st.DataObject) -> None:
     feed = holding(*order)
     for run in order:
         if run in dropped:
-            feed.drop(run)
+            assert feed.lose(run.first, run.last, run.prev, tip_of(run))
     kept = holding(*(run for run in runs if run not in dropped))
     assert feed.segments == kept.segments
     for run in runs:
@@ -84,9 +84,8 @@ def test_dropping_undoes_taking(data: st.DataObject) -> None:
 def test_dropping_what_is_not_held_does_nothing() -> None:
     first, second, third = runs_of([2, 2, 2])
     feed = holding(first, third)
-    feed.drop(second)
-    assert feed.ranges.bounds == ((1, 2), (5, 6))
-    Feed(author().feed).drop(first)
+    assert not feed.lose(3, 4, second.prev, tip_of(second))
+    assert feed.ranges == ((1, 2), (5, 6))
 
 
 def test_a_held_run_is_known() -> None:

@@ -5,6 +5,7 @@ Runs: sealed by their author, whole or not at all.
 from __future__ import annotations
 
 from contextlib import suppress
+from hashlib import sha256
 from struct import pack
 
 import pytest
@@ -61,7 +62,8 @@ def test_the_encoding_is_what_the_document_says() -> None:
     """docs/protocol.md, "Formats": version, author, epoch, first, count, prev, seal."""
     run = seal_run(KEY, FEED, 1, GENESIS, [CONTENT])
     assert run.encoded == encoded()[:83] + run.seal + encoded()[147:]
-    assert (run.first, run.last, run.count) == (1, 1, 1)
+    place = b"gossipchat entry 1\0" + FEED.author + pack(">QQ", EPOCH, 1) + GENESIS
+    assert check(run) == sha256(place + sha256(CONTENT).digest()).digest()
 
 
 def test_the_seal_is_what_the_document_says() -> None:

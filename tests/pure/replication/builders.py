@@ -2,22 +2,20 @@
 Authors, runs and machines that tests of replication are made of.
 """
 
-from collections.abc import Iterable
+from collections.abc import Hashable, Iterable
 from random import Random
 from typing import TypeVar
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
-from gossipchat.effects import MemberNamed, Started
+from gossipchat.effects import MemberNamed, Started, StartTimer, TimerFired
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author, Feed
-from gossipchat.log.ranges import span
 from gossipchat.log.run import Run, hashes
 from gossipchat.replication import events as happened
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import Effect, Event, SendFrames
-from gossipchat.replication.holdings import Holdings, Sealed
 from gossipchat.replication.machine import Replication
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName
 from gossipchat.wire.frames import Frame, Have, Holding, Runs
@@ -62,26 +60,6 @@ def tip(run: Run) -> bytes:
     return hashes(run)[-1]
 
 
-def sealed(feed: FeedId, first: int, last: int, size: int = 100) -> Sealed:
-    """A run as links see it: its bytes mean nothing, but no two are equal."""
-    name = f"{feed.author[0]}/{feed.epoch}/{first}/".encode()
-    return Sealed(feed, first, last, name.ljust(size, b"."), span(first, last))
-
-
-def holdings_with(
-    runs: Iterable[Run], config: ReplicationConfig | None = None
-) -> Holdings:
-    """A node that has *runs* on disk and in its cache."""
-    holdings = Holdings(config or ReplicationConfig(), {})
-    for run in runs:
-        take(holdings, run)
-    return holdings
-
-
-def take(holdings: Holdings, run: Run, kept: bool = True) -> None:
-    holdings.take(run, tip(run), Sealed.of(run), kept)
-
-
 def member(number: int, reachable: bool = True) -> MemberNamed:
     """The member that has the key *number* lives, or (not *reachable*) does not."""
     return MemberNamed(NodeName(f"n{number}"), key(number), HERE, reachable)
@@ -104,6 +82,7 @@ class Machine:
             ME, config or ReplicationConfig(), Random(1), feeds or {}
         )
         self.effects: list[Effect] = []
+        self._timers: list[tuple[float, Hashable]] = []
         self.feed(Started())
 
     @classmethod
@@ -119,6 +98,8 @@ class Machine:
         """What follows from *event*."""
         effects = self.core.handle(event, self.now)
         self.effects += effects
+        timers = [one for one in effects if isinstance(one, StartTimer)]
+        self._timers += [(self.now + one.delay, one.key) for one in timers]
         return effects
 
     def all(self, kind: type[Kind]) -> list[Kind]:
@@ -146,6 +127,16 @@ class Machine:
 
     def drain(self, link: int) -> list[Effect]:
         return self.feed(happened.Drained(link))
+
+    def wait(self, seconds: float) -> list[Effect]:
+        """What timers bring about in so much time."""
+        end, effects = self.now + seconds, []
+        while (due := min(self._timers, key=lambda timer: timer[0]))[0] <= end:
+            self._timers.remove(due)
+            self.now = max(self.now, due[0])
+            effects += self.feed(TimerFired(due[1]))
+        self.now = end
+        return effects
 
     def flush(self) -> list[tuple[int, Frame]]:
         """Let all links take what is due: all frames so far, which are forgotten."""
@@ -186,4 +177,4 @@ def runs_in(frames: Iterable[Frame]) -> list[bytes]:
 
 
 def holding(feed: FeedId, *bounds: tuple[int, int]) -> Holding:
-    return Holding(feed, bounds)
+    return Holding.of(feed, bounds)

@@ -1,57 +1,44 @@
 """
-What goes over the links: pushes, pulls, disks that fail, those that compare.
+What goes over the links: pushes, pulls, disks that fail.
 """
 
-from __future__ import annotations
-
-from collections.abc import Sequence
-from random import Random
+from collections import Counter
+from typing import Any, cast
 
 import pytest
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from hypothesis import given
-from hypothesis import strategies as st
 
 from gossipchat.effects import (
     Count,
-    LeaveAsked,
-    LinkLost,
+    HandlingFailed,
+    Kept,
     Notify,
     NotKept,
     Publish,
-    Rename,
     RunsArrived,
+    Stalled,
     StartTimer,
     TimerFired,
 )
-from gossipchat.log.entry import Entry
-from gossipchat.log.feed import MAX_BRANCHES, Author, branch_of
+from gossipchat.log.feed import Feed, Segment
 from gossipchat.log.run import Run
 from gossipchat.replication import events as happened
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import (
-    Dial,
-    Effect,
     EndLink,
     ForkSeen,
     FrameReceived,
     FramesReceived,
-    LinkOpened,
-    LinkSilent,
     Load,
     Loaded,
     SendFrames,
 )
-from gossipchat.replication.holdings import Holdings
-from gossipchat.replication.intake import FROM_DISK, Intake, IntakeResult
-from gossipchat.replication.machine import DigestDue, Replication, WantsDue, together
+from gossipchat.replication.machine import WantsDue
 from gossipchat.replication.push import GraftDue
-from gossipchat.types import FeedId, NodeName
+from gossipchat.types import NodeName
 from gossipchat.wire.frames import (
     Digest,
     Frame,
     Have,
-    Holding,
     Proof,
     Prune,
     Runs,
@@ -59,11 +46,9 @@ from gossipchat.wire.frames import (
     Want,
 )
 from tests.pure.replication.builders import (
-    HERE,
     Machine,
     author,
     bare,
-    down,
     feed_of,
     frames_to,
     holding,
@@ -131,14 +116,6 @@ def test_who_has_a_run_is_not_sent_it() -> None:
     assert pushed(machine, 2) == pushed(machine, 3) == []
 
 
-def test_a_run_that_came_twice_is_kept_and_passed_on_once() -> None:
-    """The second is counted."""
-    machine = Machine.linked(1, 2, 3)
-    machine.hear_runs(1, RUNS[0])
-    effects = machine.hear_runs(2, RUNS[0])
-    assert effects == [Count("runs.duplicate", 1)]
-
-
 def test_a_link_gets_one_batch_at_a_time() -> None:
     """What comes meanwhile is in the next one, all at once."""
     machine = Machine.linked(1, 2)
@@ -163,13 +140,6 @@ def test_what_was_pulled_others_are_told_of_only() -> None:
 
 
 # --- pulling ----------------------------------------------------------------
-
-
-def test_who_asks_gets_what_we_hold() -> None:
-    """From the cache, and nothing else."""
-    machine = holding_runs(1)
-    machine.hear(1, Want((holding(FEED, (2, 3)),)))
-    assert pushed(machine, 1) == [RUNS[1].encoded, RUNS[2].encoded]
 
 
 def test_wants_for_what_we_do_not_hold_are_ignored() -> None:
@@ -207,25 +177,6 @@ def test_who_asks_again_does_not_have_it_after_all() -> None:
     assert pushed(machine, 1) == [RUNS[0].encoded] * 2
 
 
-def test_what_does_not_come_is_asked_of_another() -> None:
-    """After want_patience; the timer runs only while something is outstanding."""
-    machine = Machine.linked(1, 2)
-    for link in (1, 2):
-        machine.hear(link, Have((holding(FEED, (1, 5)),)))
-    machine.drain(1)
-    (timer,) = machine.all(StartTimer)
-    machine.now += 5
-    assert timer.key == WantsDue()
-    effects = machine.feed(TimerFired(timer.key))
-    assert frames_to(2, effects) == [Want((holding(FEED, (1, 5)),))]
-    machine.hear_runs(2, *RUNS)
-    machine.drain(1)
-    machine.drain(2)
-    machine.effects.clear()
-    machine.feed(TimerFired(timer.key))
-    assert machine.all(StartTimer) == []
-
-
 # --- disks ------------------------------------------------------------------
 
 
@@ -254,21 +205,6 @@ def test_runs_on_their_way_to_disk_are_served() -> None:
     machine = Machine.linked(1, 2, config=ReplicationConfig(cache_bytes=1))
     machine.hear_runs(1, *RUNS)
     assert len(pushed(machine, 2)) == 5
-
-
-# --- comparing --------------------------------------------------------------
-
-
-def test_after_changes_each_link_gets_a_digest() -> None:
-    """Every 15 s or so; none when all is quiet."""
-    machine = Machine.linked(1, 2)
-    (next_tick,) = machine.feed(TimerFired(DigestDue()))
-    assert isinstance(next_tick, StartTimer) and 12 <= next_tick.delay <= 18
-    machine.hear_runs(1, RUNS[0])
-    machine.drain(2)
-    effects = machine.feed(TimerFired(DigestDue()))
-    assert [type(frame) for frame in frames_to(1, effects)] == [Digest]
-    assert frames_to(1, effects) == frames_to(2, effects)
 
 
 # --- What is read: frames that break the rules, and what was saved of a wreck.
@@ -337,199 +273,6 @@ def test_what_was_salvaged_is_not_fetched_as_well() -> None:
     assert not any(near.requests for near in machine.core.state.neighbours)
 
 
-# --- Two tails of one feed: the same names on every node, in whatever order they come.
-
-
-SIGNED = author(1).feed
-
-
-def tails(trunk: int, *lengths: int) -> list[list[Run]]:
-    """The runs of a trunk, and of so many branches of it, of these lengths."""
-    pen = author(1)
-    written = [[pen.compose([words(f"both {n}")]) for n in range(trunk)]]
-    for number, length in enumerate(lengths):
-        twin = twin_of(pen)
-        written.append(
-            [twin.compose([words(f"{number}/{n}")] * 2) for n in range(length)]
-        )
-    return written
-
-
-def twin_of(pen: Author) -> Author:
-    twin = Author(Ed25519PrivateKey.from_private_bytes(bytes([1]) * 32), pen.feed.epoch)
-    twin.next_seq, twin.tip = pen.next_seq, pen.tip
-    return twin
-
-
-def words(text: str) -> Entry:
-    return Entry(1, 1, (), "say", text.encode())
-
-
-def name(root: Run) -> FeedId:
-    return branch_of(SIGNED, root.first, tip(root))
-
-
-class Taker:
-    """A node that is given runs, and reads its own disk when it must."""
-
-    def __init__(self, cache_bytes: int = 1 << 20) -> None:
-        config = ReplicationConfig(cache_bytes=cache_bytes)
-        self.holdings = Holdings(config, {})
-        self.intake = Intake(config, self.holdings)
-        self.disk: dict[bytes, Run] = {}
-        self.renames: list[Rename] = []
-        self.forks: list[ForkSeen] = []
-
-    def give(self, runs: Sequence[Run]) -> int:
-        """How many of *runs* were new."""
-        return sum(
-            self._follow(self.intake.read((run.encoded,), link=1)) for run in runs
-        )
-
-    def _follow(self, intake_result: IntakeResult) -> int:
-        self.renames += intake_result.renames
-        self.forks += intake_result.forks
-        for came in intake_result.fresh:
-            self.disk[came.run.encoded] = came.run
-            self.holdings.cache.kept(came.run.encoded)
-        return len(intake_result.fresh) + sum(map(self._load, intake_result.loads))
-
-    def _load(self, load: Load) -> int:
-        assert load.link == FROM_DISK
-        names = self.names()
-        held = tuple(
-            run.named(load.feed)
-            for run in self.disk.values()
-            if names.get((run.first, run.encoded)) == load.feed
-            and run.first <= load.first <= run.last
-        )
-        loaded = Loaded(FROM_DISK, load.feed, load.first, load.last, held)
-        return self._follow(self.intake.compare(loaded))
-
-    def names(self) -> dict[tuple[int, bytes], FeedId]:
-        """What each run is kept under, as its place in a feed tells."""
-        found = {}
-        for run in self.disk.values():
-            feeds = [*self.holdings.branches.of(SIGNED), self.holdings.feed(SIGNED)]
-            for feed in feeds:
-                if feed is not None and feed.holds(run.first):
-                    twin = self._chains(feed.id, run)
-                    if twin:
-                        found[run.first, run.encoded] = feed.id
-        return found
-
-    def _chains(self, feed: FeedId, run: Run) -> bool:
-        """Whether *run* leads to the end of *feed*'s segment."""
-        held = self.holdings.feed(feed)
-        assert held is not None
-        (segment,) = [s for s in held.segments if s.first <= run.first <= s.last]
-        end = run
-        while end.last < segment.last:
-            follow = [r for r in self.disk.values() if r.prev == tip(end)]
-            if not follow:
-                return False
-            end = next((r for r in follow if self._chains(feed, r)), follow[0])
-            if end.last > segment.last:
-                return False
-        return tip(end) == segment.tip
-
-
-@given(st.data())
-def test_names_do_not_depend_on_the_order_of_arrival(data: st.DataObject) -> None:
-    """Given again and again until nothing is new, as neighbours would."""
-    lengths = data.draw(st.lists(st.integers(1, 3), min_size=2, max_size=4))
-    written = tails(data.draw(st.integers(0, 3)), *lengths)
-    runs = [run for part in written for run in part]
-    taker = Taker()
-    for _ in range(len(runs) + 2):
-        taker.give(data.draw(st.permutations(runs)))
-    assert taker.give(runs) == 0
-    for part in written[1:]:
-        feed = taker.holdings.feed(name(part[0]))
-        assert feed is not None
-        (segment,) = feed.segments
-        assert (segment.first, segment.last) == (part[0].first, part[-1].last)
-        assert segment.tip == tip(part[-1])
-    trunk = taker.holdings.ranges(SIGNED)
-    assert trunk.highest == len(written[0])
-
-
-def test_a_fork_inside_a_segment_is_seen_by_a_look_at_the_disk() -> None:
-    """Runs that the cache has forgotten are compared with what was written."""
-    trunk, ours, theirs = tails(2, 3, 1)
-    taker = Taker(cache_bytes=1)
-    taker.give([*trunk, *ours])
-    assert taker.give(theirs) == 1
-    assert taker.holdings.ranges(SIGNED).bounds == ((1, 2),)
-    assert taker.holdings.ranges(name(ours[0])).bounds == ((3, 8),)
-    assert taker.holdings.ranges(name(theirs[0])).bounds == ((3, 4),)
-    assert taker.forks == [ForkSeen(SIGNED, 3)]
-    (renamed,) = taker.renames
-    assert (renamed.old, renamed.new, renamed.first) == (SIGNED, name(ours[0]), 3)
-
-
-def test_a_node_that_knows_the_fork_has_the_digest_of_any_other_that_does() -> None:
-    trunk, ours, theirs = tails(2, 2, 2)
-    one, other = Taker(), Taker()
-    one.give([*trunk, *ours, *theirs])
-    other.give([*trunk, *theirs, *ours])
-    assert one.holdings.digest() == other.holdings.digest()
-
-
-def test_equal_lengths_are_told_apart_by_the_hash_at_their_end() -> None:
-    """A holding says how the last hash begins; who has another one asks for the run."""
-    trunk, ours, theirs = tails(2, 2, 2)
-    machine = Machine.linked(1)
-    machine.hear_runs(1, *trunk, *ours)
-    machine.drain(1)
-    for tail, wanted in ((ours, []), (theirs, [holding(SIGNED, (6, 6))])):
-        machine.effects.clear()
-        held = Holding(SIGNED, ((1, 6),), tip=tip(tail[-1])[:8])
-        machine.hear(1, Have((held,)))
-        assert _wanted(machine) == wanted
-
-
-def test_an_author_with_too_many_branches_is_kept_but_not_relayed() -> None:
-    """Whoever still speaks of it is sent the first run of each branch."""
-    _, *branches = tails(0, *[1] * (MAX_BRANCHES + 3))
-    machine = Machine.linked(1, 2)
-    for branch in branches:
-        machine.hear_runs(1, *branch)
-        machine.drain(2)
-        assert bool(machine.core.silenced) == (machine.core.entries > 2 * MAX_BRANCHES)
-    assert machine.core.silenced == [SIGNED.author], "a person is to know"
-    assert machine.core.entries == 2 * (MAX_BRANCHES + 1)
-    relayed = runs_in(machine.sent(2))
-    assert len(relayed) == MAX_BRANCHES
-    machine.open(3)
-    machine.hear(3, Digest(bytes(16)))
-    machine.drain(3)
-    assert runs_in(machine.sent(3)) == []
-    assert all(not _feeds(frame) for frame in machine.sent(3))
-    machine.hear(3, Have((holding(SIGNED, (1, 2)),), fresh=True))
-    machine.drain(3)
-    assert len(runs_in(machine.sent(3))) == MAX_BRANCHES + 1
-
-
-def test_an_own_feed_that_another_writes_is_left() -> None:
-    """Not even the first entry of the twin must have met one of ours."""
-    pen = author(1)
-    core = Replication(SIGNED.author, ReplicationConfig(), Random(1), {}, pen)
-    core.handle(LinkOpened(1, key(2), dialled=True), 0.0)
-    heard = FrameReceived(1, Runs((tails(1)[0][0].encoded,)))
-    assert Notify(ForkSeen(SIGNED, 1, own=True)) in core.handle(heard, 0.0)
-    assert pen.feed != SIGNED
-    assert (pen.feed.author, pen.next_seq) == (SIGNED.author, 1)
-
-
-def _wanted(machine: Machine) -> list[object]:
-    return [h for frame in machine.sent(1) for h in getattr(frame, "holdings", ())]
-
-
-def _feeds(frame: object) -> list[object]:
-    return [h for h in getattr(frame, "holdings", ()) if h.feed.author == SIGNED.author]
-
-
 # --- Frames that come together are followed as one.
 
 
@@ -571,91 +314,65 @@ def test_a_link_that_brings_nonsense_ends_alone() -> None:
     assert arrived.runs == (ANNAS[0],)
 
 
-def test_a_rename_keeps_its_place() -> None:
-    """What comes after it is kept under the new names only."""
-    first = RunsArrived((ANNAS[0],), (b"1",))
-    second = RunsArrived((ANNAS[1],), (b"2",))
-    third = RunsArrived((ANNAS[2],), (b"3",))
-    rename = Rename(ANNAS[0].feed, BERTS[0].feed, 1, b"0")
-    taken: list[Effect] = [Count("runs.taken")] * 3
-    effects: list[Effect] = [first, taken[0], second, rename, *taken[1:], third]
-    both = RunsArrived((ANNAS[0], ANNAS[1]), (b"1", b"2"))
-    assert together(effects) == [Count("runs.taken", 3), both, rename, third]
+@pytest.mark.parametrize(
+    "event",
+    [
+        happened.Drained(9),
+        happened.LinkEnded(9, None),
+        happened.FrameReceived(9, Digest(bytes(32))),
+        Loaded(9, FEED, 1, 2, ()),
+        TimerFired("somebody else's"),
+        TimerFired(WantsDue()),
+        Stalled(3.0),
+        Kept(tuple(RUNS)),
+        NotKept(tuple(RUNS)),
+        happened.DialFailed(key(9), "late"),
+    ],
+)
+def test_late_events_find_nothing_to_do(event: happened.Event) -> None:
+    """Their link has ended, or their reason is gone."""
+    machine = Machine.linked(1)
+    effects = machine.feed(event)
+    assert [each for each in effects if not isinstance(each, Count)] == []
 
 
-# --- Links across a cut, from which the network takes nothing.
+def test_a_frame_that_breaks_the_room_takes_no_other_with_it() -> None:
+    """What came before it would be held, and never be written."""
+    machine = Machine.linked(1, 2, 3)
+    good = Runs(tuple(run.encoded for run in RUNS))
+    bad = happened.FrameReceived(2, Have(cast(Any, None)))
+    later = Runs((some_runs(2, 1)[0].encoded,))
+    frames = happened.FrameReceived(1, good), bad, happened.FrameReceived(3, later)
+    effects = machine.feed(happened.FramesReceived(frames))
+    (arrived,) = [one for one in effects if isinstance(one, RunsArrived)]
+    assert len(arrived.runs) == len(RUNS) + 1
+    (broke,) = [one.happening for one in effects if isinstance(one, Notify)]
+    assert isinstance(broke, HandlingFailed) and broke.what == bad
 
 
-NEAR, OTHER = 110, 120  # both larger than ME, who therefore dials them
+def test_floods_take_turns_in_bounded_batches_and_a_single_line_overtakes_them() -> (
+    None
+):
+    machine = Machine.linked(1, 2, config=ReplicationConfig(batch_bytes=900))
+    machine.hear_runs(1, *[run for n in range(8) for run in some_runs(n, 30)])
+    for _ in range(9):
+        assert len(runs_in(frames_to(2, machine.drain(2)))) == 5
+    sent = Counter(Run.parse(run).feed for run in pushed(machine, 2))
+    assert len(sent) == 8 and max(sent.values()) - min(sent.values()) <= 4
+    machine.hear_runs(1, line := say(author(9)))
+    assert runs_in(frames_to(2, machine.drain(2)))[0] == line.encoded
 
 
-def linked_members() -> Machine:
-    machine = Machine()
-    machine.up(NEAR, OTHER)
-    for link in (NEAR, OTHER):
-        machine.open(link)
-        machine.drain(link)
-    machine.now += 60.0
-    machine.effects.clear()
-    return machine
-
-
-def speak(machine: Machine) -> None:
-    """A neighbour says something, which is due to the other one at once."""
-    (run,) = some_runs(OTHER, 1)
-    machine.hear_runs(OTHER, run)
-    assert machine.sent(NEAR) == [Runs((run.encoded,))]
-    assert tip(run)
-
-
-def test_a_silent_link_with_full_buffers_is_cut_and_another_is_dialled() -> None:
-    """What is in them would come beside what others are asked for by then."""
-    machine = linked_members()
-    speak(machine)
-    effects = machine.feed(LinkSilent(NEAR))
-    assert EndLink(NEAR, "silent") in effects
-    assert Dial(key(NEAR), HERE) in effects
-    assert Notify(LinkLost(key(NEAR), "silent")) in effects
-
-
-def test_a_silent_link_with_little_in_it_stays_until_another_is_there() -> None:
-    """TCP repeats it as late as the cut was long; a dial is answered at once."""
-    machine = linked_members()
-    speak(machine)
-    machine.drain(NEAR)
-    assert machine.feed(LinkSilent(NEAR)) == [Dial(key(NEAR), HERE)]
-    assert machine.feed(LinkSilent(NEAR)) == [Dial(key(NEAR), HERE)]
-    assert machine.core.peer_on(NEAR) == key(NEAR)
-    machine.feed(happened.DialFailed(key(NEAR), "it timed out"))
-    effects = machine.feed(happened.LinkOpened(1, key(NEAR), True))
-    assert EndLink(NEAR, "replaced") in effects
-    assert machine.core.peer_on(1) == key(NEAR)
-
-
-def test_who_is_held_dead_is_dialled_while_its_link_is_silent() -> None:
-    """A cut that kills nobody is seen to be over as soon as it is; not for ever."""
-    machine = linked_members()
-    machine.feed(down(NEAR))
-    assert machine.feed(LinkSilent(NEAR)) == [Dial(key(NEAR), HERE)]
-    machine.feed(happened.LinkEnded(NEAR, None))
-    assert machine.feed(LinkSilent(NEAR)) == []
-
-
-def test_who_leaves_dials_nobody() -> None:
-    """Its links are ended anyway."""
-    machine = linked_members()
-    machine.feed(LeaveAsked())
-    assert machine.feed(LinkSilent(NEAR)) == []
-
-
-def test_a_new_link_asks_for_what_the_cut_one_should_have_brought() -> None:
-    """From the digests on: once, as after any cut."""
-    machine = linked_members()
-    speak(machine)
-    machine.feed(LinkSilent(NEAR))
-    machine.feed(happened.LinkOpened(1, key(NEAR), True))
-    machine.drain(1)
-    machine.hear(1, Digest(bytes(16)))
-    first = machine.sent(1)
-    assert not any(isinstance(frame, Runs) for frame in first)
-    assert any(isinstance(frame, Have) and frame.holdings for frame in first)
+def test_what_is_urgent_is_read_first_and_what_the_disk_lacks_is_due_no_more() -> None:
+    machine = Machine(feeds={FEED: Feed(FEED, [Segment(1, 5, b"", b"")])})
+    machine.open(1)
+    hear(
+        machine,
+        (1, Want((holding(FEED, (1, 5)),))),
+        (1, Want((holding(FEED, (5, 5)),), True)),
+    )
+    for first, last, found in ((5, 5, RUNS[4:]), (1, 4, RUNS[1:2]), (3, 4, [])):
+        machine.feed(Loaded(1, FEED, first, last, tuple(found)))
+        machine.drain(1)
+    assert [load.first for load in machine.all(Load)] == [5, 1, 3]
+    assert pushed(machine, 1) == [RUNS[4].encoded, RUNS[1].encoded]

@@ -77,11 +77,11 @@ def stranger(number: int) -> AuthorKey:
 
 
 def nowhere(number: int) -> Holding:
-    return Holding(FeedId(stranger(number), number), ())
+    return Holding.of(FeedId(stranger(number), number), ())
 
 
 def some(number: int) -> Holding:
-    return Holding(FeedId(stranger(number), number), ((1, 3),), signed=number + 1)
+    return Holding.of(FeedId(stranger(number), number), ((1, 3),), 0, b"", number + 1)
 
 
 def run(number: int) -> bytes:
@@ -93,6 +93,7 @@ FLOODS: dict[str, Callable[[int], Frame]] = {
     "wants": lambda n: Want((some(n),)),
     "haves": lambda n: Have((some(n),)),
     "announcements": lambda n: Have((some(n),), fresh=True),
+    "gaps": lambda n: Have((holding(RUNS[0].feed, (2 * n, 2 * n)),)),
     "grafts": lambda n: Graft((stranger(n),)),
     "prunes": lambda n: Prune((stranger(n),)),
     "runs": lambda n: Runs((run(n),)),

@@ -1,269 +1,200 @@
-"""
-What a node has: its feeds and the digest over them.
-"""
+"""What a node takes and holds: bounds, floors, forks, and the digest over it."""
 
-from __future__ import annotations
-
+from collections.abc import Iterable
+from copy import copy
 from random import Random
+from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gossipchat.log.feed import Feed
-from gossipchat.log.ranges import Ranges
+from gossipchat.effects import Count, Kept, MemberNamed, Notify, NotKept, Rename
+from gossipchat.log.feed import MAX_BRANCHES, Feed, branch_of
 from gossipchat.log.run import Run
+from gossipchat.replication import events
 from gossipchat.replication.config import ReplicationConfig
-from gossipchat.replication.events import FloorRaised
-from gossipchat.replication.holdings import Holdings, RunCache
-from gossipchat.types import EntryId, FeedId
-from gossipchat.wire.frames import Frame, Have, Holding, Want
+from gossipchat.replication.events import FloorRaised, ForkSeen, Load, Loaded
+from gossipchat.replication.machine import Replication
+from gossipchat.types import EntryId, FeedId, NodeName
+from gossipchat.wire.frames import Digest, Have, Holding, Runs, Want
 from tests.pure.replication.builders import (
+    HERE,
     Machine,
-    bare,
-    feed_of,
+    author,
     holding,
-    holdings_with,
+    key,
     runs_in,
-    sealed,
+    say,
     some_runs,
-    take,
     tip,
 )
 
-RUNS = [run for number in (1, 2, 3) for run in some_runs(number, 3, entries=2)]
+RUNS = some_runs(1, 5)
+FEED = RUNS[0].feed
+AUTHORS = [say(author(number)) for number in range(1, 6)]
+EPOCHS = [say(author(1, epoch)) for epoch in range(5)]
 
 
-@given(st.permutations(RUNS), st.integers(0, 9))
-def test_equal_holdings_have_equal_digests(order: list[Run], cut: int) -> None:
-    """Whatever the order in which they came; and others have others."""
-    one, other = holdings_with(RUNS[:cut]), holdings_with(RUNS)
-    some = holdings_with(run for run in order if run in RUNS[:cut])
-    assert one.digest() == some.digest()
-    assert (one.digest() == other.digest()) == (cut == 9)
-
-
-def test_a_restart_has_the_digest_of_before() -> None:
-    """It is over what is held, not over how it came."""
-    before = holdings_with(RUNS)
-    feeds: dict[FeedId, Feed] = {}
-    for run in RUNS:
-        feeds.setdefault(run.feed, Feed(run.feed)).take(run, tip(run))
-    after = Holdings(ReplicationConfig(), feeds)
-    assert after.digest() == before.digest()
-    assert (after.entries, before.entries) == (18, 18)
-
-
-def test_what_could_not_be_written_is_held_no_more() -> None:
-    """As if it had never come."""
-    holdings = holdings_with(RUNS[:2])
-    digest = holdings.digest()
-    take(holdings, RUNS[2], kept=False)
-    assert holdings.digest() != digest
-    holdings.drop(RUNS[2])
-    holdings.drop(RUNS[1])  # that one is on disk
-    assert holdings.digest() == digest
-    assert (holdings.entries, holdings.cache.unkept_bytes) == (4, 0)
-
-
-def test_lacking_is_what_others_have_above_the_floor() -> None:
-    """What retention let go of is not wanted back."""
-    feed = feed_of(9)
-    held = Feed(feed, floor=10)
-    holdings = Holdings(ReplicationConfig(), {feed: held})
-    assert holdings.lacking(feed, Ranges(((1, 20),))) == Ranges(((11, 20),))
-    assert not holdings.lacking(feed, Ranges(((1, 10),)))
-
-
-def test_authors_epochs_and_feeds_are_bounded() -> None:
-    """Of those beyond nothing is wanted."""
-    config = ReplicationConfig(max_authors=2, max_epochs=2, max_feeds=3)
-    holdings = Holdings(config, {})
-    for run in (some_runs(1, 1)[0], some_runs(2, 1)[0]):
-        take(holdings, run)
-    known = RUNS[0].feed.author
-    assert not holdings.turned_away
-    assert not holdings.has_room_for(feed_of(3))
-    assert holdings.turned_away, "a person is to know"
-    assert holdings.has_room_for(RUNS[0].feed)
-    other = RUNS[0].feed._replace(epoch=7)
-    assert holdings.has_room_for(other)
-    assert not holdings.lacking(feed_of(3), Ranges(((1, 1),)))
-    feeds = {feed: Feed(feed) for feed in (other, RUNS[0].feed)}
-    full = Holdings(config, feeds)
-    assert not full.has_room_for(other._replace(author=known, epoch=8))
-
-
-@given(st.integers(0, 2**32))
-def test_the_digest_keeps_up_with_any_changes(seed: int) -> None:
-    """Taken and dropped at random, it is that of a fresh start."""
-    chance = Random(seed)
-    holdings = Holdings(ReplicationConfig(), {})
-    held = []
-    for run in chance.sample(RUNS, 6):
-        take(holdings, run, kept=False)
-        held.append(run)
-        if chance.random() < 0.3:
-            holdings.drop(held.pop(chance.randrange(len(held))))
-        if chance.random() < 0.5:
-            holdings.digest()
-    assert holdings.digest() == holdings_with(held).digest()
-
-
-# --- The newest runs in memory.
-
-
-FEED = feed_of(1)
-
-
-def test_a_run_is_found_by_any_of_its_numbers() -> None:
-    """And not by those beside it."""
-    cache = RunCache(1000)
-    cache.add(sealed(FEED, 3, 5), kept=True)
-    found = [cache.find(FEED, seq) for seq in range(2, 7)]
-    assert [run.first if run else None for run in found] == [None, 3, 3, 3, None]
-    assert cache.find(feed_of(2), 3) is None
-    assert (cache.next_start(FEED, 1), cache.next_start(FEED, 3)) == (3, None)
-
-
-def test_the_oldest_comers_leave_when_it_is_full() -> None:
-    """Whatever feed they belong to."""
-    cache = RunCache(250)
-    runs = [sealed(feed_of(number % 2), number, number) for number in range(1, 5)]
-    for run in runs:
-        cache.add(run, kept=True)
-    assert [run.encoded in cache for run in runs] == [False, False, True, True]
-    assert cache.kept_bytes == 200
-
-
-def test_what_is_not_on_disk_yet_stays() -> None:
-    """Nobody else could serve it; once written it takes its turn."""
-    cache = RunCache(150)
-    first, second = sealed(FEED, 1, 1), sealed(FEED, 2, 2)
-    cache.add(first, kept=False)
-    cache.add(second, kept=False)
-    assert (cache.unkept_bytes, first.encoded in cache) == (200, True)
-    cache.kept(first.encoded)
-    cache.kept(second.encoded)
-    assert (cache.unkept_bytes, first.encoded in cache) == (0, False)
-    assert cache.get(second.encoded) is second
-
-
-def test_what_could_not_be_written_is_forgotten() -> None:
-    """Only what waits for the disk can be."""
-    cache = RunCache(1000)
-    waiting, kept = sealed(FEED, 1, 1), sealed(FEED, 2, 2)
-    cache.add(waiting, kept=False)
-    cache.add(kept, kept=True)
-    assert cache.forget(waiting.encoded)
-    assert not cache.forget(waiting.encoded)
-    assert not cache.forget(kept.encoded)
-    assert cache.find(FEED, 1) is None
-    assert cache.find(FEED, 2) is kept
-
-
-@given(
-    st.lists(st.tuples(st.integers(0, 3), st.integers(1, 9), st.sampled_from("akf")))
-)
-def test_its_size_is_known_and_bounded(steps: list[tuple[int, int, str]]) -> None:
-    """Whatever is added, kept and forgotten in whatever order."""
-    cache = RunCache(400)
-    for feed, seq, what in steps:
-        run = sealed(feed_of(feed), seq, seq)
-        if what == "a":
-            cache.add(run, kept=False)
-        elif what == "k":
-            cache.kept(run.encoded)
-        else:
-            cache.forget(run.encoded)
-        assert (cache.find(run.feed, seq) is not None) == (run.encoded in cache)
-    every = [
-        sealed(feed_of(feed), seq, seq) for feed in range(4) for seq in range(1, 10)
-    ]
-    held = sum(len(run.encoded) for run in every if run.encoded in cache)
-    assert held == cache.kept_bytes + cache.unkept_bytes
-    assert cache.kept_bytes <= 400
-
-
-# --- Retention: floors are told, believed, and never asked below.
-
-
-TRIMMED_RUNS = some_runs(1, 5)
-TRIMMED_FEED = TRIMMED_RUNS[0].feed
-
-
-def floored(machine: Machine, floor: int = 3) -> None:
-    machine.feed(FloorRaised(TRIMMED_FEED, floor, tip(TRIMMED_RUNS[floor - 1])))
-
-
-def filled(*links: int) -> Machine:
-    """A machine that holds RUNS, heard over link 9."""
-    machine = Machine.linked(9, *links)
-    machine.hear_runs(9, *TRIMMED_RUNS)
-    for link in (9, *links):
-        machine.drain(link)
-    machine.effects.clear()
+def given_runs(runs: Iterable[Run], **settings: Any) -> Machine:
+    machine = Machine.linked(1, config=ReplicationConfig(**settings))
+    machine.hear_runs(1, *runs)
     return machine
 
 
-def test_a_raised_floor_is_told_to_all() -> None:
-    machine = filled(1)
-    floored(machine)
-    assert machine.core.entries == 2
-    for link in (1, 9):
-        assert [bare(frame) for frame in machine.sent(link)] == [
-            Have((Holding(TRIMMED_FEED, ((4, 5),), 3),))
-        ]
+def digest(machine: Machine) -> bytes:
+    return machine.core.state.holdings.digest()
 
 
-def test_who_asks_below_the_floor_is_told_and_gets_the_rest() -> None:
-    machine = filled(1)
-    floored(machine)
-    machine.drain(1)
-    machine.effects.clear()
-    machine.hear(1, Want((holding(TRIMMED_FEED, (1, 5)),)))
-    frames: list[Frame] = [bare(frame) for frame in machine.sent(1)]
-    assert frames[0] == Have((Holding(TRIMMED_FEED, (), 3),))
-    assert runs_in(frames) == [run.encoded for run in TRIMMED_RUNS[3:]]
+@given(st.permutations(RUNS + AUTHORS[1:]), st.integers(0, 9))
+def test_the_digest_is_over_what_is_held_however_that_came(
+    runs: list[Run], cut: int
+) -> None:
+    machine, feeds = given_runs(runs), dict[FeedId, Feed]()
+    of_all = digest(machine)
+    machine.feed(Kept(tuple(runs[:cut])))
+    machine.feed(NotKept(tuple(runs)))
+    for run in runs[:cut]:
+        feeds.setdefault(run.feed, Feed(run.feed)).take(run, tip(run))
+    assert (digest(machine), machine.core.entries) == (
+        digest(Machine(feeds=feeds)),
+        cut,
+    )
+    assert (digest(machine) == of_all) == (cut == 9)
 
 
-def test_nobody_waits_for_what_is_below_the_own_floor() -> None:
-    """It was here: what follows it, or answers it, follows nothing that is missing."""
-    machine = filled(1)
-    floored(machine)
-    assert [
-        machine.core.holds(EntryId(*TRIMMED_FEED, seq)) for seq in (1, 3, 5, 6)
-    ] == [*(True, True, True, False)]
+@pytest.mark.parametrize(
+    ("runs", "settings", "why"),
+    [
+        (AUTHORS, {"max_authors": 2}, "feed_limit"),
+        (EPOCHS, {"max_epochs": 2}, "feed_limit"),
+        (EPOCHS, {"max_authors": 2, "max_feeds": 2}, "feed_limit"),
+        (RUNS, {"max_unkept_bytes": 300}, "busy"),
+        (some_runs(1, 22)[::2], {}, "scattered"),
+    ],
+)
+def test_authors_epochs_and_feeds_are_bounded(
+    runs: list[Run], settings: dict[str, int], why: str
+) -> None:
+    """So are gaps, and what waits for the disk."""
+    machine = given_runs(runs, **settings)
+    assert machine.core.entries == len(runs) - 3
+    assert Count(f"dropped.{why}", 3) in machine.effects
+    assert machine.core.turned_away == (why == "feed_limit")
+    assert bool(machine.core.behind()) == (why == "busy")
 
 
-def test_what_is_below_the_own_floor_is_not_wanted() -> None:
-    """Whoever offers it, or sends it."""
-    machine = filled(1)
-    floored(machine)
-    machine.drain(1)
-    machine.effects.clear()
-    machine.hear(1, Have((holding(TRIMMED_FEED, (1, 5)),)))
-    machine.hear_runs(1, *TRIMMED_RUNS[:3])
-    assert not any(isinstance(frame, Want) for frame in machine.sent(1))
-    assert machine.core.entries == 2
-    assert machine.core.behind() == {}
+def test_members_have_room_that_strangers_can_not_take() -> None:
+    machine = given_runs(AUTHORS, max_vouched=2)
+    machine.feed(MemberNamed(NodeName("n"), AUTHORS[4].feed.author, HERE))
+    machine.hear_runs(1, *AUTHORS)
+    assert [machine.core.reach(run.feed) for run in AUTHORS] == [1, 1, 0, 0, 1]
+
+
+def test_a_floor_is_told_and_what_is_below_it_is_neither_served_nor_missed() -> None:
+    machine = given_runs(RUNS)
+    machine.feed(FloorRaised(FEED, 3, tip(RUNS[2])))
+    assert machine.flush() == [(1, Have((Holding.of(FEED, ((4, 5),), 3),)))]
+    machine.hear(1, Have((holding(FEED, (1, 5)),)))
+    machine.hear_runs(1, *RUNS[:3])
+    assert (machine.flush(), machine.core.entries, machine.core.behind()) == ([], 2, {})
+    assert machine.core.holds(EntryId(*FEED, 1))
+    machine.hear(1, Want((holding(FEED, (1, 5)),)))
+    rest = Runs((RUNS[3].encoded, RUNS[4].encoded))
+    assert machine.flush() == [(1, Have((Holding.of(FEED, (), 3),))), (1, rest)]
+    assert digest(machine) == digest(given_runs(RUNS)) != digest(given_runs(RUNS[3:]))
 
 
 def test_nobody_is_asked_for_what_is_below_its_floor() -> None:
-    """Not even when a hole is found, and nobody else has it either."""
-    machine = Machine.linked(1)
-    machine.hear(1, Have((Holding(TRIMMED_FEED, ((4, 4),), 3),)))
-    machine.drain(1)
-    machine.hear_runs(1, TRIMMED_RUNS[3])
-    machine.drain(1)
-    machine.hear_runs(1, TRIMMED_RUNS[4])
-    wanted = [frame for frame in machine.sent(1) if isinstance(frame, Want)]
-    assert wanted == [Want((holding(TRIMMED_FEED, (4, 4)),))]
-    assert machine.core.behind() == {}
+    machine = given_runs([])
+    machine.hear(1, Have((holding(FEED, (1, 4)), Holding.of(FEED, ((4, 4),), 3))))
+    assert machine.sent(1) == [Want((holding(FEED, (4, 4)),))]
 
 
-def test_who_keeps_less_has_the_same_digest_as_who_keeps_all() -> None:
-    """Or the two would compare what they have for ever."""
-    less, all_of_it = holdings_with(TRIMMED_RUNS), holdings_with(TRIMMED_RUNS)
-    less.raise_floor(FloorRaised(TRIMMED_FEED, 3, tip(TRIMMED_RUNS[2])))
-    assert less.digest() == all_of_it.digest()
-    assert less.digest() != holdings_with(TRIMMED_RUNS[3:]).digest()
+def tails(trunk: int, *lengths: int) -> list[list[Run]]:
+    """The runs of a trunk, and of branches of it of these lengths."""
+    pen = author(1)
+    written = [[say(pen) for _ in range(trunk)]]
+    for size, length in enumerate(lengths):
+        twin = copy(pen)
+        written.append([say(twin, 2, size) for _ in range(length)])
+    return written
+
+
+def name(root: Run) -> FeedId:
+    return branch_of(FEED, root.first, tip(root))
+
+
+@given(st.data())
+def test_names_do_not_depend_on_the_order_of_arrival(data: st.DataObject) -> None:
+    """Given again and again, as neighbours would."""
+    lengths = data.draw(st.lists(st.integers(1, 3), min_size=2, max_size=4))
+    trunk, *branches = tails(data.draw(st.integers(0, 3)), *lengths)
+    runs, machine = [run for part in (trunk, *branches) for run in part], given_runs([])
+    for _ in range(len(runs) + 2):
+        machine.hear_runs(1, *data.draw(st.permutations(runs)))
+    for part in branches:
+        assert {machine.core.named(run).feed for run in part} == {name(part[0])}
+    assert machine.core.reach(FEED) == len(trunk)
+    assert digest(machine) == digest(given_runs(runs))
+
+
+@pytest.mark.parametrize("forks", [False, True])
+def test_a_run_inside_a_segment_is_compared_with_what_the_disk_has(forks: bool) -> None:
+    trunk, ours, theirs = tails(2, 3, 1)
+    machine = given_runs(trunk + ours, cache_bytes=1)
+    machine.feed(Kept((*trunk, *ours)))
+    machine.hear_runs(1, theirs[0] if forks else ours[0])
+    (load,) = machine.all(Load)
+    machine.feed(Loaded(load.link, load.feed, load.first, load.last, (ours[0],)))
+    renamed = Rename(FEED, name(ours[0]), 3, ours[0].prev, tip(ours[0]))
+    assert machine.all(Rename) == [renamed] * forks
+    assert machine.all(Notify) == [Notify(ForkSeen(FEED, 3))] * forks
+    assert machine.core.entries == 8 + 2 * forks
+
+
+def test_another_branch_may_begin_below_what_is_held_and_reach_into_it() -> None:
+    machine = given_runs([RUNS[2], RUNS[4], say(author(1), 6)])
+    assert Notify(ForkSeen(FEED, 3)) in machine.effects
+    assert machine.core.entries == 8
+
+
+def test_equal_lengths_are_told_apart_by_the_hash_at_their_end() -> None:
+    trunk, ours, theirs = tails(2, 2, 2)
+    machine = given_runs(trunk + ours)
+    for tail, wanted in ((ours, []), (theirs, [Want((holding(FEED, (6, 6)),))])):
+        machine.hear(1, Have((Holding.of(FEED, ((1, 6),), 0, tip(tail[-1])[:8]),)))
+        assert machine.sent(1) == wanted
+
+
+def test_an_author_with_too_many_branches_is_kept_but_not_relayed() -> None:
+    """Whoever still speaks of it is sent the first run of each branch."""
+    _, *branches = tails(0, *[1] * (MAX_BRANCHES + 3))
+    machine = Machine.linked(1, 2)
+    for branch in branches:
+        machine.hear_runs(1, *branch)
+        machine.drain(2)
+        assert bool(machine.core.silenced) == (machine.core.entries > 2 * MAX_BRANCHES)
+    assert machine.core.silenced == [FEED.author], "a person is to know"
+    assert machine.core.entries == 2 * (MAX_BRANCHES + 1)
+    relayed = runs_in(machine.sent(2))
+    assert len(relayed) == MAX_BRANCHES
+    machine.open(3)
+    machine.hear(3, Digest(bytes(16)))
+    machine.drain(3)
+    assert runs_in(machine.sent(3)) == []
+    assert not any(isinstance(frame, Have) for frame in machine.sent(3))
+    machine.hear(3, Have((holding(FEED, (1, 2)),), fresh=True))
+    machine.drain(3)
+    assert len(runs_in(machine.sent(3))) == MAX_BRANCHES + 1
+
+
+def test_an_own_feed_that_another_writes_is_left() -> None:
+    """Not even the first entry of the twin must have met one of ours."""
+    pen = author(1)
+    core = Replication(FEED.author, ReplicationConfig(), Random(1), {}, pen)
+    core.handle(events.LinkOpened(1, key(2), dialled=True), 0.0)
+    heard = events.FrameReceived(1, Runs((tails(1)[0][0].encoded,)))
+    assert Notify(ForkSeen(FEED, 1, own=True)) in core.handle(heard, 0.0)
+    assert pen.feed != FEED
+    assert (pen.feed.author, pen.next_seq) == (FEED.author, 1)

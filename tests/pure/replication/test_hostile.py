@@ -1,7 +1,8 @@
 """Whatever peers say and in whatever order things end: no error, no growth."""
 
 from collections.abc import Callable
-from functools import partial
+from functools import partial, reduce
+from itertools import starmap
 
 from hypothesis import settings
 from hypothesis import strategies as st
@@ -15,7 +16,7 @@ from gossipchat.effects import (
     StartTimer,
     TimerFired,
 )
-from gossipchat.log.ranges import Ranges
+from gossipchat.log.ranges import Ranges, span
 from gossipchat.log.run import Run
 from gossipchat.replication import events as happened
 from gossipchat.replication.config import PART, ReplicationConfig
@@ -55,9 +56,11 @@ LINKS = st.integers(1, 4)
 bounds = st.tuples(st.integers(1, 50), st.integers(1, 60) | st.just(2**63 - 1))
 holdings = st.lists(
     st.builds(
-        Holding,
+        Holding.of,
         st.sampled_from(FEEDS),
-        st.lists(bounds, max_size=12).map(lambda pairs: Ranges(pairs).bounds),
+        st.lists(bounds, max_size=12).map(
+            lambda pairs: reduce(Ranges.union, starmap(span, pairs), Ranges())
+        ),
         st.integers(0, 9),
     ),
     max_size=5,

@@ -162,7 +162,7 @@ def as_bounds(steps: list[tuple[int, int]]) -> frames.Bounds:
 
 bounds = st.lists(st.tuples(u32, u32), max_size=8).map(as_bounds)
 holdings = st.builds(
-    frames.Holding,
+    frames.Holding.of,
     st.builds(FeedId, authors, u64),
     bounds,
     st.integers(0, 2**63 - 1),

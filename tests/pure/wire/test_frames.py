@@ -48,7 +48,7 @@ def holding(*ranges: int, author: bytes = KEY, epoch: int = 1, floor: int = 0) -
 
 
 def have(*bounds: tuple[int, int]) -> Have:
-    return Have((Holding(FeedId(AuthorKey(KEY), 1), bounds),))
+    return Have((Holding.of(FeedId(AuthorKey(KEY), 1), bounds),))
 
 
 @given(st.lists(strategies.link_frames, max_size=5), st.randoms(use_true_random=False))
@@ -78,13 +78,13 @@ def test_frames_are_what_the_documentation_says() -> None:
     """Type numbers and shapes, byte for byte."""
     feed = FeedId(AuthorKey(KEY), 7)
     held = (
-        Holding(feed, ((2, 5), (9, 9)), 1),
-        Holding(feed, ((2, 5),), 1, KEY[:8]),
-        Holding(feed, ((2, 5),), 1, b"", 2**64 - 1),
+        Holding.of(feed, ((2, 5), (9, 9)), 1),
+        Holding.of(feed, ((2, 5),), 1, KEY[:8]),
+        Holding.of(feed, ((2, 5),), 1, b"", 2**64 - 1),
     )
     written = [
-        [KEY, 7, 1, [2, 5, 9, 9]],
-        [KEY, 7, 1, [2, 5], KEY[:8]],
+        [KEY, 7, 1, [2, 5, 9, 9], b"", None],
+        [KEY, 7, 1, [2, 5], KEY[:8], None],
         [KEY, 7, 1, [2, 5], b"", 2**64 - 1],
     ]
     shapes: list[tuple[Frame, list[object]]] = [
@@ -115,7 +115,7 @@ def test_frames_of_newer_nodes_are_skipped_or_read_as_far_as_known() -> None:
 def test_what_older_nodes_did_not_know_has_a_default() -> None:
     """What has none must be there."""
     assert decode_frame(packed(0, 1, KEY, "alice")) == PROOF
-    with pytest.raises(DecodeError, match="3 fields"):
+    with pytest.raises(DecodeError, match="length 4"):
         decode_frame(packed(0, 1, KEY))
 
 
@@ -217,7 +217,7 @@ def test_a_megabyte_of_lists_is_not_made() -> None:
         Proof(1, b"short", NodeName("alice")),
         Proof(1, KEY, NodeName("\ud800")),
         have((1, 2), (3, 4)),
-        Have((Holding(FeedId(AuthorKey(KEY), 2**64), ()),)),
+        Have((Holding.of(FeedId(AuthorKey(KEY), 2**64), ()),)),
         have(*((low, low) for low in range(1, 4 * MAX_RANGES, 2))),
         Have(have().holdings * (MAX_HOLDINGS_IN_FRAME + 1)),
         Runs((b"",)),

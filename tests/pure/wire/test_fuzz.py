@@ -66,7 +66,7 @@ EXTREMES = (
 
 def frame_samples() -> list[bytes]:
     key = AuthorKey(bytes(range(32)))
-    held = (Holding(FeedId(key, 2**64 - 1), ((1, 9), (11, 2**63 - 1)), 3),) * 3
+    held = (Holding.of(FeedId(key, 2**64 - 1), ((1, 9), (11, 2**63 - 1)), 3),) * 3
     frames: tuple[Frame, ...] = (
         Proof(1, key, NodeName("alice")),
         Have(held),

@@ -185,7 +185,9 @@ def test_a_lying_neighbour_only_delays(seed: int) -> None:
     talk(world, list(world.nodes), 15)
     world.run(2)
     feeds = world.nodes["n0"].disk.feeds().values()
-    claims = tuple(Holding(feed.id, ((1, feed.segments[-1].last),)) for feed in feeds)
+    claims = tuple(
+        Holding.of(feed.id, ((1, feed.segments[-1].last),)) for feed in feeds
+    )
 
     def lie(source: Hashable, target: Hashable, frame: Frame) -> Frame | None:
         if "liar" in (source, target) and isinstance(frame, Runs):
