@@ -8,9 +8,10 @@ clocks of those we are connected with.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
+from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct
 from twisted.internet.defer import Deferred
@@ -30,7 +31,6 @@ from gossipchat.types import AuthorKey, EntryId, NodeName
 if TYPE_CHECKING:
     from gossipchat.store.store import Store
 
-Outcome = TypeVar("Outcome")
 
 FIRST_CHECK = 10.0
 """Seconds after the start at which the check begins, and at the latest a trim."""
@@ -62,19 +62,15 @@ async def check_database(
     told: Callable[[object], None],
 ) -> None:
     """
-    Look once at every run that was kept before this start, and fetch damaged ones.
-
-    Args:
-        last_n: the last arrival number that the store had when it was opened. What
-            came since was checked when it came.
-        feed: takes what the peer must know.
-        told: takes what a person should know.
+    Look once at every run up to the arrival number *last_n*, and fetch damaged ones;
+    what came since the start was checked then. *feed* takes what the peer must know,
+    *told* what a person should.
     """
     next_n: int | None = 0
     await deferLater(reactor, FIRST_CHECK)
     while next_n is not None and next_n < last_n:
         check = partial(check_runs, after_n=next_n, most=CHECKED_RUNS)
-        found = await _answer(reactor, partial(store.ask, check))
+        found = await _answer(reactor, store.ask, check)
         if isinstance(found, GossipChatError):
             told(CheckFailed(str(found)))
             return
@@ -121,7 +117,7 @@ async def trim_database(
             await deferLater(reactor, min(left, GROWTH_CHECK))
             if 0 < most < GROWTH * store.grown_bytes:
                 break
-        trimmed = await _answer(reactor, partial(store.trim, config, wall_ms()))
+        trimmed = await _answer(reactor, store.trim, config, wall_ms())
         is_above = 0 < quota < store.said_today
         if is_above or was_above:
             told(SaidMuch(store.said_today if is_above else 0, quota))
@@ -160,10 +156,7 @@ async def take_over_damaged(
     is held, since nobody else may have it. What other members bring meanwhile is not
     taken again. Cancelled, it begins anew at the next start.
 
-    Args:
-        read: the next runs of that database, see ``salvage``.
-        holds: whether an entry is held, be it on its way to disk.
-        feed: takes the runs that are not.
+    *read* is ``salvage`` of that file; *feed* takes the runs that the peer lacks.
     """
 
     def step(after_n: int, reader: Reader) -> Salvage:
@@ -176,17 +169,13 @@ async def take_over_damaged(
         while next_n is not None:
             while not store.ok:
                 await deferLater(reactor, ROUND_PAUSE)
-            found = await _answer(reactor, partial(store.ask, partial(step, next_n)))
+            found = await _answer(reactor, store.ask, partial(step, next_n))
             if isinstance(found, GossipChatError):
                 return
-            lacking = [
-                run.encoded
-                for run in found.runs
-                if not holds(EntryId(run.signed.author, run.signed.epoch, run.first))
-            ]
-            if lacking:
+            ids = {run: EntryId._make((*run.signed, run.first)) for run in found.runs}
+            if lacking := tuple(run.encoded for run in ids if not holds(ids[run])):
                 all_held = False
-                feed(Salvaged(tuple(lacking)))
+                feed(Salvaged(lacking))
             next_n = found.last_n
             if next_n is not None:
                 await deferLater(reactor, TAKE_PAUSE)
@@ -196,13 +185,10 @@ async def take_over_damaged(
     store.end_salvage()
 
 
-def _answer(
-    reactor: IReactorTime, ask: Callable[[Callable[[Outcome], None]], None]
-) -> Deferred[Outcome]:
+def _answer(reactor: IReactorTime, ask: Callable[..., None], *of: Any) -> Deferred[Any]:
     """What the store answers to *ask* on a thread of its own, in the reactor's."""
-    fires: Deferred[Outcome] = Deferred()
-    threads = IReactorFromThreads(reactor)
-    ask(partial(threads.callFromThread, fires.callback))
+    fires: Deferred[Any] = Deferred()
+    ask(*of, partial(IReactorFromThreads(reactor).callFromThread, fires.callback))
     return fires
 
 
@@ -216,6 +202,7 @@ before it is marked as late. Machines that ask a time server are within one."""
 UNITS = (("days", 86_400.0), ("hours", 3_600.0), ("minutes", 60.0))
 
 
+@dataclass
 class ClockWarnings:
     """
     Says whose clock is wrong: each clock is compared with the median of all of those we
@@ -223,29 +210,16 @@ class ClockWarnings:
 
     A wrong clock loses nothing (the order of what is said doesn't rest on it), but
     lines show wrong times, and what a clock far ahead dates is held back for a day.
-
-    Args:
-        me: this node.
-        name_of: the name of the member that has a key.
-        feed: takes the median, for chat.
-        told: takes what a person should know: Warned and WarningOver.
     """
 
-    def __init__(
-        self,
-        me: NodeName,
-        name_of: Callable[[AuthorKey], NodeName | None],
-        feed: Callable[[ClocksCompared], None],
-        told: Callable[[object], None],
-    ) -> None:
-        self._me = me
-        self._name_of = name_of
-        self._feed = feed
-        self._told = told
-        self._ahead: dict[AuthorKey, float] = {}
-        self._warned: dict[NodeName, None] = {}
-        self._median_ms: int | None = None
-        """As chat was told; None: nothing, while nobody knows whose clock is right."""
+    me: NodeName
+    name_of: Callable[[AuthorKey], NodeName | None]
+    feed: Callable[[ClocksCompared], None]
+    told: Callable[[Warned | WarningOver], None]
+    _ahead: dict[AuthorKey, float] = field(default_factory=dict)
+    _warned: set[NodeName] = field(default_factory=set)
+    _median_ms: int | None = None
+    """As chat was told; None: nothing, while nobody knows whose clock is right."""
 
     def note(self, happening: object) -> None:
         """A clock was read, or the connection with its node has ended."""
@@ -255,55 +229,35 @@ class ClockWarnings:
                 self._compare()
             case LinkLost(peer) if peer in self._ahead:
                 del self._ahead[peer]
-                name = self._name_of(peer)
-                if name is not None and name in self._warned:
-                    self._end_warning(name)
                 self._compare()
 
     def _compare(self) -> None:
-        median = median_of(self._ahead.values())
-        median_ms = round(median * 1000)
-        known = self._median_ms is not None or self._is_known()
-        if known and median_ms != self._median_ms:
-            self._median_ms = median_ms
-            self._feed(ClocksCompared(median_ms))
-        for peer, ahead in self._ahead.items():
-            name = self._name_of(peer)
-            if name is not None:
-                self._warn_if_wrong(name, ahead - median, "its clock")
-        self._warn_if_wrong(self._me, -median, "this machine's clock")
-
-    def _is_known(self) -> bool:
-        """Two clocks that don't agree say nothing about the time."""
-        clocks = self._ahead.values()
-        return len(clocks) > 1 or any(abs(ahead) <= MAX_CLOCK_ERROR for ahead in clocks)
-
-    def _warn_if_wrong(self, name: NodeName, ahead: float, whose: str) -> None:
-        is_wrong, is_warned = abs(ahead) > MAX_CLOCK_ERROR, name in self._warned
-        if is_wrong and not is_warned:
-            self._warned[name] = None
-            way = "ahead of" if ahead > 0 else "behind"
-            off = f"{whose} is {in_words(abs(ahead))} {way}"
-            if len(self._ahead) == 1:
-                what = f"{off} this machine's: set the one that is wrong"
-            else:
-                what = f"{off} most members' clocks: set it"
-            self._told(Warned(name, what, CLOCK))
-        elif is_warned and not is_wrong:
-            self._end_warning(name)
-
-    def _end_warning(self, name: NodeName) -> None:
-        del self._warned[name]
-        self._told(WarningOver(name, CLOCK))
-
-
-def median_of(ahead: Iterable[float]) -> float:
-    """
-    Of *ahead* and our own clock (0). Where two are in the middle, the one nearer to
-    ours: a single peer must not move it at all.
-    """
-    ordered = sorted([0.0, *ahead])
-    return min(ordered[(len(ordered) - 1) // 2], ordered[len(ordered) // 2], key=abs)
+        clocks = sorted([0.0, *self._ahead.values()])
+        # of two in the middle the one nearer to ours: a single peer must not move it
+        median = min(clocks[(len(clocks) - 1) // 2], clocks[len(clocks) // 2], key=abs)
+        off = {self.name_of(key): ahead - median for key, ahead in self._ahead.items()}
+        off[self.me] = -median
+        wrong = {
+            who: by for who, by in off.items() if who and abs(by) > MAX_CLOCK_ERROR
+        }
+        # two clocks that don't agree say nothing about the time
+        is_pair = len(clocks) == 2
+        agree = is_pair and clocks[1] - clocks[0] <= MAX_CLOCK_ERROR
+        if agree or len(clocks) > 2 or self._median_ms is not None:
+            before, self._median_ms = self._median_ms, round(median * 1000)
+            if before != self._median_ms:
+                self.feed(ClocksCompared(self._median_ms))
+        warned, self._warned = self._warned, set(wrong)
+        for name in sorted(warned - self._warned):
+            self.told(WarningOver(name, CLOCK))
+        for name in sorted(self._warned - warned):
+            whose = "this machine's" if name == self.me else "its"
+            way = "ahead of" if wrong[name] > 0 else "behind"
+            cure = "most members' clocks: set it"
+            if is_pair:
+                cure = "this machine's: set the one that is wrong"
+            what = f"{whose} clock is {in_words(abs(wrong[name]))} {way} {cure}"
+            self.told(Warned(name, what, CLOCK))
 
 
 def in_words(seconds: float) -> str:

@@ -4,157 +4,111 @@ The database is looked through in the background, a little at a time.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IReactorFromThreads
 from twisted.internet.task import Clock
-from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
 
 from gossipchat.chat.events import ClocksCompared
 from gossipchat.effects import LinkLost, Warned, WarningOver
 from gossipchat.errors import StoreError
 from gossipchat.net.connections import ClockRead
-from gossipchat.node.upkeep import (
-    CLOCK,
-    FIRST_CHECK,
-    GROWTH_CHECK,
-    MAX_CLOCK_ERROR,
-    STEP_PAUSE,
-    CheckFailed,
-    ClockWarnings,
-    RunDamaged,
-    SaidMuch,
-    check_database,
-    in_words,
-    median_of,
-    trim_database,
-)
-from gossipchat.replication.events import EntriesLost, FloorRaised
+from gossipchat.node import upkeep
+from gossipchat.node.upkeep import CLOCK, MAX_CLOCK_ERROR, ROUND_PAUSE, STEP_PAUSE
+from gossipchat.replication.events import EntriesLost, FloorRaised, Salvaged
 from gossipchat.store.config import StoreConfig
-from gossipchat.store.repair import CheckedRuns
-from gossipchat.types import AuthorKey, FeedId, NodeName
+from gossipchat.store.repair import CheckedRuns, Salvage
+from gossipchat.types import AuthorKey, EntryId, NodeName
+from tests.store.builders import pen, said
+
+ANN = pen()
+RUNS = [ANN.compose([said()]) for _ in range(4)]
 
 
 @implementer(IReactorFromThreads)
-class OneThread(Clock):
-    """A clock whose other threads are this one."""
+class Bench(Clock):
+    """A reactor of one thread, and a store that gives the *answers* in turn."""
 
-    def callFromThread(  # type: ignore[override]
-        self, do: Callable[..., Any], *values: object
-    ) -> None:
+    def __init__(self, *answers: object) -> None:
+        super().__init__()
+        self.answers, self.heard = list(answers), list[Any]()
+        self.ok, self.said_today, self.grown_bytes = True, 0, 0
+
+    def callFromThread(self, do: Any, *values: object) -> None:  # type: ignore[override]
         do(*values)
 
+    def ask(self, *asked: Any) -> None:
+        asked[-1](self.answers.pop(0))
 
-FEED = FeedId(AuthorKey(bytes(32)), 7)
-LOST = EntriesLost(FEED, 3, 4, b"p" * 32, b"t" * 32)
+    trim = ask
 
+    def end_salvage(self) -> None:
+        self.heard.append("end")
 
-LAST_N = 100
-
-
-class Disk:
-    """A store that answers what it is told to."""
-
-    def __init__(self, *answers: CheckedRuns | StoreError) -> None:
-        self.answers = list(answers)
-        self.floors: list[tuple[FloorRaised, ...]] = []
-        self.said_today = 0
-        self.grown_bytes = 0
-        self.trims = 0
-
-    def ask(self, question: object, done: Callable[[Any], None]) -> None:
-        done(self.answers.pop(0))
-
-    def trim(
-        self, config: StoreConfig, wall_ms: int, done: Callable[[Any], None]
-    ) -> None:
-        self.trims += 1
-        done(self.floors.pop(0) if self.floors else ())
+    def begin(self, job: Any, *values: object) -> None:
+        self.job = Deferred.fromCoroutine(job(self, self, *values, self.heard.append))
+        self.advance(upkeep.FIRST_CHECK)
 
 
-class UpkeepTests(SynchronousTestCase):
-    """One look at everything after a start."""
+LOST = EntriesLost(ANN.feed, 3, 4, b"p" * 32, b"t" * 32)
+ENDS = [
+    (CheckedRuns(None, ()), []),
+    (CheckedRuns(100, ()), []),  # what came since the start is not looked at again
+    (StoreError("the disk fails"), [upkeep.CheckFailed("the disk fails")]),
+]
 
-    def begin(
-        self, *answers: CheckedRuns | StoreError, config: StoreConfig | None = None
-    ) -> Disk:
-        self.clock = OneThread()
-        self.fed: list[object] = []
-        self.told: list[object] = []
-        disk = Disk(*answers)
-        store: Any = disk
-        fed, told = self.fed.append, self.told.append
-        check = check_database(self.clock, store, LAST_N, fed, told)
-        trim = trim_database(
-            self.clock, store, config or StoreConfig(), lambda: 0, fed, told
-        )
-        self.jobs = [Deferred.fromCoroutine(job) for job in (check, trim)]
-        self.clock.advance(FIRST_CHECK)
-        return disk
 
-    def test_it_ends_with_the_last_run(self) -> None:
-        disk = self.begin(CheckedRuns(9, ()), CheckedRuns(None, ()))
-        assert len(disk.answers) == 1
-        self.clock.advance(STEP_PAUSE)
-        assert disk.answers == []
-        self.clock.advance(60)
+@pytest.mark.parametrize(("last", "told"), ENDS)
+def test_runs_are_checked_once_and_step_by_step(last: object, told: list[Any]) -> None:
+    bench = Bench(CheckedRuns(9, (LOST,)), last, "not asked for")
+    bench.begin(upkeep.check_database, 100, bench.heard.append)
+    assert len(bench.answers) == 2
+    bench.pump([STEP_PAUSE] * 9)
+    assert len(bench.answers) == 1
+    assert bench.heard == [upkeep.RunDamaged(LOST), LOST, *told]
 
-    def test_what_came_since_the_start_is_not_looked_at_again(self) -> None:
-        disk = self.begin(CheckedRuns(LAST_N, ()), CheckedRuns(None, ()))
-        self.clock.advance(60)
-        assert len(disk.answers) == 1
 
-    def test_what_is_damaged_is_given_up_and_told(self) -> None:
-        self.begin(CheckedRuns(9, (LOST,)), CheckedRuns(None, ()))
-        assert self.fed == [LOST]
-        assert self.told == [RunDamaged(LOST)]
+def test_who_says_more_than_others_keep_is_told_until_it_is_over() -> None:
+    bench, config = Bench(*[()] * 5), StoreConfig(author_bytes_a_day=7)
+    bench.begin(upkeep.trim_database, config, int, bench.heard.append)
+    for bench.said_today in (7, 8, 7, 0):
+        bench.advance(config.trim_interval)
+    assert bench.heard == [upkeep.SaidMuch(8, 7), upkeep.SaidMuch(0, 7)]
 
-    def test_a_store_that_cannot_be_read_is_told_once(self) -> None:
-        self.begin(StoreError("the disk fails"))
-        assert self.told == [CheckFailed("the disk fails")]
 
-    def test_it_ends_when_cancelled(self) -> None:
-        self.begin(CheckedRuns(9, ()))
-        for job in self.jobs:
-            job.cancel()
-            self.failureResultOf(job, CancelledError)  # type: ignore[no-untyped-call]
-        assert self.clock.getDelayedCalls() == []
+def test_when_much_has_come_it_is_trimmed_soon_until_that_is_cancelled() -> None:
+    """A past of gigabytes comes in minutes: the disk may be a small one."""
+    raised = FloorRaised(ANN.feed, 7, bytes(32))
+    bench, config = Bench((), (raised,), (raised,), ()), StoreConfig(max_bytes=8000)
+    bench.begin(upkeep.trim_database, config, int, bench.heard.append)
+    for bench.grown_bytes, heard in ((1000, []), (1001, [raised])):
+        bench.advance(upkeep.GROWTH_CHECK)
+        assert bench.heard == heard
+    bench.pump([STEP_PAUSE] * 4)
+    assert bench.heard == [raised] * 2
+    bench.job.addErrback(lambda why: why.trap(CancelledError)).cancel()
+    assert bench.getDelayedCalls() == []
 
-    def test_who_says_more_than_others_keep_is_told_until_it_is_over(self) -> None:
-        disk = self.begin(CheckedRuns(None, ()))
-        quota = StoreConfig().author_bytes_a_day
-        for said in (quota, quota + 1, quota, 0):
-            disk.said_today = said
-            self.clock.advance(StoreConfig().trim_interval)
-        assert self.told == [SaidMuch(quota + 1, quota), SaidMuch(0, quota)]
 
-    def test_when_much_has_come_it_is_trimmed_soon(self) -> None:
-        """A past of gigabytes comes in minutes: the disk may be a small one."""
-        config = StoreConfig(max_bytes=8000)
-        disk = self.begin(CheckedRuns(None, ()), config=config)
-        trims = disk.trims
-        disk.grown_bytes = 1000
-        self.clock.advance(GROWTH_CHECK)
-        assert disk.trims == trims
-        disk.grown_bytes = 1001
-        self.clock.advance(GROWTH_CHECK)
-        assert disk.trims == trims + 1
+@pytest.mark.parametrize("rounds", [1, upkeep.MAX_ROUNDS])
+def test_what_is_lacking_of_a_damaged_file_is_offered_until_held(rounds: int) -> None:
+    """But not for ever, and not to a disk that fails."""
 
-    def test_floors_are_told_and_the_next_step_follows_soon(self) -> None:
-        raised = FloorRaised(FEED, 7, bytes(32))
-        disk = self.begin(CheckedRuns(None, ()))
-        disk.floors = [(raised,), (raised,), ()]
-        self.clock.advance(StoreConfig().trim_interval)
-        assert self.fed == [raised]
-        self.clock.advance(STEP_PAUSE)
-        assert self.fed == [raised, raised]
-        self.clock.advance(STEP_PAUSE)
-        self.clock.advance(STEP_PAUSE)
-        assert self.fed == [raised, raised]
+    def holds(id: EntryId) -> bool:
+        return id.seq % 2 == 0 or (rounds == 1 and len(bench.heard) == 2)
+
+    bench = Bench(*[Salvage((*RUNS[:2],), 2), Salvage((*RUNS[2:],), None)] * 9)
+    bench.ok = False
+    bench.begin(upkeep.take_over_damaged, None, holds)
+    bench.pump([ROUND_PAUSE] * 3)
+    assert bench.heard == []
+    bench.ok = True
+    bench.pump([ROUND_PAUSE] * 30)
+    offers = [Salvaged((run.encoded,)) for run in RUNS[::2]]
+    assert bench.heard == [*offers * rounds, "end"]
 
 
 # --- A clock that is far from the others' is named, once, and no longer when it is set.
@@ -171,7 +125,7 @@ class Cluster:
     def __init__(self) -> None:
         self.medians: list[int] = []
         self.told: list[object] = []
-        self.clocks = ClockWarnings(ME, NAMES.get, self.feed, self.told.append)
+        self.clocks = upkeep.ClockWarnings(ME, NAMES.get, self.feed, self.told.append)
 
     def feed(self, event: ClocksCompared) -> None:
         self.medians.append(event.ahead_ms)
@@ -227,33 +181,14 @@ def test_a_clock_that_is_linked_no_longer_counts_no_longer() -> None:
     assert cluster.told[-1] == WarningOver(NAMES[KEYS[1]], CLOCK)
 
 
-@pytest.mark.parametrize(
-    ("ahead", "median"),
-    [
-        ([], 0.0),
-        ([1e9], 0.0),
-        ([5.0, 7.0], 5.0),
-        ([5.0, 7.0, 9.0], 5.0),
-        ([-5.0, -7.0, -9.0], -5.0),
-        ([-3.0, 1e9], 0.0),
-    ],
-)
-def test_fewer_than_half_cannot_move_the_median(
-    ahead: list[float], median: float
-) -> None:
+def test_fewer_than_half_cannot_move_the_median() -> None:
     """Of the two in the middle the one nearer to our own counts."""
-    assert median_of(ahead) == median
+    medians = {(5, 7): 5000, (5, 7, 9): 5000, (-5, -7, -9): -5000, (-3, 10**9): 0}
+    for ahead, median_ms in medians.items():
+        (cluster := Cluster()).read(*ahead)
+        assert cluster.medians[-1] == median_ms
 
 
-@pytest.mark.parametrize(
-    ("seconds", "words"),
-    [
-        (11.2, "11 seconds"),
-        (150.0, "2 minutes"),
-        (7200.0, "2 hours"),
-        (5e5, "6 days"),
-    ],
-)
-def test_a_span_is_told_in_its_largest_unit(seconds: float, words: str) -> None:
-    """Not in thousands of seconds."""
-    assert in_words(seconds) == words
+def test_a_span_is_told_in_its_largest_unit() -> None:
+    told = [upkeep.in_words(seconds) for seconds in (11.2, 150, 7200, 5e5)]
+    assert told == ["11 seconds", "2 minutes", "2 hours", "6 days"]
