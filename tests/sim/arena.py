@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import combinations, product
 from math import inf
 from random import Random
 from typing import NamedTuple, Protocol, TypeVar
@@ -80,7 +81,6 @@ class Arena:
         names = [NodeName(f"n{number}") for number in range(size)]
         self.players = dict(team.enlist(self, names))
         self.record.words.clear()
-        self.began = self.heap.now
 
     # --- the script -----------------------------------------------------------
 
@@ -107,7 +107,7 @@ class Arena:
     def write(self, by: NodeName, of: NodeName, status: Status, number: int) -> None:
         """*by* now holds *of* in incarnation *number* to be *status*."""
         sick = self._is_sick(of), self._is_sick(by)
-        self.record.write(Word(self.heap.now, by, of, status, number, *sick))
+        self.record.words.append(Word(self.heap.now, by, of, status, number, *sick))
 
     def _is_sick(self, name: NodeName) -> bool:
         """Whether it is one of the *sick*, or stood still in the last ten seconds."""
@@ -154,21 +154,16 @@ class Arena:
         return self.players[NodeName(name)].host
 
 
+@dataclass(eq=False)
 class OurTeam:
     """
     gossipchat with any settings: its membership alone, as the others are, or (*whole*)
     peers with links, logs and chat.
     """
 
-    def __init__(
-        self,
-        config: MembershipConfig | None = None,
-        name: str = "ours",
-        whole: bool = False,
-    ) -> None:
-        self.name = name
-        self._config = config
-        self._whole = whole
+    config: MembershipConfig | None = None
+    name: str = "ours"
+    whole: bool = False
 
     def enlist(
         self, arena: Arena, names: Sequence[NodeName]
@@ -176,9 +171,9 @@ class OurTeam:
         """Members that have known each other for long."""
         world = World(
             arena.seed,
-            membership_config=self._config,
+            membership_config=self.config,
             network=arena.network,
-            members_only=not self._whole,
+            members_only=not self.whole,
         )
         world.listen = partial(_write, arena)
         world.start_settled(len(names))
@@ -226,10 +221,6 @@ class Record:
 
     def __init__(self) -> None:
         self.words: list[Word] = []
-
-    def write(self, word: Word) -> None:
-        """One more word."""
-        self.words.append(word)
 
     def of(self, status: Status, since: float = 0.0) -> list[Word]:
         """All words that say *status*, from *since* on."""
@@ -345,9 +336,8 @@ def split(
     arena = Arena(seed, team, size, weather)
     arena.run(QUIET)
     sides = parts(arena.fate, arena.names, shape)
-    for place, side in enumerate(sides):
-        for other in sides[place + 1 :]:
-            arena.network.cut(side, other)
+    for side, other in combinations(sides, 2):
+        arena.network.cut(side, other)
     lines = _talk(arena, sides, cut)
     arena.network.heal()
     healed = arena.heap.now
@@ -394,10 +384,8 @@ def _all_have(arena: Arena, lines: int) -> bool:
 def _in_contact(arena: Arena, sides: Sequence[Sequence[str]]) -> bool:
     return any(
         arena.players[NodeName(one)].holds(NodeName(other)) is Status.ALIVE
-        for place, side in enumerate(sides)
-        for far in sides[place + 1 :]
-        for one in side
-        for other in far
+        for pair in combinations(sides, 2)
+        for one, other in product(*pair)
     )
 
 
@@ -411,11 +399,7 @@ QUIET = 10.0
 """Seconds before anything happens."""
 
 
-FATES: dict[str, Callable[[Arena, str], None]] = {
-    "killed": lambda arena, name: arena.kill(name),
-    "vanished": lambda arena, name: arena.vanish(name),
-    "frozen": lambda arena, name: arena.pause(name),
-}
+FATES = {"killed": Arena.kill, "vanished": Arena.vanish, "frozen": Arena.pause}
 
 
 @dataclass(frozen=True)
@@ -451,7 +435,7 @@ def crash(
         if arena.all_hold(Status.DEAD, victim):
             break
     record = arena.record
-    others = arena.others(victim) if fate != "frozen" else _but(arena, victim)
+    others = arena.others(victim)
 
     def after(moment: float | None) -> float | None:
         return None if moment is None else moment - start
@@ -465,11 +449,7 @@ def crash(
 
 
 def firewall(
-    team: Team,
-    size: int,
-    seed: int,
-    weather: Weather = LAB,
-    lasts: float = 30.0,
+    team: Team, size: int, seed: int, weather: Weather = LAB, lasts: float = 30.0
 ) -> Detection:
     """
     Two turn each other away for *lasts* seconds; everybody else reaches both.
@@ -619,7 +599,3 @@ def _alarms(
         pauses=sum(len(player.host.stills) for player in arena.players.values()),
         at_healthy=wrong.at_healthy,
     )
-
-
-def _but(arena: Arena, name: NodeName) -> list[NodeName]:
-    return [other for other in arena.others(name) if other != name]

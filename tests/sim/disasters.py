@@ -139,11 +139,6 @@ def cut_one_way(disaster: Disaster) -> None:
     disaster.world.cut_one_way(source, target)
 
 
-def heal(disaster: Disaster) -> None:
-    """All that was cut is whole."""
-    disaster.heal()
-
-
 def _sides(disaster: Disaster) -> tuple[list[str], list[str]]:
     names, chance = list(disaster.world.nodes), disaster.chance
     side = chance.sample(names, chance.choice([1, len(names) // 2]))
@@ -167,11 +162,6 @@ def fill_disk(disaster: Disaster) -> None:
 def fail_disk(disaster: Disaster) -> None:
     """Nothing can be written on somebody's disk, nor read."""
     disaster.someone().disk.fails = True
-
-
-def make_room(disaster: Disaster) -> None:
-    """No disk is full, or fails."""
-    disaster.make_room()
 
 
 def slow_disk(disaster: Disaster) -> None:
@@ -203,12 +193,8 @@ def run_twice(disaster: Disaster) -> None:
     """Somebody's folder is copied to another machine, and runs there as well."""
     node = disaster.someone()
     if disaster.copy is None and not node.disk.trouble:
-        disaster.run_twice(node)
-
-
-def end_copy(disaster: Disaster) -> None:
-    """One of the two is enough."""
-    disaster.end_copy()
+        disaster.copy = f"{node.name}-again"
+        disaster.world.run_twice(node.place, disaster.copy)
 
 
 # --- people -------------------------------------------------------------------
@@ -226,44 +212,6 @@ def forge(disaster: Disaster) -> None:
     for link in forger.links:
         cables.send(link, (Runs((forger.run(feed, text),)),))
         cables.end(link, "bye")
-
-
-FIRST_SCRIPT: dict[Mishap, int] = {
-    say: 10,
-    answer: 6,
-    crash: 3,
-    leave: 1,
-    restart: 4,
-    cut: 2,
-    heal: 2,
-    set_clock: 1,
-    fill_disk: 1,
-    make_room: 1,
-    back_up: 1,
-    restore: 1,
-    end_for_good: 1,
-    forge: 1,
-}
-"""What may happen, and how often next to the others; as the first seeds had it."""
-
-SECOND_SCRIPT: dict[Mishap, int] = {
-    **FIRST_SCRIPT,
-    lose_power: 2,
-    pause: 3,
-    reject: 1,
-    cut_one_way: 1,
-    slow_disk: 1,
-}
-"""The same with all that ``World`` knew of next."""
-
-THIRD_SCRIPT: dict[Mishap, int] = {**SECOND_SCRIPT, fail_disk: 1}
-"""The same with disks that can't be read, either."""
-
-FOURTH_SCRIPT: dict[Mishap, int] = {**THIRD_SCRIPT, run_twice: 1, end_copy: 1}
-"""The same with folders that run twice."""
-
-SCRIPT = FOURTH_SCRIPT
-"""All that it knows of."""
 
 
 # --- A random disaster: what befalls a few nodes is drawn from a seed, then all is well
@@ -299,7 +247,7 @@ class Disaster:
         size: nodes, at least 3.
         steps: things that happen, some 2 s apart.
         patience: seconds after which all must be well again.
-        script: what may happen, and how often next to the others.
+        script: what may happen, and how often next to the others; else ``SCRIPT``.
         settings: more of what ``World`` takes.
     """
 
@@ -311,7 +259,7 @@ class Disaster:
         steps: int = 25,
         patience: float = 120.0,
         weather: Weather = ROUGH,
-        script: Mapping[Mishap, int] = SCRIPT,
+        script: Mapping[Mishap, int] | None = None,
         species: Species | None = None,
         **settings: Any,
     ) -> None:
@@ -329,7 +277,7 @@ class Disaster:
         self.over: set[str | None] = set()
         """Machines that have ended for good."""
         self.forgeries = 0
-        self._script = script
+        self._script = script or SCRIPT
         self._size = size
         self._steps = steps
         self._patience = patience
@@ -340,7 +288,8 @@ class Disaster:
     def play(self) -> list[Broken]:
         """Let it happen; what was promised and not kept, or nothing."""
         try:
-            self._begin()
+            self.world.start_all(self._size)
+            self.world.wait(self.world.all_see_all, 10)
             for _ in range(self._steps):
                 weights = self._script.values()
                 (happen,) = self.chance.choices([*self._script], [*weights])
@@ -352,10 +301,6 @@ class Disaster:
         except Exception as error:  # whatever a mutant does: it stopped a node
             at = self.world.heap.now
             return [Broken(7, f"a node was stopped by {error!r}", at)]
-
-    def _begin(self) -> None:
-        self.world.start_all(self._size)
-        self.world.wait(self.world.all_see_all, 10)
 
     def _end(self) -> list[Broken]:
         world = self.world
@@ -430,11 +375,6 @@ class Disaster:
         self.witness.new_disk(node)
         self.count_losses()
 
-    def run_twice(self, node: Node) -> None:
-        """Its folder runs on another machine as well, from now on."""
-        self.copy = f"{node.name}-again"
-        self.world.run_twice(node.place, self.copy)
-
     def end_copy(self) -> None:
         """If both run, or might: the copy ends for good."""
         twins = self._twins()
@@ -479,7 +419,42 @@ class Disaster:
         )
 
 
-# --- Somebody who has links, and a key that is nobody's.
+FIRST_SCRIPT: dict[Mishap, int] = {
+    say: 10,
+    answer: 6,
+    crash: 3,
+    leave: 1,
+    restart: 4,
+    cut: 2,
+    Disaster.heal: 2,
+    set_clock: 1,
+    fill_disk: 1,
+    Disaster.make_room: 1,
+    back_up: 1,
+    restore: 1,
+    end_for_good: 1,
+    forge: 1,
+}
+"""What may happen, and how often next to the others; as the first seeds had it."""
+
+SECOND_SCRIPT: dict[Mishap, int] = {
+    **FIRST_SCRIPT,
+    lose_power: 2,
+    pause: 3,
+    reject: 1,
+    cut_one_way: 1,
+    slow_disk: 1,
+}
+"""The same with all that ``World`` knew of next."""
+
+THIRD_SCRIPT: dict[Mishap, int] = {**SECOND_SCRIPT, fail_disk: 1}
+"""The same with disks that can't be read, either."""
+
+FOURTH_SCRIPT: dict[Mishap, int] = {**THIRD_SCRIPT, run_twice: 1, Disaster.end_copy: 1}
+"""The same with folders that run twice."""
+
+SCRIPT = FOURTH_SCRIPT
+"""All that it knows of."""
 
 
 LOBBY = RoomName("lobby")

@@ -153,7 +153,7 @@ class Disk:
         if self.trouble:
             return Revealed((), wish.now_ms + LATER_MS)
         revealed = []
-        for id, line in sorted(self.early.items(), key=_by_due):
+        for id, line in sorted(self.early.items(), key=lambda one: one[1].due_ms or 0):
             if line.due_ms is not None and line.due_ms <= wish.now_ms:
                 shown = replace(line.arrived(self._next_n, wish.wall_ms), id=id)
                 self._next_n += 1
@@ -246,26 +246,17 @@ class Disk:
         highest = chance.choice(held)
         floor, tip = highest.last, hashes(highest)[-1]
         self._feeds[highest.feed].raise_floor(floor, tip)
-        for run in list(self._runs[highest.feed].values()):
-            if run.last <= floor:
-                self._forget(run)
+        runs = self._runs[highest.feed]
+        self._runs[highest.feed] = {n: runs[n] for n in runs if n > floor}
         for encoded, feed in list(self._lost.items()):
             if feed == highest.feed and Run.parse(encoded).last <= floor:
                 del self._lost[encoded]
-                self._unshow(Run.parse(encoded).named(feed))
-        return [FloorRaised(highest.feed, floor, tip)]
-
-    def _forget(self, run: Run) -> None:
-        del self._runs[run.feed][run.first]
-        self._unshow(run)
-
-    def _unshow(self, run: Run) -> None:
-        gone = range(run.first, run.last + 1)
         self.lines = [
-            line
-            for line in self.lines
-            if line.id.feed != run.feed or line.id.seq not in gone
+            one
+            for one in self.lines
+            if one.id.feed != highest.feed or one.id.seq > floor
         ]
+        return [FloorRaised(highest.feed, floor, tip)]
 
     def load(
         self, feed: FeedId, first: int, last: int, max_bytes: int
@@ -319,10 +310,6 @@ class Disk:
         return own[-1].id.epoch, own[-1].segments[-1].last, own[-1].segments[-1].tip
 
 
-def _by_due(early: tuple[EntryId, Line]) -> int:
-    return early[1].due_ms or 0
-
-
 # --- A disk that may lose power: what was not synced may be gone, from the last on.
 #
 # Of the store's promise (docs/protocol.md, "Disk"): an own batch is
@@ -344,27 +331,24 @@ class FragileDisk(Disk):
         """As a disk; an own batch syncs it."""
         written = super().commit(batch)
         if written is not None:
-            self._note(lambda disk: disk.commit(batch))
+            self._written.append(lambda disk: disk.commit(batch))
             if batch.own:
                 self._synced = len(self._written)
         return written
 
     def rename(self, wish: Rename) -> None:
-        """As a disk."""
         super().rename(wish)
-        self._note(lambda disk: disk.rename(wish))
+        self._written.append(lambda disk: disk.rename(wish))
 
     def reveal(self, wish: Reveal) -> Revealed:
-        """As a disk."""
         if not self.trouble:
-            self._note(lambda disk: disk.reveal(wish))
+            self._written.append(lambda disk: disk.reveal(wish))
         return super().reveal(wish)
 
     def remember(self, fact: Fact) -> None:
-        """As a disk."""
         super().remember(fact)
         if not self.fails:
-            self._note(lambda disk: disk.remember(fact))
+            self._written.append(lambda disk: disk.remember(fact))
 
     def after_power_cut(self, chance: Random) -> FragileDisk:
         """
@@ -382,7 +366,4 @@ class FragileDisk(Disk):
 
     def _count_from(self, number: int) -> None:
         self._next_n = number
-        self._note(partial(FragileDisk._count_from, number=number))
-
-    def _note(self, write: Write) -> None:
-        self._written.append(write)
+        self._written.append(partial(FragileDisk._count_from, number=number))

@@ -54,13 +54,11 @@ class Network:
     def __init__(self, heap: Heap, weather: Weather | None = None) -> None:
         self.heap = heap
         self.weather = weather or Weather()
-        self.distance: Callable[[Hashable, Hashable], float] = _next_door
-        """Seconds one way to add between two places: sites that are far apart."""
         self._cuts: set[Way] = set()
         self._rejected: set[Way] = set()
         self._walls: set[Way] = set()
         self._lossy: dict[Hashable, tuple[float, float]] = {}
-        self.on_cut: Callable[[], None] = _nothing
+        self.on_cut: Callable[[], None] = lambda: None
         """Called after each cut: links across it may break."""
 
     # --- what is wrong with it ------------------------------------------------
@@ -131,7 +129,7 @@ class Network:
         )
 
     def delay(self) -> float:
-        """A one-way delay between neighbours, drawn."""
+        """A one-way delay, drawn."""
         weather, chance = self.weather, self.heap.chance
         delay = weather.latency
         if weather.spread:
@@ -140,47 +138,27 @@ class Network:
             delay += chance.expovariate(1 / weather.jitter)
         return delay
 
-    def delay_between(self, source: Hashable, target: Hashable) -> float:
-        """A one-way delay from *source* to *target*, drawn."""
-        return self.delay() + self.distance(source, target)
-
     # --- packets --------------------------------------------------------------
 
     def send(
         self, source: Hashable, target: Hashable, arrive: Callable[[], None]
     ) -> None:
         """Let one packet travel: *arrive* is called never, once or twice."""
-        if not self.gets_through(source, target):
-            return
-        self._travel(source, target, arrive)
-        if self.heap.chance.random() < self.weather.duplication:
-            self._travel(source, target, arrive)
 
-    def _travel(
-        self, source: Hashable, target: Hashable, arrive: Callable[[], None]
-    ) -> None:
-        delay = self.delay_between(source, target)
-        self.heap.after(delay, lambda: self._land(source, target, arrive))
+        def land() -> None:
+            if not self._cuts or self.passes(source, target):  # a cut takes these too
+                arrive()
 
-    def _land(
-        self, source: Hashable, target: Hashable, arrive: Callable[[], None]
-    ) -> None:
-        if not self._cuts or self.passes(source, target):  # a cut takes these too
-            arrive()
+        if self.gets_through(source, target):
+            self.heap.after(self.delay(), land)
+            if self.heap.chance.random() < self.weather.duplication:
+                self.heap.after(self.delay(), land)
 
 
 def _both_ways(side: Iterable[Hashable], other: Iterable[Hashable]) -> set[Way]:
     others = list(other)
     there = {(one, two) for one in side for two in others}
     return there | {(two, one) for one, two in there}
-
-
-def _next_door(source: Hashable, target: Hashable) -> float:
-    return 0.0
-
-
-def _nothing() -> None:
-    pass
 
 
 # --- A machine of the simulated network, as its kernel sees it.
@@ -239,7 +217,7 @@ class Host:
         """Sent over streams, without TCP's own."""
         self.dropped = 0
         """Datagrams for which the buffer had no room."""
-        self.on_end: Callable[[bool], None] = _ignore
+        self.on_end: Callable[[bool], None] = lambda off: None
         """Called when its process has ended; True: the whole machine went off."""
         self.stills: list[tuple[float, float]] = []
         """From when to when no process ran; what lasts is not among them yet."""
@@ -368,10 +346,6 @@ class Host:
             do()
 
 
-def _ignore(off: bool) -> None:
-    pass
-
-
 class Traffic(NamedTuple):
     """What left several machines."""
 
@@ -418,110 +392,77 @@ class Outcome(Enum):
     CLOSED = "closed"
 
 
-Done = Callable[[object], None]
-"""Called once, with the answer or an ``Outcome``."""
-
-
+@dataclass
 class Call:
     """
     One stream. *message* None: only dialled, to see whether anybody accepts.
 
-    *done* is called within *timeout* seconds, unless the caller dies before.
+    *done* gets the answer or an ``Outcome`` within *timeout* seconds, unless the caller
+    dies before.
     """
 
-    def __init__(
-        self,
-        caller: Host,
-        called: Host | None,
-        message: object,
-        size: int,
-        timeout: float,
-        done: Done,
-    ) -> None:
-        self._caller = caller
-        self._called = called
-        self._message = message
-        self._size = size
-        self._done = done
-        self._settled = False
-        self._life = caller.life
-        self._heap = caller.network.heap
-        caller.after(timeout, partial(self._settle, Outcome.SILENT))
-        if called is not None:
-            self._dial(called)
+    caller: Host
+    called: Host | None
+    message: object
+    size: int
+    timeout: float
+    done: Callable[[object], None]
 
-    def _dial(self, called: Host) -> None:
-        network = self._caller.network
-        if network.rejects(self._caller.place, called.place):
-            delays = network.delay() + network.delay()
-            self._heap.after(delays, partial(self._result, Outcome.REFUSED))
-        else:
-            self._carry(self._caller, called, DIAL_AGAIN, self._knock, new=True)
-
-    def _carry(
-        self,
-        source: Host,
-        target: Host,
-        wait: float,
-        land: Callable[[], None],
-        new: bool = False,
-    ) -> None:
-        """
-        One way, again and again until it gets through, for as long as there is a
-        caller; *new*: this opens it.
-        """
-        if self._settled or self._life != self._caller.life:
+    def __post_init__(self) -> None:
+        self._life: int | None = self.caller.life
+        """Of the process that waits for the answer; None: it has it."""
+        self.caller.after(self.timeout, partial(self._settle, Outcome.SILENT))
+        if self.called is None:
             return
-        network, ends = source.network, (source.place, target.place)
-        if network.gets_through(*ends) if new else network.carries(*ends):
-            self._heap.after(network.delay_between(*ends), land)
+        self._far, network = self.called, self.caller.network
+        if network.rejects(self.caller.place, self._far.place):
+            delays = network.delay() + network.delay()
+            network.heap.after(delays, partial(self._result, Outcome.REFUSED))
         else:
-            again = partial(self._carry, source, target, 2 * wait, land, new)
-            self._heap.after(wait, again)
+            self._carry(self.caller, DIAL_AGAIN, self._knock)
+
+    def _carry(self, source: Host, wait: float, land: Callable[[], None]) -> None:
+        """One way, again and again until it gets through, while the caller waits."""
+        if self._life != self.caller.life:
+            return
+        network = source.network
+        target = self._far if source is self.caller else self.caller
+        passes = network.gets_through if land == self._knock else network.carries
+        if passes(source.place, target.place):
+            network.heap.after(network.delay(), land)
+        else:
+            network.heap.after(wait, partial(self._carry, source, 2 * wait, land))
 
     def _knock(self) -> None:
         """Our opening is there: the kernel accepts, or refuses for nobody listens."""
-        called = self._called
-        if called is None or not called.up:
-            return
-        if called.program is None:
-            refused = partial(self._result, Outcome.REFUSED)
-            self._carry(called, self._caller, DIAL_AGAIN, refused)
-        else:
-            self._carry(called, self._caller, DIAL_AGAIN, self._accepted)
+        if self._far.program is not None:
+            self._carry(self._far, DIAL_AGAIN, self._accepted)
+        elif self._far.up:
+            self._carry(self._far, DIAL_AGAIN, partial(self._result, Outcome.REFUSED))
 
     def _accepted(self) -> None:
-        if self._called is None or self._settled:
-            return
-        if self._message is None:
+        if self.message is None:
             self._result(Outcome.ACCEPTED)
-            return
-        self._caller.stream_bytes += self._size
-        self._carry(self._caller, self._called, SAY_AGAIN, self._deliver)
+        elif self._life is not None:
+            self.caller.stream_bytes += self.size
+            self._carry(self.caller, SAY_AGAIN, self._deliver)
 
     def _deliver(self) -> None:
-        called = self._called
-        if called is None or not called.up:
-            return
-        if called.program is None:
-            closed = partial(self._result, Outcome.CLOSED)
-            self._carry(called, self._caller, SAY_AGAIN, closed)
-            return
-        asked = partial(called.program.asked, self._caller, self._message, self._reply)
-        called.when_awake(asked)
+        if (program := self._far.program) is not None:
+            asked = partial(program.asked, self.caller, self.message, self._reply)
+            self._far.when_awake(asked)
+        elif self._far.up:
+            self._reply(Outcome.CLOSED, 0)
 
     def _reply(self, answer: object, size: int) -> None:
-        if self._called is not None:
-            self._called.stream_bytes += size
-            back = partial(self._result, answer)
-            self._carry(self._called, self._caller, SAY_AGAIN, back)
+        self._far.stream_bytes += size
+        self._carry(self._far, SAY_AGAIN, partial(self._result, answer))
 
     def _result(self, answer: object) -> None:
         """It is here; a paused caller sees it when it wakes, a restarted one never."""
-        if not self._settled and self._life == self._caller.life:
-            self._caller.when_awake(partial(self._settle, answer))
+        self.caller.when_awake(partial(self._settle, answer))
 
     def _settle(self, answer: object) -> None:
-        if not self._settled and self._life == self._caller.life:
-            self._settled = True
-            self._done(answer)
+        if self._life == self.caller.life:
+            self._life = None
+            self.done(answer)

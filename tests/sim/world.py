@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from functools import partial
 from hashlib import sha256
 from random import Random
-from typing import Protocol, cast
+from typing import TYPE_CHECKING, cast
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
@@ -73,6 +73,9 @@ from tests.sim.disk import Disk, FragileDisk
 from tests.sim.heap import Heap
 from tests.sim.network import Call, Host, Network, Outcome, Reply, Traffic, Weather
 
+if TYPE_CHECKING:
+    from tests.sim.promises import Witness
+
 FIRST_WAIT = 0.5
 """Seconds until a seed that has not answered is asked again; then twice that."""
 
@@ -112,7 +115,7 @@ class World:
         self.packets = Packets(None, label, compress=False)  # as nodes send them
         self.nodes: dict[str, Node] = {}
         self.happenings: list[tuple[float, str, object]] = []
-        self.watch: Watch | None = None
+        self.watch: Witness | None = None
         self.listen: Callable[[Node, Effect], None] | None = None
         """Is told of all that nodes want done."""
         self.membership_config = membership_config or MembershipConfig.lan()
@@ -323,25 +326,6 @@ Dial = tuple[AuthorKey, int, AuthorKey]
 
 
 Outcomes = membership.Answered | membership.Declined | membership.QueryHeard
-
-
-class Watch(Protocol):
-    """Somebody who looks over a machine's shoulder, at each step."""
-
-    def shown(self, node: Node, lines: tuple[chat.Line, ...]) -> None:
-        """*lines* are about to be shown there."""
-
-    def answered(self, node: Node, ask: Hashable, id: EntryId) -> None:
-        """*ask* is told that it is said, under *id*."""
-
-    def refused(self, node: Node, ask: Hashable, why: str) -> None:
-        """*ask* is told *why* it is not said."""
-
-    def noticed(self, node: Node, happening: object) -> None:
-        """Whoever watches that node is told of *happening*."""
-
-    def began(self, node: Node) -> None:
-        """A process starts there; nothing has happened in it."""
 
 
 class Node:

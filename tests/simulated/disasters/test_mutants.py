@@ -15,6 +15,8 @@ def test_a_broken_rule_is_noticed(name: str) -> None:
     mutant = MUTANTS[name]
     for seed in (mutant.caught, *range(WITHIN)):
         play = Disaster(seed, species=mutant.species, **mutant.settings)
-        if play.play():
+        if broken := play.play():
+            stale = ("AttributeError", "TypeError", "NameError")
+            assert not any(one in str(broken) for one in stale), "the mutant is stale"
             return
     raise AssertionError(f"{WITHIN} seeds, and nobody noticed")
