@@ -55,9 +55,10 @@ _OLDEST_KEYS = """
 """Keys of private rooms that chat would not remember anyway. Changes always stay."""
 
 _LOWEST_RUNS = f"""
-    SELECT coalesce(hlc, {2**63 - 1}), runs.n FROM feeds CROSS JOIN runs
-        ON runs.n = (SELECT n FROM runs WHERE feed = id ORDER BY first LIMIT 1)
-    LEFT JOIN entries ON entries.feed = id AND seq = last
+    SELECT coalesce((SELECT hlc FROM entries WHERE feed = id AND seq = last),
+        {2**63 - 1}), n
+    FROM feeds CROSS JOIN runs
+        ON n = (SELECT n FROM runs WHERE feed = id ORDER BY first LIMIT 1)
 """
 """Date and arrival number of each feed's lowest run; one not shown yet sorts last."""
 
