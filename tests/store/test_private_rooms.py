@@ -21,20 +21,13 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from gossipchat import effects
-from gossipchat.chat import events
+from gossipchat.chat import events, room_members
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.encryption import NodeCipher, RoomKey
 from gossipchat.chat.machine import Chat
 from gossipchat.chat.messages import AuthorIntroduction, spoken_body
 from gossipchat.chat.private_rooms import PrivateRooms
-from gossipchat.chat.room_members import (
-    Act,
-    HeldSpan,
-    RoomChange,
-    chain_of,
-    change_body,
-    change_id,
-)
+from gossipchat.chat.room_members import Act, HeldSpan, RoomChange, change_body
 from gossipchat.errors import Refused
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author, Feed
@@ -152,11 +145,11 @@ class Home:
         """What a changed program signs next, dated before all else."""
         return self.author.compose([Entry(1, WALL, (), *body) for body in bodies])
 
-    def change(self, act: Act, to: bytes) -> tuple[str, bytes]:
+    def change(self, act: Act, to: bytes, **more: Any) -> tuple[str, bytes]:
         room, seat = self.chat.room_actions.member(ROOM, self.nick)
         rank = min(seat.ranks, default=b"")
         change = RoomChange(room.id, self.key, act, 1, to, seat.id, rank)
-        return "room-change", change_body(self.author, change)
+        return "room-change", change_body(self.author, replace(change, **more))
 
     def sealed(self, text: str, kind: str = "say") -> list[tuple[str, bytes]]:
         asked = replace(self.asked(kind), account=self.nick)
@@ -167,6 +160,12 @@ class Home:
     @property
     def seat(self) -> bytes:
         return self.chat.room_actions.member(ROOM, self.nick)[1].id
+
+    def trim(self) -> None:
+        """Retention has had all runs, and the node has started again."""
+        Trimmer(self.database, StoreConfig(max_age=86_400), 2 * WALL).trim(Quotas())
+        assert self.runs() == []
+        self.start()
 
     def runs(self) -> list[Run]:
         rows = self.database.execute("SELECT encoded FROM runs ORDER BY n")
@@ -201,13 +200,15 @@ def sync(*homes: Home) -> None:
             home.get(runs)
 
 
-def family() -> list[Home]:
+def family(operator: str = "") -> list[Home]:
     """Ann's room with Bob and Cat; Dan and Eve are outside."""
     homes = [Home(nick) for nick in ("ann", "bob", "cat", "dan", "eve")]
     sync(*homes)
     homes[0].do("found")
     homes[0].do("invite", "bob")
     homes[0].do("invite", "cat")
+    if operator:
+        homes[0].do("mode", f"+o {operator}")
     sync(*homes)
     return homes
 
@@ -257,27 +258,18 @@ def test_an_invitation_brings_the_rules_and_the_past_only_if_that_is_said() -> N
     ],
 )
 def test_who_may_not_is_told_why(who: int, kind: str, text: str, why: str) -> None:
-    homes = family()
-    homes[0].do("mode", "+o bob")
-    sync(*homes)
+    homes = family(operator="bob")
     with pytest.raises(Refused, match=why):
         homes[who].do(kind, text)
 
 
 def test_a_changed_program_gains_no_right() -> None:
-    ann, bob, cat, dan, _ = homes = family()
-    ann.do("mode", "+o bob")
-    sync(*homes)
+    ann, bob, cat, dan, _ = family(operator="bob")
     room = ann.view().id
     as_ann = RoomChange(room, ann.key, "invite", 1, dan.key, ann.seat)
-    forged = [
-        as_ann,
-        replace(as_ann, author=dan.key),
-        RoomChange(room, dan.key, "found", 1, dan.key),
-    ]
-    ann.get(
-        [dan.forge(*(("room-change", change_body(dan.author, one)) for one in forged))]
-    )
+    as_founder = RoomChange(room, dan.key, "found", 1, dan.key)
+    for forged in (as_ann, replace(as_ann, author=dan.key), as_founder):
+        ann.get([dan.forge(("room-change", change_body(dan.author, forged)))])
     ann.get([bob.forge(bob.change("remove", ann.seat), bob.change("op", cat.seat))])
     ann.get([cat.forge(*cat.sealed("+m", "mode"), cat.change("op", cat.seat))])
     ann.get([cat.forge(cat.change("remove", bob.seat))])
@@ -348,12 +340,8 @@ def test_entries_that_make_no_sense_do_no_harm() -> None:
     chance = Random(1)
     key, line = bob.sealed("hello")
     ann.get([bob.forge(key, bob.change("invite", bytes(32)))])
-    for kind, body in (
-        key,
-        line,
-        bob.change("leave", bob.seat),
-        ("room-welcome", key[1]),
-    ):
+    leave = bob.change("leave", bob.seat)
+    for kind, body in (key, line, leave, ("room-welcome", key[1])):
         for place in range(0, len(body), 3):
             changed = bytearray(body)
             changed[place] ^= chance.randint(1, 255)
@@ -368,9 +356,7 @@ def test_entries_that_make_no_sense_do_no_harm() -> None:
 
 def betrayed() -> tuple[list[Home], list[Run]]:
     """Bob, an operator, is removed; and all that his changed node makes up."""
-    ann, bob, cat, *_ = homes = family()
-    ann.do("mode", "+o bob")
-    sync(*homes)
+    ann, bob, cat, *_ = homes = family(operator="bob")
     bob.do("say", "honest one")
     bob.do("say", "honest two")
     second = bob.runs()[-1]
@@ -425,7 +411,6 @@ def test_any_order_gives_the_same_members_and_lines(orders: int) -> None:
     """Of the pure code alone; a dictionary is its disk."""
     (ann, _, cat, *_), forged = betrayed()
     runs = [(run, hashes(run)[-1]) for run in [*ann.runs(), *forged] if run.last > 1]
-    open_ = NodeCipher(ann.author, os.urandom).open
 
     class Remembering(NodeCipher):
         """Most of the time would go into opening the same envelopes."""
@@ -434,13 +419,10 @@ def test_any_order_gives_the_same_members_and_lines(orders: int) -> None:
 
         def open(self, room: bytes, author: bytes, envelope: Any) -> Any:
             if envelope.pen not in self.opened:
-                self.opened[envelope.pen] = open_(room, author, envelope)
+                self.opened[envelope.pen] = super().open(room, author, envelope)
             return self.opened[envelope.pen]
 
-    cipher, chance = (
-        Remembering(ann.author, os.urandom),
-        Random(20),
-    )
+    cipher, chance = Remembering(ann.author, os.urandom), Random(20)
     for _ in range(orders):
         chance.shuffle(runs)
         rooms = PrivateRooms(cipher)
@@ -455,7 +437,9 @@ def test_any_order_gives_the_same_members_and_lines(orders: int) -> None:
             while step := rooms.next_reread(WALL):
                 its = [one for one in runs[:held] if one[0].signed == step.feed]
                 links = sorted(((r.first, r.prev, t) for r, t in its), reverse=True)
-                chains = {span: chain_of(span, links) for span in step.spans}
+                chains = {
+                    span: room_members.chain_of(span, links) for span in step.spans
+                }
                 rows |= {
                     (t, row.id.seq): row
                     for r, t in its
@@ -467,9 +451,7 @@ def test_any_order_gives_the_same_members_and_lines(orders: int) -> None:
 
 
 def test_the_founder_confirms_an_invitation_by_making_an_operator() -> None:
-    ann, bob, cat, *_ = homes = family()
-    ann.do("mode", "+o cat")
-    sync(*homes)
+    ann, bob, cat, *_ = homes = family(operator="cat")
     bob.do("invite", "dan")
     bob.do("invite", "eve")
     sync(ann, bob)
@@ -507,17 +489,9 @@ def test_who_has_left_undoes_nothing_and_does_nothing_more() -> None:
 def test_who_leaves_can_reserve_nothing_for_later() -> None:
     ann, bob, _, _, eve = family()
     kept_back = bob.change("invite", eve.key)
-    leave = RoomChange(
-        ann.view().id,
-        bob.key,
-        "leave",
-        1,
-        bob.seat,
-        bob.seat,
-        kept=(change_id(kept_back[1]),),
-        spans=(HeldSpan(bob.author.feed.epoch, 1, 999, b""),),
-    )
-    ann.get([bob.forge(("room-change", change_body(bob.author, leave)))])
+    kept = (room_members.change_id(kept_back[1]),)
+    spans = (HeldSpan(bob.author.feed.epoch, 1, 999, b""),)
+    ann.get([bob.forge(bob.change("leave", bob.seat, kept=kept, spans=spans))])
     ann.get([bob.forge(*bob.sealed("and more"), kept_back)])
     assert (ann.members(), ann.texts()) == ("ann cat", [])
 
@@ -542,14 +516,10 @@ def test_who_is_removed_does_not_stay_as_another_account_of_their_node() -> None
 
 def test_nothing_can_be_added_to_an_invitation_later() -> None:
     ann, bob, *_ = family()
-    cipher, room = (
-        NodeCipher(ann.author, os.urandom),
-        ann.view().id,
-    )
+    cipher, room = NodeCipher(ann.author, os.urandom), ann.view().id
     _, sealed = cipher.seal(room, [bob.key], msgpack.encode({"rules": "+m"}))
-    bob.get(
-        [ann.forge(("room-welcome", msgpack.encode(RoomKey(room, bob.seat, sealed))))]
-    )
+    welcome = msgpack.encode(RoomKey(room, bob.seat, sealed))
+    bob.get([ann.forge(("room-welcome", welcome))])
     assert not bob.chat.moderation.rules(ROOM).has("m")
 
 
@@ -581,9 +551,7 @@ def test_members_outlive_retention_and_newcomers_learn_them() -> None:
     ann.do("kick", "cat")
     sync(*homes)
     for home in (ann, bob):
-        Trimmer(home.database, StoreConfig(max_age=86_400), 2 * WALL).trim(Quotas())
-        assert home.runs() == []
-        home.start()
+        home.trim()
     new = Home("new")
     sync(ann, bob, new)
     bob.do("invite", "new")

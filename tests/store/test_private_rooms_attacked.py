@@ -16,34 +16,15 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from gossipchat.chat.encryption import NodeCipher, RoomKey
-from gossipchat.chat.private_rooms import (
-    MAX_RECORD_BYTES,
-    RoomWelcome,
-    SeatNote,
-)
+from gossipchat.chat.private_rooms import MAX_RECORD_BYTES, RoomWelcome, SeatNote
 from gossipchat.chat.room_actions import MAX_KEPT, Body
-from gossipchat.chat.room_members import (
-    Act,
-    HeldSpan,
-    change_body,
-    change_id,
-    read_change,
-)
+from gossipchat.chat.room_members import HeldSpan, change_id
 from gossipchat.errors import Refused
 from gossipchat.log.entry import MAX_ENTRY_BYTES, MAX_HLC, Entry
-from gossipchat.store.config import StoreConfig
 from gossipchat.store.repair import set_aside
-from gossipchat.store.retention import Quotas, Trimmer
 from gossipchat.store.tables import LogTables
 from tests.pure.chat.builders import WALL
 from tests.store.test_private_rooms import ROOM, Home, family, sync
-
-
-def changed(home: Home, act: Act, to: bytes, **fields: Any) -> Body:
-    kind, body = home.change(act, to)
-    change = read_change(body, is_checked=True)
-    assert change is not None
-    return kind, change_body(home.author, replace(change, **fields))
 
 
 def bans(host: Home, guest: Home, hlc: int) -> list[Body]:
@@ -55,14 +36,9 @@ def bans(host: Home, guest: Home, hlc: int) -> list[Body]:
         for one in (SeatNote(guest.nick, "", ROOM), RoomWelcome("lie", "+b:*!*@*"))
     )
     hashes = (sha256(welcome.box).digest(),)
-    invite = changed(host, "invite", guest.key, hlc=hlc, note=note, welcomes=hashes)
+    invite = host.change("invite", guest.key, hlc=hlc, note=note, welcomes=hashes)
     told = RoomKey(room, change_id(invite[1]), welcome)
     return [invite, ("room-welcome", msgpack.encode(told))]
-
-
-def trim(home: Home) -> None:
-    Trimmer(home.database, StoreConfig(max_age=86_400), 2 * WALL).trim(Quotas())
-    home.start()
 
 
 @pytest.mark.parametrize("is_removed", [False, True])
@@ -121,10 +97,10 @@ def _room(home: Home) -> Any:
 
 def test_a_change_that_is_too_long_to_repeat_stops_no_node() -> None:
     ann, bob, _, dan, _ = family()
-    long = Entry(1, WALL, (), *changed(bob, "invite", dan.key, rank=bytes(1000)))
+    long = Entry(1, WALL, (), *bob.change("invite", dan.key, rank=bytes(1000)))
     padding = bytes(1000 + MAX_ENTRY_BYTES - len(long.encode()))
-    ann.get([bob.forge(changed(bob, "invite", dan.key, rank=padding))])
-    trim(ann)
+    ann.get([bob.forge(bob.change("invite", dan.key, rank=padding))])
+    ann.trim()
     ann.do("say", "still here")
 
 
@@ -132,11 +108,9 @@ def test_the_removed_cannot_keep_their_removal_from_newcomers() -> None:
     ann, bob, *_ = family()
     ann.do("kick", "bob")
     *_, removal = _room(ann).records.values()
-    trim(ann)
+    ann.trim()
     for _ in range(MAX_RECORD_BYTES // 240_000 + 1):  # none is taken from him any more
-        junk = [
-            changed(bob, "op", os.urandom(32), rank=bytes(30_000)) for _ in range(8)
-        ]
+        junk = [bob.change("op", os.urandom(32), rank=bytes(30_000)) for _ in range(8)]
         ann.get([bob.forge(*junk)])
     ann.get([bob.forge((removal.kind, removal.body))])
     new = Home("new")
@@ -176,7 +150,7 @@ def test_members_outlive_a_database_that_is_set_aside(
 ) -> None:
     ann, *_ = family()
     ann.do("kick", "cat")
-    trim(ann)
+    ann.trim()
     if is_damaged:
         ann.database.execute(
             "INSERT INTO room_records SELECT randomblob(9), author, epoch, seq, kind, ?"
@@ -215,7 +189,7 @@ def steps(work: Callable[[], object]) -> int:
 
 
 def ranks(ann: Home, bob: Home, number: int) -> list[Body]:
-    return [changed(ann, act, ann.seat, hlc=number) for act in ("op", "remove")]
+    return [ann.change(act, ann.seat, hlc=number) for act in ("op", "remove")]
 
 
 def keys_and_spans(ann: Home, bob: Home, number: int) -> list[Body]:
@@ -224,14 +198,14 @@ def keys_and_spans(ann: Home, bob: Home, number: int) -> list[Body]:
     ann.chat.room_actions.not_written()
     key = replace(msgpack.decode(ann.sealed("")[0][1], type=RoomKey), by=id)
     spans = (HeldSpan(ann.author.feed.epoch, 1, 1, b"tip"),) * 5
-    removal = changed(ann, "remove", id, hlc=number, spans=spans)
+    removal = ann.change("remove", id, hlc=number, spans=spans)
     return [seat, ("room-key", msgpack.encode(key)), removal]
 
 
 def leavers(ann: Home, bob: Home, number: int) -> list[Body]:
-    own, other = (changed(ann, "invite", one.key, hlc=number) for one in (ann, bob))
+    own, other = (ann.change("invite", one.key, hlc=number) for one in (ann, bob))
     id = change_id(own[1])
-    return [own, other, changed(ann, "leave", id, by=id)]
+    return [own, other, ann.change("leave", id, by=id)]
 
 
 @pytest.mark.parametrize("attack", [ranks, keys_and_spans, leavers])
@@ -252,6 +226,6 @@ def test_a_long_removal_is_not_gone_through_for_each_key() -> None:
     ann, bob, *_ = family()
     seat, key, _ = keys_and_spans(ann, bob, 1)
     spans = (HeldSpan(ann.author.feed.epoch, 1, 1, b""),) * 2000
-    removal = changed(ann, "remove", change_id(seat[1]), spans=spans)
+    removal = ann.change("remove", change_id(seat[1]), spans=spans)
     bob.get([ann.forge(seat, removal, *[key] * 100)])
     assert steps(bob.start) < 100 * len(spans)
