@@ -51,6 +51,8 @@ class Directory:
         """Whose nodes are reachable."""
         self._users: dict[AuthorKey, dict[str, None]] = {}
         """The nicks at each node; who was met longest ago comes first."""
+        self._nicks: dict[str, set[AuthorKey]] = {}
+        """The same by nick: a list of users asks for each of them."""
         self._count = 0
         for one in known:
             if one.opening is not None:
@@ -78,11 +80,16 @@ class Directory:
         self._count += name not in nicks
         nicks.pop(name, None)
         nicks[name] = None
+        self._nicks.setdefault(name, set()).add(author)
         if self._count > MAX_USERS and len(nicks) <= MAX_NICKS_OF_ONE:
             author, nicks = max(self._users.items(), key=lambda one: len(one[1]))
         if self._count > MAX_USERS or len(nicks) > MAX_NICKS_OF_ONE:
-            del nicks[next(iter(nicks))]
+            oldest = next(iter(nicks))
+            del nicks[oldest]
+            self._nicks[oldest].remove(author)
             self._count -= 1
+            if not self._nicks[oldest]:
+                del self._nicks[oldest]
             if not nicks:
                 del self._users[author]
 
@@ -184,9 +191,8 @@ class Directory:
         opening = self._openings.get(author)
         return opening[1].name if opening else author.hex()[:8]
 
-    def _homes(self, nick: str) -> list[AuthorKey]:
-        name = folded(nick)
-        return [author for author, nicks in self._users.items() if name in nicks]
+    def _homes(self, nick: str) -> set[AuthorKey]:
+        return self._nicks.get(folded(nick), set())
 
     def _nodes(self, name: str) -> list[AuthorKey]:
         return self._holders(name) or self._introduced_as(name, self._openings)
