@@ -9,10 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from typing import NamedTuple
 
-from msgspec import Struct
+from msgspec import Struct, field
 from msgspec.structs import replace
 
 from gossipchat import effects
+from gossipchat.chat.directory import Acquaintance
 from gossipchat.chat.messages import Said, clean_nick, clean_text
 from gossipchat.chat.room_members import HashChain, HeldSpan
 from gossipchat.chat.rules import RuleEntry, UserId
@@ -180,6 +181,19 @@ class ReceiptChanged(Struct, frozen=True):
 # --- what the store keeps -----------------------------------------------------
 
 
+class OrderKey(NamedTuple):
+    """Where an entry stands in the one order that all nodes share."""
+
+    hlc: int
+    author: AuthorKey
+    epoch: int
+    seq: int
+
+    @property
+    def id(self) -> EntryId:
+        return EntryId(self.author, self.epoch, self.seq)
+
+
 class RoomRecord(NamedTuple):
     """A change or a key of a private room: it is kept when its run is not."""
 
@@ -197,6 +211,28 @@ class StoredRun(Struct, frozen=True):
     """The hash of its last entry, 32 bytes."""
     lines: tuple[Line, ...]
     records: tuple[RoomRecord, ...] = ()
+
+
+class StoredChat(Struct, frozen=True, kw_only=True):
+    """What chat needs to know of the disk at the start."""
+
+    rooms: Mapping[RoomName, OrderKey] = field(default_factory=dict)
+    """The newest entry of each; the room that was spoken in last comes last."""
+    highest_hlc: int = 0
+    """Of all entries that others have said and that are shown here; 0: there are none.
+    Of own ones, too, unless the newest is dated more than a day ahead."""
+    highest_own: int = 0
+    """Of own ones then: but for those dated more than a day ahead."""
+    known: tuple[Acquaintance, ...] = ()
+    """Authors with their newest ``open`` and the users who have spoken there."""
+    next_due_ms: int | None = None
+    """When the first entry that is not shown yet may be; None: all are shown."""
+    rules: tuple[RuleEntry, ...] = ()
+    """All that was said about the rules of rooms, in the one order."""
+    records: tuple[RoomRecord, ...] = ()
+    room_names: tuple[RememberRoom, ...] = ()
+    is_unsettled: bool = False
+    """These three are what ``PrivateRooms`` begins with."""
 
 
 # --- events -------------------------------------------------------------------

@@ -4,8 +4,7 @@ What others said: read, and put in the order in which it can be understood.
 A line that comes before the one it answers waits for it, two seconds at most
 (``CausalBuffer``). Then ``RunReader`` makes of each entry a ``Line``, which the store
 keeps, and knows whether it is late, or dated so far ahead that it can't be shown yet.
-``OrderKey`` is the order in which all nodes show the same lines; ``Heads`` are the
-newest ones of each room, which whoever speaks there names as seen.
+``Heads`` are the newest lines of each room, which whoever speaks there names as seen.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from math import inf
-from typing import Any, NamedTuple
+from typing import Any
 
 from msgspec import Struct, field
 from msgspec.structs import replace
@@ -24,14 +23,14 @@ from msgspec.structs import replace
 from gossipchat.chat import messages
 from gossipchat.chat.directory import Directory
 from gossipchat.chat.encryption import NodeCipher
-from gossipchat.chat.events import Line, RoomRecord, StoredRun
+from gossipchat.chat.events import Line, OrderKey, RoomRecord, StoredRun
 from gossipchat.chat.messages import CAST, PRIVATE, ROOM_LINE, VOID, Said, decoded
 from gossipchat.chat.private_rooms import PrivateRooms
 from gossipchat.errors import UsageError
 from gossipchat.log.clock import SKEW_MS, WRITTEN_MS, HybridClock, milliseconds
 from gossipchat.log.entry import MAX_AFTER, Entry
 from gossipchat.log.run import Run
-from gossipchat.types import AuthorKey, EntryId, FeedId, RoomName, place_name, room_name
+from gossipchat.types import EntryId, FeedId, RoomName, place_name, room_name
 
 MAX_HELD_BYTES = 4 << 20
 """Of all runs that wait: far below what may wait for the disk."""
@@ -273,19 +272,6 @@ def lines_of(stored: StoredRun, first_n: int, arrived_ms: int) -> list[Line]:
         return lines
     fork = feed != signed  # its feed may have forked since it was read
     return [replace(one, id=EntryId(*feed, one.id.seq), fork=fork) for one in lines]
-
-
-class OrderKey(NamedTuple):
-    """Where an entry stands in the one order that all nodes share."""
-
-    hlc: int
-    author: AuthorKey
-    epoch: int
-    seq: int
-
-    @property
-    def id(self) -> EntryId:
-        return EntryId(self.author, self.epoch, self.seq)
 
 
 class Heads:

@@ -10,7 +10,7 @@ to ``presence``, how far messages got to ``receipts``, who can read a private ro
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from enum import Enum
 from math import inf
 from typing import Protocol
@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from gossipchat import effects
 from gossipchat.chat import events, incoming, messages, presence, receipts
 from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.directory import Acquaintance, Directory
+from gossipchat.chat.directory import Directory
 from gossipchat.chat.encryption import NodeCipher
 from gossipchat.chat.events import Deliver, Effect, Line, Persist, Persisted, StoredRun
 from gossipchat.chat.moderation import Moderation
@@ -33,7 +33,7 @@ from gossipchat.errors import TooFast, UsageError
 from gossipchat.log.clock import HybridClock
 from gossipchat.log.feed import Author, Feed
 from gossipchat.log.run import Run
-from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, RoomName
+from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName
 from gossipchat.wire.datagrams import DatagramReceived
 
 RECENT_MS = 30_000
@@ -82,14 +82,7 @@ class Chat:
     Args:
         author: the own feed of this process, in a fresh epoch.
         opening: what the first entry of that feed tells.
-        newest: of each room the newest entry on disk, at start.
-        highest_hlc: of all entries on disk, at start.
-        highest_own: of our own, where that differs.
-        known: whom the disk knows, at start.
-        next_due_ms: when the first entry that is not shown yet may be, at start.
         chance: gives so many unpredictable bytes, for keys.
-        rules: what the disk knows of the rules of rooms, at start.
-        records, room_names, is_unsettled: the same of ``PrivateRooms``.
         log: what is held of all that was said.
     """
 
@@ -98,32 +91,22 @@ class Chat:
         author: Author,
         opening: messages.AuthorIntroduction,
         config: ChatConfig,
-        newest: Mapping[RoomName, incoming.OrderKey],
-        highest_hlc: int = 0,
-        *,
-        highest_own: int = 0,
-        known: Iterable[Acquaintance] = (),
-        next_due_ms: int | None = None,
+        stored: events.StoredChat,
         chance: Callable[[int], bytes],
-        rules: Iterable[RuleEntry] = (),
-        records: Iterable[events.RoomRecord] = (),
-        room_names: Iterable[events.RememberRoom] = (),
-        is_unsettled: bool = False,
+        *,
         log: HeldLog,
     ) -> None:
         me, name = author.feed.author, NodeName(opening.name)
-        clock = HybridClock(highest_hlc, highest_own)
+        clock = HybridClock(stored.highest_hlc, stored.highest_own)
         self._me, self._log, self._is_new = me, log, opening.last is None
-        self._heads = heads = incoming.Heads(newest)
-        self.directory = directory = Directory(known)
+        self._heads = heads = incoming.Heads(stored.rooms)
+        self.directory = directory = Directory(stored.known)
         directory.introduce(me, opening, clock.value)
-        self.rules = Rules(incoming.MAX_ROOMS, rules)
+        self.rules = Rules(incoming.MAX_ROOMS, stored.rules)
         self.presence = users = presence.Presence(
             author, name, clock, config, directory, log.pages_of
         )
-        self.private_rooms = rooms = PrivateRooms(
-            NodeCipher(author, chance), records, room_names, is_unsettled
-        )
+        self.private_rooms = rooms = PrivateRooms(NodeCipher(author, chance), stored)
         owner, feeds_of = opening.nick, log.feeds_of
         self.room_actions = actions = RoomActions(
             author, rooms, self.rules, users, directory, clock, feeds_of, owner
@@ -138,11 +121,11 @@ class Chat:
         self._buffer = incoming.CausalBuffer(
             config.after_wait, config.max_held_runs, log.holds
         )
-        self._is_unsettled = is_unsettled
+        self._is_unsettled = stored.is_unsettled
         """What the disk has noted: see ``Persist.unsettles``."""
         self._is_watched = True
         """Whether anybody looks at lines; else none are made of what comes."""
-        self._next_due_ms = inf if next_due_ms is None else next_due_ms
+        self._next_due_ms = inf if stored.next_due_ms is None else stored.next_due_ms
         """When the first entry that is dated ahead may be shown."""
         self._timers: set[Hashable] = set()
         self._writing: dict[int, Persist] = {}

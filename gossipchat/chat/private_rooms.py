@@ -124,21 +124,11 @@ class ReadableKey(NamedTuple):
 
 
 class PrivateRooms:
-    """
-    Args:
-        records, names: what the disk has, at start.
-        is_unsettled: the node has ended before all was read again that had to be.
-    """
+    """The rooms that this node has heard of, and the lines that it can open."""
 
-    def __init__(
-        self,
-        cipher: NodeCipher,
-        records: Iterable[RoomRecord] = (),
-        names: Iterable[RememberRoom] = (),
-        is_unsettled: bool = False,
-    ) -> None:
+    def __init__(self, cipher: NodeCipher, stored: events.StoredChat) -> None:
         self.cipher, self._me = cipher, cipher.me
-        self.named = {one.name: KnownRoom(one.id, one.name) for one in names}
+        self.named = {it.name: KnownRoom(it.id, it.name) for it in stored.room_names}
         """Those that somebody here was ever invited to."""
         self._rooms = {room.id: room for room in self.named.values()}
         self._keys: dict[EntryId, list[RoomKey]] = {}
@@ -156,11 +146,11 @@ class PrivateRooms:
         self._stale: dict[FeedId, tuple[set[int], Reread | None]] = {}
         """Keys whose lines are to be read again, and how far that has got."""
         self._rereading: tuple[FeedId, set[int]] | None = None
-        for record in records:
+        for record in stored.records:
             self._add(record, is_checked=True)
         self.unremembered = [e for e in self.settle() if isinstance(e, RememberRoom)]
         """Names that the disk lacked at start."""
-        if not is_unsettled and not self.unremembered:
+        if not stored.is_unsettled and not self.unremembered:
             self._stale.clear()
 
     # --- changes and keys ---------------------------------------------------------

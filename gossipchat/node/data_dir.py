@@ -196,7 +196,7 @@ class MemberFile:
             self._members[name] = one
             rest = Address(one.host, one.port), one.key, one.wall_ms, one.left
             members.append(events.RememberMember(name, *rest))
-        return StoredState({}, {}, {}, tuple(members), kept.counters, 0, 0, 0)
+        return StoredState({}, {}, tuple(members), kept.counters, 0, 0)
 
     def remember(self, changes: Iterable[object]) -> None:
         """As the store's."""

@@ -724,20 +724,8 @@ def make_peer(
     for feed, held in stored.feeds.items():
         if feed.author == key:
             last_own = feed.epoch, held[-1].last, held[-1].tip
+    told = AuthorIntroduction(name, last_own, __version__, settings.nick)
     chat = Chat(
-        author,
-        AuthorIntroduction(name, last_own, __version__, settings.nick),
-        settings.of_table("chat"),
-        stored.rooms,
-        stored.highest_hlc,
-        highest_own=stored.highest_own,
-        known=stored.known,
-        next_due_ms=stored.next_due_ms,
-        rules=stored.rules,
-        records=stored.records,
-        room_names=stored.room_names,
-        is_unsettled=stored.is_unsettled,
-        chance=os.urandom,
-        log=replication,
+        author, told, settings.of_table("chat"), stored, os.urandom, log=replication
     )
     return Peer(membership, replication, chat)

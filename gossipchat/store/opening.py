@@ -10,13 +10,11 @@ from contextlib import suppress
 from itertools import chain
 from pathlib import Path
 
-from msgspec import Struct, field
+from msgspec import field
 
 from gossipchat.chat.directory import MAX_USERS, Acquaintance
-from gossipchat.chat.events import RememberRoom, RoomRecord
-from gossipchat.chat.incoming import OrderKey
+from gossipchat.chat.events import OrderKey, StoredChat
 from gossipchat.chat.messages import read_opening
-from gossipchat.chat.rules import RuleEntry
 from gossipchat.log.clock import AHEAD_MS, SKEW_MS
 from gossipchat.log.entry import MAX_HLC
 from gossipchat.log.feed import Segment
@@ -34,7 +32,7 @@ from gossipchat.store.tables import (
 from gossipchat.types import AuthorKey, FeedId, RoomName
 
 
-class StoredState(Struct, frozen=True):
+class StoredState(StoredChat, frozen=True):
     """All that a peer needs to know of the disk at the start."""
 
     feeds: dict[FeedId, list[Segment]]
@@ -42,34 +40,16 @@ class StoredState(Struct, frozen=True):
     newest epoch, as far as known here."""
     signed: dict[FeedId, FeedId]
     """Of the branches among them: the feed that their runs were signed for."""
-    rooms: dict[RoomName, OrderKey]
-    """The newest entry of each; the room that was spoken in last comes last. Of more
-    than ``MAX_ROOMS`` those are here in which something came last."""
     members: tuple[RememberMember, ...]
     """Those that were last alive first."""
     counters: dict[str, int]
     """As ``RememberCounter`` left them."""
-    highest_hlc: int
-    """Of all entries that others have said and that are shown here; 0: there are none.
-    Of own ones, too, unless the newest is dated more than a day ahead."""
     last_n: int
     """The last arrival number that may have been given away."""
     entries: int
     """How many are held."""
-    known: tuple[Acquaintance, ...] = ()
-    """Authors with their newest ``open`` and the users who have spoken there."""
-    next_due_ms: int | None = None
-    """When the first entry that is not shown yet may be; None: all are shown."""
     floors: dict[FeedId, int] = field(default_factory=dict)
     """Of feeds of which retention has removed something."""
-    highest_own: int = 0
-    """Of own ones then: but for those dated more than a day ahead."""
-    rules: tuple[RuleEntry, ...] = ()
-    """All that was said about the rules of rooms, in the one order."""
-    records: tuple[RoomRecord, ...] = ()
-    room_names: tuple[RememberRoom, ...] = ()
-    is_unsettled: bool = False
-    """These three are what ``PrivateRooms`` begins with."""
     aside: Path | None = None
     """Where the file is that was damaged, or old; this one began anew."""
     is_old: bool = False

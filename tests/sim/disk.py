@@ -13,13 +13,14 @@ from msgspec.structs import replace
 from gossipchat.chat.directory import Acquaintance
 from gossipchat.chat.events import (
     Line,
+    OrderKey,
     Persist,
     Persisted,
     Reveal,
     Revealed,
     StoredRun,
 )
-from gossipchat.chat.incoming import OrderKey, lines_of
+from gossipchat.chat.incoming import lines_of
 from gossipchat.chat.messages import read_opening
 from gossipchat.chat.rules import KINDS, RuleEntry
 from gossipchat.effects import Rename

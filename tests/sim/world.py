@@ -463,17 +463,15 @@ class Node:
             self.key, world.replication_config, chance, disk.feeds(), author
         )
         members = begin_membership()
-        chatting = species.chat(
-            author,
-            opening,
-            world.chat_config,
-            disk.newest,
-            disk.highest_hlc,
-            known=disk.known(),
+        stored = chat.StoredChat(
+            rooms=disk.newest,
+            highest_hlc=disk.highest_hlc,
+            known=tuple(disk.known()),
             next_due_ms=disk.next_due_ms,
-            rules=disk.rules,
-            chance=chance.randbytes,
-            log=logs,
+            rules=tuple(disk.rules),
+        )
+        chatting = species.chat(
+            author, opening, world.chat_config, stored, chance.randbytes, log=logs
         )
         chatting._is_new &= not silent
         return Peer(members, logs, chatting)

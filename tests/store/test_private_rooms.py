@@ -87,20 +87,7 @@ class Home:
             self.key, ReplicationConfig(), Random(1), feeds, self.author
         )
         told = AuthorIntroduction(self.nick, None, "", self.nick)
-        self.chat = Chat(
-            self.author,
-            told,
-            CONFIG,
-            found.rooms,
-            found.highest_hlc,
-            known=found.known,
-            chance=os.urandom,
-            rules=found.rules,
-            records=found.records,
-            room_names=found.room_names,
-            is_unsettled=found.is_unsettled,
-            log=self.log,
-        )
+        self.chat = Chat(self.author, told, CONFIG, found, os.urandom, log=self.log)
         self.feed(effects.Started())
 
     def feed(self, *first: Any) -> None:
@@ -425,7 +412,7 @@ def test_any_order_gives_the_same_members_and_lines(orders: int) -> None:
     cipher, chance = Remembering(ann.author, os.urandom), Random(20)
     for _ in range(orders):
         chance.shuffle(runs)
-        rooms = PrivateRooms(cipher)
+        rooms = PrivateRooms(cipher, events.StoredChat())
         rows: dict[tuple[bytes, int], events.Line | None] = {}
         for held, (run, tip) in enumerate(runs, 1):
             rooms.take(run)

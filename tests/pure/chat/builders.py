@@ -82,9 +82,10 @@ class World:
         self.effects: list[Effect] = []
         self.now, self.next_n, self.is_busy = 0.0, 1, False
         config = ChatConfig(speaker_linger=0, **settings)  # test_presence has that
-        more = dict(stored, chance=os.urandom, log=Log(self.held.__contains__))
+        more, log = dict(stored), Log(self.held.__contains__)
         opening = AuthorIntroduction("node", more.pop("last", None))
-        self.chat = Chat(Author(key, 7), opening, config, {}, **more)
+        found = events.StoredChat(**more)
+        self.chat = Chat(Author(key, 7), opening, config, found, os.urandom, log=log)
 
     def feed(self, event: Event) -> list[Effect]:
         """Effects of *event*, and of the disk's answers to them."""

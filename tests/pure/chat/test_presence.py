@@ -17,6 +17,7 @@ from gossipchat.chat.events import (
     Event,
     SessionClosed,
     SessionOpened,
+    StoredChat,
     User,
     UserChanged,
 )
@@ -65,7 +66,7 @@ class Place:
         opening = AuthorIntroduction(name, None, "test")
         log = Log(pages_of=lambda author: (*self.held.get(author, {}).values(),))
         self.chat = Chat(
-            Author(key, 7), opening, ChatConfig(), {}, chance=bytes, log=log
+            Author(key, 7), opening, ChatConfig(), StoredChat(), bytes, log=log
         )
         self.presence = self.chat.presence
         self.name = NodeName(name)
