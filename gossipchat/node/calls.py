@@ -57,8 +57,8 @@ class Watchers(Generic[T]):
             try:
                 watcher(thing)
             except Exception:
-                who, what = getattr(watcher, "__qualname__", watcher), type(thing)
-                log.failure("{who} raised at a {what.__name__}", who=who, what=what)
+                who = getattr(watcher, "__qualname__", watcher)
+                log.failure("the watcher {who} raised", who=who)
 
 
 class Signal(Generic[T]):

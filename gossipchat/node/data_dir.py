@@ -24,7 +24,6 @@ from twisted.logger import Logger
 from gossipchat.errors import StoreError, UsageError
 from gossipchat.membership import events
 from gossipchat.node.calls import Deadline, deferred
-from gossipchat.store.opening import StoredState
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire import keyring
 
@@ -183,8 +182,8 @@ class MemberFile:
         self._writing = Deadline(reactor, self._write)
         self._is_failing = False
 
-    def open(self) -> StoredState:
-        """What was kept. A file that can't be read costs no more than a search."""
+    def open(self) -> tuple[tuple[events.RememberMember, ...], dict[str, int]]:
+        """Members, the last one seen first, and counters. Their loss costs a search."""
         kept = self._path and kept_json(self._path, _Kept)
         if not kept and self._path and self._path.exists():
             log.warn("{path} can't be read, and begins anew", path=str(self._path))
@@ -196,7 +195,7 @@ class MemberFile:
             self._members[name] = one
             rest = Address(one.host, one.port), one.key, one.wall_ms, one.left
             members.append(events.RememberMember(name, *rest))
-        return StoredState({}, {}, tuple(members), kept.counters, 0, 0)
+        return tuple(members), kept.counters
 
     def remember(self, changes: Iterable[object]) -> None:
         """As the store's."""

@@ -208,7 +208,8 @@ class RunningMember:
             self._closers.append(partial(self._in_thread, self.store.close))
         else:
             memory = data_dir.MemberFile(reactor, folder)
-            stored = memory.open()
+            members, counters = memory.open()
+            stored = StoredState({}, {}, members, counters, 0, 0)
             self._closers.append(memory.flush)
 
         transport = self.transport = Transport(

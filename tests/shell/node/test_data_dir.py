@@ -139,17 +139,17 @@ def test_members_are_kept_in_a_moment_and_counters_at_once(tmp_path: Path) -> No
     file, reopen = MemberFile(clock, tmp_path), MemberFile(clock, tmp_path).open
     file.open()
     file.remember([BEN, CLEO])
-    assert reopen().members == ()
+    assert reopen()[0] == ()
     clock.advance(data_dir.WRITE_DELAY)
-    assert reopen().members == (CLEO, BEN)
+    assert reopen()[0] == (CLEO, BEN)
     file.remember([RememberCounter("clock", 7), ForgetMember(BEN.name)])
-    assert reopen().counters == {"clock": 7}
+    assert reopen()[1] == {"clock": 7}
     file.flush()
-    assert (reopen().members, clock.getDelayedCalls()) == ((CLEO,), [])
+    assert (reopen()[0], clock.getDelayedCalls()) == ((CLEO,), [])
 
 
 @pytest.mark.parametrize("folder", [None, Path("/nowhere")])
 def test_members_that_can_not_be_kept_stop_nobody(folder: Path | None) -> None:
     file = MemberFile(clock := Clock(), folder)
     file.remember([BEN, RememberCounter("clock", 1)])
-    assert (file.open().members, clock.getDelayedCalls()) == ((), [])
+    assert (file.open()[0], clock.getDelayedCalls()) == ((), [])
