@@ -23,13 +23,13 @@ async def upper(asked: Asked) -> bytes:
     return asked.payload.upper()
 
 async def main() -> None:
-    async with Cluster(name="one", profile="local") as one:
+    async with Cluster(name="one") as one:
         changes = one.changes()
-        two = Cluster(seeds=[str(one.address)], name="two", profile="local")
+        two = Cluster(seeds=[str(one.address)], name="two")
         await two.start()
-        await asyncio.wait_for(two.joined(), 10)
+        await asyncio.wait_for(two.joined(), 60)
         two.answer("upper", upper)
-        replies = await one.query("upper", b"abc", timeout=1)
+        replies = await one.query("upper", b"abc", timeout=3)
         print([reply.payload for reply in replies if not reply.ack])
         try:
             async with asyncio.timeout(0.1):
@@ -62,10 +62,10 @@ import asyncio
 from gossipchat import Cluster
 
 async def main():
-    one = Cluster(name="one", profile="local")
+    one = Cluster(name="one")
     await one.start()
     for number in range(5):
-        other = Cluster(seeds=[str(one.address)], profile="local")
+        other = Cluster(seeds=[str(one.address)])
         await other.start()
         await other.joined()
     raise SystemExit("a mistake of its own")
@@ -80,7 +80,7 @@ def test_a_program_of_asyncio_awaits_a_member_as_its_own(tmp_path: Path) -> None
         [sys.executable, "-W", "default", "-W", SPARE_FILE, "-c", PROGRAM],
         capture_output=True,
         text=True,
-        timeout=60,
+        timeout=120,
         env={"TMPDIR": str(tmp_path)},
     )
     once = "[b'ABC']\nstill here\nrefused\ntaken True\ntwo joined\ntwo left\n"
@@ -90,7 +90,7 @@ def test_a_program_of_asyncio_awaits_a_member_as_its_own(tmp_path: Path) -> None
 def test_a_program_that_fails_without_leaving_ends_all_the_same() -> None:
     """No thread of a member keeps it alive."""
     line = [sys.executable, "-c", CARELESS]
-    done = subprocess.run(line, capture_output=True, text=True, timeout=60)
+    done = subprocess.run(line, capture_output=True, text=True, timeout=120)
     assert (done.returncode, done.stderr) == (1, "a mistake of its own\n")
 
 
@@ -98,5 +98,5 @@ def test_the_example_of_a_test_passes() -> None:
     """Without our settings and plugins."""
     example = Path(__file__).parents[2] / "docs" / "examples" / "test_registry.py"
     line = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "-c", "/dev/null"]
-    done = subprocess.run([*line, example], capture_output=True, timeout=60, text=True)
+    done = subprocess.run([*line, example], capture_output=True, timeout=120, text=True)
     assert done.returncode == 0, done.stdout

@@ -108,7 +108,7 @@ def test_a_socket_path_that_is_too_long(lab: Lab) -> None:
 
 
 def test_an_option_that_makes_no_sense(lab: Lab) -> None:
-    """The sentence repeats what came; tests/shell/options has them all."""
+    """The sentence repeats what came; shell/test_options.py has them all."""
     assert_refused(start_badly(lab, "--keyring", "/nonexistent"), "/nonexistent")
 
 
