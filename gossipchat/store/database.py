@@ -293,15 +293,16 @@ _LOCKED = "{} is locked by another program: end that one and try again"
 _UNUSABLE = (
     "{} can't be written ({}): choose another --data, or make its directory writable"
 )
+# By number: a look at their names would load SQLite into members without chat.
 SENTENCES = {
-    sqlite3.SQLITE_FULL: "the disk that holds {} is full: make room and try again",
-    sqlite3.SQLITE_IOERR: "the disk that holds {} fails: see the system's log (dmesg)",
-    sqlite3.SQLITE_NOTADB: "{} is no store of gossipchat: move it away",
-    sqlite3.SQLITE_BUSY: _LOCKED,
-    sqlite3.SQLITE_LOCKED: _LOCKED,
-    sqlite3.SQLITE_READONLY: _UNUSABLE,
-    sqlite3.SQLITE_CANTOPEN: _UNUSABLE,
-    sqlite3.SQLITE_PERM: _UNUSABLE,
+    13: "the disk that holds {} is full: make room and try again",  # FULL
+    10: "the disk that holds {} fails: see the system's log (dmesg)",  # IOERR
+    26: "{} is no store of gossipchat: move it away",  # NOTADB
+    5: _LOCKED,  # BUSY
+    6: _LOCKED,  # LOCKED
+    8: _UNUSABLE,  # READONLY
+    14: _UNUSABLE,  # CANTOPEN
+    3: _UNUSABLE,  # PERM
 }
 
 
