@@ -113,7 +113,7 @@ def meta(name: NodeName, tagged: bool) -> bytes:
 def asked(node: Cluster, do: str) -> Done:
     """Ask over a socket, as programs do."""
     door: Any = node.membership
-    door.faces, reactor = {}, door._reactor
+    door.nick, door.faces, reactor = "me", {}, door._reactor
     ticks = count()  # so that each item is written at once
     path = Path(tempfile.mkdtemp()) / "api.sock"
     face = SocketFace(door, path, reactor, lambda: next(ticks))
