@@ -156,7 +156,7 @@ class Peer:
                 return [SendPacket(member.address, (encode(own),))]
             case effects.EntryWanted(id):
                 hole = replication.Hole(id.feed, id.seq, id.seq)
-                return self._tell(replication.PageWanted((hole,)), moment, REPLICATION)
+                return self._tell(replication.HolesWanted((hole,)), moment, REPLICATION)
             case effects.Rename():
                 return [effect, *self._tell(effect, moment, CHAT)]
             case Notify(effects.LinkMade() | effects.LinkLost() as changed):

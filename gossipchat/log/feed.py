@@ -92,7 +92,8 @@ class Feed:
         """Ascending, never touching."""
         self.ranges = NONE
         """The numbers in them."""
-        self.add(*segments)
+        if segments:
+            self._keep(*segments)
 
     def status_of(self, run: Run, tip: bytes) -> RunStatus:
         """
@@ -143,9 +144,9 @@ class Feed:
             raise UsageError(f"{run.first} to {run.last} of a feed: {status.value}")
         self.add(Segment(run.first, run.last, run.prev, tip))
 
-    def add(self, *new: Segment) -> None:
-        """Hold *new* ones, which are not held and chain where they touch."""
-        self._keep(*self.segments, *new)
+    def add(self, new: Segment) -> None:
+        """Hold *new*, which is not held and chains where it touches."""
+        self._keep(*self.segments, new)
 
     def lose(self, first: int, last: int, prev: bytes, tip: bytes) -> bool:
         """Hold that segment no more. False: not all of it was held."""

@@ -25,7 +25,7 @@ from gossipchat.node.invitations import Invitations
 from gossipchat.node.log_events import LogOutput
 from gossipchat.node.member import RunningMember
 from gossipchat.node.user_files import Accounts, MutedPlaces, ReadMarks
-from gossipchat.replication.events import Hole, PageWanted
+from gossipchat.replication.events import Hole, HolesWanted
 from gossipchat.store.opening import StoredState
 from gossipchat.store.reader import Conversation, Reader
 from gossipchat.store.search import search
@@ -340,7 +340,7 @@ class ChatNode(RunningMember):
             stalled = now - changed >= PAGE_STALLED
             if not lacking or stalled or now - began >= PAGE_TIMEOUT:
                 return lines
-            self.driver.feed(PageWanted(tuple(lacking)))
+            self.driver.feed(HolesWanted(tuple(lacking)))
             await deferLater(self._reactor, PAGE_INTERVAL)
 
     def correspondents(self, nick: str) -> Deferred[list[tuple[Conversation, int]]]:

@@ -133,7 +133,7 @@ class Hole(NamedTuple):
     last: int
 
 
-class PageWanted(Struct, frozen=True):
+class HolesWanted(Struct, frozen=True):
     """Somebody waits to read what stands at the newer end of each of *holes*."""
 
     holes: tuple[Hole, ...]
@@ -142,7 +142,7 @@ class PageWanted(Struct, frozen=True):
 _OfLinks = LinkOpened | LinkSilent | LinkEnded | DialFailed | Drained
 _OfOthers = FrameReceived | FramesReceived | DatagramReceived
 _OfDisk = Loaded | EntriesLost | Salvaged | FloorRaised
-_OfChat = shared.Publish | shared.Kept | shared.NotKept | PageWanted
+_OfChat = shared.Publish | shared.Kept | shared.NotKept | HolesWanted
 _OfMembers = (
     shared.MemberNamed | shared.RoundTrip | shared.WantLink | shared.SendOverLinks
 )

@@ -210,6 +210,10 @@ class Holdings:
         feeds = [self.feeds[feed] for feed in (signed, *self.roots[signed.author])]
         return [feed for feed in feeds if feed.signed == signed]
 
+    def has_forked(self, feed: FeedId) -> bool:
+        """Whether *feed* is a branch, or has any."""
+        return bool(self._forked) and self[feed].signed in self._forked
+
     def branches_at(self, signed: FeedId, root: Root) -> list[FeedId]:
         """Those that leave *signed*, or a branch of it, at *root*."""
         roots = self.roots.get(signed.author, {})

@@ -257,7 +257,7 @@ class Replication:
                         effects += Intake(state, FROM_DISK, now).read(encoded)
                     except DecodeError:  # that says nothing of the others
                         effects.append(Count("dropped.run"))
-            case events.PageWanted(holes):
+            case events.HolesWanted(holes):
                 pull.ask_out_of_turn(state, holes, now)
             case shared.Started():
                 return self._repeat(DigestDue()) + self._repeat(AntiEntropyDue())

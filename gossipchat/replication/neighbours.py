@@ -170,12 +170,10 @@ class Neighbour(Struct, eq=False):
             return
 
         def worth(feed: FeedId) -> int:
-            if not self.has[feed].minus(holdings[feed].ranges):
+            held, author = holdings.feeds.get(feed), feed.author
+            if held and not self.has[feed].minus(held.ranges):
                 return 0
-            is_known = (
-                feed.author in holdings.authors or feed.author in holdings.members
-            )
-            return 2 if is_known else 1
+            return 2 if author in holdings.authors or author in holdings.members else 1
 
         for feed in sorted(self.has, key=worth):
             if self.ranges <= most * 3 // 4:  # or the next frame would sort all again

@@ -49,11 +49,8 @@ def next_haves(state: ReplicationState, near: Neighbour) -> list[Have]:
 
 def receive_have(state: ReplicationState, near: Neighbour, holding: Holding) -> bool:
     """Remember that *near* has *holding*. Returns whether we lack some of that."""
-    feed, ranges, ours = (
-        holding.feed,
-        Ranges(holding.ranges[:MAX_PAIRS]),
-        state.holdings,
-    )
+    ours = state.holdings
+    feed, ranges = holding.feed, Ranges(holding.ranges[:MAX_PAIRS])
     if holding.signed is not None and holding.signed != feed.epoch:
         ours.hint(feed, FeedId(feed.author, holding.signed))
     if ours.is_silenced(feed.author):
@@ -103,14 +100,12 @@ def receive_want(state: ReplicationState, near: Neighbour, want: Want) -> None:
             near.outbox.add(feed, wanted, want.urgent)
 
 
-def ask_out_of_turn(
-    state: ReplicationState, wanted: Iterable[Hole], now: float
-) -> None:
+def ask_out_of_turn(state: ReplicationState, holes: Iterable[Hole], now: float) -> None:
     """
     Somebody waits for the newest entries of these holes: ask for them out of turn.
     Who has been asked for them already is asked again, and then sends them first.
     """
-    for feed, first, last in wanted:
+    for feed, first, last in holes:
         first = max(first, last - state.config.newest_first + 1)
         top = state.holdings.lacking(feed, span(first, last))
         for near in state.neighbours:
@@ -172,7 +167,7 @@ def _choose(
         elif free := _unasked(state, near, feed, missing):
             end = max(missing.highest, state.holdings[feed].ranges.highest)
             top = (1 if fresh else end - state.config.newest_first + 1, end)
-            if state.holdings.branches(state.holdings[feed].signed):
+            if state.holdings.has_forked(feed):
                 rest[feed] = free
             elif free.within(*top):
                 newest[feed] = free.within(*top)
@@ -189,7 +184,7 @@ def _unasked(
 ) -> Ranges:
     """What of *missing* nobody was asked for, if *near* may be asked at all."""
     asked = [other for other in state.neighbours if feed in other.requests]
-    most = 1 if state.holdings.branches(state.holdings[feed].signed) else MAX_ASKED
+    most = 1 if state.holdings.has_forked(feed) else MAX_ASKED
     if len(asked) >= most and near not in asked:
         return NONE
     for other in asked:
@@ -236,7 +231,8 @@ def arrived(
 def expire_requests(state: ReplicationState, now: float) -> None:
     """
     Take back requests that bring nothing. A link is not taken at its word again when
-    another claims the same; if none does, it is asked again.
+    another claims the same, nor for a page, which it may have dropped; else it is
+    asked again.
     """
     config = state.config
     for near in state.neighbours:
@@ -245,10 +241,11 @@ def expire_requests(state: ReplicationState, now: float) -> None:
             if quiet < config.want_patience and waited < config.want_longest:
                 continue
             del near.requests[feed]
-            for other in state.neighbours:
-                if other is not near and other.knows(feed).common(request.ranges):
-                    near.unlearn(feed, request.ranges)
-                    near.digests.in_doubt = True
+            claims = [one.knows(feed) for one in state.neighbours if one is not near]
+            is_page = feed.epoch in PAGES
+            if is_page or any(map(request.ranges.common, claims)):
+                near.unlearn(feed, near.knows(feed) if is_page else request.ranges)
+                near.digests.in_doubt = True
             near.offers_like(feed).pop(feed, None)
             near.offer(feed)  # behind what has not been tried
     ask_again(state)

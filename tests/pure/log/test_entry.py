@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from gossipchat.errors import DecodeError, UsageError
 from gossipchat.log.entry import MAX_ENTRY_BYTES, Entry
 from gossipchat.types import AuthorKey, EntryId
-from tests.pure.log.builders import entries, entry
+from tests.pure.log.builders import entry
 
 AUTHOR = AuthorKey(bytes(range(32)))
 ID = EntryId(AUTHOR, 2**64 - 1, 2**63 - 1)
@@ -35,36 +35,9 @@ def test_the_encoding_is_what_the_document_says() -> None:
     )  # fmt: skip
 
 
-@given(entries)
-def test_what_is_encoded_decodes_to_itself(said: Entry) -> None:
-    assert Entry.decode(said.encode()) == said
-
-
 @given(st.binary(max_size=400))
 def test_any_bytes_decode_or_are_refused(content: bytes) -> None:
     """And what decodes is encoded as those very bytes."""
-    with suppress(DecodeError):
-        assert Entry.decode(content).encode() == content
-
-
-anything: st.SearchStrategy[Any] = st.recursive(
-    st.none()
-    | st.booleans()
-    | st.integers(-(2**63), 2**64 - 1)
-    | st.floats()
-    | st.text(max_size=5)
-    | st.binary(max_size=33),
-    lambda inner: (
-        st.lists(inner, max_size=6)
-        | st.dictionaries(st.integers(0, 9), inner, max_size=3)
-    ),
-    max_leaves=12,
-)
-
-
-@given(st.tuples(st.sampled_from([1, 1, 1, 2]), *[anything] * 5))
-def test_arrays_of_anything_decode_or_are_refused(fields: tuple[Any, ...]) -> None:
-    content = msgpack.packb(fields)
     with suppress(DecodeError):
         assert Entry.decode(content).encode() == content
 

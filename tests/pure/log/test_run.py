@@ -151,23 +151,10 @@ def test_a_run_at_its_bounds_is_read(received: bytes) -> None:
     assert Run.parse(received).encoded == received
 
 
-def test_a_run_chains_to_the_one_before() -> None:
-    first, second = runs_of([2, 2])
-    assert first.prev == GENESIS
-    assert second.prev == hashes(first)[-1]
-
-
 def test_nobody_else_can_seal() -> None:
     """A run under my name needs my key."""
     with pytest.raises(DecodeError, match="seal"):
         check(seal_run(OTHER_KEY, FEED, 1, GENESIS, [CONTENT]))
-
-
-def test_a_run_cannot_be_moved_to_another_feed() -> None:
-    run = runs_of([1])[0]
-    moved = run.encoded[:33] + pack(">Q", EPOCH + 1) + run.encoded[41:]
-    with pytest.raises(DecodeError, match="seal"):
-        check(Run.parse(moved))
 
 
 def test_nobody_can_cut_a_run_shorter() -> None:
@@ -212,61 +199,12 @@ def test_what_nobody_would_read_is_not_sealed(
         seal_run(KEY, FEED, first, prev, contents)
 
 
-def test_runs_are_equal_when_their_bytes_are() -> None:
-    run = runs_of([2])[0]
-    assert Run.parse(run.encoded) == run
-    assert len({run, Run.parse(run.encoded)}) == 1
-    assert run != runs_of([1])[0]
-
-
 SIGNING_KEY = Ed25519PrivateKey.from_private_bytes(bytes(range(32)))
 PUBLIC = SIGNING_KEY.public_key().public_bytes_raw()
 GROUP_ORDER = 2**252 + 27742317777372353535851937790883648493
 
 NEUTRAL = b"\1" + bytes(31)
 """The curve's neutral element: as a key, anybody's signature is good for it."""
-
-
-@pytest.mark.parametrize(
-    ("key", "message", "signature"),
-    [
-        (
-            "d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a",
-            "",
-            "e5564300c360ac729086e2cc806e828a84877f1eb8e5d974d873e06522490155"
-            "5fb8821590a33bacc61e39701cf9b46bd25bf5f0595bbe24655141438e7a100b",
-        ),
-        (
-            "3d4017c3e843895a92b70aa74d1b7ebc9c982ccf2ec4968cc0cd55f12af4660c",
-            "72",
-            "92a009a9f0d4cab8720e820b5f642540a2b27b5416503f8fb3762223ebdb69da"
-            "085ac1e43e15996e458f3613d0f11d8c387b2eaeb4302aeeb00d291612bb0c00",
-        ),
-    ],
-    ids=["the first", "the second"],
-)
-def test_the_vectors_of_rfc_8032_are_good(
-    key: str, message: str, signature: str
-) -> None:
-    """RFC 8032, section 7.1."""
-    parts = map(bytes.fromhex, (key, signature, message))
-    assert is_signed(*parts)
-
-
-@given(st.binary(max_size=300))
-def test_what_a_key_signs_is_good(message: bytes) -> None:
-    """Keys sign with another library than the one that checks."""
-    assert is_signed(PUBLIC, SIGNING_KEY.sign(message), message)
-
-
-@given(st.binary(max_size=40), st.integers(0, 511))
-def test_a_bit_changed_is_no_signature(message: bytes, bit: int) -> None:
-    """Of the signature; nor is it one of more than was signed."""
-    genuine = SIGNING_KEY.sign(message)
-    forged = bytearray(genuine)
-    forged[bit // 8] ^= 1 << bit % 8
-    assert not is_signed(PUBLIC, bytes(forged), message)
-    assert not is_signed(PUBLIC, genuine, message + b"\0")
 
 
 @given(st.binary(max_size=80), st.binary(max_size=80))

@@ -16,7 +16,7 @@ from gossipchat.effects import Count, MemberNamed, Moment, Notify, RunsArrived, 
 from gossipchat.membership import events
 from gossipchat.membership.events import Member, PacketReceived, SendPacket, Status
 from gossipchat.peer import Peer
-from gossipchat.replication.events import FrameReceived, FramesReceived, PageWanted
+from gossipchat.replication.events import FrameReceived, FramesReceived, HolesWanted
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire import datagrams
 from gossipchat.wire.datagrams import DatagramReceived, OwnDatagram, SendDatagram
@@ -82,7 +82,7 @@ def test_a_datagram_goes_to_where_the_key_is_now(changed: Any, is_sent: bool) ->
     stage = Stage(replication=lambda event: [SendDatagram(BEN, TOLD)])
     stage.members(*changed)
     packet = SendPacket(THERE, (encode(OwnDatagram(ME, TOLD)),))
-    (effect,) = stage.peer.handle(PageWanted(()), NOW)
+    (effect,) = stage.peer.handle(HolesWanted(()), NOW)
     assert effect == (packet if is_sent else Count("datagrams.unaddressed"))
 
 

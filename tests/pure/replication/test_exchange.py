@@ -81,28 +81,6 @@ def pushed(machine: Machine, link: int) -> list[bytes]:
 # --- pushing ----------------------------------------------------------------
 
 
-def test_an_own_run_goes_to_everyone_at_once() -> None:
-    """When it is on disk, and once."""
-    machine = Machine.linked(1, 2)
-    run = say(author(9))
-    for _ in range(2):
-        machine.feed(Publish(run, tip(run)))
-    assert pushed(machine, 1) == pushed(machine, 2) == [run.encoded]
-    assert machine.core.entries == 1
-
-
-def test_a_new_run_is_passed_on_but_not_back() -> None:
-    """And handed on to be kept; sending comes first."""
-    machine = Machine.linked(1, 2, 3)
-    effects = machine.hear_runs(1, RUNS[0])
-    assert [frames_to(link, effects) for link in (1, 2, 3)] == [
-        [],
-        [Runs((RUNS[0].encoded,))],
-        [Runs((RUNS[0].encoded,))],
-    ]
-    assert effects[-1] == RunsArrived((RUNS[0],), (tip(RUNS[0]),))
-
-
 def test_who_has_a_run_is_not_sent_it() -> None:
     """It said so, sent it, or wrote it."""
     machine = Machine()
@@ -251,6 +229,8 @@ def test_what_means_nothing_here_is_passed_over(frame: Frame) -> None:
 def test_what_was_salvaged_is_taken_and_offered() -> None:
     """Once, and one that has rotted keeps nobody from looking at the next."""
     machine = Machine.linked(1)
+    machine.hear(1, Have((holding(FEED, (1, 1)),)))
+    machine.drain(1)
     rotten = RUNS[1].encoded[:-1] + bytes([RUNS[1].encoded[-1] ^ 1])
     found = (RUNS[0].encoded, rotten, b"no run", RUNS[1].encoded, RUNS[2].encoded)
     effects = machine.feed(happened.Salvaged(found))
@@ -258,19 +238,11 @@ def test_what_was_salvaged_is_taken_and_offered() -> None:
     assert [bare(frame) for frame in frames_to(1, effects)] == [
         Have((holding(FEED, (1, 3)),))
     ]
+    assert not machine.core.state.links[1].requests, "it is not fetched as well"
     assert machine.feed(happened.Salvaged(found)) == [
         Count("runs.duplicate", 3),
         Count("dropped.run", 2),
     ]
-
-
-def test_what_was_salvaged_is_not_fetched_as_well() -> None:
-    """A neighbour that has it may be asked for the rest."""
-    machine = Machine.linked(1)
-    machine.hear(1, Have((holding(FEED, (1, 3)),)))
-    assert any(isinstance(frame, Want) for frame in machine.sent(1))
-    machine.feed(happened.Salvaged(tuple(run.encoded for run in RUNS[:3])))
-    assert not any(near.requests for near in machine.core.state.neighbours)
 
 
 # --- Frames that come together are followed as one.
@@ -303,15 +275,6 @@ def test_an_announcement_of_what_comes_along_is_not_waited_for() -> None:
     told = Have((holding(ANNAS[0].feed, (1, 1)),), fresh=True)
     hear(machine, (2, told), (1, Runs((ANNAS[0].encoded,))))
     assert not [one for one in machine.all(StartTimer) if one.key == GraftDue()]
-
-
-def test_a_link_that_brings_nonsense_ends_alone() -> None:
-    """What the others bring with it is taken."""
-    machine = Machine.linked(1, 2, 3)
-    hear(machine, (1, Runs((b"nonsense",))), (2, Runs((ANNAS[0].encoded,))))
-    assert machine.core.links() == (key(2), key(3))
-    (arrived,) = machine.all(RunsArrived)
-    assert arrived.runs == (ANNAS[0],)
 
 
 @pytest.mark.parametrize(

@@ -1,11 +1,9 @@
 """Whatever a peer that reads nothing says: at some size nothing grows any more."""
 
+import gc
 from collections.abc import Callable
-from dataclasses import fields, is_dataclass
-from typing import Any
 
 import pytest
-from msgspec import Struct
 
 from gossipchat.effects import MemberNamed
 from gossipchat.log.feed import PAGES
@@ -51,24 +49,11 @@ def things_in(whole: object) -> int:
     seen: dict[int, object] = {}
     count, waiting = 0, [whole]
     while waiting:
-        one: Any = waiting.pop()
-        if id(one) in seen or isinstance(one, type) or callable(one):
-            continue
-        seen[id(one)] = one
-        inside: list[object] = []
-        if isinstance(one, dict):
-            inside = [*one, *one.values()]
-        elif hasattr(one, "__iter__") and not isinstance(one, str | bytes):
-            inside = list(one) if isinstance(one, COUNTED) else []
-        count += len(inside)
-        inside += getattr(one, "__dict__", {}).values()
-        if isinstance(one, Struct):
-            inside += [getattr(one, name) for name in one.__struct_fields__]
-        if is_dataclass(one):
-            inside += [getattr(one, each.name) for each in fields(one)]
-        slots = getattr(type(one), "__slots__", ())
-        inside += [getattr(one, name) for name in slots if hasattr(one, name)]
-        waiting += inside
+        one = waiting.pop()
+        if id(one) not in seen and not callable(one):
+            seen[id(one)] = one
+            count += len(one) if isinstance(one, COUNTED) else 0
+            waiting += gc.get_referents(one)
     return count
 
 

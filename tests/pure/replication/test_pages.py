@@ -39,6 +39,9 @@ def test_a_page_is_asked_of_one_link_though_the_disk_is_full() -> None:
         machine.hear(link, Have((holding(FEED, (1, 90)),)))
     assert machine.flush() == [(1, Want((holding(FEED, (90, 90)),), urgent=True))]
     assert (machine.core.behind(), machine.core.holes()) == ({}, [])
+    for asked in ([2], []):  # they may have dropped it, and history must not wait
+        machine.wait(6)
+        assert [link for link, one in machine.flush() if isinstance(one, Want)] == asked
 
 
 def test_strangers_make_way_for_members_and_nobody_for_strangers() -> None:

@@ -5,7 +5,7 @@ from typing import Any
 from gossipchat.effects import Kept, NotKept, Stalled, TimerFired
 from gossipchat.log.feed import branch_of
 from gossipchat.replication.config import ReplicationConfig
-from gossipchat.replication.events import EntriesLost, Hole, LinkEnded, PageWanted
+from gossipchat.replication.events import EntriesLost, Hole, HolesWanted, LinkEnded
 from gossipchat.replication.machine import WantsDue
 from gossipchat.replication.pull import MAX_ASKED
 from gossipchat.types import FeedId
@@ -76,7 +76,7 @@ def test_a_page_is_asked_for_out_of_turn_of_the_link_that_owes_it_and_once() -> 
     machine.flush()
     assert machine.core.holes() == [Hole(FEED, 1, 90)]
     for wants in ([(1, want(86, 90, urgent=True))], []):
-        machine.feed(PageWanted(tuple(machine.core.holes())))
+        machine.feed(HolesWanted(tuple(machine.core.holes())))
         assert asked(machine) == wants
 
 

@@ -14,7 +14,7 @@ from gossipchat.node.chat_node import PAGE_STALLED, PAGE_TIMEOUT, ChatNode
 from gossipchat.node.member import FEEDS_AT_ONCE, Change
 from gossipchat.node.settings import NodeSettings
 from gossipchat.node.status import LOOK_EVERY, LOOK_SOON, NodeStatus
-from gossipchat.replication.events import Hole, PageWanted
+from gossipchat.replication.events import Hole, HolesWanted
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName
 from tests.shell.node.builders import Reactor, logging_failures, outcome
 
@@ -65,7 +65,7 @@ def test_a_page_waits_for_what_it_lacks_but_not_for_newer_lines(newer: Any) -> N
     node, holes = Node(), (Hole(FEED, 1, 200), Hole(FEED, 1, 100))
     page = node.page(holes[0])
     node.then_lacks(holes[1])
-    assert (page, node.fed) == ([], [PageWanted((hole,)) for hole in holes])
+    assert (page, node.fed) == ([], [HolesWanted((hole,)) for hole in holes])
     node.then_lacks(*newer)
     assert page == [[]]
 

@@ -10,7 +10,7 @@ import pytest
 
 from gossipchat.effects import LinkLost
 from gossipchat.replication.config import ReplicationConfig
-from gossipchat.replication.events import PageWanted
+from gossipchat.replication.events import HolesWanted
 from gossipchat.types import EntryId
 from gossipchat.wire.frames import Frame, Have, Holding, Runs
 from tests.sim.network import Weather
@@ -128,7 +128,7 @@ def test_a_page_that_somebody_waits_for_comes_before_the_rest(seed: int) -> None
     logs = joiner.peer.replication
     holes = logs.holes()
     assert len(holes) == 2, "the newest is here, and some of the beginning"
-    joiner.feed(PageWanted(tuple(holes)))
+    joiner.feed(HolesWanted(tuple(holes)))
     wanted = [
         EntryId(*hole.feed, seq)
         for hole in holes

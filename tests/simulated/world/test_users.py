@@ -66,6 +66,16 @@ def test_after_restarts_and_cuts_all_list_who_is_there_and_agree(seed: int) -> N
     assert all(len(peers[0].replication.pages_of(n.key)) <= 4 for n in world.living)
 
 
+def test_users_come_and_go_while_all_disks_are_full() -> None:
+    world = World(1)
+    a, b = (world.nodes[name] for name in world.start_all(2))
+    a.disk.full = b.disk.full = True
+    a.feed(SessionOpened(1, "zoe", "zoe"))
+    assert world.wait(lambda: listed(b) == 1, 4)
+    a.feed(SessionClosed(1))
+    assert world.wait(lambda: listed(b) == 0, 2)
+
+
 def test_who_is_back_at_once_after_a_crash_keeps_the_nick() -> None:
     world = World(1)
     a, b = (world.nodes[name] for name in world.start_all(2))
