@@ -60,7 +60,7 @@ EXTREMES = (
     *(b"\x00", b"\xff", b"\x7f", b"\x80", b"\xc0", b"\xc1", b"\x9f", b"\x8f"),
     *(b"\xdb\xff\xff\xff\xff", b"\xdd\xff\xff\xff\xff", b"\xdf\xff\xff\xff\xff"),
     *(b"\xcf" + b"\xff" * 8, b"\xd3\x80" + bytes(7), b"\xc7\x00\x01", b"\xd6\xff"),
-    *(b"\x91" * 600, b"\x81" * 600, b"\x07\xff", b"\xca\x7f\xc0\x00\x00"),
+    *(b"\x91" * 1000, b"\x81" * 600, b"\x07\xff", b"\xca\x7f\xc0\x00\x00"),
 )
 
 
@@ -137,89 +137,56 @@ class Mutator:
                 del raw[start:]
 
 
-class Doors:
-    """All that reads bytes of others. What is read must also go out again."""
+def pieces(raw: bytes) -> list[bytes]:
+    step = max((1, 7, 100, 10_000)[sum(raw) % 4], 100 if len(raw) > 400 else 1)
+    return [raw[start : start + step] for start in range(0, len(raw), step)]
 
-    def __init__(self, chance: Random) -> None:
-        self._chance = chance
-        self._plain = Packets()
-        self._keyed = Packets(RING, LABEL)
-        self.all: tuple[tuple[str, Callable[[bytes], None]], ...] = (
-            ("packet", self.packet),
-            ("packet", self.labelled_packet),
-            ("packet", self.sealed_packet),
-            ("stream", self.stream),
-            ("stream", self.sealed_stream),
-            ("stream", self.answer),
-            ("link", self.link),
-            ("serf", self.serf),
-            ("serf", self.tags),
-            ("serf", self.coordinate),
-            ("packet", self.lzw),
-        )
 
-    def packet(self, raw: bytes) -> None:
-        self._take(self._plain.unpack(raw).messages)
+def pass_on(*messages: Message) -> None:
+    """What is read must also go out again."""
+    for message in messages:
+        if isinstance(message, PushPull):
+            encode_push_pull(message)
+            decode_serf(message.user_state)
+        elif isinstance(message, UserMessage):
+            told = decode_serf(message.body)
+            if not isinstance(told, SerfState):  # of others, which is never sent on
+                encode_serf(told)
+        else:
+            encode(message)
 
-    def labelled_packet(self, raw: bytes) -> None:
-        self._keyed.unpack(raw)
 
-    def sealed_packet(self, raw: bytes) -> None:
-        header = bytes([0xF4, len(LABEL)]) + LABEL
-        self._take(self._keyed.unpack(header + RING.encrypt(raw, LABEL)).messages)
+def stream(reader: StreamReader, raw: bytes) -> None:
+    if any(map(reader.feed, pieces(raw))):
+        pass_on(reader.finish())
 
-    def stream(self, raw: bytes) -> None:
-        self._read(StreamReader(), raw)
 
-    def answer(self, raw: bytes) -> None:
-        self._read(StreamReader(RING, LABEL, answering=True), raw)
+def sealed_stream(raw: bytes) -> None:
+    head = b"\x0a" + (len(raw) + 29).to_bytes(4)
+    stream(StreamReader(RING), head + RING.encrypt(raw, head))
 
-    def sealed_stream(self, raw: bytes) -> None:
-        head = b"\x0a" + (len(raw) + 29).to_bytes(4)
-        sealed = head + RING.encrypt(raw, head)
-        self._read(StreamReader(RING), sealed)
 
-    def link(self, raw: bytes) -> None:
-        buffer = bytearray()
-        for piece in self._pieces(raw):
-            buffer += piece
-            while take_frame(buffer):
-                pass
+def link(raw: bytes) -> None:
+    buffer = bytearray()
+    for piece in pieces(raw):
+        buffer += piece
+        while take_frame(buffer):
+            pass
 
-    def serf(self, raw: bytes) -> None:
-        message = decode_serf(raw[1:] if raw[:1] == b"\x08" else raw)
-        if not isinstance(message, SerfState):  # of others, which is never sent on
-            encode_serf(message)
 
-    def tags(self, raw: bytes) -> None:
-        decode_tags(b"\xff" + raw)
-
-    def coordinate(self, raw: bytes) -> None:
-        decode_coordinate(raw)
-
-    def lzw(self, raw: bytes) -> None:
-        expand(raw, 65_536)
-
-    def _read(self, reader: StreamReader, raw: bytes) -> None:
-        for piece in self._pieces(raw):
-            if reader.feed(piece):
-                self._take((reader.finish(),))
-
-    def _pieces(self, raw: bytes) -> list[bytes]:
-        step = self._chance.choice((1, 7, 100, 10_000))
-        if len(raw) > 400:
-            step = max(step, 100)
-        return [raw[start : start + step] for start in range(0, len(raw), step)]
-
-    def _take(self, messages: tuple[Message, ...]) -> None:
-        for message in messages:
-            if isinstance(message, PushPull):
-                encode_push_pull(message)
-                decode_serf(message.user_state)
-            elif isinstance(message, UserMessage):
-                decode_serf(message.body)
-            else:
-                encode(message)
+DOORS: list[tuple[str, Callable[[bytes], object]]] = [
+    ("packet", lambda raw: pass_on(*Packets().unpack(raw).messages)),
+    ("packet", lambda raw: pass_on(*Packets(RING).unpack(RING.encrypt(raw)).messages)),
+    ("packet", Packets(RING, LABEL).unpack),
+    ("packet", lambda raw: expand(raw, 65_536)),
+    ("stream", lambda raw: stream(StreamReader(), raw)),
+    ("stream", lambda raw: stream(StreamReader(RING, LABEL, answering=True), raw)),
+    ("stream", sealed_stream),
+    ("link", link),
+    ("serf", lambda raw: pass_on(UserMessage(raw.removeprefix(b"\x08")))),
+    ("serf", lambda raw: decode_tags(b"\xff" + raw[1:])),
+    ("serf", decode_coordinate),
+]
 
 
 def resident_bytes() -> int:
@@ -234,20 +201,19 @@ def test_no_input_stops_us_or_stays_in_memory(seed: int) -> None:
     print(f"seed {seed}")
     chance = Random(seed)
     mutator = Mutator(chance)
-    doors = Doors(chance).all
     refused = 0
     after_warm_up = 0
     for count in range(INPUTS):
         if count == WARM_UP:
             after_warm_up = resident_bytes()
-        kind, door = doors[count % len(doors)]
+        kind, door = DOORS[count % len(DOORS)]
         raw = mutator.next_input(kind)
         try:
             door(raw)
         except DecodeError:
             refused += 1
         except Exception as problem:
-            problem.add_note(f"seed {seed}, {door.__name__}: {raw.hex()}")
+            problem.add_note(f"seed {seed}, door {count % len(DOORS)}: {raw.hex()}")
             raise
     grown = resident_bytes() - after_warm_up
     print(f"{refused} of {INPUTS} refused, {grown >> 10} KB more resident")

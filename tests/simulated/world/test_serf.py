@@ -1,7 +1,4 @@
-"""
-What whole peers take over from Serf: events, queries, keys, tags, moves, and what
-becomes of a name that two claim.
-"""
+"""What whole peers take over from Serf: events, queries, keys, tags, moves."""
 
 from typing import TypeVar
 
@@ -21,8 +18,6 @@ from gossipchat.membership.events import (
     QueryCame,
     QueryEnd,
     QueryHeard,
-    Reachability,
-    ReachabilityAsked,
     RttAsked,
     Status,
     TagsAsked,
@@ -104,22 +99,6 @@ def test_a_query_reaches_all_under_loss(seed: int) -> None:
 
 
 @few_seeds
-def test_only_those_that_are_meant_answer(seed: int) -> None:
-    """Names and tags filter; all pass the query on."""
-    world = World(seed)
-    for number in range(6):
-        tags = {"role": "web" if number % 2 else "db"}
-        world.start(f"n{number}", ["n0"] if number else (), tags=tags)
-    assert world.wait(world.all_see_all, 30.0)
-    nodes = [*world.nodes.values()]
-    nodes[0].feed(QueryAsked("q", "load", b"", tags=(("role", "^w"),), acks=True))
-    assert outcome(world, nodes[0], "q") == QueryEnd(acks=3, responses=0)
-    names = (nodes[2].name, nodes[3].name)
-    nodes[0].feed(QueryAsked("r", "load", b"", names=names, acks=True))
-    assert outcome(world, nodes[0], "r") == QueryEnd(acks=2, responses=0)
-
-
-@few_seeds
 def test_who_is_away_hears_what_was_said_meanwhile_once_it_is_back(seed: int) -> None:
     """
     Across a restart: nothing twice, nothing lost; a newcomer hears no old news.
@@ -184,17 +163,6 @@ def test_keys_are_rotated_while_a_member_is_down(seed: int) -> None:
     )
 
 
-@few_seeds
-def test_a_key_that_cannot_be_removed_is_told_of_by_each(seed: int) -> None:
-    """The primary stays; every member says so."""
-    world = cluster(seed, size=4, keys=(OLD,))
-    asker = world.nodes["n1"]
-    asker.feed(KeysAsked("x", "remove", OLD))
-    done = outcome(world, asker, "x")
-    assert isinstance(done, KeysOutcome)
-    assert set(done.problems) == {node.name for node in world.nodes.values()}
-
-
 @each_seed
 def test_changed_tags_are_seen_by_all(seed: int) -> None:
     """Within seconds, under loss; and nobody is accused for it."""
@@ -211,20 +179,6 @@ def test_changed_tags_are_seen_by_all(seed: int) -> None:
     assert world.wait(all_know, 10.0)
     held = [each.member("n5") for each in world.living]
     assert {member.key for member in held if member} == {node.key}
-
-
-@few_seeds
-def test_reachability_names_the_silent(seed: int) -> None:
-    """All that live are asked, ourselves too."""
-    world = cluster(seed, size=6)
-    nodes = [*world.nodes.values()]
-    nodes[0].feed(ReachabilityAsked("r"))
-    names = tuple(node.name for node in nodes)
-    assert outcome(world, nodes[0], "r") == Reachability(names, ())
-    world.crash("n4")
-    nodes[0].feed(ReachabilityAsked("s"))
-    found = outcome(world, nodes[0], "s")
-    assert found == Reachability(names[:4] + names[5:], (names[4],))
 
 
 @few_seeds

@@ -1,5 +1,6 @@
 """A node that is asked something by its own people, and what comes of it."""
 
+from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.events import Answered, Declined, Request
 from gossipchat.types import NodeName
 from gossipchat.wire.serf import ACK_FLAG, Query, QueryResponse
@@ -15,9 +16,9 @@ from tests.pure.membership.builders import (
 ALICE, CAROL = NodeName("alice"), NodeName("carol")
 
 
-def idle(*members: str) -> Driven:
-    node = Driven(quiet(), answered=True).start(*members)
-    node.advance(10)
+def idle(*members: str, config: MembershipConfig | None = None) -> Driven:
+    node = Driven(quiet(config), answered=True).start(*members)
+    node.advance(12)
     node.effects.clear()
     return node
 

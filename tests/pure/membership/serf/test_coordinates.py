@@ -59,7 +59,6 @@ def test_one_round_trip_moves_a_place_as_vivaldi_says() -> None:
     here.heard(entry(), encode_coordinate(there), 0.05)
     apart = 0.03 + 2e-5
     force = 0.25 * 0.5 * (0.05 - apart)
-    gravity = (force + 1e-5 + 1e-5) / 150
     assert here.here.vec[0] == pytest.approx(-force, rel=1e-3)
     assert here.here.vec[1:] == pytest.approx(EIGHT[1:])
     error = 0.125 * (0.05 - apart) / 0.05 + 1.5 * 0.875
@@ -68,7 +67,6 @@ def test_one_round_trip_moves_a_place_as_vivaldi_says() -> None:
     assert here.here.height == pytest.approx(height, rel=1e-3)
     miss = 0.05 - (0.03 + force + height + 1e-5)
     assert here.here.adjustment == pytest.approx(miss / 40, rel=1e-3)
-    assert gravity < 1e-4
 
 
 def test_the_median_of_three_round_trips_counts() -> None:
@@ -120,28 +118,16 @@ def test_what_is_no_place_or_no_round_trip_moves_nobody(
     assert (here.here, member.coordinate) == (ORIGIN, None)
 
 
-numbers = st.floats(-60, 60, allow_nan=False)
+numbers, sizes = st.floats(-60, 60), st.floats(0, 60)
+places = st.builds(Coordinate, st.tuples(*[numbers] * 8), sizes, numbers, sizes)
 
 
-@given(
-    st.lists(
-        st.tuples(
-            st.tuples(*[numbers] * 8),
-            st.floats(0, 60),
-            numbers,
-            st.floats(0, 60),
-            st.floats(0, 10),
-        ),
-        max_size=30,
-    )
-)
-def test_no_liar_moves_a_place_out_of_this_world(
-    lies: list[tuple[tuple[float, ...], float, float, float, float]],
+@given(st.lists(st.tuples(places, st.floats(0, 10)), max_size=30))
+def test_no_liar_moves_us_out_of_this_world(
+    lies: list[tuple[Coordinate, float]],
 ) -> None:
-    """It stays one that others take, and can be told."""
     here, member = Coordinates(Random(0)), entry()
-    for vec, error, adjustment, height, rtt in lies:
-        there = Coordinate(vec, error, adjustment, height)
+    for there, rtt in lies:
         here.heard(member, encode_coordinate(there), rtt)
         assert is_plausible(here.here)
         assert decode_coordinate(here.payload())[0] == here.here

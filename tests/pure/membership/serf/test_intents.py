@@ -1,16 +1,15 @@
-"""Serf's join and leave intents."""
+"""Serf's join and leave intents, and a graceful leave."""
 
 from dataclasses import replace
 
 import pytest
 
-from gossipchat.effects import MemberForgotten
+from gossipchat.effects import LeaveAsked
 from gossipchat.membership.config import MembershipConfig
-from gossipchat.membership.events import ForgetAsked, Remembered, RememberMember
-from gossipchat.membership.members import SerfStatus
+from gossipchat.membership.events import ForgetAsked, LeaveDone, Remembered, Status
 from gossipchat.types import NodeName
-from gossipchat.wire.memberlist import UserMessage
-from gossipchat.wire.serf import JoinIntent, LeaveIntent, SerfMessage, encode_serf
+from gossipchat.wire.memberlist import Ack, Alive, Dead, Message, Ping, UserMessage
+from gossipchat.wire.serf import JoinIntent, LeaveIntent
 from tests.pure.membership.builders import (
     ALIVE,
     BOB,
@@ -18,6 +17,7 @@ from tests.pure.membership.builders import (
     EVE,
     LEFT,
     ME,
+    MY_ADDRESS,
     Driven,
     address_of,
     alive,
@@ -25,81 +25,99 @@ from tests.pure.membership.builders import (
     counted,
     dead,
     notified,
-    of_kind,
     quiet,
     sent,
+    sent_to,
     serf,
     serf_sent,
+    suspect,
 )
+from tests.pure.membership.serf.asking import idle
+
+JOINS, LEAVES = serf(JoinIntent(6, BOB)), serf(LeaveIntent(5, BOB))
+PRUNED = serf(LeaveIntent(5, BOB, prune=True))
 
 
-def standing(node: Driven, name: str) -> SerfStatus:
-    entry = node.membership.state.members.get(NodeName(name))
-    assert entry is not None
-    return entry.serf_status
+@pytest.mark.parametrize(
+    ("told", "shown"),
+    [
+        ([LEAVES], []),
+        ([LEAVES, dead(by=BOB)], [LEFT]),
+        ([LEAVES, dead(by=EVE)], [LEFT]),
+        ([dead(by=EVE), LEAVES], [DEAD, LEFT]),
+        ([LEAVES, JOINS, dead()], [DEAD]),
+        ([LEAVES, serf(JoinIntent(5, BOB)), dead()], [LEFT]),
+        ([LEAVES, dead(by=BOB), alive(BOB, 2), dead(BOB, 2)], [LEFT, ALIVE, DEAD]),
+    ],
+)
+def test_the_newest_intent_says_whether_an_end_was_meant(
+    told: list[Message], shown: list[Status]
+) -> None:
+    assert changes(idle(BOB).hear(*told)) == [(BOB, status) for status in shown]
 
 
-def idle(*members: str) -> Driven:
-    """A node that has nothing more to tell."""
-    node = Driven(quiet(), answered=True).start(*members)
-    node.advance(10)
-    node.effects.clear()
-    return node
-
-
-def clock(node: Driven) -> int:
-    return node.membership.state.serf.clock.value
-
-
-def test_intent_then_goodbye_shows_as_left() -> None:
-    """Alive until memberlist says dead: people see one change."""
+@pytest.mark.parametrize(
+    ("told", "before", "after"),
+    [
+        ([dead(), PRUNED], None, None),
+        ([PRUNED, dead(by=BOB)], LEFT, None),
+        ([PRUNED, JOINS, dead()], DEAD, DEAD),
+        ([PRUNED], ALIVE, ALIVE),
+    ],
+)
+def test_a_pruned_member_is_forgotten_if_it_is_gone_within_six_seconds(
+    told: list[Message], before: Status | None, after: Status | None
+) -> None:
     node = idle(BOB)
-    effects = node.hear(serf(LeaveIntent(5, BOB)))
-    assert node.status(BOB) is ALIVE
-    effects += node.hear(dead(by=BOB))
-    assert changes(effects) == [("bob", LEFT)]
-    assert of_kind(effects, RememberMember)[-1].left
+    node.hear(*told)
+    for seconds, status in ((5.9, before), (0.2, after)):
+        node.advance(seconds)
+        assert node.status(BOB) is status
 
 
-def test_an_intent_that_comes_after_the_death_explains_it() -> None:
-    """failed -> left."""
+@pytest.mark.parametrize("about", [BOB, EVE])
+def test_only_a_newer_intent_is_passed_on_and_moves_the_clock(about: NodeName) -> None:
     node = idle(BOB)
-    effects = node.hear(dead(by=EVE), serf(LeaveIntent(5, BOB)))
-    assert changes(effects) == [("bob", DEAD), ("bob", LEFT)]
+    node.hear(*(serf(JoinIntent(ltime, about)) for ltime in (70, 69, 2**64 - 1)))
+    node.hear(UserMessage(b"\x00junk"))
+    assert counted(node.effects) == ["dropped.ltime", "dropped.serf"]
+    assert set(serf_sent(node.advance(5), JoinIntent)) == {JoinIntent(70, about)}
+    assert node.membership.state.serf.clock.value == 71
 
 
-def test_a_leaving_member_that_crashes_has_left() -> None:
-    """leaving -> left, whoever declares it."""
+@pytest.mark.parametrize(("seconds", "status"), [(299, LEFT), (301, DEAD)])
+def test_an_intent_waits_a_while_for_its_member(seconds: int, status: Status) -> None:
+    node = idle()
+    node.hear(LEAVES)
+    node.advance(seconds)
+    node.hear(alive(), dead())
+    assert node.status(BOB) is status
+
+
+def test_waiting_intents_are_bounded_and_what_crowds_them_is_not_passed_on() -> None:
+    """It would come back, and go round for ever: nobody would know it again."""
+    node = Driven(quiet(MembershipConfig(max_intents=3)), answered=True).start(BOB)
+    for names, passed_on in (("abcde", "abc"), ("f", "f")):
+        node.advance(301)
+        node.hear(*(serf(LeaveIntent(1, NodeName(name))) for name in names))
+        told = serf_sent(node.advance(5), LeaveIntent)
+        assert {intent.node for intent in told} == {*passed_on}
+        assert len(node.membership.state.serf.intents) == 3
+
+
+@pytest.mark.parametrize("prune", [False, True])
+def test_a_leave_about_us_is_refuted_with_a_later_join(prune: bool) -> None:
     node = idle(BOB)
-    node.hear(serf(LeaveIntent(5, BOB)), dead(by=EVE))
-    assert node.status(BOB) is LEFT
+    node.hear(serf(LeaveIntent(50, ME, prune)))
+    assert set(sent(node.advance(9), UserMessage)) == {serf(JoinIntent(51, ME))}
+    assert node.status(ME) is ALIVE
 
 
-def test_a_join_intent_takes_the_leaving_back() -> None:
-    """Then a death is a death."""
-    node = idle(BOB)
-    node.hear(serf(LeaveIntent(5, BOB)), serf(JoinIntent(6, BOB)), dead())
-    assert node.status(BOB) is DEAD
-
-
-@pytest.mark.parametrize("stale", [JoinIntent(5, BOB), JoinIntent(4, BOB)])
-def test_an_older_intent_is_dropped(stale: SerfMessage) -> None:
-    """LTime <= statusLTime, and not passed on either."""
-    node = idle(BOB)
-    node.hear(serf(LeaveIntent(5, BOB)))
-    node.advance(10)
-    node.hear(serf(stale))
-    assert standing(node, BOB) is SerfStatus.LEAVING
-    assert not sent(node.advance(5), UserMessage)
-
-
-def test_a_returned_member_stands_as_alive() -> None:
-    """A restart after a graceful leave."""
-    node = idle(BOB)
-    node.hear(serf(LeaveIntent(5, BOB)), dead(by=BOB), alive(incarnation=2))
-    assert standing(node, BOB) is SerfStatus.ALIVE
-    node.hear(dead(incarnation=2))
-    assert node.status(BOB) is DEAD
+def test_who_is_forgotten_is_to_be_forgotten_by_all() -> None:
+    node = idle(BOB, EVE)
+    node.hear(JOINS, dead())
+    node.feed(ForgetAsked(BOB))
+    assert set(serf_sent(node.advance(5), LeaveIntent)) == {LeaveIntent(7, BOB, True)}
 
 
 def test_intents_are_passed_on_byte_for_byte() -> None:
@@ -108,123 +126,6 @@ def test_intents_are_passed_on_byte_for_byte() -> None:
     node = idle(BOB)
     node.hear(UserMessage(body))
     assert {user.body for user in sent(node.advance(5), UserMessage)} == {body}
-
-
-def test_an_intent_of_an_unknown_member_waits_for_it() -> None:
-    """The news may outrun the member: newest wins, and it is passed on."""
-    node = idle(BOB)
-    node.hear(serf(JoinIntent(3, EVE)), serf(LeaveIntent(4, EVE)))
-    node.hear(serf(JoinIntent(2, EVE)))
-    told = serf_sent(node.advance(5), JoinIntent)
-    assert {intent.ltime for intent in told} == {3}
-    node.hear(alive(EVE))
-    assert standing(node, EVE) is SerfStatus.LEAVING
-
-
-def test_it_does_not_wait_for_ever() -> None:
-    """recent_intent_timeout: 5 minutes."""
-    node = idle(BOB)
-    node.hear(serf(LeaveIntent(4, EVE)))
-    node.advance(301)
-    node.hear(alive(EVE))
-    assert standing(node, EVE) is SerfStatus.ALIVE
-
-
-def test_waiting_intents_are_bounded() -> None:
-    """max_intents; the oldest go first."""
-    node = Driven(quiet(MembershipConfig(max_intents=3))).start(BOB)
-    for number in range(10):
-        node.hear(serf(LeaveIntent(1, NodeName(f"n{number}"))))
-    node.hear(alive("n9"), alive("n0"))
-    assert standing(node, "n9") is SerfStatus.LEAVING
-    assert standing(node, "n0") is SerfStatus.ALIVE
-
-
-def test_what_is_not_remembered_is_not_passed_on() -> None:
-    """It would come back, and go round for ever: nobody would know it again."""
-    node = Driven(quiet(MembershipConfig(max_intents=3)), answered=True).start(BOB)
-    names = [f"n{number}" for number in range(5)]
-    node.hear(*(serf(JoinIntent(1, NodeName(name))) for name in names))
-    assert {told.node for told in serf_sent(node.advance(1), JoinIntent)} == {
-        *names[:3]
-    }
-    node.advance(301)
-    late = node.hear(serf(JoinIntent(1, NodeName(names[4]))))
-    told = serf_sent([*late, *node.advance(1)], JoinIntent)
-    assert {each.node for each in told} == {names[4]}
-
-
-def test_a_leave_about_us_is_refuted_with_a_later_join() -> None:
-    """force-leave does not say who sent it; it is neither believed nor passed on."""
-    node = idle(BOB)
-    node.hear(serf(LeaveIntent(50, ME)))
-    effects = node.advance(5)
-    assert {join.ltime for join in serf_sent(effects, JoinIntent)} == {51}
-    assert not serf_sent(effects, LeaveIntent)
-    assert standing(node, ME) is SerfStatus.ALIVE
-
-
-def test_our_clock_passes_all_it_hears() -> None:
-    """Known members or not."""
-    node = idle(BOB)
-    node.hear(serf(JoinIntent(70, BOB)), serf(LeaveIntent(90, EVE)))
-    assert clock(node) == 91
-
-
-def test_no_intent_winds_the_clock_up_to_its_end() -> None:
-    """It would not fit the wire any more."""
-    node = idle(BOB)
-    effects = node.hear(serf(LeaveIntent(2**64 - 1, BOB)))
-    assert counted(effects) == ["dropped.ltime"]
-    assert clock(node) < 100
-
-
-def test_a_pruned_member_that_is_dead_is_forgotten_at_once() -> None:
-    """force-leave -prune."""
-    node = idle(BOB)
-    effects = node.hear(dead(), serf(LeaveIntent(5, BOB, prune=True)))
-    assert notified(effects, MemberForgotten) == [MemberForgotten(BOB)]
-    assert node.status(BOB) is None
-
-
-def test_a_pruned_member_that_lives_gets_time_to_leave() -> None:
-    """Six seconds; if it has gone by then it is forgotten."""
-    node = idle(BOB)
-    node.hear(serf(LeaveIntent(5, BOB, prune=True)))
-    node.hear(dead(by=BOB))
-    node.advance(5.9)
-    assert node.status(BOB) is LEFT
-    node.advance(0.2)
-    assert node.status(BOB) is None
-
-
-def test_a_pruned_member_that_stays_is_kept() -> None:
-    """It refuted with a join, or is still alive."""
-    node = idle(BOB, EVE)
-    node.hear(serf(LeaveIntent(5, BOB, prune=True)), serf(JoinIntent(6, BOB)))
-    node.hear(serf(LeaveIntent(5, EVE, prune=True)))
-    node.advance(7)
-    assert (node.status(BOB), node.status(EVE)) == (ALIVE, ALIVE)
-
-
-def test_nonsense_is_dropped_and_counted() -> None:
-    """It is nobody's business to complain to a peer."""
-    node = idle(BOB)
-    assert (
-        counted(node.hear(UserMessage(b"\x00junk"), UserMessage(b"\xfe")))
-        == ["dropped.serf"] * 2
-    )
-    assert not sent(node.advance(3), UserMessage)
-
-
-def test_too_long_an_intent_is_heard_but_not_passed_on() -> None:
-    """It would wait for ever in a queue that can't send it."""
-    node = idle(BOB)
-    body = encode_serf(LeaveIntent(9, BOB)).replace(b"\x83", b"\x84", 1)
-    body += b"\xa3Pad\xda\x05\xdc" + bytes(1500)
-    node.hear(UserMessage(body))
-    assert standing(node, BOB) is SerfStatus.LEAVING
-    assert not node.membership.state.broadcasts
 
 
 def test_what_is_remembered_of_the_disk_can_leave_too() -> None:
@@ -237,21 +138,97 @@ def test_what_is_remembered_of_the_disk_can_leave_too() -> None:
     assert node.status(BOB) is LEFT
 
 
-def test_who_is_forgotten_is_to_be_forgotten_by_all() -> None:
-    """Serf's force-leave with prune: a leave intent in its name, after all others."""
+def leave(node: Driven, limit: float = 5.0) -> float:
+    """Ask for it; seconds until it is done."""
+    start = node.now
+    node.feed(LeaveAsked())
+    while not notified(node.effects, LeaveDone):
+        assert node.now - start <= limit
+        node.advance(0.01)
+    return node.now - start
+
+
+@pytest.mark.parametrize("others", [1, 2, 8, 20, 120])
+@pytest.mark.parametrize("seed", range(3))
+def test_in_quiet_it_takes_below_two_seconds(others: int, seed: int) -> None:
+    """Both messages told as often as any other, on a local network."""
+    node = Driven(quiet(), answered=True, seed=seed)
+    node.start(*(f"m{number}" for number in range(others)))
+    node.advance(12)
+    assert leave(node) < 2.0
+
+
+def test_the_intent_comes_before_the_goodbye() -> None:
+    """Or Serf would show us as failed; the goodbye is our own word."""
     node = idle(BOB, EVE)
-    node.hear(serf(JoinIntent(40, BOB)), dead())
-    assert notified(node.feed(ForgetAsked(BOB)), MemberForgotten)
-    told = serf_sent(node.advance(5), LeaveIntent)
-    assert set(told) == {LeaveIntent(41, BOB, prune=True)}
-    other = idle(BOB)
-    other.hear(dead())
-    assert notified(other.hear(serf(told[0])), MemberForgotten)
+    leave(node)
+    intent, goodbye = serf(LeaveIntent(1, ME)), Dead(1, ME, ME)
+    order = [message for _, message in sent_to(node.effects)]
+    assert order.count(intent) == order.count(goodbye) == 4 + 2  # gossip, and straight
+    assert order.index(intent) < order.index(goodbye)
 
 
-def test_a_member_that_is_told_to_be_forgotten_denies_it() -> None:
-    """The message does not say who sent it; a later join intent undoes it."""
+@pytest.mark.parametrize("seed", range(10))
+def test_the_living_are_told_even_where_the_dead_take_all_of_gossip(seed: int) -> None:
+    """The quota counts packets, and the lately dead and their pings get some."""
+    node = Driven(quiet(MembershipConfig.local()), answered=True, seed=seed).start(
+        BOB, EVE
+    )
+    node.hear(dead(EVE, by=BOB))
+    node.effects.clear()
+    leave(node)
+    told = sent_to(node.effects)
+    to_bob = [message for to, message in told if to == address_of(BOB)]
+    assert any(isinstance(message, Dead) for message in to_bob)
+    assert any(isinstance(message, UserMessage) for message in to_bob)
+
+
+def test_pings_are_answered_until_the_end() -> None:
+    """Or a suspicion would overtake the goodbye."""
     node = idle(BOB)
-    node.hear(serf(LeaveIntent(40, ME, prune=True)))
-    assert {join.ltime for join in serf_sent(node.advance(5), JoinIntent)} == {41}
-    assert node.status(ME) is ALIVE
+    node.feed(LeaveAsked())
+    for _ in range(30):
+        node.advance(0.1)
+        assert sent(node.hear(Ping(9, ME, MY_ADDRESS, BOB)), Ack)
+
+
+def test_a_suspicion_is_refuted_only_before_the_goodbye() -> None:
+    """After it we do not deny that we are gone."""
+    node = idle(BOB)
+    node.feed(LeaveAsked())
+    node.hear(suspect(ME, 1))
+    assert node.incarnation(ME) == 2
+    leave(node)
+    for claim in (suspect(ME, 2), dead(ME, 2), alive(ME, 3, address=MY_ADDRESS)):
+        node.hear(claim)
+    assert (node.incarnation(ME), node.status(ME)) == (2, LEFT)
+
+
+def test_our_own_intent_is_not_refuted_when_it_comes_back() -> None:
+    """We mean it."""
+    node = idle(BOB)
+    node.feed(LeaveAsked())
+    intent = serf_sent(node.advance(0.5), LeaveIntent)[0]
+    node.hear(serf(intent), serf(LeaveIntent(intent.ltime + 5, ME)))
+    assert leave(node) < 2.0
+    assert node.status(ME) is LEFT
+
+
+@pytest.mark.parametrize("config", [MembershipConfig.wan(), MembershipConfig.local()])
+def test_it_is_done_once_within_five_seconds_and_nothing_comes_after_it(
+    config: MembershipConfig,
+) -> None:
+    node = idle(BOB, EVE, config=config)
+    assert not changes(node.feed(LeaveAsked()))
+    assert node.feed(LeaveAsked()) == []
+    assert leave(node) < 4.5
+    assert changes(node.effects) == [(ME, LEFT)]
+    assert notified(node.feed(LeaveAsked()), LeaveDone)
+    assert node.advance(100) == []
+    assert not sent(node.hear(alive("joe")), Alive)
+
+
+def test_alone_or_among_the_dead_it_is_done_at_once() -> None:
+    for node in (idle(), idle(BOB)):
+        node.hear(dead())
+        assert leave(node) == 0

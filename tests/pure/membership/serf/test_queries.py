@@ -1,16 +1,45 @@
-"""Serf's queries."""
+"""Serf's queries: answering, asking, keys; and the other requests."""
 
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.membership.events import SendPacket, StreamReceived
-from gossipchat.types import NodeName
-from gossipchat.wire.memberlist import PushPull, UserMessage
+from gossipchat.effects import LeaveAsked
+from gossipchat.membership.events import (
+    Answered,
+    Declined,
+    EventAsked,
+    KeysAsked,
+    KeysOutcome,
+    KeyTask,
+    KeyTaskDone,
+    LeaveDone,
+    NameChanged,
+    QueryAnswered,
+    QueryAsked,
+    QueryCame,
+    QueryEnd,
+    QueryHeard,
+    QueryReply,
+    Reachability,
+    ReachabilityAsked,
+    Request,
+    RttAsked,
+    SendPacket,
+    StreamReceived,
+    TagsAsked,
+    UserEventHeard,
+)
+from gossipchat.membership.identity import KIND_TAG, TAG, second_name
+from gossipchat.membership.members import LocalNode
+from gossipchat.types import Address, NodeName
+from gossipchat.wire.memberlist import OUR_VSN, Alive, PushPull, UserMessage
 from gossipchat.wire.serf import (
     ACK_FLAG,
     NO_BROADCAST_FLAG,
+    ConflictMember,
     ConflictResponse,
     Filter,
+    KeyResponse,
     NodeFilter,
     Query,
     QueryResponse,
@@ -18,22 +47,42 @@ from gossipchat.wire.serf import (
     SerfState,
     TagFilter,
     UnknownFilter,
+    UserEventMessage,
     decode_serf,
+    decode_tags,
     encode_serf,
 )
 from tests.pure.membership.builders import (
     BOB,
     EVE,
     ME,
+    MY_ADDRESS,
+    MY_SECRET,
     Driven,
     address_of,
+    alive,
+    changes,
     counted,
+    dead,
+    key_of,
     myself,
+    notified,
     of_kind,
+    proven,
     quiet,
+    secret_of,
+    sent,
     sent_to,
     serf,
     serf_sent,
+)
+from tests.pure.membership.serf.asking import (
+    ALICE,
+    CAROL,
+    asked,
+    idle,
+    outcome,
+    respond,
 )
 
 ASKER = address_of("asker")
@@ -52,13 +101,6 @@ def query(
     )
 
 
-def idle() -> Driven:
-    node = Driven(quiet(), answered=True).start(BOB)
-    node.advance(10)
-    node.effects.clear()
-    return node
-
-
 def swap(node: Driven, query_ltime: int) -> None:
     """Somebody tells *node* where the clock of queries is."""
     theirs = encode_serf(SerfState(1, event_ltime=1, query_ltime=query_ltime))
@@ -71,25 +113,30 @@ def responses(node: Driven, *asked: Query) -> list[QueryResponse]:
     return serf_sent(effects, QueryResponse)
 
 
-def test_a_query_that_wants_acks_gets_one() -> None:
-    """Straight to the asker, with nothing else in the packet."""
-    assert responses(idle(), query()) == [QueryResponse(5, 1, ME, ACK_FLAG, None)]
-    assert responses(idle(), query(flags=0)) == []
+@pytest.mark.parametrize(
+    ("told", "acks", "passed_on"),
+    [
+        ([query(flags=0)], 0, 1),
+        ([query(), query(), query(number=2)], 2, 2),
+        ([query(flags=ACK_FLAG | NO_BROADCAST_FLAG)], 1, 0),
+        ([query(ltime=1000), query(ltime=400), query(ltime=2**63)], 1, 1),
+        ([query(number=number) for number in range(200)], 64, 64),
+    ],
+)
+def test_news_is_acked_and_passed_on_once(
+    told: list[Query], acks: int, passed_on: int
+) -> None:
+    node = idle(BOB)
+    wanted = [*dict.fromkeys(QueryResponse(q.ltime, q.id, ME, 1, None) for q in told)]
+    assert responses(node, *told) == wanted[:acks]
+    assert len(set(serf_sent(node.advance(5), Query))) == passed_on
 
 
-def test_a_query_is_passed_on_and_answered_once() -> None:
-    """By (LTime, ID): another id is another query."""
-    node = idle()
-    assert len(responses(node, query(), query(), query(number=2))) == 2
-    told = serf_sent(node.advance(5), Query)
-    assert sorted({asked.id for asked in told}) == [1, 2]
-
-
-def test_a_query_that_is_not_to_be_passed_on_is_not() -> None:
-    """Flag 2; it is answered all the same."""
-    node = idle()
-    assert responses(node, query(flags=ACK_FLAG | NO_BROADCAST_FLAG))
-    assert not serf_sent(node.advance(5), Query)
+def test_a_relayed_answer_is_handed_on_as_it_is_if_a_packet_takes_it() -> None:
+    relays = [serf(Relay(ASKER, EVE, inner)) for inner in (b"yes", bytes(1400))]
+    effects = idle(BOB).hear(*relays)
+    assert sent_to(effects) == [(ASKER, UserMessage(b"yes"))]
+    assert counted(effects) == ["dropped.too-long"]
 
 
 @pytest.mark.parametrize(
@@ -108,14 +155,14 @@ def test_who_is_not_meant_stays_silent_but_passes_it_on(
     filters: tuple[Filter, ...], answers: int
 ) -> None:
     """All filters must pass; a missing tag is empty; what can't be read is no."""
-    node = idle()
+    node = idle(BOB)
     assert len(responses(node, query(filters=filters))) == answers
     assert serf_sent(node.advance(5), Query)
 
 
 def test_filters_made_to_be_slow_take_no_more_than_their_share() -> None:
     """Nobody is meant by what comes beyond it; in the next second all is well."""
-    node = idle()
+    node = idle(BOB)
     slow = TagFilter("role", "(t?){990}e")
     plain = TagFilter("role", "^test$")
     for number in range(60):
@@ -125,24 +172,10 @@ def test_filters_made_to_be_slow_take_no_more_than_their_share() -> None:
     assert len(responses(node, query(number=99, filters=(plain,)))) == 1
 
 
-def test_an_old_query_is_dropped() -> None:
-    """The same window as events."""
-    node = idle()
-    responses(node, query(ltime=1000))
-    assert responses(node, query(ltime=400)) == []
-
-
-def test_a_flood_of_one_time_is_bounded() -> None:
-    """So many ids and no more."""
-    node = idle()
-    asked = [query(number=number) for number in range(200)]
-    assert len(responses(node, *asked)) == 64
-
-
 def test_whom_we_hold_for_a_name_is_told_in_a_conflict() -> None:
     """The victim counts the answers that name its own address."""
     asked = query(name="_serf_conflict", flags=0, payload=b"bob")
-    (answer,) = responses(idle(), asked)
+    (answer,) = responses(idle(BOB), asked)
     told = decode_serf(answer.payload or b"")
     assert isinstance(told, ConflictResponse)
     assert told.member is not None
@@ -152,29 +185,11 @@ def test_whom_we_hold_for_a_name_is_told_in_a_conflict() -> None:
 def test_an_unknown_name_is_answered_too_but_our_own_is_not() -> None:
     """We are a party then."""
     unknown = query(name="_serf_conflict", flags=0, payload=b"nobody")
-    (answer,) = responses(idle(), unknown)
+    (answer,) = responses(idle(BOB), unknown)
     assert decode_serf(answer.payload or b"") == ConflictResponse(None)
-    assert responses(idle(), query(name="_serf_conflict", flags=0, payload=b"me")) == []
-
-
-def test_a_relayed_answer_is_handed_on() -> None:
-    """The inner bytes as they are, as a user message."""
-    inner = encode_serf(QueryResponse(5, 1, BOB, 0, b"yes"))
-    effects = idle().hear(serf(Relay(ASKER, NodeName("asker"), inner)))
-    assert sent_to(effects) == [(ASKER, UserMessage(inner))]
-
-
-def test_too_long_a_relay_is_dropped() -> None:
-    """No packet takes it."""
-    effects = idle().hear(serf(Relay(ASKER, NodeName("asker"), bytes(1400))))
-    assert of_kind(effects, SendPacket) == []
-    assert counted(effects) == ["dropped.too-long"]
-
-
-def test_no_query_winds_the_clock_up() -> None:
-    """As with events."""
-    node = idle()
-    assert responses(node, query(ltime=2**63)) == []
+    assert (
+        responses(idle(BOB), query(name="_serf_conflict", flags=0, payload=b"me")) == []
+    )
 
 
 def test_a_query_heard_before_the_start_is_not_obeyed_again() -> None:
@@ -196,7 +211,372 @@ def test_who_is_new_obeys_no_query_before_it_knows_what_is_past() -> None:
 
 def test_nobody_can_move_one_clock_so_far_that_it_heeds_the_others_no_more() -> None:
     """By what the others don't get: a push/pull, or a query for this node alone."""
-    node = idle()
+    node = idle(BOB)
     swap(node, 2**39)
     assert not responses(node, query(ltime=2**39, flags=NO_BROADCAST_FLAG))
     assert responses(node, query(ltime=2))
+
+
+# --- what is refused -----------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("request_", "why"),
+    [
+        (EventAsked(1, "", b""), "needs a name"),
+        (EventAsked(1, "deploy", bytes(1400)), "is the most that fits one packet"),
+        (QueryAsked(1, "", b""), "needs a name"),
+        (QueryAsked(1, "_serf_x", b""), "does not begin with _serf_"),
+        (QueryAsked(1, "load", bytes(1024)), "1024 is Serf's limit"),
+        (QueryAsked(1, "load", b"", timeout=0.0), "up to 3600 seconds"),
+        (QueryAsked(1, "load", b"", timeout=float("nan")), "up to 3600 seconds"),
+        (QueryAsked(1, "load", b"", tags=(("role", "("),)), "no regular expression"),
+        (QueryAsked(1, "load", b"", relay_factor=256), "0 to 255 relays"),
+        (KeysAsked(1, "burn"), "keys are install, use, remove, list only"),
+        (KeysAsked(1, "install", b"short"), "16, 24 or 32 bytes"),
+        (KeysAsked(1, "use"), "16, 24 or 32 bytes"),
+        (TagsAsked(1, {TAG: "x"}), "it stays"),
+        (TagsAsked(1, {}, (KIND_TAG,)), "it stays"),
+        (TagsAsked(1, {"big": "x" * 512}), "512 is the most"),
+        (RttAsked(1, NodeName("nobody")), "nobody here is called nobody"),
+        (RttAsked(1, BOB), "no coordinate yet"),
+    ],
+)
+def test_what_cannot_be_done_is_declined_in_a_sentence(
+    request_: Request, why: str
+) -> None:
+    """Before anything is sent, and with nothing changed."""
+    node = idle(BOB)
+    before = node.membership.member(ME)
+    effects = node.feed(request_)
+    (declined,) = of_kind(effects, Declined)
+    assert declined.ask == 1
+    assert why in declined.why
+    assert not of_kind(effects, SendPacket)
+    assert node.membership.member(ME) == before
+    assert not serf_sent(node.advance(3), UserEventMessage)
+
+
+def test_the_limit_of_an_event_is_that_of_a_packet() -> None:
+    """The sizes are said; one byte less goes out."""
+    node = idle(BOB)
+    (declined,) = of_kind(node.feed(EventAsked(1, "deploy", bytes(1400))), Declined)
+    need, most = (int(word) for word in declined.why.split() if word.isdigit())
+    fitting = 1400 - (need - most)
+    assert of_kind(node.feed(EventAsked(2, "deploy", bytes(fitting))), Answered)
+    assert of_kind(node.feed(EventAsked(3, "deploy", bytes(fitting + 1))), Declined)
+    assert serf_sent(node.advance(3), UserEventMessage)
+
+
+def test_no_more_queries_run_than_can_be_looked_after() -> None:
+    """Each remembers who has answered it."""
+    node = idle(BOB)
+    for number in range(64):
+        assert not of_kind(node.feed(QueryAsked(number, "load", b"")), Declined)
+    assert of_kind(node.feed(QueryAsked(99, "load", b"")), Declined)
+    node.advance(10)
+    assert not of_kind(node.feed(QueryAsked(100, "load", b"")), Declined)
+
+
+# --- events ---------------------------------------------------------------------
+
+
+def test_an_event_of_ours_is_told_and_heard_here() -> None:
+    """Each with the next Lamport time."""
+    node = idle(BOB)
+    effects = node.feed(EventAsked("a", "deploy", b"v1", coalesce=False))
+    assert notified(effects, UserEventHeard) == [
+        UserEventHeard(1, "deploy", b"v1", coalesce=False)
+    ]
+    assert of_kind(effects, Answered) == [Answered("a", 1)]
+    assert of_kind(node.feed(EventAsked("b", "deploy", b"v1")), Answered) == [
+        Answered("b", 2)
+    ]
+    told = serf_sent(node.advance(3), UserEventMessage)
+    assert {(event.ltime, event.payload) for event in told} == {(1, b"v1"), (2, b"v1")}
+
+
+# --- queries ----------------------------------------------------------------------
+
+
+def test_a_query_of_ours_brings_each_answer_once_and_an_end() -> None:
+    """Relays bring answers twice; late ones count for nothing."""
+    node = idle(BOB, EVE)
+    query = asked(node, QueryAsked("q", "load", b"x", timeout=2.0, acks=True))
+    assert (query.source, query.source_node) == (MY_ADDRESS, ME)
+    assert (query.timeout_ns, query.flags) == (2_000_000_000, ACK_FLAG)
+    for _ in range(2):
+        respond(node, query, BOB, None, ack=True)
+        respond(node, query, BOB, b"1.5")
+    node.advance(2)
+    respond(node, query, EVE, b"late")
+    replies = [heard.reply for heard in of_kind(node.effects, QueryHeard)]
+    assert replies == [
+        QueryReply(ME, None, ack=True),  # a member as any other
+        QueryReply(BOB, None, ack=True),
+        QueryReply(BOB, b"1.5", ack=False),
+    ]
+    assert outcome(node, "q") == QueryEnd(acks=2, responses=1)
+    assert "dropped.response-unasked" in counted(node.effects)
+
+
+def test_filters_and_relays_go_out_with_a_query() -> None:
+    """As asked."""
+    node = idle(BOB)
+    request = QueryAsked(
+        1, "load", b"", names=(BOB,), tags=(("role", "^w"),), relay_factor=2
+    )
+    query = asked(node, request)
+    assert query.filters == (NodeFilter((BOB,)), TagFilter("role", "^w"))
+    assert (query.relay_factor, query.timeout_ns) == (2, 3.2e9)  # Serf's default
+
+
+def test_local_programs_answer_once_and_in_time() -> None:
+    """Straight to whoever asked; a second answer is dropped."""
+    node = idle(BOB)
+    asker = address_of("asker")
+    query = Query(5, 7, asker, EVE, (), 0, 0, 2_000_000_000, "load", b"?")
+    (came,) = notified(node.hear(serf(query)), QueryCame)
+    assert came == QueryCame((5, 7), "load", b"?", EVE, node.now + 2.0)
+    effects = node.feed(QueryAnswered((5, 7), b"1.5"))
+    assert serf_sent(effects, QueryResponse) == [QueryResponse(5, 7, ME, 0, b"1.5")]
+    assert [to for to, _ in sent_to(effects)] == [asker]
+    assert not serf_sent(node.feed(QueryAnswered((5, 7), b"again")), QueryResponse)
+    node.hear(serf(Query(6, 8, asker, EVE, (), 0, 0, 1_000_000_000, "load", b"")))
+    node.advance(1.1)
+    assert not serf_sent(node.feed(QueryAnswered((6, 8), b"late")), QueryResponse)
+
+
+def test_an_answer_goes_through_as_many_relays_as_asked() -> None:
+    """To different living members, never to the asker."""
+    node = idle(ALICE, BOB, CAROL, EVE)
+    asker = address_of(EVE)
+    query = Query(5, 7, asker, EVE, (), ACK_FLAG, 3, 2_000_000_000, "load", b"")
+    effects = node.hear(serf(query))
+    relays = {to for to, _ in sent_to(effects)} - {asker}
+    assert relays == {address_of(name) for name in (ALICE, BOB, CAROL)}
+    inner = encode_serf(QueryResponse(5, 7, ME, ACK_FLAG, None))
+    assert serf_sent(effects, Relay) == [Relay(asker, EVE, inner)] * 3
+    query = Query(5, 8, asker, EVE, (), ACK_FLAG, 5, 2_000_000_000, "load", b"")
+    assert not serf_sent(node.hear(serf(query)), Relay)  # too few for so many
+
+
+def test_who_is_silent_is_asked_again() -> None:
+    """After each quarter of the time, and only those."""
+    node = idle(BOB, EVE)
+    node.feed(ReachabilityAsked("r", timeout=4.0))
+    (query,) = {
+        query.id: query for query in serf_sent(node.advance(0.5), Query)
+    }.values()
+    respond(node, query, BOB, None, ack=True)
+    node.advance(0.4)  # what gossip tells is told by now
+    reminded = [to for to, _ in sent_to(node.advance(3.05)) if to != address_of(BOB)]
+    assert reminded.count(address_of(EVE)) >= 3
+    node.advance(1.0)
+    assert outcome(node, "r") == Reachability((BOB, ME), (EVE,))
+
+
+# --- tags -------------------------------------------------------------------------
+
+
+def test_changed_tags_are_told_under_a_new_incarnation() -> None:
+    """All of them are answered; ``gc`` and the others stay."""
+    node = idle(BOB)
+    before = node.incarnation(ME) or 0
+    effects = node.feed(TagsAsked("t", {"zone": "b"}, ("role", "unknown")))
+    assert of_kind(effects, Answered) == [Answered("t", {"zone": "b"})]
+    assert changes(effects) == [(ME, node.status(ME))]
+    told = [a for a in sent(node.advance(3), Alive) if a.node == ME]
+    assert {claim.incarnation for claim in told} == {before + 1}
+    assert decode_tags(told[0].meta) == {"zone": "b"}
+    assert of_kind(node.feed(TagsAsked("same", {"zone": "b"})), Answered)
+    assert node.incarnation(ME) == before + 1
+
+
+def test_who_has_left_changes_no_tags() -> None:
+    node = idle()
+    node.feed(LeaveAsked())
+    assert of_kind(node.feed(TagsAsked("t", {"zone": "b"})), Declined)
+
+
+def test_a_query_ends_when_all_that_live_have_answered() -> None:
+    """Only the living are asked for acks."""
+    node = idle(BOB, EVE)
+    node.hear(dead(EVE))
+    query = asked(node, ReachabilityAsked("r"))
+    respond(node, query, BOB, None, ack=True)
+    assert outcome(node, "r") == Reachability((BOB, ME), ())
+
+
+# --- keys -------------------------------------------------------------------------
+
+
+def test_keys_are_counted_over_all_answers() -> None:
+    """Per key; the primary of most; problems by name."""
+    node = idle(BOB, EVE, CAROL)
+    query = asked(node, KeysAsked("k", "list"))
+    (task,) = of_kind(node.effects, KeyTask)
+    assert (task.operation, task.key) == ("list", None)
+    node.feed(KeyTaskDone(task.task, True, "", ("new", "old"), "new"))
+    for who, keys in ((BOB, ("new", "old")), (EVE, ("old",))):
+        answer = KeyResponse(True, "", keys, keys[0])
+        respond(node, query, who, encode_serf(answer))
+    respond(node, query, CAROL, b"nonsense")
+    assert outcome(node, "k") == KeysOutcome(
+        "new", {"new": 2, "old": 3}, 4, 4, {CAROL: "its answer could not be read"}
+    )
+
+
+def test_keys_that_somebody_makes_up_do_not_fill_the_memory() -> None:
+    """So many are counted, none that is too long, and of each problem the beginning."""
+    names = [f"m{number}" for number in range(8)]
+    node = idle(*names)
+    query = asked(node, KeysAsked("k", "list"))
+    for name in names:
+        keys = (*(f"{name}-{number}" for number in range(200)), name * 40)
+        answer = KeyResponse(False, "no" * 9999, keys, keys[-1])
+        respond(node, query, name, encode_serf(answer))
+    node.advance(60)
+    found = outcome(node, "k")
+    assert isinstance(found, KeysOutcome)
+    assert len(found.keys) == 1024
+    assert max(map(len, [*found.keys, *found.problems.values()])) <= 200
+    assert found.primary == ""
+
+
+@pytest.mark.parametrize("operation", ["install", "use", "remove"])
+def test_a_key_is_changed_by_the_shell_and_answered_for(operation: str) -> None:
+    """Whoever asks, the task is the same, and the answer says how it went."""
+    asker = idle(BOB)
+    query = asked(asker, KeysAsked("k", operation, bytes(16)))
+    node = idle(BOB)
+    (task,) = of_kind(node.hear(serf(query)), KeyTask)
+    assert (task.operation, task.key) == (operation, bytes(16))
+    effects = node.feed(KeyTaskDone(task.task, False, "the disk is full"))
+    (response,) = serf_sent(effects, QueryResponse)
+    answer = KeyResponse(False, "the disk is full", None, "")
+    assert response.payload == encode_serf(answer)
+    assert not node.feed(KeyTaskDone(task.task, True))
+
+
+def test_a_list_of_many_keys_is_cut_to_what_serf_takes() -> None:
+    """1024 bytes, and it is said."""
+    node = idle(BOB)
+    query = asked(idle(BOB), KeysAsked("k", "list"))
+    (task,) = of_kind(node.hear(serf(query)), KeyTask)
+    keys = tuple(f"{number:044}" for number in range(64))
+    effects = node.feed(KeyTaskDone(task.task, True, "", keys, keys[0]))
+    (response,) = serf_sent(effects, QueryResponse)
+    assert 900 < len(encode_serf(response)) <= 1024
+    assert b"of 64 keys" in (response.payload or b"")
+
+
+# --- two nodes of one name --------------------------------------------------------
+
+RIVAL = Address("10.9.9.9", 7946)
+SECOND = second_name(ME, key_of(MY_SECRET))
+VOTERS = ("alice", "bob", "carol", "dave", "eve")
+
+
+def claimed(meta: bytes = b"") -> Driven:
+    """A node of long standing whose name somebody else lives under, too."""
+    me = LocalNode(ME, MY_ADDRESS, key_of(MY_SECRET), second=(SECOND, ""))
+    node = Driven(quiet(), me, answered=True).start(*VOTERS)
+    node.advance(15)
+    node.effects.clear()
+    node.hear(alive(ME, 3, meta, address=RIVAL))
+    return node
+
+
+def gave_way(node: Driven) -> bool:
+    return bool(notified(node.effects, NameChanged))
+
+
+def polls(node: Driven) -> list[Query]:
+    told = serf_sent([*node.effects, *node.advance(0.5)], Query)
+    return list({query.id: query for query in told}.values())
+
+
+def vote(
+    node: Driven, query: Query, who: str, held: Address, source: Address | None = None
+) -> None:
+    member = ConflictMember(ME, held, {}, 1, OUR_VSN)
+    payload = encode_serf(ConflictResponse(member))
+    answer = QueryResponse(query.ltime, query.id, NodeName(who), 0, payload)
+    node.hear(serf(answer), source=source or address_of(who))
+
+
+@pytest.mark.parametrize(
+    ("against", "for_us", "lost"),
+    [(3, 2, True), (1, 0, True), (2, 2, False), (2, 3, False), (0, 0, False)],
+)
+def test_whom_most_hold_to_be_another_gives_way(
+    against: int, for_us: int, lost: bool
+) -> None:
+    """More than half of the votes. It goes on under its second name."""
+    node = claimed()
+    (query,) = polls(node)
+    assert (query.name, query.payload) == ("_serf_conflict", b"me")
+    for number, who in enumerate(VOTERS[: against + for_us]):
+        vote(node, query, who, RIVAL if number < against else MY_ADDRESS)
+    node.advance(5)
+    assert gave_way(node) is lost
+    assert not notified(node.effects, LeaveDone)
+
+
+@pytest.mark.parametrize("rival", ["eve", "bob"])
+def test_on_a_tie_the_smaller_key_keeps_the_name(rival: str) -> None:
+    """Both find the same."""
+    node = claimed(proven(ME, secret_of(rival)))
+    (query,) = polls(node)
+    vote(node, query, "alice", RIVAL)
+    vote(node, query, "bob", MY_ADDRESS)
+    node.advance(5)
+    assert gave_way(node) is (key_of(secret_of(rival)) < key_of(MY_SECRET))
+
+
+def test_who_came_with_the_rival_has_no_vote() -> None:
+    """Members can be made up."""
+    node = claimed()
+    (query,) = polls(node)
+    crowd = [f"fake{number}" for number in range(9)]
+    node.hear(*(alive(name) for name in crowd))
+    for who in crowd:
+        vote(node, query, who, RIVAL)
+    vote(node, query, "alice", MY_ADDRESS)
+    node.advance(5)
+    assert not gave_way(node)
+
+
+def test_without_somebody_who_lives_there_nobody_is_asked() -> None:
+    """A claim costs nothing."""
+    node = Driven(quiet(), answered=True).start(*VOTERS)
+    node.advance(15)
+    node.silent.add(RIVAL)
+    node.hear(alive(ME, 3, address=RIVAL))
+    assert not polls(node)
+
+
+def test_nobody_votes_for_others() -> None:
+    """Strangers don't count, nor answers from elsewhere, nor a second one."""
+    node = claimed()
+    (query,) = polls(node)
+    for stranger in ("mallory", "oscar"):
+        vote(node, query, stranger, RIVAL)
+    for who in VOTERS:
+        vote(node, query, who, RIVAL, source=address_of("mallory"))
+    for _ in range(3):
+        vote(node, query, "alice", RIVAL)
+    node.advance(5)
+    assert not gave_way(node)
+
+
+def test_polls_are_rare() -> None:
+    """However often the name is claimed."""
+    node = claimed()
+    for port in range(1, 50):
+        node.hear(alive(ME, 3, address=Address("10.9.9.9", port)))
+    assert len(polls(node)) == 1
+    node.advance(61)
+    node.hear(alive(ME, 3, address=RIVAL))
+    assert len(polls(node)) == 1 + 1
