@@ -98,10 +98,15 @@ class StoreOutdated(StoreDamaged):
     """The database is sound, but of an older release, whose tables were others."""
 
 
+class _ShortRepr(reprlib.Repr):
+    repr_bytes = reprlib.Repr.repr_str
+
+
 def shortened(what: object, limit: int = 80) -> str:
     """*what* as it would print, cut to about *limit* characters."""
-    if isinstance(what, bytes | bytearray | str):
-        what = what[:limit]  # before repr: hostile input may be megabytes
-    # ... or nested so deeply that repr() raises RecursionError
-    text = reprlib.repr(what) if type(what) in (list, tuple, dict) else repr(what)
+    # Cut before repr(): hostile input may be megabytes, or too deep for Python's stack.
+    if type(what) in (list, tuple, dict):
+        text = _ShortRepr().repr1(what, level=2)
+    else:
+        text = repr(what[:limit] if isinstance(what, bytes | bytearray | str) else what)
     return text if len(text) <= limit else text[:limit] + "…"

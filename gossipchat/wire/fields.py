@@ -113,19 +113,19 @@ def misfit() -> NoReturn:
     raise ValueError
 
 
-def plain(wants: str, kind: Any, zero: object, most: int | None = None) -> GoType:
-    """What is the same here and there, up to the number *most*; nil is *zero*."""
-
+def plain(wants: str, kind: type, nil: object) -> GoType:
     def check(value: Any) -> Any:
-        if type(value) is kind and (most is None or 0 <= value <= most):
-            return value
-        return zero if value is None else misfit()
+        return value if isinstance(value, kind) else nil if value is None else misfit()
 
     return GoType(wants, check, check)
 
 
-def uint(most: int) -> GoType:
-    return plain(f"an integer in 0..{most}", int, 0, most)
+def uint(most: int, least: int = 0) -> GoType:
+    def check(value: Any) -> int:
+        number = 0 if value is None else value
+        return number if type(number) is int and least <= number <= most else misfit()
+
+    return GoType(f"an integer in {least}..{most}", check, check)
 
 
 def string(least: int, most: int) -> GoType:
@@ -245,6 +245,6 @@ def split_values(body: bytes) -> Iterator[tuple[bytes, int]]:
 
 
 def _unpacker(body: bytes) -> Any:
-    unpacker = msgpack.Unpacker(raw=True, max_buffer_size=len(body) or 1)
+    unpacker = msgpack.Unpacker(raw=True, max_ext_len=0, max_buffer_size=len(body) or 1)
     unpacker.feed(body)
     return unpacker

@@ -300,10 +300,11 @@ def _write_filter(wanted: Filter) -> bytes:
 
 
 def _read_ring(ring: Any) -> Any:
-    used = [slot for slot in ring or () if slot is not None]
+    if len(ring := ring or ()) > MAX_EVENTS:
+        go.misfit()
+    used = [slot for slot in ring if slot is not None]
     events = sum(len(slot.get(b"Events") or ()) for slot in used)
-    fits = max(len(used), events) <= MAX_EVENTS
-    return tuple(map(_SLOT.read, used)) if fits else go.misfit()
+    return tuple(map(_SLOT.read, used)) if events <= MAX_EVENTS else go.misfit()
 
 
 def _write_ring(used: tuple[EventsAt, ...]) -> list[object]:

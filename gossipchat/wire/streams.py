@@ -33,9 +33,7 @@ LENGTH_END = 5
 _LIMITS = dict.fromkeys((PING, ACK, ERR), go.MAX_SHORT_BYTES)
 _LIMITS |= {PUSH_PULL: 4096, USER: 4096, COMPRESS: MAX_STREAM_BYTES}
 """The types that come by stream, with the most bytes of their first struct."""
-_SHORT = go.uint(go.MAX_SHORT_BYTES)
-_LENGTH = go.GoType("1..65536", lambda n: _SHORT.read(n) or go.misfit(), _SHORT.write)
-_USER_HEADER = go.Layout(go.row, UserMsgLen=_LENGTH)
+_USER_HEADER = go.Layout(go.row, UserMsgLen=go.uint(go.MAX_SHORT_BYTES, least=1))
 """Serf makes no message above 9 KiB; memberlist would take 20 MiB."""
 
 
@@ -55,7 +53,7 @@ def encode_stream(
     match message:
         case PushPull():
             body = memberlist.encode_push_pull(message)
-        case UserMessage(said) if said:
+        case UserMessage(said):
             body = bytes([USER]) + _USER_HEADER.pack((len(said),)) + said
         case memberlist.Ping() | memberlist.Ack() | memberlist.Err():
             body = memberlist.encode(message)

@@ -19,6 +19,7 @@ from gossipchat.membership.serf.intents import hear_intent
 from gossipchat.membership.state import MembershipState
 from gossipchat.types import Address, NodeName
 from gossipchat.wire import serf as wire
+from gossipchat.wire.memberlist import MAX_NODES
 from gossipchat.wire.serf import JoinIntent, LeaveIntent, UserEventMessage, user_message
 
 EVENT_BYTES = 64
@@ -153,7 +154,7 @@ def local_state(state: MembershipState) -> bytes:
         for entry in state.members
         if (entry.status_ltime or entry.listed)
         and entry.serf_status is not SerfStatus.LEAVING
-    ]
+    ][:MAX_NODES]
     ring = state.serf.events.slots.values()
     ours = wire.SerfState(
         ltime=state.serf.clock.value,

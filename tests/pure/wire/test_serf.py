@@ -2,6 +2,9 @@
 Serf's messages, its state, tags and coordinates.
 """
 
+import tracemalloc
+
+import msgpack
 import pytest
 from hypothesis import given
 from msgspec.structs import replace
@@ -77,6 +80,19 @@ def test_nonsense_is_refused_before_it_fills_the_memory() -> None:
         ),
     ):
         assert refused(decode_serf, raw)
+
+
+@pytest.mark.parametrize("name", ["LTime", "Events", "LeftMembers", "StatusLTimes"])
+def test_refusing_a_long_state_takes_a_few_times_its_bytes(name: str) -> None:
+    long = bytes(1 << 20)
+    for value in (long, [long], {long: 1}, msgpack.ExtType(1, long)):
+        raw = packed(2, {name: value})
+        tracemalloc.start()
+        try:
+            assert refused(decode_serf, raw)
+            assert tracemalloc.get_traced_memory()[1] < 5 * len(raw)
+        finally:
+            tracemalloc.stop()
 
 
 def test_the_largest_state_is_read() -> None:
