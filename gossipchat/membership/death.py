@@ -309,13 +309,18 @@ def _tell_confirmers(
     others = {one.name: one for one in told if one is not state.us}
     if len(others.keys() | running.reached) < MUST_REACH:
         others |= {one.name: one for one in members.choose_alive(MUST_REACH)}
-    suspicion = encode(state.suspicion_of(entry))
+    suspicion = () if state.cut_off else (state.suspicion_of(entry),)
     effects: list[Effect] = []
     for name, one in others.items():
-        if name not in running.reached:
+        if not running.reached.get(name):
             running.asked[name] += 1
             effects.append(
-                ping_member(state, one, ConfirmerPing(running, name), suspicion)
+                ping_member(
+                    state,
+                    one,
+                    ConfirmerPing(running, name, bool(suspicion)),
+                    *map(encode, suspicion),
+                )
             )
     return effects
 
@@ -332,7 +337,9 @@ def _suspect_the_silent(
     effects: list[Effect] = []
     for entry in state.members.named(running.asked):
         if running.asked[entry.name] > TRIES and entry.state is State.ALIVE:
+            state.cut_off = True
             effects += apply_suspect(state, state.suspicion_of(entry), now)
+            state.broadcasts.drop_suspicions()
     return effects
 
 

@@ -335,8 +335,8 @@ class Membership:
                 return names.name_answered(state, check, now)
             case Check() as check:
                 return death.check_answered(state, check)
-            case ConfirmerPing(confirmation, name):
-                confirmation.reached.add(name)
+            case ConfirmerPing(confirmation, name, told):
+                confirmation.reached[name], state.cut_off = told, False
                 return []
             case DeadMemberPing() as tried:
                 return heal.dead_member_acked(state, tried, now)

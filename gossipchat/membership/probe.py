@@ -118,6 +118,7 @@ def probe_acked(
         effects += state.diagnosis.answered_by_udp(entry.name)
     state.probing.durations = state.probing.durations.plus(now - running.started)
     state.health.mend()
+    state.cut_off = False
     return effects + _end_round(state, now)
 
 
@@ -365,11 +366,11 @@ def _relay_timeout(state: MembershipState, request: IndirectPing) -> float:
 
 
 def ping_member(
-    state: MembershipState, to: MemberRecord, purpose: object, beside: bytes
+    state: MembershipState, to: MemberRecord, purpose: object, *beside: bytes
 ) -> SendPacket:
     """Ping *to*, with a message *beside* it; its ack will mean *purpose*."""
     ping = encode(_ping(state, to.name, purpose))
-    return SendPacket(to.address, (ping, beside), to.takes_checksums)
+    return SendPacket(to.address, (ping, *beside), to.takes_checksums)
 
 
 def ping_suspect(

@@ -122,7 +122,7 @@ class Confirmation(Check, kw_only=True):
     """Who has been asked to ping it for us."""
     asked: Counter[NodeName] = part(default_factory=Counter)
     """Members beside the suspect that we have pinged, and how often."""
-    reached: set[NodeName] = part(default_factory=set)
+    reached: dict[NodeName, bool] = part(default_factory=dict)
     """Those of them that have answered: they show that we are not cut off ourselves."""
 
 
@@ -131,6 +131,7 @@ class ConfirmerPing(Struct, frozen=True):
 
     confirmation: Confirmation
     name: NodeName
+    told: bool
 
 
 class DeathCheck(Check, kw_only=True):
@@ -340,6 +341,8 @@ class MembershipState:
     """Where members of before our start were, until one of them is there."""
     healing: Healing = field(default_factory=Healing)
 
+    cut_off: bool = False
+    """Whether nobody answers us, so that we keep our suspicions to ourselves."""
     alone: bool = False
     """Whether people were told that no other member is alive."""
     refuting: Refuting = field(default_factory=Refuting)

@@ -24,7 +24,7 @@ from gossipchat.membership.events import (
 from gossipchat.membership.members import MemberRecord, Members
 from gossipchat.membership.state import Confirmation
 from gossipchat.types import Address, AuthorKey, NodeName
-from gossipchat.wire.memberlist import Ack, Dead, IndirectPing, Ping, State
+from gossipchat.wire.memberlist import Ack, Dead, IndirectPing, Ping, State, Suspect
 from tests.pure.membership.builders import (
     ALIVE,
     BOB,
@@ -198,6 +198,20 @@ def test_whom_nobody_answers_knows_within_seconds_that_it_is_alone() -> None:
     assert "alone" in told
     back = suspected.node.hear(alive(EVE, 3, meta=proven(EVE)))
     assert notified(back, WarningOver) == [WarningOver(ME, "alone")]
+
+
+def test_whom_nobody_answers_keeps_its_suspicions_to_itself() -> None:
+    """Or on its return all would check and refute them. An answer ends that."""
+    suspected = Suspected(answering=(), by=ME, others=[f"n{n}" for n in range(12)])
+    suspected.go_on(0.9)
+
+    def spreads(seconds: float) -> bool:
+        told = sent_to(suspected.go_on(seconds))
+        return any(type(m) is Suspect and to != address_of(m.node) for to, m in told)
+
+    assert not spreads(0.2)
+    suspected.answering = {address_of(f"n{number}") for number in range(12)}
+    assert spreads(0.4)
 
 
 def test_who_alone_suspects_declares_nobody_dead() -> None:
