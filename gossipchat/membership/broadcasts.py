@@ -5,8 +5,6 @@ Order and counts are memberlist's (its ``TransmitLimitedQueue``); budgets are ex
 the byte: a packet is never longer than asked.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Callable, Sequence
 from math import ceil, log10
@@ -16,7 +14,7 @@ from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.events import Queued
 from gossipchat.membership.members import Members
 from gossipchat.types import NodeName
-from gossipchat.wire.memberlist import Dead, Suspect, decode
+from gossipchat.wire.memberlist import Alive, Dead, Suspect, decode, encode
 
 COMPOUND_BYTES = 2
 """A compound's own cost: its type and its count."""
@@ -118,6 +116,8 @@ class Broadcasts:
         self._mult = config.retransmit_mult
         self._members = members
         self._budget = budget
+        self.longest = self._room([b""])
+        """Bytes of the longest message that one packet takes."""
         self.claims = Queue(max(config.max_queue, config.max_members))
         self.intents = Queue(config.max_queue)
         self.queries = Queue(config.max_queue)
@@ -133,79 +133,43 @@ class Broadcasts:
     def __repr__(self) -> str:
         return f"Broadcasts{self._in_order}"
 
-    def fits(self, body: bytes) -> bool:
-        """Whether a packet can ever take *body*: what does not must not wait."""
-        return len(body) <= self.longest
+    def fits(self, *parts: bytes) -> bool:
+        """Whether one packet takes all *parts*."""
+        return self._room(parts) >= 0
 
-    def fit(self, parts: Sequence[bytes]) -> bool:
-        """Whether one packet takes them all."""
-        length = sum(LENGTH_BYTES + len(part) for part in parts)
-        return COMPOUND_BYTES + length <= self._budget
-
-    @property
-    def longest(self) -> int:
-        """Bytes of the longest message that one packet takes."""
-        return self._budget - COMPOUND_BYTES - LENGTH_BYTES
-
-    def claim(self, about: NodeName, body: bytes, urgent: bool = False) -> Queued:
-        """
-        Tell the newest about a member instead of what was told before.
-
-        *urgent*: it should not wait for the next tick.
-        """
+    def claim(self, claim: Alive | Suspect | Dead, urgent: bool = False) -> Queued:
+        """Tell *claim* instead of older ones of its member; at once, if *urgent*."""
         self.claimed += 1
-        if self.fits(body):
-            self.claims.put(body, about)
-        return Queued(about, urgent)
+        self.put(self.claims, encode(claim), claim.node)
+        return Queued(claim.node, urgent)
 
     def put(
         self, queue: Queue, body: bytes, about: NodeName | None = None
     ) -> list[Queued]:
-        """Tell *body* by one of the other queues; not what no packet can ever take."""
+        """Tell *body* by *queue*, unless no packet could ever take it."""
         if not self.fits(body):
             return []
         queue.put(body, about)
         return [Queued()]
 
-    def tells(self, about: NodeName) -> bool:
-        """Whether something about that member waits to be told."""
-        return self.claims.tells(about)
-
     def drop_suspicions(self) -> None:
         """Tell nobody any more of suspicions, and of deaths that others declared."""
         self.claims.drop_where(_is_against_another)
 
-    def batch(self) -> tuple[bytes, ...]:
-        """The parts of one gossip packet; empty when there is nothing to tell."""
-        return tuple(self._take(self._budget - COMPOUND_BYTES, MAX_PARTS))
+    def fill(self, *first: bytes) -> tuple[bytes, ...]:
+        """The parts of one packet: *first*, and as much of the queues as still fits."""
+        parts = [*first]
+        for queue in filter(None, self._in_order):
+            # each message is sent often enough to reach all, with a margin
+            quota = self._mult * ceil(log10(len(self._members) + 1))
+            parts += queue.take(self._room(parts), MAX_PARTS - len(parts), quota)
+        return tuple(parts)
 
-    def riding_on(self, primary: bytes) -> tuple[bytes, ...]:
-        """*primary*, and after it what still fits into its packet."""
-        room = self._budget - COMPOUND_BYTES - LENGTH_BYTES - len(primary)
-        return (primary, *self._take(room, MAX_PARTS - 1))
-
-    def _take(self, room: int, most: int) -> list[bytes]:
-        quota = self.quota
-        taken: list[bytes] = []
-        for queue in self._in_order:
-            if queue:
-                more = queue.take(room, most, quota)
-                room -= sum(LENGTH_BYTES + len(body) for body in more)
-                most -= len(more)
-                taken += more
-        return taken
-
-    @property
-    def quota(self) -> int:
-        """How often each message is sent: enough to reach all, with a margin."""
-        return self._mult * ceil(log10(len(self._members) + 1))
+    def _room(self, parts: Sequence[bytes]) -> int:
+        used = COMPOUND_BYTES + LENGTH_BYTES * len(parts) + sum(map(len, parts))
+        return self._budget - used
 
 
 def _is_against_another(body: bytes) -> bool:
-    match decode(body):
-        case Suspect():
-            return True
-        case Dead(_, node, by):
-            return node != by
-        case _:
-            return False
+    told = decode(body)
+    return type(told) is Suspect or (type(told) is Dead and told.node != told.by)

@@ -1,7 +1,4 @@
-"""
-How eager, patient and frugal membership is: memberlist's settings, Serf's, and our
-limits.
-"""
+"""How eager, patient and frugal we are: memberlist's, Serf's and our figures."""
 
 from dataclasses import dataclass, replace
 
@@ -85,9 +82,6 @@ class MembershipConfig:
     push_pull_interval: float = 30.0
     """Seconds between full exchanges with a random member; longer above 32 members."""
 
-    second_look: float = 1.0
-    """Seconds from a join to another exchange, repeated while it brings members."""
-
     reconnect_interval: float = 30.0
     """Seconds from one connection to a dead member to the next, as Serf's."""
 
@@ -95,15 +89,13 @@ class MembershipConfig:
     """Seconds from one look for members to be forgotten to the next."""
 
     reconnect_pings: float = 1.25
-    """Pings a period to the dead, by all together: finds the other side of a cut. 0:
-    none."""
+    """Pings a period to the dead, by all together: finds the other side of a cut."""
 
     reconnect_memory: float = 30 * DAY
     """Seconds for which the dead are looked for, even when no longer listed."""
 
     heal: bool = True
-    """After a cut both sides say at once that they live. Off: deaths are refuted one by
-    one."""
+    """After a cut all say at once that they live, instead of refuting one by one."""
 
     check_deaths: bool = True
     """Ping a member ourselves before we believe others that it is dead."""
@@ -112,8 +104,7 @@ class MembershipConfig:
     """Exchange at once with members whose view of all differs from ours."""
 
     proof_of_death: bool = True
-    """Look at once whether a process is gone when its link breaks: 0.5 s instead of
-    3."""
+    """Look at once whether a process is gone when its link breaks: 0.5 s, not 3."""
 
     dead_timeout: float = DAY
     """Seconds for which a dead member is listed."""
@@ -122,8 +113,7 @@ class MembershipConfig:
     """Seconds for which a member that left is listed."""
 
     guest_timeout: float = 300.0
-    """Seconds for which a member is listed that is gone, and had no chat, name or
-    folder: it can't come back."""
+    """Seconds for which a guest is listed that is gone: it can't come back."""
 
     remember_interval: float = DAY / 4
     """Seconds between notes on disk that a member lives."""

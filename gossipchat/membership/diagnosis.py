@@ -1,125 +1,109 @@
 """
-What is wrong between us and a member that stays a member all the same: its UDP is
-blocked, or it seals with a key that we don't have. Told once, and again when it is
-over.
-"""
+What people are told about the network: once when it begins, and when it is over.
 
-from __future__ import annotations
+A member's UDP is blocked, or it seals with a key that we don't have; others don't reach
+our address; nobody else is alive.
+"""
 
 from gossipchat.effects import Notify, Warned, WarningOver
 from gossipchat.membership.events import Effect
-from gossipchat.membership.members import MemberRecord, Members, SerfStatus
-from gossipchat.membership.pacing import BoundedDict
+from gossipchat.membership.members import SerfStatus
+from gossipchat.membership.state import MembershipState
 from gossipchat.types import Address, NodeName
 
-UDP = "udp"
-KEY = "key"
-
-MAX_KNOWN = 256
-"""Members, or senders, of which troubles are remembered."""
-
-ROUNDS_BEFORE_TOLD = 3
-"""In a row, before a member's UDP is called blocked: one round may fall into a moment
-of loss, or of a node's last."""
-
-SEALED_BEFORE_TOLD = 3
-"""Unreadable packets of a host within MEMORY seconds, before we say so: one may be
-damaged, or come in the midst of a change of keys. Of streams one is enough."""
-
-MEMORY = 300.0
-
-SEARCH_INTERVAL = 0.1
-"""Seconds from one search for a sender among the members to the next."""
+SIGNS = 3
+"""A trouble is told at the third sign: one may be loss, damage, or a change of keys."""
+SEALED_WITHIN = 300.0
+"""Seconds within which the unreadable packets must come."""
+HELD_DEAD_WITHIN = 90.0
+"""The same for our own deaths; who looks for a seed is back every 15 seconds."""
+MOST_TOLD = 256
+"""Members that are named for an unknown key at a time."""
 
 
-class Diagnosis:
-    """Whose UDP is blocked, and who seals with a key that we don't have."""
+def answered_by_tcp_only(state: MembershipState, name: NodeName) -> list[Effect]:
+    """*name* got our ping over TCP; over UDP, neither we nor a helper reach it."""
+    entry, rounds = state.members.get(name), state.troubles.tcp_only
+    if not (entry and entry.serf_status is state.us.serf_status is SerfStatus.ALIVE):
+        return []  # who leaves closes its ports one after the other
+    rounds.put(name, rounds.get(name, 0) + 1)
+    what = (
+        "answers over TCP but not over UDP: a firewall, a NAT or a proxy between us"
+        " drops its datagrams"
+    )
+    return [Notify(Warned(name, what, "udp"))] if rounds[name] == SIGNS else []
 
-    def __init__(self, members: Members) -> None:
-        self._members = members
-        self._blocked: dict[NodeName, None] = {}
-        self._rounds: BoundedDict[NodeName, int] = BoundedDict(MAX_KNOWN)
-        """In a row, that only TCP brought an answer to."""
-        self._unreadable: BoundedDict[str, tuple[int, float]] = BoundedDict(MAX_KNOWN)
-        self._sealed: dict[Address, NodeName] = {}
-        self._last_search = float("-inf")
 
-    # --- UDP ----------------------------------------------------------------------
+def answered_by_udp(state: MembershipState, name: NodeName) -> list[Effect]:
+    """An ack of *name* came."""
+    was_told = state.troubles.tcp_only.pop(name, 0) >= SIGNS
+    return [Notify(WarningOver(name, "udp"))] if was_told else []
 
-    def answered_by_tcp_only(self, name: NodeName) -> list[Effect]:
-        """*name* got our ping over TCP; over UDP, neither we nor a helper reach it."""
-        rounds = self._rounds.pop(name, 0) + 1
-        if name in self._blocked or not self._stay(name):
-            return []
-        if rounds < ROUNDS_BEFORE_TOLD:
-            self._rounds.put(name, rounds)
-            return []
-        if len(self._blocked) >= MAX_KNOWN:
-            return []
-        self._blocked[name] = None
-        what = (
-            "answers over TCP but not over UDP: a firewall, a NAT or a proxy between"
-            " us drops its datagrams"
-        )
-        return [Notify(Warned(name, what, UDP))]
 
-    def answered_by_udp(self, name: NodeName) -> list[Effect]:
-        """An ack came."""
-        self._rounds.pop(name, None)
-        if name not in self._blocked:
-            return []
-        del self._blocked[name]
-        return [Notify(WarningOver(name, UDP))]
+def unreadable(state: MembershipState, source: Address, now: float) -> list[Effect]:
+    """Something from *source* was sealed with a key that we don't have."""
+    counts, told = state.troubles.unreadable, state.troubles.other_key
+    count, since = counts.get(source.host, (0, now))
+    if now - since > SEALED_WITHIN:
+        count, since = 0, now
+    counts.put(source.host, (count + 1, since))
+    # a flood must not have all members searched for each packet
+    if len(told) >= MOST_TOLD or not state.lately.allows("sought sender", 0.1, now):
+        return []
+    there = [one for one in state.members.others() if one.address.host == source.host]
+    exact = [one for one in there if one.address == source]
+    # a stream's port tells nothing, but one stream is enough
+    is_sure = count + 1 >= SIGNS if exact else len(there) == 1
+    if not is_sure or (member := (exact or there)[0]).address in told:
+        return []
+    told[member.address] = member.name
+    what = (
+        f"packets from {source.host} are sealed with a key that we don't have: one of"
+        " us has missed a change of keys (compare `gossipchat keys list`, and the key"
+        " ring files)"
+    )
+    return [Notify(Warned(member.name, what, "key"))]
 
-    def _stay(self, name: NodeName) -> bool:
-        """Whether both of us do: who leaves stops answering by and by."""
-        them, us = self._members.get(name), self._members.us
-        return (
-            them is not None and them.serf_status is us.serf_status is SerfStatus.ALIVE
-        )
 
-    # --- keys ---------------------------------------------------------------------
+def readable(state: MembershipState, source: Address) -> list[Effect]:
+    """A packet from *source* could be read."""
+    if source not in state.troubles.other_key:
+        return []
+    state.troubles.unreadable.pop(source.host, None)
+    return [Notify(WarningOver(state.troubles.other_key.pop(source), "key"))]
 
-    def refused(self, source: Address, now: float) -> list[Effect]:
-        """Something from *source* was sealed with a key that we don't have."""
-        count, since = self._unreadable.pop(source.host, (0, now))
-        if now - since > MEMORY:
-            count, since = 0, now
-        self._unreadable.put(source.host, (count + 1, since))
-        if now - self._last_search < SEARCH_INTERVAL or len(self._sealed) >= MAX_KNOWN:
-            return []
-        self._last_search = now
-        member = self._member_at(source)
-        if member is None or member.address in self._sealed:
-            return []
-        if member.address == source and count + 1 < SEALED_BEFORE_TOLD:
-            return []
-        self._sealed[member.address] = member.name
-        what = (
-            f"packets from {source.host} are sealed with a key that we don't have: one"
-            " of us has missed a change of keys (compare `gossipchat keys list`, and"
-            " the key ring files)"
-        )
-        return [Notify(Warned(member.name, what, KEY))]
 
-    def read(self, source: Address) -> list[Effect]:
-        """A packet from *source* could be read."""
-        if not self._sealed or source not in self._sealed:
-            return []
-        self._unreadable.pop(source.host, None)
-        return [Notify(WarningOver(self._sealed.pop(source), KEY))]
+def held_dead(state: MembershipState, now: float) -> list[Effect]:
+    """We have refuted our death. If that recurs, others hear us but don't reach us."""
+    times = state.troubles.held_dead = (*state.troubles.held_dead, now)[-SIGNS:]
+    if len(times) < SIGNS or now - times[0] > HELD_DEAD_WITHIN:
+        return []
+    what = (
+        f"others hold it dead again and again: can they reach {state.us.address}, by"
+        " UDP and TCP? If that is not its address for them, start it with --advertise"
+        " HOST:PORT"
+    )
+    return [Notify(Warned(state.us.name, what, "address"))]
 
-    def _member_at(self, source: Address) -> MemberRecord | None:
-        """
-        Who lives there; for streams, whose port tells nothing, the only one on that
-        host, if there is but one.
-        """
-        same_host = [
-            entry
-            for entry in self._members.others()
-            if entry.address.host == source.host
-        ]
-        exact = [entry for entry in same_host if entry.address == source]
-        if exact:
-            return exact[0]
-        return same_host[0] if len(same_host) == 1 else None
+
+def trust_address_again(state: MembershipState, now: float) -> list[Effect]:
+    """End that warning if nobody has held us dead for a while."""
+    if now - max(state.troubles.held_dead, default=now) <= HELD_DEAD_WITHIN:
+        return []
+    state.troubles.held_dead = ()
+    return [Notify(WarningOver(state.us.name, "address"))]
+
+
+def tell_if_alone(state: MembershipState) -> list[Effect]:
+    """Say so when nobody else is alive any more, and when somebody is again."""
+    name, alone = state.us.name, state.members.count_living == 1
+    if alone is state.troubles.alone:
+        return []
+    state.troubles.alone = alone
+    what = (
+        "is alone: no other member answers. Either this machine is cut off from the"
+        " network, or all the others are"
+    )
+    return [
+        Notify(Warned(name, what, "alone") if alone else WarningOver(name, "alone"))
+    ]

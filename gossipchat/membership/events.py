@@ -5,27 +5,12 @@ What goes into membership and what comes out of it: frozen values.
 end. What the other machines know too is in ``gossipchat.effects``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Mapping
 from enum import Enum
 
 from msgspec import Struct, field
 
-from gossipchat.effects import (
-    Count,
-    LeaveAsked,
-    LinkLost,
-    LinkMade,
-    Notify,
-    RoundTrip,
-    SendOverLinks,
-    Stalled,
-    Started,
-    StartTimer,
-    TimerFired,
-    WantLink,
-)
+from gossipchat import effects
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.frames import MembershipFrame
 from gossipchat.wire.memberlist import Alive, Message, Suspect
@@ -50,7 +35,7 @@ class Member(Struct, frozen=True):
     status: Status
     incarnation: int
     key: AuthorKey | None = None
-    """Its identity, proven; None for members that are not gossipchat."""
+    """Its identity; None for members that are not gossipchat."""
     tags: dict[str, str] = field(default_factory=dict)
     rtt: float | None = None
     """The last measured round trip in seconds; None when unmeasured."""
@@ -112,7 +97,7 @@ class StreamAnswered(Struct, frozen=True):
 
 
 class StreamFailed(Struct, frozen=True):
-    """It brought none. *refused*: nothing listens there (a proof of sorts)."""
+    """It brought none. *refused*: nothing listens there."""
 
     stream: Hashable
     why: str
@@ -501,9 +486,11 @@ class Queued(Struct, frozen=True):
 
 
 class Suspected(Struct, frozen=True):
-    """*suspicion* of a member was believed, or is one more of a suspect."""
+    """*suspicion* of a member was believed, or confirms an earlier one."""
 
     suspicion: Suspect
+    counts: bool = True
+    """Whether the suspect's time begins with it, or gets shorter."""
 
 
 class Returned(Struct, frozen=True):
@@ -526,41 +513,14 @@ class PollLost(Struct, frozen=True):
 
 FollowUp = Queued | Suspected | Returned | NameClaimed | PollLost
 
-Event = (
-    Started
-    | PacketReceived
-    | StreamReceived
-    | StreamAnswered
-    | StreamFailed
-    | JoinAsked
-    | LeaveAsked
-    | ForgetAsked
-    | PacketRefused
-    | AddressChanged
-    | AddressProven
-    | AddressNotProven
-    | Request
-    | LinkMade
-    | LinkLost
-    | FrameHeard
-    | TimerFired
-    | Stalled
-)
+Shared = effects.Started | effects.TimerFired | effects.Stalled | effects.LeaveAsked
+Heard = PacketReceived | PacketRefused | StreamReceived | StreamAnswered | StreamFailed
+OfLinks = effects.LinkMade | effects.LinkLost | FrameHeard
+OfAddresses = AddressChanged | AddressProven | AddressNotProven
+Event = Shared | Heard | OfLinks | OfAddresses | JoinAsked | ForgetAsked | Request
 
-Effect = (
-    SendPacket
-    | OpenStream
-    | AnswerStream
-    | StartTimer
-    | Notify
-    | Count
-    | RememberMember
-    | ForgetMember
-    | RememberCounter
-    | ProveAddress
-    | SendOverLinks
-    | RoundTrip
-    | WantLink
-    | Answer
-    | FollowUp
-)
+ForNetwork = SendPacket | OpenStream | AnswerStream | ProveAddress
+ForLinks = effects.SendOverLinks | effects.RoundTrip | effects.WantLink
+ForDisk = RememberMember | ForgetMember | RememberCounter
+ForPeople = effects.Notify | effects.Count | Answer
+Effect = ForNetwork | ForLinks | ForDisk | ForPeople | effects.StartTimer | FollowUp

@@ -1,23 +1,13 @@
 """
-Gossip: what is new goes to a few members at a time, until it is stale.
-
-``broadcasts`` keeps what is to be told; here it is told, by ticks that stop when there
-is nothing to tell, or nobody to tell it to.
+Gossip: what waits in ``broadcasts`` goes to a few members at each tick. The ticks stop
+when there is nothing to tell, or nobody to tell it to.
 """
 
-from __future__ import annotations
-
-from msgspec import Struct
-
-from gossipchat.effects import StartTimer
 from gossipchat.membership.events import Effect, SendPacket
 from gossipchat.membership.members import MemberRecord
-from gossipchat.membership.state import MembershipState
+from gossipchat.membership.serf.intents import go_on_leaving
+from gossipchat.membership.state import MembershipState, after
 from gossipchat.wire.memberlist import State
-
-
-class GossipDue(Struct, frozen=True):
-    """Timer: the next tick."""
 
 
 def begin_to_tell(state: MembershipState, urgent: bool, now: float) -> list[Effect]:
@@ -28,45 +18,36 @@ def begin_to_tell(state: MembershipState, urgent: bool, now: float) -> list[Effe
     a cluster hears it within a few round trips, and the ticks reach the rest. In
     memberlist each hop waits for a tick.
     """
-    interval = state.config.gossip_interval
     if urgent and state.config.tell_deaths_at_once:
-        effects = _tell_a_few(state, now)
-        if state.gossiping or not effects or not state.broadcasts:
-            return effects
-        state.gossiping = True
-        return [*effects, StartTimer(GossipDue(), interval)]
+        return _tell_a_few(state, now)
     if state.gossiping or not state.broadcasts or not _listeners(state, 1, now):
         return []
     state.gossiping = True
-    return [StartTimer(GossipDue(), state.chance.uniform(0, interval))]
+    return [after(state.chance.uniform(0, state.config.gossip_interval), _tick)]
 
 
-def gossip_due(state: MembershipState, now: float) -> list[Effect]:
-    """A tick; the next one, if it's needed, follows."""
-    effects = _tell_a_few(state, now)
-    state.gossiping = bool(effects and state.broadcasts)
-    if state.gossiping:
-        effects.append(StartTimer(GossipDue(), state.config.gossip_interval))
-    return effects
+def _tick(state: MembershipState, now: float) -> list[Effect]:
+    state.gossiping = False
+    return _tell_a_few(state, now) + go_on_leaving(state, now)
 
 
 def _tell_a_few(state: MembershipState, now: float) -> list[Effect]:
-    """Tell a few members, each its own packet of the queues."""
-    effects: list[Effect] = []
-    for listener in _listeners(state, state.config.gossip_nodes, now):
-        parts = state.broadcasts.batch()
-        if not parts:
-            break
-        effects.append(SendPacket(listener.address, parts, listener.takes_checksums))
+    """Send each its own packet of the queues. A tick follows if anything is left."""
+    effects: list[Effect] = [
+        SendPacket(listener.address, parts, listener.takes_checksums)
+        for listener in _listeners(state, state.config.gossip_nodes, now)
+        if (parts := state.broadcasts.fill())
+    ]
+    if effects and state.broadcasts and not state.gossiping:
+        state.gossiping = True
+        effects.append(after(state.config.gossip_interval, _tick))
     return effects
 
 
 def _listeners(state: MembershipState, wanted: int, now: float) -> list[MemberRecord]:
     """The living, and the lately dead, who may be neither dead nor know of it."""
-    dead_before = now - state.config.gossip_to_the_dead
-
-    def listens(entry: MemberRecord) -> bool:
-        lately = entry.state is State.DEAD and entry.changed >= dead_before
-        return entry.lives or lately
-
-    return state.members.choose(wanted, listens)
+    lately = now - state.config.gossip_to_the_dead
+    return state.members.choose(
+        wanted,
+        lambda one: one.lives or (one.state is State.DEAD and one.changed >= lately),
+    )

@@ -6,8 +6,8 @@ raising its incarnation, which it also does at every restart (``LocalNode.restor
 After a cut each side believes the whole other side dead. memberlist lets the members
 find that out one by one. Here they are told all at once:
 
-1. **Contact.** A dead member answers a ping (``reconnect``), or pings us. We tell it
-   that it is suspected, so that it refutes, and ask for a link to it.
+1. **Contact.** The dead are pinged now and then. When one answers, or pings us, we tell
+   it that it is suspected, so that it refutes, and ask for a link to it.
 2. **Comparison.** One push/pull with it shows who is alive to one side only.
 3. **Naming.** Those are named in a ``Heal``, which floods over the links of both sides.
    Each one named raises its incarnation.
@@ -18,108 +18,111 @@ Both floods end as gossip does: a node passes on only what is news to it. So it 
 matter how many members make contact in the same moment.
 """
 
-from __future__ import annotations
-
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from hashlib import blake2b
+from heapq import nlargest
 
-from msgspec import Struct
 from msgspec.structs import replace
 
-from gossipchat.effects import Count, SendOverLinks, StartTimer, WantLink
+from gossipchat.effects import Count, SendOverLinks, WantLink
 from gossipchat.errors import DecodeError
-from gossipchat.membership.death import MOST_ASKED, hear_proven
-from gossipchat.membership.events import Effect, OpenStream, SendPacket, Status
-from gossipchat.membership.members import MemberRecord, leaps
+from gossipchat.membership.death import MOST_ASKED, hear_proven, restart_suspicions
+from gossipchat.membership.events import Effect, SendPacket, Status
+from gossipchat.membership.members import MemberRecord
 from gossipchat.membership.pacing import batched
 from gossipchat.membership.probe import ping_suspect
-from gossipchat.membership.push_pull import (
-    exchange_with_dead,
-    fault_of,
-    merge,
-    push_pull_state,
-)
-from gossipchat.membership.reconnect import dead_members, ping_dead
+from gossipchat.membership.push_pull import Purpose, exchange, merge, versions_fault
 from gossipchat.membership.refutation import raise_incarnation
-from gossipchat.membership.state import DeadMemberPing, MembershipState
-from gossipchat.membership.updates import apply_alive, restart_suspicions
+from gossipchat.membership.state import MembershipState, after, on_ack
+from gossipchat.membership.updates import apply_alive
 from gossipchat.types import Address, AuthorKey, NodeName
-from gossipchat.wire.frames import (
-    DIGEST_BYTES,
-    MAX_NAMED,
-    MAX_TOLD,
-    NONCE_BYTES,
-    Brief,
-    Claims,
-    ClaimsWanted,
-    Heal,
-    Told,
-)
-from gossipchat.wire.memberlist import (
-    Alive,
-    Dead,
-    Message,
-    Ping,
-    PushPull,
-    State,
-    decode,
-    encode,
-)
+from gossipchat.wire import frames, memberlist
+from gossipchat.wire.frames import Brief, Claims, ClaimsWanted, Heal, Told
+from gossipchat.wire.memberlist import NO_NAME, Ping, PushPull, State, encode
 
+NEWLY_DEAD = 16
+"""Every second ping to the dead goes to one of so many who died last."""
 REPEAT_AFTER = 1.0
 """Seconds until a step is taken again: greeting the same member, a comparison, a new
 start for suspects. A heal takes some round trips, so the last has worked by then."""
-
 HEALING = 30.0
 """Seconds after a cut's end in which claims go over links, too."""
-
 NAMED_FOR = 10.0
 """Seconds for which it is no news that a member was named, and new links hear of it."""
-
 SEARCH_AFTER = 0.3
 """Seconds after which whoever is still dead was not reached by the flood."""
-
 SMALL_CLUSTER = 8
 """Among so many members it takes 16 pings at most if each looks for all the dead."""
-
 GATHERING = 0.01
 """Seconds from one frame of news to the next: with a frame for each claim, n members at
 k links would send n * n * k."""
-
 AT_ONCE = 256
 """Members that one frame tells of, or one search looks at: some milliseconds' work."""
-
-
-class HealStream(Struct, frozen=True):
-    """Stream: the push/pull with a member from beyond a cut."""
-
-    serial: int
-
-
-class SearchDue(Struct, frozen=True):
-    """Timer: ping those who are still dead to us."""
-
-
-class FloodDue(Struct, frozen=True):
-    """Timer: what was gathered goes over the links."""
 
 
 # --- 1. contact -----------------------------------------------------------------------
 
 
-def dead_member_acked(
-    state: MembershipState, ping: DeadMemberPing, now: float
+def ping_a_dead_member(state: MembershipState, now: float) -> list[Effect]:
+    """
+    Once a period, with such a probability that all the living together ping about
+    ``reconnect_pings`` of the dead. As most stay dead, the ping omits even the name.
+    """
+    config = state.config
+    if state.chance.random() * state.members.count_living >= config.reconnect_pings:
+        return []
+    dead = [(one.changed, one.name, one.address) for one in dead_members(state)]
+    if dead and state.chance.random() < 0.5:
+        dead = nlargest(NEWLY_DEAD, dead)
+    else:
+        for name, (address, since) in state.forgotten.items():
+            unknown = state.members.get(name) is None and address != state.us.address
+            if unknown and now - since <= config.reconnect_memory:
+                dead.append((since, name, address))
+    if not dead:
+        return []
+    _, name, address = state.chance.choice(dead)
+    return [_ping_dead(state, name, address, by_name=False)]
+
+
+def reconnect(state: MembershipState, now: float) -> list[Effect]:
+    """Serf's way, over TCP: all the living together try as many as there are dead."""
+    again, dead = after(state.config.reconnect_interval, reconnect), dead_members(state)
+    if not dead or state.chance.random() > len(dead) / state.members.count_living:
+        return [again]
+    address = state.chance.choice(dead).address
+    return [exchange(state, address, Purpose.RECONNECT), again]
+
+
+def try_next_remembered(state: MembershipState) -> list[Effect]:
+    """After a start, the members of before are tried in turn, while we are alone."""
+    if not state.untried or state.members.count_living > 1:
+        state.untried.clear()
+        return []
+    return [exchange(state, state.untried.pop(), Purpose.RECONNECT)]
+
+
+def dead_members(state: MembershipState) -> list[MemberRecord]:
+    """All the dead, but for those whose address is ours now: only we would answer."""
+    dead = (entry for entry in state.members if entry.status is Status.DEAD)
+    return [entry for entry in dead if entry.address != state.us.address]
+
+
+def _ping_dead(
+    state: MembershipState, name: NodeName, address: Address, by_name: bool = True
+) -> SendPacket:
+    seq_no = state.ping(name, on_ack(_dead_acked, name, address, by_name)).seq_no
+    return SendPacket(address, (encode(Ping(seq_no, name if by_name else NO_NAME)),))
+
+
+def _dead_acked(
+    state: MembershipState, name: NodeName, at: Address, by_name: bool, now: float
 ) -> list[Effect]:
-    """
-    A dead member has answered. If the ping did not name it, that may be anybody at its
-    address: then it is pinged once more, by name.
-    """
-    entry = state.members.get(ping.name)
+    """Anybody at that address answers a ping without a name: ask again, with it."""
+    entry = state.members.get(name)
     if entry is not None and entry.status is not Status.DEAD:
         return []
-    if not ping.by_name:
-        return [ping_dead(state, ping.name, ping.address)]
-    return _contact(state, ping.name, ping.address, now)
+    return _contact(state, name, at, now) if by_name else [_ping_dead(state, name, at)]
 
 
 def pinged_by(
@@ -136,10 +139,8 @@ def pinged_by(
     if not name or entry is state.us or not state.config.heal:
         return []
     if entry is None:
-        if len(state.members) > 1 or now < state.healing.compared + REPEAT_AFTER:
-            return []
-        state.healing.compared = now
-        return [exchange_with_dead(state, address)]
+        knows_nobody = len(state.members) == 1
+        return _compare(state, address, Purpose.RECONNECT, now) if knows_nobody else []
     if entry.lives:
         if entry.address != address:  # is it still where we know it?
             state.members.probe_soon(name)
@@ -153,42 +154,18 @@ def pinged_by(
 
 def returned(state: MembershipState, name: NodeName, now: float) -> list[Effect]:
     """*name* has refuted its death by itself: one of the living compares with it."""
-    state.returned.put(name, now)
+    state.healing.returned.put(name, now)
     entry = state.members.get(name)
-    if (
-        not state.config.heal
-        or entry is None
-        or now < state.healing.compared + REPEAT_AFTER
-    ):
+    is_due = state.config.heal and now >= state.healing.compared + REPEAT_AFTER
+    if not (is_due and entry and entry.key and _is_ours(state, entry)):
         return []
-    if entry.key is None or not _is_ours(state, entry):
-        return []
-    return [
-        *_cut_is_over(state, now),
-        WantLink(entry.key, entry.address),
-        *_compare(state, entry.address, now),
-    ]
-
-
-def search_due(state: MembershipState) -> list[Effect]:
-    """
-    Ping our share of the dead: the flood misses agents and third partitions.
-
-    A small cluster does not share the work. There we may be the only one who knows of a
-    death, and then nobody else would tell that member to refute it.
-    """
-    dead = dead_members(state)
-    some = state.chance.sample(dead, min(len(dead), AT_ONCE))
-    is_small = state.members.count_alive + len(dead) <= SMALL_CLUSTER
-    ours = [entry for entry in some if is_small or _is_ours(state, entry)]
-    return [ping_dead(state, one.name, one.address) for one in ours[:MOST_ASKED]]
+    effects = [*_cut_is_over(state, now), WantLink(entry.key, entry.address)]
+    return effects + _compare(state, entry.address, Purpose.HEAL, now)
 
 
 def _is_ours(state: MembershipState, entry: MemberRecord) -> bool:
     """Whether we are the one to look after *entry*; all members find the same one."""
-    return (
-        next(state.members.in_charge_of(entry.place, but=entry), state.us) is state.us
-    )
+    return state.members.in_charge_of(entry.place, 1, but=entry) in ([], [state.us])
 
 
 def _contact(
@@ -199,21 +176,21 @@ def _contact(
     if not healing.greeted.allows((name, address), REPEAT_AFTER, now):
         return []
     if not state.config.heal:
-        return [exchange_with_dead(state, address)]
+        return [exchange(state, address, Purpose.RECONNECT)]
     effects: list[Effect] = [Count("heals.contacts"), *_cut_is_over(state, now)]
     if entry is None or healing.raised <= entry.changed:  # once for each cut
         healing.raised = now
         effects += raise_incarnation(state)
-    parts = [encode(Ping(state.next_seq_no(), name, us.address, us.name))]
+    parts = [encode(state.ping(name))]
     if entry is not None and entry.incarnation:
         parts.append(encode(state.suspicion_of(entry)))
     parts.append(encode(us.as_alive()))
-    if not state.broadcasts.fit(parts):  # names and tags are very long
+    if not state.broadcasts.fits(*parts):  # names and tags are very long
         effects.append(SendPacket(address, (parts.pop(),)))
     effects.append(SendPacket(address, tuple(parts)))
     if entry is not None and entry.key is not None:
         effects.append(WantLink(entry.key, address))
-    return effects + _compare(state, address, now)
+    return effects + _compare(state, address, Purpose.HEAL, now)
 
 
 def _cut_is_over(state: MembershipState, now: float) -> list[Effect]:
@@ -226,53 +203,52 @@ def _cut_is_over(state: MembershipState, now: float) -> list[Effect]:
     state.healing.began = now
     state.broadcasts.drop_suspicions()
     suspects = state.members.choose(MOST_ASKED, lambda one: one.state is State.SUSPECT)
-    return [
-        *restart_suspicions(state, now),
-        *(ping_suspect(state, entry) for entry in suspects),
-        StartTimer(SearchDue(), SEARCH_AFTER),
-    ]
+    pings = [ping_suspect(state, entry) for entry in suspects]
+    return [*restart_suspicions(state, now), *pings, after(SEARCH_AFTER, _search)]
+
+
+def _search(state: MembershipState, now: float) -> list[Effect]:
+    """
+    Ping our share of the dead: the flood misses agents and third partitions.
+
+    A small cluster does not share the work. There we may be the only one who knows of a
+    death, and then nobody else would tell that member to refute it.
+    """
+    members, dead = state.members, dead_members(state)
+    some = state.chance.sample(dead, min(len(dead), AT_ONCE))
+    is_small = members.count_living - len(members.suspects) + len(dead) <= SMALL_CLUSTER
+    ours = [entry for entry in some if is_small or _is_ours(state, entry)]
+    return [_ping_dead(state, one.name, one.address) for one in ours[:MOST_ASKED]]
 
 
 # --- 2. comparison --------------------------------------------------------------------
 
 
-def _compare(state: MembershipState, address: Address, now: float) -> list[Effect]:
-    """Begin a push/pull. It omits our dead, whom a Serf agent would then suspect."""
+def _compare(
+    state: MembershipState, address: Address, purpose: Purpose, now: float
+) -> list[Effect]:
     if now < state.healing.compared + REPEAT_AFTER:
         return []
     state.healing.compared = now
-    stream = HealStream(state.next_seq_no())
-    told = push_pull_state(state, join=False, living=True)
-    return [OpenStream(stream, address, told, state.config.tcp_timeout)]
+    return [exchange(state, address, purpose)]
 
 
-def compared(state: MembershipState, answer: Message, now: float) -> list[Effect]:
-    """The other side has told whom it has alive, before it has merged our list."""
-    if not isinstance(answer, PushPull):
-        return [Count("exchanges.refused")]
-    if fault_of(state, answer) is not None:
+def compared(state: MembershipState, answer: PushPull, now: float) -> list[Effect]:
+    """
+    The other side has told its list, before it has merged ours. Whoever is alive to one
+    side only must beat the incarnation at which the other side has it.
+    """
+    if versions_fault(state, answer):
         return [Count("dropped.versions")]
-    named = hear_heal(state, None, _who_differs(state, answer), now)
-    return named + merge(state, answer, now)
-
-
-def _who_differs(
-    state: MembershipState, answer: PushPull
-) -> list[tuple[NodeName, int]]:
-    """
-    Members that are alive to one side only, with the incarnation that they must raise
-    theirs above: that of the side which has them dead, where it says so.
-    """
     theirs = {node.name: node for node in answer.nodes}
     differing = []
     for entry in state.members.others():
         node = theirs.get(entry.name)
-        there = node.state if node is not None else State.DEAD
-        if entry.state is State.ALIVE and there is not State.ALIVE:
-            differing.append((entry.name, (node or entry).incarnation))
-        elif there is State.ALIVE and entry.state is not State.ALIVE:
-            differing.append((entry.name, entry.incarnation))
-    return differing
+        alive_there = node is not None and node.state is State.ALIVE
+        if alive_there != (entry.state is State.ALIVE):
+            to_beat = entry if alive_there or node is None else node
+            differing.append((entry.name, to_beat.incarnation))
+    return hear_heal(state, None, differing, now) + merge(state, answer, now)
 
 
 # --- 3. naming ------------------------------------------------------------------------
@@ -288,7 +264,7 @@ def hear_heal(
     healing, news = state.healing, dict[NodeName, int]()
     for name, above in named:
         entry = state.members.get(name)
-        if entry is None or leaps(above, entry.incarnation):
+        if entry is None or entry.is_leap(above):
             continue
         if above > entry.named_above or now >= entry.named_at + NAMED_FOR:
             entry.named_above, entry.named_at = above, now
@@ -304,19 +280,19 @@ def hear_heal(
         elif entry is state.us:
             healing.raised = now
             effects += raise_incarnation(state, entry.named_above)
-    return effects if healing.gathering else effects + flood_due(state)
+    return effects if healing.gathering else effects + _flood(state, now)
 
 
 def link_made(state: MembershipState, peer: AuthorKey, now: float) -> list[Effect]:
     """A new link may lead to the other side: it hears who was named, and who lives."""
-    state.links[peer] = None
+    state.links.add(peer)
     if now >= state.healing.began + HEALING:
         return []
     named = [entry for entry in state.members if now < entry.named_at + NAMED_FOR]
     return [SendOverLinks(frame, (peer,)) for frame in _frames(named, state.members)]
 
 
-def flood_due(state: MembershipState) -> list[Effect]:
+def _flood(state: MembershipState, now: float) -> list[Effect]:
     """Send all that was gathered over all links, but not to who told us all of it."""
     healing, members = state.healing, state.members
     names, healing.names_to_tell = healing.names_to_tell, {}
@@ -326,9 +302,8 @@ def flood_due(state: MembershipState) -> list[Effect]:
         return []
     sources = {*names.values(), *claims.values()}
     but = sources.pop() if len(sources) == 1 else None
-    frames = _frames(members.named(names), members.named(claims))
-    again = StartTimer(FloodDue(), GATHERING)
-    return [*(SendOverLinks(frame, but=but) for frame in frames), again]
+    news = _frames(members.named(names), members.named(claims))
+    return [*(SendOverLinks(one, but=but) for one in news), after(GATHERING, _flood)]
 
 
 def _frames(
@@ -336,7 +311,10 @@ def _frames(
 ) -> list[Heal | Claims]:
     rows = [(entry.name, entry.named_above) for entry in named]
     briefs = [brief(entry) for entry in claiming if entry.state is State.ALIVE]
-    heals = [Heal(bytes(NONCE_BYTES), some) for some in batched(rows, MAX_NAMED)]
+    heals = [
+        Heal(bytes(frames.NONCE_BYTES), some)
+        for some in batched(rows, frames.MAX_NAMED)
+    ]
     return [*heals, *map(Claims, batched(briefs, AT_ONCE))]
 
 
@@ -348,22 +326,19 @@ def brief(entry: MemberRecord) -> Brief:
     """What *entry* claims, in brief."""
     address = entry.address.packed + entry.address.port.to_bytes(2)
     whole = b"".join((address, bytes(entry.vsn), entry.meta))
-    digest = blake2b(whole, digest_size=DIGEST_BYTES).digest()
+    digest = blake2b(whole, digest_size=frames.DIGEST_BYTES).digest()
     return Brief(entry.name, entry.incarnation, digest)
 
 
 def pass_claims_on(
-    state: MembershipState,
-    names: Sequence[NodeName],
-    source: AuthorKey | None,
-    now: float,
+    state: MembershipState, names: list[NodeName], source: AuthorKey | None, now: float
 ) -> list[Effect]:
     """There is news of *names*, from the link to *source*: flood it, during a heal."""
     healing = state.healing
     if not names or now >= healing.began + HEALING:
         return []
     healing.claims_to_tell |= dict.fromkeys(names, source)
-    return [] if healing.gathering else flood_due(state)
+    return [] if healing.gathering else _flood(state, now)
 
 
 def hear_claims(
@@ -381,7 +356,7 @@ def hear_claims(
         if entry is not None and brief(entry).digest == told.digest:
             claim = replace(entry.as_alive(), incarnation=told.incarnation)
             effects += apply_alive(state, claim, now)
-        elif newer and state.healing.wanted.first(told.name, told.incarnation, peer):
+        elif newer and state.healing.wanted.allows((told.name, told.incarnation, peer)):
             wanted.append(told.name)
     if wanted:
         effects.append(SendOverLinks(ClaimsWanted(tuple(wanted)), (peer,)))
@@ -394,7 +369,9 @@ def tell_whole_claims(
     """Send *peer* the full alive messages that it has asked for."""
     entries = state.members.named(wanted.names)
     bodies = [encode(one.as_alive()) for one in entries if one.state is State.ALIVE]
-    return [SendOverLinks(Told(some), (peer,)) for some in batched(bodies, MAX_TOLD)]
+    return [
+        SendOverLinks(Told(some), (peer,)) for some in batched(bodies, frames.MAX_TOLD)
+    ]
 
 
 def hear_whole_claims(
@@ -404,13 +381,11 @@ def hear_whole_claims(
     effects: list[Effect] = []
     for body in told.messages:
         try:
-            message = decode(body)
+            match memberlist.decode(body):
+                case memberlist.Alive() as alive:
+                    effects += apply_alive(state, alive, now)
+                case memberlist.Dead() as dead:
+                    effects += hear_proven(state, peer, dead, now)
         except DecodeError:
             effects.append(Count("dropped.told"))
-            continue
-        match message:
-            case Alive():
-                effects += apply_alive(state, message, now)
-            case Dead():
-                effects += hear_proven(state, peer, message, now)
     return effects

@@ -1,8 +1,5 @@
 """
-The tag ``gc``: a member's key, and its proof that the key goes with the name.
-
-A member that has it is "a member with an identity": a node of gossipchat. Serf's
-agents, and other programs with memberlist, have none.
+The tag ``gc``: a member's key, and its signature that the key goes with the name.
 
 The tag's value is ``1.`` and, in base64url without padding, the Ed25519 public key
 (32 bytes) with its signature (64) over the domain, the name and the cluster's label.
@@ -10,12 +7,15 @@ The tag's value is ``1.`` and, in base64url without padding, the Ed25519 public 
 
 import re
 from base64 import urlsafe_b64decode, urlsafe_b64encode
+from collections.abc import Mapping
 from functools import lru_cache
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from gossipchat.errors import DecodeError
 from gossipchat.log.run import is_signed
 from gossipchat.types import AuthorKey, NodeName
+from gossipchat.wire.serf import decode_tags
 
 TAG = "gc"
 KIND_TAG = "gc-kind"
@@ -30,9 +30,6 @@ MAX_NAME_BYTES = 128
 VERSION = "1."
 DOMAIN = b"gossipchat identity 1\0"
 KEY_BYTES = 32
-CHECKED = 16_384
-"""Tags of which it is remembered whether they are proofs; 300 bytes each. To check one
-takes 100 µs, and a flood of false ones must not cost that each time."""
 
 FORM = re.compile(re.escape(VERSION) + "[A-Za-z0-9_-]{128}")
 
@@ -52,13 +49,23 @@ def second_name(name: str, key: AuthorKey) -> NodeName:
     return NodeName(name.encode()[:room].decode(errors="ignore") + ending)
 
 
-@lru_cache(maxsize=CHECKED)
-def key_in_tag(value: str, name: NodeName, label: bytes) -> AuthorKey | None:
-    """The key in it; None unless it is a proof for *name* and *label*."""
+@lru_cache(4096)
+def read_tags(meta: bytes) -> Mapping[str, str] | None:
+    """Serf's tags in a member's *meta*; None when they can't be read."""
+    try:
+        return decode_tags(meta)
+    except DecodeError:
+        return None
+
+
+@lru_cache(4096)  # a check takes 100 µs, which a flood must not cost each time
+def key_in(meta: bytes, name: NodeName, label: bytes) -> AuthorKey | None:
+    """The key in a member's *meta*; None unless it has signed *name* and *label*."""
+    value = (read_tags(meta) or {}).get(TAG, "")
     if not FORM.fullmatch(value):
         return None
-    proof = urlsafe_b64decode(value.removeprefix(VERSION))
-    key, signature = AuthorKey(proof[:KEY_BYTES]), proof[KEY_BYTES:]
+    raw = urlsafe_b64decode(value.removeprefix(VERSION))
+    key, signature = AuthorKey(raw[:KEY_BYTES]), raw[KEY_BYTES:]
     return key if is_signed(key, signature, _statement(name, label)) else None
 
 

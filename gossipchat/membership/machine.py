@@ -2,98 +2,49 @@
 Membership as one machine: events in, effects out.
 
 Read it from top to bottom to find what follows from what. Each rule is a function on
-the one ``MembershipState``, in the file that its call names.
+the one ``MembershipState``, in the file that its call names. A timer names its own
+rule where it is started (``after``).
 """
 
-from __future__ import annotations
-
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Hashable, Sequence
+from functools import partial
 from random import Random
 
-from gossipchat.effects import (
-    Count,
-    LeaveAsked,
-    LinkLost,
-    LinkMade,
-    Notify,
-    Stalled,
-    Started,
-    TimerFired,
-    Warned,
-)
+from gossipchat import effects as shared
+from gossipchat.effects import Count, Notify, Warned
 from gossipchat.errors import UsageError
 from gossipchat.membership import (
     death,
+    diagnosis,
+    events,
     gossip,
     heal,
     names,
     probe,
     push_pull,
-    reconnect,
     refutation,
     updates,
 )
 from gossipchat.membership.config import MembershipConfig
-from gossipchat.membership.events import (
-    AddressChanged,
-    AddressNotProven,
-    AddressProven,
-    AnswerStream,
-    Effect,
-    Event,
-    ForgetAsked,
-    FrameHeard,
-    JoinAsked,
-    Member,
-    NameClaimed,
-    PacketReceived,
-    PacketRefused,
-    PollLost,
-    Queued,
-    Remembered,
-    Returned,
-    Status,
-    StreamAnswered,
-    StreamFailed,
-    StreamReceived,
-    Suspected,
-)
-from gossipchat.membership.members import LocalNode, MemberRecord
+from gossipchat.membership.events import Effect, Event, Member, Remembered, Status
+from gossipchat.membership.members import LocalNode, MemberRecord, SerfStatus
 from gossipchat.membership.pacing import WorkDue
+from gossipchat.membership.push_pull import ExchangeStream, Purpose
 from gossipchat.membership.serf import intents, queries, serf
 from gossipchat.membership.state import (
     Check,
-    ConfirmerPing,
-    DeadMemberPing,
+    Later,
     LeavePhase,
     MembershipState,
     NameCheck,
+    NameWanted,
     ProbeRound,
-    RelayedPing,
+    after,
 )
 from gossipchat.types import Address, AuthorKey, Durations, NodeName
-from gossipchat.wire.frames import (
-    Claims,
-    ClaimsWanted,
-    Heal,
-    MembershipFrame,
-    Told,
-    Verified,
-    Verify,
-)
-from gossipchat.wire.memberlist import (
-    Ack,
-    Alive,
-    Dead,
-    IndirectPing,
-    Message,
-    Nack,
-    Ping,
-    PushPull,
-    Suspect,
-    UserMessage,
-)
+from gossipchat.wire import frames, memberlist
+from gossipchat.wire.memberlist import Ack, Message, Ping, PushPull
 
 MIN_BUDGET = 1100
 """Bytes a packet must have for parts, or a member with the longest name and tags
@@ -104,13 +55,9 @@ class Membership:
     """
     One node's view of the members, and its part in everyone else's.
 
-    Args:
-        me: this node.
-        config: its timings and bounds.
-        chance: all randomness comes from here.
-        label: of the cluster.
-        budget: bytes of a packet that are left for parts (``Packets.budget``).
-        remembered: members of before, to be looked for; the last alive first.
+    All randomness comes from *chance*. *label* is the cluster's, and *budget* the bytes
+    of a packet that are left for parts. *remembered* are the members of before, which
+    are looked for; the last alive comes first.
 
     Raises UsageError when the tags or the budget don't fit.
     """
@@ -131,9 +78,6 @@ class Membership:
         self.state = MembershipState(me, config, chance, label, budget)
         """All that it knows and has under way. For others to look at only."""
         self._remembered = remembered
-        self._started = 0.0
-
-    # --- questions --------------------------------------------------------------------
 
     @property
     def name(self) -> NodeName:
@@ -152,8 +96,8 @@ class Membership:
 
     @property
     def health_score(self) -> int:
-        """See ``LocalHealth``."""
-        return self.state.health.score
+        """Lifeguard's local health: 0 is fit, more means that this node is slow."""
+        return self.state.health
 
     @property
     def probe_durations(self) -> Durations:
@@ -185,7 +129,7 @@ class Membership:
             "members": len(statuses),
             "failed": statuses.count(Status.DEAD),
             "left": statuses.count(Status.LEFT),
-            "health_score": state.health.score,
+            "health_score": state.health,
             "member_time": state.serf.clock.value,
             "event_time": state.serf.event_clock.value,
             "query_time": state.serf.query_clock.value,
@@ -196,15 +140,11 @@ class Membership:
 
     def living_keys(self) -> list[AuthorKey | None]:
         """Of the others that are alive or suspected; None for each Serf agent."""
-        own = self.name
-        return [one.key for one in self.state.members if one.lives and one.name != own]
+        return [one.key for one in self.state.members.others() if one.lives]
 
     def lives_at(self, address: Address) -> bool:
         """Whether a member there, or this node itself, is alive or suspected."""
-        held = (one for one in self.state.members if one.address == address)
-        return any(one.lives for one in held)
-
-    # --- events -----------------------------------------------------------------------
+        return any(one.address == address and one.lives for one in self.state.members)
 
     def handle(self, event: Event, now: float) -> list[Effect]:
         """
@@ -212,93 +152,87 @@ class Membership:
 
         What is new to tell comes last, so that one round of gossip takes all of it.
         """
-        effects: list[Effect] = []
-        told: list[Queued] = []
+        state, effects, told = self.state, list[Effect](), list[events.Queued]()
         follows = deque(self._react(event, now))
         while follows:
             match follows.popleft():
-                case Queued() as queued:
+                case events.Queued() as queued:
                     told.append(queued)
-                case Suspected(suspicion):
-                    follows += death.suspected(self.state, suspicion, now)
-                case Returned(name):
-                    follows += heal.returned(self.state, name, now)
-                case NameClaimed(claim):
-                    follows += names.claimed(self.state, claim, now)
-                case PollLost(rival):
-                    follows += names.most_hold_another(self.state, rival, now)
+                case events.Suspected(suspicion, counts):
+                    follows += death.suspected(state, suspicion, counts, now)
+                case events.Returned(name):
+                    follows += heal.returned(state, name, now)
+                case events.NameClaimed(claim):
+                    follows += names.claimed(state, claim, now)
+                case events.PollLost(rival):
+                    why = NameWanted.BY_WINNER
+                    follows += names.check_name(state, why, rival, rival.address, now)
                 case effect:
                     effects.append(effect)
         return effects + self._tell(told, event, now) if told else effects
 
-    def _tell(self, told: list[Queued], event: Event, now: float) -> list[Effect]:
+    def _tell(
+        self, told: list[events.Queued], event: Event, now: float
+    ) -> list[Effect]:
         """Gossip what is *told*, and send it over links, but not back to its source."""
-        source: AuthorKey | None = None
-        if isinstance(event, FrameHeard) and isinstance(event.frame, Claims | Told):
-            source = event.peer
-        names = [queued.about for queued in told if queued.about is not None]
-        urgent = any(queued.urgent for queued in told)
-        return [
-            *heal.pass_claims_on(self.state, names, source, now),
-            *gossip.begin_to_tell(self.state, urgent, now),
-        ]
+        source, urgent = None, any(queued.urgent for queued in told)
+        match event:
+            case events.FrameHeard(peer, frames.Claims() | frames.Told()):
+                source = peer
+        about = [queued.about for queued in told if queued.about is not None]
+        flooded = heal.pass_claims_on(self.state, about, source, now)
+        return flooded + gossip.begin_to_tell(self.state, urgent, now)
 
     def _react(self, event: Event, now: float) -> list[Effect]:
         state = self.state
         match event:
-            case PacketReceived(source, messages):
-                return self._packet(source, messages, now)
-            case TimerFired(key):
+            case events.PacketReceived(source, messages):
+                effects = diagnosis.readable(state, source)
+                # pings come last, so that their acks can carry our answers to the rest
+                for message in sorted(messages, key=lambda one: type(one) is Ping):
+                    effects += self._message(message, source, now)
+                return effects
+            case shared.TimerFired(key):
                 gone = state.leave_phase is LeavePhase.GONE
-                return [] if gone else self._timer(key, now)
-            case StreamReceived():
+                return [] if gone else self._follow(key, now)
+            case events.StreamReceived():
                 return self._stream_received(event, now)
-            case StreamAnswered():
-                return self._stream_answered(event, now)
-            case StreamFailed():
-                return self._stream_failed(event)
-            case FrameHeard(peer, frame):
-                return self._frame(peer, frame, now)
-            case LinkMade(peer):
+            case events.StreamAnswered(stream, answer):
+                return self._stream_answered(stream, answer, now)
+            case events.StreamFailed():
+                return self._stream_failed(event, now)
+            case events.FrameHeard():
+                return self._frame(event, now)
+            case shared.LinkMade(peer):
                 return heal.link_made(state, peer, now)
-            case LinkLost(peer, reason):
-                return death.link_lost(state, peer, meant=reason is not None)
-            case Started():
+            case shared.LinkLost(peer, reason):
+                state.links.discard(peer)
+                # a node that was renamed is also a dead member, under its old name
+                living = (one for one in state.members if one.key == peer and one.lives)
+                entry = next(living, None) if reason is None else None
+                return death.process_may_be_gone(state, entry, now)
+            case shared.Started():
                 return self._start(now)
-            case Stalled():
-                return self._stalled(now)
-            case JoinAsked(address):
-                return push_pull.join(state, address)
-            case LeaveAsked():
+            case shared.Stalled():
+                return death.restart_checks(state, now)
+            case events.JoinAsked(address):
+                return [push_pull.exchange(state, address, Purpose.JOIN)]
+            case shared.LeaveAsked():
                 return intents.leave(state, now)
-            case ForgetAsked(name):
+            case events.ForgetAsked(name):
                 return self._forget(name)
-            case PacketRefused(source, key=True):
-                return state.diagnosis.refused(source, now)
-            case AddressChanged(address):
+            case events.PacketRefused(source):
+                return diagnosis.unreadable(state, source, now) if event.key else []
+            case events.AddressChanged(address):
                 return refutation.change_address(state, address)
-            case AddressProven(key, address):
-                return names.address_proven(state, key, address, now)
-            case AddressNotProven(key, address):
-                return names.address_not_proven(state, key, address, now)
-            case PacketRefused():
-                return []
+            case events.AddressProven() | events.AddressNotProven():
+                found = isinstance(event, events.AddressProven)
+                return names.key_checked(state, event.key, event.address, found, now)
             case request:
                 return serf.carry_out(state, request, now)
 
-    # --- packets ----------------------------------------------------------------------
-
-    def _packet(
-        self, source: Address, messages: tuple[Message, ...], now: float
-    ) -> list[Effect]:
-        """Pings are read last, so that their acks can carry our answers to the rest."""
-        effects = self.state.diagnosis.read(source)
-        for message in sorted(messages, key=_is_ping):
-            effects += self._message(message, source, now)
-        return effects
-
     def _message(self, message: Message, source: Address, now: float) -> list[Effect]:
-        state = self.state
+        state, running = self.state, self.state.probing.round
         match message:
             case Ping(node=node) if node and node != state.us.name:
                 return [Count("dropped.ping-for-another")]
@@ -306,209 +240,154 @@ class Membership:
                 digest = push_pull.digest_for(state, message.source_node, now)
                 ack = probe.answer_ping(state, message, source, digest, now)
                 return [ack, *heal.pinged_by(state, message.source_node, ack.to, now)]
-            case Ack():
-                return self._ack(message, source, now)
-            case Nack(seq_no):
-                return probe.probe_nacked(state, seq_no)
-            case IndirectPing():
+            case Ack(seq_no):
+                purpose = state.pings.pop(seq_no, None)
+                if isinstance(purpose, ProbeRound):
+                    return probe.probe_acked(state, purpose, message, source, now)
+                return self._follow(purpose, now)
+            case memberlist.Nack(seq_no) if running and running.seq_no == seq_no:
+                running.nacks_heard += 1
+            case memberlist.IndirectPing():
                 return probe.relay_ping(state, message, source)
-            case Alive():
+            case memberlist.Alive():
                 return updates.apply_alive(state, message, now)
-            case Suspect():
+            case memberlist.Suspect():
                 return updates.apply_suspect(state, message, now)
-            case Dead():
+            case memberlist.Dead():
                 return death.hear_dead(state, message, now)
-            case UserMessage(body):
-                return serf.hear(self.state, body, source, now)
-            case _:
-                return []
+            case memberlist.UserMessage(body):
+                return serf.hear(state, body, source, now)
+        return []
 
-    def _ack(self, ack: Ack, source: Address, now: float) -> list[Effect]:
-        """``MembershipState.pings`` remembers what each ping was for."""
+    def _follow(self, purpose: Hashable, now: float) -> list[Effect]:
+        """A timer has fired, or a ping was answered, that had this *purpose*."""
         state = self.state
-        match state.pings.pop(ack.seq_no, None):
-            case ProbeRound() as running:
-                return probe.probe_acked(state, running, ack, source, now)
-            case RelayedPing() as relayed:
-                return probe.relay_ack(state, relayed)
-            case NameCheck() as check:
-                return names.name_answered(state, check, now)
-            case Check() as check:
-                return death.check_answered(state, check)
-            case ConfirmerPing(confirmation, name, told):
-                confirmation.reached[name], state.cut_off = told, False
-                return []
-            case DeadMemberPing() as tried:
-                return heal.dead_member_acked(state, tried, now)
-            case _:
-                return []
-
-    # --- timers -----------------------------------------------------------------------
-
-    def _timer(self, due: object, now: float) -> list[Effect]:
-        state = self.state
-        match due:
-            case probe.ProbeDue():
-                self._run_clocks(now)
-                return [
-                    *probe.probe_due(state, now),
-                    *death.ping_old_suspect(state, now),
-                    *updates.retry_waiting_claim(state, now),
-                    *reconnect.ping_a_dead_member(state, now),
-                    *push_pull.catch_up(state, now),
-                ]
-            case probe.AckDue():
-                return probe.ack_due(state, due, now)
-            case probe.RoundDue():
-                return probe.round_due(state, due, now)
-            case probe.PredecessorDue():
-                return probe.predecessor_due(state, now)
-            case probe.RelayDue():
-                return probe.relay_due(state, due)
-            case updates.SuspicionDue():
-                return death.suspicion_due(state, due, now)
-            case death.CheckDue(check):
-                return death.check_due(state, check, now)
-            case names.NameCheckDue():
-                return names.name_check_due(state, due.check, now)
-            case names.NameDue():
-                return names.name_due(state, now)
-            case gossip.GossipDue():
-                told = gossip.gossip_due(state, now)
-                return [*told, *intents.go_on_leaving(state, now)]
+        match purpose:
+            case Later(rule, args):
+                return rule(state, *args, now)
+            case NameCheck():
+                return names.name_answered(state, purpose, now)
+            case Check():
+                return death.check_answered(state, purpose)
             case WorkDue():
                 return state.work.due(now)
-            case push_pull.ExchangeDue():
-                return push_pull.exchange_due(state, now)
-            case push_pull.SecondLookDue():
-                return push_pull.second_look(state)
-            case reconnect.ReconnectDue():
-                return reconnect.reconnect_due(state)
-            case reconnect.ReapDue():
-                trusted = refutation.trust_address_again(state, now)
-                return [*reconnect.reap_due(state, now), *trusted]
-            case heal.SearchDue():
-                return heal.search_due(state)
-            case heal.FloodDue():
-                return heal.flood_due(state)
             case intents.LeaveDue():
-                return intents.leave_due(state, due, now)
+                return intents.leave_due(state, purpose, now)
             case intents.PruneDue():
-                return intents.prune_due(state, due)
+                return intents.prune_due(state, purpose)
             case queries.QueryDue():
-                return queries.query_due(state, due)
-            case _:
-                return []
+                return queries.query_due(state, purpose)
+        return []
 
-    # --- streams ----------------------------------------------------------------------
-
-    def _stream_received(self, event: StreamReceived, now: float) -> list[Effect]:
+    def _stream_received(
+        self, event: events.StreamReceived, now: float
+    ) -> list[Effect]:
         match event.message:
-            case Ping(node=node) if node and node != self.state.us.name:
-                return [Count("dropped.ping-for-another")]
-            case Ping(seq_no):
-                return [AnswerStream(event.stream, Ack(seq_no))]
+            case Ping(seq_no, node) if not node or node == self.name:
+                return [events.AnswerStream(event.stream, Ack(seq_no))]
             case PushPull() as theirs:
                 return push_pull.answer_push_pull(self.state, event.stream, theirs, now)
-            case UserMessage(body):
-                return serf.hear(self.state, body, event.source, now)
-            case _:
-                return []
+            case Ping() | memberlist.UserMessage():
+                return self._message(event.message, event.source, now)
+        return []
 
-    def _stream_answered(self, event: StreamAnswered, now: float) -> list[Effect]:
-        state, answer = self.state, event.message
-        match event.stream:
-            case probe.PingStream() as stream:
-                return probe.probe_answered_by_stream(state, stream, answer)
-            case Check() as check if not isinstance(answer, Ack):
-                return death.tcp_ping_failed(state, check, refused=False)
-            case NameCheck() as check:
-                return names.name_answered(state, check, now)
-            case Check() as check:
-                return death.check_answered(state, check)
-            case push_pull.ExchangeStream(purpose=push_pull.Purpose.JOIN) as stream:
-                return push_pull.join_answered(state, stream, answer, now)
-            case push_pull.ExchangeStream() as stream:
-                return push_pull.exchange_answered(state, stream, answer, now)
-            case heal.HealStream():
-                return heal.compared(state, answer, now)
-            case _:
-                return []
-
-    def _stream_failed(self, event: StreamFailed) -> list[Effect]:
-        state = self.state
-        match event.stream:
-            case probe.PingStream() as stream if event.refused:
-                target = probe.target_of(state, stream)
-                return death.process_may_be_gone(state, target)
-            case Check() as check:
-                return death.tcp_ping_failed(state, check, event.refused)
-            case push_pull.ExchangeStream(purpose=push_pull.Purpose.JOIN) as stream:
-                return push_pull.join_failed(stream, event.why)
-            case push_pull.ExchangeStream(purpose=push_pull.Purpose.RECONNECT):
-                return reconnect.try_next_remembered(state)
-            case _:
-                return []
-
-    # --- links ------------------------------------------------------------------------
-
-    def _frame(
-        self, peer: AuthorKey, frame: MembershipFrame, now: float
+    def _stream_answered(
+        self, stream: Hashable, answer: Message, now: float
     ) -> list[Effect]:
         state = self.state
+        match stream:
+            case ProbeRound(seq_no=seq_no):  # it counts if UDP brings no ack
+                stream.answered = isinstance(answer, Ack) and answer.seq_no == seq_no
+            case Check() if isinstance(answer, Ack):
+                return self._follow(stream, now)
+            case Check():
+                return death.tcp_failed(state, stream, refused=False)
+            case ExchangeStream(purpose, address):
+                if purpose is Purpose.JOIN:
+                    return push_pull.join_answered(state, address, answer, now)
+                if not isinstance(answer, PushPull):
+                    return [Count("exchanges.refused")]
+                if purpose is Purpose.HEAL:
+                    return heal.compared(state, answer, now)
+                if purpose is Purpose.SECOND_LOOK:
+                    then = partial(push_pull.look_again, state, state.members.count)
+                    return push_pull.merge(state, answer, now, then)
+                return push_pull.merge(state, answer, now)
+        return []
+
+    def _stream_failed(self, event: events.StreamFailed, now: float) -> list[Effect]:
+        state = self.state
+        match stream := event.stream:
+            case Check(name) if event.refused and stream is state.probing.round:
+                return death.process_may_be_gone(state, state.members.get(name), now)
+            case Check():
+                return death.tcp_failed(state, stream, event.refused)
+            case ExchangeStream(Purpose.JOIN, address):
+                return [Notify(events.JoinFailed(address, event.why))]
+            case ExchangeStream(Purpose.RECONNECT):
+                return heal.try_next_remembered(state)
+        return []
+
+    def _frame(self, event: events.FrameHeard, now: float) -> list[Effect]:
+        state, peer, frame = self.state, event.peer, event.frame
         match frame:
-            case Heal():
+            case frames.Heal():
                 return heal.hear_heal(state, peer, frame.named, now)
-            case Claims():
+            case frames.Claims():
                 return heal.hear_claims(state, peer, frame, now)
-            case ClaimsWanted():
+            case frames.ClaimsWanted():
                 return heal.tell_whole_claims(state, peer, frame)
-            case Told():
+            case frames.Told():
                 return heal.hear_whole_claims(state, peer, frame, now)
-            case Verify():
-                return death.hear_verify(state, peer, frame)
-            case Verified():
+            case frames.Verify():
+                return death.hear_verify(state, peer, frame, now)
+            case frames.Verified():
                 return death.hear_verified(state, peer, frame, now)
 
-    # --- this node --------------------------------------------------------------------
-
     def _start(self, now: float) -> list[Effect]:
-        state = self.state
-        for remembered in self._remembered[: state.config.max_members - 1]:
-            entry = MemberRecord.remembered(remembered, now)
-            if state.members.get(entry.name) is None:
-                state.members.remember(entry)
-        self._started = now
-        self._run_clocks(now)
-        clocks = (state.serf.clock, state.serf.event_clock)
+        """Timers begin at a random part of their interval, not in step with others."""
+        state, config, chance = self.state, self.state.config, self.state.chance
+        for old in self._remembered[: config.max_members - 1]:  # dead until heard of
+            entry = MemberRecord(old.name, old.address, key=old.key)
+            entry.changed = entry.stored = now - old.silent_for
+            entry.serf_status = SerfStatus.LEFT if old.left else SerfStatus.FAILED
+            state.members.remember(entry)
+        state.us.changed = now
+        state.serf.set_wall_time(self.me.started_ms)
+        period = chance.uniform(0, config.probe_interval)
+        exchange = chance.uniform(0, config.push_pull_interval)
+        state.untried = [entry.address for entry in heal.dead_members(state)]
+        chance.shuffle(state.untried)
         return [
-            *(stored for clock in clocks for stored in clock.witness(0)),
-            *refutation.start_living(state, now),
-            *probe.start_probing(state, now),
-            *push_pull.start_exchanges(state),
-            *reconnect.start_reconnecting(state),
+            *state.serf.clock.witness(0),
+            *state.serf.event_clock.witness(0),
+            *refutation.announce(state),
+            state.us.show(None, "started"),
+            after(period, _each_period, now),
+            *(probe.watch_predecessor(state, now) if config.even_probing else ()),
+            after(exchange, push_pull.exchange_routinely),
+            *heal.try_next_remembered(state),
+            after(chance.uniform(0, config.reconnect_interval), heal.reconnect),
+            after(config.reap_interval, updates.reap),
         ]
-
-    def _run_clocks(self, now: float) -> None:
-        """Serf's clocks may be as late as the one on the wall."""
-        self.state.serf.set_wall_time(self.me.started_ms + 1000 * (now - self._started))
-
-    def _stalled(self, now: float) -> list[Effect]:
-        """This process stood still, and may have missed answers: wait for them anew."""
-        state = self.state
-        probe.void_round(state, now)
-        return updates.restart_suspicions(state, now) + death.restart_checks(state, now)
 
     def _forget(self, name: NodeName) -> list[Effect]:
         state, entry = self.state, self.state.members.get(name)
         if entry is not None and entry.lives:
-            what = "is alive: only the dead can be forgotten"
-            return [Notify(Warned(name, what))]
+            return [Notify(Warned(name, "is alive: only the dead can be forgotten"))]
         if entry is state.us:
             return []
-        told = intents.tell_gone(state, name)
-        return [*told, *updates.remove_member(state, name)]
+        return [*intents.tell_gone(state, name), *updates.remove_member(state, name)]
 
 
-def _is_ping(message: Message) -> bool:
-    return type(message) is Ping
+def _each_period(state: MembershipState, started: float, now: float) -> list[Effect]:
+    """SWIM's protocol period: the next probe, and what else is done as often."""
+    state.serf.set_wall_time(state.me.started_ms + 1000 * (now - started))
+    return [
+        *probe.probe_next(state, now),
+        after(state.config.probe_interval, _each_period, started),
+        *death.ping_old_suspect(state, now),
+        *updates.retry_waiting_claim(state, now),
+        *heal.ping_a_dead_member(state, now),
+        *push_pull.catch_up(state, now),
+    ]

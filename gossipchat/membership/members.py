@@ -1,46 +1,39 @@
-"""
-The member list, and which claim about a member wins.
-
-``Members`` is the list, ``MemberRecord`` one row of it. ``supersedes`` and ``leaps``
-compare a claim with what is held: they only decide, ``updates`` acts on it.
-"""
+"""The member list (``Members``), one row of it (``MemberRecord``), and this node."""
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from enum import Enum
 from functools import lru_cache
 from hashlib import blake2b
 from itertools import islice
+from operator import attrgetter
 from random import Random
 
 from msgspec import Struct, field
 
-from gossipchat.membership.events import Member, Remembered, Status
+from gossipchat.effects import Notify
+from gossipchat.membership.events import Member, MemberChanged, SendPacket, Status
+from gossipchat.membership.pacing import NEVER
 from gossipchat.membership.suspicion import Suspicion
 from gossipchat.types import Address, AuthorKey, NodeName
-from gossipchat.wire.memberlist import (
-    OUR_VSN,
-    Alive,
-    NodeState,
-    State,
-    Vsn,
-)
+from gossipchat.wire import memberlist
+from gossipchat.wire.memberlist import OUR_VSN, Alive, NodeState, State, Vsn
 from gossipchat.wire.serf import Coordinate, encode_tags
 
 FEW = 16
 """Below this many members, a random choice looks at each instead of drawing."""
-
-
 MOST_DRAWS = 64
 """Random members that are looked at; if too few of them fit, each is."""
-
-
 MOST_SEEN = 256
-"""Members on the ring that are looked at for some with an identity: among thousands of
-agents there may be hardly any."""
+"""Members on the ring that are searched for some with an identity among agents."""
+MAX_LEAP = 1_000_000
+"""No member is suspected that often; who claims so would exhaust its 32 bits."""
+MAX_FIRST_INCARNATION = 2**31
+"""What is believed of a member never heard of: it must have room to refute."""
+
+_place = attrgetter("place")
 
 
 class SerfStatus(Enum):
@@ -59,7 +52,7 @@ def place_of(name: str) -> int:
     return int.from_bytes(blake2b(spelled, digest_size=8).digest())
 
 
-class MemberRecord(Struct):
+class MemberRecord(Struct, eq=False):
     """One member as the rules see and change it; others see ``Member``."""
 
     name: NodeName
@@ -75,7 +68,7 @@ class MemberRecord(Struct):
     rtt: float | None = None
     coordinate: Coordinate | None = None
     """Where it is in Serf's network space, as its last ack said."""
-    acked: float = float("-inf")
+    acked: float = NEVER
     """When its last ack to a probe of ours came."""
     digest: bytes = b""
     """The digest of all members it knows that this ack brought (``push_pull``)."""
@@ -87,17 +80,15 @@ class MemberRecord(Struct):
     """Lamport time of the newest intent about it."""
     listed: bool = False
     """Whether SWIM's table has it; otherwise it is only remembered, as dead."""
-    met: float = float("-inf")
+    met: float = NEVER
     """When it was first heard of, in this life of ours."""
     stored: float = 0.0
     """When ``RememberMember`` was last said of it."""
-    node_state: NodeState | None = None
-    """What ``as_node_state`` said last."""
     ended: bool = False
     """Its death is proven (see ``death``)."""
     named_above: int = 0
     """The incarnation that a ``Heal`` last told it to beat (see ``heal``)."""
-    named_at: float = float("-inf")
+    named_at: float = NEVER
     """When that was."""
     place: int = 0
     """Where its name falls on the ring of all names, 0 to 2^64 - 1."""
@@ -118,10 +109,8 @@ class MemberRecord(Struct):
         Its own goodbye counts as leaving even where its intent got lost; Serf calls
         that failed until the intent comes after all, and so does ``serf_status``.
         """
-        if self.state is State.ALIVE:
-            return Status.ALIVE
-        if self.state is State.SUSPECT:
-            return Status.SUSPECT
+        if self.lives:
+            return Status.ALIVE if self.state is State.ALIVE else Status.SUSPECT
         left = self.state is State.LEFT or self.serf_status is SerfStatus.LEFT
         return Status.LEFT if left else Status.DEAD
 
@@ -143,66 +132,39 @@ class MemberRecord(Struct):
             self.ended,
         )
 
-    def as_node_state(self) -> NodeState:
-        """For push/pulls, which tell of all members each time: made once."""
-        made = self.node_state
-        if (
-            made is None
-            or made.incarnation != self.incarnation
-            or made.state is not self.state
-            or made.address is not self.address
-            or made.meta is not self.meta
-            or made.vsn is not self.vsn
-        ):
-            made = self.node_state = NodeState(
-                self.name,
-                self.address,
-                self.meta,
-                self.incarnation,
-                self.state,
-                self.vsn,
-            )
-        return made
-
     def as_alive(self) -> Alive:
         """The claim that it lives, as gossip tells it."""
         return Alive(self.incarnation, self.name, self.address, self.meta, self.vsn)
 
+    def show(self, was: Status | None, why: str = "") -> Notify:
+        """Tell people that it has changed."""
+        return Notify(MemberChanged(self.as_member(), was, why))
+
+    def packet(self, *messages: memberlist.Message) -> SendPacket:
+        """Send it *messages* in one packet, without gossip."""
+        parts = tuple(map(memberlist.encode, messages))
+        return SendPacket(self.address, parts, self.takes_checksums)
+
+    def is_leap(self, incarnation: int) -> bool:
+        """Whether it can't honestly have got to *incarnation*."""
+        return incarnation > self.incarnation + MAX_LEAP
+
     def holds(self, node: NodeState) -> bool:
-        """Whether *node*, alive in a push/pull, says nothing that is not held."""
-        return (
-            self.listed
-            and self.incarnation >= node.incarnation
-            and self.address == node.address
-            and self.vsn == node.vsn
-        )
+        """Whether *node*, from a push/pull, is alive and says nothing new."""
+        old = node.state is State.ALIVE and node.incarnation <= self.incarnation
+        same = self.address == node.address and self.vsn == node.vsn
+        return old and same and self.listed
 
     @classmethod
     def of(cls, me: LocalNode) -> MemberRecord:
         """This node as a member among members."""
-        return cls(
-            me.name,
-            me.address,
-            meta=encode_tags(me.tags),
-            incarnation=me.incarnation,
-            state=State.ALIVE,
-            tags=dict(me.tags),
-            key=me.key,
-            serf_status=SerfStatus.ALIVE,
-        )
+        us = cls(me.name, me.address, encode_tags(me.tags), OUR_VSN, me.incarnation)
+        us.state, us.serf_status = State.ALIVE, SerfStatus.ALIVE
+        us.tags, us.key = dict(me.tags), me.key
+        return us
 
-    @classmethod
-    def remembered(cls, member: Remembered, now: float) -> MemberRecord:
-        """As the disk kept it: dead until heard of."""
-        silent_since = now - member.silent_for
-        return cls(
-            member.name,
-            member.address,
-            changed=silent_since,
-            key=member.key,
-            serf_status=SerfStatus.LEFT if member.left else SerfStatus.FAILED,
-            stored=silent_since,
-        )
+
+Fits = Callable[[MemberRecord], bool]
 
 
 class Members:
@@ -222,8 +184,10 @@ class Members:
         self._alive = [us]
         """The ring: who is alive and no suspect, by the places of their names."""
         self._soon: dict[NodeName, None] = {}
-        self.answered = deque[MemberRecord](maxlen=4)
-        """Whose acks to our probes came last."""
+        self._long_dead: list[MemberRecord] = []
+        self._sorted_dead = NEVER
+        self.suspects: dict[NodeName, MemberRecord] = {}
+        """All who are suspected, the one of longest first."""
         us.listed = True
 
     def __len__(self) -> int:
@@ -243,13 +207,9 @@ class Members:
         return len(self._all)
 
     @property
-    def count_alive(self) -> int:
-        """Those that are alive and no suspects, and this node."""
-        return len(self._alive)
-
-    def listed(self) -> Iterator[MemberRecord]:
-        """SWIM's, the dead of the last half minute included."""
-        return (entry for entry in self._all.values() if entry.listed)
+    def count_living(self) -> int:
+        """Those that are alive or suspected, and this node."""
+        return len(self._alive) + len(self.suspects)
 
     def others(self) -> Iterator[MemberRecord]:
         """All but this node."""
@@ -267,129 +227,129 @@ class Members:
         """This node is called *name* now; nobody else is."""
         self.forget(name)
         del self._all[self.us.name]
-        us = self.us
-        us.name, us.place = name, place_of(name)
-        us.node_state = None
-        self._all[name] = us
+        self.us.name, self.us.place = name, place_of(name)
+        self._all[name] = self.us
         self._alive.sort(key=_place)
 
     def remember(self, entry: MemberRecord) -> None:
-        """Keep one that is not listed."""
-        self._all[entry.name] = entry
+        """Keep a dead member without listing it, unless its name is known already."""
+        self._all.setdefault(entry.name, entry)
+
+    def change(
+        self, entry: MemberRecord, incarnation: int, state: State, now: float
+    ) -> None:
+        """Give another member, perhaps a new one, that *incarnation* and *state*."""
+        if state is not entry.state and (entry.lives or state is State.ALIVE):
+            entry.changed = now
+        entry.incarnation, entry.state, entry.suspicion = incarnation, state, None
+        self.list_anew(entry)
 
     def list_anew(self, entry: MemberRecord) -> None:
         """
-        Count and probe *entry* from now on.
-
-        It gets a random turn; one that is over in this pass waits for the next, and
-        nobody who had a turn gets a second one.
+        Count and probe *entry* from now on. A new one gets a random turn, and nobody
+        who had a turn in this pass gets a second one for its sake.
         """
         self._all[entry.name] = entry
+        self._take_from_living(entry)
         if entry.state is State.ALIVE:
-            self.take_off_ring(entry)
             insort(self._alive, entry, key=_place)
-        if entry.listed:
-            return
-        entry.listed = True
-        spot = self._chance.randrange(len(self._in_turn) + 1)
-        self._in_turn.insert(spot, entry)
-        if spot < self._next:
-            self._next += 1
-
-    def take_off_ring(self, entry: MemberRecord) -> None:
-        """*entry* is suspected, or dead."""
-        spot = bisect_left(self._alive, entry.place, key=_place)
-        if spot < len(self._alive) and self._alive[spot].name == entry.name:
-            del self._alive[spot]
+        elif entry.state is State.SUSPECT:
+            self.suspects[entry.name] = entry
+        if not entry.listed:
+            entry.listed, spot = True, self._chance.randrange(len(self._in_turn) + 1)
+            self._in_turn.insert(spot, entry)
+            self._next += spot < self._next
 
     def forget(self, name: NodeName) -> None:
         """Keep nothing of *name*."""
         entry = self._all.pop(name, None)
-        if entry is not None:
-            self.take_off_ring(entry)
         if entry is not None and entry.listed:
-            entry.listed = False
-            spot = self._in_turn.index(entry)
+            self._take_from_living(entry)
+            entry.listed, spot = False, self._in_turn.index(entry)
             del self._in_turn[spot]
-            if spot < self._next:
-                self._next -= 1
+            self._next -= spot < self._next
+
+    def _take_from_living(self, entry: MemberRecord) -> None:
+        self.suspects.pop(entry.name, None)
+        spot = bisect_left(self._alive, entry.place, key=_place)
+        if spot < len(self._alive) and self._alive[spot].name == entry.name:
+            del self._alive[spot]
+
+    def longest_dead(self, now: float) -> MemberRecord | None:
+        """
+        Who makes room in a full list. They are sorted once a second at most: a flood of
+        made-up names must not have all members looked at for each.
+        """
+        if not self._long_dead and now >= self._sorted_dead + 1.0:
+            dead = (entry for entry in self.others() if not entry.lives)
+            self._long_dead = sorted(dead, key=lambda entry: -entry.changed)
+            self._sorted_dead = now
+        while self._long_dead:
+            entry = self._long_dead.pop()
+            if not entry.lives and self.get(entry.name) is entry:
+                return entry
+        return None
 
     def probe_soon(self, name: NodeName) -> None:
         """Let *name* have the next turn, beside the one it has in this pass."""
         if len(self._soon) < FEW:
             self._soon[name] = None
 
-    def next_to_probe(self, dead_before: float) -> MemberRecord | None:
+    def next_to_probe(self, died_by: float) -> MemberRecord | None:
         """
         The next living member in turn; None when there is none but us.
 
         Each pass visits each member once, in a new random order (SWIM, section 4.3).
-        At its end, members dead since before *dead_before* are unlisted.
+        At its end, members that had *died_by* then are unlisted.
         """
-        while self._soon:
-            name = next(iter(self._soon))
+        for name in list(self._soon):
             del self._soon[name]
-            soon = self._all.get(name)
-            if soon is not None and soon.listed and soon.lives:
+            if (soon := self._all.get(name)) and soon.lives:
                 return soon
         for _ in range(2 * len(self._in_turn) + 1):
             if self._next >= len(self._in_turn):
-                self._shuffle(dead_before)
+                for one in self._in_turn:
+                    one.listed = one.lives or one is self.us or one.changed > died_by
+                self._in_turn = [one for one in self._in_turn if one.listed]
+                self._chance.shuffle(self._in_turn)
+                self._next = 0
             entry = self._in_turn[self._next]
             self._next += 1
             if entry.lives and entry is not self.us:
                 return entry
         return None
 
-    def successor(self) -> MemberRecord | None:
-        """The next one after us on the ring; None: we are alone on it."""
-        entry = next(self._after(self.us.place))
-        return entry if entry is not self.us else None
+    def neighbour(self, step: int) -> MemberRecord | None:
+        """Our successor (+1) or predecessor (-1) on the ring; None if we are alone."""
+        spot = bisect_left(self._alive, self.us.place, key=_place) + step
+        return self._alive[spot % len(self._alive)] if len(self._alive) > 1 else None
 
-    def predecessor(self) -> MemberRecord | None:
-        """Whose successor we are; None also for an agent, which knows no ring."""
-        entry = self._alive[bisect_left(self._alive, self.us.place, key=_place) - 1]
-        return entry if entry is not self.us and entry.key is not None else None
-
-    def in_charge_of(self, place: int, but: MemberRecord) -> Iterator[MemberRecord]:
+    def in_charge_of(
+        self, place: int, count: int, but: MemberRecord
+    ) -> list[MemberRecord]:
         """
-        The members with an identity that follow *place* on the ring, without *but*.
-
+        *count* members with an identity that follow *place* on the ring, without *but*.
         So all find the same few for a task, without asking (consistent hashing).
         """
-        for entry in islice(self._after(place), MOST_SEEN):
-            if (
-                entry.key is not None
-                and entry.state is State.ALIVE
-                and entry is not but
-            ):
-                yield entry
+        ring, first = self._alive, bisect_right(self._alive, place, key=_place)
+        seen = (ring[spot] for spot in range(first - len(ring), first)[:MOST_SEEN])
+        fit = (one for one in seen if one.key and one.lives and one is not but)
+        return list(islice(fit, count))
 
-    def _after(self, place: int) -> Iterator[MemberRecord]:
-        first = bisect_right(self._alive, place, key=_place)
-        return (self._alive[spot] for spot in range(first - len(self._alive), first))
-
-    def choose(
-        self, wanted: int, fits: Callable[[MemberRecord], bool]
-    ) -> list[MemberRecord]:
+    def choose(self, wanted: int, fits: Fits) -> list[MemberRecord]:
         """Up to *wanted* random listed members that *fit*, this node never."""
         return self._choose(self._in_turn, wanted, fits)
 
     def choose_alive(
-        self, wanted: int, fits: Callable[[MemberRecord], bool] = lambda entry: True
+        self, wanted: int, fits: Fits = lambda entry: True
     ) -> list[MemberRecord]:
         """The same of those that are alive and not suspected."""
         return self._choose(
-            self._alive,
-            wanted,
-            lambda entry: entry.state is State.ALIVE and fits(entry),
+            self._alive, wanted, lambda one: one.state is State.ALIVE and fits(one)
         )
 
     def _choose(
-        self,
-        members: list[MemberRecord],
-        wanted: int,
-        fits: Callable[[MemberRecord], bool],
+        self, members: list[MemberRecord], wanted: int, fits: Fits
     ) -> list[MemberRecord]:
         """Draw from all; if too few of those fit, look at each of *members*."""
         chosen: list[MemberRecord] = []
@@ -402,52 +362,6 @@ class Members:
                         return chosen
         fitting = [one for one in members if one is not self.us and fits(one)]
         return self._chance.sample(fitting, min(wanted, len(fitting)))
-
-    def _shuffle(self, dead_before: float) -> None:
-        for entry in self._in_turn:
-            entry.listed = (
-                entry.lives or entry is self.us or entry.changed > dead_before
-            )
-        self._in_turn = [entry for entry in self._in_turn if entry.listed]
-        self._chance.shuffle(self._in_turn)
-        self._next = 0
-
-
-def _place(entry: MemberRecord) -> int:
-    return entry.place
-
-
-# --- Which claim wins: a plain order, (incarnation, state), so that claims may come in
-# any order and more than once.
-
-
-MAX_LEAP = 1_000_000
-"""No member is suspected that often; who claims so would exhaust its 32 bits."""
-
-MAX_FIRST_INCARNATION = 2**31
-"""What is believed of a member never heard of: it must have room to refute."""
-
-LAST_INCARNATION = 2**32 - 1
-"""What fits the wire. No member gets there by itself: who is suspected once a second
-needs a century."""
-
-
-def supersedes(incarnation: int, state: State, held: MemberRecord) -> bool:
-    """
-    Whether a claim wins: by a higher incarnation, or by a worse state at the same one.
-
-    This is the order of SWIM, section 4.2, except that there "dead" beats every
-    incarnation. Here, as in memberlist, a newer "alive" beats it.
-    """
-    return (incarnation, state) > (held.incarnation, held.state)
-
-
-def leaps(incarnation: int, held: int) -> bool:
-    """Whether nobody can honestly have got from *held* to *incarnation*."""
-    return incarnation > held + MAX_LEAP
-
-
-# --- Who this node is among the members.
 
 
 class LocalNode(Struct, frozen=True):

@@ -2,10 +2,10 @@
 Whose a name is: it belongs to the member that is alive under it.
 
 Anybody with the cluster's key can forge a goodbye, an incarnation or a tag. So before a
-name goes to another address, its last address is asked (``_ask``): by ping and TCP, and
+name goes to another address, its last address is asked: by ping and TCP, and
 through two others. Who answers there keeps it, whatever was gossiped; when nobody does,
-the name is free. A key counts for a name once its owner has proven it at that address,
-in a TLS handshake: a tag can be copied. Whoever starts at the same address is the
+the name is free. A key counts for a name once a TLS handshake has shown that it is at
+that address: a tag can be copied. Whoever starts at the same address is the
 member: the one of before can't be there.
 
 A node whose own name lives elsewhere goes on under its second one, and takes the first
@@ -13,83 +13,35 @@ when that is free. Who has just come gives way at once; of two that lived throug
 split, the others decide (``serf.queries``).
 """
 
-from __future__ import annotations
-
-from msgspec import Struct
-
-from gossipchat.effects import (
-    Count,
-    MemberForgotten,
-    Notify,
-    StartTimer,
-    Warned,
-    WarningOver,
-)
-from gossipchat.membership.admission import read_credentials
-from gossipchat.membership.events import (
-    Effect,
-    MemberChanged,
-    NameChanged,
-    ProveAddress,
-)
-from gossipchat.membership.identity import TAG
-from gossipchat.membership.members import leaps
+from gossipchat.effects import Count, MemberForgotten, Notify, Warned, WarningOver
+from gossipchat.membership.events import Effect, NameChanged, ProveAddress
+from gossipchat.membership.identity import TAG, key_in
 from gossipchat.membership.probe import ping_by_tcp, ping_directly, ping_through
 from gossipchat.membership.refutation import raise_incarnation
 from gossipchat.membership.serf import queries
 from gossipchat.membership.serf.intents import tell_gone
-from gossipchat.membership.state import (
-    NEVER,
-    MembershipState,
-    NameCheck,
-    NameWanted,
-)
-from gossipchat.membership.updates import apply_alive, take_over
+from gossipchat.membership.state import MembershipState, NameCheck, NameWanted, after
+from gossipchat.membership.updates import apply_alive
 from gossipchat.types import Address, AuthorKey, NodeName
-from gossipchat.wire.memberlist import Alive, Dead, State, encode
+from gossipchat.wire.memberlist import Alive, State
 from gossipchat.wire.serf import encode_tags
 
 PINGS = 3
-"""That a name's last address gets, while nobody else holds a member alive there."""
-
+"""Pings that a name's last address gets; more if a member is held alive there."""
 HELPERS = 2
 """Others that are asked to ping it, each time."""
-
 MAX_CHECKS = 64
-"""Names that are looked into at a time; gossip brings the claims of others again."""
-
-MAX_PROOFS = 64
-"""Proofs under way at a time; each is a connection."""
-
+"""Checks, and handshakes, at a time; gossip brings the other claims again."""
 PATIENCE = 30.0
-"""Seconds for which an answer counts: that a member is where we know it;"""
-
+"""Seconds for which the result of a check is trusted."""
 SILENT_PATIENCE = 3.0
-"""this, once it is not well there any more."""
-
+"""The same once the name's owner is suspected or dead, and for a failed handshake."""
 NEWCOMER = 10.0
-"""Seconds for which a node that came to members who knew another by its name gives way
-without asking them: it is the one that came later."""
-
+"""Seconds after its join in which a node gives way to a rival without a poll."""
 RETRY = 2.0
-"""Seconds from one look whether our name is free again to the next, and up to as many
-more: two may wait for the same."""
-
+"""Seconds between looks whether our name is free, and up to as many more by chance."""
 KIND = "name"
-"""Of the warnings about names."""
-
-
-class NameCheckDue(Struct, frozen=True):
-    """Timer: the next ping of *check*, or its end."""
-
-    check: NameCheck
-
-
-class NameDue(Struct, frozen=True):
-    """Timer: is the name that we want free?"""
-
-
-# --- claims ---------------------------------------------------------------------------
+"""The kind of the warnings about names."""
 
 
 def claimed(state: MembershipState, claim: Alive, now: float) -> list[Effect]:
@@ -97,136 +49,99 @@ def claimed(state: MembershipState, claim: Alive, now: float) -> list[Effect]:
     if claim.node == state.us.name:
         if claim.address not in state.names.rivals:
             state.names.rivals.put(claim.address, now)
-        if now - state.names.silent.get(claim.address, NEVER) < PATIENCE:
+        if state.names.silent.within(claim.address, PATIENCE, now):
             return _outbid(state, claim)
-        heard = state.names.answered.get((claim.node, claim.address), NEVER)
-        if now - heard < PATIENCE:
+        if state.names.taken.within((claim.node, claim.address), PATIENCE, now):
             return _meet_rival(state, claim, now)
-        return _ask(state, NameWanted.BY_RIVAL, claim, claim.address, now)
+        return check_name(state, NameWanted.BY_RIVAL, claim, claim.address, now)
     entry = state.members.get(claim.node)
     if entry is None:
         return apply_alive(state, claim, now)
     returns = not entry.lives and _key_of(state, claim) == entry.key is not None
     if returns or entry.address == claim.address:
-        return _prove(state, claim, now)
-    return _ask(state, NameWanted.BY_ANOTHER, claim, entry.address, now)
+        return _check_key(state, claim, now)
+    return check_name(state, NameWanted.BY_ANOTHER, claim, entry.address, now)
 
 
-def most_hold_another(state: MembershipState, rival: Alive, now: float) -> list[Effect]:
-    """The others have decided: our name is *rival*'s, if that one is still there."""
-    return _ask(state, NameWanted.BY_WINNER, rival, rival.address, now)
-
-
-def _prove(state: MembershipState, claim: Alive, now: float) -> list[Effect]:
+def _check_key(state: MembershipState, claim: Alive, now: float) -> list[Effect]:
     """
-    The address is free, or the same: is the key that is claimed there? Or, where none
-    is claimed, is the one of before no longer?
+    The claim may have its address. Let a TLS handshake show that its key is there; or,
+    if it has none, that the key of before is there no longer.
     """
-    entry = state.members.get(claim.node)
-    credentials, effects = read_credentials(state, claim.node, claim.meta)
-    key = credentials.key
+    entry, key = state.members.get(claim.node), _key_of(state, claim)
     if key is None and entry is not None and entry.address == claim.address:
         key = entry.key
     if key is None:
-        return effects + take_over(state, claim, now)
+        return apply_alive(state, claim, now, checked=True)
     names, place = state.names, (key, claim.address)
-    if place in names.proofs:
-        names.proofs[place] = claim
-        return effects
-    if now - names.unproven.get(place, NEVER) < SILENT_PATIENCE:
-        return effects
-    if len(names.proofs) >= MAX_PROOFS:
-        return [*effects, Count("dropped.proofs")]
-    names.proofs[place] = claim
-    return [*effects, ProveAddress(*place)]
-
-
-def address_proven(
-    state: MembershipState, key: AuthorKey, address: Address, now: float
-) -> list[Effect]:
-    """*key*'s owner is at *address*."""
-    claim = state.names.proofs.pop((key, address), None)
-    if claim is None or _key_of(state, claim) != key:
+    under_way = place in names.handshakes
+    if names.failed_handshakes.within(place, SILENT_PATIENCE, now):
         return []
-    return take_over(state, claim, now)
+    if len(names.handshakes) >= MAX_CHECKS and not under_way:
+        return [Count("dropped.handshakes")]
+    names.handshakes[place] = claim
+    return [] if under_way else [ProveAddress(*place)]
 
 
-def address_not_proven(
-    state: MembershipState, key: AuthorKey, address: Address, now: float
+def key_checked(
+    state: MembershipState, key: AuthorKey, address: Address, found: bool, now: float
 ) -> list[Effect]:
-    """Somebody else is at *address*, or nobody."""
-    claim = state.names.proofs.pop((key, address), None)
-    if claim is None:
+    """The handshake has *found* that *key* at *address*, or has not."""
+    claim = state.names.handshakes.pop((key, address), None)
+    if claim is not None and _key_of(state, claim) == (key if found else None):
+        return apply_alive(state, claim, now, checked=True)
+    if claim is None or found:
         return []
-    if _key_of(state, claim) is None:
-        return take_over(state, claim, now)
-    state.names.unproven.put((key, address), now)
+    state.names.failed_handshakes.put((key, address), now)
     state.names.waiting.put(claim.node, (claim, now))
     return [Count("dropped.key")]
 
 
 def _key_of(state: MembershipState, claim: Alive) -> AuthorKey | None:
-    return read_credentials(state, claim.node, claim.meta)[0].key
+    return key_in(claim.meta, claim.node, state.label)
 
 
 # --- who answers at a name's last address? --------------------------------------------
 
 
-def _ask(
-    state: MembershipState,
-    wanted: NameWanted,
-    claim: Alive,
-    address: Address,
-    now: float,
+def check_name(
+    state: MembershipState, wanted: NameWanted, claim: Alive, at: Address, now: float
 ) -> list[Effect]:
-    """Find out whether the member called *claim.node* is at *address*."""
-    names, entry = state.names, state.members.get(claim.node)
-    if running := names.checks.get((claim.node, address)):
+    """Find out whether anybody answers to the claimed name *at* that address."""
+    names, name, entry = state.names, claim.node, state.members.get(claim.node)
+    if running := names.checks.get((name, at)):
         if claim.incarnation >= running.claim.incarnation:
             running.claim = claim
         return []
-    well = entry is not None and entry.state is State.ALIVE
-    patience = PATIENCE if well else SILENT_PATIENCE
-    heard = names.answered.get((claim.node, claim.address), NEVER)
-    if wanted is NameWanted.BY_ANOTHER and now - heard < patience:
-        names.waiting.put(claim.node, (claim, now))
+    patience = PATIENCE if entry and entry.state is State.ALIVE else SILENT_PATIENCE
+    is_taken = names.taken.within((name, claim.address), patience, now)
+    if wanted is NameWanted.BY_ANOTHER and is_taken:
+        names.waiting.put(name, (claim, now))
         return []
-    check = NameCheck(
-        claim.node, address, claim.incarnation, wanted=wanted, claim=claim, began=now
-    )
-    if address == state.us.address:  # where we are, nobody else is
+    check = NameCheck(name, at, claim.incarnation, now, wanted=wanted, claim=claim)
+    if at == state.us.address:  # where we are, nobody else is
         return _is_free(state, check, now)
     if len(names.checks) >= MAX_CHECKS:
         return [Count("dropped.names")]
-    names.checks[check.name, address] = check
+    names.checks[name, at] = check
     stream = ping_by_tcp(state, check, state.config.quorum_window)
-    return [Count("names.asked"), stream, *_ping(state, check)]
+    return [Count("names.asked"), stream, *_ping(state, check, now)]
 
 
-def _ping(state: MembershipState, check: NameCheck) -> list[Effect]:
-    """Directly, and through others."""
-    helpers = state.members.choose_alive(
-        HELPERS, lambda one: one.address != check.address
-    )
-    wait = max(state.config.quorum_interval, state.config.path_timeout_most)
-    again = StartTimer(NameCheckDue(check), wait)
-    return [ping_directly(state, check), *ping_through(state, check, helpers), again]
-
-
-def name_check_due(
-    state: MembershipState, check: NameCheck, now: float
-) -> list[Effect]:
-    """Ping once more; or nobody is there. Who is held alive there has longer."""
+def _ping(state: MembershipState, check: NameCheck, now: float) -> list[Effect]:
+    """Ping once more, directly and through others; or conclude that nobody is there."""
     if check.answered:
         return []
-    entry = state.members.get(check.claim.node)
+    config, members, entry = state.config, state.members, state.members.get(check.name)
     lives = entry is not None and entry is not state.us and entry.lives
-    if check.pings < PINGS:
-        return _ping(state, check)
-    if lives and now - check.began < state.config.quorum_window:
-        return _ping(state, check)
-    del state.names.checks[check.name, check.address]
-    return _is_free(state, check, now)
+    if check.pings >= PINGS and (
+        not lives or now - check.began >= config.quorum_window
+    ):
+        del state.names.checks[check.name, check.address]
+        return _is_free(state, check, now)
+    helpers = members.choose_alive(HELPERS, lambda one: one.address != check.address)
+    again = after(max(config.quorum_interval, config.path_timeout_most), _ping, check)
+    return [ping_directly(state, check), *ping_through(state, check, helpers), again]
 
 
 def name_answered(state: MembershipState, check: NameCheck, now: float) -> list[Effect]:
@@ -235,23 +150,18 @@ def name_answered(state: MembershipState, check: NameCheck, now: float) -> list[
         return []
     del state.names.checks[check.name, check.address]
     check.answered, claim = True, check.claim
-    state.names.answered.put((claim.node, claim.address), now)
+    state.names.taken.put((claim.node, claim.address), now)
     match check.wanted:
         case NameWanted.BY_ANOTHER:
             state.names.waiting.put(claim.node, (claim, now))
-            what = (
-                f"{claim.address} claims this name, which lives at {check.address}:"
-                " it stays there"
-            )
-            first = state.warned.first("conflict", claim.node, claim.address)
-            told = [Notify(Warned(claim.node, what))] if first else []
+            what = f"{claim.address} claims this name, which lives at {check.address}"
+            told = state.warn_once(claim.node, f"{what}: it stays there")
             return [Count("dropped.conflict"), *told]
         case NameWanted.BY_RIVAL:
             return _meet_rival(state, claim, now)
         case NameWanted.BY_WINNER:
             return _give_way(state, claim, now)
-        case _:
-            return []
+    return []
 
 
 def _is_free(state: MembershipState, check: NameCheck, now: float) -> list[Effect]:
@@ -259,14 +169,13 @@ def _is_free(state: MembershipState, check: NameCheck, now: float) -> list[Effec
     claim = check.claim
     match check.wanted:
         case NameWanted.BY_ANOTHER:
-            return _prove(state, claim, now)
+            return _check_key(state, claim, now)
         case NameWanted.BY_RIVAL:
             state.names.silent.put(claim.address, now)
             return _outbid(state, claim)
         case NameWanted.BY_US:
             return _take_back(state, now)
-        case _:
-            return []
+    return []
 
 
 # --- our own name ---------------------------------------------------------------------
@@ -274,8 +183,7 @@ def _is_free(state: MembershipState, check: NameCheck, now: float) -> list[Effec
 
 def _outbid(state: MembershipState, claim: Alive) -> list[Effect]:
     """Be newer than what is held of our name at an address where nobody has it."""
-    ours = state.us.incarnation
-    if claim.incarnation < ours or leaps(claim.incarnation, ours):
+    if claim.incarnation < state.us.incarnation or state.us.is_leap(claim.incarnation):
         return []
     return raise_incarnation(state, claim.incarnation)
 
@@ -287,8 +195,7 @@ def _meet_rival(state: MembershipState, rival: Alive, now: float) -> list[Effect
             f"{rival.address} answers with our name and key: this machine at an address"
             " of before, or a copy of our data directory that runs as well"
         )
-        first = state.warned.first("namesake", rival.address)
-        return [Notify(Warned(state.us.name, what, KIND))] if first else []
+        return state.warn_once(state.us.name, what, KIND)
     if now - state.names.since < NEWCOMER:
         return _give_way(state, rival, now)
     return queries.poll(state, rival, now)
@@ -299,7 +206,7 @@ def _give_way(state: MembershipState, rival: Alive, now: float) -> list[Effect]:
     second = state.me.second
     if second is None or state.said_goodbye or rival.node != state.us.name:
         return []
-    wanted, (name, proof) = rival.node, second
+    wanted, (name, gc) = rival.node, second
     if wanted == name:  # there is no third
         return []
     state.names.wanted = wanted
@@ -308,7 +215,7 @@ def _give_way(state: MembershipState, rival: Alive, now: float) -> list[Effect]:
         " once that is free"
     )
     return [
-        *_rename(state, name, proof, now),
+        *_rename(state, name, gc, now),
         Notify(Warned(wanted, what, KIND)),
         *raise_incarnation(state),
         *apply_alive(state, rival, now),
@@ -316,7 +223,7 @@ def _give_way(state: MembershipState, rival: Alive, now: float) -> list[Effect]:
     ]
 
 
-def name_due(state: MembershipState, now: float) -> list[Effect]:
+def _look_if_free(state: MembershipState, now: float) -> list[Effect]:
     """Look whether the name that we want is free."""
     wanted = state.names.wanted
     if wanted is None or state.said_goodbye:
@@ -328,7 +235,7 @@ def name_due(state: MembershipState, now: float) -> list[Effect]:
     if entry.lives:
         return [again]
     claim = entry.as_alive()
-    return [again, *_ask(state, NameWanted.BY_US, claim, entry.address, now)]
+    return [again, *check_name(state, NameWanted.BY_US, claim, entry.address, now)]
 
 
 def _take_back(state: MembershipState, now: float) -> list[Effect]:
@@ -338,31 +245,28 @@ def _take_back(state: MembershipState, now: float) -> list[Effect]:
     state.names.wanted = None
     entry, second = state.members.get(wanted), us.name
     above = entry.incarnation if entry is not None else 0
-    goodbye = encode(Dead(us.incarnation, second, second))
+    goodbye = state.death_of(us)
     return [
         *_rename(state, wanted, state.me.tags.get(TAG, ""), now),
-        state.broadcasts.claim(second, goodbye),
+        state.broadcasts.claim(goodbye),
         *tell_gone(state, second),
         Notify(MemberForgotten(second)),
         Notify(WarningOver(wanted, KIND)),
-        *raise_incarnation(state, 0 if leaps(above, us.incarnation) else above),
+        *raise_incarnation(state, 0 if us.is_leap(above) else above),
     ]
 
 
 def _rename(
-    state: MembershipState, name: NodeName, proof: str, now: float
+    state: MembershipState, name: NodeName, gc: str, now: float
 ) -> list[Effect]:
-    us, before = state.us, state.us.name
+    us, changed = state.us, NameChanged(name, state.us.name, state.names.wanted)
     state.members.rename_us(name)
-    if proof:
-        us.tags = {**us.tags, TAG: proof}
+    if gc:
+        us.tags = {**us.tags, TAG: gc}
         us.meta = encode_tags(us.tags)
     state.names.since = now
-    return [
-        Notify(NameChanged(name, before, state.names.wanted)),
-        Notify(MemberChanged(us.as_member(), None, "renamed")),
-    ]
+    return [Notify(changed), us.show(None, "renamed")]
 
 
-def _look_again(state: MembershipState) -> StartTimer:
-    return StartTimer(NameDue(), RETRY * (1 + state.chance.random()))
+def _look_again(state: MembershipState) -> Effect:
+    return after(RETRY * (1 + state.chance.random()), _look_if_free)

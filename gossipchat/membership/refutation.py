@@ -6,208 +6,112 @@ section 4.2). It does so when it is suspected, when its tags or address change, 
 after a cut (``heal``).
 """
 
-from __future__ import annotations
+from collections.abc import Collection, Mapping
 
-from collections.abc import Iterable, Mapping
-
-from gossipchat.effects import Count, Notify, Warned, WarningOver
+from gossipchat.effects import Count
 from gossipchat.errors import UsageError
-from gossipchat.membership.events import (
-    Effect,
-    MemberChanged,
-    NameClaimed,
-    RememberCounter,
-    SendPacket,
-)
+from gossipchat.membership import diagnosis
+from gossipchat.membership.events import Effect, NameClaimed, RememberCounter
 from gossipchat.membership.identity import OWN_TAGS
-from gossipchat.membership.members import (
-    LAST_INCARNATION,
-    MAX_FIRST_INCARNATION,
-    SerfStatus,
-    leaps,
-)
+from gossipchat.membership.members import MAX_FIRST_INCARNATION, SerfStatus
 from gossipchat.membership.state import MembershipState
 from gossipchat.types import Address
-from gossipchat.wire.memberlist import Alive, Dead, State, Suspect, encode
+from gossipchat.wire.memberlist import Alive, Dead, State, Suspect
 from gossipchat.wire.serf import encode_tags
 
 LATE_INTERVAL = 0.5
 """Seconds between two answers to a member that suspects an old incarnation of ours."""
-
-HELD_DEAD_TIMES = 3
-HELD_DEAD_WITHIN = 90.0
-"""Held dead so often within so many seconds, each time refuted: others hear us, but
-don't reach the address that they are told. Those who look for a seed come back to us
-each quarter of a minute."""
-
-ADDRESS = "address"
-"""The kind of that warning."""
+LAST_INCARNATION = 2**32 - 1
+"""What fits the wire. An enemy may drive us there, but that does not stop us."""
+WORN_OUT = (
+    "was suspected so often that newcomers no longer believe it: somebody who may speak"
+    " in this cluster wears it out. Stop this node, wait until the others have held it"
+    " dead for some minutes, and start it again"
+)
 
 
-def start_living(state: MembershipState, now: float) -> list[Effect]:
-    """We are a member from now on."""
-    us = state.us
-    us.changed = now
-    return [
-        RememberCounter("incarnation", us.incarnation),
-        state.broadcasts.claim(us.name, encode(us.as_alive())),
-        Notify(MemberChanged(us.as_member(), None, "started")),
-    ]
+def announce(state: MembershipState) -> list[Effect]:
+    """Tell all that we are alive; the disk gets our incarnation first."""
+    stored = RememberCounter("incarnation", state.us.incarnation)
+    return [stored, state.broadcasts.claim(state.us.as_alive())]
 
 
 def raise_incarnation(state: MembershipState, above: int = 0) -> list[Effect]:
-    """
-    Tell anew that we are alive, beating all that is said of *above* and less.
-
-    As far as 32 bits go: an enemy may wear us out, but not stop us.
-    """
+    """Tell anew that we are alive, beating all that is said of *above* and less."""
     if state.said_goodbye:
         return []
-    us = state.us
-    us.incarnation = min(max(us.incarnation, above) + 1, LAST_INCARNATION)
-    return [
-        RememberCounter("incarnation", us.incarnation),
-        state.broadcasts.claim(us.name, encode(us.as_alive())),
-    ]
+    state.us.incarnation = min(max(state.us.incarnation, above) + 1, LAST_INCARNATION)
+    return announce(state)
 
 
-# --- what is said of us ---------------------------------------------------------------
-
-
-def refute_alive(state: MembershipState, claim: Alive, now: float) -> list[Effect]:
+def refute_alive(state: MembershipState, claim: Alive) -> list[Effect]:
     """Refute an alive message about this node that is wrong, or newer than ours."""
     us = state.us
-    if state.said_goodbye:
+    if state.said_goodbye or claim == us.as_alive():
         return []
     if claim.address != us.address:
         return [NameClaimed(claim)]
-    is_true = (claim.meta, claim.vsn) == (us.meta, us.vsn)
-    least = us.incarnation + 1 if is_true else us.incarnation
-    return _refute(state, claim.incarnation, least)
+    return _refute(state, claim) if claim.incarnation >= us.incarnation else []
 
 
 def refute_suspicion(
     state: MembershipState, claim: Suspect | Dead, now: float
 ) -> list[Effect]:
-    """Somebody calls us suspect or dead."""
-    refuted = _refute(state, claim.incarnation, state.us.incarnation)
-    # whom a push/pull tells of as dead is a suspect by our own word, as in memberlist
-    if refuted and (isinstance(claim, Dead) or claim.by == state.us.name):
-        refuted += _doubt_address(state, now)
-    return refuted or _answer_late(state, claim, now)
-
-
-def _doubt_address(state: MembershipState, now: float) -> list[Effect]:
-    us, refuting = state.us, state.refuting
-    refuting.held_dead = (*refuting.held_dead, now)[-HELD_DEAD_TIMES:]
-    often = len(refuting.held_dead) == HELD_DEAD_TIMES
-    if not often or now - refuting.held_dead[0] > HELD_DEAD_WITHIN:
-        return []
-    what = (
-        f"others hold it dead again and again: can they reach {us.address}, by UDP and"
-        " TCP? If that is not its address for them, start it with --advertise HOST:PORT"
-    )
-    return [Notify(Warned(us.name, what, ADDRESS))]
-
-
-def trust_address_again(state: MembershipState, now: float) -> list[Effect]:
-    """Nobody has held us dead for a while."""
-    held_dead = state.refuting.held_dead
-    if not held_dead or now - held_dead[-1] <= HELD_DEAD_WITHIN:
-        return []
-    state.refuting.held_dead = ()
-    return [Notify(WarningOver(state.us.name, ADDRESS))]
-
-
-def _refute(state: MembershipState, incarnation: int, least: int) -> list[Effect]:
-    """Raise our incarnation above *incarnation*, unless that is below *least*."""
-    if state.said_goodbye or incarnation < least:
-        return []
-    if leaps(incarnation, state.us.incarnation):
-        return [Count("dropped.leap")]
-    state.health.worsen()
-    raised = raise_incarnation(state, incarnation)
-    return [*raised, Count("refuted"), *_warn_of_wear(state)]
-
-
-def _answer_late(
-    state: MembershipState, claim: Suspect | Dead, now: float
-) -> list[Effect]:
     """
-    Send our alive message to a member that suspects an old incarnation of ours.
-
-    Our refutation has missed it, and is told no more. memberlist leaves it at that,
-    until the next full exchange of the two.
+    Somebody calls us suspect or dead. If we have refuted that already, and gossip has
+    missed it, it is told directly; memberlist would wait for their next push/pull.
     """
     us, teller = state.us, state.members.get(claim.by)
-    if state.said_goodbye or claim.incarnation >= us.incarnation:
+    if state.said_goodbye:
         return []
-    if teller is None or teller is us or not teller.lives:
+    if claim.incarnation >= us.incarnation:
+        # whom a push/pull lists as dead is a suspect by our own word, as in memberlist
+        dead = isinstance(claim, Dead) or teller is us
+        return _refute(state, claim) + (diagnosis.held_dead(state, now) if dead else [])
+    on_its_way = state.broadcasts.claims.tells(us.name)
+    if on_its_way or teller is None or teller is us or not teller.lives:
         return []
-    if state.broadcasts.tells(us.name):  # it is on its way
-        return []
-    if not state.refuting.late.allows(teller.name, LATE_INTERVAL, now):
-        return []
-    parts = (encode(us.as_alive()),)
-    return [SendPacket(teller.address, parts, crc=teller.takes_checksums)]
+    is_due = state.lately.allows(("refuted", teller.name), LATE_INTERVAL, now)
+    return [teller.packet(us.as_alive())] if is_due else []
 
 
-def _warn_of_wear(state: MembershipState) -> list[Effect]:
-    worn = state.us.incarnation > MAX_FIRST_INCARNATION
-    if not worn or not state.warned.first("worn"):
-        return []
-    what = (
-        "was suspected so often that newcomers no longer believe it: somebody who may"
-        " speak in this cluster wears it out. Stop this node, wait until the others"
-        " have held it dead for some minutes, and start it again"
-    )
-    return [Notify(Warned(state.us.name, what))]
-
-
-# --- what we change ourselves ---------------------------------------------------------
+def _refute(state: MembershipState, claim: Alive | Suspect | Dead) -> list[Effect]:
+    if state.us.is_leap(claim.incarnation):
+        return [Count("dropped.leap")]
+    state.doubt_ourselves(+1)
+    effects = [*raise_incarnation(state, claim.incarnation), Count("refuted")]
+    if state.us.incarnation > MAX_FIRST_INCARNATION:
+        effects += state.warn_once(state.us.name, WORN_OUT)
+    return effects
 
 
 def change_tags(
-    state: MembershipState, put: Mapping[str, str], drop: Iterable[str]
+    state: MembershipState, put: Mapping[str, str], drop: Collection[str]
 ) -> list[Effect]:
-    """
-    Change our tags, and tell so under a new incarnation.
-
-    Raises UsageError, with nothing changed, above 512 bytes and for ``OWN_TAGS``.
-    """
-    us = state.us
+    """Tell all of new tags. Raises UsageError above 512 bytes and for ``OWN_TAGS``."""
     for tag in OWN_TAGS:
         if tag in put or tag in drop:
             raise UsageError(f"the tag {tag} says what this node is: it stays")
     if state.said_goodbye:
         raise UsageError("this node is leaving")
-    gone = set(drop) - set(put)
-    kept = {tag: value for tag, value in us.tags.items() if tag not in gone}
-    tags = {**kept, **put}
-    meta = encode_tags(tags)
-    if meta == us.meta:
+    us, gone = state.us, set(drop) - set(put)
+    tags = {tag: value for tag, value in {**us.tags, **put}.items() if tag not in gone}
+    if (meta := encode_tags(tags)) == us.meta:
         return []
     us.tags, us.meta = tags, meta
-    raised = raise_incarnation(state)
-    return [*raised, Notify(MemberChanged(us.as_member(), us.status, "tags changed"))]
+    return [*raise_incarnation(state), us.show(us.status, "tags changed")]
 
 
 def change_address(state: MembershipState, address: Address) -> list[Effect]:
-    """
-    We are reached at *address* from now on: tell so under a new incarnation. Others
-    take it once we have proven our key there (``names``).
-    """
-    us = state.us
-    if address == us.address or state.said_goodbye:
+    """Tell all that we are at *address* now. They check that first (``names``)."""
+    if address == state.us.address or state.said_goodbye:
         return []
-    us.address = address
-    raised = raise_incarnation(state)
-    return [*raised, Notify(MemberChanged(us.as_member(), us.status, "moved"))]
+    state.us.address = address
+    return [*raise_incarnation(state), state.us.show(state.us.status, "moved")]
 
 
 def say_goodbye(state: MembershipState, now: float) -> list[Effect]:
-    """Dead, by our own word: nobody need suspect us."""
+    """Declare ourselves dead, so that nobody need suspect us."""
     us, was = state.us, state.us.status
     us.state, us.changed, us.serf_status = State.LEFT, now, SerfStatus.LEFT
-    told = state.broadcasts.claim(us.name, encode(state.death_of(us)))
-    return [told, Notify(MemberChanged(us.as_member(), was))]
+    return [state.broadcasts.claim(state.death_of(us)), us.show(was)]

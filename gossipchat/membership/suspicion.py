@@ -1,13 +1,9 @@
 """
-How long a suspect has to refute, and how far this node trusts itself (Lifeguard).
+How long a suspect has to refute. (What happens then is in ``death``.)
 
-Here is only the arithmetic. ``updates`` begins a suspicion and ends it, when the member
-refutes or is dead; ``death`` decides whether it is dead.
-
-Source: Dadgar, Phillips, Currey: Lifeguard (arXiv:1707.00788), as memberlist has it.
+Source: Dadgar, Phillips, Currey: Lifeguard (arXiv:1707.00788). Figures are cut to three
+decimals where memberlist cuts them, so that mixed clusters agree on the moment.
 """
-
-from __future__ import annotations
 
 from math import floor, log, log10
 
@@ -17,100 +13,35 @@ from gossipchat.membership.config import MembershipConfig
 from gossipchat.types import NodeName
 
 
-class SuspicionTimeout(Struct, frozen=True):
-    """How long suspects of a cluster of some size have."""
-
-    wanted: int
-    """Confirmations that bring the time down to *shortest*; 0: it is that already."""
-    shortest: float
-    longest: float
-
-    @classmethod
-    def of(cls, config: MembershipConfig, members: int) -> SuspicionTimeout:
-        """
-        *members*: all that are known, the dead and this node included.
-
-        The logarithm is cut to three decimals as memberlist cuts it, so that in mixed
-        clusters all declare a death at the same moment. No confirmations are waited
-        for where too few members are left to give them.
-        """
-        scale = floor(max(1.0, log10(max(1, members))) * 1000 + _ROUNDING)
-        shortest = config.suspicion_mult * scale * config.probe_interval / 1000
-        wanted = config.suspicion_mult - 2
-        return cls(
-            wanted=wanted if 0 < wanted <= members - 2 else 0,
-            shortest=shortest,
-            longest=shortest * config.suspicion_max_mult,
-        )
-
-    def after(self, confirmations: int) -> float:
-        """
-        Seconds from the first suspicion until death, after so many *confirmations*.
-
-        Floored to a millisecond, as memberlist floors it.
-        """
-        if self.wanted < 1:
-            return self.shortest
-        share = log(confirmations + 1) / log(self.wanted + 1)
-        wait = self.longest - (self.longest - self.shortest) * share
-        return max(self.shortest, floor(wait * 1000 + _ROUNDING) / 1000)
-
-
-_ROUNDING = 1e-6
-"""A millionth of a millisecond is float noise, not less than the millisecond."""
-
-
 class Suspicion(Struct):
-    """One suspect's time, running."""
+    """The time of one suspect, which gets shorter with each confirmation."""
 
-    serial: int
-    """Tells it from earlier suspicions of the same member."""
-    timeout: SuspicionTimeout
+    members: int
+    """How many were listed when it was suspected."""
     began: float
-    """When it began, or began anew."""
     suspected_by: dict[NodeName, None]
-    """Who suspects it, the first one first; only those whose confirmation counts."""
+    """The first to suspect it, and then those whose confirmation has counted."""
 
-    @property
-    def confirmations(self) -> int:
-        """Lifeguard's independent suspicions; not the quorum's ``Confirmation``."""
-        return len(self.suspected_by) - 1
-
-    def confirm(self, by: NodeName) -> bool:
-        """Whether *by* is one more that counts (and should be passed on)."""
-        if by in self.suspected_by or self.confirmations >= self.timeout.wanted:
+    def confirm(self, config: MembershipConfig, by: NodeName) -> bool:
+        """Note that *by* suspects it too; returns whether that counts."""
+        if by in self.suspected_by or len(self.suspected_by) > self._wanted(config):
             return False
         self.suspected_by[by] = None
         return True
 
-    def restart(self, serial: int, now: float) -> None:
-        """Begin anew, under a new serial: what we slept through does not count."""
-        self.serial, self.began = serial, now
+    def deadline(self, config: MembershipConfig) -> float:
+        """When its time is over, unless more confirmations come."""
+        scale = _cut(max(1.0, log10(self.members)))
+        shortest = config.suspicion_mult * scale * config.probe_interval
+        longest, wanted = shortest * config.suspicion_max_mult, self._wanted(config)
+        share = log(len(self.suspected_by)) / log(wanted + 1) if wanted else 1
+        return self.began + max(shortest, _cut(longest - (longest - shortest) * share))
 
-    def left(self, now: float) -> float:
-        """Seconds until death, 0 when overdue."""
-        return max(0.0, self.began + self.timeout.after(self.confirmations) - now)
+    def _wanted(self, config: MembershipConfig) -> int:
+        """Confirmations that make the time shortest; 0 if too few could give them."""
+        wanted = config.suspicion_mult - 2
+        return wanted if 0 < wanted <= self.members - 2 else 0
 
 
-class LocalHealth(Struct):
-    """
-    How far this node trusts itself: a *score* from 0 (fit) to *limit* - 1 (doubtful).
-
-    Whoever is slow hears acks late and would suspect the healthy: so a node that has
-    reason to doubt itself waits longer before it doubts others.
-    """
-
-    limit: int
-    score: int = 0
-
-    def worsen(self, by: int = 1) -> None:
-        """A probe failed, promised nacks did not come, or we had to refute."""
-        self.score = min(self.score + by, self.limit - 1)
-
-    def mend(self) -> None:
-        """A probe was answered."""
-        self.score = max(self.score - 1, 0)
-
-    def stretched(self, period: float) -> float:
-        """How long a probe round of *period* seconds lasts in this condition."""
-        return period * (self.score + 1)
+def _cut(number: float) -> float:
+    return floor(number * 1000 + 1e-6) / 1000  # less than that is float noise

@@ -2,404 +2,199 @@
 Claims that arrive are applied to the member list, and passed on if they are news.
 
 ``apply_alive``, ``apply_suspect`` and ``apply_dead`` are memberlist's ``aliveNode``,
-``suspectNode`` and ``deadNode``. ``members`` says which claim wins, ``admission`` whose
-may be believed at all, ``refutation`` answers what is said of this node.
-
-A suspicion begins in ``_suspect``. It ends in ``_adopt`` (refuted) or in ``_die``.
+``suspectNode`` and ``deadNode``. ``refutation`` answers what is said of this node.
 """
 
-from __future__ import annotations
+from functools import lru_cache
 
-from msgspec import Struct
 from msgspec.structs import replace
 
-from gossipchat.effects import (
-    Count,
-    MemberForgotten,
-    Notify,
-    StartTimer,
-    Warned,
-    WarningOver,
-)
-from gossipchat.membership.admission import (
-    Credentials,
-    has_room,
-    object_to_vsn,
-    read_credentials,
-    who_gives_way,
-)
-from gossipchat.membership.events import (
-    Effect,
-    ForgetMember,
-    MemberChanged,
-    NameClaimed,
-    RememberMember,
-    Returned,
-    Status,
-    Suspected,
-)
+from gossipchat.effects import Count, MemberForgotten, Notify
+from gossipchat.membership import diagnosis, events
+from gossipchat.membership.events import Effect, Status
+from gossipchat.membership.identity import GUEST, KIND_TAG, TAG, key_in, read_tags
 from gossipchat.membership.members import (
     MAX_FIRST_INCARNATION,
     MemberRecord,
     SerfStatus,
-    leaps,
-    supersedes,
 )
 from gossipchat.membership.refutation import refute_alive, refute_suspicion
-from gossipchat.membership.state import MembershipState
-from gossipchat.membership.suspicion import Suspicion, SuspicionTimeout
+from gossipchat.membership.state import MembershipState, after
+from gossipchat.membership.suspicion import Suspicion
 from gossipchat.types import NodeName
-from gossipchat.wire.memberlist import Alive, Dead, State, Suspect, encode
+from gossipchat.wire.memberlist import OUR_VSN, Alive, Dead, State, Suspect, Vsn
 
 CLAIM_KEPT_FOR = 30.0
 """Seconds for which a claim that a member is at another address stays usable."""
+WHY = {None: "joined", Status.SUSPECT: "refuted", Status.ALIVE: "updated"}
+"""What people are told of a member that is alive, by what it was before."""
 
-ALONE = "alone"
-"""The kind of the warning that nobody else is alive."""
+
+def supersedes(incarnation: int, state: State, held: MemberRecord) -> bool:
+    """
+    Whether a claim wins: by a higher incarnation, or by a worse state at the same one.
+    So claims may come in any order, and more than once.
+
+    This is the order of SWIM, section 4.2, except that there "dead" beats every
+    incarnation. Here, as in memberlist, a newer "alive" beats it.
+    """
+    return (incarnation, state) > (held.incarnation, held.state)
 
 
-def apply_alive(state: MembershipState, claim: Alive, now: float) -> list[Effect]:
-    """*claim* says that a member lives, and where."""
+def apply_alive(
+    state: MembershipState, claim: Alive, now: float, checked: bool = False
+) -> list[Effect]:
+    """A member lives. Another address or key counts once ``names`` has *checked* it."""
     if not claim.address.port:
         claim = replace(claim, address=state.me.reached_at(claim.address))
-    if claim.node == state.us.name:
-        return refute_alive(state, claim, now)
-    if objections := object_to_vsn(state, claim.node, claim.vsn):
-        return objections
-    entry = state.members.get(claim.node)
-    if _is_leap(entry, claim):
-        return [Count("dropped.leap")]
-    if not _is_news(entry, claim):
+    name, entry = claim.node, state.members.get(claim.node)
+    if checked and (entry is None or entry is state.us):
         return []
-    if entry is None and not has_room(state, now):
-        return [Count("dropped.members-full")]
-    credentials, effects = read_credentials(state, claim.node, claim.meta)
-    if entry is None:
-        return effects + _admit(state, claim, credentials, now)
-    if (entry.address, entry.key) != (claim.address, credentials.key):
-        return [*effects, NameClaimed(claim)]
-    return effects + _adopt(state, entry, entry.status, claim, credentials, now)
+    if entry is state.us:
+        return refute_alive(state, claim)
+    if fault := _vsn_fault(claim.vsn):
+        return [Count("dropped.vsn"), *state.warn_once(name, f"is left out: {fault}")]
+    # of a member that SWIM has forgotten, or at a new address, any incarnation is news
+    leaps, is_news = claim.incarnation > MAX_FIRST_INCARNATION, claim.incarnation > 0
+    if entry is not None and entry.listed:
+        leaps = entry.is_leap(claim.incarnation)
+        if claim.address == entry.address:
+            is_news = supersedes(claim.incarnation, State.ALIVE, entry)
+    if leaps or not is_news:
+        return [Count("dropped.leap")] if leaps else []
+    effects: list[Effect] = []
+    if entry is None and state.members.count >= state.config.max_members:
+        gone = state.members.longest_dead(now)
+        if gone is None:
+            return [Count("dropped.members-full")]
+        effects += _forget(state, gone.name)
+    tags, key = read_tags(claim.meta), key_in(claim.meta, name, state.label)
+    if tags is None:
+        effects.append(Count("dropped.tags"))
+    elif key is None and TAG in tags:
+        what = "its tag gc is not signed for this name and cluster: ignored"
+        effects += [Count("dropped.identity"), *state.warn_once(name, what)]
+    if entry and not checked and (entry.address, entry.key) != (claim.address, key):
+        return [*effects, events.NameClaimed(claim)]
+    return effects + _adopt(state, entry, claim, now)
 
 
-def take_over(state: MembershipState, claim: Alive, now: float) -> list[Effect]:
-    """*claim* was looked into (``names``): the name is that member's now."""
-    entry = state.members.get(claim.node)
-    if entry is None or entry is state.us:
-        return []
-    if _is_leap(entry, claim) or not _is_news(entry, claim):
-        return []
-    credentials, effects = read_credentials(state, claim.node, claim.meta)
-    return effects + _adopt(state, entry, entry.status, claim, credentials, now)
+def _adopt(
+    state: MembershipState, entry: MemberRecord | None, claim: Alive, now: float
+) -> list[Effect]:
+    """Believe *claim* and gossip it; tell people and the disk what is new to them."""
+    was = entry.status if entry else None
+    entry = entry or MemberRecord(claim.node, claim.address, met=now)
+    tags, key = read_tags(claim.meta) or {}, key_in(claim.meta, claim.node, state.label)
+    moved = entry.address != claim.address
+    is_new = moved or entry.key != key or not entry.lives
+    is_shown = is_new or was is Status.SUSPECT or entry.tags != tags
+    if not entry.lives:
+        entry.serf_status = SerfStatus.ALIVE
+    if was is None and (intent := state.serf.recent_intent(entry.name, now)):
+        entry.status_ltime = intent.ltime
+        entry.serf_status = SerfStatus.LEAVING if intent.leaving else SerfStatus.ALIVE
+    if moved:
+        entry.rtt, entry.rtts = None, ()
+    entry.address, entry.meta, entry.vsn = claim.address, claim.meta, claim.vsn
+    entry.tags, entry.key, entry.ended = tags, key, False
+    state.members.change(entry, claim.incarnation, State.ALIVE, now)
+    effects: list[Effect] = [state.broadcasts.claim(claim, was is Status.SUSPECT)]
+    if is_new:
+        effects += [_store(entry, now), *diagnosis.tell_if_alone(state)]
+    if is_shown:
+        why = "moved" if moved and was is Status.ALIVE else WHY.get(was, "returned")
+        effects.append(entry.show(was, why))
+    return [*effects, events.Returned(entry.name)] if was is Status.DEAD else effects
+
+
+@lru_cache(256)
+def _vsn_fault(vsn: Vsn) -> str | None:
+    """
+    Why a member that speaks these versions can't be one of us, or None. With one such
+    member in our list, memberlist would refuse every push/pull of ours.
+    """
+    if vsn[0] == 0:
+        return "it names no protocol that it speaks"
+    for layer, first in (("protocol", 0), ("delegate protocol", 3)):
+        (least, most, current), ours = vsn[first : first + 3], OUR_VSN[first:]
+        if not (least <= current <= most and least <= ours[2] <= most):
+            return f"its {layer} {least}..{most} ({current}) excludes our {ours[2]}"
+        if not ours[0] <= current <= ours[1]:
+            return f"its {layer} {current} is outside our {ours[0]}..{ours[1]}"
+    return None
 
 
 def apply_suspect(state: MembershipState, claim: Suspect, now: float) -> list[Effect]:
-    """Somebody got no answer from a member."""
-    if claim.node == state.us.name:
-        return refute_suspicion(state, claim, now)
+    """Somebody got no answer from a member: a suspicion begins, or is confirmed."""
     entry = state.members.get(claim.node)
+    if entry is state.us:
+        return refute_suspicion(state, claim, now)
     if entry is None or not entry.listed:
         return []
-    if leaps(claim.incarnation, entry.incarnation):
+    if entry.is_leap(claim.incarnation):
         return [Count("dropped.leap")]
-    if not entry.lives:  # memberlist's exception: no suspicion wakes the dead
+    if entry.suspicion and claim.incarnation == entry.incarnation:
+        if not entry.suspicion.confirm(state.config, claim.by):
+            return [events.Suspected(claim, counts=False)]
+        return [state.broadcasts.claim(claim), events.Suspected(claim)]
+    # memberlist's exception to the order: no suspicion wakes the dead
+    if not entry.lives or not supersedes(claim.incarnation, State.SUSPECT, entry):
         return []
-    if supersedes(claim.incarnation, State.SUSPECT, entry):
-        return _suspect(state, entry, claim, now)
-    same = claim.incarnation == entry.incarnation
-    return _confirm(state, entry, claim, now) if same else []
+    effects: list[Effect] = [state.broadcasts.claim(claim), events.Suspected(claim)]
+    was = entry.status
+    state.members.change(entry, claim.incarnation, State.SUSPECT, now)
+    entry.suspicion = Suspicion(len(state.members), now, {claim.by: None})
+    if was is Status.ALIVE:
+        effects.append(entry.show(was, f"suspected by {claim.by}"))
+    return effects + _look_elsewhere(state, entry, now)
 
 
 def apply_dead(
     state: MembershipState, claim: Dead, now: float, proven: bool = False
 ) -> list[Effect]:
     """
-    A member is dead, or says goodbye. (What others say is verified in ``death``.)
+    A member is dead, or says goodbye. (What others say is first checked in ``death``.)
 
     *proven*: its process has ended, which may be news even of a member that is dead.
     """
-    if claim.node == state.us.name:
-        return refute_suspicion(state, claim, now)
     entry = state.members.get(claim.node)
+    if entry is state.us:
+        return refute_suspicion(state, claim, now)
     if entry is None or not entry.listed:
         return []
-    if leaps(claim.incarnation, entry.incarnation):
+    if entry.is_leap(claim.incarnation):
         return [Count("dropped.leap")]
-    if supersedes(claim.incarnation, _state_of(claim), entry):
-        entry.ended = proven
-        return _die(state, entry, claim, now)
-    known = entry.state is State.DEAD and entry.incarnation == claim.incarnation
-    if known and proven and not entry.ended:
-        entry.ended = True
-        return [Notify(MemberChanged(entry.as_member(), entry.status))]
-    return []
-
-
-# --- alive ----------------------------------------------------------------------------
-
-
-def _is_leap(entry: MemberRecord | None, claim: Alive) -> bool:
-    if entry is None or not entry.listed:
-        return claim.incarnation > MAX_FIRST_INCARNATION
-    return leaps(claim.incarnation, entry.incarnation)
-
-
-def _is_news(entry: MemberRecord | None, claim: Alive) -> bool:
-    """Any incarnation is, of a member that SWIM has forgotten, or at a new address."""
-    if entry is None or not entry.listed or claim.address != entry.address:
-        return claim.incarnation > 0
-    return supersedes(claim.incarnation, State.ALIVE, entry)
-
-
-def _admit(
-    state: MembershipState, claim: Alive, credentials: Credentials, now: float
-) -> list[Effect]:
-    gone = who_gives_way(state, now)
-    effects = forget_member(state, gone.name) if gone is not None else []
-    entry = MemberRecord(claim.node, claim.address, met=now)
-    return effects + _adopt(state, entry, None, claim, credentials, now)
-
-
-def _adopt(
-    state: MembershipState,
-    entry: MemberRecord,
-    was: Status | None,
-    claim: Alive,
-    credentials: Credentials,
-    now: float,
-) -> list[Effect]:
-    shown = (was, entry.address, entry.key, entry.tags)
-    if not (entry.listed and entry.state is State.ALIVE):
-        entry.changed = now
-    if not (entry.listed and entry.lives):
-        _take_up_intent(state, entry, was, now)
-    entry.incarnation, entry.state = claim.incarnation, State.ALIVE
-    entry.ended = False
-    entry.suspicion = None
-    if entry.address != claim.address:
-        entry.rtt, entry.rtts = None, ()
-    entry.address, entry.meta, entry.vsn = claim.address, claim.meta, claim.vsn
-    entry.tags, entry.key = credentials
-    state.members.list_anew(entry)
-    refuted = was is Status.SUSPECT
-    effects: list[Effect] = [
-        state.broadcasts.claim(entry.name, encode(claim), urgent=refuted)
-    ]
-    moved = (entry.address, entry.key) != shown[1:3]
-    if moved or was in (None, Status.DEAD, Status.LEFT):
-        effects += _store(entry, now)
-        effects += _tell_if_alone(state)
-    if shown != (entry.status, entry.address, entry.key, entry.tags):
-        why = "moved" if was is Status.ALIVE and entry.address != shown[1] else WHY[was]
-        effects.append(Notify(MemberChanged(entry.as_member(), was, why)))
-        if was is Status.DEAD and entry.status is Status.ALIVE:
-            effects.append(Returned(entry.name))
-    return effects
-
-
-WHY = {
-    None: "joined",
-    Status.SUSPECT: "refuted",
-    Status.ALIVE: "updated",
-    Status.DEAD: "returned",
-    Status.LEFT: "returned",
-}
-"""What people are told of a member that is alive, by what it was before."""
-
-
-def _take_up_intent(
-    state: MembershipState, entry: MemberRecord, was: Status | None, now: float
-) -> None:
-    """Serf's view of a member that has come: what it intends may be known already."""
-    entry.serf_status = SerfStatus.ALIVE
-    intent = state.serf.recent_intent(entry.name, now) if was is None else None
-    if intent is not None:
-        entry.status_ltime = intent.ltime
-        if intent.leaving:
-            entry.serf_status = SerfStatus.LEAVING
-
-
-# --- suspect --------------------------------------------------------------------------
-
-
-class SuspicionDue(Struct, frozen=True):
-    """
-    Timer: *name* had time enough to refute, as of so many *confirmations*.
-
-    *serial* tells this suspicion from earlier ones of the same member.
-    """
-
-    name: NodeName
-    serial: int
-    confirmations: int
-
-
-def _suspect(
-    state: MembershipState, entry: MemberRecord, claim: Suspect, now: float
-) -> list[Effect]:
-    was = entry.status
-    if entry.state is not State.SUSPECT:
-        entry.changed = now
-    entry.incarnation, entry.state = claim.incarnation, State.SUSPECT
-    state.members.take_off_ring(entry)
-    timeout = SuspicionTimeout.of(state.config, len(state.members))
-    entry.suspicion = Suspicion(state.next_seq_no(), timeout, now, {claim.by: None})
-    state.suspects[entry.name] = None
-    return [
-        state.broadcasts.claim(entry.name, encode(claim)),
-        Suspected(claim),
-        *_suspicion_timer(entry, now),
-        *_changed(entry, was, f"suspected by {claim.by}"),
-        *_look_elsewhere(state, entry, now),
-    ]
-
-
-def _confirm(
-    state: MembershipState, entry: MemberRecord, claim: Suspect, now: float
-) -> list[Effect]:
-    """Count an independent suspicion (Lifeguard): gossip it, shorten the timeout."""
-    if entry.suspicion is None:
-        return []
-    if not entry.suspicion.confirm(claim.by):
-        return [Suspected(claim)]
-    told = state.broadcasts.claim(entry.name, encode(claim))
-    return [told, Suspected(claim), *_suspicion_timer(entry, now)]
-
-
-def overdue_suspect(state: MembershipState, due: SuspicionDue) -> MemberRecord | None:
-    """Whose time is over; None if it refuted, or its time has changed."""
-    entry = state.members.get(due.name)
-    if entry is None or entry.suspicion is None:
-        return None
-    running = (entry.suspicion.serial, entry.suspicion.confirmations)
-    return entry if running == (due.serial, due.confirmations) else None
-
-
-def suspects(state: MembershipState) -> list[MemberRecord]:
-    """All who are suspected now, in the order in which they were first."""
-    found = [entry for entry in state.members.named(state.suspects) if entry.suspicion]
-    state.suspects = {entry.name: None for entry in found}
-    return found
-
-
-def restart_suspicion(
-    state: MembershipState, entry: MemberRecord, now: float
-) -> list[Effect]:
-    """Give a suspect all its time again."""
-    if entry.suspicion is not None:
-        entry.suspicion.restart(state.next_seq_no(), now)
-    return _suspicion_timer(entry, now)
-
-
-def restart_suspicions(state: MembershipState, now: float) -> list[Effect]:
-    """We may have missed refutations: every suspect gets its time again."""
-    timers: list[Effect] = []
-    for entry in suspects(state):
-        timers += restart_suspicion(state, entry, now)
-    return timers
-
-
-def _suspicion_timer(entry: MemberRecord, now: float) -> list[Effect]:
-    suspicion = entry.suspicion
-    if suspicion is None:
-        return []
-    due = SuspicionDue(entry.name, suspicion.serial, suspicion.confirmations)
-    return [StartTimer(due, suspicion.left(now))]
-
-
-# --- dead -----------------------------------------------------------------------------
-
-
-def _state_of(claim: Dead) -> State:
-    """From the member itself it is a goodbye, which beats anybody else's "dead"."""
-    return State.LEFT if claim.by == claim.node else State.DEAD
-
-
-def _die(
-    state: MembershipState, entry: MemberRecord, claim: Dead, now: float
-) -> list[Effect]:
-    """Gossiped at once if it lived until now, shown to people, and kept on disk."""
     was, lived, suspicion = entry.status, entry.lives, entry.suspicion
-    entry.incarnation, entry.state = claim.incarnation, _state_of(claim)
-    state.members.take_off_ring(entry)
-    entry.suspicion = None
-    effects: list[Effect] = [
-        state.broadcasts.claim(entry.name, encode(claim), urgent=lived)
-    ]
+    claimed = State.LEFT if claim.by == claim.node else State.DEAD
+    if not supersedes(claim.incarnation, claimed, entry):
+        known = entry.state is State.DEAD and entry.incarnation == claim.incarnation
+        if not (known and proven) or entry.ended:
+            return []
+        entry.ended = True
+        return [entry.show(was)]
+    entry.ended, why = proven, ""
+    state.members.change(entry, claim.incarnation, claimed, now)
+    effects: list[Effect] = [state.broadcasts.claim(claim, urgent=lived)]
     if lived:
-        entry.changed = now
         leaving = entry.serf_status is SerfStatus.LEAVING
         entry.serf_status = SerfStatus.LEFT if leaving else SerfStatus.FAILED
     if entry.status is was:
         return effects
-    why = ""
     if entry.status is Status.DEAD:
         why = f"declared by {claim.by}"
-        if suspicion is not None and suspicion.confirmations:
-            why += f", confirmed by {suspicion.confirmations}"
-        effects += _tell_if_alone(state)
-    effects += [*_store(entry, now), *_changed(entry, was, why)]
+        if suspicion is not None and len(suspicion.suspected_by) > 1:
+            why += f", confirmed by {len(suspicion.suspected_by) - 1}"
+        effects += diagnosis.tell_if_alone(state)
+    effects += [_store(entry, now), entry.show(was, why)]
     return effects + _look_elsewhere(state, entry, now)
-
-
-def _tell_if_alone(state: MembershipState) -> list[Effect]:
-    """People hear of it when nobody else is alive any more, and when somebody is."""
-    alone = not any(entry.lives for entry in state.members.others())
-    if alone is state.alone:
-        return []
-    state.alone = alone
-    if not alone:
-        return [Notify(WarningOver(state.us.name, ALONE))]
-    what = (
-        "is alone: no other member answers. Either this machine is cut off from the"
-        " network, or all the others are"
-    )
-    return [Notify(Warned(state.us.name, what, ALONE))]
 
 
 def left_by_intent(entry: MemberRecord, now: float) -> list[Effect]:
     """A dead member turns out to have left on purpose."""
-    was = entry.status
-    entry.serf_status = SerfStatus.LEFT
-    return [*_store(entry, now), *_changed(entry, was)]
-
-
-def forget_member(state: MembershipState, name: NodeName) -> list[Effect]:
-    """Keep nothing of *name* in memory."""
-    state.members.forget(name)
-    return [Notify(MemberForgotten(name))]
-
-
-def remove_member(state: MembershipState, name: NodeName) -> list[Effect]:
-    """Somebody wants *name* gone for good: from the disk as well."""
-    state.forgotten.pop(name, None)
-    return [*forget_member(state, name), ForgetMember(name)]
-
-
-def forget_address(state: MembershipState, name: NodeName) -> list[Effect]:
-    """The same of one that no list has any more, but that is still looked for."""
-    gone = state.forgotten.pop(name, None)
-    return [] if gone is None else [ForgetMember(name)]
-
-
-def still_lives(
-    state: MembershipState, entry: MemberRecord, now: float
-) -> list[Effect]:
-    """Tell the disk, now and then, that *entry* lives."""
-    if now - entry.stored < state.config.remember_interval:
-        return []
-    return _store(entry, now)
-
-
-def _store(entry: MemberRecord, now: float) -> list[Effect]:
-    entry.stored = now
-    left = entry.status is Status.LEFT
-    return [RememberMember(entry.name, entry.address, entry.key, left=left)]
-
-
-def _changed(entry: MemberRecord, was: Status, why: str = "") -> list[Effect]:
-    if entry.status is was:
-        return []
-    return [Notify(MemberChanged(entry.as_member(), was, why))]
+    was, entry.serf_status = entry.status, SerfStatus.LEFT
+    stored = _store(entry, now)
+    return [stored] if entry.status is was else [stored, entry.show(was)]
 
 
 def retry_waiting_claim(state: MembershipState, now: float) -> list[Effect]:
@@ -423,4 +218,44 @@ def _look_elsewhere(
     claim, heard = state.names.waiting.pop(entry.name, (None, 0.0))
     if claim is None or now - heard > CLAIM_KEPT_FOR or claim.address == entry.address:
         return []
-    return [NameClaimed(claim)]
+    return [events.NameClaimed(claim)]
+
+
+# --- remembering and forgetting -------------------------------------------------------
+
+
+def reap(state: MembershipState, now: float) -> list[Effect]:
+    """Forget who has been gone for long, and tell the disk now and then who lives."""
+    config, effects = state.config, diagnosis.trust_address_again(state, now)
+    for entry in list(state.members.others()):
+        left, guest = entry.status is Status.LEFT, entry.tags.get(KIND_TAG) == GUEST
+        kept = config.left_timeout if left else config.dead_timeout
+        if entry.lives:
+            if now - entry.stored >= config.remember_interval:
+                effects.append(_store(entry, now))
+        elif now - entry.changed > (min(kept, config.guest_timeout) if guest else kept):
+            if not left and not guest:  # it may live beyond a cut
+                state.forgotten.put(entry.name, (entry.address, entry.changed))
+            effects += _forget(state, entry.name)
+    return [*effects, after(config.reap_interval, reap)]
+
+
+def remove_member(state: MembershipState, name: NodeName) -> list[Effect]:
+    """Somebody wants *name* gone for good: from the disk as well."""
+    state.forgotten.pop(name, None)
+    return [*_forget(state, name), events.ForgetMember(name)]
+
+
+def forget_address(state: MembershipState, name: NodeName) -> list[Effect]:
+    """The same for one that is no member any more, but is still looked for."""
+    return [events.ForgetMember(name)] if state.forgotten.pop(name, None) else []
+
+
+def _forget(state: MembershipState, name: NodeName) -> list[Effect]:
+    state.members.forget(name)
+    return [Notify(MemberForgotten(name))]
+
+
+def _store(entry: MemberRecord, now: float) -> Effect:
+    entry.stored, left = now, entry.status is Status.LEFT
+    return events.RememberMember(entry.name, entry.address, entry.key, left=left)

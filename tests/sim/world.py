@@ -814,7 +814,7 @@ def introduce(nodes: Sequence[Node], now: float) -> None:
 
 def _introduced(other: MemberRecord, now: float) -> MemberRecord:
     """How *other* is known to somebody else; what can be shared is."""
-    known = MemberRecord(
+    return MemberRecord(
         other.name,
         other.address,
         other.meta,
@@ -827,5 +827,3 @@ def _introduced(other: MemberRecord, now: float) -> MemberRecord:
         serf_status=other.serf_status,
         stored=now,
     )
-    known.node_state = other.as_node_state()
-    return known

@@ -20,8 +20,8 @@ from msgspec import Struct
 from gossipchat.effects import Count, Notify, StartTimer
 from gossipchat.errors import Refused, UsageError
 from gossipchat.membership import events
-from gossipchat.membership.admission import read_credentials
 from gossipchat.membership.events import Answered, Effect, QueryAsked, SendPacket
+from gossipchat.membership.identity import key_in
 from gossipchat.membership.serf.state import (
     KeyCount,
     Poll,
@@ -456,5 +456,5 @@ def _is_lost(state: MembershipState, poll: Poll) -> bool:
     for_us = votes.pop(state.us.address, 0)
     if for_us != votes.total():
         return for_us < votes.total()
-    key = read_credentials(state, poll.rival.node, poll.rival.meta)[0].key
+    key = key_in(poll.rival.meta, poll.rival.node, state.label)
     return key is not None and state.us.key is not None and key < state.us.key

@@ -6,7 +6,7 @@ from dataclasses import replace
 from heapq import heappop, heappush
 from itertools import count
 from random import Random
-from typing import TypeVar
+from typing import TypeVar, cast
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
@@ -14,6 +14,7 @@ from gossipchat.effects import (
     Count,
     HandlingFailed,
     Notify,
+    SendOverLinks,
     Started,
     StartTimer,
     TimerFired,
@@ -23,11 +24,14 @@ from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.events import (
     Effect,
     Event,
+    Member,
     MemberChanged,
+    OpenStream,
     PacketReceived,
     Remembered,
     SendPacket,
     Status,
+    StreamReceived,
 )
 from gossipchat.membership.identity import TAG, identity_tag
 from gossipchat.membership.machine import Membership
@@ -39,7 +43,9 @@ from gossipchat.wire.memberlist import (
     Alive,
     Dead,
     Message,
+    NodeState,
     Ping,
+    PushPull,
     State,
     Suspect,
     UserMessage,
@@ -48,6 +54,7 @@ from gossipchat.wire.memberlist import (
 )
 from gossipchat.wire.serf import SerfMessage, decode_serf, encode_serf, encode_tags
 
+LAN = MembershipConfig.lan()
 ME = NodeName("me")
 MY_ADDRESS = Address("10.0.0.1", 7946)
 MY_SECRET = Ed25519PrivateKey.from_private_bytes(b"m" * 32)
@@ -107,6 +114,25 @@ def dead(name: str = BOB, incarnation: int = 1, by: str = EVE) -> Dead:
     return Dead(incarnation, NodeName(name), NodeName(by))
 
 
+def listed(
+    name: str,
+    state: State = State.ALIVE,
+    incarnation: int = 1,
+    meta: bytes = b"",
+    vsn: str = "152255",
+) -> NodeState:
+    where = MY_ADDRESS if name == ME else address_of(name)
+    return NodeState(NodeName(name), where, meta, incarnation, state, versions(vsn))
+
+
+def versions(digits: str) -> Vsn:
+    return cast(Vsn, tuple(map(int, digits)))
+
+
+def crowd(size: int) -> list[NodeName]:
+    return [NodeName(f"n{number}") for number in range(size)]
+
+
 def serf(message: SerfMessage) -> UserMessage:
     return UserMessage(encode_serf(message))
 
@@ -150,6 +176,12 @@ class Driven:
         self.effects.clear()
         return self
 
+    def meet(self, *members: str) -> "Driven":
+        """The same for *members* with an identity."""
+        self.hear(*(alive(name, meta=proven(name)) for name in members))
+        self.effects.clear()
+        return self
+
     def feed(self, event: Event) -> list[Effect]:
         """What *event* brings about at once."""
         effects = self.membership.handle(event, self.now)
@@ -174,6 +206,15 @@ class Driven:
         where = source or address_of(BOB)
         return self.feed(PacketReceived(where, messages))
 
+    def push(self, *nodes: NodeState, state: bytes = b"") -> list[Effect]:
+        """A push/pull brings *nodes*, and Serf's *state*."""
+        theirs = PushPull(False, nodes, state)
+        return self.feed(StreamReceived("stream", address_of(BOB), theirs))
+
+    def next_sent(self, kind: type[Effected]) -> Effected:
+        """Let time pass until such a message is sent."""
+        return next(one for _ in range(999) for one in sent(self.fire_next(), kind))
+
     def advance(self, seconds: float) -> list[Effect]:
         """Let time pass and timers fire; what they bring about."""
         before, end = len(self.effects), self.now + seconds
@@ -194,6 +235,11 @@ class Driven:
             self.advance(max(0.0, self._timers[0][0] - self.now))
             assert self.now - start <= limit, f"{name} is still {self.status(name)}"
         return self.now - start
+
+    def member(self, name: str) -> Member:
+        member = self.membership.member(NodeName(name))
+        assert member is not None
+        return member
 
     def status(self, name: str) -> Status | None:
         member = self.membership.member(NodeName(name))
@@ -229,9 +275,22 @@ def counted(effects: Iterable[Effect]) -> list[str]:
     return [effect.what for effect in of_kind(effects, Count)]
 
 
-def sent(effects: Iterable[Effect], kind: type[Effected]) -> list[Effected]:
-    """All messages of that kind in all packets."""
-    return [message for _, message in sent_to(effects) if isinstance(message, kind)]
+def sent(
+    effects: Iterable[Effect], kind: type[Effected], to: str = ""
+) -> list[Effected]:
+    """All messages of that kind in all packets, or in those *to* that member."""
+    told = (one for at, one in sent_to(effects) if not to or at == address_of(to))
+    return [message for message in told if isinstance(message, kind)]
+
+
+def framed(effects: Iterable[Effect], kind: type[Effected]) -> list[Effected]:
+    told = (one.frame for one in of_kind(effects, SendOverLinks))
+    return [frame for frame in told if isinstance(frame, kind)]
+
+
+def pushed(effects: Iterable[Effect]) -> list[tuple[OpenStream, PushPull]]:
+    opened = of_kind(effects, OpenStream)
+    return [(one, one.message) for one in opened if isinstance(one.message, PushPull)]
 
 
 def sent_to(effects: Iterable[Effect]) -> list[tuple[Address, Message]]:

@@ -1,36 +1,29 @@
-"""
-A process's death is proven, or not.
-"""
+"""How a member dies: by memberlist's timer, by quorum and death check, or by proof."""
 
-from __future__ import annotations
-
-from collections.abc import Iterable
+from collections.abc import Sequence
 from dataclasses import replace
 
 import pytest
 
-from gossipchat.effects import LinkLost, LinkMade, Notify, SendOverLinks, Stalled
-from gossipchat.membership.death import MOST_DEATH_CHECKS
+from gossipchat.effects import LinkLost, LinkMade, SendOverLinks, Stalled, WarningOver
+from gossipchat.membership import events
+from gossipchat.membership.config import MembershipConfig
+from gossipchat.membership.death import MOST_ASKED, MOST_DEATH_CHECKS, MOST_HEARD
 from gossipchat.membership.events import (
     Effect,
     FrameHeard,
-    MemberChanged,
     OpenStream,
+    SendPacket,
     StreamAnswered,
     StreamFailed,
-    StreamReceived,
 )
-from gossipchat.membership.probe import PingStream
-from gossipchat.types import NodeName
+from gossipchat.membership.members import LocalNode
 from gossipchat.wire.frames import Told, Verified, Verify
 from gossipchat.wire.memberlist import (
-    OUR_VSN,
     Ack,
     Dead,
     IndirectPing,
-    NodeState,
     Ping,
-    PushPull,
     State,
     Suspect,
     encode,
@@ -40,390 +33,301 @@ from tests.pure.membership.builders import (
     BOB,
     DEAD,
     EVE,
+    LAN,
+    LEFT,
     ME,
     SUSPECT,
     Driven,
     address_of,
     alive,
+    changes,
     counted,
+    crowd,
     dead,
+    framed,
     key_of,
+    listed,
+    notified,
     of_kind,
-    plainly_detecting,
     proven,
     quiet,
     secret_of,
     sent,
     sent_to,
     suspect,
+    warnings,
 )
 
-PROOF = replace(
-    quiet(plainly_detecting()), proof_of_death=True, tell_deaths_at_once=True
+
+@pytest.mark.parametrize(
+    ("config", "members", "by", "seconds"),
+    [
+        (LAN, 3, "a", 4),  # too few to confirm it
+        (LAN, 4, "aa", 24),
+        (LAN, 4, "abb", 11.381),  # a live agent took 11.40 s
+        (LAN, 10, "abcde", 4),
+        (LAN, 11, "a", 24.984),
+        (LAN, 16, "abc", 4.816),
+        (LAN, 1000, "abc", 12),
+        (LAN.wan(), 6, "a", 180),
+        (LAN.wan(), 6, "abcde", 30),
+    ],
 )
-OTHERS = ("anna", "carl", "dora")
-KEYS = {name: key_of(secret_of(name)) for name in (BOB, *OTHERS)}
-NONCE = b"12345678"
+def test_an_agent_is_declared_dead_when_memberlist_does(
+    config: MembershipConfig, members: int, by: str, seconds: float
+) -> None:
+    """Lifeguard's curve. Each letter of *by* is somebody who suspects it."""
+    node = Driven(quiet(config), answered=True).start(BOB, *crowd(members - 2))
+    node.hear(*(suspect(by=name) for name in by))
+    assert node.advance_until(BOB, DEAD, limit=200) == pytest.approx(seconds)
+    assert notified(node.effects, events.MemberChanged)[-1].why.startswith(
+        "declared by me"
+    )
 
 
-def linked(*others: str, proof: bool = True) -> Driven:
-    """A node that knows bob and *others* and has links to all of them."""
-    node = Driven(replace(PROOF, proof_of_death=proof)).start()
-    node.hear(*(alive(name, meta=proven(name)) for name in (BOB, *others)))
-    for name in (BOB, *others):
-        node.feed(LinkMade(KEYS[name]))
-    return node
-
-
-def asked(effects: Iterable[Effect]) -> list[SendOverLinks]:
-    """Who was asked to test the same."""
-    said = of_kind(effects, SendOverLinks)
-    return [one for one in said if isinstance(one.frame, Verify)]
-
-
-def lose_bob(node: Driven, refused: bool = True) -> tuple[list[Effect], Verify | None]:
-    """The link to bob ends without a word; connections are *refused*."""
-    effects = node.feed(LinkLost(KEYS[BOB]))
-    stream = of_kind(effects, OpenStream)[0]
-    assert stream.to == address_of(BOB)
-    effects += node.feed(StreamFailed(stream.stream, "…", refused))
-    verifies = asked(effects)
-    frame = verifies[0].frame if verifies else None
-    assert frame is None or isinstance(frame, Verify)
-    return effects, frame
-
-
-def find(node: Driven, verify: Verify, **found: bool) -> None:
-    """What the others find: gone or not."""
-    for name, gone in found.items():
-        node.feed(FrameHeard(KEYS[name], Verified(verify.nonce, gone)))
-
-
-def test_all_who_are_asked_find_it_gone() -> None:
-    """Dead at the known incarnation, told over all links and by UDP at once."""
-    node = linked(*OTHERS)
-    _, verify = lose_bob(node)
-    assert verify is not None
-    assert verify.incarnation == 1
-    find(node, verify, anna=True, carl=True, dora=True)
-    assert node.status(BOB) is ALIVE  # the pings still have their time
-    effects = node.advance(0.2)
+def test_a_late_confirmation_ends_the_time_at_once() -> None:
+    """Refire at once if the time is already past."""
+    node = Driven(quiet(), answered=True).start(BOB, EVE, "joe")
+    node.hear(suspect(by=EVE))
+    node.advance(15.0)
+    assert node.status(BOB) is SUSPECT
+    node.hear(suspect(by="joe"))
+    node.advance(0.0)
     assert node.status(BOB) is DEAD
-    claim = Dead(1, BOB, ME)
-    assert SendOverLinks(Told((encode(claim),))) in effects
-    told = [to for to, message in sent_to(effects) if message == claim]
-    assert len(told) >= PROOF.gossip_nodes
 
 
-def test_one_who_finds_it_there_saves_it() -> None:
-    """A firewall between two members kills nobody."""
-    node = linked(*OTHERS)
-    _, verify = lose_bob(node)
-    assert verify is not None
-    find(node, verify, anna=True, carl=False, dora=True)
-    node.advance(0.9)
-    assert node.status(BOB) is ALIVE
+def test_a_refuted_suspicion_has_no_effect_later() -> None:
+    """Its timer finds nothing to do."""
+    node = Driven(quiet(), answered=True).start(BOB, EVE, "joe")
+    node.hear(suspect(by=EVE))
+    node.advance(10)
+    node.hear(alive(incarnation=2))
+    node.advance(10)
+    node.hear(suspect(incarnation=2, by=EVE))
+    assert node.status(BOB) is SUSPECT
+    assert node.advance_until(BOB, DEAD, limit=60.0) > 20
 
 
-def test_an_answer_to_either_ping_saves_it() -> None:
-    """Though connections are refused."""
-    node = linked(*OTHERS)
-    effects, verify = lose_bob(node)
-    assert verify is not None
-    find(node, verify, anna=True, carl=True, dora=True)
-    effects += node.advance(0.1)
-    pings = [
-        message
-        for to, message in sent_to(effects)
-        if isinstance(message, Ping) and to == address_of(BOB)
-    ]
-    assert len(pings) == 2
-    node.hear(Ack(pings[1].seq_no), source=address_of(BOB))
-    node.advance(0.8)
-    assert node.status(BOB) is ALIVE
+def test_each_confirmation_is_passed_on_once() -> None:
+    """Confirmations matter to everyone's timers."""
+    node = Driven(quiet()).start(BOB, EVE, "joe", "ann")
+    node.hear(suspect(by=EVE))
+    node.hear(suspect(by="joe"))
+    node.hear(suspect(by=EVE))
+    told = sent(node.advance(0.2), Suspect)
+    assert {claim.by for claim in told if claim.node == BOB} <= {"joe", ME}
 
 
-def test_who_is_reached_by_one_without_a_link_is_not_gone() -> None:
-    """A firewall around it lets somebody through, who is asked to ping it."""
-    for reached in (True, False):
-        node = linked(*OTHERS)
-        node.hear(alive("emma", meta=proven("emma")))
-        effects, verify = lose_bob(node)
-        assert verify is not None
-        requests = [
-            (to, message)
-            for to, message in sent_to(effects)
-            if isinstance(message, IndirectPing)
-        ]
-        assert [to for to, _ in requests] == [address_of("emma")]
-        if reached:
-            node.hear(Ack(requests[0][1].seq_no), source=address_of("emma"))
-        find(node, verify, anna=True, carl=True, dora=True)
-        node.advance(0.2)
-        assert node.status(BOB) is (ALIVE if reached else DEAD)
-
-
-@pytest.mark.parametrize("answer", ["accepted", "timed out"])
-def test_only_a_refusal_proves(answer: str) -> None:
-    """An accept, a time-out, "unreachable": nobody is asked."""
-    node = linked(*OTHERS)
-    effects = node.feed(LinkLost(KEYS[BOB]))
-    stream = of_kind(effects, OpenStream)[0].stream
-    if answer == "accepted":
-        effects = node.feed(StreamAnswered(stream, Ack(1)))
-    else:
-        effects = node.feed(StreamFailed(stream, answer))
-    assert asked(effects) == []
-    node.advance(0.9)
-    assert node.status(BOB) is ALIVE
-
-
-def test_nobody_to_ask_no_proof() -> None:
-    """Two members: it may be me."""
-    node = linked()
-    _, verify = lose_bob(node)
-    assert verify is None
-    node.advance(0.9)
-    assert node.status(BOB) is ALIVE
-
-
-def test_one_is_enough_where_there_is_no_third() -> None:
-    """Three members."""
-    node = linked("anna")
-    _, verify = lose_bob(node)
-    assert verify is not None
-    find(node, verify, anna=True)
+def test_a_stall_gives_suspects_their_time_again() -> None:
+    """The refutation may be what we have slept through."""
+    node = Driven(quiet(), answered=True).start(BOB)
+    node.hear(suspect(by=EVE))
+    node.advance(3.9)
+    node.feed(Stalled(2.0))
+    node.advance(3.9)
+    assert node.status(BOB) is SUSPECT
     node.advance(0.2)
-    assert node.status(BOB) is DEAD
+    assert node.status(BOB) is not SUSPECT
 
 
-def test_one_of_many_is_not_enough() -> None:
-    """The others say nothing: it may be me."""
-    node = linked(*OTHERS)
-    _, verify = lose_bob(node)
-    assert verify is not None
-    find(node, verify, anna=True)
-    node.advance(0.9)
-    assert node.status(BOB) is ALIVE
+# --- The quorum.
+
+QUORUM = replace(quiet(LAN), probe_interval=900.0, even_probing=False)
+"""No probes come between."""
+OTHERS = (EVE, "ann", "joe")
+"""With us they are four, so each of them is of the quorum."""
 
 
-def test_a_link_that_is_closed_is_no_evidence() -> None:
-    """CLOSE was said: replaced, full, leaving."""
-    node = linked(*OTHERS)
-    assert node.feed(LinkLost(KEYS[BOB], "leaving")) == []
+class Checking(Driven):
+    """Bob is suspected *by* somebody. He and the *silent* answer nothing."""
+
+    def __init__(
+        self,
+        by: str = EVE,
+        others: Sequence[str] = OTHERS,
+        silent: Sequence[str] = (),
+        config: MembershipConfig = QUORUM,
+    ) -> None:
+        super().__init__(config, answered=True)
+        self.silent, self.by_tcp = set(map(address_of, (BOB, *silent))), False
+        self.start().meet(BOB, *others).hear(suspect(by=by))
+
+    def feed(self, event: events.Event) -> list[Effect]:
+        effects = super().feed(event)
+        for dial in of_kind(effects, OpenStream):
+            answer = StreamAnswered(dial.stream, Ack(1))
+            self.feed(answer if self.by_tcp else StreamFailed(dial.stream, "timed out"))
+        return effects
 
 
-def test_off_no_evidence_counts() -> None:
-    """memberlist has none."""
-    node = linked(*OTHERS, proof=False)
-    assert node.feed(LinkLost(KEYS[BOB])) == []
+def bob_after(node: Driven, seconds: float) -> events.Status | None:
+    node.advance(seconds)
+    return node.status(BOB)
 
 
-def test_a_refused_tcp_ping_is_evidence() -> None:
-    """Of the probe's fallback."""
-    node = linked(*OTHERS)
-    effects: list[Effect] = []
-    while not of_kind(effects, OpenStream):
-        effects = node.advance(0.5)
-    stream = of_kind(effects, OpenStream)[0]
-    assert isinstance(stream.stream, PingStream)
-    effects = node.feed(StreamFailed(stream.stream, "refused", refused=True))
-    assert of_kind(effects, OpenStream)[0].to == stream.to
+def test_a_suspect_is_tried_in_every_way_and_then_declared_dead() -> None:
+    """Every 200 ms; from the second try on by each helper once, and once by TCP."""
+    node = Checking()
+    assert not sent(node.effects, IndirectPing)
+    node.advance(1.45)
+    assert len(sent(node.effects, Ping, to=BOB)) == 8
+    assert sent(node.effects, Suspect, to=BOB).count(suspect(by=ME)) >= 8
+    assert len(sent(node.effects, IndirectPing)) == 3
+    (dial,) = of_kind(node.effects, OpenStream)
+    assert (dial.to, dial.timeout) == (address_of(BOB), pytest.approx(1.3))
+    assert (bob_after(node, 0.195), bob_after(node, 0.01)) == (SUSPECT, DEAD)
+    assert dead(by=ME) in sent(node.effects, Dead)
 
 
-def test_who_is_asked_tests_and_answers() -> None:
-    """Gone, when it is refused and both pings had their time."""
-    node = linked(*OTHERS)
-    verify = Verify(NONCE, BOB, 1)
-    effects = node.feed(FrameHeard(KEYS["anna"], verify))
-    stream = of_kind(effects, OpenStream)[0].stream
-    node.feed(StreamFailed(stream, "refused", refused=True))
-    answer = SendOverLinks(Verified(NONCE, True), (KEYS["anna"],))
-    assert answer in node.advance(0.2)
-    assert node.status(BOB) is ALIVE
+@pytest.mark.parametrize(("by", "tries"), [(ME, 5), (EVE, 2)])
+def test_the_quorum_is_told_our_suspicion_until_it_acks(by: str, tries: int) -> None:
+    """At once by who suspects first, after three failed tries by the others."""
+    node = Checking(by, silent=["joe"])
+    node.advance(0.95)
+    assert [len(sent(node.effects, Ping, to=name)) for name in OTHERS] == [1, 1, tries]
 
 
-def test_of_another_incarnation_nothing_is_confirmed() -> None:
-    """It has restarted, or refuted."""
-    node = linked(*OTHERS)
-    effects = node.feed(FrameHeard(KEYS["anna"], Verify(NONCE, BOB, 2)))
-    assert effects == [SendOverLinks(Verified(NONCE, False), (KEYS["anna"],))]
-
-
-def test_a_proven_death_is_believed_and_told_on() -> None:
-    """Over the other links; who has a link to the member asks it instead."""
-    node = linked(*OTHERS)
-    told = Told((encode(dead(BOB, by="anna")),))
-    node.feed(FrameHeard(KEYS["anna"], told))
-    assert node.status(BOB) is ALIVE
-    node.feed(LinkLost(KEYS[BOB]))
-    effects = node.feed(FrameHeard(KEYS["anna"], told))
-    assert node.status(BOB) is DEAD
-    assert SendOverLinks(told, but=KEYS["anna"]) in effects
-
-
-def test_a_proven_death_that_is_not_believed_is_not_told_on() -> None:
-    """It would go round over the links for ever."""
-    node = linked(*OTHERS)
-    node.feed(LinkLost(KEYS[BOB]))
-    told = Told((encode(dead(BOB, 2**31, by="anna")),))
-    assert not of_kind(node.feed(FrameHeard(KEYS["anna"], told)), SendOverLinks)
-
-
-def test_people_are_told_whose_end_is_proven() -> None:
-    """Though its death was known before; others are silent, as far as is known."""
-    node = linked(*OTHERS)
-    node.feed(LinkLost(KEYS[BOB]))
-    node.hear(suspect(BOB), dead(BOB, by=ME))
-    member = node.membership.member(NodeName(BOB))
-    assert member and (member.status, member.ended) == (DEAD, False)
-    told = Told((encode(dead(BOB, by="anna")),))
-    (change,) = of_kind(node.feed(FrameHeard(KEYS["anna"], told)), Notify)
-    assert isinstance(change.happening, MemberChanged)
-    assert change.happening.member.ended
-    assert node.feed(FrameHeard(KEYS["carl"], told)) == []
-    node.hear(alive(BOB, 2, meta=proven(BOB)))
-    member = node.membership.member(NodeName(BOB))
-    assert member and not member.ended
-
-
-def test_a_link_is_of_the_name_by_which_its_key_lives() -> None:
-    """Not of the one that its node had before."""
-    node = Driven(PROOF).start()
-    secret = secret_of(BOB)
-    node.hear(alive("before", meta=proven("before", secret)), dead("before"))
-    node.hear(alive(BOB, meta=proven(BOB)))
-    node.feed(LinkMade(KEYS[BOB]))
-    effects = node.feed(LinkLost(KEYS[BOB]))
-    assert [stream.to for stream in of_kind(effects, OpenStream)] == [address_of(BOB)]
-
-
-# --- The death check: that a suspect is dead is passed on at once, and
-# believed later.
-
-
-DEATH_CHECK = replace(
-    quiet(plainly_detecting()),
-    path_timeout_most=0.3,
-    probe_interval=900.0,
-    tell_deaths_at_once=True,
-    check_deaths=True,
-)
-
-WITNESSES = (EVE, "ann", "joe")
-
-
-def held_suspect(*suspects: str) -> Driven:
-    node = Driven(DEATH_CHECK).start()
-    for name in (*suspects, *WITNESSES):
-        node.hear(alive(name, meta=proven(name)))
-    for name in suspects:
-        node.hear(suspect(name))
-    node.effects.clear()
-    return node
-
-
-def told(effects: object, name: str) -> list[type]:
-    messages = sent_to(effects)  # type: ignore[arg-type]
-    return [type(message) for to, message in messages if to == address_of(name)]
-
-
-def test_a_death_is_passed_on_as_it_comes() -> None:
-    """To as many as a gossip tick tells: the news waits for nobody's pings."""
-    node = held_suspect(BOB)
-    effects = node.hear(dead(BOB))
-    where = [to for to, message in sent_to(effects) if isinstance(message, Dead)]
-    assert sorted(where) == sorted(address_of(name) for name in WITNESSES)
-    assert node.status(BOB) is SUSPECT
-
-
-def test_it_is_believed_when_our_own_pings_bring_nothing() -> None:
-    """
-    After a path timeout, or half of the longest; the suspect hears that it
-    is one.
-    """
-    node = held_suspect(BOB)
-    assert told(node.hear(dead(BOB)), BOB) == [Ping, Suspect]
-    effects = node.advance(0.149)
-    assert told(effects, BOB).count(Ping) == 3
-    assert node.status(BOB) is SUSPECT
-    node.advance(0.02)
-    assert node.status(BOB) is DEAD
-
-
-def test_who_answers_us_is_not_dead() -> None:
-    """Whoever says so, and however often; a later word is looked into anew."""
-    node = held_suspect(BOB)
-    ping = sent(node.hear(dead(BOB)), Ping)[0]
-    node.hear(dead(BOB, by="ann"))
-    node.hear(Ack(ping.seq_no), source=address_of(BOB))
-    node.advance(5.0)
-    assert node.status(BOB) is SUSPECT
-    node.hear(dead(BOB))
-    node.advance(0.31)
-    assert node.status(BOB) is DEAD
-
-
-def test_who_refutes_meanwhile_is_alive() -> None:
-    """It was said of an incarnation that is over."""
-    node = held_suspect(BOB)
-    node.hear(dead(BOB))
+@pytest.mark.parametrize("by_tcp", [False, True])
+def test_one_answer_saves_the_suspect(by_tcp: bool) -> None:
+    node = Checking()
+    node.by_tcp = by_tcp
+    late = sent(node.advance(1.3), Ping, to=BOB)[-1]
+    if not by_tcp:
+        node.hear(Ack(late.seq_no))
+    assert bob_after(node, 4) is SUSPECT
     node.hear(alive(BOB, 2, proven(BOB)))
-    node.advance(5.0)
-    assert node.status(BOB) is ALIVE
+    assert not sent(node.advance(2), Ping, to=BOB)
 
 
-def test_the_death_of_one_held_alive_is_a_suspicion_first() -> None:
-    """And looked into at once: the word need not come a second time."""
-    node = held_suspect()
-    node.hear(alive(BOB, meta=proven(BOB)))
-    node.hear(dead(BOB))
-    assert node.status(BOB) is SUSPECT
-    node.advance(0.31)
-    assert node.status(BOB) is DEAD
+def test_who_hears_too_few_others_declares_nobody_dead() -> None:
+    """It may be cut off itself. A new suspicion lets it begin again."""
+    node = Checking(silent=["ann", "joe"])
+    assert bob_after(node, 10) is SUSPECT
+    node.silent = {address_of(BOB)}
+    node.hear(suspect(by="joe"))
+    assert bob_after(node, 1.7) is DEAD
 
 
-def test_a_goodbye_and_the_untagged_are_believed_at_once() -> None:
-    """The first is the member's own word, the second memberlist's timing."""
-    node = held_suspect(BOB)
-    node.hear(alive("old"))
-    node.hear(suspect("old"))
-    node.hear(dead(BOB, by=BOB), dead("old"))
-    assert node.status("old") is DEAD
-    assert node.status(BOB) not in (ALIVE, SUSPECT)
+@pytest.mark.parametrize("others", [0, 6])
+def test_whom_nobody_answers_knows_within_seconds_that_it_is_alone(others: int) -> None:
+    node = Checking(ME, crowd(others), silent=crowd(others))
+    (told,) = warnings(node.advance(6))
+    assert "alone" in told and not node.membership.living_keys()
+    back = node.hear(alive(BOB, 3, proven(BOB)))
+    assert notified(back, WarningOver) == [WarningOver(ME, "alone")]
 
 
-def test_a_stall_begins_it_anew() -> None:
-    """The answers may be among what we did not hear."""
-    node = held_suspect(BOB)
-    node.hear(dead(BOB))
-    node.advance(0.1)
-    assert told(node.feed(Stalled(1.0)), BOB) == [Ping, Suspect]
-    node.advance(0.1)
-    assert node.status(BOB) is SUSPECT
-    node.advance(0.06)
-    assert node.status(BOB) is DEAD
+def test_whom_nobody_answers_keeps_its_suspicions_to_itself() -> None:
+    """Or on its return all would check and refute them. An answer ends that."""
+
+    def spreads(seconds: float) -> bool:
+        told = sent_to(node.advance(seconds))
+        return any(type(m) is Suspect and to != address_of(m.node) for to, m in told)
+
+    node = Checking(ME, crowd(12), silent=crowd(12))
+    assert spreads(0.9) and not spreads(0.2)
+    node.silent = {address_of(BOB)}
+    assert spreads(0.4)
 
 
-def test_death_checks_are_bounded() -> None:
-    """More deaths than that are believed as in memberlist."""
-    names = [f"n{number}" for number in range(MOST_DEATH_CHECKS + 3)]
-    node = held_suspect(*names)
-    node.hear(*(dead(name) for name in names))
-    believed = [name for name in names if node.status(name) is DEAD]
-    assert believed == [NodeName(name) for name in names[-3:]]
+def test_who_alone_suspects_declares_nobody_dead() -> None:
+    node = Checking(by=ME)
+    assert bob_after(node, 2) is SUSPECT
+    node.hear(suspect(by="joe"))
+    assert bob_after(node, 0.4) is DEAD
 
 
-# --- What others say of one that we hold alive.
+@pytest.mark.parametrize(("stalled_at", "takes"), [(1.4, 1.65), (1.6, 0.15)])
+def test_a_stall_begins_either_check_anew(stalled_at: float, takes: float) -> None:
+    node = Checking()
+    node.advance(stalled_at)
+    node.feed(Stalled(0.5))
+    assert node.advance_until(BOB, DEAD, limit=2) == pytest.approx(takes)
 
 
-ASKS_FIRST = replace(quiet(plainly_detecting()), check_deaths=True)
+@pytest.mark.parametrize("answers", [False, True])
+def test_the_slow_timer_begins_a_check_that_needs_nobody_else(answers: bool) -> None:
+    node = Checking(ME, config=replace(QUORUM, probe_interval=1, suspicion_max_mult=1))
+    assert bob_after(node, 4.2) is SUSPECT
+    if answers:
+        node.silent.clear()
+    assert bob_after(node, 1.5) is bob_after(node, 6) is (SUSPECT if answers else DEAD)
 
 
-def told_to_bob(effects: object) -> list[type]:
-    where = address_of(BOB)
-    told = sent_to(effects)  # type: ignore[arg-type]
-    return [type(message) for to, message in told if to == where]
+def test_a_suspect_not_declared_dead_is_pinged_on_once_a_period() -> None:
+    node = Checking(ME, crowd(100), config=replace(QUORUM, probe_interval=1))
+    node.advance(3.5)
+    assert len(sent(node.advance(5), Ping, to=BOB)) == 5
+
+
+def test_four_check_each_suspicion_and_the_others_ask_only_when_it_is_old() -> None:
+    """Each finds out by itself whether it is one of the four; no agent is."""
+    nodes, quorums = list[Driven](), set[tuple[Driven, ...]]()
+    for name in crowd(12):
+        me = LocalNode(name, address_of(name), key_of(secret_of(name)))
+        node = Driven(replace(QUORUM, probe_interval=1), me, answered=True).start(EVE)
+        nodes.append(node.meet(BOB, *crowd(12)))
+    for number in range(1, 9):
+        quorum = tuple(
+            one for one in nodes if sent(one.hear(suspect(BOB, number)), Ping)
+        )
+        assert len(quorum) == 4
+        quorums.add(quorum)
+    assert len(quorums) > 2
+    other = next(one for one in nodes if one not in quorum)
+    assert len(sent(other.advance(2.9), Ping)) <= 3
+    assert len(sent(other.advance(4), Ping, to=BOB)) >= 3
+
+
+def test_quorum_checks_are_bounded() -> None:
+    node = Checking(ME, config=replace(QUORUM, max_quorums=2))
+    effects = node.hear(*(suspect(name, by=ME) for name in OTHERS))
+    assert counted(effects) == ["quorum.checks", "quorum.full", "quorum.full"]
+
+
+def test_not_all_are_told_in_whose_names_somebody_suspects() -> None:
+    node = Checking(ME, crowd(3 * MOST_HEARD))
+    node.hear(*(suspect(by=name) for name in crowd(3 * MOST_HEARD)))
+    assert MOST_HEARD <= len(of_kind(node.advance(0.25), SendPacket)) <= 2 * MOST_HEARD
+
+
+# --- The death check.
+
+
+def knowing(*names: str) -> Driven:
+    return Driven(replace(QUORUM, quorum_size=0)).start().meet(*names, *OTHERS)
+
+
+def test_a_death_is_passed_on_at_once_and_believed_after_our_own_pings() -> None:
+    """The last of them leave as late as an answer can still come."""
+    node = knowing(BOB)
+    effects = node.hear(dead())
+    assert all(sent(effects, Dead, to=name) for name in OTHERS)
+    assert sent(effects, Suspect, to=BOB)
+    pings = [len(sent(node.advance(wait), Ping, to=BOB)) for wait in (0.14, 0.009)]
+    assert (pings, node.status(BOB), bob_after(node, 0.002)) == ([1, 2], SUSPECT, DEAD)
+
+
+def test_who_answers_us_or_refutes_is_not_dead() -> None:
+    """Whoever says so, and however often; a later word is looked into anew."""
+    node = knowing(BOB)
+    ping = sent(node.hear(dead()), Ping)[-1]
+    node.hear(dead(by="ann"), Ack(ping.seq_no))
+    assert bob_after(node, 5) is SUSPECT
+    assert sent(node.hear(dead()), Ping)
+    node.hear(alive(BOB, 2, proven(BOB)), dead())
+    assert bob_after(node, 5) is ALIVE
+
+
+def test_goodbyes_agents_and_too_many_deaths_are_believed_at_once() -> None:
+    names = crowd(MOST_DEATH_CHECKS + 3)
+    node = knowing(BOB, *names)
+    node.hear(dead(by=BOB), alive("agent"), dead("agent"), *map(dead, names))
+    assert (node.status(BOB), node.status("agent")) == (LEFT, DEAD)
+    assert [name for name in names if node.status(name) is DEAD] == names[-3:]
+
+
+ASKS_FIRST = replace(quiet(), check_deaths=True)
 
 
 def test_the_word_of_the_dead_counts_for_nothing() -> None:
@@ -442,23 +346,113 @@ def test_the_word_of_the_dead_counts_for_nothing() -> None:
     assert node.status(BOB) is DEAD
 
 
-def test_an_imported_death_is_looked_into() -> None:
-    """A push/pull that lists bob as dead makes us ask him, not suspect him."""
-    node = Driven(ASKS_FIRST).start(BOB)
-    theirs = NodeState(BOB, address_of(BOB), b"", 1, State.DEAD, OUR_VSN)
-    stream = StreamReceived(1, address_of(EVE), PushPull(False, (theirs,)))
-    effects = node.feed(stream)
-    assert node.status(BOB) is ALIVE
-    assert told_to_bob(effects) == [Ping, Suspect]
-    again = node.feed(stream)
-    assert told_to_bob(again) == []
+@pytest.mark.parametrize(("incarnation", "asked"), [(1, MOST_ASKED), (0, 0)])
+def test_who_is_dead_in_a_push_pull_is_only_asked(incarnation: int, asked: int) -> None:
+    """Some in a second, each once; nobody who has refuted that already."""
+    node = Driven(ASKS_FIRST).start(*crowd(30))
+    for name in sorted(crowd(30) * 2):
+        node.push(listed(name, State.DEAD, incarnation))
+    told = sent(node.effects, Suspect)
+    assert len(told) == len(set(told)) == asked and not changes(node.effects)
 
 
-def test_what_is_over_is_not_looked_into() -> None:
-    """Bob has refuted that already."""
-    node = Driven(ASKS_FIRST).start()
-    node.hear(alive(BOB, 3))
-    theirs = NodeState(BOB, address_of(BOB), b"", 1, State.DEAD, OUR_VSN)
-    stream = StreamReceived(1, address_of(EVE), PushPull(False, (theirs,)))
-    assert told_to_bob(node.feed(stream)) == []
-    assert node.incarnation(ME) == 1
+# --- The proof.
+
+PROOF = replace(quiet(), proof_of_death=True, tell_deaths_at_once=True)
+KEYS = {name: key_of(secret_of(name)) for name in (BOB, *OTHERS)}
+NONCE = b"12345678"
+ENDED = Told((encode(dead()),))
+
+
+def linked(*others: str) -> Driven:
+    """It has links to Bob, whose node had another name before, and to *others*."""
+    node = Driven(PROOF).start()
+    node.hear(alive("before", meta=proven("before", secret_of(BOB))), dead("before"))
+    for name in (BOB, *others):
+        node.meet(name).feed(LinkMade(KEYS[name]))
+    return node
+
+
+def lose_bob(node: Driven, found: str, refused: bool = True) -> None:
+    """His link breaks. Each other one has *found* him: Gone, There, or says nothing."""
+    (dial,) = of_kind(node.feed(LinkLost(KEYS[BOB])), OpenStream)
+    assert dial.to == address_of(BOB)
+    for asked in framed(node.feed(StreamFailed(dial.stream, "…", refused)), Verify):
+        for name, letter in zip(OTHERS, found.rstrip("-"), strict=False):
+            node.feed(FrameHeard(KEYS[name], Verified(asked.nonce, letter == "g")))
+
+
+@pytest.mark.parametrize(
+    ("found", "dead_after"), [("ggg", 0.15), ("g", 0.15), ("gg-", 0.5)]
+)
+def test_a_process_that_others_find_gone_too_is_dead(
+    found: str, dead_after: float
+) -> None:
+    """That is told at once, over all links and by UDP."""
+    node = linked(*OTHERS[: len(found)])
+    lose_bob(node, found)
+    assert node.advance_until(BOB, DEAD, limit=1) == pytest.approx(dead_after)
+    assert SendOverLinks(Told((encode(dead(by=ME)),))) in node.effects
+    assert dead(by=ME) in sent(node.effects, Dead) and node.member(BOB).ended
+
+
+@pytest.mark.parametrize(
+    ("found", "refused"), [("gtg", True), ("g--", True), ("", True), ("ggg", False)]
+)
+def test_anything_less_is_no_proof(found: str, refused: bool) -> None:
+    node = linked(*OTHERS[: len(found)])
+    lose_bob(node, found, refused)
+    assert bob_after(node, 0.9) is ALIVE
+
+
+@pytest.mark.parametrize("way", range(4))
+def test_an_answer_to_either_ping_a_helper_or_tcp_saves_it(way: int) -> None:
+    node = linked(*OTHERS).meet("emma")
+    lose_bob(node, "ggg")
+    node.advance(0.1)
+    first, second = sent(node.effects, Ping, to=BOB)
+    (relayed,) = sent(node.effects, IndirectPing, to="emma")
+    if way < 3:
+        node.hear(Ack((first.seq_no, second.seq_no, relayed.seq_no)[way]))
+    else:
+        node.feed(StreamAnswered(of_kind(node.effects, OpenStream)[0].stream, Ack(1)))
+    assert bob_after(node, 0.8) is ALIVE
+
+
+def test_a_refused_tcp_ping_is_a_hint_and_a_link_that_is_closed_is_none() -> None:
+    node = linked(*OTHERS)
+    assert node.feed(LinkLost(KEYS[BOB], "leaving")) == []
+    (dial,) = of_kind(node.advance(1.5), OpenStream)
+    effects = node.feed(StreamFailed(dial.stream, "refused", refused=True))
+    assert of_kind(effects, OpenStream)[0].to == dial.to
+
+
+@pytest.mark.parametrize(("incarnation", "gone"), [(1, True), (2, False)])
+def test_who_is_asked_checks_that_incarnation(incarnation: int, gone: bool) -> None:
+    node = linked(*OTHERS)
+    effects = node.feed(FrameHeard(KEYS[EVE], Verify(NONCE, BOB, incarnation)))
+    for dial in of_kind(effects, OpenStream):
+        node.feed(StreamFailed(dial.stream, "refused", refused=True))
+    assert bob_after(node, 0.2) is ALIVE
+    assert SendOverLinks(Verified(NONCE, gone), (KEYS[EVE],)) in node.effects
+
+
+def test_a_proven_death_is_believed_and_told_on() -> None:
+    """Not by who has a link to the member; and no leap, which would circle for ever."""
+    node = linked(*OTHERS)
+    node.feed(FrameHeard(KEYS[EVE], ENDED))
+    node.feed(LinkLost(KEYS[BOB]))
+    node.feed(FrameHeard(KEYS[EVE], Told((encode(dead(BOB, 2**31)),))))
+    assert node.status(BOB) is ALIVE and not framed(node.effects, Told)
+    effects = node.feed(FrameHeard(KEYS[EVE], ENDED))
+    assert node.status(BOB) is DEAD and SendOverLinks(ENDED, but=KEYS[EVE]) in effects
+
+
+def test_people_are_told_of_a_proof_though_the_death_was_known() -> None:
+    node = linked(*OTHERS)
+    node.hear(dead())
+    node.feed(FrameHeard(KEYS[EVE], ENDED))
+    assert node.feed(FrameHeard(KEYS["ann"], ENDED)) == []
+    node.hear(alive(BOB, 2, proven(BOB)))
+    told = notified(node.effects, events.MemberChanged)
+    assert [change.member.ended for change in told] == [False, True, False]

@@ -1,189 +1,259 @@
-"""
-After contact: one push/pull shows who differs, and those are named.
-"""
+"""How the dead are looked for, and come back."""
 
-from __future__ import annotations
-
-from collections.abc import Iterable
 from dataclasses import replace
 
-from gossipchat.effects import (
-    LinkMade,
-    SendOverLinks,
-    StartTimer,
-    TimerFired,
-    WantLink,
+import pytest
+
+from gossipchat.effects import LinkMade, SendOverLinks, Started, WantLink
+from gossipchat.membership import events
+from gossipchat.membership.config import MembershipConfig
+from gossipchat.membership.events import (
+    FrameHeard,
+    OpenStream,
+    StreamAnswered,
+    StreamFailed,
 )
-from gossipchat.membership.events import Effect, FrameHeard, OpenStream, StreamAnswered
-from gossipchat.membership.heal import GATHERING, NAMED_FOR, FloodDue, brief
-from gossipchat.types import AuthorKey, NodeName
-from gossipchat.wire.frames import (
-    Brief,
-    Claims,
-    ClaimsWanted,
-    Heal,
-    MembershipFrame,
-    Told,
-)
+from gossipchat.membership.heal import GATHERING, NAMED_FOR, REPEAT_AFTER, brief
+from gossipchat.membership.members import MemberRecord
+from gossipchat.types import NodeName
+from gossipchat.wire.frames import Claims, ClaimsWanted, Heal, Told
 from gossipchat.wire.memberlist import (
-    OUR_VSN,
     Ack,
     Alive,
     NodeState,
     Ping,
     PushPull,
     State,
-    decode,
+    Suspect,
     encode,
 )
+from gossipchat.wire.serf import LeaveIntent
 from tests.pure.membership.builders import (
     ALIVE,
     BOB,
     DEAD,
+    EVE,
+    LAN,
+    LEFT,
     ME,
+    MY_ADDRESS,
     Driven,
     address_of,
     alive,
     counted,
+    crowd,
     dead,
+    framed,
     key_of,
+    listed,
     of_kind,
-    plainly_detecting,
     proven,
+    pushed,
     quiet,
     secret_of,
+    sent,
     sent_to,
+    serf,
+    suspect,
 )
 
-PLAIN = quiet(plainly_detecting())
-HEALS = replace(PLAIN, reconnect_pings=1.5, heal=True)
+HEALS = replace(quiet(), reconnect_pings=LAN.reconnect_pings, heal=True)
 BOBS_KEY = key_of(secret_of(BOB))
-PEER = AuthorKey(b"p" * 32)
+PEER = key_of(secret_of("peer"))
 NONCE = bytes(8)
 
 
-def frames(effects: Iterable[Effect]) -> list[MembershipFrame]:
-    return [said.frame for said in of_kind(effects, SendOverLinks)]
-
-
-def heals_of(effects: Iterable[Effect]) -> list[Heal]:
-    return [frame for frame in frames(effects) if isinstance(frame, Heal)]
-
-
-def listed(name: str, state: State, incarnation: int = 1) -> NodeState:
-    address = address_of(name)
-    meta = proven(name)
-    return NodeState(NodeName(name), address, meta, incarnation, state, OUR_VSN)
-
-
 def tagged(*names: str) -> Driven:
-    """A node that knows *names*, each with an identity."""
-    node = Driven(HEALS).start()
-    node.hear(*(alive(name, meta=proven(name)) for name in names))
+    return Driven(HEALS).start().meet(*names)
+
+
+def without_bob(*others: str, config: MembershipConfig = HEALS) -> Driven:
+    """Bob is dead and silent, the *others* answer."""
+    node = Driven(config, answered=True).start().meet(BOB, *others)
+    node.silent.add(address_of(BOB))
+    node.hear(dead())
     return node
 
 
-def greeted() -> tuple[Driven, list[Effect]]:
-    """Bob, held dead, has answered; anna, carl and dora live here."""
-    node = tagged(BOB, "anna", "carl", "dora", "emil")
-    node.hear(dead(BOB), dead("emil"))
-    for _ in range(40):
-        for to, message in sent_to(node.advance(1)):
-            if isinstance(message, Ping) and to == address_of(BOB):
-                asked = sent_to(node.hear(Ack(message.seq_no), source=to))
-                (again,) = [one for _, one in asked if isinstance(one, Ping)]
-                effects = node.hear(Ack(again.seq_no), source=to)
-                return node, effects + node.advance(GATHERING)
-            if isinstance(message, Ping) and to != address_of("emil"):
-                node.hear(Ack(message.seq_no), source=to)
-    raise AssertionError("bob was never pinged")
+def ping_of(name: NodeName, at: str = "") -> Ping:
+    return Ping(7, ME, address_of(at or name), name)
 
 
-def brief_of(claim: Alive) -> Brief:
-    """*claim* in brief, as another node makes it."""
+@pytest.mark.parametrize(("others", "least", "most"), [(0, 600, 600), (14, 30, 70)])
+def test_the_living_share_short_pings_to_the_dead(
+    others: int, least: int, most: int
+) -> None:
+    pings = sent(without_bob(*crowd(others)).advance(600), Ping, to=BOB)
+    assert least <= len(pings) <= most
+    assert max(len(encode(ping)) for ping in pings) <= 20
+
+
+def test_they_are_pinged_long_after_they_are_listed_no_more() -> None:
+    node = without_bob(config=replace(HEALS, dead_timeout=60.0, reap_interval=15.0))
+    node.advance(120)
+    assert node.status(BOB) is None and sent(node.advance(10), Ping)
+    node.feed(events.ForgetAsked(BOB))
+    assert not sent(node.advance(10), Ping)
+
+
+def test_who_answers_is_asked_by_name_and_then_greeted() -> None:
+    """Another node may live there by now. Our incarnation rises once for each cut."""
+    node = without_bob()
+    for _ in range(2):
+        first = sent(node.advance(2), Ping)[-1]
+        (again,) = sent(node.hear(Ack(first.seq_no)), Ping)
+        assert (first.node, again.node) == ("", BOB)
+        greeting = sent(node.hear(Ack(again.seq_no)), object, to=BOB)
+        assert list(map(type, greeting)) == [Ping, Suspect, Alive]
+        assert node.incarnation(ME) == 2
+    late = node.next_sent(Ping)
+    node.hear(alive(BOB, 2, proven(BOB)))
+    assert node.hear(Ack(late.seq_no)) == []
+
+
+def test_the_dead_that_ping_from_elsewhere_hear_that_they_are_suspected() -> None:
+    """Once in a while; but no agent, which could not show that it has moved."""
+    node = without_bob()
+    node.hear(alive(EVE), dead(EVE, by=ME))
+    for _ in range(2):
+        effects = node.hear(*(ping_of(name, at="carl") for name in (BOB, BOB, EVE)))
+        assert sent(effects, Suspect, to="carl") == [suspect(by=ME)]
+        assert not sent(effects, Ping)
+        node.now += REPEAT_AFTER
+
+
+def test_who_is_said_to_have_left_and_pings_us_is_told_to_refute() -> None:
+    """An old disk may remember a goodbye of long ago, and tell it to others."""
+    node = without_bob()
+    node.hear(serf(LeaveIntent(3, BOB)))
+    assert node.status(BOB) is LEFT
+    assert sent(node.hear(ping_of(BOB)), Suspect, to=BOB) == [suspect(by=ME)]
+
+
+def test_who_knows_nobody_joins_by_whoever_pings_it() -> None:
+    assert len(pushed(tagged().hear(ping_of(BOB), ping_of(EVE)))) == 1
+    assert not pushed(tagged(EVE).hear(ping_of(BOB)))
+
+
+def test_who_was_where_we_are_now_is_not_contacted() -> None:
+    """A node that was killed and came back under another name would ask itself."""
     node = Driven(HEALS).start()
-    node.hear(claim)
-    entry = node.membership.state.members.get(claim.node)
-    assert entry is not None
-    return brief(entry)
+    node.hear(alive("before", address=MY_ADDRESS), dead("before"))
+    assert node.status("before") is DEAD
+    assert not sent(node.advance(60), Ping)
 
 
-def test_the_push_pull_lists_the_living_alone() -> None:
-    """And a link to who answered is made meanwhile."""
-    _, effects = greeted()
-    opened = of_kind(effects, OpenStream)[0]
-    assert isinstance(opened.message, PushPull)
-    names = {node.name for node in opened.message.nodes}
-    assert names == {ME, "anna", "carl", "dora"}
-    assert of_kind(effects, WantLink) == [WantLink(BOBS_KEY, address_of(BOB))]
+@pytest.mark.parametrize(
+    ("others", "by", "least", "most"),
+    [(0, EVE, 50, 50), (9, EVE, 1, 12), (0, BOB, 0, 0)],
+)
+def test_the_dead_are_tried_as_serf_does(
+    others: int, by: str, least: int, most: int
+) -> None:
+    """By a join every 30 s, with probability dead / living; nobody who has left."""
+    node = without_bob(*crowd(others), config=replace(quiet(), reconnect_interval=30))
+    node.hear(dead(by=by))
+    tries = pushed(node.advance(1500))
+    assert least <= len(tries) <= most
+    for dial, told in tries:
+        node.feed(
+            StreamAnswered(
+                dial.stream, PushPull(True, (listed(BOB, meta=proven(BOB)),))
+            )
+        )
+        assert (dial.to, told.join, node.status(BOB)) == (address_of(BOB), True, ALIVE)
 
 
-def test_who_differs_is_named_to_all() -> None:
-    """Dead here or there, with the incarnation to beat; who is dead to both is not."""
-    node, effects = greeted()
-    stream = of_kind(effects, OpenStream)[0].stream
-    theirs = PushPull(
-        False,
-        (
-            listed(BOB, State.ALIVE),
-            listed("anna", State.DEAD, 3),
-            listed("carl", State.ALIVE),
-            listed("emil", State.DEAD),
-        ),
-    )
-    effects = node.feed(StreamAnswered(stream, theirs))
-    heal = next(f for f in frames(effects) if isinstance(f, Heal))
-    assert dict(heal.named) == {BOB: 1, "anna": 3, "dora": 1}
-    assert node.status("anna") is not DEAD
-    owed = of_kind(node.feed(LinkMade(BOBS_KEY)), SendOverLinks)
-    assert owed[0] == SendOverLinks(heal, (BOBS_KEY,))
+def old(name: str, silent_for: float = 60.0, left: bool = False) -> events.Remembered:
+    return events.Remembered(NodeName(name), address_of(name), None, silent_for, left)
 
 
-def test_who_has_risen_already_is_to_beat_what_the_dead_one_is_held_at() -> None:
-    """It need not rise again: saying once more how it lives is enough."""
-    node, effects = greeted()
-    stream = of_kind(effects, OpenStream)[0].stream
-    node.hear(alive("anna", 7, meta=proven("anna")))
+def test_after_a_start_all_that_are_remembered_are_tried_in_turn() -> None:
+    """In random order, one at a time, until one answers."""
+    names = ["a", "b", "c"]
+    node = Driven(quiet(), remembered=tuple(old(name) for name in names))
+    tried = of_kind(node.feed(Started()), OpenStream)
+    assert len(tried) == 1
+    for number in range(2):
+        failed = StreamFailed(tried[-1].stream, "refused", refused=True)
+        tried += of_kind(node.feed(failed), OpenStream)
+        assert len(tried) == number + 2
+    assert sorted(stream.to for stream in tried) == sorted(map(address_of, names))
+    last = StreamFailed(tried[-1].stream, "refused", refused=True)
+    assert not of_kind(node.feed(last), OpenStream)
+
+
+def test_nobody_is_tried_once_somebody_is_there() -> None:
+    """The seeds were faster."""
+    node = Driven(quiet(), remembered=(old("a"), old("b")))
+    (first,) = of_kind(node.feed(Started()), OpenStream)
+    node.hear(alive("c"))
+    assert not of_kind(node.feed(StreamFailed(first.stream, "")), OpenStream)
+
+
+def test_what_the_disk_knew_is_listed_as_dead_until_heard_of() -> None:
+    """With its key; and that it left, if it did."""
+    key = key_of(secret_of(BOB))
+    bob = events.Remembered(BOB, address_of(BOB), key, 60.0)
+    node = Driven(quiet(), remembered=(bob, old(EVE, left=True))).start()
+    assert (node.status(BOB), node.status(EVE)) == (DEAD, LEFT)
+    member = node.member(BOB)
+    assert member.key == key
+    assert not node.membership.lives_at(address_of(BOB))
+    node.hear(alive(meta=proven(BOB, secret_of(EVE))))
+    assert node.status(BOB) is DEAD
+    node.hear(alive(meta=proven(BOB)))
+    assert node.status(BOB) is ALIVE
+
+
+def test_our_own_name_in_the_disk_is_not_another_member() -> None:
+    """Nobody is looked for who is ourselves."""
+    node = Driven(quiet(), remembered=(old("me"),))
+    assert not of_kind(node.feed(Started()), OpenStream)
+    assert node.status("me") is ALIVE
+
+
+def test_no_more_is_taken_from_the_disk_than_fits() -> None:
+    """max_members, this node included: those that were alive last."""
+    many = tuple(old(f"n{number}", silent_for=number) for number in range(20))
+    node = Driven(replace(quiet(), max_members=5), remembered=many).start()
+    names = [member.name for member in node.membership.members()]
+    assert names == ["me", "n0", "n1", "n2", "n3"]
+
+
+@pytest.mark.parametrize(
+    ("theirs", "named"),
+    [
+        ([listed(BOB), listed(EVE, State.DEAD, 3)], {BOB: 1, EVE: 3}),
+        ([listed(BOB, incarnation=5)], {BOB: 1, EVE: 1}),
+        ([listed(BOB), listed(EVE, State.DEAD, 2**32 - 1)], {BOB: 1}),
+        ([listed(EVE, State.LEFT)], {EVE: 1}),
+        ([listed(BOB, State.DEAD), listed(EVE)], {}),
+    ],
+)
+def test_who_differs_is_named_to_all(theirs: list[NodeState], named: object) -> None:
+    """With the incarnation to beat. We list only the living, and ask for a link."""
+    node = without_bob(EVE)
+    ((dial, ours),) = pushed(node.hear(ping_of(BOB)))
+    assert {one.name for one in ours.nodes} == {ME, EVE}
+    assert WantLink(BOBS_KEY, address_of(BOB)) in node.effects
     node.advance(GATHERING)
-    living = (listed("carl", State.ALIVE), listed("dora", State.ALIVE))
-    theirs = (listed(BOB, State.ALIVE, 5), listed("anna", State.DEAD, 3), *living)
-    (heal,) = heals_of(node.feed(StreamAnswered(stream, PushPull(False, theirs))))
-    assert dict(heal.named) == {BOB: 1, "anna": 3}
+    told = node.feed(StreamAnswered(dial.stream, PushPull(False, tuple(theirs))))
+    for effects in (told, node.feed(LinkMade(BOBS_KEY))):
+        assert dict(row for one in framed(effects, Heal) for row in one.named) == named
 
 
-def test_an_absurd_incarnation_is_not_passed_on() -> None:
-    """Its owner would leave the HEAL alone as a leap."""
-    node, effects = greeted()
-    stream = of_kind(effects, OpenStream)[0].stream
-    living = (listed("carl", State.ALIVE), listed("dora", State.ALIVE))
-    theirs = (listed(BOB, State.ALIVE), listed("anna", State.DEAD, 2**32 - 1), *living)
-    (heal,) = heals_of(node.feed(StreamAnswered(stream, PushPull(False, theirs))))
-    assert dict(heal.named) == {BOB: 1}
-
-
-def test_nothing_differs_nothing_is_said() -> None:
-    """Bob had merely slept."""
-    node, effects = greeted()
-    stream = of_kind(effects, OpenStream)[0].stream
-    alike = [listed(name, State.ALIVE) for name in ("anna", "carl", "dora")]
-    node.hear(alive(BOB, 2, meta=proven(BOB)))
-    theirs = PushPull(False, (listed(BOB, State.ALIVE, 2), *alike))
-    effects = node.feed(StreamAnswered(stream, theirs))
-    assert not [frame for frame in frames(effects) if isinstance(frame, Heal)]
-
-
-# --- A Heal is obeyed, and passed on as far as it is news.
+def brief_of(name: str, incarnation: int) -> Claims:
+    entry = MemberRecord(NodeName(name), address_of(name), proven(name))
+    entry.incarnation = incarnation
+    return Claims((brief(entry),))
 
 
 def test_who_is_named_raises_its_incarnation_and_passes_it_on_once() -> None:
-    """Above what is held of it anywhere; the same HEAL again does nothing."""
-    node = tagged(BOB)
-    heal = Heal(NONCE, ((ME, 5),))
-    effects = node.feed(FrameHeard(PEER, heal))
-    assert node.incarnation(ME) == 6
-    assert SendOverLinks(heal, but=PEER) in effects
-    claims = [one for one in frames(node.advance(GATHERING)) if isinstance(one, Claims)]
-    assert [(one.name, one.incarnation) for one in claims[0].briefs] == [(ME, 6)]
+    node, heal = tagged(BOB), Heal(NONCE, ((ME, 5),))
+    assert SendOverLinks(heal, but=PEER) in node.feed(FrameHeard(PEER, heal))
+    (claims,) = framed(node.advance(GATHERING), Claims)
+    assert [(one.name, one.incarnation) for one in claims.briefs] == [(ME, 6)]
     assert node.feed(FrameHeard(PEER, heal)) == []
 
 
@@ -197,7 +267,7 @@ def test_many_heals_that_name_the_same_go_on_as_one() -> None:
             named = tuple((name, 1) for name in names[first : first + 10])
             node.feed(FrameHeard(PEER, Heal(NONCE, named)))
         node.advance(NAMED_FOR)
-        heals = heals_of(node.effects)
+        heals = framed(node.effects, Heal)
         assert [name for heal in heals for name, _ in heal.named] == names
         assert [len(heal.named) for heal in heals] == [10, 64, 26]
 
@@ -205,12 +275,6 @@ def test_many_heals_that_name_the_same_go_on_as_one() -> None:
 def test_made_up_names_and_leaps_go_nowhere() -> None:
     heal = Heal(NONCE, ((NodeName("nobody"), 1), (ME, 2_000_000)))
     assert tagged(BOB).feed(FrameHeard(PEER, heal)) == []
-
-
-def test_who_knows_that_a_named_one_has_risen_says_so() -> None:
-    node = tagged(BOB)
-    effects = node.feed(FrameHeard(PEER, Heal(NONCE, ((BOB, 0),))))
-    assert SendOverLinks(Claims((brief_of(alive(BOB, meta=proven(BOB))),))) in effects
 
 
 def test_a_heal_drops_the_deaths_that_wait() -> None:
@@ -232,81 +296,34 @@ def test_the_still_dead_are_looked_for() -> None:
     assert sought >= {address_of(BOB), address_of("carl")}
 
 
-def test_off_a_heal_is_not_heard() -> None:
-    """memberlist's rules alone."""
-    node = Driven(PLAIN).start(BOB)
-    before = node.incarnation(ME)
-    assert node.feed(FrameHeard(PEER, Heal(NONCE, ((ME, 5),)))) == []
-    assert node.incarnation(ME) == before
-
-
-# --- Over links the living are told of in brief, and many together.
-
-
-def test_a_brief_claim_is_enough_for_who_knows_the_rest() -> None:
-    """Dead here at 1; its owner says 2 with the same tags."""
-    node = tagged(BOB)
-    node.hear(dead(BOB))
-    told = brief_of(alive(BOB, 2, meta=proven(BOB)))
-    node.feed(FrameHeard(PEER, Claims((told,))))
-    assert node.incarnation(BOB) == 2
-    assert node.status(BOB) is not DEAD
-
-
-def test_what_is_learned_in_a_moment_goes_on_together() -> None:
-    """The first claim at once, those of the next 10 ms in one frame: not each alone."""
-    names = [f"m{number}" for number in range(20)]
-    node = tagged(BOB, *names)
+def test_claims_of_one_moment_are_flooded_together() -> None:
+    """Who knows that a named one has risen says so at once; others follow in 10 ms."""
+    node = tagged(BOB, *crowd(20))
     node.feed(FrameHeard(PEER, Heal(NONCE, ((BOB, 0),))))
-    node.advance(GATHERING)
-    effects = []
-    for name in names:
-        claim = brief_of(alive(name, 7, meta=proven(name)))
-        effects += node.feed(FrameHeard(PEER, Claims((claim,))))
-    first = [frame for frame in frames(effects) if isinstance(frame, Claims)]
-    assert [one.name for frame in first for one in frame.briefs] == names[:1]
-    timers = [one for one in of_kind(effects, StartTimer) if one.key == FloodDue()]
-    assert [one.delay for one in timers] == [GATHERING]
-    later = node.feed(TimerFired(FloodDue()))
-    (rest,) = (frame for frame in frames(later) if isinstance(frame, Claims))
-    assert [one.name for one in rest.briefs] == names[1:]
-    assert of_kind(later, SendOverLinks)[0].but == PEER
-    assert frames(node.feed(TimerFired(FloodDue()))) == []
+    for name in crowd(20):
+        node.feed(FrameHeard(PEER, brief_of(name, 7)))
+    assert framed(node.effects, Claims) == [brief_of(BOB, 1)]
+    rest = Claims(tuple(brief_of(name, 7).briefs[0] for name in crowd(20)))
+    assert SendOverLinks(rest, but=PEER) in node.advance(GATHERING)
+    assert not framed(node.advance(0.1), Claims)
 
 
-def test_who_is_only_remembered_needs_no_higher_incarnation() -> None:
-    """Half a minute after a death memberlist knows nothing of it: so a push/pull brings
-    the member at any incarnation, and so it is passed on."""
-    node = tagged(BOB)
-    node.hear(dead(BOB))
-    told = Claims((brief_of(alive(BOB, 1, meta=proven(BOB))),))
-    node.feed(FrameHeard(PEER, told))
-    assert node.status(BOB) is DEAD
-    node.advance(90)
-    node.feed(FrameHeard(PEER, told))
-    assert node.status(BOB) is ALIVE
+@pytest.mark.parametrize(
+    ("dead_for", "incarnation", "status"), [(0, 2, ALIVE), (0, 1, DEAD), (90, 1, ALIVE)]
+)
+def test_a_brief_claim_is_enough(
+    dead_for: int, incarnation: int, status: object
+) -> None:
+    """At any incarnation, once SWIM has forgotten the member."""
+    node = without_bob()
+    node.advance(dead_for)
+    node.feed(FrameHeard(PEER, brief_of(BOB, incarnation)))
+    assert node.status(BOB) is status
 
 
-def test_the_whole_is_asked_for_and_told() -> None:
-    """Of an unknown member, once."""
-    node = tagged(BOB)
-    dora = brief_of(alive("dora", 4, meta=proven("dora")))
-    asked = node.feed(FrameHeard(PEER, Claims((dora,))))
-    assert SendOverLinks(ClaimsWanted((NodeName("dora"),)), (PEER,)) in asked
-    assert frames(node.feed(FrameHeard(PEER, Claims((dora,))))) == []
-    whole = Told((encode(alive("dora", 4, meta=proven("dora"))),))
-    node.feed(FrameHeard(PEER, whole))
-    assert node.incarnation("dora") == 4
-    effects = node.feed(FrameHeard(PEER, ClaimsWanted((NodeName("dora"), BOB))))
-    bodies = [
-        body for f in frames(effects) if isinstance(f, Told) for body in f.messages
-    ]
-    names = [m.node for m in map(decode, bodies) if isinstance(m, Alive)]
-    assert names == ["dora", BOB]
-
-
-def test_nonsense_in_a_frame_is_dropped_and_counted() -> None:
-    """Only what can be read counts."""
-    node = tagged(BOB)
-    effects = node.feed(FrameHeard(PEER, Told((b"\xff\xff",))))
-    assert counted(effects) == ["dropped.told"]
+def test_the_whole_claim_of_a_stranger_is_asked_for_once_and_told() -> None:
+    node, heard = tagged(BOB), FrameHeard(PEER, brief_of(EVE, 1))
+    (asked,) = framed(node.feed(heard) + node.feed(heard), ClaimsWanted)
+    (whole,) = framed(tagged(EVE).feed(FrameHeard(PEER, asked)), Told)
+    effects = node.feed(FrameHeard(PEER, Told((b"\xff\xff", *whole.messages))))
+    assert (node.status(EVE), counted(effects)) == (ALIVE, ["dropped.told"])

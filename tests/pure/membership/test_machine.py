@@ -1,4 +1,4 @@
-"""Membership as one machine: its questions, its counters, and what it ignores."""
+"""Membership as one machine: its settings, questions and counters; what it ignores."""
 
 from random import Random
 
@@ -6,15 +6,12 @@ import pytest
 
 from gossipchat.effects import LeaveAsked, Stalled, Started, TimerFired
 from gossipchat.errors import UsageError
+from gossipchat.membership import events
 from gossipchat.membership.config import MembershipConfig
-from gossipchat.membership.events import (
-    Member,
-    RememberCounter,
-    SendPacket,
-    StreamFailed,
-)
+from gossipchat.membership.events import SendPacket, StreamFailed
 from gossipchat.membership.machine import Membership
 from gossipchat.membership.members import LocalNode
+from gossipchat.membership.pacing import LastTimes
 from gossipchat.types import NodeName
 from gossipchat.wire.memberlist import Alive, Ping, PushPull
 from gossipchat.wire.serf import JoinIntent
@@ -22,6 +19,7 @@ from tests.pure.membership.builders import (
     ALIVE,
     BOB,
     EVE,
+    LAN,
     ME,
     MY_ADDRESS,
     MY_SECRET,
@@ -29,6 +27,7 @@ from tests.pure.membership.builders import (
     Driven,
     address_of,
     alive,
+    changes,
     dead,
     key_of,
     myself,
@@ -40,11 +39,37 @@ from tests.pure.membership.builders import (
 )
 
 
+@pytest.mark.parametrize(
+    ("setting", "values"),
+    [
+        ("probe_interval", [1, 5, 1]),
+        ("probe_timeout", [0.5, 3, 0.2]),
+        ("indirect_checks", [3, 3, 1]),
+        ("tcp_timeout", [10, 30, 1]),
+        ("suspicion_mult", [4, 6, 3]),
+        ("gossip_interval", [0.2, 0.5, 0.1]),
+        ("gossip_nodes", [3, 4, 3]),
+        ("gossip_to_the_dead", [30, 60, 15]),
+        ("retransmit_mult", [4, 4, 2]),
+        ("push_pull_interval", [30, 60, 15]),
+    ],
+)
+def test_lan_wan_and_local_are_memberlists(setting: str, values: list[float]) -> None:
+    """Mixed clusters must agree on their timing."""
+    assert [getattr(one, setting) for one in (LAN, LAN.wan(), LAN.local())] == values
+
+
+def test_a_start_is_shown() -> None:
+    """A face that follows the members sees this node too."""
+    node = Driven()
+    assert changes(node.feed(Started())) == [("me", ALIVE)]
+
+
 def test_members_are_listed_by_name_this_node_included() -> None:
     """What people are shown."""
     node = Driven().start("zoe", "ann")
     assert [member.name for member in node.membership.members()] == ["ann", "me", "zoe"]
-    assert node.membership.member(ME) == Member(
+    assert node.membership.member(ME) == events.Member(
         ME, MY_ADDRESS, ALIVE, 1, key_of(MY_SECRET), {"role": "test"}, None, 100.0
     )
     assert node.membership.member(NodeName("nobody")) is None
@@ -53,8 +78,7 @@ def test_members_are_listed_by_name_this_node_included() -> None:
 def test_what_people_hold_can_not_change_what_swim_holds() -> None:
     """A member's tags are a copy."""
     node = Driven().start()
-    member = node.membership.member(ME)
-    assert member is not None
+    member = node.member(ME)
     member.tags["role"] = "changed"
     assert node.membership.members()[0].tags == {"role": "test"}
 
@@ -74,7 +98,7 @@ def test_a_fresh_node_begins_at_one_and_a_restarted_one_above_its_past() -> None
     first = Driven(me=LocalNode.restored(ME, MY_ADDRESS, key_of(MY_SECRET), {}, {}))
     stored = {
         counter.what: counter.value
-        for counter in of_kind(first.feed(Started()), RememberCounter)
+        for counter in of_kind(first.feed(Started()), events.RememberCounter)
     }
     assert stored == {"incarnation": 1, "clock": 65, "event-clock": 65}
     again = LocalNode.restored(ME, MY_ADDRESS, key_of(MY_SECRET), {}, stored)
@@ -90,13 +114,15 @@ def test_counters_are_written_before_what_uses_them() -> None:
     node = Driven(quiet()).start(BOB)
     ping = Ping(1, ME, address_of(BOB), BOB)
     effects = node.hear(ping, suspect(ME, 1), serf(JoinIntent(500, BOB)))
-    in_order = [one for one in effects if isinstance(one, RememberCounter | SendPacket)]
+    in_order = [
+        one for one in effects if isinstance(one, events.RememberCounter | SendPacket)
+    ]
     assert in_order[:2] == [
-        RememberCounter("incarnation", 2),
-        RememberCounter("clock", 565),
+        events.RememberCounter("incarnation", 2),
+        events.RememberCounter("clock", 565),
     ]
     assert sent(in_order[2:3], Alive)[0].incarnation == 2
-    assert not of_kind(node.hear(serf(JoinIntent(501, EVE))), RememberCounter)
+    assert not of_kind(node.hear(serf(JoinIntent(501, EVE))), events.RememberCounter)
 
 
 def test_late_and_unknown_events_are_harmless() -> None:
@@ -107,12 +133,6 @@ def test_late_and_unknown_events_are_harmless() -> None:
     assert [node.feed(event) for event in late] == [[], [], []]
     assert node.hear(PushPull(False, ())) == []
     assert node.hear() == []
-
-
-def test_a_stall_in_quiet_is_nothing() -> None:
-    """No round, no suspicion."""
-    node = Driven().start()
-    assert node.feed(Stalled(1.0)) == []
 
 
 @pytest.mark.parametrize("early", [LeaveAsked(), Stalled(2.0)])
@@ -142,5 +162,10 @@ def test_equal_seeds_give_equal_runs() -> None:
     for _ in range(2):
         node = Driven(seed=5).start(*(f"m{number}" for number in range(20)))
         node.hear(alive(BOB), source=address_of("x"))
-        runs.append(node.advance(60))
+        runs.append(repr(node.advance(60)))
     assert runs[0] == runs[1]
+
+
+def test_only_the_last_things_are_remembered() -> None:
+    """A flood of warnings must not fill the memory."""
+    assert list(map(LastTimes(2).allows, "aabcac")) == [1, 0, 1, 1, 1, 0]

@@ -1,26 +1,17 @@
-"""Whose a name is: who answers at its last address keeps it."""
+"""Whose a name is: who answers at its last address keeps it; and the tag gc."""
 
-from gossipchat.membership.events import (
-    AddressNotProven,
-    AddressProven,
-    JoinAsked,
-    LeaveDone,
-    NameChanged,
-    OpenStream,
-    ProveAddress,
-    StreamAnswered,
-)
-from gossipchat.membership.identity import second_name
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from gossipchat.membership import events
+from gossipchat.membership.events import OpenStream, StreamAnswered
+from gossipchat.membership.identity import TAG, identity_tag, key_in, second_name
 from gossipchat.membership.members import LocalNode
-from gossipchat.types import Address
-from gossipchat.wire.memberlist import (
-    OUR_VSN,
-    Ack,
-    NodeState,
-    Ping,
-    PushPull,
-    State,
-)
+from gossipchat.types import Address, NodeName
+from gossipchat.wire.memberlist import OUR_VSN, Ack, NodeState, Ping, PushPull, State
+from gossipchat.wire.serf import encode_tags
 from tests.pure.membership.builders import (
     ALIVE,
     BOB,
@@ -43,7 +34,8 @@ from tests.pure.membership.builders import (
 )
 
 NEW = Address("10.8.8.8", 7946)
-EVES_KEY = key_of(secret_of(EVE))
+SECRET = secret_of(BOB)
+KEY, EVES_KEY = key_of(SECRET), key_of(secret_of(EVE))
 SECOND = second_name(ME, key_of(MY_SECRET))
 
 
@@ -54,12 +46,6 @@ def known(meta: bytes = b"") -> Driven:
     return node
 
 
-def where(node: Driven, name: str = BOB) -> Address:
-    member = node.membership.member(BOB if name == BOB else ME)
-    assert member is not None
-    return member.address
-
-
 def test_who_answers_at_its_address_keeps_its_name() -> None:
     """Whatever is gossiped, a goodbye included; people are told once."""
     node = known()
@@ -68,7 +54,7 @@ def test_who_answers_at_its_address_keeps_its_name() -> None:
     node.hear(claim)
     node.advance(5)
     node.hear(claim)
-    assert where(node) == address_of(BOB)
+    assert node.member(BOB).address == address_of(BOB)
     assert len(warnings(node.effects)) == 1
 
 
@@ -79,32 +65,32 @@ def test_a_name_that_nobody_answers_to_is_free() -> None:
     node.hear(dead(incarnation=7))
     node.hear(alive(incarnation=1, address=NEW))
     node.advance(3)
-    assert (node.status(BOB), where(node)) == (ALIVE, NEW)
+    assert (node.status(BOB), node.member(BOB).address) == (ALIVE, NEW)
 
 
 def test_a_key_counts_once_it_is_proven_at_that_address() -> None:
     """Anybody can copy a tag, or make one for another's address."""
     node = known(proven(BOB))
     claim = alive(incarnation=2, meta=proven(BOB, secret_of(EVE)))
-    (asked,) = of_kind(node.hear(claim), ProveAddress)
-    assert asked == ProveAddress(EVES_KEY, address_of(BOB))
-    node.feed(AddressNotProven(asked.key, asked.address))
-    assert node.membership.member(BOB).key == key_of(secret_of(BOB))  # type: ignore[union-attr]
+    (asked,) = of_kind(node.hear(claim), events.ProveAddress)
+    assert asked == events.ProveAddress(EVES_KEY, address_of(BOB))
+    node.feed(events.AddressNotProven(asked.key, asked.address))
+    assert node.member(BOB).key == key_of(secret_of(BOB))
     node.advance(4)
     node.hear(claim)
-    node.feed(AddressProven(asked.key, asked.address))
-    assert node.membership.member(BOB).key == EVES_KEY  # type: ignore[union-attr]
+    node.feed(events.AddressProven(asked.key, asked.address))
+    assert node.member(BOB).key == EVES_KEY
 
 
 def test_who_has_no_key_is_believed_when_the_one_of_before_is_gone() -> None:
     """A Serf agent in its place."""
     node = known(proven(BOB))
-    (asked,) = of_kind(node.hear(alive(incarnation=2)), ProveAddress)
-    node.feed(AddressProven(asked.key, asked.address))
-    assert node.membership.member(BOB).key is not None  # type: ignore[union-attr]
+    (asked,) = of_kind(node.hear(alive(incarnation=2)), events.ProveAddress)
+    node.feed(events.AddressProven(asked.key, asked.address))
+    assert node.member(BOB).key is not None
     node.hear(alive(incarnation=2))
-    node.feed(AddressNotProven(asked.key, asked.address))
-    assert node.membership.member(BOB).key is None  # type: ignore[union-attr]
+    node.feed(events.AddressNotProven(asked.key, asked.address))
+    assert node.member(BOB).key is None
 
 
 def newcomer(*silent: Address, held: State = State.ALIVE) -> Driven:
@@ -112,7 +98,7 @@ def newcomer(*silent: Address, held: State = State.ALIVE) -> Driven:
     me = LocalNode(ME, MY_ADDRESS, key_of(MY_SECRET), second=(SECOND, ""))
     node = Driven(quiet(), me, answered=True).start()
     node.silent.update(silent)
-    (joining,) = of_kind(node.feed(JoinAsked(address_of(BOB))), OpenStream)
+    (joining,) = of_kind(node.feed(events.JoinAsked(address_of(BOB))), OpenStream)
     nodes = (
         NodeState(BOB, address_of(BOB), b"", 1, State.ALIVE, OUR_VSN),
         NodeState(ME, NEW, b"", 3, held, OUR_VSN),
@@ -124,15 +110,17 @@ def newcomer(*silent: Address, held: State = State.ALIVE) -> Driven:
 def test_a_newcomer_gives_way_and_takes_its_name_when_it_is_free() -> None:
     """It goes on all the time, and says so."""
     node = newcomer()
-    assert notified(node.effects, NameChanged) == [NameChanged(SECOND, ME, ME)]
-    assert where(node, ME) == NEW
+    assert notified(node.effects, events.NameChanged) == [
+        events.NameChanged(SECOND, ME, ME)
+    ]
+    assert node.member(ME).address == NEW
     assert any(SECOND in told for told in warnings(node.effects))
     node.silent.add(NEW)
     node.hear(dead(ME, 3))
     back = node.advance(10)
-    assert notified(back, NameChanged) == [NameChanged(ME, SECOND, None)]
-    assert where(node, ME) == MY_ADDRESS
-    assert not notified(node.effects, LeaveDone)
+    assert notified(back, events.NameChanged) == [events.NameChanged(ME, SECOND, None)]
+    assert node.member(ME).address == MY_ADDRESS
+    assert not notified(node.effects, events.LeaveDone)
 
 
 def test_a_claim_of_our_name_where_nobody_is_is_outbid() -> None:
@@ -158,3 +146,36 @@ def test_a_rival_for_our_second_name_takes_nothing_from_us() -> None:
 def test_a_newcomer_gives_way_to_one_that_is_wrongly_held_gone() -> None:
     for held in (State.SUSPECT, State.DEAD, State.LEFT):
         assert newcomer(held=held).membership.name == SECOND
+
+
+def test_the_second_name_tells_the_key() -> None:
+    """Other digits where the first has them already; and never too long."""
+    digits = KEY.hex()
+    assert second_name("web", KEY) == f"web-{digits[:4]}"
+    assert second_name(f"web-{digits[:4]}", KEY).endswith(digits[:8])
+    assert len(second_name("ü" * 64, KEY).encode()) <= 128
+
+
+def test_the_tag_has_this_form_for_ever() -> None:
+    """``1.`` and base64url of key and signature: other versions must read it."""
+    value = identity_tag(SECRET, BOB, b"lab")
+    raw = urlsafe_b64decode(value[2:])
+    assert value.startswith("1.")
+    assert raw[:32] == KEY
+    said = b"gossipchat identity 1\0" + b"\0\3bob" + b"lab"
+    SECRET.public_key().verify(raw[32:], said)
+
+
+def test_a_tag_is_for_one_name_and_one_cluster_and_is_checked_once() -> None:
+    meta = encode_tags({TAG: identity_tag(SECRET, BOB, b"lab")})
+    key_in.cache_clear()
+    assert key_in(meta, BOB, b"lab") == KEY and len(meta) <= 142
+    for name, label in [("bo", b"blab"), ("bob", b""), ("eve", b"lab")] * 2:
+        assert key_in(meta, NodeName(name), label) is None
+    assert key_in.cache_info().misses == 4
+
+
+@given(st.text(max_size=100), st.binary(min_size=96, max_size=96))
+def test_a_made_up_tag_is_refused(text: str, raw: bytes) -> None:
+    for value in (text, "1." + urlsafe_b64encode(raw).decode()):
+        assert key_in(encode_tags({TAG: value}), BOB, b"") is None

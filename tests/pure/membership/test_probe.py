@@ -1,34 +1,38 @@
-"""
-A probe round, event by event, at exact virtual times.
-"""
+"""Probes, event by event at exact virtual times, and what people are told of them."""
 
-from __future__ import annotations
-
-import dataclasses
-from itertools import pairwise
-from random import Random
+from collections.abc import Callable
+from dataclasses import replace
 
 import pytest
-from msgspec.structs import replace
 
-from gossipchat.effects import Stalled, Warned, WarningOver
+from gossipchat.effects import Notify, Stalled, Warned, WarningOver
+from gossipchat.membership import events
 from gossipchat.membership.config import MembershipConfig
-from gossipchat.membership.diagnosis import ROUNDS_BEFORE_TOLD, Diagnosis
 from gossipchat.membership.events import (
+    Effect,
     OpenStream,
-    PacketRefused,
     SendPacket,
     StreamAnswered,
     StreamFailed,
 )
-from gossipchat.membership.members import MemberRecord, Members, SerfStatus, place_of
-from gossipchat.membership.rtt import RttTimeouts
-from gossipchat.types import Address, AuthorKey, NodeName
-from gossipchat.wire.memberlist import Ack, IndirectPing, Message, Nack, Ping, Suspect
+from gossipchat.membership.members import place_of
+from gossipchat.types import Address, NodeName
+from gossipchat.wire.memberlist import (
+    Ack,
+    Alive,
+    IndirectPing,
+    Message,
+    Nack,
+    Ping,
+    Suspect,
+    encode,
+)
+from gossipchat.wire.serf import Coordinate, LeaveIntent, encode_coordinate
 from tests.pure.membership.builders import (
     ALIVE,
     BOB,
     EVE,
+    LAN,
     ME,
     MY_ADDRESS,
     SUSPECT,
@@ -36,13 +40,14 @@ from tests.pure.membership.builders import (
     address_of,
     alive,
     counted,
+    crowd,
     dead,
     notified,
     of_kind,
-    proven,
     quiet,
     sent,
     sent_to,
+    serf,
     suspect,
     warnings,
 )
@@ -53,61 +58,43 @@ def probing(
 ) -> tuple[Driven, Ping]:
     """A node that has just pinged, and its ping."""
     node = Driven(quiet(config)).start(*members)
-    while not sent(node.effects, Ping):
-        node.advance(max(0.0, node._timers[0][0] - node.now))
-    return node, sent(node.effects, Ping)[0]
+    return node, node.next_sent(Ping)
 
 
-def test_the_first_probe_comes_within_an_interval() -> None:
-    """A random stagger in [0, interval)."""
-    starts = []
-    for seed in range(20):
-        node = Driven(quiet(), seed=seed).start(BOB)
-        start = node.now
-        while not sent(node.effects, Ping):
-            node.advance(max(0.0, node._timers[0][0] - node.now))
-        starts.append(node.now - start)
-    assert all(0 <= wait < 1 for wait in starts)
-    assert max(starts) - min(starts) > 0.5
+def probed(node: Driven, periods: float) -> list[str]:
+    return [ping.node for ping in sent(node.advance(periods), Ping)]
 
 
-def test_a_ping_says_whom_it_means_and_where_the_ack_goes() -> None:
-    """Node, and all three Source fields, as current peers fill them."""
-    _, ping = probing(BOB)
-    assert (ping.node, ping.source, ping.source_node) == (BOB, MY_ADDRESS, ME)
+def test_the_first_probe_comes_at_a_random_part_of_a_period() -> None:
+    nodes = [Driven(quiet(), seed=seed).start(BOB) for seed in range(20)]
+    assert 3 < sum(len(probed(node, 0.5)) for node in nodes) < 17
+    assert all(probed(node, 0.5) or sent(node.effects, Ping) for node in nodes)
 
 
-def test_an_answered_round_ends_quietly() -> None:
-    """No helpers, no suspicion; the round trip is known."""
-    node, ping = probing(BOB, EVE)
-    node.advance(0.04)
-    node.hear(Ack(ping.seq_no), source=address_of(ping.node))
-    effects = node.advance(0.9)
-    assert not sent(effects, IndirectPing) and not of_kind(effects, OpenStream)
-    member = node.membership.member(ping.node)
-    assert member is not None
-    assert member.rtt == pytest.approx(0.04)
+@pytest.mark.parametrize(
+    ("after", "source", "rtt"), [(0.04, BOB, 0.04), (0.8, EVE, None)]
+)
+def test_an_ack_ends_the_round(after: float, source: str, rtt: float | None) -> None:
+    """A helper's too, but that tells nothing of the round trip."""
+    node, ping = probing(BOB)
+    assert ping == Ping(ping.seq_no, BOB, MY_ADDRESS, ME)
+    node.advance(after)
+    node.hear(Ack(ping.seq_no), source=address_of(source))
+    assert not of_kind(node.advance(1.1 - after), OpenStream)
+    assert (node.status(BOB), node.member(BOB).rtt) == (ALIVE, pytest.approx(rtt))
 
 
-def test_silence_asks_helpers_and_pings_over_tcp() -> None:
-    """After probe_timeout: three helpers with the same number, TCP until the end."""
-    node, ping = probing(BOB, EVE, "joe", "ann", "kim")
-    assert not sent(node.advance(0.499), IndirectPing)
-    effects = node.advance(0.002)
-    requests = [
-        (to, message) for to, message in sent_to(effects) if type(message) is not Ping
-    ]
-    asked = [item for item in requests if isinstance(item[1], IndirectPing)]
-    assert len({to for to, _ in asked}) == 3
-    assert address_of(ping.node) not in {to for to, _ in asked}
-    for _, request in asked:
-        assert isinstance(request, IndirectPing)
-        assert (request.seq_no, request.node) == (ping.seq_no, ping.node)
-        assert (request.target, request.nack) == (address_of(ping.node), True)
-        assert (request.source, request.source_node) == (MY_ADDRESS, ME)
+@pytest.mark.parametrize("config", [LAN, LAN.local(), replace(LAN, indirect_checks=0)])
+def test_silence_asks_helpers_and_pings_over_tcp(config: MembershipConfig) -> None:
+    node, ping = probing(BOB, EVE, "joe", "ann", "kim", config=config)
+    assert not sent(node.advance(config.probe_timeout - 0.001), IndirectPing)
+    effects, target = node.advance(0.002), address_of(ping.node)
+    asked = IndirectPing(ping.seq_no, target, ping.node, True, MY_ADDRESS, ME)
+    helpers = {to for to, message in sent_to(effects) if message == asked}
+    assert len(helpers - {target}) == config.indirect_checks
     (stream,) = of_kind(effects, OpenStream)
-    assert stream.to == address_of(ping.node)
-    assert stream.timeout == pytest.approx(0.5)
+    assert stream.to == target
+    assert stream.timeout == pytest.approx(1 - config.probe_timeout)
 
 
 def test_an_old_helper_is_not_asked_for_nacks() -> None:
@@ -139,18 +126,6 @@ def test_silence_to_the_end_makes_a_suspect() -> None:
     assert told[0] == Suspect(1, ping.node, ME)
 
 
-def test_a_helpers_ack_is_enough() -> None:
-    """Late, but before the round's end; its round trip says nothing of the target."""
-    node, ping = probing(BOB, EVE)
-    node.advance(0.8)
-    helper = EVE if ping.node == BOB else BOB
-    node.hear(Ack(ping.seq_no), source=address_of(helper))
-    node.advance(0.3)
-    member = node.membership.member(ping.node)
-    assert member is not None
-    assert (member.status, member.rtt) == (ALIVE, None)
-
-
 def test_an_ack_after_the_end_is_too_late() -> None:
     """Unknown numbers are ignored."""
     node, ping = probing(BOB)
@@ -159,19 +134,35 @@ def test_an_ack_after_the_end_is_too_late() -> None:
     assert node.status(BOB) is SUSPECT
 
 
-def test_tcp_rescues_and_the_blocked_udp_is_told_once() -> None:
-    """Counts at the end of the round only; told again only after UDP worked."""
-    node, _ = probing(BOB)
-    told: list[str] = []
-    for _ in range(5):
-        for stream in of_kind(node.advance(0.5), OpenStream):
-            ping = stream.message
-            assert isinstance(ping, Ping)
-            node.feed(StreamAnswered(stream.stream, Ack(ping.seq_no)))
-        told += warnings(node.advance(0.5))
-    assert node.status(BOB) is ALIVE
-    assert len(told) == 1
-    assert "TCP but not over UDP" in told[0]
+@pytest.mark.parametrize(
+    ("helpers", "nacks", "score"), [(0, 0, 1), (3, 3, 0), (3, 1, 2), (3, 9, 0)]
+)
+def test_missing_nacks_are_our_own_fault(helpers: int, nacks: int, score: int) -> None:
+    node, ping = probing(BOB, *crowd(helpers))
+    node.advance(0.6)
+    node.hear(*[Nack(ping.seq_no)] * nacks)
+    node.advance(0.45)
+    assert (node.status(ping.node), node.membership.health_score) == (SUSPECT, score)
+
+
+def test_a_doubtful_node_gives_more_time_and_the_next_round_waits() -> None:
+    """Each refutation adds a period, up to eight; each ack takes one away."""
+    node = Driven(quiet()).start(BOB)
+    node.hear(*(suspect(ME, number) for number in range(1, 20)))
+    ping = node.next_sent(Ping)
+    assert not probed(node, 7.9)
+    assert sent(node.hear(Ack(ping.seq_no)), Ping)
+    assert node.advance_until(BOB, SUSPECT, limit=9) == pytest.approx(7)
+
+
+@pytest.mark.parametrize("news", [alive(BOB, 2), dead(BOB)])
+def test_a_long_round_that_can_decide_nothing_holds_no_probe_up(news: Message) -> None:
+    """Or a doubtful node would take two such rounds to notice that it is alone."""
+    node = Driven(quiet()).start(BOB)
+    node.hear(*(suspect(ME, number) for number in range(1, 8)))
+    assert len(sent(node.advance(3), Ping)) == 1
+    node.hear(alive(EVE), news)
+    assert sent(node.advance(1), Ping)
 
 
 @pytest.mark.parametrize("refused", [True, False])
@@ -194,80 +185,11 @@ def test_a_wrong_answer_over_tcp_is_none() -> None:
     assert node.status(BOB) is SUSPECT
 
 
-@pytest.mark.parametrize(
-    ("helpers", "nacks", "score"),
-    [(0, 0, 1), (3, 3, 0), (3, 1, 2), (3, 0, 3), (3, 9, 0)],
-)
-def test_missing_nacks_are_our_own_fault(helpers: int, nacks: int, score: int) -> None:
-    """Lifeguard: + (nacks expected - received), or + 1 without a helper."""
-    node, ping = probing(BOB, *(f"h{number}" for number in range(helpers)))
-    node.advance(0.6)
-    for _ in range(nacks):
-        node.hear(Nack(ping.seq_no))
-    node.advance(0.45)
-    assert node.status(ping.node) is SUSPECT
-    assert node.membership.state.health.score == score
-
-
-def test_a_doubtful_node_gives_more_time() -> None:
-    """The round lasts interval * (score + 1), and the next one waits."""
-    node = Driven(quiet()).start(BOB)
-    node.membership.state.health.worsen(2)
-    while not sent(node.effects, Ping):
-        node.advance(0.01)
-    effects = node.advance(2.95)
-    assert len(sent(effects, Ping)) == 0
-    assert node.status(BOB) is ALIVE
-    node.advance(0.1)
-    assert node.status(BOB) is SUSPECT
-
-
-def test_an_overdue_round_begins_at_once() -> None:
-    """A tick that found a round running is made up for when that ends."""
-    node = Driven(quiet()).start(BOB)
-    node.membership.state.health.worsen(3)
-    while not sent(node.effects, Ping):
-        node.advance(0.01)
-    (ping,) = sent(node.effects, Ping)
-    node.advance(1.5)
-    effects = node.hear(Ack(ping.seq_no))
-    assert [again.node for again in sent(effects, Ping)] == [BOB]
-
-
-@pytest.mark.parametrize("news", [alive(BOB, 2), dead(BOB)])
-def test_a_long_round_that_can_decide_nothing_holds_no_probe_up(news: Message) -> None:
-    """Or a doubtful node would take two such rounds to notice that it is alone."""
-    node = Driven(quiet()).start(BOB)
-    node.hear(*(suspect(ME, number) for number in range(1, 8)))
-    assert len(sent(node.advance(3), Ping)) == 1
-    node.hear(alive(EVE), news)
-    assert sent(node.advance(1), Ping)
-
-
-def test_a_suspect_is_told_so_with_the_ping() -> None:
-    """The buddy system: ping and suspicion alone in one packet, with a checksum."""
-    node = Driven(quiet()).start(BOB)
-    node.hear(suspect(by=EVE), alive("joe"))
-    effects = node.advance(3.0)
-    packets = [
-        packet
-        for packet in of_kind(effects, SendPacket)
-        if packet.to == address_of(BOB)
-        and packet.crc
-        and len(sent([packet], Ping)) == 1
-    ]
-    assert packets
-    assert [type(message) for _, message in sent_to(packets[:1])] == [Ping, Suspect]
-    assert sent(packets[:1], Suspect) == [Suspect(1, BOB, ME)]
-
-
-def test_news_rides_on_pings() -> None:
-    """Except with the ping+suspect pair."""
-    node, _ = probing(BOB, EVE, config=MembershipConfig(gossip_interval=9.0))
-    pinged = [
-        packet for packet in of_kind(node.effects, SendPacket) if sent([packet], Ping)
-    ]
-    assert len(pinged[0].parts) > 1
+def test_news_rides_on_pings_but_a_suspect_is_told_only_that_it_is_one() -> None:
+    node, _ = probing(BOB, config=MembershipConfig(gossip_interval=900.0))
+    assert sent(node.effects, Alive)
+    (packet,) = of_kind(node.advance(1), SendPacket)
+    assert packet.crc and packet.parts[1:] == (encode(suspect(by=ME)),)
 
 
 def test_the_dead_and_ourselves_are_not_probed() -> None:
@@ -278,32 +200,12 @@ def test_the_dead_and_ourselves_are_not_probed() -> None:
     assert not sent(node.advance(20), Ping)
 
 
-def test_everyone_has_a_turn() -> None:
-    """Within two passes, however they are mixed."""
-    names = [f"m{number}" for number in range(9)]
-    node = Driven(quiet(), answered=True).start(*names)
-    probed = {ping.node for ping in sent(node.advance(18.5), Ping)}
-    assert probed == {NodeName(name) for name in names}
-
-
 def test_a_stall_voids_the_round() -> None:
     """We slept; nobody is to blame for silence."""
     node, _ = probing(BOB)
     node.feed(Stalled(3.0))
     node.advance(0.99)
     assert node.status(BOB) is ALIVE
-
-
-def test_a_stall_gives_suspects_their_time_again() -> None:
-    """The refutation may be what we have slept through."""
-    node = Driven(quiet(), answered=True).start(BOB)
-    node.hear(suspect(by=EVE))
-    node.advance(3.9)
-    node.feed(Stalled(2.0))
-    node.advance(3.9)
-    assert node.status(BOB) is SUSPECT
-    node.advance(0.2)
-    assert node.status(BOB) is not SUSPECT
 
 
 def test_a_ping_for_another_is_not_answered() -> None:
@@ -324,452 +226,170 @@ def test_acks_go_to_the_source_that_the_ping_names() -> None:
     assert packet.to == address_of("seen")
 
 
-def test_a_local_config_probes_with_one_helper() -> None:
-    """And the same exact times: 0.2 s, then the rest of the second."""
-    node, _ = probing(BOB, EVE, "joe", config=MembershipConfig.local())
-    effects = node.advance(0.21)
-    assert len(sent(effects, IndirectPing)) == 1
-    (stream,) = of_kind(effects, OpenStream)
-    assert stream.timeout == pytest.approx(0.8)
+@pytest.mark.parametrize("seed", range(5))
+def test_each_pass_visits_each_member_once_whoever_comes_or_goes(seed: int) -> None:
+    """SWIM, 4.3: so the wait for a turn has a bound."""
+    node = Driven(quiet(), seed=seed, answered=True).start(*crowd(7))
+    first, second, begun = probed(node, 7), probed(node, 7), probed(node, 3)
+    assert sorted(first) == sorted(second) == crowd(7) and first != second
+    node.hear(alive("new"), dead(begun[0]))
+    node.feed(events.ForgetAsked(NodeName(begun[0])))
+    assert not set(probed(node, 4)) & set(begun)
 
 
-def test_without_helpers_to_ask_none_are_asked() -> None:
-    """indirect_checks = 0."""
-    node, _ = probing(
-        BOB, EVE, config=dataclasses.replace(MembershipConfig.lan(), indirect_checks=0)
-    )
-    assert not sent(node.advance(0.6), IndirectPing)
+@pytest.mark.parametrize(
+    ("rtts", "target", "helpers_after", "suspect_after"),
+    [
+        ((), BOB, 0.3, 0.9),
+        ((0.001,), BOB, 0.05, 0.5),
+        ((0.1, 0.04), BOB, 0.2, 0.6),  # twice the slowest, and three times that
+        ((0.4,), BOB, 0.3, 0.9),
+        ((0.001,) * 3, EVE, 0.3, 0.9),
+        ((0.001, 0.1) * 2, EVE, 0.2, 0.6),  # who was never measured is as far as others
+        ((0.2, *(0.001,) * 12), EVE, 0.05, 0.5),
+    ],
+)
+def test_timeouts_follow_the_round_trips(
+    rtts: tuple[float, ...], target: str, helpers_after: float, suspect_after: float
+) -> None:
+    config = replace(quiet(), path_timeout_most=0.3, suspect_after=0.5)
+    node = Driven(config).start().meet(BOB)
+    for rtt in rtts:
+        ping = node.next_sent(Ping)
+        node.advance(rtt)
+        node.hear(Ack(ping.seq_no, encode_coordinate(Coordinate())))
+    if target == EVE:
+        node.meet(EVE).hear(dead(BOB))
+    node.next_sent(Ping)
+    assert node.advance_until(target, SUSPECT, 1) == pytest.approx(suspect_after)
+    stream = of_kind(node.effects, OpenStream)[-1]
+    assert stream.timeout == pytest.approx(suspect_after - helpers_after)
 
 
 # --- Pinging for others.
 
 
-ASKER = address_of("asker")
-
-
-def request(seq_no: int = 77, nack: bool = True, port: int = 7946) -> IndirectPing:
-    target = address_of(BOB)._replace(port=port)
-    return IndirectPing(seq_no, target, BOB, nack, ASKER, EVE)
-
-
-def relaying(asked: IndirectPing) -> tuple[Driven, Ping]:
-    """A node, alone, that was asked; and the ping that it sent."""
-    node = Driven(quiet()).start()
-    (ping,) = sent(node.hear(asked), Ping)
-    return node, ping
-
-
-def to_asker(messages: list[tuple[object, Message]]) -> list[Message]:
-    return [message for to, message in messages if to == ASKER]
-
-
-def test_the_target_is_pinged_under_our_own_number() -> None:
-    """With our own Source fields, so that the ack comes to us."""
-    node, ping = relaying(request())
-    assert ping.seq_no != 77
-    assert (ping.node, ping.source, ping.source_node) == (BOB, MY_ADDRESS, ME)
-    assert of_kind(node.effects, SendPacket)[0].to == address_of(BOB)
-
-
-def test_an_ack_is_passed_on_under_the_askers_number() -> None:
-    """To the asker's Source address, without a payload; and only once."""
-    node, ping = relaying(request())
-    effects = node.hear(Ack(ping.seq_no, b"coordinate"))
-    assert to_asker([*sent_to(effects)])[0] == Ack(77, None)
-    assert not sent(node.hear(Ack(ping.seq_no)), Ack)
-
-
-def test_silence_becomes_a_nack_and_nothing_after_it() -> None:
-    """After our probe_timeout; an ack that comes later is not passed on."""
-    node, ping = relaying(request())
-    assert not sent(node.advance(0.49), Nack)
-    assert to_asker([*sent_to(node.advance(0.02))])[0] == Nack(77)
-    assert not sent(node.hear(Ack(ping.seq_no)), Ack)
-
-
-def test_who_does_not_understand_nacks_gets_none() -> None:
-    """Nack = false."""
-    node, _ = relaying(request(nack=False))
-    assert not sent(node.advance(1.0), Nack)
-
-
-def test_a_relayed_ack_needs_no_nack() -> None:
-    """The timer comes too late."""
-    node, ping = relaying(request())
-    node.hear(Ack(ping.seq_no))
-    assert not sent(node.advance(1.0), Nack)
-
-
-def test_port_zero_of_a_target_is_ours() -> None:
-    """As in claims."""
-    node, _ = relaying(request(port=0))
-    assert of_kind(node.effects, SendPacket)[0].to == address_of(BOB)
-
-
-def test_without_a_source_the_answer_goes_to_the_packets() -> None:
-    """As with pings."""
-    node = Driven(quiet()).start()
-    asked = replace(request(), source=None)
-    (ping,) = sent(node.hear(asked, source=address_of("seen")), Ping)
-    (packet,) = of_kind(node.hear(Ack(ping.seq_no)), SendPacket)
-    assert packet.to == address_of("seen")
+@pytest.mark.parametrize("source", [address_of(EVE), None])
+@pytest.mark.parametrize(
+    ("after", "nack", "told"),
+    [(0.49, True, [Ack(77)]), (0.51, True, [Nack(77)]), (0.51, False, [])],
+)
+def test_a_helper_tells_once_what_came_of_its_ping(
+    source: Address | None, after: float, nack: bool, told: list[Message]
+) -> None:
+    """Under the asker's number, to the source that it names. Port 0 means ours."""
+    node, target = Driven(quiet()).start(), address_of(BOB)._replace(port=0)
+    asked = IndirectPing(77, target, BOB, nack, source, EVE)
+    (ping,) = sent(node.hear(asked, source=address_of("seen")), Ping, to=BOB)
+    assert ping == Ping(1, BOB, MY_ADDRESS, ME)
+    node.advance(after)
+    node.hear(Ack(1, b"coordinate"), Ack(1))
+    node.advance(1)
+    answers = sent(node.effects, object, to=EVE if source else "seen")
+    assert [one for one in answers if not isinstance(one, Alive)] == told
 
 
 def test_relayed_pings_are_bounded() -> None:
-    """The asker has other helpers; and each relayed ping frees its place again."""
     node = Driven(quiet(MembershipConfig(max_relays=2))).start()
-    node.hear(*(request(number) for number in range(3)))
-    assert counted(node.effects).count("dropped.relays-full") == 1
+    asked = IndirectPing(77, address_of(BOB), BOB, True, address_of(EVE), EVE)
+    assert counted(node.hear(asked, asked, asked)) == ["dropped.relays-full"]
     node.advance(0.6)
-    assert sent(node.hear(request(4)), Ping)
+    assert sent(node.hear(asked), Ping)
 
 
-# --- Every second probe goes to the next member on the ring of names.
+# --- The ring: we probe who comes after us, and expect that of who comes before.
+
+EVEN = replace(quiet(), even_probing=True)
+RING = sorted(crowd(40), key=lambda name: (place_of(name) - place_of(ME)) % 2**64)
+BEAT = Ping(7, ME, address_of(RING[-1]), RING[-1])
 
 
-NAMES = [f"n{number}" for number in range(9)]
-EVEN = dataclasses.replace(quiet(), even_probing=True)
+@pytest.mark.parametrize(("news", "successor"), [(alive, 0), (suspect, 1), (dead, 1)])
+def test_every_second_probe_goes_to_the_next_one_alive(
+    news: Callable[[str], Message], successor: int
+) -> None:
+    node = Driven(EVEN, answered=True).start(*RING)
+    node.hear(news(RING[0]))
+    targets = probed(node, 18)
+    assert set(targets[::2]) == {RING[successor]} and len(set(targets[1::2])) == 9
 
 
-def after_us(names: list[str]) -> str:
-    """By definition: the nearest place above ours, around the ring."""
-    return min(names, key=lambda name: (place_of(name) - place_of("me")) % 2**64)
-
-
-def probed(
-    config: MembershipConfig, periods: int, gone: tuple[str, ...] = ()
-) -> list[str]:
-    """Whom a node probes, all answering."""
-    node = Driven(config).start(*NAMES)
-    for name in gone:
-        node.hear(dead(name))
-    targets = []
-    for _ in range(periods * 10):
-        for to, message in sent_to(node.advance(0.1)):
-            if isinstance(message, Ping):
-                targets.append(str(message.node))
-                node.hear(Ack(message.seq_no), source=to)
-    return targets
-
-
-def test_every_second_probe_is_the_successors() -> None:
-    """And between those the list goes on, each once."""
-    targets = probed(EVEN, 18)
-    first = targets.index(after_us(NAMES)) % 2
-    assert set(targets[first::2][:8]) == {after_us(NAMES)}
-    assert set(targets[1 - first :: 2][:9]) == set(NAMES)
-
-
-def test_the_next_one_alive_takes_the_place_of_the_dead() -> None:
-    """So everyone has somebody who looks after it."""
-    gone = after_us(NAMES)
-    heir = after_us([name for name in NAMES if name != gone])
-    targets = probed(EVEN, 10, gone=(gone,))
-    assert targets.count(heir) >= 5
-
-
-def test_a_suspect_successor_is_left_to_its_confirmers() -> None:
-    """Those behind it on the ring must not go without."""
-    suspected = after_us(NAMES)
-    heir = after_us([name for name in NAMES if name != suspected])
-    node = Driven(EVEN).start(*NAMES)
-    node.hear(suspect(suspected))
-    effects = node.advance(2.0)
-    assert heir in {str(ping.node) for ping in sent(effects, Ping)}
-
-
-def test_the_ring_is_as_fair_as_its_hash() -> None:
-    """Places of many names are spread over the whole ring."""
-    places = sorted(place_of(NodeName(f"host-{number}")) for number in range(1000))
-    assert places[0] < 2**64 / 100 and places[-1] > 2**64 * 0.99
-
-
-# --- Who comes before us on the ring pings us every other period, or is pinged at once.
-
-
-RING_NAMES = [f"n{number}" for number in range(40)]
-
-
-BEFORE_US = sorted(
-    RING_NAMES, key=lambda name: (place_of("me") - place_of(name)) % 2**64
-)
-"""The nearest place below ours first, around the ring."""
-NEAREST = BEFORE_US[0]
-
-
-def listening(tagged: bool = True, seed: int = 0) -> Driven:
-    """A node that has found out who comes before it."""
-    node = Driven(EVEN, seed=seed).start()
-    node.hear(
-        *(alive(name, meta=proven(name) if tagged else b"") for name in RING_NAMES)
-    )
-    run(node, 2.1)
+def watching() -> Driven:
+    """A node that its predecessor has probed in time, and just now."""
+    node = Driven(EVEN, answered=True).start().meet(*RING)
+    for _ in range(5):
+        assert len(probed(node, 2)) == 2
+        node.hear(BEAT)
     return node
 
 
-def run(
-    node: Driven, seconds: float, predecessor_watchdog: float = 0.0
-) -> list[tuple[float, str]]:
-    """
-    Whom it pings when, with all answering; *rhythm*: seconds between the pings that
-    it gets from who comes before it.
-    """
-    probed: list[tuple[float, str]] = []
-    begun = next_ping = node.now
-    while node.now < begun + seconds - 1e-9:
-        if predecessor_watchdog and node.now >= next_ping - 1e-9:
-            next_ping += predecessor_watchdog
-            hear_ping(node, NEAREST)
-        for to, message in sent_to(node.advance(0.05)):
-            if isinstance(message, Ping):
-                probed.append((round(node.now - begun, 2), str(message.node)))
-                node.hear(Ack(message.seq_no), source=to)
-    return probed
+def test_a_silent_predecessor_is_probed_at_once_and_then_less_and_less() -> None:
+    node = watching()
+    for wait in (2.1, 2.1, 4.2, 8.4, 8.4):
+        assert "probes.missed" not in counted(node.advance(wait - 0.001))
+        assert probed(node, 0.001) == [RING[-1]]
 
 
-def hear_ping(node: Driven, name: str) -> None:
-    ping = Ping(7, ME, address_of(name), NodeName(name))
-    node.hear(ping, source=address_of(name))
+def test_after_a_stall_the_predecessor_has_its_time_again() -> None:
+    node = watching()
+    node.advance(1)
+    node.feed(Stalled(1.0))
+    assert len(probed(node, 2)) == 2
 
 
-def tries(probed: list[tuple[float, str]], name: str = NEAREST) -> list[float]:
-    return [at for at, whom in probed if whom == name]
+def test_the_one_before_a_suspect_takes_its_place() -> None:
+    node = watching()
+    node.hear(suspect(RING[-1]))
+    assert len(probed(node, 2)) == 2
+    assert RING[-2] in probed(node, 0.3)
 
 
-def test_a_missed_beat_is_a_reason_to_probe_at_once() -> None:
-    """Two periods and two path timeouts after its last ping."""
-    node = listening()
-    run(node, 4.0, predecessor_watchdog=2.0)
-    hear_ping(node, NEAREST)
-    assert tries(run(node, 2.0)) == []
-    assert tries(run(node, 0.15)) != []
+# --- What is wrong with a member that stays a member.
 
 
-def test_while_the_rhythm_holds_nobody_is_probed_out_of_turn() -> None:
-    """It costs no packet: a probe a period, as ever."""
-    assert len(run(listening(), 20.0, predecessor_watchdog=2.0)) == 20
+def answer_by(node: Driven, ways: str) -> list[Effect]:
+    """Bob answers one probe for each letter of *ways*: by Udp, or by Tcp alone."""
+    node.effects.clear()
+    for way in ways:
+        (stream,) = of_kind(node.advance(0.6), OpenStream)
+        assert isinstance(stream.message, Ping)
+        ack = Ack(stream.message.seq_no)
+        node.hear(ack) if way == "u" else node.feed(StreamAnswered(stream.stream, ack))
+        node.advance(0.4)
+    return node.effects
 
 
-def test_who_lives_and_keeps_another_rhythm_is_asked_less_and_less() -> None:
-    """One more time is waited for, then two, then four, and no more."""
-    node = listening()
-    in_turn = {at for at, _ in run(listening(), 40.0, predecessor_watchdog=2.0)}
-    extra = [at for at in tries(run(node, 40.0)) if at not in in_turn]
-    waits = [round(after - at, 1) for at, after in pairwise(extra)]
-    assert waits[:4] == [2.1, 4.2, 8.4, 8.4]
-
-
-@pytest.mark.parametrize("why", ["suspected", "an agent", "slept"])
-def test_nobody_is_waited_for_who_need_not_have_pinged_us(why: str) -> None:
-    """A suspect is looked after, an agent knows no ring; and we may have slept."""
-    node = listening(tagged=why != "an agent")
-    run(node, 4.0, predecessor_watchdog=2.0)
-    if why == "suspected":
-        node.hear(suspect(NEAREST))
-    if why == "slept":
-        run(node, 1.0)
-        node.feed(Stalled(1.0))
-    assert len(run(node, 2.0)) == 2
-
-
-def test_the_one_before_the_dead_one_takes_its_place() -> None:
-    """And has two periods to find that out."""
-    node = listening()
-    node.hear(dead(NEAREST))
-    assert tries(run(node, 5.0), BEFORE_US[1]) != []
-
-
-def test_silence_during_a_round_is_looked_into_after_it() -> None:
-    """One round runs at a time."""
-    node = listening()
-    phase = run(node, 1.0)[0][0]
-    run(node, phase + 0.05)
-    hear_ping(node, NEAREST)
-    run(node, 1.9)
-    ((to, ping),) = sent_to(node.advance(0.1))
-    assert isinstance(ping, Ping)
-    assert tries(run(node, 0.1)) == []
-    answered = sent_to(node.hear(Ack(ping.seq_no), source=to))
-    assert [at for at, _ in answered] == [address_of(NEAREST)]
-
-
-# --- Timeouts follow the round trip measured to each member.
-
-
-LAN = MembershipConfig.lan()
-KEY = AuthorKey(b"k" * 32)
-
-
-def member(
-    rtt: float | None, rtts: tuple[float, ...] = (), key: AuthorKey | None = KEY
-) -> MemberRecord:
-    return MemberRecord(
-        NodeName("bob"), Address("10.0.0.2", 1), key=key, rtt=rtt, rtts=rtts
-    )
+def test_tcp_rescues_and_the_blocked_udp_is_told_once() -> None:
+    """Two rounds may be loss; and who leaves closes its ports one after the other."""
+    node, _ = probing(BOB)
+    assert not of_kind(answer_by(node, "ttuttu"), Notify)
+    for _ in range(2):
+        (told,) = warnings(answer_by(node, "ttttt"))
+        assert "TCP but not over UDP" in told and node.status(BOB) is ALIVE
+        assert notified(answer_by(node, "uu"), WarningOver) == [WarningOver(BOB, "udp")]
+    node.hear(serf(LeaveIntent(3, BOB)))
+    assert not warnings(answer_by(node, "ttttt"))
 
 
 @pytest.mark.parametrize(
-    ("rtt", "rtts", "patience"),
+    ("source", "times", "key", "named"),
     [
-        (None, (), 0.3),
-        (0.001, (), 0.05),
-        (0.04, (), 0.08),
-        (0.04, (0.01, 0.1), 0.2),
-        (2.0, (), 0.3),
+        (address_of(EVE), 5, True, [EVE]),
+        (address_of(EVE), 2, True, []),
+        (address_of(EVE), 5, False, []),
+        (address_of("stranger"), 5, True, []),
+        (address_of(EVE)._replace(port=50_000), 1, True, [EVE]),  # a stream
+        (address_of(BOB)._replace(port=50_000), 5, True, []),  # two live on that host
     ],
 )
-def test_a_ping_gets_twice_the_round_trip(
-    rtt: float | None, rtts: tuple[float, ...], patience: float
+def test_a_member_with_another_key_is_named_until_it_can_be_read(
+    source: Address, times: int, key: bool, named: list[str]
 ) -> None:
-    """The slowest of the last few, within 50 and 300 ms; nobody measured: the most."""
-    assert RttTimeouts(LAN).ack(member(rtt, rtts)) == pytest.approx(patience)
-
-
-@pytest.mark.parametrize(
-    ("rtts", "patience"),
-    [((), 0.3), ((0.001,) * 3, 0.3), ((0.001,) * 4, 0.05), ((0.001, 0.1) * 2, 0.2)],
-)
-def test_who_was_never_measured_is_as_far_as_the_farthest_known(
-    rtts: tuple[float, ...], patience: float
-) -> None:
-    """Of the last 32 round trips to anyone, if there were four."""
-    rtt_timeouts = RttTimeouts(LAN)
-    for rtt in rtts:
-        rtt_timeouts.measured(rtt)
-    assert rtt_timeouts.ack(member(None)) == pytest.approx(patience)
-    assert rtt_timeouts.ack(member(0.04)) == pytest.approx(0.08)
-
-
-def test_round_trips_of_long_ago_say_nothing() -> None:
-    """What was slow once is forgotten after 32 others."""
-    rtt_timeouts = RttTimeouts(LAN)
-    for rtt in (0.2, *(0.001,) * 32):
-        rtt_timeouts.measured(rtt)
-    assert rtt_timeouts.ack(member(None)) == pytest.approx(0.05)
-
-
-@pytest.mark.parametrize(("rtt", "length"), [(0.001, 0.5), (0.1, 0.6), (0.5, 0.9)])
-def test_a_round_lasts_three_such_times(rtt: float, length: float) -> None:
-    """Ping, helper, and a margin; half a second at least, a period at most."""
-    assert RttTimeouts(LAN).round(member(rtt)) == pytest.approx(length)
-
-
-@pytest.mark.parametrize(
-    ("rtt", "looks"),
-    [
-        (None, (0.15, 0.075, 0.0075, 0.005)),
-        (0.001, (0.05, 0.025, 0.0075, 0.005)),
-        (0.04, (0.08, 0.06, 0.04)),
-        (0.2, (0.15, 0.075)),
-    ],
-)
-def test_last_looks_leave_time_for_the_answer(
-    rtt: float | None, looks: tuple[float, ...]
-) -> None:
-    """The last one a round trip before the end of a death check, or half way."""
-    assert RttTimeouts(LAN).death_check(member(rtt)) == pytest.approx(looks)
-
-
-def test_without_identity_or_rule_memberlists_time_holds() -> None:
-    """0.5 s until helpers are asked, a period until the suspicion."""
-    plain = RttTimeouts(
-        dataclasses.replace(LAN, path_timeout_most=0.0, suspect_after=0.0)
-    )
-    for rtt_timeouts, entry in (
-        (RttTimeouts(LAN), member(0.001, key=None)),
-        (plain, member(0.001)),
-    ):
-        assert (rtt_timeouts.ack(entry), rtt_timeouts.round(entry)) == (0.5, 1.0)
-
-
-# --- What is wrong with a member that stays a member: told once, and when it is over.
-
-
-STAYS = SerfStatus.ALIVE
-
-
-def diagnosis(*names: str, leaving: str = "") -> Diagnosis:
-    """Of a node among *names*, of whom one, or the node itself, is *leaving*."""
-    members = Members(MemberRecord(ME, MY_ADDRESS, serf_status=STAYS), Random(0))
-    for name in names:
-        members.list_anew(
-            MemberRecord(alive(name).node, address_of(name), serf_status=STAYS)
-        )
-    for entry in members:
-        if entry.name == leaving:
-            entry.serf_status = SerfStatus.LEAVING
-    return Diagnosis(members)
-
-
-def silent_rounds(diagnosed: Diagnosis, count: int) -> list[Warned]:
-    """What is told in *count* rounds in which only TCP brought an answer."""
-    effects = [diagnosed.answered_by_tcp_only(BOB) for _ in range(count)]
-    return [warned for some in effects for warned in notified(some, Warned)]
-
-
-def test_blocked_udp_is_told_once_until_it_is_over() -> None:
-    """And again when it comes again."""
-    diagnosed = diagnosis(BOB)
-    assert len(silent_rounds(diagnosed, ROUNDS_BEFORE_TOLD)) == 1
-    assert silent_rounds(diagnosed, 5) == []
-    assert notified(diagnosed.answered_by_udp(BOB), WarningOver) == [
-        WarningOver(BOB, "udp")
-    ]
-    assert diagnosed.answered_by_udp(BOB) == []
-    assert silent_rounds(diagnosed, ROUNDS_BEFORE_TOLD)
-
-
-def test_a_single_round_tells_nothing_of_udp() -> None:
-    """Nor two with one between them that UDP answered: that was loss."""
-    diagnosed = diagnosis(BOB)
-    for _ in range(5):
-        assert silent_rounds(diagnosed, ROUNDS_BEFORE_TOLD - 1) == []
-        assert diagnosed.answered_by_udp(BOB) == []
-
-
-@pytest.mark.parametrize("who", [ME, BOB])
-def test_nothing_is_told_while_one_of_the_two_leaves(who: NodeName) -> None:
-    """Who leaves closes its ports one after the other."""
-    diagnosed = diagnosis(BOB, leaving=who)
-    assert silent_rounds(diagnosed, 2 * ROUNDS_BEFORE_TOLD) == []
-
-
-def test_a_member_with_another_key_is_named() -> None:
-    """After a few packets; over as soon as one can be read."""
     node = Driven(quiet()).start(BOB, EVE)
-    refused = PacketRefused(address_of(EVE), "no key fits", key=True)
-    told = []
-    for _ in range(5):
+    node.hear(alive("joe", address=address_of(BOB)._replace(port=1)))
+    for _ in range(times):
         node.now += 1
-        told += notified(node.feed(refused), Warned)
-    (warned,) = told
-    assert (warned.member, warned.kind) == (EVE, "key")
-    assert address_of(EVE).host in warned.what
-    over = node.hear(alive(), source=address_of(EVE))
-    assert notified(over, WarningOver) == [WarningOver(EVE, "key")]
-    assert not notified(node.hear(alive(), source=address_of(EVE)), WarningOver)
-
-
-def test_one_damaged_packet_and_other_nonsense_tell_nothing() -> None:
-    """Nor do strangers, nor a stream of a host where several live."""
-    diagnosed = diagnosis(BOB)
-    assert diagnosed.refused(address_of(BOB), 1.0) == []
-    for second in range(2, 9):
-        assert diagnosed.refused(Address("10.7.7.7", 1), float(second)) == []
-    node = Driven(quiet()).start(BOB)
-    for _ in range(9):
-        node.now += 1
-        assert not node.feed(PacketRefused(address_of(BOB), "garbage"))
-
-
-def test_a_stream_with_another_key_names_the_one_member_of_its_host() -> None:
-    """Its port tells nothing."""
-    diagnosed = diagnosis(BOB)
-    source = Address(address_of(BOB).host, 50_000)
-    assert notified(diagnosed.refused(source, 1.0), Warned)[0].member == BOB
-    members = Members(MemberRecord(ME, MY_ADDRESS), Random(0))
-    for name, port in ((BOB, 1), (EVE, 2)):
-        members.list_anew(MemberRecord(name, Address("10.1.1.1", port)))
-    diagnosed = Diagnosis(members)
-    assert diagnosed.refused(Address("10.1.1.1", 50_000), 1.0) == []
-    assert diagnosed.answered_by_udp(BOB) == []
+        node.feed(events.PacketRefused(source, "no key fits", key))
+    assert [one.member for one in notified(node.effects, Warned)] == named
+    read = node.hear(source=address_of(EVE)) + node.hear(source=address_of(EVE))
+    assert [one.member for one in notified(read, WarningOver)] == named

@@ -1,42 +1,23 @@
-"""
-Claims as a node hears them: what it believes, tells, and keeps on disk.
-"""
-
-from __future__ import annotations
+"""Claims as a node hears them: what it believes, tells, keeps on disk, and refutes."""
 
 from dataclasses import replace
+from random import Random
+from typing import Any
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
-from gossipchat.effects import MemberForgotten, Started
-from gossipchat.membership.admission import LOOK_INTERVAL
-from gossipchat.membership.events import (
-    AddressChanged,
-    ForgetAsked,
-    ForgetMember,
-    MemberChanged,
-    RememberCounter,
-    RememberMember,
-    SendPacket,
-)
-from gossipchat.membership.members import (
-    LAST_INCARNATION,
-    MAX_LEAP,
-    LocalNode,
-    SerfStatus,
-)
-from gossipchat.types import NodeName
-from gossipchat.wire.memberlist import (
-    OUR_VSN,
-    Alive,
-    Dead,
-    Message,
-    NodeState,
-    Ping,
-    State,
-    Suspect,
-)
-from gossipchat.wire.serf import encode_tags
+from gossipchat.effects import MemberForgotten, WarningOver
+from gossipchat.membership import events
+from gossipchat.membership.config import DAY, MembershipConfig
+from gossipchat.membership.events import Status
+from gossipchat.membership.members import MAX_LEAP, LocalNode
+from gossipchat.membership.push_pull import newest_digest
+from gossipchat.membership.refutation import LAST_INCARNATION
+from gossipchat.types import Address, AuthorKey
+from gossipchat.wire.memberlist import Alive, Dead, Message, Ping, State, Suspect
+from gossipchat.wire.serf import JoinIntent, LeaveIntent, encode_tags
 from tests.pure.membership.builders import (
     ALIVE,
     BOB,
@@ -46,63 +27,122 @@ from tests.pure.membership.builders import (
     ME,
     MY_ADDRESS,
     MY_SECRET,
+    STATES,
     SUSPECT,
     Driven,
     address_of,
     alive,
     changes,
     counted,
+    crowd,
     dead,
     key_of,
     notified,
     of_kind,
-    plainly_detecting,
     proven,
     quiet,
     secret_of,
     sent,
+    sent_to,
+    serf,
     suspect,
+    versions,
     warnings,
 )
 
 
-def test_a_new_member_is_believed_told_and_kept() -> None:
-    """Notify, gossip, and the disk."""
-    node = Driven(quiet()).start()
-    effects = node.hear(alive(meta=encode_tags({"role": "web"})))
-    assert changes(effects) == [("bob", ALIVE)]
-    kept = RememberMember(BOB, address_of(BOB), None)
-    assert of_kind(effects, RememberMember) == [kept]
-    assert BOB in {claim.node for claim in sent(node.advance(1.0), Alive)}
-    member = node.membership.member(BOB)
-    assert member is not None
-    assert member.tags == {"role": "web"}
+def claim(state: State, incarnation: int) -> Alive | Suspect | Dead:
+    goodbye = dead(BOB, incarnation, by=BOB)
+    told = alive(BOB, incarnation), suspect(BOB, incarnation), dead(BOB, incarnation)
+    return (*told, goodbye)[state]
 
 
-def test_port_zero_means_the_port_that_all_use() -> None:
-    """Replaced by the receiver's, also in what is passed on."""
-    node = Driven(quiet()).start()
-    node.hear(alive(address=address_of(BOB)._replace(port=0)))
-    member = node.membership.member(BOB)
-    assert member is not None
-    assert member.address.port == 7946
-    assert {claim.address.port for claim in sent(node.advance(1), Alive)} == {7946}
+@pytest.mark.parametrize("held", STATES)
+@pytest.mark.parametrize("told", STATES)
+def test_the_greater_claim_wins(held: State, told: State) -> None:
+    """By (incarnation, state); but none leaps, and no suspicion wakes the dead."""
+    for incarnation in (4, 5, 6, 5 + MAX_LEAP, 6 + MAX_LEAP):
+        node = Driven().start()
+        node.hear(alive(BOB, 5), claim(held, 5))
+        leaps = "dropped.leap" in counted(node.hear(claim(told, incarnation)))
+        assert leaps == (incarnation > 5 + MAX_LEAP)
+        ignored = leaps or (told is State.SUSPECT and held >= State.DEAD)
+        number, state = (5, held) if ignored else max((5, held), (incarnation, told))
+        assert (node.incarnation(BOB), node.status(BOB)) == (number, Status[state.name])
 
 
-def test_unreadable_tags_do_not_cost_the_member() -> None:
-    """Serf logs them and keeps the node."""
+@pytest.mark.parametrize("held", STATES)
+@pytest.mark.parametrize("incarnation", [1, 5, 6])
+@pytest.mark.parametrize("host", ["10.9.9.9", f"::ffff:{address_of(BOB).host}"])
+def test_no_claim_alone_moves_a_name(held: State, incarnation: int, host: str) -> None:
+    """Its last address is asked; the v4-mapped form of an address is another one."""
     node = Driven().start()
-    effects = node.hear(alive(meta=b"\xff\x93"))
-    assert changes(effects) == [("bob", ALIVE)]
-    assert "dropped.tags" in counted(effects)
+    node.hear(alive(BOB, 5), claim(held, 5))
+    effects = node.hear(alive(BOB, incarnation, address=Address(host, 7946)))
+    assert counted(effects) == ["names.asked"]
+    assert not node.membership.lives_at(Address(host, 7946))
 
 
-def test_new_tags_are_shown_and_the_same_again_are_not() -> None:
-    """A refutation alone is nothing that people need to know."""
+@pytest.mark.parametrize(
+    ("first", "taken"), [(0, False), (1, True), (5_000_000, True), (2**32 - 1, False)]
+)
+def test_a_new_member_begins_at_one_and_has_room_to_refute(
+    first: int, taken: bool
+) -> None:
+    node = Driven().start()
+    node.hear(alive(BOB, first))
+    assert node.incarnation(BOB) == (first if taken else None)
+
+
+@given(st.lists(st.tuples(st.sampled_from(STATES), st.integers(1, 5))), st.randoms())
+def test_claims_may_come_in_any_order_when_each_comes_twice(
+    said: list[tuple[State, int]], chance: Random
+) -> None:
+    """Twice, because a suspicion is lost that comes while its member is held dead."""
+    heard = [claim(*one) for one in said] + [alive(BOB, number) for _, number in said]
     node = Driven().start(BOB)
-    assert changes(node.hear(alive(incarnation=2))) == []
-    told = node.hear(alive(incarnation=3, meta=encode_tags({"a": "b"})))
-    assert changes(told) == [("bob", ALIVE)]
+    node.hear(*chance.sample(heard, len(heard)), *chance.sample(heard, len(heard)))
+    number, state = max([(1, State.ALIVE), *(one[::-1] for one in said)])
+    assert (node.incarnation(BOB), node.status(BOB)) == (number, Status[state.name])
+
+
+@pytest.mark.parametrize(
+    ("meta", "key", "dropped"),
+    [
+        (encode_tags({"role": "web"}), None, []),
+        (proven(BOB), key_of(secret_of(BOB)), []),
+        (proven(EVE), None, ["dropped.identity"]),
+        (b"\xff\x93", None, ["dropped.tags"]),
+    ],
+)
+def test_a_new_member_is_shown_kept_and_told(
+    meta: bytes, key: AuthorKey | None, dropped: list[str]
+) -> None:
+    """Whatever is wrong with its tags. Port 0 means the one that all use."""
+    node = Driven(quiet()).start()
+    effects = node.hear(alive(meta=meta, address=address_of(BOB)._replace(port=0)))
+    assert (changes(effects), counted(effects)) == ([(BOB, ALIVE)], dropped)
+    assert len(warnings(effects)) == dropped.count("dropped.identity")
+    assert events.RememberMember(BOB, address_of(BOB), key) in effects
+    assert alive(meta=meta) in sent(node.advance(1), Alive)
+
+
+def test_people_and_the_disk_are_told_what_concerns_them() -> None:
+    node = Driven().start(BOB)
+    for heard, shown, stored in [
+        (alive(BOB, 2), [], 0),
+        (suspect(BOB, 2), [(SUSPECT, "suspected by eve")], 0),
+        (alive(BOB, 3), [(ALIVE, "refuted")], 0),
+        (dead(BOB, 3), [(DEAD, "declared by eve")], 1),
+        (dead(BOB, 3, by=BOB), [(LEFT, "")], 1),
+        (alive(BOB, 4), [(ALIVE, "returned")], 1),
+        (alive(BOB, 5, encode_tags({"a": "b"})), [(ALIVE, "updated")], 0),
+    ]:
+        effects = node.hear(heard)  # type: ignore[arg-type]
+        told = notified(effects, events.MemberChanged)
+        assert [(one.member.status, one.why) for one in told] == shown
+        assert len(of_kind(effects, events.RememberMember)) == stored
+    assert node.member(BOB).tags == {"a": "b"}
 
 
 def test_news_travels_once() -> None:
@@ -114,159 +154,38 @@ def test_news_travels_once() -> None:
     assert not sent(effects, Alive) + sent(effects, Dead)
 
 
-def test_life_and_death_of_a_suspect() -> None:
-    """Suspected, refuted, suspected again, dead; each is told to people."""
-    node = Driven().start(BOB)
-    told = []
-    for claim in (suspect(), alive(incarnation=2), suspect(incarnation=2)):
-        told += changes(node.hear(claim))
-    told += changes(node.hear(dead(incarnation=2)))
-    assert [status for _, status in told] == [SUSPECT, ALIVE, SUSPECT, DEAD]
+WELCOME = ["152255", "152254", "155255", "222555"]
+UNFIT = ["052255", "102255", "322255", "156255", "166255", "152000", "152244", "152250"]
 
 
-@pytest.mark.parametrize(("confirmations", "seconds"), [(0, 24), (1, 11.381), (2, 4)])
-def test_four_members_declare_a_death_when_memberlist_does(
-    confirmations: int, seconds: float
-) -> None:
-    """LAN, n=4: exact in virtual time (a live agent took 11.40 s for one)."""
-    node = Driven(quiet(), answered=True).start(BOB, EVE, "joe")
-    node.hear(suspect(by=EVE))
-    for name in ("joe", "me")[:confirmations]:
-        node.hear(suspect(by=name))
-    took = node.advance_until(BOB, DEAD, limit=30.0)
-    assert took == pytest.approx(seconds)
+@pytest.mark.parametrize("digits", WELCOME + UNFIT)
+def test_whose_versions_would_fail_every_push_pull_is_left_out(digits: str) -> None:
+    node, unfit = Driven().start(), digits in UNFIT
+    effects = node.hear(*[alive(vsn=versions(digits))] * 2)
+    assert (node.status(BOB), len(warnings(effects))) == (
+        None if unfit else ALIVE,
+        unfit,
+    )
 
 
-def test_a_late_confirmation_ends_the_time_at_once() -> None:
-    """Refire at once if the time is already past."""
-    node = Driven(quiet(), answered=True).start(BOB, EVE, "joe")
-    node.hear(suspect(by=EVE))
-    node.advance(15.0)
-    assert node.status(BOB) is SUSPECT
-    node.hear(suspect(by="joe"))
-    node.advance(0.0)
-    assert node.status(BOB) is DEAD
-
-
-def test_a_refuted_suspicion_has_no_effect_later() -> None:
-    """Its timer finds nothing to do."""
-    node = Driven(quiet(), answered=True).start(BOB, EVE, "joe")
-    node.hear(suspect(by=EVE))
-    node.advance(10)
-    node.hear(alive(incarnation=2))
-    node.advance(10)
-    node.hear(suspect(incarnation=2, by=EVE))
-    assert node.status(BOB) is SUSPECT
-    assert node.advance_until(BOB, DEAD, limit=60.0) > 20
-
-
-def test_we_declare_dead_in_our_own_name() -> None:
-    """dead(inc, From=us), so that others know who says so."""
-    node = Driven(quiet(), answered=True).start(BOB)
-    node.hear(suspect(by=EVE))
-    node.advance_until(BOB, DEAD, limit=30)
-    deaths = sent(node.advance(1.0), Dead)
-    assert {death.by for death in deaths} == {ME}
-
-
-def test_each_confirmation_is_passed_on_once() -> None:
-    """Confirmations matter to everyone's timers."""
-    node = Driven(quiet()).start(BOB, EVE, "joe", "ann")
-    node.hear(suspect(by=EVE))
-    node.hear(suspect(by="joe"))
-    node.hear(suspect(by=EVE))
-    told = sent(node.advance(0.2), Suspect)
-    assert {claim.by for claim in told if claim.node == BOB} <= {"joe", ME}
-
-
-def test_a_goodbye_without_an_intent_shows_as_left() -> None:
-    """Its own word; Serf calls it failed until the intent comes, and so do we there."""
-    node = Driven().start(BOB)
-    node.hear(dead(by=BOB))
-    assert node.status(BOB) is LEFT
-    entry = node.membership.state.members.get(BOB)
-    assert entry is not None
-    assert entry.serf_status is SerfStatus.FAILED
-
-
-def test_a_goodbye_corrects_what_others_say() -> None:
-    """Dead, said Eve; no, left, says Bob."""
-    node = Driven().start(BOB)
-    effects = node.hear(dead(by=EVE), dead(by=BOB))
-    assert changes(effects) == [("bob", DEAD), ("bob", LEFT)]
-
-
-def test_a_returned_member_is_alive_again_and_the_disk_is_told() -> None:
-    """A restart at the same address."""
-    node = Driven().start(BOB)
-    gone = node.hear(dead())
-    back = node.hear(alive(incarnation=2))
-    assert changes(gone + back) == [("bob", DEAD), ("bob", ALIVE)]
-    assert len(of_kind(gone, RememberMember)) == len(of_kind(back, RememberMember)) == 1
-
-
-def test_who_speaks_another_version_is_left_out() -> None:
-    """One such entry would fail every push/pull; people are told once."""
-    node = Driven().start()
-    odd = alive(vsn=(1, 5, 2, 0, 0, 0))
-    effects = node.hear(odd, odd)
-    assert node.status(BOB) is None
-    assert len(warnings(effects)) == 1
-    assert counted(effects) == ["dropped.vsn"] * 2
-
-
-def test_a_leap_of_the_incarnation_is_dropped_and_counted() -> None:
-    """Of all three kinds of claims."""
-    node = Driven().start(BOB)
-    far = 2_000_000
-    for claim in (alive(incarnation=far), suspect(incarnation=far), dead(BOB, far)):
-        assert counted(node.hear(claim)) == ["dropped.leap"]
-    assert node.incarnation(BOB) == 1
-
-
-def test_the_table_is_bounded_and_the_long_dead_give_way() -> None:
-    """max_members, this node included; the living are never driven out."""
-    node = Driven(replace(plainly_detecting(), max_members=4)).start("a", "b", "c")
-    assert counted(node.hear(alive("d"))) == ["dropped.members-full"]
-    node.hear(dead("b"))
-    node.advance(LOOK_INTERVAL)
-    effects = node.hear(alive("d"))
-    assert notified(effects, MemberForgotten) == [MemberForgotten(NodeName("b"))]
-    names = [member.name for member in node.membership.members()]
-    assert names == ["a", "c", "d", "me"]
-
-
-def test_a_flood_of_names_has_a_full_table_looked_through_once_a_second() -> None:
-    """Or each made-up member would cost a walk over all."""
-    node = Driven(replace(plainly_detecting(), max_members=4)).start("a", "b", "c")
-    assert counted(node.hear(alive("d"))) == ["dropped.members-full"]
-    node.hear(dead("b"), dead("c"))
-    assert counted(node.hear(alive("d"))) == ["dropped.members-full"]
-    node.advance(LOOK_INTERVAL)
-    assert counted(node.hear(alive("d"), alive("e"))) == []
-    assert (node.status("b"), node.status("c")) == (None, None)
-
-
-# --- keys -----------------------------------------------------------------
-
-
-def test_a_key_is_shown_and_kept() -> None:
-    """The tag gc, checked."""
-    node = Driven().start()
-    effects = node.hear(alive(meta=proven(BOB)))
-    key = key_of(secret_of(BOB))
-    assert of_kind(effects, RememberMember)[0].key == key
-    member = node.membership.member(BOB)
-    assert member is not None
-    assert member.key == key
+def test_the_list_is_bounded_and_the_longest_dead_give_way() -> None:
+    """They are looked for once a second, or each made-up name would cost a search."""
+    node = Driven(replace(quiet(), max_members=4), answered=True).start("a", "b", "c")
+    for name in "cb":
+        assert counted(node.hear(alive("d"))) == ["dropped.members-full"]
+        node.hear(dead(name))
+        node.advance(0.5)
+    forgotten = notified(node.hear(*map(alive, "def")), MemberForgotten)
+    assert [one.name for one in forgotten] == ["c", "b"]
+    assert node.membership.names() == ["a", "d", "e", "me"]
 
 
 def test_forgetting_frees_the_name() -> None:
     """``forget NAME``: then any key will do."""
     node = Driven().start()
     node.hear(alive(meta=proven(BOB)), dead())
-    effects = node.feed(ForgetAsked(BOB))
-    assert of_kind(effects, ForgetMember) == [ForgetMember(BOB)]
+    effects = node.feed(events.ForgetAsked(BOB))
+    assert of_kind(effects, events.ForgetMember) == [events.ForgetMember(BOB)]
     assert notified(effects, MemberForgotten) == [MemberForgotten(BOB)]
     node.hear(alive(meta=proven(BOB, secret_of(EVE))))
     assert node.status(BOB) is ALIVE
@@ -275,8 +194,8 @@ def test_forgetting_frees_the_name() -> None:
 def test_the_living_are_not_forgotten() -> None:
     """A slip of the finger must not cost a member its place."""
     node = Driven().start(BOB)
-    effects = node.feed(ForgetAsked(BOB)) + node.feed(ForgetAsked(ME))
-    assert of_kind(effects, ForgetMember) == []
+    effects = node.feed(events.ForgetAsked(BOB)) + node.feed(events.ForgetAsked(ME))
+    assert of_kind(effects, events.ForgetMember) == []
     assert len(warnings(effects)) == 2
     assert node.status(BOB) is ALIVE
 
@@ -284,21 +203,70 @@ def test_the_living_are_not_forgotten() -> None:
 def test_what_is_not_known_can_be_forgotten() -> None:
     """The disk may know more."""
     node = Driven().start()
-    assert of_kind(node.feed(ForgetAsked(BOB)), ForgetMember) == [ForgetMember(BOB)]
+    assert of_kind(node.feed(events.ForgetAsked(BOB)), events.ForgetMember) == [
+        events.ForgetMember(BOB)
+    ]
 
 
-def test_a_false_proof_counts_as_none() -> None:
-    """Somebody else's tag: a member without identity, and a warning."""
-    node = Driven().start()
-    effects = node.hear(alive(meta=proven(EVE)))
-    member = node.membership.member(BOB)
-    assert member is not None
-    assert member.key is None
-    assert len(warnings(effects)) == 1
+@pytest.mark.parametrize(("how", "seconds"), [("dead", 100), ("left", 200)])
+def test_after_their_time_the_gone_are_forgotten(how: str, seconds: float) -> None:
+    """dead_timeout and left_timeout: a day each, unless set."""
+    assert MembershipConfig().dead_timeout == MembershipConfig().left_timeout == DAY
+    config = replace(quiet(), dead_timeout=100.0, left_timeout=200.0, reap_interval=5.0)
+    node = Driven(config).start()
+    node.hear(alive())
+    node.hear(dead(by=BOB if how == "left" else EVE))
+    node.advance(seconds - 1)
+    assert node.status(BOB) is (LEFT if how == "left" else DEAD)
+    effects = node.advance(7)
+    assert notified(effects, MemberForgotten) == [MemberForgotten(BOB)]
+    assert node.status(BOB) is None
+
+
+def test_the_disk_hears_now_and_then_who_lives() -> None:
+    """remember_interval; or it would take a long life for a long silence."""
+    config = replace(quiet(), reap_interval=15.0, remember_interval=100.0)
+    node = Driven(config, answered=True).start(BOB)
+    told = of_kind(node.advance(1000), events.RememberMember)
+    assert 8 <= len(told) <= 10
+    node.hear(dead())
+    node.effects.clear()
+    assert not of_kind(node.advance(1000), events.RememberMember)
+
+
+names, numbers = st.sampled_from(crowd(12)), st.integers(1, 5)
+things = (
+    st.builds(alive, names, numbers)
+    | st.builds(dead, names, numbers, st.sampled_from(["eve", "n1"]))
+    | st.builds(suspect, names, numbers)
+    | st.builds(LeaveIntent, numbers, names, st.booleans()).map(serf)
+    | st.builds(JoinIntent, numbers, names).map(serf)
+    | st.builds(events.ForgetAsked, names)
+    | st.sampled_from([0.3, 2.0, 40.0])
+)
+
+
+@given(st.lists(things, max_size=25))
+def test_no_living_member_is_ever_forgotten(happened: list[Any]) -> None:
+    """Whatever is full, pruned or reaped. What is counted and cached stays true."""
+    config = MembershipConfig(max_members=6, dead_timeout=60.0, left_timeout=60.0)
+    known = tuple(events.Remembered(name, address_of(name)) for name in crowd(3))
+    node = Driven(config, remembered=known, answered=True).start()
+    state = node.membership.state
+    for what in happened:
+        living = {one.name for one in state.members if one.lives}
+        if isinstance(what, float):  # in a while one may die, and then be forgotten
+            node.advance(what)
+        else:
+            node.feed(what) if isinstance(what, events.ForgetAsked) else node.hear(what)
+            assert living <= set(node.membership.names())
+        assert state.members.count <= 6
+        assert state.members.count_living == sum(one.lives for one in state.members)
+        cached, state.exchanging.newest = newest_digest(state), (b"", None)
+        assert cached == newest_digest(state)
 
 
 # --- What is said of this node, and its answer.
-
 
 MY_META = encode_tags({"role": "test"})
 
@@ -307,91 +275,38 @@ def me_alive(incarnation: int, meta: bytes = MY_META) -> Alive:
     return alive(ME, incarnation, meta, address=MY_ADDRESS)
 
 
-def test_a_start_is_shown() -> None:
-    """A face that follows the members sees this node too."""
-    node = Driven()
-    assert changes(node.feed(Started())) == [("me", ALIVE)]
-
-
 @pytest.mark.parametrize(
-    "word",
-    [suspect(ME, 1), dead(ME, 1), dead(ME, 1, by=ME), me_alive(1, b""), me_alive(2)],
+    ("word", "incarnation"),
+    [
+        (suspect(ME, 7), 8),
+        (dead(ME, 1), 2),
+        (dead(ME, 1, by=ME), 2),
+        (me_alive(1, b""), 2),
+        (me_alive(2), 3),
+        (alive(ME, 1, MY_META, versions("152254"), MY_ADDRESS), 2),
+        (me_alive(1), 1),
+        (me_alive(0, b""), 1),
+        (dead(ME, 0), 1),
+        (suspect(ME, 2**32 - 1), 1),  # a leap would leave no room for the next
+    ],
 )
-def test_what_is_wrong_is_refuted(word: Message) -> None:
-    """With the next incarnation, stored before it is told, and a doubt of ourselves."""
-    node = Driven(quiet()).start(BOB)
-    effects = node.hear(word)
-    said = word.incarnation  # type: ignore[union-attr]
-    assert node.incarnation(ME) == said + 1
-    assert node.status(ME) is ALIVE
-    assert effects[0] == RememberCounter("incarnation", said + 1)
-    told = [claim for claim in sent(node.advance(1), Alive) if claim.node == ME]
-    assert {claim.incarnation for claim in told} == {said + 1}
-    assert told[0].meta == MY_META
+def test_what_is_wrong_and_not_over_is_refuted(word: Message, incarnation: int) -> None:
+    """Stored first, then told in the ack of the ping that came with it."""
+    node = Driven(quiet()).start()
+    effects = node.hear(Ping(7, ME), word)
+    assert sent(effects, Alive) == [me_alive(incarnation)]
+    stored = effects[0] == events.RememberCounter("incarnation", incarnation)
+    assert stored == node.membership.health_score == (incarnation > 1)
 
 
-def test_a_suspicion_of_a_later_incarnation_is_outbid() -> None:
-    """A bump by one suffices: suspected at 7, answered with 8."""
-    node = Driven().start(BOB)
-    node.hear(suspect(ME, 7))
-    assert node.incarnation(ME) == 8
-
-
-@pytest.mark.parametrize("claim", [suspect(ME, 4), dead(ME, 4), me_alive(4, b"")])
-def test_what_is_over_needs_no_answer(claim: Message) -> None:
-    """Words about an incarnation below ours."""
-    node = Driven().start(BOB)
-    node.hear(suspect(ME, 4))
-    assert node.incarnation(ME) == 5
-    node.hear(claim)
-    assert node.incarnation(ME) == 5
-
-
-@pytest.mark.parametrize("word", [dead(ME, 1, by=EVE), suspect(ME, 1, by=EVE)])
-def test_who_says_what_is_over_is_told_so_itself(word: Message) -> None:
-    """Our refutation has missed it: straight to it, twice a second at most."""
-    node = Driven(quiet(), answered=True).start(BOB, EVE)
-    node.hear(suspect(ME, 1))
-    node.advance(10)
-    effects = node.hear(word, word)
-    node.advance(0.4)
-    effects += node.hear(word)
-    (packet,) = of_kind(effects, SendPacket)
-    assert packet.to == address_of(EVE)
-    assert [(told.node, told.incarnation) for told in sent(effects, Alive)] == [(ME, 2)]
-    assert node.incarnation(ME) == 2
-    node.advance(0.1)
-    assert sent(node.hear(word), Alive) != []
-
-
-def test_while_our_refutation_is_told_it_needs_no_second_way() -> None:
-    """Gossip has it, and each ack takes it along."""
-    node = Driven(quiet(), answered=True).start(BOB, EVE)
-    node.hear(suspect(ME, 1))
-    assert sent(node.hear(suspect(ME, 1, by=EVE)), Alive) == []
-
-
-@pytest.mark.parametrize("by", ["stranger", "gone", ME])
-def test_nobody_else_is_told(by: str) -> None:
-    """Unknown, dead, or ourselves of before a restart."""
-    node = Driven(quiet(), answered=True).start(BOB, "gone")
-    node.hear(suspect(ME, 1), dead("gone", by=BOB))
-    node.advance(10)
-    assert of_kind(node.hear(dead(ME, 1, by=by)), SendPacket) == []
-
-
-def test_what_is_right_needs_no_answer() -> None:
-    """Our own claim comes back all the time."""
-    node = Driven().start(BOB)
-    assert node.hear(me_alive(1)) == []
-    assert node.incarnation(ME) == 1
-
-
-def test_nobody_can_exhaust_our_incarnations() -> None:
-    """A leap is dropped: outbidding it would leave no room for the next."""
-    node = Driven().start(BOB)
-    assert counted(node.hear(suspect(ME, 2**32 - 1))) == ["dropped.leap"]
-    assert node.incarnation(ME) == 1
+def test_who_has_missed_our_refutation_is_told_directly() -> None:
+    """Once gossip has ended, twice a second at most, and only a living member."""
+    node = Driven(quiet(), answered=True).start(EVE, "gone")
+    assert not sent(node.hear(suspect(ME), suspect(ME), dead("gone")), Alive)
+    for pause, times in ((10, 1), (0.4, 0), (0.11, 1)):
+        node.advance(pause)
+        effects = node.hear(*(dead(ME, by=by) for by in (EVE, EVE, ME, "gone", "who")))
+        assert sent_to(effects) == [(address_of(EVE), me_alive(2))] * times
 
 
 def test_who_wears_our_incarnations_out_stops_nobody() -> None:
@@ -413,42 +328,33 @@ def test_who_comes_to_another_address_tells_it_under_a_new_incarnation() -> None
     """And asks for answers there; what is held of us elsewhere is outbid."""
     node = Driven(quiet()).start(BOB)
     there = address_of("elsewhere")
-    effects = node.feed(AddressChanged(there))
-    assert RememberCounter("incarnation", 2) in effects
-    assert [change.why for change in notified(effects, MemberChanged)] == ["moved"]
+    effects = node.feed(events.AddressChanged(there))
+    assert events.RememberCounter("incarnation", 2) in effects
+    assert [change.why for change in notified(effects, events.MemberChanged)] == [
+        "moved"
+    ]
     claims = [one for one in sent(node.advance(1), Alive) if one.node == ME]
     assert {(claim.address, claim.incarnation) for claim in claims} == {(there, 2)}
     old = me_alive(7, proven(ME, MY_SECRET))
     node.hear(old)
     assert not warnings(node.advance(1))
     assert node.incarnation(ME) == 8
-    assert node.feed(AddressChanged(there)) == []
+    assert node.feed(events.AddressChanged(there)) == []
 
 
-def test_a_refutation_rides_on_the_ack_of_the_ping_that_suspects() -> None:
-    """The buddy system's point: ping and suspicion come in one packet."""
-    node = Driven(quiet()).start()
-    ping = Ping(7, ME, MY_ADDRESS._replace(host="10.9.9.9"), BOB)
-    effects = node.hear(ping, suspect(ME, 1))
-    assert [claim.incarnation for claim in sent(effects, Alive)] == [2]
+def held_dead(pause: float, times: int) -> Driven:
+    """Told so by push/pulls, with *pause* seconds between them, and refuting it."""
+    node = Driven(answered=True).start(BOB)
+    for _ in range(times):
+        node.advance(pause)
+        node.hear(suspect(ME, node.incarnation(ME) or 0, by=ME))
+    return node
 
 
-def test_having_to_refute_slows_our_own_probes() -> None:
-    """Awareness + 1."""
-    node = Driven().start(BOB)
-    node.hear(suspect(ME, 1))
-    assert node.membership.state.health.score == 1
-
-
-def test_another_version_under_our_name_is_refuted() -> None:
-    """What is held of us must be what we are."""
-    node = Driven().start(BOB)
-    node.hear(alive(ME, 1, MY_META, vsn=(1, 5, 2, 2, 5, 4), address=MY_ADDRESS))
-    assert node.incarnation(ME) == 2
-
-
-def test_our_entry_in_a_push_pull_is_what_we_say_of_ourselves() -> None:
-    """Alive, at our address, with our tags."""
-    node = Driven().start(BOB)
-    entry = node.membership.state.members.us.as_node_state()
-    assert entry == NodeState(ME, MY_ADDRESS, MY_META, 1, State.ALIVE, OUR_VSN)
+def test_who_is_held_dead_again_and_again_is_told_which_address_to_look_at() -> None:
+    """Now and then is no reason: a process may freeze, and a network may fail."""
+    assert not warnings(held_dead(15, 2).effects + held_dead(90, 5).effects)
+    node = held_dead(15, times=3)
+    (what,) = warnings(node.effects)
+    assert str(MY_ADDRESS) in what and "--advertise" in what
+    assert notified(node.advance(180), WarningOver) == [WarningOver(ME, "address")]

@@ -7,14 +7,7 @@ from statistics import mean, median
 import pytest
 
 from gossipchat.membership.events import Status
-from tests.sim.arena import (
-    LAB,
-    Arena,
-    crash,
-    lifeguard_grid,
-    lossy,
-    pauses,
-)
+from tests.sim.arena import LAB, Arena, crash, lifeguard_grid, lossy, pauses
 from tests.sim.baselines.memberlist import MemberlistTeam, Rules, lifeguard_teams
 from tests.sim.baselines.plain_swim import PlainRules, PlainTeam
 from tests.sim.network import Weather
