@@ -131,14 +131,14 @@ class AddressChanged(Struct, frozen=True):
     address: Address
 
 
-class AddressProven(Struct, frozen=True):
-    """*key*'s owner lives at *address*: it has proven so (``ProveAddress``)."""
+class KeyFound(Struct, frozen=True):
+    """*key*'s owner lives at *address*, as a TLS handshake has shown (``CheckKey``)."""
 
     key: AuthorKey
     address: Address
 
 
-class AddressNotProven(Struct, frozen=True):
+class KeyNotFound(Struct, frozen=True):
     """Nobody at *address* has *key*, or nobody is there."""
 
     key: AuthorKey
@@ -326,11 +326,11 @@ class RememberCounter(Struct, frozen=True):
     value: int
 
 
-class ProveAddress(Struct, frozen=True):
+class CheckKey(Struct, frozen=True):
     """
     Find out whether whoever is at *address* has *key*, by dialling a link there.
 
-    Exactly one ``AddressProven`` or ``AddressNotProven`` with the same follows.
+    Exactly one ``KeyFound`` or ``KeyNotFound`` with the same follows.
     """
 
     key: AuthorKey
@@ -516,10 +516,10 @@ FollowUp = Queued | Suspected | Returned | NameClaimed | PollLost
 Shared = effects.Started | effects.TimerFired | effects.Stalled | effects.LeaveAsked
 Heard = PacketReceived | PacketRefused | StreamReceived | StreamAnswered | StreamFailed
 OfLinks = effects.LinkMade | effects.LinkLost | FrameHeard
-OfAddresses = AddressChanged | AddressProven | AddressNotProven
+OfAddresses = AddressChanged | KeyFound | KeyNotFound
 Event = Shared | Heard | OfLinks | OfAddresses | JoinAsked | ForgetAsked | Request
 
-ForNetwork = SendPacket | OpenStream | AnswerStream | ProveAddress
+ForNetwork = SendPacket | OpenStream | AnswerStream | CheckKey
 ForLinks = effects.SendOverLinks | effects.RoundTrip | effects.WantLink
 ForDisk = RememberMember | ForgetMember | RememberCounter
 ForPeople = effects.Notify | effects.Count | Answer

@@ -225,8 +225,8 @@ class Membership:
                 return diagnosis.unreadable(state, source, now) if event.key else []
             case events.AddressChanged(address):
                 return refutation.change_address(state, address)
-            case events.AddressProven() | events.AddressNotProven():
-                found = isinstance(event, events.AddressProven)
+            case events.KeyFound() | events.KeyNotFound():
+                found = isinstance(event, events.KeyFound)
                 return names.key_checked(state, event.key, event.address, found, now)
             case request:
                 return serf.carry_out(state, request, now)

@@ -14,7 +14,7 @@ split, the others decide (``serf.queries``).
 """
 
 from gossipchat.effects import Count, MemberForgotten, Notify, Warned, WarningOver
-from gossipchat.membership.events import Effect, NameChanged, ProveAddress
+from gossipchat.membership.events import CheckKey, Effect, NameChanged
 from gossipchat.membership.identity import TAG, key_in
 from gossipchat.membership.probe import ping_by_tcp, ping_directly, ping_through
 from gossipchat.membership.refutation import raise_incarnation
@@ -80,7 +80,7 @@ def _check_key(state: MembershipState, claim: Alive, now: float) -> list[Effect]
     if len(names.handshakes) >= MAX_CHECKS and not under_way:
         return [Count("dropped.handshakes")]
     names.handshakes[place] = claim
-    return [] if under_way else [ProveAddress(*place)]
+    return [] if under_way else [CheckKey(*place)]
 
 
 def key_checked(

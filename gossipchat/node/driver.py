@@ -287,11 +287,11 @@ class Driver:
                 self._store.remember((effect,))
             case membership.KeyTask():
                 self._keys.carry_out(effect).addCallback(self.feed)
-            case membership.ProveAddress(key, address):
+            case membership.CheckKey(key, address):
                 self._transport.prove(key, address).addCallbacks(
-                    lambda _: self.feed(membership.AddressProven(key, address)),
+                    lambda _: self.feed(membership.KeyFound(key, address)),
                     lambda why: self.feed(
-                        membership.AddressNotProven(key, address, why.getErrorMessage())
+                        membership.KeyNotFound(key, address, why.getErrorMessage())
                     ),
                 )
 

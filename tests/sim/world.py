@@ -566,7 +566,7 @@ class Node:
                 self.open_stream(effect)
             case membership.AnswerStream(answer, message) if callable(answer):
                 answer(message)
-            case membership.ProveAddress():
+            case membership.CheckKey():
                 self._prove(effect)
             case membership.KeyTask():
                 self.after(KEY_FILE_TIME, partial(self._change_keys, effect))
@@ -696,7 +696,7 @@ class Node:
         reader.feed(packed)
         return reader.finish()
 
-    def _prove(self, asked: membership.ProveAddress) -> None:
+    def _prove(self, asked: membership.CheckKey) -> None:
         """Find out whether whoever is at that address has that key."""
         target = self.world.node_at(asked.address)
         proven = (
@@ -705,7 +705,7 @@ class Node:
             and target.key == asked.key
             and self.world.network.may_open(self.place, target.place)
         )
-        outcome = membership.AddressProven if proven else membership.AddressNotProven
+        outcome = membership.KeyFound if proven else membership.KeyNotFound
         told = outcome(asked.key, asked.address)
         self.after(3 * self.world.network.delay(), partial(self.feed, told))
 

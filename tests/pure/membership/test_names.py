@@ -72,24 +72,24 @@ def test_a_key_counts_once_it_is_proven_at_that_address() -> None:
     """Anybody can copy a tag, or make one for another's address."""
     node = known(proven(BOB))
     claim = alive(incarnation=2, meta=proven(BOB, secret_of(EVE)))
-    (asked,) = of_kind(node.hear(claim), events.ProveAddress)
-    assert asked == events.ProveAddress(EVES_KEY, address_of(BOB))
-    node.feed(events.AddressNotProven(asked.key, asked.address))
+    (asked,) = of_kind(node.hear(claim), events.CheckKey)
+    assert asked == events.CheckKey(EVES_KEY, address_of(BOB))
+    node.feed(events.KeyNotFound(asked.key, asked.address))
     assert node.member(BOB).key == key_of(secret_of(BOB))
     node.advance(4)
     node.hear(claim)
-    node.feed(events.AddressProven(asked.key, asked.address))
+    node.feed(events.KeyFound(asked.key, asked.address))
     assert node.member(BOB).key == EVES_KEY
 
 
 def test_who_has_no_key_is_believed_when_the_one_of_before_is_gone() -> None:
     """A Serf agent in its place."""
     node = known(proven(BOB))
-    (asked,) = of_kind(node.hear(alive(incarnation=2)), events.ProveAddress)
-    node.feed(events.AddressProven(asked.key, asked.address))
+    (asked,) = of_kind(node.hear(alive(incarnation=2)), events.CheckKey)
+    node.feed(events.KeyFound(asked.key, asked.address))
     assert node.member(BOB).key is not None
     node.hear(alive(incarnation=2))
-    node.feed(events.AddressNotProven(asked.key, asked.address))
+    node.feed(events.KeyNotFound(asked.key, asked.address))
     assert node.member(BOB).key is None
 
 
