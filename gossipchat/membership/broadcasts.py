@@ -57,11 +57,15 @@ class Queue:
     def put(self, body: bytes, about: NodeName | None = None) -> None:
         """Tell *body*, instead of what waits *about* the same member."""
         self._serial += 1
-        if about in self._by_name:
-            self._remove(self._by_name[about])
+        self.drop(about)
         self._add(Broadcast(0, -len(body), -self._serial, body, about))
         if len(self._waiting) > self._limit:
             self._remove(self._waiting[-1])
+
+    def drop(self, about: NodeName | None) -> None:
+        """Tell no more of what waits *about* that member."""
+        if about in self._by_name:
+            self._remove(self._by_name[about])
 
     def drop_where(self, unwanted: Callable[[bytes], bool]) -> None:
         """Tell no more of what is *unwanted*."""

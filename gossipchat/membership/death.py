@@ -248,9 +248,8 @@ def _tell_quorum(
     for one in members.named(() if check.reached else check.asked):
         if check.asked[one.name] > TRIES and one.state is State.ALIVE:
             effects += apply_suspect(state, state.suspicion_of(one), now)
-    if effects:
-        state.cut_off = True
-        state.broadcasts.drop_suspicions()
+            state.broadcasts.claims.drop(one.name)
+            state.cut_off = True
     told = [one for one in members.named(check.suspected_by) if one.key]
     told += _quorum_of(state, entry)
     others = {one.name: one for one in told if one is not state.us}

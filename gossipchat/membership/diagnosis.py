@@ -23,7 +23,7 @@ MOST_TOLD = 256
 
 def answered_by_tcp_only(state: MembershipState, name: NodeName) -> list[Effect]:
     """*name* got our ping over TCP; over UDP, neither we nor a helper reach it."""
-    entry, rounds = state.members.get(name), state.troubles.tcp_only
+    entry, rounds = state.members.get(name), state.symptoms.tcp_only
     if not (entry and entry.serf_status is state.us.serf_status is SerfStatus.ALIVE):
         return []  # who leaves closes its ports one after the other
     rounds.put(name, rounds.get(name, 0) + 1)
@@ -36,13 +36,13 @@ def answered_by_tcp_only(state: MembershipState, name: NodeName) -> list[Effect]
 
 def answered_by_udp(state: MembershipState, name: NodeName) -> list[Effect]:
     """An ack of *name* came."""
-    was_told = state.troubles.tcp_only.pop(name, 0) >= SIGNS
+    was_told = state.symptoms.tcp_only.pop(name, 0) >= SIGNS
     return [Notify(WarningOver(name, "udp"))] if was_told else []
 
 
 def unreadable(state: MembershipState, source: Address, now: float) -> list[Effect]:
     """Something from *source* was sealed with a key that we don't have."""
-    counts, told = state.troubles.unreadable, state.troubles.other_key
+    counts, told = state.symptoms.unreadable, state.symptoms.other_key
     count, since = counts.get(source.host, (0, now))
     if now - since > SEALED_WITHIN:
         count, since = 0, now
@@ -67,15 +67,15 @@ def unreadable(state: MembershipState, source: Address, now: float) -> list[Effe
 
 def readable(state: MembershipState, source: Address) -> list[Effect]:
     """A packet from *source* could be read."""
-    if source not in state.troubles.other_key:
+    if source not in state.symptoms.other_key:
         return []
-    state.troubles.unreadable.pop(source.host, None)
-    return [Notify(WarningOver(state.troubles.other_key.pop(source), "key"))]
+    state.symptoms.unreadable.pop(source.host, None)
+    return [Notify(WarningOver(state.symptoms.other_key.pop(source), "key"))]
 
 
 def held_dead(state: MembershipState, now: float) -> list[Effect]:
     """We have refuted our death. If that recurs, others hear us but don't reach us."""
-    times = state.troubles.held_dead = (*state.troubles.held_dead, now)[-SIGNS:]
+    times = state.symptoms.held_dead = (*state.symptoms.held_dead, now)[-SIGNS:]
     if len(times) < SIGNS or now - times[0] > HELD_DEAD_WITHIN:
         return []
     what = (
@@ -88,18 +88,18 @@ def held_dead(state: MembershipState, now: float) -> list[Effect]:
 
 def trust_address_again(state: MembershipState, now: float) -> list[Effect]:
     """End that warning if nobody has held us dead for a while."""
-    if now - max(state.troubles.held_dead, default=now) <= HELD_DEAD_WITHIN:
+    if now - max(state.symptoms.held_dead, default=now) <= HELD_DEAD_WITHIN:
         return []
-    state.troubles.held_dead = ()
+    state.symptoms.held_dead = ()
     return [Notify(WarningOver(state.us.name, "address"))]
 
 
 def tell_if_alone(state: MembershipState) -> list[Effect]:
     """Say so when nobody else is alive any more, and when somebody is again."""
     name, alone = state.us.name, state.members.count_living == 1
-    if alone is state.troubles.alone:
+    if alone is state.symptoms.alone:
         return []
-    state.troubles.alone = alone
+    state.symptoms.alone = alone
     what = (
         "is alone: no other member answers. Either this machine is cut off from the"
         " network, or all the others are"

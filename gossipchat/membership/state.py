@@ -211,7 +211,7 @@ class Names(Struct):
     """Our own name, while another member has it."""
 
 
-class Troubles(Struct):
+class Symptoms(Struct):
     """The signs that ``diagnosis`` counts before it warns people."""
 
     tcp_only: BoundedDict[NodeName, int] = part(default_factory=BoundedDict)
@@ -282,7 +282,7 @@ class MembershipState:
     work: WorkQueue = field(default_factory=WorkQueue)
     healing: Healing = field(default_factory=Healing)
     names: Names = field(default_factory=Names)
-    troubles: Troubles = field(default_factory=Troubles)
+    symptoms: Symptoms = field(default_factory=Symptoms)
     leave_phase: LeavePhase = LeavePhase.STAYING
     coordinates: Coordinates = field(init=False)
     serf: SerfLayer = field(init=False)

@@ -174,7 +174,7 @@ def test_a_suspect_is_tried_in_every_way_and_then_declared_dead() -> None:
     assert sent(node.effects, Suspect, to=BOB).count(suspect(by=ME)) >= 8
     assert len(sent(node.effects, IndirectPing)) == 3
     (dial,) = of_kind(node.effects, OpenStream)
-    assert (dial.to, dial.timeout) == (address_of(BOB), pytest.approx(1.3))
+    assert dial.to == address_of(BOB) and dial.timeout == pytest.approx(1.3)
     assert (bob_after(node, 0.195), bob_after(node, 0.01)) == (SUSPECT, DEAD)
     assert dead(by=ME) in sent(node.effects, Dead)
 

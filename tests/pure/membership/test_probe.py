@@ -81,7 +81,7 @@ def test_an_ack_ends_the_round(after: float, source: str, rtt: float | None) -> 
     node.advance(after)
     node.hear(Ack(ping.seq_no), source=address_of(source))
     assert not of_kind(node.advance(1.1 - after), OpenStream)
-    assert (node.status(BOB), node.member(BOB).rtt) == (ALIVE, pytest.approx(rtt))
+    assert node.status(BOB) is ALIVE and node.member(BOB).rtt == pytest.approx(rtt)
 
 
 @pytest.mark.parametrize("config", [LAN, LAN.local(), replace(LAN, indirect_checks=0)])
