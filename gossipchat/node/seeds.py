@@ -6,10 +6,9 @@ member is where it leads: so a node finds its cluster whenever that comes up, an
 halves that share a seed find each other again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from random import Random
 
 from msgspec import Struct
@@ -22,14 +21,14 @@ from gossipchat.errors import GossipChatError, UsageError
 from gossipchat.node.settings import is_loopback
 from gossipchat.types import Address, NodeName
 
-FIRST_WAIT = 0.5
-LONGEST_WAIT = 15.0
+FIRST_WAIT, LONGEST_WAIT = 0.5, 15.0
 """Seconds from one try of all seeds to the next: at first, and in the end."""
 
 REMEMBERED_AT_ONCE = 3
 """How many remembered members are tried a time while nobody has answered."""
 
-Resolve = Callable[[str, int], Awaitable[Sequence[Address]]]
+ADDRESS_CHECK = 5.0
+"""Seconds from one look at this machine's addresses to the next."""
 
 
 class SeedUnresolved(Struct, frozen=True):
@@ -52,41 +51,26 @@ class SeedAnswered(Struct, frozen=True):
     seed: str
 
 
+@dataclass(eq=False)
 class Seeds:
-    """
-    Asks for joins until somebody answers, and for those who did not ever after.
+    """Asks for joins until somebody answers, and for those who did not ever after."""
 
-    Args:
-        seeds: (host, port); the host may be a name.
-        remembered: where members lived when this node last ran.
-        resolve: host and port to addresses; raises GossipChatError.
-        join: asks membership for a push/pull with an address.
-        lives_at: whether a live member (or this node) is at an address.
-        told: takes what becomes of a seed: SeedUnresolved, SeedSilent, SeedAnswered.
-    """
+    reactor: IReactorTime
+    chance: Random
+    seeds: Sequence[tuple[str, int]]
+    """Host and port; the host may be a name."""
+    remembered: Sequence[Address]
+    """Where members lived when this node last ran."""
+    resolve: Callable[[str, int], Awaitable[Sequence[Address]]]
+    join: Callable[[Address], None]
+    lives_at: Callable[[Address], bool]
+    """Whether a live member, or this node, is there."""
+    told: Callable[[SeedUnresolved | SeedSilent | SeedAnswered], None]
 
-    def __init__(
-        self,
-        reactor: IReactorTime,
-        chance: Random,
-        seeds: Sequence[tuple[str, int]],
-        remembered: Sequence[Address],
-        resolve: Resolve,
-        join: Callable[[Address], None],
-        lives_at: Callable[[Address], bool],
-        told: Callable[[SeedUnresolved | SeedSilent | SeedAnswered], None],
-    ) -> None:
-        self._reactor = reactor
-        self._chance = chance
-        self._seeds = seeds
-        self._remembered = list(remembered)
-        self._resolve = resolve
-        self._join = join
-        self._lives_at = lives_at
-        self._told = told
+    def __post_init__(self) -> None:
         self._found: dict[str, Sequence[Address]] = {}
         """The last addresses of each seed."""
-        self._resolving: dict[str, None] = {}
+        self._resolving: set[str] = set()
         """Seeds whose names are being looked up: a name service may be slow."""
         self._silent: dict[str, str] = {}
         """Seeds that are not there, and why."""
@@ -96,13 +80,13 @@ class Seeds:
 
     def start(self) -> None:
         """Try all seeds now, and again and again."""
-        for host, port in self._seeds:
+        for host, port in self.seeds:
             Deferred.fromCoroutine(self._try(host, port))
-        count = min(REMEMBERED_AT_ONCE, len(self._remembered))
-        for address in self._chance.sample(self._remembered, count):
+        count = min(REMEMBERED_AT_ONCE, len(self.remembered))
+        for address in self.chance.sample(self.remembered, count):
             self._ask(address)
-        if self._seeds or self._remembered:
-            self._timer = self._reactor.callLater(self._wait, self.start)
+        if self.seeds or self.remembered:
+            self._timer = self.reactor.callLater(self._wait, self.start)
             self._wait = min(LONGEST_WAIT, 2 * self._wait)
 
     def stop(self) -> None:
@@ -113,7 +97,7 @@ class Seeds:
 
     def joined(self, address: Address) -> None:
         """Somebody has answered: the remembered ones need no more trying."""
-        self._remembered.clear()
+        self.remembered = ()
         self._wait = LONGEST_WAIT
         for seed, addresses in self._found.items():
             if address in addresses:
@@ -122,23 +106,22 @@ class Seeds:
     def failed(self, address: Address, why: str) -> None:
         """Nobody at *address* let us join."""
         for seed, addresses in self._found.items():
-            if address in addresses and not any(map(self._lives_at, addresses)):
+            if address in addresses and not any(map(self.lives_at, addresses)):
                 self._not_there(seed, SeedSilent(seed, why))
 
     async def _try(self, host: str, port: int) -> None:
-        seed = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        seed = str(Address(host, port))
         if seed in self._resolving:
             return
-        self._resolving[seed] = None
+        self._resolving.add(seed)
         try:
-            addresses = await self._resolve(host, port)
+            addresses = self._found[seed] = await self.resolve(host, port)
         except GossipChatError as problem:
             self._not_there(seed, SeedUnresolved(seed, str(problem)))
             return
         finally:
-            del self._resolving[seed]
-        self._found[seed] = addresses
-        if any(map(self._lives_at, addresses)):
+            self._resolving.remove(seed)
+        if any(map(self.lives_at, addresses)):
             self._answered(seed)
         for address in addresses:
             self._ask(address)
@@ -146,21 +129,18 @@ class Seeds:
     def _not_there(self, seed: str, happening: SeedUnresolved | SeedSilent) -> None:
         if not self._stopped and self._silent.get(seed) != happening.why:
             self._silent[seed] = happening.why
-            self._told(happening)
+            self.told(happening)
 
     def _answered(self, seed: str) -> None:
         if self._silent.pop(seed, None) is not None:
-            self._told(SeedAnswered(seed))
+            self.told(SeedAnswered(seed))
 
     def _ask(self, address: Address) -> None:
-        if not self._stopped and not self._lives_at(address):
-            self._join(address)
+        if not self._stopped and not self.lives_at(address):
+            self.join(address)
 
 
-ADDRESS_CHECK = 5.0
-"""Seconds from one look at this machine's addresses to the next."""
-
-
+@dataclass(eq=False)
 class OwnAddress:
     """
     The address that others are told of this node.
@@ -169,27 +149,17 @@ class OwnAddress:
     to guess. The way to the outside is the first guess; but members may all be on
     another network of this machine. So until one was met by that way, the address
     counts by which the first member was met.
-
-    Args:
-        address: the first guess, or what is known.
-        is_known: it never changes.
-        route_to: the own address by which this machine reaches a host, if it does.
-        moved: takes each other address that is to be told.
     """
 
-    def __init__(
-        self,
-        address: Address,
-        is_known: bool,
-        route_to: Callable[[str], str | None],
-        moved: Callable[[Address], None],
-    ) -> None:
-        self.address = address
-        self._guess = address
-        self._is_settled = is_known
-        self._has_met = is_known
-        self._route_to = route_to
-        self._moved = moved
+    address: Address
+    is_settled: bool
+    """Meeting members changes it no more."""
+    route_to: Callable[[str], str | None]
+    """The own address by which this machine reaches a host, if it does."""
+    moved: Callable[[Address], None]
+
+    def __post_init__(self) -> None:
+        self._guess, self._has_met = self.address, self.is_settled
 
     def ask(self, host: str) -> None:
         """Whoever is at *host* is to be asked to let us join."""
@@ -198,13 +168,13 @@ class OwnAddress:
 
     def met(self, host: str) -> None:
         """A member is at *host*."""
-        if not self._is_settled and (own := self._meet(host)):
+        if not self.is_settled and (own := self._meet(host)):
             self._has_met = True
-            self._is_settled = own == self._guess.host
+            self.is_settled = own == self._guess.host
 
     def _meet(self, host: str) -> str | None:
         """Tell others by which address we reach *host*, unless it is this machine."""
-        own = self._route_to(host)
+        own = self.route_to(host)
         if own is None or own == host or is_loopback(own):
             return None
         self._tell(self.address._replace(host=own))
@@ -213,7 +183,7 @@ class OwnAddress:
     def _tell(self, address: Address) -> None:
         if address != self.address:
             self.address = address
-            self._moved(address)
+            self.moved(address)
 
     async def watch(
         self,
@@ -222,15 +192,11 @@ class OwnAddress:
         guess: Callable[[], Address],
     ) -> None:
         """
-        Tell others another address when the one they know is gone, as when a laptop
+        Make another *guess* when the address that others know is gone, as when a laptop
         comes into another network, or has started without one.
 
         As long as it is there it stays: a new way to the outside (a VPN) is no reason
         to move, for the others may not be there.
-
-        Args:
-            is_own: whether a host is an address of this machine.
-            guess: the address by which it reaches the outside; raises UsageError.
         """
         while True:
             await deferLater(reactor, ADDRESS_CHECK)
@@ -238,7 +204,7 @@ class OwnAddress:
                 continue
             with suppress(UsageError):  # no network: wait for one
                 self._guess = guess()
-                self._has_met = self._is_settled = False
+                self._has_met = self.is_settled = False
                 self._tell(self._guess)
 
 
