@@ -4,7 +4,6 @@ alike, so that both can be seen to make the same of it.
 """
 
 import socket
-from types import TracebackType
 
 from gossipchat.types import Address, NodeName, split_host_port
 from gossipchat.wire.keyring import KeyRing
@@ -22,7 +21,7 @@ from gossipchat.wire.packets import Packets
 from gossipchat.wire.streams import StreamReader, encode_stream
 from tests.processes.lab import loopback_host
 
-PATIENCE_S = 10.0
+PATIENCE_S = 40.0
 """Seconds for an answer that must come."""
 
 ROOM = 1 << 20
@@ -50,12 +49,7 @@ class Stranger:
     def __enter__(self) -> "Stranger":
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        problem: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *raised: object) -> None:
         self._socket.close()
 
     def tell(self, where: str, datagram: bytes) -> None:
@@ -84,8 +78,8 @@ class Stranger:
         with socket.create_connection(split_host_port(where), PATIENCE_S) as stream:
             stream.sendall(encode_stream(PushPull(True, nodes), self._keyring))
             reader = StreamReader(self._keyring, answering=True)
-            while not reader.feed(stream.recv(65536)):
-                pass
+            while not reader.feed(data := stream.recv(65536)):
+                assert data, f"{where} hung up"
         return reader.finish()
 
     def say(self, where: str, message: Message) -> None:

@@ -19,11 +19,8 @@ def test_a_firewall_that_rejects_between_two_kills_neither(walled: WalledLab) ->
     reach both, and say so when they are asked.
     """
     nodes = walled.cluster("anna", "ben", "carl", "dora")
-    everyone = {node.name for node in nodes}
-    seen = [node.follow("members") for node in nodes]
-    walled.wait_for_each(
-        seen, lambda one: len(one.rows) >= len(everyone), "all are followed"
-    )
+    walled.wait_for_each(nodes, lambda node: node.status()["links"] == 3, "all linked")
+    seen = [node.follow_members() for node in nodes]
     walled.reject(nodes[0].address, nodes[1].address)
     nodes[0].say("hello")
     walled.wait_through(
@@ -39,5 +36,5 @@ def test_a_firewall_that_rejects_between_two_kills_neither(walled: WalledLab) ->
 
 def counted(node: Node, what: str) -> int:
     """How often that has happened there."""
-    counts: dict[str, int] = node.ask("status")[0]["counts"]
+    counts: dict[str, int] = node.status()["counts"]
     return counts.get(what, 0)

@@ -6,9 +6,13 @@ import re
 
 import pytest
 
-from tests.interop.keys import encrypt, fresh_key, give_key
 from tests.processes.lab import Node
-from tests.processes.lab.serf import Agent, Agents
+from tests.processes.lab.serf import (
+    Agent,
+    Agents,
+    fresh_key,
+    wait_until_whole,
+)
 from tests.processes.lab.wires import WiredLab
 
 pytestmark = pytest.mark.processes
@@ -18,12 +22,6 @@ BURIED_S = 60.0
 
 HEALED_S = 30.0
 """Agents look for the dead each half minute; our nodes seek them within a second."""
-
-AGENTS_S = 120.0
-"""
-Gossip may pass over one of six, for each holder tells a message four times; an agent
-that missed a member has it from its exchanges, every 30 s with anyone.
-"""
 
 STAYS_S = 5.0
 
@@ -47,37 +45,24 @@ def test_agents_and_nodes_that_were_cut_apart_are_one_again(wired: WiredLab) -> 
     """
     lab = wired
     judges, nodes = start(lab)
-    one, two = judges
-    everyone = {"one", "two", *(node.name for node in nodes)}
-    wait_until_whole(lab, judges, nodes, everyone)
-    sides = [(one, nodes[0], nodes[2]), (two, nodes[1], nodes[3])]
-    names = [{member.name for member in side} for side in sides]
-    lab.cut(*names)
-    lab.wait_for(
-        lambda: all(
-            failed(judge) >= others
-            for judge, others in zip(judges, names[::-1], strict=True)
-        ),
-        "agents have buried the other side",
-        BURIED_S,
-    )
-    lab.wait_for(
-        lambda: all(
-            node.names("dead") == others
-            for side, others in zip(sides, names[::-1], strict=True)
-            for node in side[1:]
-        ),
-        "nodes have buried the other side",
-        BURIED_S,
-    )
-    seen = [node.follow("members") for node in nodes]
-    lab.wait_for_each(
-        seen, lambda one: len(one.rows) >= len(everyone), "all are followed"
-    )
+    everyone = wait_until_whole(*judges, *nodes)
+    left, right = {"one", "anna", "carl"}, {"two", "ben", "dora"}
+    lab.cut(left, right)
+
+    def has_buried(one: Agent | Node) -> bool:
+        buried = one.names("failed" if isinstance(one, Agent) else "dead")
+        return buried == (right if one.name in left else left)
+
+    lab.wait_for_each(judges, has_buried, "agents have buried the others", BURIED_S)
+    lab.wait_for_each(nodes, has_buried, "nodes have buried the others", BURIED_S)
+    seen = [node.follow_members() for node in nodes]
     listed = [len(one.rows) for one in seen]
     logged = [len(judge.said()) for judge in judges]
     lab.heal()
-    wait_until_whole(lab, judges, nodes, everyone)
+    lab.wait_for_each(
+        nodes, lambda node: node.names("alive") == everyone, "nodes see all", HEALED_S
+    )
+    wait_until_whole(*judges, *nodes)
     lab.wait_through(
         lambda: all(set(judge.members().values()) == {"alive"} for judge in judges),
         "it stays so",
@@ -98,39 +83,19 @@ def test_agents_and_nodes_that_were_cut_apart_are_one_again(wired: WiredLab) -> 
         ]
 
 
-def failed(judge: Agent) -> set[str]:
-    """Whom *judge* shows as failed."""
-    return {name for name, status in judge.members().items() if status == "failed"}
-
-
 def start(lab: WiredLab) -> tuple[list[Agent], list[Node]]:
     """Two agents and four nodes with one key, each on a machine of its own."""
     key = fresh_key()
     agents = Agents(lab)
     judges = [
-        agents.start(name, encrypt(key), address=f"{lab.host_of(name)}:7946")
+        agents.start(name, f"-encrypt={key}", address=f"{lab.host_of(name)}:7946")
         for name in ("one", "two")
     ]
     nodes = []
     for number, name in enumerate(("anna", "ben", "carl", "dora")):
-        give_key(lab, name, key)
+        lab.give_key(key, name)
         nodes.append(lab.begin(name, "--seed", judges[number % 2].address))
     for node in nodes:
         node.wait_until_up()
     judges[1].join(nodes[0].address)
     return judges, nodes
-
-
-def wait_until_whole(
-    lab: WiredLab, judges: list[Agent], nodes: list[Node], everyone: set[str]
-) -> None:
-    """Until each of both kinds lists *everyone* as alive."""
-    lab.wait_for_each(
-        nodes, lambda node: node.names("alive") == everyone, "nodes see all", HEALED_S
-    )
-    lab.wait_for_each(
-        judges,
-        lambda judge: judge.members() == dict.fromkeys(everyone, "alive"),
-        "agents see all",
-        AGENTS_S,
-    )

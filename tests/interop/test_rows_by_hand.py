@@ -14,16 +14,21 @@ from functools import partial
 import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from gossipchat.types import Address, NodeName
+from gossipchat.types import Address, AuthorKey, NodeName
+from gossipchat.wire.datagrams import DialBack, DigestTold, OwnDatagram
 from gossipchat.wire.fields import pack_value
 from gossipchat.wire.keyring import KeyRing, parse_key
 from gossipchat.wire.memberlist import OUR_VSN, Alive, PushPull, UserMessage, encode
 from gossipchat.wire.packets import COMPOUND, join_parts, wrap
 from gossipchat.wire.serf import UserEventMessage, encode_serf
-from tests.interop.keys import encrypt, fresh_key, give_key
 from tests.interop.stranger import Stranger, ping
 from tests.processes.lab import Lab, Node
-from tests.processes.lab.serf import Agent, Agents
+from tests.processes.lab.serf import (
+    Agent,
+    Agents,
+    fresh_key,
+    wait_until_whole,
+)
 
 pytestmark = pytest.mark.processes
 
@@ -34,12 +39,8 @@ Pair = tuple[Agent, Node]
 
 
 @pytest.fixture
-def pair(lab: Lab, agents: Agents) -> Pair:
-    """An agent and a node that are one cluster without a key."""
-    agent = agents.start("agent")
-    node = lab.start("node", "--seed", agent.address)
-    wait_until_whole(lab, agent, node)
-    return agent, node
+def pair(agents: Agents) -> Pair:
+    return agents.pair()
 
 
 def listed(node: Node) -> set[str]:
@@ -47,9 +48,16 @@ def listed(node: Node) -> set[str]:
     return {row["name"] for row in node.ask("members")}
 
 
-def wait_until_whole(lab: Lab, agent: Agent, node: Node) -> None:
-    lab.wait_for(lambda: agent.sees("node", "alive"), "the agent sees the node")
-    lab.wait_for(lambda: node.status_of("agent") == "alive", "the node sees the agent")
+def test_an_agent_does_not_complain_of_our_datagrams(agents: Agents) -> None:
+    """They are acks that it does not wait for; then it answers a ping as ever."""
+    agent, key = agents.start("agent"), AuthorKey(b"a" * 32)
+    ours = (DigestTold(bytes(32)), DialBack(key, key))
+    parts = [encode(OwnDatagram(key, datagram)) for datagram in ours]
+    with Stranger() as stranger:
+        for part in parts:
+            stranger.tell(agent.address, part)
+        assert stranger.acked_by(agent.address, join_parts([*parts, ping(7)])) == {7}
+    assert agent.troubles() == []
 
 
 # --- row l ------------------------------------------------------------------------
@@ -57,11 +65,7 @@ def wait_until_whole(lab: Lab, agent: Agent, node: Node) -> None:
 
 def test_encryption_of_version_0_is_read_by_both(lab: Lab, agents: Agents) -> None:
     """Row l: padded as in PKCS7, which memberlist wrote before version 1."""
-    key = fresh_key()
-    give_key(lab, "node", key)
-    agent = agents.start("agent", encrypt(key))
-    node = lab.start("node", "--seed", agent.address)
-    wait_until_whole(lab, agent, node)
+    agent, node = agents.pair(key := fresh_key())
     plain = ping(1)
     gap = 16 - len(plain) % 16
     cipher = AESGCM(parse_key(key))
@@ -106,11 +110,7 @@ def test_an_agent_speaks_no_older_delegate_protocol_than_2(
     young = agents.start("young")
     for agent in (old, young):
         agent.join(node.address)
-    everyone = dict.fromkeys(("node", "old", "young"), "alive")
-    lab.wait_for_each(
-        (old, young), lambda agent: agent.members() == everyone, "agents see all"
-    )
-    lab.wait_for(lambda: node.names("alive") == set(everyone), "the node sees all")
+    wait_until_whole(node, old, young)
     assert young.detailed()["old"]["protocol"]["version"] == 2
     assert old.troubles() == young.troubles() == []
 
@@ -182,15 +182,10 @@ def test_an_incarnation_of_0_is_nobody_and_a_port_of_0_is_the_common_one(
             portless = claim(f"told-{member.name}", 1, 0)
             stranger.tell(member.address, join_parts([unborn, portless]))
         at_agent, at_node = (member.address.rpartition(":")[2] for member in pair)
-
-        def node_has(name: str) -> str:
-            rows = {row["name"]: row for row in node.ask("members")}
-            return str(rows[name]["address"])
-
         lab.wait_for(lambda: "told-agent" in agent.members(), "the agent takes it")
         lab.wait_for(lambda: node.status_of("told-node") is not None, "so does it")
         assert agent.detailed()["told-agent"]["addr"] == f"{host}:{at_agent}"
-        assert node_has("told-node") == f"{host}:{at_node}"
+        assert node.member("told-node")["address"] == f"{host}:{at_node}"
     assert "unborn" not in agent.members()
     assert "unborn" not in listed(node)
 
@@ -221,7 +216,8 @@ def test_an_event_too_long_for_a_packet_gets_no_further(
         return len(agent.said("Stream connection from=|Initiating push/pull"))
 
     lab.wait_for(is_followed, "events are followed")
-    lab.wait_for(lambda: swaps() >= 2, "both have joined, and looked again")
+    lab.wait_for(lambda: swaps() >= 2, "both have joined, and looked again", 90)
+    wait_until_whole(node, agent)  # the log tells of a swap when it begins
     before = swaps() + (2 if first == "agent" else 0)
     other = "node" if first == "agent" else "agent"
     where = agent.address if first == "agent" else node.address

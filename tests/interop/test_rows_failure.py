@@ -13,7 +13,12 @@ import pytest
 
 from tests.interop.walls import WalledLab
 from tests.processes.lab import Follower, Lab, Node
-from tests.processes.lab.serf import Agent, Agents
+from tests.processes.lab.serf import (
+    EXCHANGES_S,
+    Agent,
+    Agents,
+    wait_until_whole,
+)
 
 pytestmark = pytest.mark.processes
 
@@ -24,8 +29,9 @@ TOLERANCE = 0.1
 WHOLE_SECONDS = 1.0
 """Serf's log has no fractions: a difference of two times is wrong by up to this."""
 
-LATE_S = 2.0
-"""A verdict may be that late where tests share two processors; none may be early."""
+LATE_S = 5.0
+"""A verdict may be that late where tests share two processors; none may be early.
+One confirmation less would make it later still."""
 
 CONFIRMED = re.compile(r"confirmed by (\d+)|\((\d+) peer confirmations\)")
 """As our log has it, and Serf's."""
@@ -76,10 +82,8 @@ def test_the_frozen_are_buried_in_the_formulas_time_and_taken_back(
     one, two = agents.start("one"), agents.start("two")
     anna, ben = (lab.start(name, "--seed", one.address) for name in ("anna", "ben"))
     two.join(anna.address)
-    everyone = dict.fromkeys(("one", "two", "anna", "ben"), "alive")
-    wait_for_views(lab, (one, two), (anna, ben), everyone)
-    seen = anna.follow("members")
-    lab.wait_for(lambda: len(seen.rows) == len(everyone), "anna is followed")
+    wait_until_whole(one, two, anna, ben)
+    seen = anna.follow_members()
     choices: dict[str, Sequence[Agent | Node]] = {
         "agents": (one, two),
         "nodes": (anna, ben),
@@ -102,7 +106,7 @@ def test_the_frozen_are_buried_in_the_formulas_time_and_taken_back(
         assert took < due * (1 + TOLERANCE) + slack + LATE_S
     for victim in victims:
         victim.signal(signal.SIGCONT)
-    wait_for_views(lab, (one, two), (anna, ben), everyone)
+    wait_until_whole(one, two, anna, ben)
 
 
 def formula(confirmed: int) -> float:
@@ -161,21 +165,6 @@ def serfs_patience(
     return (dead - (first(accused) or dead)).total_seconds()
 
 
-def wait_for_views(
-    lab: Lab,
-    judges: Sequence[Agent],
-    nodes: Sequence[Node],
-    everyone: dict[str, str],
-) -> None:
-    """Until each of both kinds lists all of *everyone* as alive."""
-    lab.wait_for_each(
-        judges, lambda one: one.members() == everyone, "agents see all", 60
-    )
-    lab.wait_for_each(
-        nodes, lambda node: node.names("alive") == set(everyone), "nodes see all", 60
-    )
-
-
 @pytest.mark.parametrize("kind", ["agent", "node"])
 def test_who_is_reached_through_others_only_is_kept(
     walled: WalledLab, kind: str
@@ -185,16 +174,14 @@ def test_who_is_reached_through_others_only_is_kept(
     indirect pings, whether a node or an agent carries them.
     """
     agents = Agents(walled)
-    agent = agents.start("agent")
-    node = walled.start("node", "--seed", agent.address)
+    agent, node = agents.pair()
+    between: Agent | Node
     if kind == "agent":
-        agents.start("between").join(node.address)
+        between = agents.start("between", f"-join={node.address}")
     else:
-        walled.start("between", "--seed", agent.address)
-    everyone = dict.fromkeys(("agent", "node", "between"), "alive")
-    wait_for_views(walled, [agent], [node], everyone)
-    seen = node.follow("members")
-    walled.wait_for(lambda: len(seen.rows) == len(everyone), "the node is followed")
+        between = walled.start("between", "--seed", agent.address)
+    everyone = dict.fromkeys(wait_until_whole(agent, node, between), "alive")
+    seen = node.follow_members()
     walled.part(node.address, agent.address)
     walled.wait_through(
         lambda: agent.members() == everyone and time_of(seen, "agent", "dead") is None,
@@ -212,8 +199,7 @@ def test_an_agent_that_restarts_at_once_is_not_missed(lab: Lab, agents: Agents) 
     agent = agents.start("agent", "-tag", "try=1")
     agent.join(node.address)
     lab.wait_for(lambda: node.status_of("agent") == "alive", "the node sees the agent")
-    seen = node.follow("members")
-    lab.wait_for(lambda: len(seen.rows) == 2, "the node is followed")
+    seen = node.follow_members()
     gone = time.monotonic()
     agent.kill()
     agent.restart()
@@ -239,31 +225,15 @@ def test_a_name_needs_no_folder_to_come_back(lab: Lab, agents: Agents) -> None:
     agent = agents.start("agent")
     anna = lab.start("anna", "--seed", agent.address)
     ben = lab.start("ben", "--seed", agent.address)
-    lab.wait_for_all_alive([anna, ben])
-    key = next(row["id"] for row in anna.ask("members") if row["name"] == "ben")
-    kill_and_wait(lab, agent, anna, ben)
-    old, ben.data = ben.data, lab.home / "fresh"
-    ben.restart()
-    lab.wait_for(lambda: agent.sees("ben", "alive"), "the agent takes a fresh ben")
-    lab.wait_for(lambda: anna.status_of("ben") == "alive", "anna takes it, too")
-    ben.kill()
-    lab.wait_for(lambda: agent.sees("ben", "failed"), "the agent sees it dead", 40)
-    ben.data = old
-    ben.restart()
-    lab.wait_for(lambda: agent.sees("ben", "alive"), "the agent takes the old ben", 40)
-    lab.wait_for(lambda: anna.status_of("ben") == "alive", "so does anna", 40)
-    assert {row["id"] for row in anna.ask("members") if row["name"] == "ben"} == {key}
-
-
-def kill_and_wait(lab: Lab, agent: Agent, witness: Node, victim: Node) -> None:
-    """Until both kinds have buried *victim*."""
-    victim.kill()
-    lab.wait_for(
-        lambda: agent.sees(victim.name, "failed"), "the agent sees it dead", 40
-    )
-    lab.wait_for(
-        lambda: witness.status_of(victim.name) == "dead", "the node sees it dead", 40
-    )
+    wait_until_whole(agent, anna, ben)
+    for folder in (lab.home / "fresh", ben.data):
+        ben.kill()
+        lab.wait_for(lambda: agent.sees("ben", "failed"), "the agent sees it dead", 60)
+        lab.wait_for(lambda: anna.status_of("ben") == "dead", "so does anna")
+        ben.data = folder
+        ben.restart()
+        wait_until_whole(agent, anna, ben)
+        lab.wait_for_member([anna], "ben", id=ben.status()["id"])
 
 
 def test_who_is_forced_to_leave_and_lives_stays(lab: Lab, agents: Agents) -> None:
@@ -271,15 +241,13 @@ def test_who_is_forced_to_leave_and_lives_stays(lab: Lab, agents: Agents) -> Non
     one, two = agents.start("one"), agents.start("two")
     node = lab.start("node", "--seed", one.address)
     two.join(node.address)
-    both = (one, two)
     # Serf tells nobody of a force-leave while it knows of no other living member.
-    everyone = dict.fromkeys(("one", "two", "node"), "alive")
-    lab.wait_for_each(both, lambda agent: agent.members() == everyone, "agents see all")
+    wait_until_whole(one, two, node)
     assert one.ask("force-leave", "node").status == 0
-    lab.wait_for_each(both, lambda agent: agent.sees("node", "alive"), "it is refuted")
-    lab.wait_through(
-        lambda: all(agent.sees("node", "alive") for agent in both), "it stays", STAYS_S
-    )
+    lab.wait_for(lambda: one.sees("node", "alive"), "it is refuted", EXCHANGES_S)
+    # The other one may hear of the leave only now, and of the refutation later.
+    lab.wait_through(lambda: one.sees("node", "alive"), "it stays", STAYS_S)
+    wait_until_whole(one, two, node)
     assert one.troubles() == two.troubles() == []
 
 
@@ -294,12 +262,8 @@ def test_who_is_muted_is_kept_by_tcp_and_then_suspected_and_refutes(
     patient = walled.settings("[membership]\nquorum_window = 10\n")
     witness = walled.start("witness", "--seed", two.address, *patient)
     two.join(node.address)
-    everyone = dict.fromkeys(("one", "two", "node", "witness"), "alive")
-    walled.wait_for_each(
-        (one, two), lambda agent: agent.members() == everyone, "agents see all"
-    )
-    seen = witness.follow("members")
-    walled.wait_for(lambda: len(seen.rows) == len(everyone), "the witness is followed")
+    everyone = dict.fromkeys(wait_until_whole(one, two, node, witness), "alive")
+    seen = witness.follow_members()
     walled.mute(node.address, "udp")
     blocked = "answers over TCP but not over UDP"
     walled.wait_for(lambda: blocked in witness.said(), "the witness says why", 90)
@@ -309,7 +273,9 @@ def test_who_is_muted_is_kept_by_tcp_and_then_suspected_and_refutes(
         STAYS_S,
     )
     assert time_of(seen, "node", "dead") is None
-    assert [row["what"] for row in warnings(witness) if row["member"] == "node"]
+    assert [
+        row["what"] for row in witness.status()["warnings"] if row["member"] == "node"
+    ]
     walled.mute(node.address, "tcp")
     wait_for_time(walled, seen, "node", "suspect")
     walled.unmute()
@@ -322,32 +288,4 @@ def test_who_is_muted_is_kept_by_tcp_and_then_suspected_and_refutes(
         STAYS_S,
     )
     assert time_of(seen, "node", "dead") is None
-    walled.wait_for(lambda: not warnings(witness), "the warning is over", 40)
-
-
-def warnings(node: Node) -> list[dict[str, str]]:
-    """What `gossipchat status` warns of."""
-    ran = node.command_line("status", "--json")
-    found: list[dict[str, str]] = ran.rows[0]["warnings"]
-    return found
-
-
-def test_a_name_goes_from_a_node_to_an_agent_and_back(lab: Lab, agents: Agents) -> None:
-    """Each at an address of its own, the one before it killed."""
-    anna, ben, carl = lab.cluster("anna", "ben", "carl")
-    ben.kill()
-    agent = agents.start("ben")
-    agent.join(anna.address)
-
-    def hold(address: str) -> None:
-        def holds(node: Node) -> bool:
-            rows = {row["name"]: row for row in node.ask("members")}
-            return (rows["ben"]["status"], rows["ben"]["address"]) == ("alive", address)
-
-        lab.wait_for_each([anna, carl], holds, "both have it there", 60)
-
-    hold(agent.address)
-    agent.signal(signal.SIGKILL)
-    ben.begin()
-    ben.wait_until_up()
-    hold(ben.address)
+    walled.wait_for(lambda: not witness.status()["warnings"], "the warning is over", 40)

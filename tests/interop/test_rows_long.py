@@ -4,14 +4,15 @@ What takes its time: Serf's half-minute push/pull, and a cluster that stays whol
 
 import pytest
 
-from tests.interop.keys import encrypt, fresh_key, give_key
 from tests.processes.lab import Lab, Node
-from tests.processes.lab.serf import Agent, Agents
+from tests.processes.lab.serf import (
+    Agent,
+    Agents,
+    fresh_key,
+    wait_until_whole,
+)
 
 pytestmark = pytest.mark.processes
-
-AGENTS_S = 75.0
-"""Whom gossip has passed over learns it by an exchange: each 30 s, with anyone."""
 
 SIDE = 5
 """So many agents, and so many nodes."""
@@ -33,7 +34,7 @@ def test_an_agents_periodic_push_pull_is_answered(lab: Lab, agents: Agents) -> N
     node = lab.start("node")
     agent = agents.start("agent")
     agent.join(node.address)
-    lab.wait_for(lambda: agent.sees("node", "alive"), "the agent sees the node")
+    wait_until_whole(agent, node)
     asked = "Initiating push/pull sync with: .*" + node.address
     joined = len(agent.said(asked))
     lab.wait_for(
@@ -45,8 +46,7 @@ def test_an_agents_periodic_push_pull_is_answered(lab: Lab, agents: Agents) -> N
         "the node asks of itself",
         150,
     )
-    assert agent.sees("node", "alive")
-    assert node.status_of("agent") == "alive"
+    wait_until_whole(agent, node)
     assert agent.troubles() == []
 
 
@@ -69,11 +69,8 @@ def test_five_agents_and_five_nodes_stay_whole_for_ten_minutes(
 def stay_whole(lab: Lab, agents: Agents, seconds: float) -> None:
     """Ten members of both kinds see each other alive for *seconds*."""
     judges, nodes = mixed_cluster(lab, agents)
-    everyone = [*(judge.name for judge in judges), *(node.name for node in nodes)]
-    followers = [node.follow("members") for node in nodes]
-    lab.wait_for_each(
-        followers, lambda seen: len(seen.rows) >= len(everyone), "all are followed"
-    )
+    everyone = wait_until_whole(*judges, *nodes)
+    followers = [node.follow_members() for node in nodes]
 
     def told(status: str) -> int:
         rows = [row for seen in followers for row in seen.rows]
@@ -94,18 +91,12 @@ def stay_whole(lab: Lab, agents: Agents, seconds: float) -> None:
 def mixed_cluster(lab: Lab, agents: Agents) -> tuple[list[Agent], list[Node]]:
     """Five agents and five nodes with one key; each has joined by the other kind."""
     key = fresh_key()
-    judges = [agents.start(f"agent-{n}", encrypt(key)) for n in range(SIDE)]
+    judges = [agents.start(f"agent-{n}", f"-encrypt={key}") for n in range(SIDE)]
     nodes = []
     for number, judge in enumerate(judges):
-        give_key(lab, f"node-{number}", key)
+        lab.give_key(key, f"node-{number}")
         nodes.append(lab.begin(f"node-{number}", "--seed", judge.address))
     for number, node in enumerate(nodes):
         node.wait_until_up()
         judges[(number + 1) % SIDE].join(node.address)
-    names = [f"{kind}-{n}" for kind in ("agent", "node") for n in range(SIDE)]
-    everyone = dict.fromkeys(names, "alive")
-    lab.wait_for_each(
-        judges, lambda one: one.members() == everyone, "agents see all", AGENTS_S
-    )
-    lab.wait_for_all_alive(nodes)
     return judges, nodes

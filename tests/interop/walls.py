@@ -38,11 +38,7 @@ class WalledLab(Lab):
         Nothing passes between these addresses any more, and neither takes TCP from
         anybody: on loopback nobody can tell who dials.
         """
-        for source, target in ((one, other), (other, one)):
-            host, _, port = source.rpartition(":")
-            whose, _, door = target.rpartition(":")
-            there = f"ip daddr {whose} udp dport {door}"
-            self._drop(f"ip saddr {host} udp sport {port} {there}")
+        self._drop_datagrams(one, other)
         self.mute(one, "tcp")
         self.mute(other, "tcp")
 
@@ -51,11 +47,7 @@ class WalledLab(Lab):
         A firewall between the two that says no: no datagram passes, and TCP of
         either, what is open included, is reset (for everybody: see ``part``).
         """
-        for source, target in ((one, other), (other, one)):
-            host, _, port = source.rpartition(":")
-            whose, _, door = target.rpartition(":")
-            there = f"ip daddr {whose} udp dport {door}"
-            self._drop(f"ip saddr {host} udp sport {port} {there}")
+        self._drop_datagrams(one, other)
         self._rule("tcp flags & rst == rst accept")  # resets arrive by this wall, too
         for address in (one, other):
             host, _, port = address.rpartition(":")
@@ -81,6 +73,13 @@ class WalledLab(Lab):
         """See ``Lab.close``; the network goes too."""
         super().close()
         subprocess.run(["ip", "netns", "delete", self._network], check=True)
+
+    def _drop_datagrams(self, one: str, other: str) -> None:
+        for source, target in ((one, other), (other, one)):
+            host, _, port = source.rpartition(":")
+            whose, _, door = target.rpartition(":")
+            there = f"ip daddr {whose} udp dport {door}"
+            self._drop(f"ip saddr {host} udp sport {port} {there}")
 
     def _drop(self, what: str) -> None:
         self._rule(f"{what} drop")

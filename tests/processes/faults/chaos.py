@@ -22,8 +22,6 @@ MAX_DOWN = 3
 
 LONGEST_CUT_S = 8.0
 
-Step = Callable[[], str]
-
 
 class Said(NamedTuple):
     """What a node answered to `say`."""
@@ -56,8 +54,7 @@ class Chaos:
     def play(self, seconds: float) -> None:
         """The schedule for *seconds*, then all is mended."""
         for _ in range(round(seconds / TICK_S)):
-            for done in self._tick():
-                self.diary.append(done)
+            self.diary.extend(self._tick())
             pause(TICK_S)
         self.mend()
 

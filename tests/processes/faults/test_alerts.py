@@ -44,7 +44,7 @@ HTTP = r'exec 3<>/dev/tcp/127.0.0.1/$0; printf "$1 HTTP/1.0\r\n\r\n" >&3; cat <&
 
 
 def port_of(node: Node) -> int:
-    return int(urlsplit(node.ask("status")[0]["faces"]["metrics"]).port)
+    return int(urlsplit(node.status()["faces"]["metrics"]).port)
 
 
 def get(node: Node, path: str, method: str = "GET") -> tuple[int, str]:
@@ -135,7 +135,7 @@ class Recording:
 
 
 def until_whole(lab: Lab, nodes: Sequence[Node]) -> None:
-    lab.wait_for_each(nodes, lambda node: node.ask("status")[0]["whole"], "whole", 90)
+    lab.wait_for_each(nodes, lambda node: node.status()["whole"], "whole", 90)
     lab.wait_for_all_alive(nodes)
 
 
@@ -228,7 +228,7 @@ def test_a_full_disk_fires_two_alerts_for_that_node_alone(
         seen.record(1)
         filler = fill(bert.data)
         lab.wait_for(lambda: bert.asked("say", "lobby", "x" * 3000).status, "refused")
-        anna.say("bert can't keep this")
+        anna.say("x" * 6000)  # something smaller might still find room
         lab.wait_for(lambda: metric(bert, "entries_missing"), "bert lacks it", 90)
         seen.record(3)
         seen.fire(StoreFailing=[bert])

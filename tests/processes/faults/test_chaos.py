@@ -55,13 +55,9 @@ def survive(lab: WiredLab, seconds: float) -> None:
         return said.keys() <= {row["id"] for row in shown(node)}
 
     lab.wait_for_each(nodes, is_there, f"all have all {len(said)} lines", 60)
-    histories: list[list[str]] = []
-
-    def alike() -> bool:
-        histories[:] = [history(node) for node in nodes]
-        return all(each == histories[0] for each in histories)
-
-    lab.wait_for(alike, "all tell the same history", 60)
+    lab.wait_for(
+        lambda: len({tuple(history(node)) for node in nodes}) == 1, "all agree", 60
+    )
     for node in nodes:
         rows = shown(node)
         assert {row["id"]: row["text"] for row in rows}.items() >= said.items()
@@ -90,25 +86,24 @@ def history(node: Node) -> list[str]:
     lines: list[str] = []
     before: list[str] = []
     while True:
-        page = node.asked("history", "lobby", "--json", "--limit", f"{PAGE}", *before)
-        assert page.status == 0, page
+        page = node.ask("history", "lobby", "--limit", f"{PAGE}", *before)
         kept = [
             repr({name: value for name, value in row.items() if name not in OWN_VIEW})
-            for row in page.rows
+            for row in page
         ]
         lines = kept + lines
         if len(kept) < PAGE:
             return lines
-        before = ["--before", page.rows[0]["id"]]
+        before = ["--before", page[0]["id"]]
 
 
 def test_wires_carry_nothing_between_the_sides_of_a_cut(wired: WiredLab) -> None:
     """Or chaos would prove nothing: so the tool is looked at, too."""
     anna, ben = wired.cluster("anna", "ben", options=OPEN)
     wired.cut(["anna"], ["ben"])
+    before = wired.bytes_sent()["anna"]
     anna.say("into the void")
-    before = wired.bytes_sent()
+    wired.wait_for(lambda: wired.bytes_sent()["anna"] > before, "anna sends")
     wired.wait_through(lambda: ben.texts() == [], "nothing passes", 2)
-    assert wired.bytes_sent()["anna"] > before["anna"]
     wired.heal()
     wired.wait_for(lambda: ben.texts() == ["into the void"], "it passes after the heal")

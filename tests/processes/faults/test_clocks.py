@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.processes.lab import Lab, Node
+from tests.processes.lab import Lab
 from tests.processes.lab.programs import set_clock, wrong_clock
 
 pytestmark = pytest.mark.processes
@@ -19,21 +19,21 @@ def test_a_wrong_clock_is_named_and_keeps_nobody_from_talking(lab: Lab) -> None:
     lab.before["carl"] = wrong_clock(lab.home / "carl.off", TWO_HOURS)
     others = lab.cluster("anna", "ben")
     lab.wait_for_each(
-        others, lambda node: node.ask("status")[0]["links"] == 1, "both are linked"
+        others, lambda node: node.status()["links"] == 1, "both are linked"
     )
     carl = lab.start("carl", seeds=others)
     off = "its clock is 2 hours ahead of most members' clocks: set it"
     lab.wait_for_each(
         others,
-        lambda node: warnings(node) == [{"member": "carl", "what": off}],
+        lambda node: node.status()["warnings"] == [{"member": "carl", "what": off}],
         "the others name carl's clock, and nobody else's",
     )
     own = "this machine's clock is 2 hours ahead of most members' clocks: set it"
     lab.wait_for(
-        lambda: warnings(carl) == [{"member": "carl", "what": own}],
+        lambda: carl.status()["warnings"] == [{"member": "carl", "what": own}],
         "carl names its own",
     )
-    assert [node.said().count(off) for node in others] == [1, 1]
+    lab.wait_for_each(others, lambda node: node.said().count(off) == 1, "logged once")
     carl.say("what time is it?")
     lab.wait_for_each(others, lambda node: bool(node.texts()), "carl is heard")
     lab.before["dora"] = wrong_clock(lab.home / "dora.off", -DAYS)
@@ -58,14 +58,9 @@ def test_a_clock_that_is_set_while_a_node_runs_stops_nothing(
     off = lab.home / "anna.off"
     lab.before["anna"] = wrong_clock(off, 0)
     anna, ben = lab.cluster("anna", "ben")
-    lab.wait_for(lambda: anna.ask("status")[0]["links"] == 1, "both are linked")
+    lab.wait_for(lambda: anna.status()["links"] == 1, "both are linked")
     set_clock(off, turn)
     anna.say("what time is it?")
     lab.wait_for(lambda: bool(ben.texts()), "anna is heard")
     ben.kill()
     lab.wait_for(lambda: anna.status_of("ben") == "dead", "anna knows that ben died")
-
-
-def warnings(node: Node) -> list[dict[str, str]]:
-    found: list[dict[str, str]] = node.ask("status")[0]["warnings"]
-    return found

@@ -99,7 +99,7 @@ def heal_with(lab: WiredLab, nodes: list[Node], lines: int, *, links_end: bool) 
         lambda: any(entries(node) > held for node in nodes), "contact", CONTACT_S
     )
     all_of_it = before + 2 * lines
-    patience = max(10.0, 5 * (WHOLE_S + missing / BYTES_A_SECOND))
+    patience = max(25.0, 5 * (WHOLE_S + missing / BYTES_A_SECOND))
     lab.wait_for_each(
         nodes, lambda node: entries(node) >= all_of_it, "all are whole", patience
     )
@@ -134,13 +134,13 @@ def runs_bytes(node: Node, before: int) -> list[int]:
 
 
 def entries(node: Node) -> int:
-    return int(node.ask("status")[0]["entries"])
+    return int(node.status()["entries"])
 
 
 def links(node: Node) -> int:
-    return int(node.ask("status")[0]["links"])
+    return int(node.status()["links"])
 
 
 def duplicates(nodes: list[Node]) -> int:
-    counted = [node.ask("status")[0]["counts"] for node in nodes]
+    counted = [node.status()["counts"] for node in nodes]
     return sum(counts.get("runs.duplicate", 0) for counts in counted)

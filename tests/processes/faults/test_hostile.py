@@ -1,9 +1,7 @@
 """No bytes from the network stop a node, slow it down, or fill its memory."""
 
-import base64
 import contextlib
 import itertools
-import json
 import socket
 import time
 
@@ -11,7 +9,7 @@ import pytest
 
 from gossipchat.errors import DecodeError
 from gossipchat.types import Address, NodeName
-from gossipchat.wire.keyring import KeyRing
+from gossipchat.wire.keyring import KeyRing, format_key
 from gossipchat.wire.memberlist import Ack, Ping, encode
 from gossipchat.wire.packets import Packets
 from tests.processes.faults.crowd import Crowd, Outsiders
@@ -96,9 +94,10 @@ class Stranger:
 
 def torment(lab: Lab, seed: int, times: int = 1, key: bytes | None = None) -> None:
     """Bursts of hostile bytes at a node, a ping after each."""
-    node = lab.start("anna", *(keyring(lab, key) if key else ()))
-    host, port = node.where
-    hostile = Hostile(seed, NodeName("anna"), Address(host, port))
+    if key:
+        lab.give_key(format_key(key), "anna")
+    node = lab.start("anna")
+    hostile = Hostile(seed, NodeName("anna"), Address(*node.where))
     stranger = Stranger(lab, node, key)
     datagrams, streams = hostile.datagrams(), hostile.streams()
     grown_from = 0
@@ -120,13 +119,6 @@ def torment(lab: Lab, seed: int, times: int = 1, key: bytes | None = None) -> No
     node.say("still here")
     assert node.texts() == ["still here"]
     assert node.stop() == 0
-
-
-def keyring(lab: Lab, key: bytes) -> tuple[str, ...]:
-    """The options for a node whose cluster key is *key*."""
-    path = lab.home / "keyring.json"
-    path.write_text(json.dumps([base64.b64encode(key).decode()]), encoding="ascii")
-    return "--keyring", str(path)
 
 
 @pytest.mark.parametrize("key", [None, bytes(range(32))], ids=["open", "with-a-key"])
@@ -172,9 +164,10 @@ def test_a_crowd_of_made_up_members_parts_nobody(lab: Lab) -> None:
     below 150 MB.
     """
     key = bytes(range(32))
-    honest = lab.cluster("anna", "ben", "clara", options=keyring(lab, key))
-    names = {node.name for node in honest}
-    seen = [node.follow("members") for node in honest]
+    names = ("anna", "ben", "clara")
+    lab.give_key(format_key(key), *names)
+    honest = lab.cluster(*names)
+    seen = [node.follow_members() for node in honest]
     with (
         contextlib.closing(Outsiders(honest, rate=1500)) as outsiders,
         contextlib.closing(Crowd(lab, key, MADE_UP)) as crowd,

@@ -16,8 +16,7 @@ KNOWN_S = 10.0
 def test_a_killed_process_is_known_to_be_dead_by_proof(lab: Lab) -> None:
     """Its links break without a word, its address refuses, and others find the same."""
     victim, *others = lab.cluster("victim", "anna", "ben", "carl", "dora")
-    seen = [node.follow("members") for node in others]
-    lab.wait_for_each(seen, lambda one: len(one.rows) >= 5, "all are followed")
+    seen = [node.follow_members() for node in others]
     victim.kill()
     lab.wait_for_each(
         seen,

@@ -15,16 +15,6 @@ from tests.processes.use.test_library import Program
 
 pytestmark = pytest.mark.processes
 
-BACK_S = 20.0
-"""Five seconds on a machine of its own; the figures say what it took."""
-
-
-def holds(node: Node, name: str) -> tuple[str, str] | None:
-    """Where *node* has the living member *name*."""
-    rows = {row["name"]: row for row in node.ask("members")}
-    row = rows.get(name)
-    return None if row is None else (str(row["status"]), str(row["address"]))
-
 
 @pytest.mark.daily
 @pytest.mark.parametrize("moves", [False, True], ids=["same address", "another"])
@@ -40,13 +30,9 @@ def test_who_lost_its_folder_has_its_name_again(lab: Lab, moves: bool) -> None:
     victim.begin()
     others[0].say("meanwhile")
     victim.wait_until_up()
-    lab.wait_for_each(
-        others,
-        lambda one: holds(one, "victim") == ("alive", victim.address),
-        "all have it alive",
-        BACK_S,
-    )
-    assert victim.ask("status")[0]["name"] == "victim"
+    new_key = victim.status()["id"]
+    lab.wait_for_member(others, "victim", address=victim.address, id=new_key)
+    lab.wait_for(lambda: victim.status()["name"] == "victim", "and it knows")
 
 
 def test_a_name_goes_to_a_serf_agent_and_back(lab: Lab, agents: Agents) -> None:
@@ -55,21 +41,11 @@ def test_a_name_goes_to_a_serf_agent_and_back(lab: Lab, agents: Agents) -> None:
     victim.kill()
     agent = agents.start("victim")
     agent.join(anna.address)
-    lab.wait_for_each(
-        [anna, ben],
-        lambda one: holds(one, "victim") == ("alive", agent.address),
-        "all have the agent",
-        BACK_S,
-    )
+    lab.wait_for_member([anna, ben], "victim", address=agent.address)
     agent.kill()
     victim.begin()
     victim.wait_until_up()
-    lab.wait_for_each(
-        [anna, ben],
-        lambda one: holds(one, "victim") == ("alive", victim.address),
-        "all have the node again",
-        BACK_S,
-    )
+    lab.wait_for_member([anna, ben], "victim", address=victim.address)
 
 
 def forge_goodbye(name: str, *told: Node) -> None:
@@ -87,24 +63,20 @@ def test_who_comes_second_says_so_and_has_the_name_when_it_is_free(lab: Lab) -> 
     """
     anna, ben = lab.cluster("anna", "ben")
     second = lab.start("second", "--name", "anna", seeds=[ben])
-    lab.wait_for(
-        lambda: second.ask("status")[0]["refused_name"] == "anna", "it says so"
-    )
-    other = str(second.ask("status")[0]["name"])
+    lab.wait_for(lambda: second.status()["refused_name"] == "anna", "it says so")
+    other = str(second.status()["name"])
     assert other.startswith("anna-")
-    lab.wait_for(lambda: holds(ben, other) is not None, "it is a member all the same")
+    lab.wait_for(lambda: ben.member(other), "it is a member all the same")
     second.say("I am here, too")
-    assert other in {user["node"] for user in second.ask("users")}
+    lab.wait_for(
+        lambda: other in [one["node"] for one in second.ask("users")], "listed"
+    )
     for _ in range(20):
         forge_goodbye("anna", ben, second)
-        lab.wait_for(
-            lambda: holds(ben, "anna") == ("alive", anna.address), "it says: I live"
-        )
-    assert second.ask("status")[0]["refused_name"] == "anna"
+        lab.wait_for_member([ben], "anna", address=anna.address)
+    assert second.status()["refused_name"] == "anna"
     anna.kill()
-    lab.wait_for(
-        lambda: holds(ben, "anna") == ("alive", second.address), "it has its name", 40
-    )
+    lab.wait_for_member([ben], "anna", address=second.address)
 
 
 def test_a_program_without_a_folder_is_back_each_time(lab: Lab) -> None:
@@ -112,13 +84,7 @@ def test_a_program_without_a_folder_is_back_each_time(lab: Lab) -> None:
     anna, ben = lab.cluster("anna", "ben")
     for _ in range(10):
         program = Program(lab, "web-2", "--seed", anna.address)
-        here = ("alive", program.address)
-        lab.wait_for_each(
-            [anna, ben],
-            lambda one, here=here: holds(one, "web-2") == here,  # type: ignore[misc]
-            "it is back",
-            BACK_S,
-        )
+        lab.wait_for_member([anna, ben], "web-2", address=program.address)
         program.end(signal.SIGKILL)
 
 
@@ -143,7 +109,7 @@ def test_who_takes_a_name_reads_nothing_that_was_meant_for_the_one_before(
     bert.begin()
     bert.wait_until_up()
     lab.wait_for(
-        lambda: "2 messages to the old key" in str(anna.ask("status")[0]["warnings"]),
+        lambda: "2 messages to the old key" in str(anna.status()["warnings"]),
         "anna is told",
     )
     lab.wait_for(

@@ -5,15 +5,9 @@ import json
 import pytest
 
 from tests.processes.lab import Lab, Node
+from tests.processes.lab.serf import fresh_key
 
 pytestmark = pytest.mark.processes
-
-
-def give_key(lab: Lab, name: str, key: str) -> None:
-    """The node *name* reads *key* at its next start, as if the file had been copied."""
-    folder = lab.home / name
-    folder.mkdir(exist_ok=True)
-    (folder / "keyring.json").write_text(json.dumps([key]), encoding="ascii")
 
 
 def keys_of(node: Node) -> list[str]:
@@ -22,11 +16,8 @@ def keys_of(node: Node) -> list[str]:
 
 def test_a_new_key_that_is_copied_shuts_out_who_stole_the_old(lab: Lab) -> None:
     """A key that is gossiped is told to the thief; one that is copied is not."""
-    stolen, gossiped, copied = (
-        lab.run("gossipchat", "keygen").output.strip() for _ in range(3)
-    )
-    for name in ("anna", "ben", "thief"):
-        give_key(lab, name, stolen)
+    stolen, gossiped, copied = (fresh_key() for _ in range(3))
+    lab.give_key(stolen, "anna", "ben", "thief")
     anna, ben, thief = lab.cluster("anna", "ben", "thief")
 
     ran = anna.command_line("keys", "install", gossiped)
@@ -35,7 +26,7 @@ def test_a_new_key_that_is_copied_shuts_out_who_stole_the_old(lab: Lab) -> None:
 
     for node in (anna, ben):  # one after the other, while the thief listens
         assert node.stop() == 0
-        give_key(lab, node.name, copied)
+        lab.give_key(copied, node.name)
         node.restart()
     lab.wait_for_all_alive([anna, ben])
     anna.say("only for us")

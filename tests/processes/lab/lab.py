@@ -7,6 +7,7 @@ Nothing here sleeps: whoever waits, waits for a condition, with a deadline.
 
 import contextlib
 import errno
+import json
 import os
 import re
 import shutil
@@ -90,6 +91,21 @@ class Lab:
         self._settings += 1
         path.write_text(text, encoding="utf-8")
         return "--config", str(path)
+
+    def give_key(self, key: str, *names: str) -> None:
+        """These nodes find *key* in their folders at their next start."""
+        for name in names:
+            ring = self.home / name / "keyring.json"
+            ring.parent.mkdir(mode=0o700, exist_ok=True)
+            ring.touch(mode=0o600)
+            ring.write_text(json.dumps([key]), encoding="ascii")
+
+    def wait_for_member(self, nodes: Sequence[Node], name: str, **fields: str) -> None:
+        """Until each of *nodes* lists *name* as alive, with these *fields*."""
+        wanted = {"status": "alive", **fields}.items()
+        self.wait_for_each(
+            nodes, lambda node: node.member(name).items() >= wanted, f"{name} is there"
+        )
 
     def wait_for_all_alive(self, nodes: Sequence[Node]) -> None:
         """Until each of *nodes* lists all of *nodes* as alive."""

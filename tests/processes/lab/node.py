@@ -160,10 +160,21 @@ class Node:
         """The members that this node lists as *status*."""
         return {row["name"] for row in self.ask("members") if row["status"] == status}
 
+    def status(self) -> Row:
+        return self.ask("status")[0]
+
+    def member(self, name: str) -> Row:
+        """One member as seen from here; empty when unknown."""
+        return next((row for row in self.ask("members") if row["name"] == name), {})
+
     def status_of(self, name: str) -> str | None:
-        """One member's status as seen from here; None when unknown."""
-        found = [row["status"] for row in self.ask("members") if row["name"] == name]
-        return found[0] if found else None
+        return self.member(name).get("status")
+
+    def follow_members(self) -> Follower:
+        """Returns when it has listed those that are known, and so misses no change."""
+        known, seen = len(self.ask("members")), self.follow("members")
+        wait_until(lambda: len(seen.rows) >= known, "members are followed", DEADLINE_S)
+        return seen
 
     def follow(self, *words: str) -> Follower:
         """`gossipchat WORDS --follow --json` beside us."""

@@ -3,10 +3,12 @@ Debian's serf agents beside our nodes: other people's program as the judge.
 """
 
 import json
+import os
 import re
 import shutil
 import signal
 import subprocess
+from base64 import b64encode
 from collections.abc import Sequence
 
 import pytest
@@ -34,6 +36,10 @@ others may be so late at times. Who never answers is named at each probe.
 """
 
 MOST_LATE = 5
+
+EXCHANGES_S = 120.0
+"""Gossip may pass a member over. It then learns by an exchange with anyone, of which
+an agent begins its first after 30 to 60 s, and then one every 30 s."""
 
 
 class Agent:
@@ -76,6 +82,9 @@ class Agent:
     def members(self) -> dict[str, str]:
         """Each member's status; empty while the agent doesn't answer."""
         return {name: row["status"] for name, row in self.detailed().items()}
+
+    def names(self, status: str) -> set[str]:
+        return {name for name, has in self.members().items() if has == status}
 
     def sees(self, name: str, status: str) -> bool:
         return self.members().get(name) == status
@@ -143,6 +152,29 @@ class Agents:
         agent = Agent(self._lab, name, options, address)
         agent.wait_until_up()
         return agent
+
+    def pair(self, key: str | None = None) -> tuple[Agent, Node]:
+        """An agent and a node, called so, that see each other alive."""
+        if key:
+            self._lab.give_key(key, "node")
+        agent = self.start("agent", *([f"-encrypt={key}"] if key else []))
+        node = self._lab.start("node", "--seed", agent.address)
+        wait_until_whole(agent, node)
+        return agent, node
+
+
+def wait_until_whole(*members: Agent | Node) -> set[str]:
+    """Until each lists all of them as alive, and nobody else; their names."""
+    names = {one.name for one in members}
+    members[0].lab.wait_for_each(
+        members, lambda one: one.names("alive") == names, "all see all", EXCHANGES_S
+    )
+    return names
+
+
+def fresh_key(size: int = 32) -> str:
+    """*size* random bytes in base64."""
+    return b64encode(os.urandom(size)).decode("ascii")
 
 
 def agents_in(lab: Lab) -> Agents:

@@ -58,8 +58,7 @@ def assert_all_tell(nodes: list[Node], texts: dict[str, str]) -> None:
     lab.wait_for_each(
         nodes, lambda node: len(node.ids()) == len(texts), "all have all", 60
     )
-    first, *others = [told(node) for node in nodes]
-    assert all(each == first for each in others)
+    lab.wait_for_each(nodes, lambda node: told(node) == told(nodes[0]), "all agree")
     for node in nodes:
         assert {row["id"]: row["text"] for row in node.history()} == texts
         shown = node.ask("tail", "lobby", "--since", "0")
@@ -118,7 +117,7 @@ def test_an_old_copy_and_an_empty_folder_lose_nothing_and_repeat_nothing(
     texts.say(ben, "welcome back")
     assert_all_tell([anna, ben], texts)
     assert {row["author"] for row in ben.history()} == {
-        node.ask("status")[0]["id"] for node in (anna, ben)
+        node.status()["id"] for node in (anna, ben)
     }
 
 

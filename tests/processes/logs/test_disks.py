@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.processes.lab import Lab, Node, wait_until
+from tests.processes.lab import Lab, Node
 
 pytestmark = [
     pytest.mark.processes,
@@ -63,7 +63,7 @@ def injected(lab: Lab, node: Node, calls: str, error: str) -> Iterator[None]:
             pytest.skip(f"strace can't attach here: {said.read_text()}")
         return "attached" in said.read_text()
 
-    wait_until(attached, "strace is attached", 10)
+    lab.wait_for(attached, "strace is attached")
     try:
         yield
     finally:
@@ -86,26 +86,24 @@ def fill(folder: Path) -> Path:
 
 def refused(node: Node, text: str) -> str:
     """*text* is said and refused: the sentence that says why."""
-    ran = node.command_line("say", "lobby", text)
+    ran = node.asked("say", "lobby", text)
     assert ran.status == 1, ran
     return ran.last_line
 
 
 def store_ok(node: Node) -> bool:
-    (status,) = node.ask("status")
-    return bool(status["store"]["ok"])
+    return bool(node.status()["store"]["ok"])
 
 
 def warned(node: Node) -> bool:
-    (status,) = node.ask("status")
-    return any(warning["member"] is None for warning in status["warnings"])
+    return any(warning["member"] is None for warning in node.status()["warnings"])
 
 
 def all_is_well(lab: Lab, sick: Node, others: list[Node]) -> None:
     """The sick node takes what is said, and has all that it missed."""
 
     def taken() -> bool:
-        return sick.command_line("say", "lobby", "well again").status == 0
+        return sick.asked("say", "lobby", "well again").status == 0
 
     lab.wait_for(taken, "the disk takes it again", RECOVERY_S)
     lab.wait_for(lambda: store_ok(sick), "its status says so")
@@ -209,7 +207,7 @@ def test_a_start_on_a_read_only_disk_is_refused_in_one_sentence(lab: Lab) -> Non
 
 def _refusal(node: Node, promised: list[str], text: str = "x" * 4000) -> str:
     """Why *node* refuses to say *text*; "" when it does not (noted)."""
-    ran = node.command_line("say", "lobby", text, "--json")
+    ran = node.asked("say", "lobby", text, "--json")
     if ran.status == 0:
         promised.append(ran.rows[0]["id"])
         return ""

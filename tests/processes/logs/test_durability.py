@@ -1,6 +1,7 @@
 """Nothing said is lost, and no id is ever used twice: whatever ends a process."""
 
 import json
+import subprocess
 
 import pytest
 
@@ -45,11 +46,12 @@ def test_what_say_acknowledged_outlives_kill_9(lab: Lab) -> None:
 def test_what_a_stream_acknowledged_outlives_kill_9(lab: Lab) -> None:
     """In the middle of many lines: each id that was printed is there again."""
     anna, ben = lab.cluster("anna", "ben", options=lab.settings(UNHURRIED))
-    lines, printed = lab.home / "lines", lab.home / "printed.log"
-    lines.write_text("".join(f"line {number}\n" for number in range(20_000)))
+    printed = lab.home / "printed.log"
+    endless = lab.spawn("seq", "inf", output=subprocess.PIPE).stdout
+    assert endless is not None
     say = ("gossipchat", "say", "lobby", "-", "--json", "--data", str(anna.data))
-    with lines.open("rb") as source, printed.open("wb") as output:
-        speaking = lab.spawn(*say, output=output, keyboard=source.fileno())
+    with endless, printed.open("wb") as output:
+        speaking = lab.spawn(*say, output=output, keyboard=endless.fileno())
     lab.wait_for(lambda: printed.stat().st_size > 20_000, "a hundred lines are said")
     anna.kill()
     lab.wait_for(lambda: speaking.poll() is not None, "the speaker has noticed")

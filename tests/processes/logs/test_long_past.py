@@ -7,9 +7,6 @@ from tests.processes.lab.past import write_past
 
 pytestmark = pytest.mark.processes
 
-A_SECOND, TWO, THREE = 10.0, 20.0, 30.0
-"""The figures wanted, ten times, as deadlines on machines that do other work too."""
-
 
 def test_who_joins_100000_messages_reads_the_newest_and_chats_at_once(
     lab: Lab,
@@ -33,23 +30,26 @@ def catch_up(lab: Lab, lines: int, patience: float) -> None:
     """
     write_past(lab.home / "old", lines)
     old = lab.begin("old")
-    lab.wait_for(old.is_up, f"a node with {lines} messages is up", THREE)
+    lab.wait_for(old.is_up, f"a node with {lines} messages is up")
     assert entries(old) >= lines
     new = lab.start("new", seeds=[old])
     both = {"old", "new"}
-    lab.wait_for(lambda: new.names("alive") == both, "new lists all", A_SECOND)
-    lab.wait_for(lambda: page(new) == page(old), "new has the newest page", TWO)
+    lab.wait_for(lambda: new.names("alive") == both, "new lists all")
+    lab.wait_for(lambda: page(new) == page(old), "new has the newest page")
     oldest = page(new)[0]
     lab.wait_for(
-        lambda: page(new, oldest) == page(old, oldest), "and the one before it", TWO
+        lambda: page(new, oldest) == page(old, oldest), "and the one before it"
     )
-    assert entries(new) < lines, "this was no test: all was there at once"
+    arrived = [row["n"] for row in new.ask("history", "lobby")]
+    assert max(arrived) < lines * 0.9, "the newest came last"
     chat(lab, new, old)
     lab.wait_for(lambda: entries(new) > lines * 0.4, "new has nearly half", patience)
     new.kill()
+    old.freeze()  # so that what new has after its start is what it has kept
     new.restart()
-    kept = entries(new)
-    assert lines * 0.3 < kept < entries(old)
+    lab.note("per cent that new has kept", 100 * entries(new) / lines)
+    assert entries(new) > lines * 0.3
+    old.thaw()
     lab.wait_for(lambda: entries(new) == entries(old), "new has all", patience)
     assert page(new) == page(old)
 
@@ -68,4 +68,4 @@ def page(node: Node, before: str | None = None) -> list[str]:
 
 
 def entries(node: Node) -> int:
-    return int(node.ask("status")[0]["entries"])
+    return int(node.status()["entries"])

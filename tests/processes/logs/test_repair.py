@@ -66,17 +66,18 @@ def test_what_nobody_else_holds_is_read_from_the_damaged_database(lab: Lab) -> N
     path.write_bytes(content)
     ann.restart()
     assert len(list(ann.data.glob("gossipchat.db.damaged-*"))) == 1
-    lab.wait_for(lambda: ann.ids() == said, "all is there again", 30)
+    lab.wait_for(lambda: ann.ids() == said, "all is there again")
     assert [identity for _, identity in arrived(ann)] == said
     assert min(number for number, _ in arrived(ann)) > last
     ben = lab.start("ben", seeds=[ann])
-    lab.wait_for(lambda: ben.ids() == said, "and comes to ben", 30)
+    lab.wait_for(lambda: ben.ids() == said, "and comes to ben")
 
 
 def test_a_run_that_has_rotted_is_mended_while_the_node_runs(lab: Lab) -> None:
     """The file's pages fit together, but a bit of what was sealed has changed."""
     anna, ben = lab.cluster("anna", "ben")
     said = talk(anna, ben)
+    before = arrived(ben)
     ben.stop()
     database = sqlite3.connect(ben.data / "gossipchat.db")
     n, encoded = database.execute(
@@ -87,8 +88,7 @@ def test_a_run_that_has_rotted_is_mended_while_the_node_runs(lab: Lab) -> None:
         database.execute("UPDATE runs SET encoded = ? WHERE n = ?", (rotten, n))
     database.close()
     ben.restart()
-    before = arrived(ben)
-    lab.wait_for(lambda: "were damaged on disk" in ben.said(), "it is found", 30)
+    lab.wait_for(lambda: "were damaged on disk" in ben.said(), "it is found")
     lab.wait_for(lambda: entries(ben) == entries(anna), "ben has it all again")
     lab.wait_for(lambda: ben.ids() == said, "and tells it")
     assert arrived(ben) == before, "nothing was shown twice"
@@ -101,4 +101,4 @@ def arrived(node: Node) -> list[tuple[int, str]]:
 
 
 def entries(node: Node) -> int:
-    return int(node.ask("status")[0]["entries"])
+    return int(node.status()["entries"])

@@ -12,14 +12,16 @@ def test_a_node_that_keeps_seconds_among_nodes_that_keep_all(lab: Lab) -> None:
     short = lab.settings("[store]\nmax_age = 8\ntrim_interval = 0.5\n")
     anna = lab.start("anna")
     ben = lab.start("ben", *short, seeds=[anna])
-    lab.wait_for_all_alive([anna, ben])
-    old = [anna.say("old"), ben.say("old, too")]
-    lab.wait_for(lambda: len(ben.ids()) == 2, "ben has heard it")
-    lab.wait_for(lambda: ben.ids() == [], "ben has let go of it", 30)
+    shown = ben.follow("tail", "lobby")  # it remembers what ben lets go of
+    lab.wait_for(
+        lambda: anna.asked("say", "lobby", "old") and shown.rows, "ben has heard it"
+    )
+    old = [shown.rows[0]["id"], ben.say("old, too")]
+    lab.wait_for(lambda: ben.ids() == [], "ben has let go of it")
     new = ben.say("new")
     lab.wait_for(lambda: new in anna.ids(), "anna hears ben")
     assert set(old) < set(anna.ids())
-    lab.wait_for(lambda: ben.ask("status")[0]["whole"], "nothing is missing to ben")
+    lab.wait_for(lambda: ben.status()["whole"], "nothing is missing to ben")
     ben.kill()
     ben.restart()
     lab.wait_for_all_alive([anna, ben])

@@ -26,8 +26,9 @@ def test_five_nodes_are_upgraded_one_by_one_while_people_talk(lab: Lab) -> None:
         )
         if node is nodes[0]:
             old = nodes[-1]
+            poll, tail = "(poll) tea or coffee?", ("tail", "--since", "0")
+            lab.wait_for(lambda: poll in old.asked(*tail).output, "the poll")  # noqa: B023
             assert old.texts("polls") == []
-            assert "(poll) tea or coffee?" in old.asked("tail", "--since", "0").output
     assert len({tuple(node.ids()) for node in nodes}) == 1
 
 

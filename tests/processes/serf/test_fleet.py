@@ -1,15 +1,20 @@
 """docs/serf.md, followed with real agents: their handlers, the way over, and back."""
 
 import json
-import os
 import re
-from base64 import b64decode, b64encode
+from base64 import b64decode
 
 import pytest
 
 from tests.processes.lab import Lab, Node
 from tests.processes.lab.lab import NO_FACES
-from tests.processes.lab.serf import Agent, Agents
+from tests.processes.lab.serf import (
+    EXCHANGES_S,
+    Agent,
+    Agents,
+    fresh_key,
+    wait_until_whole,
+)
 
 pytestmark = pytest.mark.processes
 
@@ -29,7 +34,7 @@ class Fleet:
         self.running: dict[str, Agent | Node] = {}
         self.addresses: dict[str, str] = {}
         self.deployed: list[str] = []
-        ring = json.dumps([b64encode(os.urandom(32)).decode()])
+        ring = json.dumps([fresh_key()])
         for name in ROLES:
             (lab.home / f"{name}.keys").write_text(ring)
 
@@ -63,11 +68,7 @@ class Fleet:
 
     def all_answer(self) -> None:
         """Whether an agent asks or a node. Serf promises no answer: some ask again."""
-        self.lab.wait_for_each(
-            self.running.values(),
-            lambda one: alive(one) == set(self.running),
-            "all list those that run",
-        )
+        wait_until_whole(*self.running.values())
         wanted = {name: f"hello {name} {ROLES[name]}" for name in self.running}
         for asker in {type(one): one for one in self.running.values()}.values():
             assert wanted in (answers(asker, seconds) for seconds in (1, 3, 10))
@@ -81,14 +82,8 @@ class Fleet:
             ROLES,
             lambda name: rows(self.lab, f"{name}.deployed") == self.deployed,
             "all have deployed",
-            90,  # whom gossip misses, the next push/pull tells
+            EXCHANGES_S,
         )
-
-
-def alive(one: Agent | Node) -> set[str]:
-    if isinstance(one, Node):
-        return one.names("alive")
-    return {name for name, status in one.members().items() if status == "alive"}
 
 
 def answers(asker: Agent | Node, seconds: int) -> dict[str, str]:

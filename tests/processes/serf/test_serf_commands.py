@@ -9,8 +9,13 @@ from pathlib import Path
 import pytest
 
 from tests.processes.lab import Lab, Node
-from tests.processes.lab.serf import Agent, Agents, agents_in
-from tests.processes.serf.test_serf import prepare
+from tests.processes.lab.serf import (
+    Agent,
+    Agents,
+    agents_in,
+    fresh_key,
+    wait_until_whole,
+)
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("serf commands")]
 
@@ -20,27 +25,15 @@ class Mixed:
 
     def __init__(self, lab: Lab, agents: Agents, encrypted: bool = False) -> None:
         self.lab = lab
-        options = prepare(lab, "anna", encrypted)
+        options = []
         if encrypted:  # the agent keeps its keys in a file, as it must to change them
-            ring = (lab.home / "anna" / "keyring.json").read_text(encoding="ascii")
-            for name in ("ben", "serf"):
-                (lab.home / name).mkdir()
-                (lab.home / name / "keyring.json").write_text(ring, encoding="ascii")
+            lab.give_key(fresh_key(), "anna", "ben", "serf")
             options = [f"-keyring-file={lab.home}/serf/keyring.json"]
         self.anna = lab.start("anna")
         self.ben = lab.start("ben", seeds=[self.anna])
         self.agent = agents.start("serf", *options)
         self.agent.join(self.anna.address)
-        everyone = {"anna", "ben", "serf"}
-        lab.wait_for_each(
-            [self.anna, self.ben],
-            lambda node: node.names("alive") == everyone,
-            "both nodes see all",
-        )
-        lab.wait_for(
-            lambda: self.agent.members() == dict.fromkeys(everyone, "alive"),
-            "the agent sees all",
-        )
+        wait_until_whole(self.anna, self.ben, self.agent)
 
 
 @pytest.fixture(scope="module")
@@ -156,15 +149,17 @@ def test_keys_are_rotated_from_either_side_while_chat_goes_on(
     say("before")
 
     def done_by_a_node(step: str, key: str) -> bool:
-        (outcome,) = mixed.anna.ask("keys", step, key)
-        return (outcome["members"], outcome["problems"]) == (3, {})
+        rows = mixed.anna.asked("keys", step, key, "--json").rows
+        return [(row["members"], row["problems"]) for row in rows] == [(3, {})]
 
     def done_by_the_agent(step: str, key: str) -> bool:
         return mixed.agent.ask("keys", f"-{step}", key).status == 0
 
     def is_listed() -> bool:
-        (listed,) = mixed.ben.ask("keys", "list")
-        return (listed["keys"], listed["primary"]) == ({second: 3}, second)
+        rows = mixed.ben.asked("keys", "list", "--json").rows
+        return [(row["keys"], row["primary"]) for row in rows] == [
+            ({second: 3}, second)
+        ]
 
     # Each may be done again: somebody may have been too busy to answer in time.
     for step, key in (("install", second), ("use", second), ("remove", first)):
@@ -199,11 +194,9 @@ def test_tags_are_seen_and_changed_at_run_time(lab: Lab, agents: Agents) -> None
     """In `serf members -detailed`; those of the start come back with a restart."""
     agent = agents.start("serf", "-tag=role=agent")
     anna = lab.start("anna", "--seed", agent.address, "--tag", "role=web")
-    lab.wait_for(lambda: agent.sees("anna", "alive"), "the agent sees anna")
+    wait_until_whole(agent, anna)
     assert tags_of(agent, "anna")["role"] == "web"
-    lab.wait_for(lambda: anna.status_of("serf") == "alive", "anna sees the agent")
-    (row,) = [row for row in anna.ask("members") if row["name"] == "serf"]
-    assert row["tags"] == {"role": "agent"}
+    assert anna.member("serf")["tags"] == {"role": "agent"}
     (now,) = anna.ask("tags", "set", "role=db", "rack=b3")
     assert (now["tags"]["role"], now["tags"]["rack"]) == ("db", "b3")
     lab.wait_for(lambda: tags_of(agent, "anna")["role"] == "db", "serf sees the change")
@@ -223,7 +216,8 @@ def test_reachability_and_round_trips_are_answered_on_both_sides(mixed: Mixed) -
     """Coordinates are learnt from probes, so they take a moment."""
     all_three = {"acked": ["anna", "ben", "serf"], "silent": []}
     mixed.lab.wait_for(
-        lambda: mixed.anna.ask("reachability") == [all_three], "a node reaches all"
+        lambda: mixed.anna.asked("reachability", "--json").rows == [all_three],
+        "a node reaches all",
     )
     good = "Successfully contacted all live nodes"
     mixed.lab.wait_for(
