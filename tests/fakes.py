@@ -52,7 +52,6 @@ from gossipchat.types import (
     AuthorKey,
     EntryId,
     NodeName,
-    RoomName,
     place_name,
     room_name,
 )
@@ -61,18 +60,8 @@ from gossipchat.wire.keyring import KeyRing, format_key
 FOLDERS = TemporaryDirectory()
 atexit.register(FOLDERS.cleanup)
 
-
-class FakeSelf(ChatNode):
-    """A name, a user, a key, and a clock that stands until it is set."""
-
-    name = NodeName("")
-
-    def __init__(self, name: str, nick: str) -> None:
-        self.name = NodeName(name)
-        self.nick = nick
-        self.account = nick
-        self.key = AuthorKey(bytes(31) + b"\x01")
-        self.wall_ms = 1_700_000_000_000
+MAX_KEPT, MAX_EVENT_BYTES = 10_000, 512
+TEXT_KINDS = {"say", "emote", "notice", "topic", "private"}
 
 
 def key_of(name: str) -> AuthorKey:
@@ -80,26 +69,55 @@ def key_of(name: str) -> AuthorKey:
     return AuthorKey(name.encode()[:32].ljust(32, b"\0"))
 
 
-MAX_LINES = 10_000
-TEXT_KINDS = {"say", "emote", "notice", "topic", "private"}
+class FakeNode(ChatNode):
+    """Alone, answering at once. Time stands at ``wall_ms`` until it is set."""
 
+    name = NodeName("")
 
-class FakeLines(FakeSelf):
-    """The part of ``FakeNode`` that is about lines: the last ``MAX_LINES`` are kept."""
-
-    def __init__(self, name: str, nick: str) -> None:
-        super().__init__(name, nick)
+    def __init__(self, name: str = "alice", nick: str = "alice") -> None:
+        self.name = NodeName(name)
+        self.nick = nick
+        self.account = nick
+        self.key = AuthorKey(bytes(31) + b"\x01")
+        self.wall_ms = 1_700_000_000_000
         self.fail: GossipChatError | None = None
         """What the next ``say`` fails with; None: it works."""
         folder = Path(mkdtemp(dir=FOLDERS.name))
         self.muted, self.accounts = MutedPlaces(folder), Accounts(folder)
         self.read_marks = ReadMarks(Clock(), folder, 0)
-        self.kept: deque[Line] = deque(maxlen=MAX_LINES)
+        self.kept: deque[Line] = deque(maxlen=MAX_KEPT)
         """All lines, in order of arrival."""
         self._seqs: dict[AuthorKey, int] = {}
         self._next_n = 1
         self._tokens: dict[str, EntryId] = {}
         self._line_watchers: Watchers[Line] = Watchers()
+        self._members: dict[str, Member] = {name: self.member(name)}
+        self.ring = KeyRing([bytes(16)])
+        """What ``keys`` changes; this member is the only one that has them."""
+        self.replies: list[QueryReply] = []
+        """What every query is answered with."""
+        self.asked: deque[tuple[tuple[str, ...], dict[str, str]]] = deque(maxlen=99)
+        """Of the last queries: whom they were put to, by names and by tags."""
+        self.heard_events: deque[UserEvent] = deque(maxlen=MAX_KEPT)
+        self._event_watchers: Watchers[UserEvent] = Watchers()
+        self._member_watchers: Watchers[Member] = Watchers()
+        self.marked: set[tuple[AuthorKey, str]] = set()
+        """Authors and nicks that are shown as ``nick~abcd``."""
+        self._users: dict[tuple[str, str], User] = {}
+        self._user_watchers: Watchers[User] = Watchers()
+        self.receipt_watchers: Watchers[ReceiptChanged] = Watchers()
+        """``tell`` them how far a line got."""
+        self.faces: dict[str, str] = {"irc": "none", "web": "none"}
+        self.page_key = "the-key-of-the-page"
+        self.restarts = 0
+        """How often it would have been started again."""
+        self.entrance = self.inviting(NodeSettings(NO_FOLDER))
+        self.has_chat = True
+        self.log = LogOutput(None)
+        self.has_left = False
+        """Whether ``leave`` was called."""
+
+    # --- lines
 
     def hear(
         self, room: str, nick: str, text: str, kind: str = "say", late: bool = False
@@ -120,53 +138,44 @@ class FakeLines(FakeSelf):
         token: str | None,
         tags: str = "",
     ) -> Deferred[EntryId]:
-        """See ``ChatNode``; rules hold nobody."""
+        """Rules hold nobody."""
         return execute(self._said, room, text, kind, nick, token)
 
     def rules(self, room: str) -> RoomRules:
-        """See ``ChatNode``."""
         return RoomRules()
 
     def invitations(self, user: UserId) -> list[str]:
-        """See ``ChatNode``."""
         return []
 
     def make_private_room(self, name: str, nick: str | None) -> Deferred[str]:
-        """See ``ChatNode``: private rooms are tested with real nodes."""
+        """Private rooms are tested with real nodes."""
         return fail(Refused("this node has no key for private rooms"))
 
     def private_rooms(self, account: str | None) -> list[str]:
-        """See ``ChatNode``."""
         return []
 
     def private_room(self, room: str, account: str) -> PrivateRoom | None:
-        """See ``ChatNode``."""
         return None
 
     def room_member(self, room: str, account: str, who: str) -> RoomMember:
-        """See ``ChatNode``."""
         raise Refused(f"you are no member of {room}")
 
     def may_read(self, room: str | None, account: str) -> bool:
-        """See ``ChatNode``."""
         return not (room or "").startswith("&")
 
     def watch_private_rooms(self, watcher: Callable[[str], None]) -> Stop:
-        """See ``ChatNode``."""
         return lambda: None
 
     def topic(self, room: str) -> Deferred[str]:
-        """See ``ChatNode``."""
         return self.rooms().addCallback(
             lambda rooms: next((one.topic for one in rooms if one.name == room), "")
         )
 
     def line(self, target: EntryId) -> Deferred[Line | None]:
-        """See ``ChatNode``."""
         return succeed(next((one for one in self.kept if one.id == target), None))
 
     def correspondents(self, nick: str) -> Deferred[list[tuple[Conversation, int]]]:
-        """See ``ChatNode``; nobody has written to anybody."""
+        """Nobody has written to anybody."""
         return succeed([])
 
     def span(
@@ -178,7 +187,7 @@ class FakeLines(FakeSelf):
         oldest: bool,
         kinds: Sequence[str],
     ) -> Deferred[list[Line]]:
-        """See ``ChatNode``; bounds are not looked at."""
+        """Bounds are not looked at."""
         found = [one for one in self.kept if one.room == place and one.kind in kinds]
         return succeed(found[:limit] if oldest else found[-limit:])
 
@@ -208,7 +217,7 @@ class FakeLines(FakeSelf):
         token: str | None,
         tags: str = "",
     ) -> Deferred[EntryId]:
-        """See ``ChatNode``; whose line it is is not asked."""
+        """Whose line it is is not asked."""
         found = [number for number, line in enumerate(self.kept) if line.id == target]
         if not found:
             return fail(Refused(f"{target} is not here (yet)"))
@@ -220,7 +229,7 @@ class FakeLines(FakeSelf):
         return self.say(str(line.room), text or " ", kind, nick, token)
 
     def search(self, words: str, room: str | None, limit: int) -> Deferred[list[Line]]:
-        """See ``ChatNode``; words are looked for as they stand."""
+        """Words are looked for as they stand."""
         found = [
             line
             for line in self.kept
@@ -231,13 +240,12 @@ class FakeLines(FakeSelf):
         return succeed(found[-limit:])
 
     def belongs(self, line: Line, room: str) -> bool:
-        """See ``ChatNode``; nodes have no names here."""
+        """Nodes have no names here."""
         return line.room == place_name(room)
 
     def lines(
         self, room: str | None, since: int | None, limit: int
     ) -> Deferred[list[Line]]:
-        """See ``ChatNode``."""
         name = None if room is None else place_name(room)
         found = [line for line in self.kept if name in (None, line.room)]
         if since is None:
@@ -252,7 +260,7 @@ class FakeLines(FakeSelf):
         all_kinds: bool,
         after: EntryId | None = None,
     ) -> Deferred[list[Line]]:
-        """See ``ChatNode``; arrival is the order here."""
+        """Arrival is the order here."""
         found = [
             line
             for line in self.kept
@@ -265,7 +273,6 @@ class FakeLines(FakeSelf):
         return succeed(found[:end][-limit:])
 
     def unread(self, account: str, nick: str) -> Deferred[list[Unread]]:
-        """See ``ChatNode``."""
         marks = self.read_marks.of(account)
         newest = {line.room: line.n for line in self.kept if line.room is not None}
         found = []
@@ -281,11 +288,9 @@ class FakeLines(FakeSelf):
         return succeed(found)
 
     def watch_lines(self, watcher: Callable[[Line], None]) -> Stop:
-        """See ``ChatNode``."""
         return self._line_watchers.add(watcher)
 
     def rooms(self) -> Deferred[list[Room]]:
-        """See ``ChatNode``."""
         rooms: dict[str, Room] = {}
         nicks: dict[str, set[str]] = {}
         for line in self.kept:
@@ -329,26 +334,7 @@ class FakeLines(FakeSelf):
         self._line_watchers.tell(line)
         return line
 
-
-MAX_EVENTS = 10_000
-MAX_EVENT_BYTES = 512
-
-
-class FakeMembers(FakeSelf):
-    """The part of ``FakeNode`` that is about members, events, queries and keys."""
-
-    def __init__(self, name: str, nick: str) -> None:
-        super().__init__(name, nick)
-        self._members: dict[str, Member] = {name: self.member(name)}
-        self.ring = KeyRing([bytes(16)])
-        """What ``keys`` changes; this member is the only one that has them."""
-        self.replies: list[QueryReply] = []
-        """What every query is answered with."""
-        self.asked: deque[tuple[tuple[str, ...], dict[str, str]]] = deque(maxlen=99)
-        """Of the last queries: whom they were put to, by names and by tags."""
-        self.heard_events: deque[UserEvent] = deque(maxlen=MAX_EVENTS)
-        self._event_watchers: Watchers[UserEvent] = Watchers()
-        self._member_watchers: Watchers[Member] = Watchers()
+    # --- members, events, queries and keys
 
     @staticmethod
     def member(name: str, status: Status = Status.ALIVE, **tags: str) -> Member:
@@ -363,38 +349,28 @@ class FakeMembers(FakeSelf):
         self._member_watchers.tell(member)
 
     def members(self) -> list[Member]:
-        """See ``ChatNode``."""
         return [self._members[name] for name in sorted(self._members)]
 
     def names(self) -> list[NodeName]:
-        """See ``RunningMember``."""
         return sorted(map(NodeName, self._members))
 
     def member_named(self, name: str) -> Member | None:
-        """See ``RunningMember``."""
         return self._members.get(name)
 
     def watch_members(self, watcher: Callable[[Member], None]) -> Stop:
-        """See ``ChatNode``."""
         return self._member_watchers.add(watcher)
 
     def changed_ms(self, member: Member) -> int:
-        """See ``RunningMember``: *changed* counts from when the clock stands."""
+        """*changed* counts from when the clock stands."""
         return self.wall_ms + round(member.changed * 1000)
 
     def forget(self, name: str) -> Deferred[None]:
-        """See ``ChatNode``."""
-        return execute(self._forget, NodeName(name))
-
-    def _forget(self, name: NodeName) -> None:
-        member = self._members.get(name)
-        if member is None:
-            raise Refused(f"nobody here is called {name}")
-        if member.status is not Status.DEAD:
-            raise Refused(
-                f"{name} is {member.status.value}: only the dead are forgotten"
-            )
+        if name not in self._members:
+            return fail(Refused(f"nobody here is called {name}"))
+        if (status := self._members[name].status.value) != "dead":
+            return fail(Refused(f"{name} is {status}: only the dead are forgotten"))
         del self._members[name]
+        return succeed(None)
 
     def hear_event(self, name: str, payload: bytes = b"") -> UserEvent:
         """Some member sends a user event."""
@@ -407,17 +383,15 @@ class FakeMembers(FakeSelf):
     def event(
         self, name: str, payload: bytes, coalesce: bool = True
     ) -> Deferred[UserEvent]:
-        """See ``RunningMember``; names of more than 512 bytes are declined."""
+        """Names of more than 512 bytes are declined."""
         if len(name.encode() + payload) > MAX_EVENT_BYTES:
             return fail(Refused(f"an event has {MAX_EVENT_BYTES} bytes at most"))
         return succeed(self.hear_event(name, payload))
 
     def recent_events(self) -> list[UserEvent]:
-        """See ``RunningMember``."""
         return list(self.heard_events)
 
     def watch_events(self, watcher: Callable[[UserEvent], None]) -> Stop:
-        """See ``RunningMember``."""
         return self._event_watchers.add(watcher)
 
     def query(
@@ -429,7 +403,7 @@ class FakeMembers(FakeSelf):
         names: Sequence[str] = (),
         tags: Mapping[str, str] | None = None,
     ) -> Deferred[QueryEnd]:
-        """See ``RunningMember``; it is over at once. The tags of others are unknown."""
+        """It is over at once. The tags of others are unknown."""
         self.asked.append((tuple(names), dict(tags or {})))
         replies = [one for one in self.replies if not names or one.sender in names]
         for reply in replies:
@@ -438,7 +412,6 @@ class FakeMembers(FakeSelf):
         return succeed(QueryEnd(acks, len(replies) - acks))
 
     def keys(self, operation: str, key: bytes | None = None) -> Deferred[KeysOutcome]:
-        """See ``RunningMember``."""
         return execute(self._keys, operation, key)
 
     def _keys(self, operation: str, key: bytes | None) -> KeysOutcome:
@@ -450,45 +423,25 @@ class FakeMembers(FakeSelf):
     def set_tags(
         self, put: Mapping[str, str], drop: Sequence[str]
     ) -> Deferred[dict[str, str]]:
-        """See ``RunningMember``."""
         me = self._members[self.name]
         left = {key: me.tags[key] for key in me.tags if key not in drop}
         self.change(replace(me, tags={**left, **put}))
         return succeed(self._members[self.name].tags)
 
     def reachability(self) -> Deferred[Reachability]:
-        """See ``RunningMember``: the living ack."""
-        living = [one for one in self.members() if one.status is Status.ALIVE]
-        silent = [one for one in self.members() if one.status is Status.SUSPECT]
-        return succeed(
-            Reachability(
-                tuple(one.name for one in living), tuple(one.name for one in silent)
-            )
-        )
+        """The living ack."""
+        return succeed(Reachability(self._are(Status.ALIVE), self._are(Status.SUSPECT)))
+
+    def _are(self, status: Status) -> tuple[NodeName, ...]:
+        return tuple(one.name for one in self.members() if one.status is status)
 
     def rtt(self, one: str, other: str | None = None) -> Deferred[float]:
-        """See ``RunningMember``: as far as ``member`` says, whoever asks."""
+        """As far as ``member`` says, whoever asks."""
         if one not in self._members or (other or self.name) not in self._members:
             return fail(Refused(f"nobody here is called {one}, or {other}"))
         return succeed(0.0125)
 
-
-class FakeUsers(FakeSelf):
-    """The part of ``FakeNode`` that is about who is logged in."""
-
-    def __init__(self, name: str, nick: str) -> None:
-        super().__init__(name, nick)
-        self.marked: set[tuple[AuthorKey, str]] = set()
-        """Authors and nicks that are shown as ``nick~abcd``."""
-        self._users: dict[tuple[str, str], User] = {}
-        self._user_watchers: Watchers[User] = Watchers()
-        self.receipt_watchers: Watchers[ReceiptChanged] = Watchers()
-        """``tell`` them how far a line got."""
-
-    @property
-    def user_watchers(self) -> int:
-        """How many watch users or receipts."""
-        return len(self._user_watchers) + len(self.receipt_watchers)
+    # --- who is logged in
 
     def meet(self, nick: str, node: str, *rooms: str, away: str | None = None) -> User:
         """Somebody called *nick* is logged in at *node*, or has changed."""
@@ -506,154 +459,52 @@ class FakeUsers(FakeSelf):
         return user
 
     def login(
-        self,
-        nick: str | None,
-        account: str | None,
-        real: str = "",
-        bot: bool = False,
+        self, nick: str | None, account: str | None, real: str = "", bot: bool = False
     ) -> FakeSession:
-        """See ``ChatNode``; two sessions of one user know nothing of each other."""
+        """Two sessions of one user know nothing of each other."""
         nick = nick or self.nick
-        return FakeSession(self, nick, account or nick, real, bot)
+        user = User(self.key, account or nick, nick, self.name, (), None, True)
+        return FakeSession(self, replace(user, real=real, bot=bot))
 
     def rename(self, nick: str) -> None:
-        """See ``ChatNode``; sessions stay as they are."""
+        """Sessions stay as they are."""
         self.nick = checked_nick(nick)
 
     def users(self) -> list[User]:
-        """See ``ChatNode``."""
         return [self._users[key] for key in sorted(self._users)]
 
     def watch_users(self, watcher: Callable[[User], None]) -> Stop:
-        """See ``ChatNode``."""
         return self._user_watchers.add(watcher)
 
     def receipt(self, target: EntryId) -> Deferred[Receipt]:
-        """See ``ChatNode``: this node has everything, and is alone."""
+        """This node has everything, and is alone."""
         return succeed(Receipt((NodeName(self.name),), 1, 1))
 
     def watch_receipts(self, watcher: Callable[[ReceiptChanged], None]) -> Stop:
-        """See ``ChatNode``."""
         return self.receipt_watchers.add(watcher)
 
     def shown_nick(self, author: AuthorKey, nick: str) -> str:
-        """See ``ChatNode``."""
         known = (author, nick) in self.marked
         return f"{nick}~{author.hex()[:4]}" if known else nick
 
     def exact_place(self, author: AuthorKey, nick: str) -> str | None:
-        """See ``ChatNode``; nodes have no names here."""
+        """Nodes have no names here."""
         return None
 
-
-class FakeSession(UserSession):
-    nick = ""
-    _node: FakeUsers
-
-    def __init__(
-        self, node: FakeUsers, nick: str, account: str, real: str, bot: bool
-    ) -> None:
-        self._node = node
-        self.nick = nick
-        self.account = account
-        self._real, self._bot = real, bot
-        self._rooms: dict[RoomName, None] = {}
-        self._away: str | None = None
-        self._ended = False
-        self._tell()
-
-    def rename(self, nick: str) -> None:
-        """See ``UserSession``."""
-        self.nick = nick
-        self._tell()
-
-    def describe(
-        self, real: str | None, bot: bool | None, modes: str | None = None
-    ) -> None:
-        """See ``UserSession``; nobody has modes."""
-        self._real = self._real if real is None else real
-        self._bot = self._bot if bot is None else bot
-        self._tell()
-
-    def join(self, room: str, key: str | None = None) -> None:
-        """See ``UserSession``."""
-        self._rooms[room_name(room)] = None
-        self._tell()
-
-    def part(self, room: str, reason: str | None = None) -> None:
-        """See ``UserSession``."""
-        self._rooms.pop(room_name(room), None)
-        self._node.put_user(replace(self._user(), reason=reason))
-
-    def away(self, why: str | None) -> None:
-        """See ``UserSession``."""
-        self._away = why
-        self._tell()
-
-    def end(self, reason: str | None = None) -> None:
-        """See ``UserSession``."""
-        if not self._ended:
-            self._ended = True
-            self._node.put_user(replace(self._user(), here=False, reason=reason))
-
-    def _tell(self) -> None:
-        self._node.put_user(self._user())
-
-    def _user(self) -> User:
-        node = NodeName(self._node.name)
-        rooms = tuple(sorted(self._rooms))
-        key, nick = self._node.key, self.nick
-        return User(
-            key,
-            self.account,
-            nick,
-            node,
-            rooms,
-            self._away,
-            reachable=True,
-            real=self._real,
-            bot=self._bot,
-            since_ms=self._node.wall_ms,
-        )
-
-
-class FakeNode(FakeLines, FakeMembers, FakeUsers):
-    """
-    A node in memory: alone, without disk or network, answering at once.
-
-    Time stands at ``wall_ms`` until it is set. ``fail`` makes what is said next fail.
-    """
-
-    def __init__(self, name: str = "alice", nick: str = "alice") -> None:
-        super().__init__(name, nick)
-        self.faces: dict[str, str] = {"irc": "none", "web": "none"}
-        self.page_key = "the-key-of-the-page"
-        self.restarts = 0
-        """How often it would have been started again."""
-        self.entrance = self.inviting(NodeSettings(NO_FOLDER))
-        self.has_chat = True
-        self.log = LogOutput(None)
-        self.has_left = False
-        """Whether ``leave`` was called."""
+    # --- the node itself
 
     @property
     def watchers(self) -> int:
         """How many watch something; 0 when everybody has cleaned up."""
         chat = len(self._line_watchers) + len(self._member_watchers)
-        return chat + len(self._event_watchers) + self.user_watchers
+        users = len(self._user_watchers) + len(self.receipt_watchers)
+        return chat + users + len(self._event_watchers)
 
     def status(self) -> Deferred[NodeStatus]:
-        """See ``ChatNode``."""
-        by_status = dict.fromkeys(Status, 0)
-        for member in self._members.values():
-            by_status[member.status] += 1
-        cut = [one.name for one in self.members() if one.status is Status.DEAD]
-        alive = [one.name for one in self.members() if one.status is Status.ALIVE]
-        living = [name for name in alive if name != self.name]
         status = NodeStatus(
-            members=by_status,
-            cut=tuple(cut),
-            linked=tuple(living),
+            members={status: len(self._are(status)) for status in Status},
+            cut=self._are(Status.DEAD),
+            linked=tuple(name for name in self._are(Status.ALIVE) if name != self.name),
             entries=self._next_n - 1,
             behind={},
             store_ok=True,
@@ -675,7 +526,7 @@ class FakeNode(FakeLines, FakeMembers, FakeUsers):
         return Invitations(settings, reread, keyring, self.members, restart)
 
     def watch_status(self, watcher: Callable[[NodeStatus], None]) -> Stop:
-        """See ``ChatNode``: at once, and with each change of a member."""
+        """At once, and with each change of a member."""
 
         def look(_: object = None) -> None:
             self.status().addCallback(watcher)
@@ -684,15 +535,52 @@ class FakeNode(FakeLines, FakeMembers, FakeUsers):
         return self.watch_members(look)
 
     def info(self) -> dict[str, object]:
-        """See ``ChatNode``."""
         return {"agent": {"name": self.name}}
 
     def join_any(self, seeds: Sequence[str]) -> Deferred[int]:
-        """See ``ChatNode``: all answer but those on port 1."""
+        """All answer but those on port 1."""
         count = sum(not seed.endswith(":1") for seed in seeds)
         return succeed(count) if count else fail(Refused("nobody let us join"))
 
     def leave(self) -> Deferred[None]:
-        """See ``ChatNode``; the process goes on."""
+        """The process goes on."""
         self.has_left = True
         return succeed(None)
+
+
+class FakeSession(UserSession):
+    nick = ""
+    _node: FakeNode
+
+    def __init__(self, node: FakeNode, user: User) -> None:
+        self._node, self._user = node, user
+        self.nick, self.account = user.nick, user.account
+        self._set(since_ms=node.wall_ms)
+
+    def rename(self, nick: str) -> None:
+        self.nick = nick
+        self._set(nick=nick)
+
+    def describe(
+        self, real: str | None, bot: bool | None, modes: str | None = None
+    ) -> None:
+        """Nobody has modes."""
+        real = self._user.real if real is None else real
+        self._set(real=real, bot=self._user.bot if bot is None else bot)
+
+    def join(self, room: str, key: str | None = None) -> None:
+        self._set(rooms=tuple(sorted({*self._user.rooms, room_name(room)})))
+
+    def part(self, room: str, reason: str | None = None) -> None:
+        self._set(reason, rooms=tuple(sorted({*self._user.rooms} - {room_name(room)})))
+
+    def away(self, why: str | None) -> None:
+        self._set(away=why)
+
+    def end(self, reason: str | None = None) -> None:
+        if self._user.here:
+            self._set(reason, here=False)
+
+    def _set(self, reason: str | None = None, **changes: object) -> None:
+        self._user = replace(self._user, reason=reason, **changes)
+        self._node.put_user(self._user)
