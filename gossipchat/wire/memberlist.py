@@ -159,7 +159,7 @@ def encode(message: Message) -> bytes:
     if type(message) is UserMessage and message.body:
         return bytes([USER]) + message.body
     if type(message) is OwnDatagram:
-        message = Ack(0, datagrams.encode_datagram(message))
+        message = Ack(datagrams.UNUSED_SEQ_NO, datagrams.encode_datagram(message))
     return _encode(message)
 
 
