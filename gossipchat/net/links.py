@@ -177,6 +177,7 @@ class Link(ProvenConnection):
     def __init__(self, links: Links, address: Address, meant: AuthorKey | None) -> None:
         super().__init__(links.net, links.own, address, meant)
         self.number = next(links.numbers)
+        self.is_paused = False
         self._links = links
         self._redials = iter(REDIAL_AFTER)
         self._written_at = -inf
@@ -367,9 +368,11 @@ class ReadScheduler:
 
     def pace(self, link: Link) -> None:
         """Read from the socket of *link*, or not, as things stand."""
-        if link.is_ended or link.closed.called:
+        much_waits = link in self._waiting and len(link.unread) > MAX_UNREAD
+        was_paused, link.is_paused = link.is_paused, self._is_paused or much_waits
+        if link.is_paused == was_paused or link.is_ended or link.closed.called:
             return
-        if self._is_paused or (link in self._waiting and len(link.unread) > MAX_UNREAD):
+        if link.is_paused:
             link.transport.pauseProducing()
         else:
             link.transport.resumeProducing()
