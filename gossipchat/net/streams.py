@@ -170,5 +170,11 @@ class MessageStream(TcpConnection):
             why = "without an answer: see whether its label and keys are ours"
             self.abort(Unreachable(f"{self.address} closed the stream {why}"))
 
-    def _decode(self) -> Message | None:
-        return reader.finish() if (reader := self._reader) else None
+    def _decode(self) -> Message | Failure | None:
+        try:
+            return reader.finish() if (reader := self._reader) else None
+        except DecodeError as problem:
+            # Its tracebacks hold the stream's bytes, in a cycle with the thread's
+            # frame: they would count for no quota, and wait for the garbage collector.
+            problem.__context__ = problem.__cause__ = None
+            return Failure(problem.with_traceback(None))

@@ -1,9 +1,11 @@
 """The port, packets and streams, and the limits on callers."""
 
 import errno
+import gc
 import os
 import select
 import socket
+import tracemalloc
 from typing import Any
 
 import pytest
@@ -217,3 +219,17 @@ def test_when_streams_fill_the_memory_the_largest_goes(net: Net) -> None:
     assert ask(Node(net), bob, PING, Ack(7)) == Ack(7)
     assert not small.lost
     assert bob.counters["streams.evicted"] == 1
+
+
+def test_a_stream_that_no_key_opens_is_let_go_of_at_once(net: Net) -> None:
+    """The garbage collector counts objects, not bytes, and would come much too late."""
+    bob, size = Node(net, KEY), 1_000_000
+    says = b"\x0a" + size.to_bytes(4) + b"\1" * size
+    net.opened.callback(gc.enable)
+    net.opened.callback(tracemalloc.stop)
+    gc.disable()
+    tracemalloc.start()
+    for _ in range(20):
+        Raw(bob, says).until_lost()
+    assert bob.counters["streams.dropped"] == 20
+    assert tracemalloc.get_traced_memory()[0] < 10 * size
