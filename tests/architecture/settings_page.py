@@ -8,18 +8,17 @@ import ast
 import inspect
 import textwrap
 from collections.abc import Container, Iterator
-from dataclasses import MISSING, Field, fields
+from dataclasses import Field, fields
 from typing import Any
 
-from gossipchat.node.settings import TABLES, NodeSettings, table_config
-from gossipchat.options import SETTING_OF
+from gossipchat.node.settings import TABLES, table_config
 
 HEAD = """\
 # Settings
 
-Each can stand in the TOML file of `--config FILE`: those of the node at its top, the
-others in a table, such as `[membership]`. The command line wins. Durations are seconds,
-sizes bytes. Three defaults are those of `--profile` lan, wan and local.
+These stand in tables of the TOML file of `--config FILE`, below the [options of the
+node](commands.md#the-node). Durations are seconds, sizes bytes. Three defaults are
+those of `--profile` lan, wan and local.
 
 The page is made from the code: `python -m tests.architecture.settings_page`.
 """
@@ -27,8 +26,7 @@ The page is made from the code: `python -m tests.architecture.settings_page`.
 
 def page() -> str:
     """The whole page, as Markdown."""
-    own = {field.name for field in fields(NodeSettings)} - {"overrides", "faces"}
-    parts = [HEAD, *_section("The node", NodeSettings, own)]
+    parts = [HEAD]
     for table in TABLES:
         parts += _section(f"[{table}]", table_config(table), TABLES[table])
     return "\n".join(parts)
@@ -41,27 +39,14 @@ def _section(title: str, config: type[Any], names: Container[str]) -> Iterator[s
     for field in fields(config):
         if field.name in names:
             default = _default(config, field)
-            name = _in_the_file(field.name) if config is NodeSettings else field.name
-            yield f"`{name}` | {default} | {told[field.name]}"
+            yield f"`{field.name}` | {default} | {told[field.name]}"
     yield ""
 
 
-def _in_the_file(setting: str) -> str:
-    """The node's own settings are written as their options are."""
-    options = {field: option for option, field in SETTING_OF.items()}
-    return (options | {"tags": "[tag]"}).get(setting, setting.replace("_", "-"))
-
-
 def _default(config: type[Any], field: Field[Any]) -> str:
-    if field.default is MISSING:
-        return "" if field.default_factory is MISSING else "none"
     values = [f"{getattr(preset(), field.name)}" for preset in _presets(config)]
     if len(set(values)) > 1:
         return ", ".join(value.removesuffix(".0") for value in values)
-    if field.name == "listen":
-        return ":".join(map(str, field.default))
-    if field.default in (None, "", ()):
-        return "none"
     return str(field.default).removesuffix(".0").replace("True", "true").lower()
 
 
