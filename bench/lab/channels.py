@@ -82,7 +82,7 @@ class Outgoing:
 
     def __init__(self, connection: socket.socket) -> None:
         self._connection = connection
-        self._rest = b""
+        self._rest = bytearray()  # bytes would be copied whole for each message
 
     def send(self, data: bytes = b"") -> None:
         """Send *data*, and what was kept before it, as far as it is taken."""
@@ -90,7 +90,7 @@ class Outgoing:
         try:
             while self._rest:
                 sent = self._connection.send(self._rest, socket.MSG_DONTWAIT)
-                self._rest = self._rest[sent:]
+                del self._rest[:sent]
         except BlockingIOError:
             pass  # it goes with the next, or when something is read
 
