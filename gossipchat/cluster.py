@@ -13,6 +13,7 @@ never stops the reactor. docs/library.md has it all.
 from __future__ import annotations
 
 import asyncio
+import os
 import sys
 from base64 import b64decode, b64encode
 from collections import deque
@@ -37,7 +38,7 @@ from twisted.python.threadpool import ThreadPool
 from gossipchat.chat.events import Line, SayAsked
 from gossipchat.chat.messages import CAST
 from gossipchat.errors import FellBehind, Refused, UsageError, shortened
-from gossipchat.membership.events import Joined, QueryAnswered, QueryCame, QueryReply
+from gossipchat.membership.events import Joined, QueryCame, QueryReply
 from gossipchat.membership.events import Member as Member
 from gossipchat.membership.events import Status as Status
 from gossipchat.net.addresses import resolve
@@ -54,7 +55,7 @@ from gossipchat.node.member import Change as Change
 from gossipchat.node.member import News as News
 from gossipchat.node.member import RunningMember
 from gossipchat.node.member import UserEvent as UserEvent
-from gossipchat.node.settings import NO_FOLDER, NodeSettings
+from gossipchat.node.settings import NO_FOLDER, NodeSettings, is_proper
 from gossipchat.node.status import NodeStatus as NodeStatus
 from gossipchat.types import Address, AuthorKey, EntryId, NodeName, split_host_port
 from gossipchat.wire.keyring import KeyRing, parse_key
@@ -127,7 +128,7 @@ class Cluster:
         changes["chat"] = {"say_rate": 0.0, **changes.get("chat", {})}
         keyring_file = keyring.absolute() if isinstance(keyring, Path) else None
         self._settings = NodeSettings(
-            data=Path(NO_FOLDER if data is None else data).expanduser().absolute(),
+            data=Path(os.path.expanduser(data or NO_FOLDER)).absolute(),
             listen=split_host_port(listen),
             advertise=None if advertise is None else split_host_port(advertise),
             name=name,
@@ -154,6 +155,7 @@ class Cluster:
         self._seeds = tuple(seeds)
         self._member: RunningMember | None = None
         self._is_started = self._is_ending = False
+        self._why_gone: str | None = None
         self._joined: Signal[None] = Signal()
         self._gone: Signal[str | None] = Signal()
         self._changes: Watchers[Change] = Watchers()
@@ -188,7 +190,8 @@ class Cluster:
             self._member.open(listen, advertise)
             self._member.start()
         except BaseException as problem:
-            await self._end(why=str(problem))
+            self._why_gone = str(problem) or "its start was cancelled"
+            await self._end()
             raise
         if not self._seeds:
             self._joined.fire(None)
@@ -234,31 +237,32 @@ class Cluster:
         """Close all without a word: others will find that we have failed."""
         return self._end()
 
-    def _end(self, say_goodbye: bool = False, why: str | None = None) -> Deferred[None]:
+    def _end(self, say_goodbye: bool = False) -> Deferred[None]:
         if not self._is_ending:
             self._is_ending = True
-            self._close(say_goodbye, why)  # goes on though whoever waits is cancelled
+            self._close(say_goodbye)  # goes on though whoever waits is cancelled
         return self._gone.wait().addCallback(lambda _: None)
 
     @deferred
-    async def _close(self, say_goodbye: bool, why: str | None) -> None:
+    async def _close(self, say_goodbye: bool) -> None:
         if (member := self._member) is not None:
             if say_goodbye:
                 await member.driver.settled()
                 await member.leave()
-            elif why is not None:
+            elif self._why_gone:
                 self._member = None  # it may be half open, and can't be asked
             await member.close()
             self._member = None
         if isinstance(self._reactor, LoopReactor):
             self._reactor.end()
         self._joined.fire(Failure(Refused("this member is gone")))
-        self._gone.fire(why)
+        self._gone.fire(self._why_gone)
 
     def _crashed(self) -> None:
-        why = "this member ends because of a mistake in gossipchat"
-        log.critical("{why}", why=why)
-        self._reactor.callLater(0, self._end, why=why)
+        self._why_gone = "this member ends because of a mistake in gossipchat"
+        log.critical(self._why_gone)
+        if not self._is_ending:
+            self._reactor.callLater(0, self._end)
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -384,10 +388,10 @@ class Cluster:
         even one that is away now. Fires once it is on our disk. Needs ``chat=True``.
         """
         self._require_chat()
-        try:
-            topic.encode()
-        except UnicodeEncodeError:
-            raise UsageError("a topic is text in proper Unicode") from None
+        if not (payload or topic):
+            raise UsageError("a broadcast needs a payload or a topic")
+        if not is_proper(topic):
+            raise UsageError("a topic is text in proper Unicode")
         text = b64encode(payload).decode("ascii")
         return self.membership.driver.ask(SayAsked(object(), CAST, topic, "", text))
 
@@ -440,11 +444,13 @@ class Cluster:
                     answer = Deferred.fromFuture(asyncio.ensure_future(answer))
                 answer = await answer
             if isinstance(answer, bytes):
-                us.driver.feed(QueryAnswered(came.query, answer))
+                us.respond(came, answer)
             elif answer is not None:
                 raise UsageError(f"it gave {shortened(answer)}, want bytes or None")
+        except asyncio.CancelledError:
+            pass  # the program ends
         except Exception:
-            log.failure("the answerer of query {name!r} raised", name=came.name)
+            log.failure("the answerer of query {name!r} failed", name=came.name)
         finally:
             self._answering -= 1
 

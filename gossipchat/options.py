@@ -172,6 +172,8 @@ class Options(usage.Options):
             typed.setdefault("data", str(default_data()))
         try:
             settings = settings_of(typed, {})
+        except UnfitFile:
+            raise
         except UsageError as mistake:
             raise usage.UsageError(str(mistake)) from None
         try:
@@ -181,7 +183,7 @@ class Options(usage.Options):
 
 
 class UnfitFile(usage.UsageError, Refused):
-    """What was typed is right, what the file of ``--config`` says is not."""
+    """What was typed is right, what a file says is not."""
 
 
 def settings_of(typed: Mapping[str, Any], filed: Mapping[str, Any]) -> NodeSettings:
@@ -192,7 +194,12 @@ def settings_of(typed: Mapping[str, Any], filed: Mapping[str, Any]) -> NodeSetti
     given = {**filed, **typed}
     data = _read("data", given["data"]) if "data" in given else default_data()
     agreed = kept_json(data / NETWORK, dict) or {}
-    given = {k: agreed[k] for k in ("listen", "seed", "label") if k in agreed} | given
+    for name in ("listen", "seed", "label"):
+        if name in agreed and name not in given:
+            try:
+                _read(name, given.setdefault(name, agreed[name]))
+            except UsageError as mistake:
+                raise UnfitFile(f"{data / NETWORK}: {mistake}") from None
     plain: dict[str, Any] = {"data": data, "nick": _login_name()} | {
         SETTING_OF.get(name, name.replace("-", "_")): _read(name, value)
         for name, value in given.items()
@@ -230,8 +237,8 @@ def _configured(path: Path) -> dict[str, Any]:
             raise UsageError(f"{name} is no setting; there are {', '.join(known)}")
         if name in ALL_TABLES and not isinstance(value, dict):
             raise UsageError(f"{name} is a table, [{name}]")
-        if name in ("data", "keyring") and isinstance(value, str):
-            told[name] = str(path.absolute().parent / value)
+        if name in ("data", "keyring") and value and isinstance(value, str):
+            told[name] = str(path.absolute().parent / os.path.expanduser(value))
     for name, value in told.get("faces", {}).items():
         if name != "irc" or not isinstance(value, dict):
             raise UsageError("faces has one table, [faces.irc]")

@@ -84,7 +84,7 @@ def split_host_port(text: str) -> tuple[str, int]:
         raise UsageError(f"{text!r}: write an IPv6 address as [::1]:7946")
     if not colon or not host or not (port.isascii() and port.isdigit()):
         raise UsageError(f"{text!r} is no HOST:PORT, as in 127.0.0.1:7946")
-    if int(port) > 65535:
+    if len(port) > 20 or int(port) > 65535:
         raise UsageError(f"{text!r}: a port is at most 65535")
     return host, int(port)
 

@@ -12,7 +12,7 @@ from inspect import Parameter, iscoroutinefunction, signature
 from types import NoneType, UnionType
 from typing import Any, Generic, ParamSpec, TypeVar, Union, get_args, get_type_hints
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -53,9 +53,10 @@ class Watchers(Generic[T]):
 
     def tell(self, thing: T) -> None:
         """A watcher that raises is logged, and is told of the next thing as well."""
-        for watcher in list(self._watching.values()):
+        for stop, watcher in list(self._watching.items()):
             try:
-                watcher(thing)
+                if stop in self._watching:  # an earlier one may have ended it
+                    watcher(thing)
             except Exception:
                 who = getattr(watcher, "__qualname__", watcher)
                 log.failure("the watcher {who} raised", who=who)
@@ -66,22 +67,19 @@ class Signal(Generic[T]):
 
     def __init__(self) -> None:
         self._waiting: list[Deferred[T]] = []
-        self._outcome: T | Failure
-        self.has_fired = False
+        self._outcome: list[Any] = []
 
     def wait(self) -> Deferred[T]:
-        waits: Deferred[T] = Deferred(self._waiting.remove)
-        self._waiting.append(waits)
-        if self.has_fired:
-            self.fire(self._outcome)
-        return waits
+        if self._outcome:
+            return succeed(self._outcome[0])
+        self._waiting.append(Deferred(self._waiting.remove))
+        return self._waiting[-1]
 
     def fire(self, outcome: T | Failure) -> None:
         """The first *outcome* counts."""
-        if not self.has_fired:
-            self.has_fired, self._outcome = True, outcome
+        self._outcome = self._outcome or [outcome]
         while self._waiting:
-            self._waiting.pop(0).callback(self._outcome)
+            self._waiting.pop(0).callback(self._outcome[0])
 
 
 class Deadline:
@@ -152,8 +150,7 @@ def _fits(value: Any, hint: Any) -> bool:
     if origin is Union or isinstance(hint, UnionType):
         return any(_fits(value, one) for one in inner)
     if origin is float:
-        is_number = isinstance(value, int | float) and not isinstance(value, bool)
-        return is_number and math.isfinite(value)
+        return math.isfinite(value) if isinstance(value, float) else type(value) is int
     if origin is Callable:
         unheard = inner[-1] in (None, NoneType) and iscoroutinefunction(value)
         return callable(value) and not unheard

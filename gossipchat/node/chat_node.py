@@ -108,9 +108,9 @@ class ChatNode(RunningMember):
         self.muted = MutedPlaces(folder)
         self.read_marks = ReadMarks(self._reactor, folder, stored.last_n)
         self._closers.append(self.read_marks.flush)
-        chosen = kept_json(folder / "nick.json", dict) or {}
+        chosen = kept_json(folder / "nick.json", dict[str, str]) or {}
         if chosen.get("in_place_of") == self.nick:  # who changes the setting means it
-            self.nick = chosen["nick"]
+            self.nick = chosen.get("nick", self.nick)
         self._tell_who_watches()
         self.driver.feed(events.OwnerRenamed(self.nick))
 

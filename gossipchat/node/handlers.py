@@ -16,13 +16,12 @@ from twisted.internet.defer import Deferred
 from twisted.internet.protocol import ProcessProtocol
 from twisted.logger import Logger
 
-from gossipchat.membership.events import Member, QueryAnswered, QueryCame
-from gossipchat.membership.serf.queries import MAX_RESPONSE_BYTES
+from gossipchat.errors import UsageError
+from gossipchat.membership.events import Member, QueryCame
 from gossipchat.node.calls import deferred
 from gossipchat.node.log_events import one_line
 from gossipchat.node.member import Change, MemberReaped, News, RunningMember, UserEvent
 from gossipchat.node.settings import EventHandler
-from gossipchat.wire.serf import QueryResponse, encode_serf
 
 log = Logger()
 
@@ -142,18 +141,14 @@ class EventHandlers:
         if failure:
             last = output.rpartition("\n")[2][-200:] or "no output"
             self._warn(who, "failed", f"{failure} at {event.kind}: {last}")
-        elif event.query is not None and process.output:
-            self._respond(who, event.query, process.output)
-
-    def _respond(self, who: str, came: QueryCame, output: bytes) -> None:
-        full = QueryResponse(*came.query, self._node.name, 0, bytes(256))
-        room = MAX_RESPONSE_BYTES - (len(encode_serf(full)) - 256)
-        if len(output) > room:
-            self._warn(who, "printed too much", f"an answer has {room} bytes at most")
-        elif self._reactor.seconds() > came.deadline:
-            self._warn(who, "answered too late", f"the query {came.name!r} was over")
-        else:
-            self._node.driver.feed(QueryAnswered(came.query, output))
+        elif (came := event.query) and process.output:
+            try:
+                self._node.respond(came, process.output)
+            except UsageError as why:
+                self._warn(who, "printed too much", str(why))
+            if self._reactor.seconds() > came.deadline:
+                over = f"the query {came.name!r} was over"
+                self._warn(who, "answered too late", over)
 
     def _variables(self, event: HandlerEvent) -> dict[bytes, bytes]:
         tags = self._node.tags

@@ -44,6 +44,7 @@ from gossipchat.membership import events, identity
 from gossipchat.membership.events import KeysOutcome, Member, QueryReply, Status
 from gossipchat.membership.machine import Membership
 from gossipchat.membership.members import LocalNode
+from gossipchat.membership.serf.queries import MAX_RESPONSE_BYTES
 from gossipchat.net.addresses import advertised, is_own, resolve, route_to
 from gossipchat.net.connections import ClockRead, TransportEvent
 from gossipchat.net.discovery import Discovery
@@ -63,6 +64,7 @@ from gossipchat.store.repair import salvage
 from gossipchat.types import Address, AuthorKey, NodeName, split_host_port
 from gossipchat.wire.keyring import KeyRing
 from gossipchat.wire.memberlist import PushPull
+from gossipchat.wire.serf import QueryResponse, encode_serf
 
 log = Logger()
 Found = TypeVar("Found")
@@ -328,15 +330,21 @@ class RunningMember:
         answered. Raises Refused when none did, UsageError for what is no address.
         """
         addresses: dict[Address, None] = {}
+        problems = []
         for host, port in list(map(split_host_port, seeds)):
-            addresses.update(dict.fromkeys(await resolve(self._reactor, host, port)))
+            try:
+                addresses |= dict.fromkeys(await resolve(self._reactor, host, port))
+            except NoAddress as unknown:
+                problems.append(str(unknown))
+        if not self._closers:
+            raise Refused("this member is gone")
         answers = [self._joining.setdefault(one, Signal()).wait() for one in addresses]
         for address in addresses:
             self.join(address)
-        problems = [why for answer in answers if (why := await answer) is not None]
-        if len(problems) == len(answers):
-            raise Refused(f"nobody let us join: {'; '.join(problems)}")
-        return len(answers) - len(problems)
+        silent = [why for answer in answers if (why := await answer) is not None]
+        if len(silent) == len(answers):
+            raise Refused(f"nobody let us join: {'; '.join(problems + silent)}")
+        return len(answers) - len(silent)
 
     def leave(self) -> Deferred[None]:
         """
@@ -386,6 +394,7 @@ class RunningMember:
         """Their names, sorted: who shows thousands asks for each when it is shown."""
         return self.peer.membership.names()
 
+    @public
     def member_named(self, name: str) -> Member | None:
         return self.peer.membership.member(NodeName(name))
 
@@ -474,6 +483,13 @@ class RunningMember:
         filters = tuple(map(NodeName, names)), tuple((tags or {}).items())
         asked = events.QueryAsked(object(), name, payload, timeout, *filters, acks=True)
         return self.driver.ask(asked, on_reply)
+
+    def respond(self, came: events.QueryCame, payload: bytes) -> None:
+        """Answer the query that *came*. Raises UsageError if *payload* is too long."""
+        sample = encode_serf(QueryResponse(*came.query, self.name, 0, bytes(256)))
+        if len(payload) > (room := MAX_RESPONSE_BYTES - len(sample) + 256):
+            raise UsageError(f"an answer has {room} bytes at most")
+        self.driver.feed(events.QueryAnswered(came.query, payload))
 
     @public
     @deferred
@@ -631,8 +647,8 @@ class RunningMember:
         self._fail()
 
     def _fail(self) -> None:
-        self.left.fire(None)
         self._crashed()
+        self.left.fire(None)
 
     def _in_thread(self, *call: Any, **named: Any) -> Deferred[Any]:
         pool = self._reactor.getThreadPool()

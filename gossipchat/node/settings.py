@@ -8,7 +8,7 @@ chat and so on is a field of that folder's ``config.py`` and a row of ``TABLES``
 
 import ipaddress
 import os
-import unicodedata
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from importlib import import_module
@@ -192,7 +192,7 @@ class NodeSettings:
                 rule = "no character that can't be seen but single spaces inside"
                 needs = f"must have 1 to {MAX_NAME_BYTES} bytes, and {rule}"
                 raise ConfigError("name", name, needs)
-        if not _proper(self.label) or len(self.label.encode()) > MAX_LABEL_BYTES:
+        if not is_proper(self.label) or len(self.label.encode()) > MAX_LABEL_BYTES:
             needs = f"must be text of {MAX_LABEL_BYTES} bytes at most"
             raise ConfigError("label", self.label, needs)
         checked_nick(self.nick)
@@ -253,7 +253,7 @@ class NodeSettings:
 
 def check_tags(tags: Mapping[str, str]) -> None:
     """Raises UsageError unless *tags* can go over the wire."""
-    if not all(map(_proper, [*tags, *tags.values()])):
+    if not all(map(is_proper, [*tags, *tags.values()])):
         raise UsageError("a tag is text in UTF-8")
     if "" in tags:
         raise UsageError("a tag needs a name")
@@ -267,9 +267,9 @@ def table_config(table: str) -> Any:
     return getattr(module, f"{table.capitalize()}Config")
 
 
-def _proper(text: str) -> bool:
+def is_proper(text: str) -> bool:
     """Whether *text* is Unicode through and through."""
-    return not any(unicodedata.category(character) == "Cs" for character in text)
+    return not re.search("[\ud800-\udfff]", text)
 
 
 def is_loopback(host: str) -> bool:

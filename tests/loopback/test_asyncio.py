@@ -68,6 +68,8 @@ async def main():
         other = Cluster(seeds=[str(one.address)])
         await other.start()
         await other.joined()
+    one.answer("slow", lambda asked: asyncio.sleep(3600))
+    await one.query("slow", timeout=0.01)
     raise SystemExit("a mistake of its own")
 
 asyncio.run(main())

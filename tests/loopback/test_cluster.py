@@ -54,7 +54,7 @@ async def test_a_member_is_told_of_from_its_join_to_its_goodbye(start: Start) ->
     one = await start("one", tags={"role": "web"})
     changes, gone = one.changes(), one.gone()
     two = await start("two", one, tags={"role": "db", "zone": "b"})
-    assert await two.join() == 1
+    assert await two.join() == await two.join("no..name:1", str(one.address)) == 1
     assert [member.tags["role"] for member in two.members()] == ["web", "db"]
     assert (await two.set_tags({"role": "spare"}, ["zone"]))["role"] == "spare"
     with pytest.raises(Refused, match="512"):
@@ -132,6 +132,8 @@ async def test_a_broadcast_reaches_all_with_chat(start: Start, tmp_path: Path) -
     assert told == [(one.key, "news", b"\xff"), (one.key, "", b"late")]
     with pytest.raises(UsageError, match="8192"):
         await one.broadcast(bytes(9000))
+    with pytest.raises(UsageError, match="a payload or a topic"):
+        await one.broadcast(b"")
     assert (await one.status()).entries > 0 == (await without.status()).entries
     for call in first, methodcaller("broadcast", b""), methodcaller("broadcasts"):
         with pytest.raises(Refused, match="chat=True"):
@@ -181,6 +183,21 @@ async def test_a_taken_port_is_an_error_that_leaves_nothing_open(start: Start) -
         two.members()
 
 
+async def test_a_crash_is_told_though_the_member_was_leaving(start: Start) -> None:
+    one = await start("one")
+    one.leave()
+    one.membership._fail()
+    assert "a mistake in gossipchat" in str(await one.gone())
+
+
+async def test_a_join_ends_with_its_member_during_a_look_up(start: Start) -> None:
+    one = await start("one")
+    joining = one.join("localhost:1")
+    await one.stop()
+    with pytest.raises(Refused, match="gone"):
+        await joining
+
+
 async def test_a_member_lives_as_long_as_its_service() -> None:
     services, one = MultiService(), Cluster(name="one")
     services.addService(ClusterService(one))
@@ -212,6 +229,8 @@ async def test_a_wrong_argument_is_named_and_changes_nothing(start: Start) -> No
         (lambda: one.answer("load", b"5"), "answerer is"),
         (lambda: one.broadcast("text"), "payload is"),
         (lambda: one.join(7946), "seeds is"),
+        (lambda: one.membership.member_named([]), "name is"),
+        (lambda: Cluster("a:" + "9" * 5000), "65535"),
         (lambda: one.membership.forget(5), "name is"),
     ]
     for call, why in calls:

@@ -1,5 +1,6 @@
 """The library without a network: ``async for``, and functions that answer queries."""
 
+from functools import partial
 from typing import Any
 from unittest.mock import Mock
 
@@ -10,6 +11,7 @@ from gossipchat.cluster import MAX_ANSWERING, MAX_UNREAD, Cluster, Following
 from gossipchat.errors import FellBehind, UsageError
 from gossipchat.membership.events import QueryAnswered, QueryCame
 from gossipchat.node.calls import Signal, Watchers, deferred
+from gossipchat.node.member import RunningMember
 from gossipchat.types import NodeName
 from tests.shell.node.builders import logging_failures, outcome
 
@@ -57,7 +59,8 @@ def test_there_is_one_reader_until_that_gives_up() -> None:
 def ping(cluster: Cluster, times: int = 1) -> list[QueryAnswered]:
     """Let bob ask; gets the answers."""
     answers: list[QueryAnswered] = []
-    cluster._member = Mock(driver=Mock(feed=answers.append))
+    us = cluster._member = Mock(driver=Mock(feed=answers.append))
+    us.name, us.respond = "amy", partial(RunningMember.respond, us)
     for _ in range(times):
         cluster._happened(QueryCame((4, 17), "ping", b"x", NodeName("bob"), 1.0))
     return answers
@@ -76,7 +79,10 @@ def test_a_name_has_one_answerer_until_that_stops() -> None:
     assert ping(cluster) == [QueryAnswered((4, 17), b"xbob")]
 
 
-@pytest.mark.parametrize(("answerer", "error"), [(int, TypeError), (id, UsageError)])
+@pytest.mark.parametrize(
+    ("answerer", "error"),
+    [(int, TypeError), (id, UsageError), (lambda _: bytes(1024), UsageError)],
+)
 def test_an_answerer_that_fails_is_logged_each_time(answerer: Any, error: type) -> None:
     cluster = Cluster()
     cluster.answer("ping", answerer)

@@ -11,7 +11,7 @@ from typing import Any, cast
 import pytest
 from twisted.python.usage import UsageError as WrongOption
 
-from gossipchat.errors import ConfigError
+from gossipchat.errors import ConfigError, Refused
 from gossipchat.faces.socket.client import default_data
 from gossipchat.node.settings import TABLES, NodeSettings
 from gossipchat.options import Options
@@ -78,9 +78,16 @@ def test_paths_are_absolute(tmp_path: Path) -> None:
     """A daemon runs elsewhere. Those of the file count from where that is."""
     assert parsed("--data d").data == parsed("", 'data = "../d"').data == tmp_path / "d"
     assert parsed("", 'keyring = "k"').keyring == tmp_path / "etc/k"
+    assert parsed("", 'keyring = "~/k"').keyring == Path.home() / "k"
     assert len(str(parsed("--data /" + "x" * 97).socket)) == 107
     with pytest.raises(ConfigError, match="absolute"):
         NodeSettings(Path("data"))
+
+
+def test_what_an_invitation_has_left_is_named_when_it_is_damaged() -> None:
+    Path("network.json").write_text('{"listen": 5}')
+    with pytest.raises(Refused, match=r"network\.json: listen = 5"):
+        parsed("--data .")
 
 
 def test_the_command_line_wins_over_the_file_and_tags_one_by_one() -> None:
@@ -126,6 +133,7 @@ WRONG_OPTIONS = {
 WRONG_FILES = {
     "nick = ": "is no TOML",
     "sed = 'a:1'": "sed is no setting",
+    "data = ''": "data is empty",
     "nick = 7": "nick = 7",
     "open = 'yes'": "true or false",
     "seed = [7]": "seed = 7",

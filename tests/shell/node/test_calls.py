@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from gossipchat.errors import UsageError
-from gossipchat.node.calls import Watchers, public
+from gossipchat.node.calls import Signal, Watchers, public
 from tests.shell.node.builders import logging_failures
 
 
@@ -74,3 +74,18 @@ def test_each_watcher_hears_until_it_stops_though_one_raises() -> None:
         stop()
     watchers.tell(3)
     assert (seen, changed) == ([1, 2], [1, 0])
+
+
+def test_a_watcher_that_an_earlier_one_has_stopped_hears_nothing() -> None:
+    watchers: Watchers[str] = Watchers()
+    watchers.add(lambda _: stop())
+    stop: Callable[[], None] = watchers.add(pytest.fail)
+    watchers.tell("it was called")
+
+
+def test_thousands_may_wait_for_a_signal_again_when_it_has_come() -> None:
+    signal, got = Signal[int](), list[int]()
+    for _ in range(2000):
+        signal.wait().addCallback(lambda _: signal.wait()).addCallback(got.append)
+    signal.fire(1)
+    assert got == [1] * 2000
