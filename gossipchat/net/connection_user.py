@@ -13,14 +13,14 @@ import struct
 from gossipchat.net.addresses import source_of
 
 NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST = 4, 20, 1
-ANY = -1
+ANY, TCP_LISTEN = -1, 10
 
 
 def connection_user(client: tuple[str, int], server: tuple[str, int]) -> int | None:
     """
     The user id behind the end *client* of a connection with *server*.
 
-    None: *client* is no address of loopback, the connection is gone, or the kernel
+    None: *client* is no address of loopback, the client has closed, or the kernel
     does not say (in a container, the client is outside of it).
     """
     # A client that speaks IPv4 is listed so, though the server takes both.
@@ -37,8 +37,12 @@ def connection_user(client: tuple[str, int], server: tuple[str, int]) -> int | N
         raw = socket.SOCK_RAW | socket.SOCK_NONBLOCK
         with socket.socket(socket.AF_NETLINK, raw, NETLINK_SOCK_DIAG) as kernel:
             kernel.send(head + body)  # it answers before this returns
-            # the kind in netlink's header, and the user in struct inet_diag_msg
-            kind, user = struct.unpack_from("=4xH10x64xI", kernel.recv(4096))
+            # the kind in netlink's header, the rest in struct inet_diag_msg
+            answer = kernel.recv(4096)
+            kind, state, user, inode = struct.unpack_from("=4xH11xB62xII", answer)
     except (OSError, struct.error):
         return None
-    return int(user) if kind == SOCK_DIAG_BY_FAMILY else None
+    # A socket that its process has closed is listed as root's, without an inode; and in
+    # the place of one that is gone, whoever listens on its port.
+    is_open = kind == SOCK_DIAG_BY_FAMILY and inode and state != TCP_LISTEN
+    return int(user) if is_open else None

@@ -47,3 +47,13 @@ def test_somebody_elses_connection_is_told_from_ours() -> None:
 
 def test_who_comes_from_another_machine_is_nobody_here() -> None:
     assert connection_user(("192.0.2.1", 40000), ("192.0.2.2", 6667)) is None
+
+
+def test_who_writes_and_hangs_up_at_once_is_not_taken_for_root() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        here = server.getsockname()
+        with socket.create_connection(here) as client:
+            client.shutdown(socket.SHUT_WR)  # as a pipe into netcat does
+            assert connection_user(there := client.getsockname(), here) == os.getuid()
+        assert connection_user(there, here) is None
+        assert connection_user(here, ("127.0.0.1", 1)) is None, "nor for who listens"
