@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 from itertools import count
 from typing import Any
 
@@ -59,7 +58,7 @@ class Streams:
 
         stream = MessageStream(self, to, dialled=True)
         stream.set_timer(timeout, too_slow)
-        self._encode(message, False).addCallback(stream.dial).addErrback(stream.settle)
+        stream.encode(message).addCallback(stream.dial).addErrback(stream.settle)
         return stream.outcome.addBoth(answered)
 
     def accept(self, source: Address) -> MessageStream:
@@ -89,11 +88,6 @@ class Streams:
         queue = self._large_work if large else self._small_work
         return queue.run(deferToThreadPool, reactor, reactor.getThreadPool(), work)
 
-    def _encode(self, message: Message, is_answer: bool) -> Deferred[bytes]:
-        members = len(message.nodes) if isinstance(message, PushPull) else 0
-        encode = partial(encode_stream, message, self.keyring, self.label, is_answer)
-        return self.run(encode, members >= HEAVY_MEMBERS, members >= LARGE_MEMBERS)
-
     def _asked(self, message: Message, stream: MessageStream) -> None:
         number = next(self._numbers)
         self._unanswered[number] = stream
@@ -114,7 +108,7 @@ class Streams:
         """Close when *answer* is written; cut it when that takes too long."""
         stream.set_timer(self.net.config.stream_timeout, stream.abort)
         if answer is not None:
-            sent = self._encode(answer, True).addCallback(stream.transport.write)
+            sent = stream.encode(answer).addCallback(stream.transport.write)
             sent.addErrback(Failure.trap, GossipChatError)
             sent.addCallback(lambda _: stream.transport.loseConnection())
         elif not stream.is_ended:
@@ -129,10 +123,27 @@ class MessageStream(TcpConnection):
         self._streams = streams
         self._dialled = dialled
         self._question = b""
+        self._unsent: Message | None = None
         self._reader: StreamReader | None
         self._reader = StreamReader(streams.keyring, streams.label, dialled)
         self._size = 0
         self._is_whole = False
+
+    def encode(self, message: Message) -> Deferred[bytes]:
+        """The bytes of *message*; none if the peer has gone before it has its turn."""
+
+        def work() -> bytes:
+            unsent, self._unsent = self._unsent, None
+            how = streams.keyring, streams.label, not self._dialled
+            return b"" if unsent is None else encode_stream(unsent, *how)
+
+        streams, self._unsent = self._streams, message
+        members = len(message.nodes) if isinstance(message, PushPull) else 0
+        return streams.run(work, members >= HEAVY_MEMBERS, members >= LARGE_MEMBERS)
+
+    def forget(self) -> None:
+        self._unsent = None  # or who asks and hangs up would fill the thread's queue
+        super().forget()
 
     def dial(self, question: bytes) -> None:
         self._question = question

@@ -5,6 +5,7 @@ import gc
 import os
 import select
 import socket
+import sys
 import tracemalloc
 from typing import Any
 
@@ -18,7 +19,7 @@ from gossipchat.replication.events import LinkEnded
 from gossipchat.types import Address, NodeName
 from gossipchat.wire import memberlist
 from gossipchat.wire.memberlist import Ack, Err, Message, Nack, Ping, PushPull, encode
-from gossipchat.wire.streams import StreamReader
+from gossipchat.wire.streams import StreamReader, encode_stream
 from tests.loopback.net import KEY, OTHER_KEY, V4, V6, Net, Node, Raw
 
 pytestmark = pytest.mark.loopback
@@ -233,3 +234,17 @@ def test_a_stream_that_no_key_opens_is_let_go_of_at_once(net: Net) -> None:
         Raw(bob, says).until_lost()
     assert bob.counters["streams.dropped"] == 20
     assert tracemalloc.get_traced_memory()[0] < 10 * size
+
+
+def test_answers_for_callers_who_have_gone_do_not_pile_up(net: Net) -> None:
+    """A question of a few bytes may be answered with all members."""
+    bob, answer = Node(net), push_pull(600)
+    bob.transport._streams._large_work.acquire()  # the thread has much to do
+    bob.on[StreamReceived] = lambda one: bob.transport.answer_stream(one.stream, answer)
+    before = sys.getrefcount(answer)
+    caller = Raw(bob, encode_stream(push_pull(1), None, b"", answer=False))
+    net.until(lambda: sys.getrefcount(answer) > before)
+    caller.hang_up()
+    net.until(lambda: not bob.transport._net.connections)
+    after = sys.getrefcount(answer)
+    assert after == before
