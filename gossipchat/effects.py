@@ -179,10 +179,12 @@ class RunsArrived(Struct, frozen=True):
     """The hash of each run's last entry."""
 
 
-class PageArrived(Struct, frozen=True):
-    """The last run of a page (``log.feed``); or one of ours that we don't hold."""
+class RegisterChanged(Struct, frozen=True):
+    """The last run of a register (``log.feed``); or one of ours that we don't hold."""
 
-    run: Run
+    feed: FeedId
+    run: Run | None
+    """None: it had to make room."""
 
 
 class Rename(Struct, frozen=True):
@@ -204,7 +206,7 @@ class Rename(Struct, frozen=True):
 
 
 class Publish(Struct, frozen=True):
-    """An own run is on disk, or is a page: let it travel."""
+    """An own run is on disk, or is a register: let it travel."""
 
     run: Run
     tip: bytes

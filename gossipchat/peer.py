@@ -51,7 +51,7 @@ _OF_CHAT = effects.Publish, effects.Kept, effects.NotKept
 _OF_MEMBERSHIP = effects.WantLink, effects.SendOverLinks, effects.RoundTrip
 MEANT_FOR: dict[type, str] = {
     **dict.fromkeys([*_OF_CHAT, *_OF_MEMBERSHIP], REPLICATION),
-    **dict.fromkeys([effects.RunsArrived, effects.PageArrived], CHAT),
+    **dict.fromkeys([effects.RunsArrived, effects.RegisterChanged], CHAT),
     **dict.fromkeys([datagrams.DigestTold, datagrams.DialBack], REPLICATION),
     **dict.fromkeys([datagrams.HasUpTo, datagrams.HasAsked], CHAT),
 }

@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 
 from gossipchat.errors import ConfigError
+from gossipchat.log.feed import REGISTER_ENTRIES, REGISTERS
 
 
 @dataclass(frozen=True)
@@ -40,9 +41,12 @@ class ChatConfig:
     """Seconds for which who spoke without a login is listed. 0: not at all."""
 
     max_local_users: int = 500
-    """Users that may be logged in at this node."""
+    """Users that may be logged in at this node; 1024 at most."""
 
     def __post_init__(self) -> None:
         if self.max_text_bytes > 16384:
             limit = "must not be above 16384, or an entry could outgrow its bound"
             raise ConfigError("chat.max_text_bytes", self.max_text_bytes, limit)
+        if self.max_local_users > (most := len(REGISTERS) * REGISTER_ENTRIES):
+            limit = f"must not be above {most}: a node can't tell others of more"
+            raise ConfigError("chat.max_local_users", self.max_local_users, limit)

@@ -359,7 +359,7 @@ _FromUsers = SayAsked | SessionOpened | SessionClosed | ReceiptAsked | OwnerRena
 _FromNode = effects.Started | effects.LeaveAsked | effects.TimerFired | Watched
 _FromStore = Persisted | PersistFailed | Revealed | RereadDone
 _OfPeers = effects.MemberNamed | effects.MemberForgotten | ClocksCompared
-_OfLogs = effects.RunsArrived | effects.PageArrived | effects.Rename
+_OfLogs = effects.RunsArrived | effects.RegisterChanged | effects.Rename
 Event = _FromUsers | _FromNode | _FromStore | _OfPeers | _OfLogs | DatagramReceived
 
 # --- effects ------------------------------------------------------------------

@@ -71,8 +71,8 @@ class HeldLog(Protocol):
     def feeds_of(self, signed: FeedId) -> Sequence[Feed]:
         """What is held of the feed *signed*, and of its branches."""
 
-    def pages_of(self, author: AuthorKey) -> Sequence[Run]:
-        """The last run of each page of *author*."""
+    def registers_of(self, author: AuthorKey) -> Sequence[Run]:
+        """The last run of each register of *author*."""
 
 
 class Chat:
@@ -104,7 +104,7 @@ class Chat:
         directory.introduce(me, opening, clock.value)
         self.rules = Rules(incoming.MAX_ROOMS, stored.rules)
         self.presence = users = presence.Presence(
-            author, name, clock, config, directory, log.pages_of
+            author, name, clock, config, directory, log.registers_of
         )
         self.private_rooms = rooms = PrivateRooms(NodeCipher(author, chance), stored)
         owner, feeds_of = opening.nick, log.feeds_of
@@ -174,8 +174,8 @@ class Chat:
                 return self.presence.log_in(event, moment)
             case events.SessionClosed(session, reason):
                 return self.presence.log_out(session, reason, moment)
-            case effects.PageArrived(page):
-                return self.presence.take(page, moment)
+            case effects.RegisterChanged(feed, run):
+                return self.presence.take(feed, run, moment)
             case events.ReceiptAsked():
                 return self.receipts.ask(event)
             case DatagramReceived():
@@ -212,8 +212,8 @@ class Chat:
                 return self._reveal(moment) or self._reveal_later(moment)
             case ChatTimer.REREAD:
                 return self._reread(moment)
-            case presence.PublishDue(page):
-                return self.presence.publish_due(page, moment)
+            case presence.PublishDue(register):
+                return self.presence.publish_due(register, moment)
             case presence.GraceOver(author, since):
                 return self.presence.end_grace(author, since)
             case presence.LingerOver(session):

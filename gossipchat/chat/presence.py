@@ -1,10 +1,9 @@
 """
 Presence: who is logged in where, and under what name people know them.
 
-A node tells of its users in logs of which the last run alone counts (``log.feed``):
-each such *page* has an entry for each of up to 16 users. What people see of all nodes
-is the ``Roster``. There, what a user here does is seen at once; other nodes are told
-once a second.
+A node tells of its users in registers (``log.feed``), each with an entry for each of up
+to 16 users. What people see of all nodes is the ``Roster``. There, what a user here
+does is seen at once; other nodes are told once a second.
 
 A user is logged in through one or several sessions, such as a terminal and an IRC
 client: the rooms are those of both, and the user is away when both are. Who only spoke
@@ -35,18 +34,18 @@ from gossipchat.effects import MemberNamed, Moment, Notify, Publish, StartTimer
 from gossipchat.errors import Refused, UsageError
 from gossipchat.log.clock import HybridClock, milliseconds
 from gossipchat.log.entry import MAX_SEQ, MAX_WALL_MS, Entry
-from gossipchat.log.feed import PAGE_ENTRIES, PAGES, Author
+from gossipchat.log.feed import REGISTER_ENTRIES, REGISTERS, Author
 from gossipchat.log.run import Run
-from gossipchat.types import AuthorKey, NodeName, RoomName, room_name
+from gossipchat.types import AuthorKey, FeedId, NodeName, RoomName, room_name
 
 PUBLISH_INTERVAL = 1.0
 """Seconds between two times that others are told."""
 
 TWIN_INTERVAL = 15.0
-"""Seconds until a page that somebody else writes is written here once more: two
+"""Seconds until a register that somebody else writes is written here once more: two
 machines with one identity would else overwrite each other as fast as they can."""
 
-# Together these stay below what an entry of a page holds: who is let in can be told of.
+# Together these fit into an entry of a register: who is let in can be told of.
 MAX_ACCOUNT_BYTES = 128
 MAX_ROOMS = 128
 MAX_ROOMS_BYTES = 900
@@ -82,9 +81,9 @@ class SpeakerSession(NamedTuple):
 
 
 class PublishDue(NamedTuple):
-    """Timer: what has changed here may be told; and *page*, which a twin writes."""
+    """Timer: what has changed here may be told; and *register*, which a twin writes."""
 
-    page: int | None = None
+    register: int | None = None
 
 
 class GraceOver(NamedTuple):
@@ -109,7 +108,7 @@ class NodePresence(Struct):
     """When it became unreachable."""
     hidden: bool = False
     """It has been so for longer than the grace, or has left."""
-    pages: dict[int, dict[str, Profile]] = field(default_factory=dict)
+    registers: dict[int, dict[str, Profile]] = field(default_factory=dict)
     """What it has told last, by epoch and account."""
     profiles: dict[str, Profile] = field(default_factory=dict)
     """Its users who are logged in."""
@@ -121,10 +120,10 @@ class Roster:
 
     A nick belongs to the earliest claim, (claimed, author, account); whoever else goes
     by it is shown as ``nick~abcd``, with the first hex digits of their node's key. So
-    nodes that hold the same pages show the same, whatever came first.
+    nodes that hold the same registers show the same, whatever came first.
 
     *me* and *name* are this node's. *directory* learns who can be written to.
-    *pages_of* gives the pages that are held of an author.
+    *registers_of* gives the registers that are held of an author.
     """
 
     def __init__(
@@ -133,12 +132,12 @@ class Roster:
         name: NodeName,
         config: ChatConfig,
         directory: Directory,
-        pages_of: Callable[[AuthorKey], Iterable[Run]],
+        registers_of: Callable[[AuthorKey], Iterable[Run]],
     ) -> None:
         self._me = me
         self._config = config
         self._directory = directory
-        self._pages_of = pages_of
+        self._registers_of = registers_of
         self._nodes = {me: NodePresence(name)}
         self._keys = {name: me}
         self._claims: dict[str, dict[Key, int]] = {}
@@ -179,15 +178,16 @@ class Roster:
         # who was at a node of this name, with another key, is there no more
         effects = self.forget(name) if self._keys.get(name) != key else []
         self._keys[name] = key
-        unread = () if key in self._nodes else self._pages_of(key)
-        node = self._nodes.setdefault(key, NodePresence(name))
+        unread = () if key in self._nodes else self._registers_of(key)
+        # who is dead when we first hear of it may be so for days: it gets no grace
+        node = self._nodes.setdefault(key, NodePresence(name, False, hidden=True))
         if node.reachable and not member.reachable:
             node.since, grace = moment.now, self._config.user_grace
             effects.append(StartTimer(GraceOver(key, node.since), grace))
         node.name, node.reachable = name, member.reachable
         node.hidden = not member.reachable and (node.hidden or member.left)
-        for page in unread:
-            effects += self._read(page)
+        for run in unread:
+            effects += self._read(run.feed, run)
         return effects + self._show({(key, account): None for account in node.profiles})
 
     def end_grace(self, author: AuthorKey, since: float) -> list[Effect]:
@@ -208,19 +208,18 @@ class Roster:
         del self._nodes[key]
         return effects
 
-    def _read(self, page: Run) -> list[Effect]:
-        author, epoch = page.feed
-        if author not in self._nodes:
+    def _read(self, feed: FeedId, run: Run | None) -> list[Effect]:
+        if feed.author not in self._nodes:
             return []  # it is read when its author is a member
-        pages, told = self._nodes[author].pages, _profiles_in(page)
-        now = {account: Profile(account) for account in pages.get(epoch, ())} | told
-        pages[epoch] = told
-        # who has logged in anew may be on two pages until both have come
-        for _, other in sorted(pages.items()):
-            now |= {
-                name: other[name] for name in other.keys() & now if other[name].nick
-            }
-        return self._put(author, now.values())
+        registers = self._nodes[feed.author].registers
+        now = {account: Profile(account) for account in registers.pop(feed.epoch, ())}
+        if run:
+            registers[feed.epoch] = _profiles_in(run)
+            now |= registers[feed.epoch]
+        # who has logged in anew may be in two registers until both have come
+        for _, told in sorted(registers.items()):
+            now |= {name: told[name] for name in told.keys() & now if told[name].nick}
+        return self._put(feed.author, now.values())
 
     def _put(self, author: AuthorKey, profiles: Iterable[Profile]) -> list[Effect]:
         """These users of *author* are so now."""
@@ -282,7 +281,7 @@ class Roster:
 
 
 class Presence(Roster):
-    """The roster, and this node's part in it: its sessions, and the pages it writes."""
+    """The roster, and this node's part in it: its sessions and its registers."""
 
     def __init__(
         self,
@@ -291,12 +290,12 @@ class Presence(Roster):
         clock: HybridClock,
         config: ChatConfig,
         directory: Directory,
-        pages_of: Callable[[AuthorKey], Iterable[Run]],
+        registers_of: Callable[[AuthorKey], Iterable[Run]],
     ) -> None:
-        super().__init__(author.feed.author, name, config, directory, pages_of)
+        super().__init__(author.feed.author, name, config, directory, registers_of)
         self._author = author
         self._clock = clock
-        self._most = min(config.max_local_users, len(PAGES) * PAGE_ENTRIES)
+        self._most = config.max_local_users
         self._here = self._nodes[self._me].profiles
         self._sessions: dict[str, dict[Hashable, SessionOpened]] = {}
         self._accounts: dict[Hashable, str] = {}
@@ -307,10 +306,12 @@ class Presence(Roster):
         self._changed: dict[str, Profile] = {}
         """What others have yet to hear."""
         self._writers: dict[int, Author] = {}
+        self._first_seq = 0
+        """Where the numbers of all these begin."""
         self._stale: set[int] = set()
-        """Pages of which others hold what this process has not written."""
+        """Registers of which others hold what this process has not written."""
         self._contested: dict[int, bool] = {}
-        """Pages that ever were stale, and whether a timer runs for them."""
+        """Registers that ever were stale, and whether a timer runs for them."""
         self._published_at = float("-inf")
         self._is_timed = self._has_left = False
 
@@ -321,12 +322,9 @@ class Presence(Roster):
 
     def check(self, session: SessionOpened) -> SessionOpened:
         """*session* in proper form. Raises UsageError or Refused when it can't be."""
-        if not session.account or not session.account.isprintable():
-            raise UsageError("an account needs a name, without control characters")
-        if len(session.account.encode()) > MAX_ACCOUNT_BYTES:
-            raise UsageError(f"an account's name has at most {MAX_ACCOUNT_BYTES} bytes")
         session = replace(
             session,
+            account=_checked_account(session.account),
             rooms=tuple(dict.fromkeys(map(room_name, session.rooms))),
             away=session.away and _checked_note("why you are away", session.away),
             nick=checked_nick(session.nick),
@@ -354,9 +352,8 @@ class Presence(Roster):
         user = self._here.get(account, Profile(account))
         if folded(user.nick) != folded(nick):
             now = self._clock.tick(moment.wall_ms)
-            user = replace(
-                user, claimed=self._earlier.get((account, folded(nick)), now)
-            )
+            claimed = self._earlier.pop((account, folded(nick)), now)
+            user = replace(user, claimed=claimed)
         if not self._is_logged_in(account):
             user = replace(user, since_ms=moment.wall_ms)
             self._sessions[account] = {}
@@ -378,7 +375,7 @@ class Presence(Roster):
         self._sessions.clear()
         self._accounts.clear()
         shown = [one for user in [*self._here.values()] for one in self._update(user)]
-        return shown + self._write_pages(moment)
+        return shown + self._write_registers(moment)
 
     def kick(
         self, account: str, room: RoomName, reason: str, at_ms: int, moment: Moment
@@ -425,26 +422,28 @@ class Presence(Roster):
         del self._speakers[session]
         return self.log_out(session, None, moment)
 
-    def take(self, page: Run, moment: Moment) -> list[Effect]:
+    def take(self, feed: FeedId, run: Run | None, moment: Moment) -> list[Effect]:
         """
-        *page* has come. One of our own is of a twin, or of before our start: it says
-        since when users have had their nicks, and is written anew.
+        The register *feed* holds *run*. One of our own is of a twin, or of before our
+        start: it says since when users have had their nicks, and is written anew.
         """
-        author, epoch = page.feed
-        if author != self._me:
-            return self._read(page)
+        author, epoch = feed
+        if author != self._me or run is None:
+            return self._read(feed, run)
+        ours = self._writers[epoch].next_seq - 1 if epoch in self._writers else 0
+        if self._first_seq <= run.last < ours:
+            return []  # from a neighbour that is behind
         effects: list[Effect] = []
-        for account, was in _profiles_in(page).items():
+        for account, was in _profiles_in(run).items():
             user = self._here.get(account)
             if user and folded(user.nick) == folded(was.nick):
                 claimed = min(user.claimed, was.claimed)
                 effects += self._update(replace(user, claimed=claimed))
             elif was.nick and len(self._earlier) < 2 * self._most:
                 self._earlier.setdefault((account, folded(was.nick)), was.claimed)
-        ours = self._writers[epoch].next_seq - 1 if epoch in self._writers else 0
-        if ours <= page.last < MAX_SEQ // 2:  # a thief of our key may use numbers up
+        if ours <= run.last < MAX_SEQ // 2:  # a thief of our key may use numbers up
             writer = self._writer(epoch, moment)
-            writer.next_seq = max(writer.next_seq, page.last + 1)
+            writer.next_seq = max(writer.next_seq, run.last + 1)
             if epoch not in self._contested:
                 self._stale.add(epoch)
             elif not self._contested[epoch]:
@@ -452,13 +451,13 @@ class Presence(Roster):
             self._contested[epoch] = epoch in self._contested
         return effects + self._publish(moment)
 
-    def publish_due(self, page: int | None, moment: Moment) -> list[Effect]:
+    def publish_due(self, register: int | None, moment: Moment) -> list[Effect]:
         """What had to wait may be told."""
-        if page is None:
+        if register is None:
             self._is_timed = False
         else:
-            self._contested[page] = False
-            self._stale.add(page)
+            self._contested[register] = False
+            self._stale.add(register)
         return self._publish(moment)
 
     def _called(self, nick: str) -> str | None:
@@ -519,28 +518,28 @@ class Presence(Roster):
             return []
         wait = self._published_at + PUBLISH_INTERVAL - moment.now
         if wait <= 0:
-            return self._write_pages(moment)
+            return self._write_registers(moment)
         self._is_timed = True
         return [StartTimer(PublishDue(), wait)]
 
-    def _write_pages(self, moment: Moment) -> list[Effect]:
-        """Users stay on their page, and are there once more when they have left."""
+    def _write_registers(self, moment: Moment) -> list[Effect]:
+        """Users stay in their register, and are there once more when they have left."""
         self._published_at = moment.now
-        pages, changed = self._nodes[self._me].pages, self._changed
-        known = {account for page in pages.values() for account in page}
+        registers, changed = self._nodes[self._me].registers, self._changed
+        known = {account for told in registers.values() for account in told}
         new = [one for one in changed.values() if one.nick and one.account not in known]
         effects: list[Effect] = []
-        for epoch in PAGES:
-            before = pages.get(epoch, {})
-            page = {name: changed.get(name, one) for name, one in before.items()}
-            while new and len(page) < PAGE_ENTRIES:
-                page[new[0].account] = new[0]
+        for epoch in REGISTERS:
+            before = registers.get(epoch, {})
+            told = {name: changed.get(name, one) for name, one in before.items()}
+            while new and len(told) < REGISTER_ENTRIES:
+                told[new[0].account] = new[0]
                 del new[0]
-            if page != before or epoch in self._stale:
-                pages[epoch] = {name: one for name, one in page.items() if one.nick}
+            if told != before or epoch in self._stale:
+                registers[epoch] = {name: one for name, one in told.items() if one.nick}
                 hlc = self._clock.tick(moment.wall_ms)
                 wall_ms = min(max(moment.wall_ms, 0), MAX_WALL_MS)
-                bodies = map(msgspec.msgpack.encode, page.values() or [Profile("")])
+                bodies = map(msgspec.msgpack.encode, told.values() or [Profile("")])
                 entries = [Entry(hlc, wall_ms, (), "user", body) for body in bodies]
                 writer = self._writer(epoch, moment)
                 effects.append(Publish(writer.compose(entries), writer.tip))
@@ -550,20 +549,21 @@ class Presence(Roster):
 
     def _writer(self, epoch: int, moment: Moment) -> Author:
         """Numbers begin at the time, so that they are above those of before a start."""
+        if not self._writers:
+            self._first_seq = milliseconds(self._clock.tick(moment.wall_ms)) + 2
         if epoch not in self._writers:
-            now_ms = milliseconds(self._clock.tick(moment.wall_ms))
-            self._writers[epoch] = self._author.of_page(epoch, now_ms + 2)
+            self._writers[epoch] = self._author.of_register(epoch, self._first_seq)
         return self._writers[epoch]
 
 
-def _profiles_in(page: Run) -> dict[str, Profile]:
+def _profiles_in(run: Run) -> dict[str, Profile]:
     """By account. Any member may seal any bytes: what makes no sense shows nobody."""
     profiles = {}
-    for entry in page.entries():
+    for entry in run.entries():
         with suppress(msgspec.DecodeError, ValueError, RecursionError, UsageError):
             told = msgspec.msgpack.decode(entry.body, type=Profile)
-            if entry.kind == "user" and len(told.account.encode()) <= MAX_ACCOUNT_BYTES:
-                profiles[told.account] = replace(
+            if entry.kind == "user":
+                profiles[_checked_account(told.account)] = replace(
                     told,
                     nick=told.nick and checked_nick(told.nick),
                     rooms=tuple(map(room_name, told.rooms)),
@@ -577,6 +577,14 @@ def _profiles_in(page: Run) -> dict[str, Profile]:
 
 def _modes(letters: str) -> str:
     return "".join(letter for letter in "io" if letter in letters)
+
+
+def _checked_account(name: str) -> str:
+    if not name or not name.isprintable():
+        raise UsageError("an account needs a name, without control characters")
+    if len(name.encode()) > MAX_ACCOUNT_BYTES:
+        raise UsageError(f"an account's name has at most {MAX_ACCOUNT_BYTES} bytes")
+    return name
 
 
 def _checked_note(what: str, text: str) -> str:

@@ -9,8 +9,8 @@ name, and each tail is a feed of its own, a *branch* (:func:`branch_of`), which 
 same name on every node, whatever came there first. So no id comes to mean something
 else.
 
-What is no history stands in *pages*: feeds whose floor follows their last run, which
-says all that still counts. They have the same epochs after each start, so that they
+What is no history stands in *registers*: feeds of which the last run alone counts, as
+in a last-writer-wins register. They have the same epochs after each start, so that they
 don't pile up, and are kept in memory alone.
 """
 
@@ -36,10 +36,10 @@ MAX_SEGMENTS = 8
 MAX_BRANCHES = 8
 """Of one author. With more, the author is kept but relayed no longer."""
 
-PAGES = range(2**62, 2**62 + 64)
-"""The epochs of an author's pages."""
-PAGE_ENTRIES = 16
-PAGE_ENTRY_BYTES = 2048
+REGISTERS = range(2**62, 2**62 + 64)
+"""The epochs of an author's registers."""
+REGISTER_ENTRIES = 16
+REGISTER_ENTRY_BYTES = 2048
 
 CHANGE_DOMAIN = b"gossipchat room change 1\0"
 _EPOCH_DOMAIN = b"gossipchat epoch 1\0"
@@ -211,13 +211,11 @@ class Author:
         self.next_seq = run.last + 1
         return run
 
-    def of_page(self, epoch: int, first: int) -> Author:
-        """Who writes our page *epoch* from entry *first* on, which is above 1."""
+    def of_register(self, epoch: int, first: int) -> Author:
+        """Who writes our register *epoch* from entry *first* on, which is above 1."""
         writer = Author(self._key, epoch)
-        writer.next_seq, writer.tip = (
-            first,
-            b"\xff" * 32,
-        )  # nobody keeps what was before
+        writer.next_seq = first
+        writer.tip = b"\xff" * 32  # nobody keeps what was before
         return writer
 
     def sign_change(self, change: bytes) -> bytes:

@@ -104,8 +104,8 @@ class ReplicationConfig:
     """Ranges of logs that all links together are remembered to have, and logs that are
     due to them, half a kilobyte each. Each link has an equal share."""
 
-    max_page_entries: int = 8192
-    """In the pages of all nodes: users that are known, 2 KiB each at most."""
+    max_register_bytes: int = 2 * MIB
+    """In the registers of all other nodes: 8,192 users, if they are in few rooms."""
 
     def links_for(self, members: int) -> int:
         """How many links a node seeks in a cluster of *members*, itself included."""

@@ -184,7 +184,7 @@ class Load(Struct, frozen=True):
 
 
 _ForNetwork = Dial | EndLink | SendFrames | SendDatagram
-_ForChat = shared.RunsArrived | shared.PageArrived | shared.Rename
+_ForChat = shared.RunsArrived | shared.RegisterChanged | shared.Rename
 _ForDriver = Load | shared.StartTimer | shared.Notify | shared.Count
 Effect = _ForNetwork | _ForChat | _ForDriver
 

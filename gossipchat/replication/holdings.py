@@ -1,4 +1,4 @@
-"""What this node holds: its feeds and their branches, its pages, the newest runs."""
+"""What this node holds: feeds and their branches, registers, the newest runs."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from gossipchat.log.feed import MAX_BRANCHES, PAGES, Feed, Segment
+from gossipchat.log.feed import MAX_BRANCHES, REGISTERS, Feed, Segment
 from gossipchat.log.ranges import NONE, Ranges, span
 from gossipchat.log.run import Run, hashes
 from gossipchat.replication.config import ReplicationConfig
@@ -21,6 +21,9 @@ from gossipchat.wire.frames import Holding
 
 _SEGMENT = struct.Struct(">QQ32s")
 _FIRST = attrgetter("first")
+
+MIN_ENTRY_BYTES = 256
+"""An entry of a register counts as so many at least: what is read of it takes more."""
 
 
 class Root(NamedTuple):
@@ -42,7 +45,7 @@ class Holdings:
         self.buckets = Buckets()
         self.cache = RunCache(config.cache_bytes)
         self.entries = sum(feed.ranges.size for feed in feeds.values())
-        """How many, without those of pages."""
+        """How many, without those of registers."""
         self.authors = Counter(feed.author for feed in feeds)
         """How many feeds each has, whoever was first heard of first."""
         self.members: dict[AuthorKey, None] = {}
@@ -53,11 +56,16 @@ class Holdings:
         """The branches of authors that have any, and where each begins."""
         self._forked: set[FeedId] = set()
         self._hints: dict[FeedId, FeedId] = {}
-        self._pages: dict[FeedId, int] = {}
-        """How many entries each has."""
-        self._page_room = config.max_page_entries
-        self._strangers: dict[FeedId, None] = {}
-        """Pages whose authors were no members when they came."""
+        self._register_room = config.max_register_bytes
+        self._registers: dict[FeedId, int] = {}
+        """How much of that room each takes; ours take none."""
+        self._register_bytes = {me: 0}
+        """The same by author."""
+        self.lacks_registers = False
+        """Whether one was not taken, or had to make room, since the start."""
+        self._living = {me}
+        self._absent: dict[AuthorKey, None] = {}
+        """Who has registers and is no living member; who is so for longest first."""
         for feed in feeds.values():
             self._hash(feed)
             if feed.signed != feed.id and feed.segments:
@@ -85,7 +93,7 @@ class Holdings:
         missing = claimed.minus(held.ranges) if held else claimed
         if not missing or not self.has_room_for(feed):
             return NONE
-        if feed.epoch in PAGES:
+        if feed.epoch in REGISTERS:
             return span(missing.highest, missing.highest)
         if held is None:  # of a branch the first run shows where it belongs
             return missing.first_numbers(1) if feed in self._hints else missing
@@ -104,22 +112,31 @@ class Holdings:
         """Whether *feed* is known, or may become so."""
         if feed in self.feeds:
             return True
-        if feed.epoch in PAGES:
-            return self._page_room > 0 or self._is_member(feed.author)
+        if feed.epoch in REGISTERS:
+            fits = self._register_room >= MIN_ENTRY_BYTES or feed.author in self._living
+            self.lacks_registers |= not fits
+            return fits
         config, epochs = self._config, self.authors[feed.author]
         most = config.max_authors
-        if not self._is_member(feed.author):
+        if feed.author not in self.members and feed.author != self._me:
             most = min(most, config.max_vouched)
         fits = epochs < config.max_epochs if epochs else len(self.authors) < most
-        fits &= len(self.feeds) - len(self._pages) < config.max_feeds
+        fits &= len(self.feeds) - len(self._registers) < config.max_feeds
         self.turned_away |= not fits
         return fits
 
-    def admit(self, member: AuthorKey) -> None:
-        """*member* was seen: authors of whom others tell don't crowd it out."""
+    def member_up(self, member: AuthorKey) -> None:
+        """*member* lives: authors of whom others tell don't crowd it out."""
+        self._living.add(member)
+        self._absent.pop(member, None)
         self.members[member] = self.members.pop(member, None)
         if len(self.members) > self._config.max_authors:
             del self.members[next(iter(self.members))]
+
+    def member_down(self, member: AuthorKey) -> None:
+        self._living.discard(member)
+        if member in self._register_bytes:
+            self._absent[member] = None
 
     def take(self, run: Run, tip: bytes) -> Sealed:
         """Hold *run*, which was judged NEW, and is on its way to disk."""
@@ -167,39 +184,53 @@ class Holdings:
             content += _SEGMENT.pack(first, segment.last, segment.tip)
         self.buckets.put(held.id, content)
 
-    def _is_member(self, author: AuthorKey) -> bool:
-        return author in self.members or author == self._me
+    # --- registers --------------------------------------------------------------------
 
-    # --- pages ------------------------------------------------------------------------
+    def registers_of(self, author: AuthorKey) -> list[Sealed]:
+        epochs = REGISTERS if author in self._register_bytes else ()
+        found = (self.cache.find(FeedId(author, epoch), 1) for epoch in epochs)
+        return [run for run in found if run]
 
-    def take_page(self, run: Run, tip: bytes) -> Sealed | None:
+    def take_register(self, run: Run, tip: bytes) -> tuple[Sealed | None, list[FeedId]]:
         """
-        Hold *run* in the place of all before it, if there is room. Those who are no
-        members make way for those who are; our own pages always fit.
+        Hold *run* in the place of all before it. Returns it, if there was room, and the
+        registers that have made room. They do so for living members only: first those
+        of the absent, then of who has most, if that one still has more afterwards.
         """
-        feed, is_member = run.feed, self._is_member(run.feed.author)
-        more = run.count - self._pages.get(feed, 0)
-        while is_member and more > self._page_room and self._strangers:
-            other, _ = self._strangers.popitem()
-            if not self._is_member(other.author):
-                self._drop_page(other)
-        if more > max(self._page_room, 0) and feed.author != self._me:
-            return None
-        self._drop_page(feed)
-        self._pages[feed] = run.count
-        self._page_room -= run.count
-        if not is_member:
-            self._strangers[feed] = None
+        feed, author, held = run.feed, run.feed.author, self._register_bytes
+        size = sum(max(len(content), MIN_ENTRY_BYTES) for content in run.contents)
+        more = 0 if author == self._me else size - self._registers.get(feed, 0)
+        self.lacks_registers |= more > self._register_room
+        dropped = []
+        while (lacking := more - self._register_room) > 0 and author in self._living:
+            other = next(iter(self._absent), None) or max(held, key=held.__getitem__)
+            if not self._absent and held[other] - lacking <= held.get(author, 0) + more:
+                break
+            dropped.append(self._drop_register_of(other))
+        if lacking > 0:
+            return None, dropped
+        if before := self.cache.find(feed, 1):
+            self.cache.remove(before.encoded)
+        self._registers[feed] = self._registers.get(feed, 0) + more
+        held[author] = held.get(author, 0) + more
+        self._register_room -= more
+        if author not in self._living:
+            self._absent[author] = None
         self.feeds[feed] = Feed(feed, [Segment(1, run.last, run.prev, tip)])
         self._hash(self.feeds[feed])
-        return self.cache.add(run)
+        return self.cache.add(run), dropped
 
-    def _drop_page(self, feed: FeedId) -> None:
-        if page := self.cache.find(feed, 1):
-            self.cache.remove(page.encoded)
-            self._page_room += self._pages.pop(feed)
-            del self.feeds[feed]
-            self.buckets.put(feed, b"")
+    def _drop_register_of(self, author: AuthorKey) -> FeedId:
+        *others, run = self.registers_of(author)
+        self.cache.remove(run.encoded)
+        self.buckets.put(run.feed, b"")
+        del self.feeds[run.feed]
+        self._register_room += (size := self._registers.pop(run.feed))
+        self._register_bytes[author] -= size
+        if not others:
+            del self._register_bytes[author]
+            self._absent.pop(author, None)
+        return run.feed
 
     # --- forks ------------------------------------------------------------------------
 
@@ -260,8 +291,8 @@ class Sealed(Struct):
 
     @classmethod
     def of(cls, run: Run) -> Sealed:
-        """The last run of a page stands for all that is below its floor, too."""
-        first, last = 1 if run.feed.epoch in PAGES else run.first, run.last
+        """The last run of a register stands for all numbers below it, too."""
+        first, last = 1 if run.feed.epoch in REGISTERS else run.first, run.last
         return cls(run.feed, first, last, run.encoded, span(first, last))
 
 
@@ -298,7 +329,7 @@ class RunCache:
         self.remove(run.encoded)
         sealed = self.runs[run.encoded] = Sealed.of(run)
         insort(self._by_feed.setdefault(run.feed, []), sealed, key=_FIRST)
-        if run.feed.epoch not in PAGES:
+        if run.feed.epoch not in REGISTERS:
             self.unkept[run.encoded] = len(run.encoded)
             self.unkept_bytes += len(run.encoded)
         return sealed

@@ -13,9 +13,9 @@ asks for their first runs, and comes to the same names.
 
 from itertools import dropwhile
 
-from gossipchat.effects import Count, Notify, PageArrived, Rename, RunsArrived
+from gossipchat.effects import Count, Notify, RegisterChanged, Rename, RunsArrived
 from gossipchat.log import feed as log
-from gossipchat.log.feed import PAGES, Feed, RunStatus, branch_of
+from gossipchat.log.feed import REGISTERS, Feed, RunStatus, branch_of
 from gossipchat.log.ranges import span
 from gossipchat.log.run import Run, check, hashes
 from gossipchat.replication import pull, push
@@ -54,7 +54,7 @@ class Intake:
         if known := cache.runs.get(encoded):
             return self._repeated(known)
         run = Run.parse(encoded)
-        if run.feed.epoch not in PAGES:
+        if run.feed.epoch not in REGISTERS:
             if not self._holdings.has_room_for(run.feed):
                 return [Count("dropped.feed_limit")]
             if cache.unkept_bytes > self._state.config.max_unkept_bytes:
@@ -67,7 +67,7 @@ class Intake:
         Put *run*, whose seal is good and whose last hash *tip*, into its feed or a
         branch of that. *loaded*: what the disk has at its place, if it waited for that.
         """
-        if run.feed.epoch in PAGES:
+        if run.feed.epoch in REGISTERS:
             return self._replace(run, tip)
         branches = self._holdings.branches(run.signed)
         feeds = branches or [self._holdings.feeds.get(run.signed) or Feed(run.signed)]
@@ -112,17 +112,20 @@ class Intake:
         return effects
 
     def _replace(self, run: Run, tip: bytes) -> list[Effect]:
-        """Of a page the run with the highest number counts; of two such, one hash."""
-        told = [] if self._link is None else [PageArrived(run)]
+        """Of a register the highest number counts, and then the highest hash."""
+        told = [] if self._link is None else [RegisterChanged(run.feed, run)]
         held = self._holdings[run.feed].segments
         if held and (run.last, tip) <= (held[0].last, held[0].tip):
             is_own = run.feed.author == self._state.me
             return [*self._repeated(Sealed.of(run)), *(told if is_own else [])]
         longest = max(map(len, run.contents))
-        fits = run.count <= log.PAGE_ENTRIES and longest <= log.PAGE_ENTRY_BYTES
-        if fits and (page := self._holdings.take_page(run, tip)):
-            return [*self._pass_on(page), *told]
-        return self._refuse(run, "dropped.page_limit")
+        if run.count > log.REGISTER_ENTRIES or longest > log.REGISTER_ENTRY_BYTES:
+            return self._refuse(run, "dropped.register_limit")
+        taken, dropped = self._holdings.take_register(run, tip)
+        gone = [RegisterChanged(feed, None) for feed in dropped]
+        if taken:
+            return [*self._pass_on(taken), *gone, *told]
+        return [*gone, *self._refuse(run, "dropped.register_limit")]
 
     def _seen(self, run: Sealed) -> bool:
         """Its sender has *run*, whatever becomes of it. Returns whether it is news."""
@@ -142,7 +145,7 @@ class Intake:
     def _repeated(self, run: Sealed) -> list[Effect]:
         if self._seen(run) and self._near:
             push.came_twice(self._state, self._near, run.feed.author, self._now)
-        return [] if run.feed.epoch in PAGES else [Count("runs.duplicate")]
+        return [] if run.feed.epoch in REGISTERS else [Count("runs.duplicate")]
 
     def _refuse(self, run: Run, why: str) -> list[Effect]:
         self._seen(sealed := Sealed.of(run))

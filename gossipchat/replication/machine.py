@@ -17,7 +17,7 @@ from msgspec import Struct
 from gossipchat import effects as shared
 from gossipchat.effects import Count, RunsArrived, guarded
 from gossipchat.errors import DecodeError
-from gossipchat.log.feed import PAGES, Author, Feed
+from gossipchat.log.feed import REGISTERS, Author, Feed
 from gossipchat.log.ranges import NONE, Ranges, span
 from gossipchat.log.run import Run
 from gossipchat.replication import events, pull, push
@@ -124,10 +124,9 @@ class Replication:
         held = self._holdings.feeds.get(signed)
         return self._holdings.branches(signed) or ([held] if held else [])
 
-    def pages_of(self, author: AuthorKey) -> list[Run]:
-        """The last run of each page of *author*."""
-        pages = (self._holdings.cache.find(FeedId(author, epoch), 1) for epoch in PAGES)
-        return [Run.parse(page.encoded) for page in pages if page]
+    def registers_of(self, author: AuthorKey) -> list[Run]:
+        """The last run of each register of *author*."""
+        return [Run.parse(run.encoded) for run in self._holdings.registers_of(author)]
 
     def links(self) -> tuple[AuthorKey, ...]:
         """The peers linked, the oldest link first."""
@@ -177,7 +176,7 @@ class Replication:
         for near in self.state.neighbours:
             if not near.busy and near.is_owed():
                 sends += self._next_batch(near, now)
-            if near.requests or near.offers or near.page_offers:
+            if near.requests or near.offers or near.register_offers:
                 sends += self.state.start_timer(WantsDue(), LOOK_INTERVAL)
         return sends + effects
 
@@ -209,8 +208,9 @@ class Replication:
                         effects.append(SendFrames(near.link, (frame,)))
             case shared.MemberNamed(_, peer, address):
                 if event.reachable and (event.has_log or not state.has_log):
-                    state.holdings.admit(peer)
+                    state.holdings.member_up(peer)
                     return overlay.member_up(peer, address)
+                state.holdings.member_down(peer)
                 state.round_trips.pop(peer, None)
                 return overlay.member_down(peer)
             case shared.RoundTrip(peer, seconds) if peer in overlay.members:
@@ -331,6 +331,7 @@ class Replication:
                 return overlay.redial_due(peer, serial)
             case LookDue():
                 for near in state.neighbours:
+                    near.digests.in_doubt |= state.holdings.lacks_registers
                     near.digests.tick()  # new members may have brought news
                 return overlay.fill()
         return effects
@@ -362,7 +363,7 @@ class Replication:
                 room = frames.MAX_RUNS_BYTES
             parts[-1].append(run.encoded)
             room -= len(run.encoded)
-            sent += run.feed.epoch not in PAGES
+            sent += run.feed.epoch not in REGISTERS
         batch += [frames.Runs(tuple(part)) for part in parts]
         effects: list[Effect] = [Count("runs.sent", sent)] if sent else []
         if load := near.outbox.next_load():

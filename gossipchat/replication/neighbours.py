@@ -12,7 +12,7 @@ from itertools import islice
 
 from msgspec import Struct
 
-from gossipchat.log.feed import PAGES
+from gossipchat.log.feed import REGISTERS
 from gossipchat.log.ranges import NONE, Ranges, span
 from gossipchat.replication.config import LONG_AGO, MAX_PAIRS
 from gossipchat.replication.digests import DigestExchange
@@ -67,8 +67,8 @@ class Neighbour(Struct, eq=False):
     """How many ranges there are in that; a feed with none counts as one."""
     offers: dict[FeedId, bool] = {}
     """Feeds of which it may have what we lack, and whether that is fresh."""
-    page_offers: dict[FeedId, bool] = {}
-    """The same of pages, which wait neither for history nor for the disk."""
+    register_offers: dict[FeedId, bool] = {}
+    """The same of registers, which wait neither for history nor for the disk."""
     may_ask: bool = False
     """Whether it is worth looking through these again."""
     requests: dict[FeedId, Request] = {}
@@ -120,7 +120,7 @@ class Neighbour(Struct, eq=False):
             self._remember(feed, self.has[feed].minus(ranges))
 
     def offers_like(self, feed: FeedId) -> dict[FeedId, bool]:
-        return self.page_offers if feed.epoch in PAGES else self.offers
+        return self.register_offers if feed.epoch in REGISTERS else self.offers
 
     def offer(self, feed: FeedId, fresh: bool = False) -> None:
         """It may be asked for what it has of *feed* and we lack."""

@@ -9,7 +9,7 @@ not come in time, or whose link ends, is asked of another.
 from collections.abc import Iterable
 from itertools import islice
 
-from gossipchat.log.feed import MAX_SEGMENTS, PAGES
+from gossipchat.log.feed import MAX_SEGMENTS, REGISTERS
 from gossipchat.log.ranges import NONE, Ranges, span
 from gossipchat.log.run import Run
 from gossipchat.replication.config import MAX_PAIRS, PART
@@ -61,9 +61,9 @@ def receive_have(state: ReplicationState, near: Neighbour, holding: Holding) -> 
         return False
     held, last = ours.feeds.get(feed), ranges.highest
     if held and (end := held.segment_at(last)) and not end.tip.startswith(holding.tip):
-        # a fork; or an older page of ours, which tells who had which nick since when
-        is_own_page = feed.epoch in PAGES and feed.author == state.me
-        if end.last == last or is_own_page:
+        # a fork; or an older register of ours, which tells since when nicks are held
+        is_own_register = feed.epoch in REGISTERS and feed.author == state.me
+        if end.last == last or is_own_register:
             near.want(feed, span(last, last))
     near.learn(feed, ranges)
     if holding.floor:
@@ -78,7 +78,7 @@ def next_wants(state: ReplicationState, near: Neighbour, now: float) -> list[Wan
     """What *near* is asked for now."""
     if near.may_ask:
         near.may_ask = False
-        _ask_for_pages(state, near, now)
+        _ask_for_registers(state, near, now)
         _fill_window(state, near, now)
     wanted: dict[bool, list[Holding]] = {}
     for (feed, urgent), ranges in near.wants.items():
@@ -117,12 +117,12 @@ def ask_out_of_turn(state: ReplicationState, holes: Iterable[Hole], now: float) 
                 _request(near, feed, chosen, now, urgent=True)
 
 
-def _ask_for_pages(state: ReplicationState, near: Neighbour, now: float) -> None:
-    for feed in list(near.page_offers):
+def _ask_for_registers(state: ReplicationState, near: Neighbour, now: float) -> None:
+    for feed in list(near.register_offers):
         if len(near.requests) >= 2 * state.config.max_wanted_feeds:
             break
         if not (missing := state.holdings.lacking(feed, near.knows(feed))):
-            del near.page_offers[feed]
+            del near.register_offers[feed]
         elif _unasked(state, near, feed, missing):
             _request(near, feed, missing, now, urgent=True)
 
@@ -222,7 +222,7 @@ def arrived(
             del near.requests[run.feed]
         if near is sender:
             near.answered = request.since = now
-        if near is sender and run.feed.epoch not in PAGES:
+        if near is sender and run.feed.epoch not in REGISTERS:
             size = len(run.encoded) / run.span.size
             state.entry_bytes += (size - state.entry_bytes) / 16
     return is_history
@@ -231,7 +231,7 @@ def arrived(
 def expire_requests(state: ReplicationState, now: float) -> None:
     """
     Take back requests that bring nothing. A link is not taken at its word again when
-    another claims the same, nor for a page, which it may have dropped; else it is
+    another claims the same, nor for a register, which it may have dropped; else it is
     asked again.
     """
     config = state.config
@@ -242,9 +242,9 @@ def expire_requests(state: ReplicationState, now: float) -> None:
                 continue
             del near.requests[feed]
             claims = [one.knows(feed) for one in state.neighbours if one is not near]
-            is_page = feed.epoch in PAGES
-            if is_page or any(map(request.ranges.common, claims)):
-                near.unlearn(feed, near.knows(feed) if is_page else request.ranges)
+            is_register = feed.epoch in REGISTERS
+            if is_register or any(map(request.ranges.common, claims)):
+                near.unlearn(feed, near.knows(feed) if is_register else request.ranges)
                 near.digests.in_doubt = True
             near.offers_like(feed).pop(feed, None)
             near.offer(feed)  # behind what has not been tried
@@ -254,7 +254,7 @@ def expire_requests(state: ReplicationState, now: float) -> None:
 def ask_again(state: ReplicationState) -> None:
     """What could not be asked for until now perhaps can be."""
     for near in state.neighbours:
-        near.may_ask = bool(near.offers or near.page_offers)
+        near.may_ask = bool(near.offers or near.register_offers)
 
 
 def runs_not_kept(state: ReplicationState, runs: Iterable[Run], now: float) -> None:

@@ -25,7 +25,7 @@ from gossipchat.types import AuthorKey, FeedId
 from gossipchat.wire.frames import Graft, Prune
 
 HOP = 0.05
-"""Seconds for which a busy node may leave a link unread (see ``net.link_flow``)."""
+"""Seconds for which a busy node may leave a link unread (see ``net.links``)."""
 
 HOPS = 3
 """So many of these, or of round trips, a run may come later than its announcement."""

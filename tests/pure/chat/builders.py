@@ -41,10 +41,10 @@ class Log:
     def __init__(
         self,
         holds: Holds = lambda id: True,
-        pages_of: Callable[[AuthorKey], tuple[Run, ...]] = lambda author: (),
+        registers_of: Callable[[AuthorKey], tuple[Run, ...]] = lambda author: (),
     ) -> None:
         self.holds = holds
-        self.pages_of = pages_of
+        self.registers_of = registers_of
 
     def reach(self, feed: FeedId) -> int:
         return 0

@@ -34,14 +34,14 @@ from gossipchat.effects import (
     MemberForgotten,
     MemberNamed,
     Notify,
-    PageArrived,
     Publish,
+    RegisterChanged,
     StartTimer,
     TimerFired,
 )
-from gossipchat.errors import Refused, UsageError
+from gossipchat.errors import ConfigError, Refused, UsageError
 from gossipchat.log.entry import Entry
-from gossipchat.log.feed import PAGE_ENTRY_BYTES, PAGES, Author
+from gossipchat.log.feed import REGISTER_ENTRY_BYTES, REGISTERS, Author
 from gossipchat.log.run import Run
 from gossipchat.types import AuthorKey, NodeName, RoomName
 from tests.pure.chat.builders import (
@@ -64,7 +64,7 @@ class Place:
     def __init__(self, key: Ed25519PrivateKey = ANN, name: str = "a") -> None:
         self.held: dict[AuthorKey, dict[int, Run]] = {}
         opening = AuthorIntroduction(name, None, "test")
-        log = Log(pages_of=lambda author: (*self.held.get(author, {}).values(),))
+        log = Log(registers_of=lambda author: (*self.held.get(author, {}).values(),))
         self.chat = Chat(
             Author(key, 7), opening, ChatConfig(), StoredChat(), bytes, log=log
         )
@@ -78,8 +78,8 @@ class Place:
     def feed(self, event: Event, seconds: float = 0.0) -> None:
         for effect in self.chat.handle(event, at(seconds)):
             match effect:
-                case Publish(page):
-                    self.posted.append(page)
+                case Publish(register):
+                    self.posted.append(register)
                 case Notify(UserChanged(user)):
                     self.changes.append(user)
                 case StartTimer():
@@ -94,12 +94,12 @@ class Place:
         self.hears(other.posted, seconds)
         self.feed(MemberNamed(other.name, other.key, HERE, **standing), seconds)
 
-    def hears(self, pages: list[Run], seconds: float = 0.0) -> None:
-        for page in pages:
-            held = self.held.setdefault(page.feed.author, {})
-            if page.last >= held.get(page.feed.epoch, page).last:
-                held[page.feed.epoch] = page
-                self.feed(PageArrived(page), seconds)
+    def hears(self, registers: list[Run], seconds: float = 0.0) -> None:
+        for register in registers:
+            held = self.held.setdefault(register.feed.author, {})
+            if register.last >= held.get(register.feed.epoch, register).last:
+                held[register.feed.epoch] = register
+                self.feed(RegisterChanged(register.feed, register), seconds)
 
     @property
     def nicks(self) -> list[tuple[str, str]]:
@@ -132,7 +132,7 @@ def test_one_batch_a_second_tells_the_last_of_each() -> None:
     assert len(ann.changes) == 3
     assert [timer.key for timer in ann.timers] == [PublishDue()]
     ann.feed(TimerFired(PublishDue()), 1.0)
-    assert [page.count for page in ann.posted] == [1, 2]
+    assert [register.count for register in ann.posted] == [1, 2]
 
 
 def test_two_sessions_are_one_user() -> None:
@@ -248,6 +248,27 @@ def test_what_an_earlier_life_told_is_made_void() -> None:
     assert bob.nicks[0] == ("zoe", "a")
 
 
+def test_a_claim_of_before_the_start_ends_with_the_next_logout() -> None:
+    before, ann, bob = Place(), Place(), Place(BOB, "b")
+    before.login("zoe")
+    ann.hears(before.posted, 10)
+    ann.feed(SessionOpened(1, "zoe", "zoe"), 20)
+    ann.feed(SessionClosed(1), 30)
+    late = ann.posted[-2]  # from a neighbour that is behind
+    ann.feed(RegisterChanged(late.feed, late), 31)
+    bob.feed(SessionOpened(1, "zoe", "zoe"), 40)
+    ann.feed(SessionOpened(1, "zoe", "zoe"), 50)
+    bob.meets(ann)
+    assert bob.nicks[0] == ("zoe", "b")
+
+
+def test_users_of_a_node_that_died_before_our_start_are_not_listed() -> None:
+    ann, bob = Place(), Place(BOB, "b")
+    bob.login("bob")
+    ann.meets(bob, reachable=False)
+    assert ann.changes == []
+
+
 def test_a_twin_is_outdone_now_and_then_only() -> None:
     """Two machines with one identity must not keep the network busy."""
     ann, twin = Place(), Place()
@@ -358,6 +379,13 @@ def test_five_hundred_users_of_one_node_are_seen_by_another() -> None:
     ann.feed(TimerFired(PublishDue()), 1)
     bob.meets(ann)
     assert bob.presence.counts() == {LOBBY: 500}
+    bob.feed(RegisterChanged(ann.posted[-2].feed, None))
+    assert bob.presence.counts() == {LOBBY: 484}, "what had to make room is let go of"
+
+
+def test_more_users_than_can_be_told_of_are_refused_at_the_start() -> None:
+    with pytest.raises(ConfigError, match=r"max_local_users.*above 1024"):
+        ChatConfig(max_local_users=1025)
 
 
 def test_the_longest_that_can_be_told_of_a_user_fits() -> None:
@@ -370,7 +398,7 @@ def test_the_longest_that_can_be_told_of_a_user_fits() -> None:
     )
     ann.feed(ann.presence.check(session))
     ann.feed(SessionOpened(2, "a" * 128, "x", (), reason="\N{SNOWMAN}" * 500), 2)
-    assert len(ann.posted[0].contents[0]) + 300 <= PAGE_ENTRY_BYTES, "and a reason"
+    assert len(ann.posted[0].contents[0]) + 300 <= REGISTER_ENTRY_BYTES, "and a reason"
 
 
 @pytest.mark.parametrize(
@@ -402,12 +430,13 @@ def test_what_cannot_be_told_is_refused(
 
 def test_what_makes_no_sense_shows_nobody() -> None:
     """Any member may seal any bytes about its own users."""
-    ann, carl = Place(), Author(CARL, PAGES[0])
+    ann, carl = Place(), Author(CARL, REGISTERS[0])
     ann.feed(MemberNamed(NodeName("c"), key_of(CARL), HERE))
     nested = b"\x81\xa1x" + b"\x91" * 2000
-    for body in (b"", b"\xc1", b"\x80", nested, encode(Profile("c", "two words"))):
+    wrong = Profile("c", "two words"), Profile("c\r\n", "c"), Profile("", "c")
+    for body in (b"", b"\xc1", b"\x80", nested, *map(encode, wrong)):
         ann.hears([carl.compose([Entry(1, 1, (), "user", body)])])
-    assert ann.presence.users() == []
+        assert ann.presence.users() == []
 
 
 def test_a_node_with_another_name_outlives_the_one_of_before() -> None:
@@ -435,17 +464,17 @@ profiles = st.builds(
 def test_any_order_of_arrival_gives_one_view_and_each_nick_one_holder(
     told: list[tuple[int, Profile]], chance: Random
 ) -> None:
-    writers = [Author(key, epoch) for key in (BOB, CARL) for epoch in PAGES[:2]]
-    pages = [
+    writers = [Author(key, epoch) for key in (BOB, CARL) for epoch in REGISTERS[:2]]
+    registers = [
         writers[n].compose([Entry(1, 1, (), "user", encode(profile))])
         for n, profile in told
     ]
     one, other = Place(), Place()
-    one.hears(pages)
+    one.hears(registers)
     for place in (one, other):
         place.meets(Place(BOB, "b"))
         place.meets(Place(CARL, "c"))
-    other.hears(chance.sample(pages, len(pages)))
+    other.hears(chance.sample(registers, len(registers)))
     assert one.presence.users() == other.presence.users()
     nicks = [nick.casefold() for nick, _ in one.nicks]
     plain = [nick for nick in nicks if "~" not in nick]

@@ -6,7 +6,7 @@ from collections.abc import Callable
 import pytest
 
 from gossipchat.effects import MemberNamed
-from gossipchat.log.feed import PAGES
+from gossipchat.log.feed import REGISTERS
 from gossipchat.log.ranges import span
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName
@@ -34,7 +34,7 @@ SMALL = ReplicationConfig(
     max_vouched=3,
     max_feeds=8,
     max_link_ranges=32,
-    max_page_entries=8,
+    max_register_bytes=2048,
     max_unkept_bytes=2000,
 )
 RUNS = some_runs(1, 3)
@@ -82,8 +82,10 @@ FLOODS: dict[str, Callable[[int], Frame]] = {
     "grafts": lambda n: Graft((stranger(n),)),
     "prunes": lambda n: Prune((stranger(n),)),
     "runs": lambda n: Runs((run(n),)),
-    "pages": lambda n: Runs((say(author(n % 199, PAGES[n % 64])).encoded,)),
-    "haves of pages": lambda n: Have((holding(FeedId(stranger(n), PAGES[0]), (1, n)),)),
+    "registers": lambda n: Runs((say(author(n % 199, REGISTERS[n % 64])).encoded,)),
+    "haves of registers": lambda n: Have(
+        (holding(FeedId(stranger(n), REGISTERS[0]), (1, n)),)
+    ),
     "digests": lambda n: Digest(n.to_bytes(16), True),
 }
 

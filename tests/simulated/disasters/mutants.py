@@ -212,7 +212,7 @@ class HoldsAll:
 
     def __init__(self, log: HeldLog) -> None:
         self.reach, self.named = log.reach, log.named
-        self.pages_of, self.feeds_of = log.pages_of, log.feeds_of
+        self.registers_of, self.feeds_of = log.registers_of, log.feeds_of
 
     def holds(self, entry: EntryId) -> bool:
         return True

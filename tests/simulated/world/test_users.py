@@ -38,7 +38,7 @@ def test_five_hundred_users_of_one_node_are_listed_by_the_other() -> None:
 
 @pytest.mark.parametrize("seed", seeds(4))
 def test_after_restarts_and_cuts_all_list_who_is_there_and_agree(seed: int) -> None:
-    """Whatever the clocks say; and pages don't pile up."""
+    """Whatever the clocks say; and registers don't pile up."""
     world = World(seed)
     names, chance = world.start_all(7), world.heap.chance
     users = dict.fromkeys(names, 0)
@@ -63,7 +63,7 @@ def test_after_restarts_and_cuts_all_list_who_is_there_and_agree(seed: int) -> N
     (shown,) = {tuple(peer.chat.presence.users()) for peer in peers}
     assert Counter(str(user.node) for user in shown) == Counter(users)
     assert len({peer.replication.state.holdings.digest() for peer in peers}) == 1
-    assert all(len(peers[0].replication.pages_of(n.key)) <= 4 for n in world.living)
+    assert all(len(peers[0].replication.registers_of(n.key)) <= 4 for n in world.living)
 
 
 def test_users_come_and_go_while_all_disks_are_full() -> None:

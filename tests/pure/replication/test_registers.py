@@ -1,0 +1,82 @@
+"""Feeds of which the last run alone counts."""
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from gossipchat.effects import MemberNamed, NotKept, RegisterChanged, RunsArrived
+from gossipchat.log.feed import REGISTERS
+from gossipchat.log.run import Run
+from gossipchat.replication.config import ReplicationConfig
+from gossipchat.types import NodeName
+from gossipchat.wire.frames import Digest, Have, Runs, Want
+from tests.pure.replication.builders import HERE, Machine, author, holding, say, tip
+
+
+def register(number: int, first: int, entries: int = 1, size: int = 20) -> Run:
+    return say(author(number).of_register(REGISTERS[0], first), entries, size)
+
+
+VERSIONS = [register(1, 2), register(1, 3, 2), register(1, 90), register(1, 89, 2)]
+FEED = VERSIONS[0].feed
+
+
+@given(st.permutations(VERSIONS))
+def test_the_last_run_counts_in_any_order_and_is_no_message(came: list[Run]) -> None:
+    last = max(VERSIONS[2:], key=tip)
+    machine = Machine.linked(1, config=ReplicationConfig(cache_bytes=1))
+    machine.hear_runs(1, *came)
+    assert machine.core.registers_of(FEED.author) == [last]
+    assert machine.all(RegisterChanged)[-1].run == last
+    assert (machine.all(RunsArrived), machine.core.entries) == ([], 0)
+    machine.hear(1, Want((holding(FEED, (2, 2)),)))
+    assert machine.sent(1) == [Runs((last.encoded,))]
+
+
+def test_a_register_is_asked_of_one_link_though_the_disk_is_full() -> None:
+    machine = Machine.linked(1, 2)
+    machine.feed(NotKept(()))
+    for link in (1, 2):
+        machine.hear(link, Have((holding(FEED, (1, 90)),)))
+    assert machine.flush() == [(1, Want((holding(FEED, (90, 90)),), urgent=True))]
+    assert (machine.core.behind(), machine.core.holes()) == ({}, [])
+    for asked in ([2], []):  # they may have dropped it, and history must not wait
+        machine.wait(6)
+        assert [link for link, one in machine.flush() if isinstance(one, Want)] == asked
+
+
+def test_strangers_make_way_for_members_and_nobody_for_strangers() -> None:
+    machine = Machine.linked(1, config=ReplicationConfig(max_register_bytes=512))
+    machine.feed(MemberNamed(NodeName("n"), FEED.author, HERE))
+    for run, is_taken in [
+        (register(2, 2, size=3000), False),
+        (register(2, 2, size=600), False),
+        (register(2, 2, entries=2), True),
+        (register(3, 2), False),
+        (register(2, 5, entries=3), False),
+        (register(2, 9, entries=2), True),
+        (register(1, 2), True),
+    ]:
+        assert (RegisterChanged(run.feed, run) in machine.hear_runs(1, run)) == is_taken
+    assert machine.core.registers_of(author(2).feed.author) == []
+
+
+def test_the_dead_make_way_and_then_who_has_most() -> None:
+    machine = Machine.linked(1, config=ReplicationConfig(max_register_bytes=5 * 256))
+    dead, large = register(1, 2), register(2, 2, entries=4)
+
+    def gone_for(run: Run) -> list[object]:
+        machine.flush()
+        machine.feed(MemberNamed(NodeName("n"), run.feed.author, HERE))
+        machine.hear_runs(1, run)
+        return [one.feed for one in machine.all(RegisterChanged) if not one.run]
+
+    assert gone_for(dead) == gone_for(large) == []
+    machine.feed(MemberNamed(NodeName("n"), dead.feed.author, HERE, reachable=False))
+    assert gone_for(register(3, 2)) == [dead.feed]
+    assert gone_for(register(3, 5, entries=2)) == [large.feed]
+    assert gone_for(large) == machine.all(RegisterChanged) == []
+    machine.wait(1)
+    machine.flush()
+    machine.feed(MemberNamed(NodeName("n"), dead.feed.author, HERE))
+    machine.wait(1)
+    assert Digest in map(type, machine.sent(1)), "who is back is asked for"
