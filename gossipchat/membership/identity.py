@@ -58,7 +58,7 @@ def read_tags(meta: bytes) -> Mapping[str, str] | None:
         return None
 
 
-@lru_cache(4096)  # a check takes 100 µs, which a flood must not cost each time
+@lru_cache(16_384)  # a check takes 100 µs, and in a heal all members claim anew
 def key_in(meta: bytes, name: NodeName, label: bytes) -> AuthorKey | None:
     """The key in a member's *meta*; None unless it has signed *name* and *label*."""
     value = (read_tags(meta) or {}).get(TAG, "")

@@ -155,13 +155,16 @@ def local_state(state: MembershipState) -> bytes:
         if (entry.status_ltime or entry.listed)
         and entry.serf_status is not SerfStatus.LEAVING
     ][:MAX_NODES]
-    ring = state.serf.events.slots.values()
+    recent, room = [], wire.MAX_EVENTS  # with more, receivers would refuse all of this
+    for ltime, said in sorted(state.serf.events.slots.values(), reverse=True):
+        if said and (room := room - len(said)) >= 0:
+            recent.append(wire.EventsAt(ltime, tuple(said)))
     ours = wire.SerfState(
         ltime=state.serf.clock.value,
         status_ltimes={entry.name: entry.status_ltime for entry in told},
         left_members=tuple(entry.name for entry in told if entry.status is Status.LEFT),
         event_ltime=state.serf.event_clock.value,
-        events=tuple(wire.EventsAt(ltime, tuple(said)) for ltime, said in ring if said),
+        events=tuple(recent),
         query_ltime=state.serf.query_clock.value,
     )
     return wire.encode_serf(ours)

@@ -173,6 +173,7 @@ def test_a_tag_is_for_one_name_and_one_cluster_and_is_checked_once() -> None:
     for name, label in [("bo", b"blab"), ("bob", b""), ("eve", b"lab")] * 2:
         assert key_in(meta, NodeName(name), label) is None
     assert key_in.cache_info().misses == 4
+    assert (key_in.cache_info().maxsize or 0) >= quiet().max_members
 
 
 @given(st.text(max_size=100), st.binary(min_size=96, max_size=96))

@@ -76,6 +76,16 @@ def test_the_ring_is_bounded_in_bytes() -> None:
     assert heard(node, event(513, big)) == [513]
 
 
+def test_after_a_flood_of_events_our_state_can_still_be_read() -> None:
+    """A newcomer that can't read it would never hear an event or a query."""
+    node = idle()
+    for number in range(17):
+        said = tuple(EventsAt(at, ((f"e{number}", None),)) for at in range(1, 513))
+        swap(node, SerfState(1, events=said))
+    node.advance(0)
+    assert {at.ltime for at in kept(node).events} == set(range(32, 513))
+
+
 @pytest.mark.parametrize(
     ("last_life", "theirs", "first"),
     [(5, (), 6), (None, (), 100), (None, (EventsAt(2, (("e", b"x"),)),), 3)],
