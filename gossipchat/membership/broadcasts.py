@@ -15,13 +15,12 @@ from gossipchat.membership.events import Queued
 from gossipchat.membership.members import Members
 from gossipchat.types import NodeName
 from gossipchat.wire.memberlist import Alive, Dead, Suspect, decode, encode
+from gossipchat.wire.packets import MAX_PARTS
 
 COMPOUND_BYTES = 2
 """A compound's own cost: its type and its count."""
 LENGTH_BYTES = 2
 """Each part's cost in a compound beside itself."""
-MAX_PARTS = 127
-"""memberlist up to 0.2.3 misreads compounds of more."""
 
 
 class Broadcast(NamedTuple):

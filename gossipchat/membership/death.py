@@ -9,6 +9,7 @@ a member with an identity is checked instead, which is both faster and surer:
    ping the suspect for ``quorum_window``: directly, indirectly and over TCP. There is
    no majority vote. Any one of them finds the suspect dead if it stays silent, other
    members do answer, and a second member suspects it (``_is_dead``).
+   All others run SWIM's timer; at its end they make the same check (``_timed_out``).
 2. **The death check** (``DeathCheck``). A node that finds or hears that the suspect is
    dead pings it a moment longer: the silence may have been a cut that has just ended.
 3. **The proof** (``ProcessCheck``) skips both. Where a process has ended, its machine
@@ -41,13 +42,13 @@ from gossipchat.wire.memberlist import Dead, State, Suspect, encode
 
 
 def suspected(
-    state: MembershipState, suspicion: Suspect, counts: bool, now: float
+    state: MembershipState, suspicion: Suspect, moves_deadline: bool, now: float
 ) -> list[Effect]:
     """Set the suspect's timer. Check it if we suspect it, or are of its quorum."""
     entry = state.members.suspects.get(suspicion.node)
     if entry is None:
         return []
-    effects = _set_timer(state, entry, now) if counts else []
+    effects = _set_timer(state, entry, now) if moves_deadline else []
     if not _has_quorum(state, entry):
         return effects
     check = state.quorum_checks.get(entry.name)
@@ -163,7 +164,7 @@ def _begin_quorum_check(
         return [Count("quorum.full")]
     by = dict(entry.suspicion.suspected_by if entry.suspicion else {})
     checks[entry.name] = QuorumCheck.of(entry, now, overdue=overdue, suspected_by=by)
-    return [Count("quorum.checks"), *_try(state, checks[entry.name], entry, now)]
+    return [Count("quorum.checks"), *_ping_all(state, checks[entry.name], entry, now)]
 
 
 def _decide(state: MembershipState, check: QuorumCheck, now: float) -> list[Effect]:
@@ -181,7 +182,7 @@ def _decide(state: MembershipState, check: QuorumCheck, now: float) -> list[Effe
             claim = state.death_of(entry)
             return [Count("quorum.dead"), *_begin_death_check(state, entry, claim, now)]
         if lasted < 2 * config.quorum_window:
-            return _try(state, check, entry, now)
+            return _ping_all(state, check, entry, now)
         check.undecided = True
         if sum(one.undecided for one in checks.values()) <= config.max_quorums:
             again = after(config.probe_interval, _decide, check)
@@ -205,7 +206,7 @@ def _is_dead(state: MembershipState, check: QuorumCheck) -> bool:
     return not others or (connected and (confirmed or check.overdue))
 
 
-def _try(
+def _ping_all(
     state: MembershipState, check: QuorumCheck, entry: MemberRecord, now: float
 ) -> list[Effect]:
     """
@@ -245,8 +246,8 @@ def _tell_quorum(
     when the cut ends, and all would be busy checking and refuting them.
     """
     members, effects = state.members, list[Effect]()
-    for one in members.named(() if check.reached else check.asked):
-        if check.asked[one.name] > TRIES and one.state is State.ALIVE:
+    for one in members.named(() if check.reached else check.pinged):
+        if check.pinged[one.name] > TRIES and one.state is State.ALIVE:
             effects += apply_suspect(state, state.suspicion_of(one), now)
             state.broadcasts.claims.drop(one.name)
             state.cut_off = True
@@ -258,7 +259,7 @@ def _tell_quorum(
     suspicion = () if state.cut_off else (state.suspicion_of(entry),)
     for name, one in others.items():
         if not check.reached.get(name):
-            check.asked[name] += 1
+            check.pinged[name] += 1
             ping = state.ping(name, on_ack(_reached, check, name, bool(suspicion)))
             effects.append(one.packet(ping, *suspicion))
     return effects
@@ -334,8 +335,10 @@ def ask_the_living(
     is_over = incarnation < entry.incarnation
     if is_over or not state.lately.allows(("asked", entry.name), 1.0, now):
         return []
-    state.asked = 1 if state.lately.allows("new second", 1.0, now) else state.asked + 1
-    if state.asked > MOST_ASKED:
+    if state.lately.allows("new second", 1.0, now):
+        state.asked_this_second = 0
+    state.asked_this_second += 1
+    if state.asked_this_second > MOST_ASKED:
         return []
     state.members.probe_soon(entry.name)
     return [ping_suspect(state, entry)]
@@ -423,21 +426,21 @@ def _begin_process_check(
     if len(state.process_checks) >= MOST_PROCESS_CHECKS:
         return [Count("proof.full")]
     check = state.process_checks[entry.name] = ProcessCheck.of(entry, now)
-    pinged = _go_on(state, check, now)
+    pinged = _prove(state, check, now)
     return [Count("proof.tests"), *pinged, probe.ping_by_tcp(state, check, OTHERS_TAKE)]
 
 
-def _go_on(state: MembershipState, check: ProcessCheck, now: float) -> list[Effect]:
+def _prove(state: MembershipState, check: ProcessCheck, now: float) -> list[Effect]:
     """In turn: the two pings, our own finding, and the end of the wait for others."""
     if state.process_checks.get(check.name) is not check:
         return []
     if check.pings < 2:
-        return [probe.ping_directly(state, check), after(PINGS_TAKE / 2, _go_on, check)]
+        return [probe.ping_directly(state, check), after(PINGS_TAKE / 2, _prove, check)]
     if check.gone or not check.silent_by_tcp:
         return _conclude(state, check, NEEDED, now) or _no_proof(state, check)
     answers = _answer(check.askers, gone=True)
     check.gone, check.askers = True, {}
-    again = after(OTHERS_TAKE - PINGS_TAKE, _go_on, check)
+    again = after(OTHERS_TAKE - PINGS_TAKE, _prove, check)
     return [*answers, *_conclude(state, check, len(check.asked), now), again]
 
 

@@ -131,19 +131,12 @@ class AddressChanged(Struct, frozen=True):
     address: Address
 
 
-class KeyFound(Struct, frozen=True):
-    """*key*'s owner lives at *address*, as a TLS handshake has shown (``CheckKey``)."""
+class KeyChecked(Struct, frozen=True):
+    """A TLS handshake has *found* the owner of *key* at *address*, or has not."""
 
     key: AuthorKey
     address: Address
-
-
-class KeyNotFound(Struct, frozen=True):
-    """Nobody at *address* has *key*, or nobody is there."""
-
-    key: AuthorKey
-    address: Address
-    why: str = ""
+    found: bool
 
 
 # --- requests: what the node's own people and programs ask, as Serf's users do.
@@ -327,11 +320,7 @@ class RememberCounter(Struct, frozen=True):
 
 
 class CheckKey(Struct, frozen=True):
-    """
-    Find out whether whoever is at *address* has *key*, by dialling a link there.
-
-    Exactly one ``KeyFound`` or ``KeyNotFound`` with the same follows.
-    """
+    """Dial *address* to see whether *key* is there; one ``KeyChecked`` follows."""
 
     key: AuthorKey
     address: Address
@@ -489,7 +478,7 @@ class Suspected(Struct, frozen=True):
     """*suspicion* of a member was believed, or confirms an earlier one."""
 
     suspicion: Suspect
-    counts: bool = True
+    moves_deadline: bool = True
     """Whether the suspect's time begins with it, or gets shorter."""
 
 
@@ -516,7 +505,7 @@ FollowUp = Queued | Suspected | Returned | NameClaimed | PollLost
 Shared = effects.Started | effects.TimerFired | effects.Stalled | effects.LeaveAsked
 Heard = PacketReceived | PacketRefused | StreamReceived | StreamAnswered | StreamFailed
 OfLinks = effects.LinkMade | effects.LinkLost | FrameHeard
-OfAddresses = AddressChanged | KeyFound | KeyNotFound
+OfAddresses = AddressChanged | KeyChecked
 Event = Shared | Heard | OfLinks | OfAddresses | JoinAsked | ForgetAsked | Request
 
 ForNetwork = SendPacket | OpenStream | AnswerStream | CheckKey

@@ -2,7 +2,7 @@
 How the dead come back, as after a cut. (How they died is in ``death``.)
 
 In the SWIM paper a death is final. Here, as in memberlist, a member undoes its own by
-raising its incarnation, which it also does at every restart (``LocalNode.restored``).
+raising its incarnation, which it also does at every restart (``MemberRecord.of``).
 After a cut each side believes the whole other side dead. memberlist lets the members
 find that out one by one. Here they are told all at once:
 
@@ -311,10 +311,7 @@ def _frames(
 ) -> list[Heal | Claims]:
     rows = [(entry.name, entry.named_above) for entry in named]
     briefs = [brief(entry) for entry in claiming if entry.state is State.ALIVE]
-    heals = [
-        Heal(bytes(frames.NONCE_BYTES), some)
-        for some in batched(rows, frames.MAX_NAMED)
-    ]
+    heals = map(Heal, batched(rows, frames.MAX_NAMED))
     return [*heals, *map(Claims, batched(briefs, AT_ONCE))]
 
 

@@ -31,7 +31,7 @@ from gossipchat.membership.events import Effect, Event, Member, Remembered, Stat
 from gossipchat.membership.members import LocalNode, MemberRecord, SerfStatus
 from gossipchat.membership.pacing import WorkDue
 from gossipchat.membership.push_pull import ExchangeStream, Purpose
-from gossipchat.membership.serf import intents, queries, serf
+from gossipchat.membership.serf import intents, serf
 from gossipchat.membership.state import (
     Check,
     Later,
@@ -158,8 +158,8 @@ class Membership:
             match follows.popleft():
                 case events.Queued() as queued:
                     told.append(queued)
-                case events.Suspected(suspicion, counts):
-                    follows += death.suspected(state, suspicion, counts, now)
+                case events.Suspected(suspicion, moves_deadline):
+                    follows += death.suspected(state, suspicion, moves_deadline, now)
                 case events.Returned(name):
                     follows += heal.returned(state, name, now)
                 case events.NameClaimed(claim):
@@ -225,9 +225,8 @@ class Membership:
                 return diagnosis.unreadable(state, source, now) if event.key else []
             case events.AddressChanged(address):
                 return refutation.change_address(state, address)
-            case events.KeyFound() | events.KeyNotFound():
-                found = isinstance(event, events.KeyFound)
-                return names.key_checked(state, event.key, event.address, found, now)
+            case events.KeyChecked(key, address, found):
+                return names.key_checked(state, key, address, found, now)
             case request:
                 return serf.carry_out(state, request, now)
 
@@ -271,12 +270,6 @@ class Membership:
                 return death.check_answered(state, purpose)
             case WorkDue():
                 return state.work.due(now)
-            case intents.LeaveDue():
-                return intents.leave_due(state, purpose, now)
-            case intents.PruneDue():
-                return intents.prune_due(state, purpose)
-            case queries.QueryDue():
-                return queries.query_due(state, purpose)
         return []
 
     def _stream_received(

@@ -53,7 +53,10 @@ def place_of(name: str) -> int:
 
 
 class MemberRecord(Struct, eq=False):
-    """One member as the rules see and change it; others see ``Member``."""
+    """
+    One member as the rules see and change it; others see ``Member``. *state* is SWIM's
+    view of it, *serf_status* adds whether it meant to go, and people see ``status``.
+    """
 
     name: NodeName
     address: Address
@@ -157,8 +160,13 @@ class MemberRecord(Struct, eq=False):
 
     @classmethod
     def of(cls, me: LocalNode) -> MemberRecord:
-        """This node as a member among members."""
-        us = cls(me.name, me.address, encode_tags(me.tags), OUR_VSN, me.incarnation)
+        """
+        This node as a member, at an incarnation above its last. One to which only an
+        enemy can have driven it begins anew: newcomers would not believe it.
+        """
+        us = cls(me.name, me.address, encode_tags(me.tags))
+        last = me.counters.get("incarnation", 0)
+        us.incarnation = last + 1 if last < MAX_FIRST_INCARNATION else 1
         us.state, us.serf_status = State.ALIVE, SerfStatus.ALIVE
         us.tags, us.key = dict(me.tags), me.key
         return us
@@ -173,6 +181,7 @@ class Members:
 
     *Listed* members are SWIM's: counted, probed, exchanged. The others are dead
     for so long that SWIM has forgotten them, and are remembered for Serf's day.
+    After that only their addresses are kept (``MembershipState.forgotten``).
     """
 
     def __init__(self, us: MemberRecord, chance: Random) -> None:
@@ -365,7 +374,7 @@ class Members:
 
 
 class LocalNode(Struct, frozen=True):
-    """This node as it starts. The counters begin above all that it ever used."""
+    """This node as it starts."""
 
     name: NodeName
     address: Address
@@ -373,51 +382,13 @@ class LocalNode(Struct, frozen=True):
     key: AuthorKey
     tags: dict[str, str] = field(default_factory=dict)
     """All of them, ``gc`` (see ``identity``) included."""
+    counters: Mapping[str, int] = field(default_factory=dict)
+    """What ``RememberCounter`` kept in earlier lives; this one begins above them."""
     second: tuple[NodeName, str] | None = None
     """What it is called while another member has its name, and the ``gc`` for that."""
-    incarnation: int = 1
-    """1 on a fresh node; one above the stored one at every later start."""
-    clock: int = 1
-    event_clock: int = 1
-    event_heard: int | None = None
-    """The newest time of which this node has heard user events; None: it is new."""
-    query_heard: int | None = None
-    """The same of queries."""
     started_ms: int = 0
     """The time at which it starts, by the clock on the wall."""
 
     def reached_at(self, address: Address) -> Address:
         """*address* as it is meant: port 0 is the one that all use, ours."""
         return address if address.port else Address(address.host, self.address.port)
-
-    @classmethod
-    def restored(
-        cls,
-        name: NodeName,
-        address: Address,
-        key: AuthorKey,
-        tags: dict[str, str],
-        counters: Mapping[str, int],
-        second: tuple[NodeName, str] | None = None,
-        started_ms: int = 0,
-    ) -> LocalNode:
-        """
-        With what ``RememberCounter`` kept (*what* -> value), raised by one each.
-
-        An incarnation to which only an enemy can have driven us begins anew: newcomers
-        would not believe it, and those who held it forget it with us.
-        """
-        incarnation = counters.get("incarnation", 0) + 1
-        return cls(
-            name,
-            address,
-            key,
-            tags,
-            second,
-            incarnation=incarnation if incarnation <= MAX_FIRST_INCARNATION else 1,
-            clock=counters.get("clock", 0) + 1,
-            event_clock=counters.get("event-clock", 0) + 1,
-            event_heard=counters.get("event-heard"),
-            query_heard=counters.get("query-heard"),
-            started_ms=started_ms,
-        )

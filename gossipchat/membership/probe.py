@@ -50,7 +50,7 @@ def probe_next(state: MembershipState, now: float) -> list[Effect]:
     if running := state.probing.round:
         target = state.members.get(running.name)
         if target and target.lives and target.incarnation <= running.incarnation:
-            running.overdue = True
+            running.next_is_due = True
             return []
     state.probing.round, target = None, _next_target(state, now)
     if target is None:
@@ -119,7 +119,7 @@ def probe_acked(
     state.probing.durations = state.probing.durations.plus(took)
     state.doubt_ourselves(-1)
     state.probing.round, state.cut_off = None, False
-    return effects + probe_next(state, now) if running.overdue else effects
+    return effects + probe_next(state, now) if running.next_is_due else effects
 
 
 def _ask_helpers(
@@ -162,7 +162,7 @@ def _time_is_up(
         state.doubt_ourselves(missing if running.nacks_wanted else 1)
         suspicion = state.suspicion_of(running)
         effects = [Count("probes.failed"), *apply_suspect(state, suspicion, now)]
-    return effects + probe_next(state, now) if running.overdue else effects
+    return effects + probe_next(state, now) if running.next_is_due else effects
 
 
 def watch_predecessor(state: MembershipState, now: float) -> list[Effect]:

@@ -76,7 +76,7 @@ class ProbeRound(Check, kw_only=True):
     helpers_asked: bool = False
     nacks_wanted: int = 0
     nacks_heard: int = 0
-    overdue: bool = False
+    next_is_due: bool = False
     """Whether the next round should have begun already."""
 
 
@@ -90,7 +90,7 @@ class QuorumCheck(Check, kw_only=True):
     """Whether the check has had its time without a result, and only pings on slowly."""
     helpers: set[NodeName] = part(default_factory=set)
     """These were asked to ping the suspect for us."""
-    asked: Counter[NodeName] = part(default_factory=Counter)
+    pinged: Counter[NodeName] = part(default_factory=Counter)
     """How often we have pinged other members, to see that we are not cut off."""
     reached: dict[NodeName, bool] = part(default_factory=dict)
     """Which of those have answered, and whether that ping carried our suspicion."""
@@ -271,7 +271,7 @@ class MembershipState:
     quorum_checks: dict[NodeName, QuorumCheck] = field(default_factory=dict)
     death_checks: dict[NodeName, DeathCheck] = field(default_factory=dict)
     process_checks: dict[NodeName, ProcessCheck] = field(default_factory=dict)
-    asked: int = 0
+    asked_this_second: int = 0
     """How many were pinged in this second because others say that they are dead."""
     lately: LastTimes = field(default_factory=lambda: LastTimes(4096))
     """When we last did the things that must not be done too often."""

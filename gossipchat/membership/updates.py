@@ -23,6 +23,7 @@ from gossipchat.membership.state import MembershipState, after
 from gossipchat.membership.suspicion import Suspicion
 from gossipchat.types import NodeName
 from gossipchat.wire.memberlist import OUR_VSN, Alive, Dead, State, Suspect, Vsn
+from gossipchat.wire.serf import LeaveIntent
 
 CLAIM_KEPT_FOR = 30.0
 """Seconds for which a claim that a member is at another address stays usable."""
@@ -93,7 +94,8 @@ def _adopt(
         entry.serf_status = SerfStatus.ALIVE
     if was is None and (intent := state.serf.recent_intent(entry.name, now)):
         entry.status_ltime = intent.ltime
-        entry.serf_status = SerfStatus.LEAVING if intent.leaving else SerfStatus.ALIVE
+        if isinstance(intent, LeaveIntent):
+            entry.serf_status = SerfStatus.LEAVING
     if moved:
         entry.rtt, entry.rtts = None, ()
     entry.address, entry.meta, entry.vsn = claim.address, claim.meta, claim.vsn
@@ -126,7 +128,7 @@ def _vsn_fault(vsn: Vsn) -> str | None:
 
 
 def apply_suspect(state: MembershipState, claim: Suspect, now: float) -> list[Effect]:
-    """Somebody got no answer from a member: a suspicion begins, or is confirmed."""
+    """A suspicion begins, or is confirmed. ``death.suspected`` goes on from there."""
     entry = state.members.get(claim.node)
     if entry is state.us:
         return refute_suspicion(state, claim, now)
@@ -136,7 +138,7 @@ def apply_suspect(state: MembershipState, claim: Suspect, now: float) -> list[Ef
         return [Count("dropped.leap")]
     if entry.suspicion and claim.incarnation == entry.incarnation:
         if not entry.suspicion.confirm(state.config, claim.by):
-            return [events.Suspected(claim, counts=False)]
+            return [events.Suspected(claim, moves_deadline=False)]
         return [state.broadcasts.claim(claim), events.Suspected(claim)]
     # memberlist's exception to the order: no suspicion wakes the dead
     if not entry.lives or not supersedes(claim.incarnation, State.SUSPECT, entry):
@@ -244,11 +246,6 @@ def remove_member(state: MembershipState, name: NodeName) -> list[Effect]:
     """Somebody wants *name* gone for good: from the disk as well."""
     state.forgotten.pop(name, None)
     return [*_forget(state, name), events.ForgetMember(name)]
-
-
-def forget_address(state: MembershipState, name: NodeName) -> list[Effect]:
-    """The same for one that is no member any more, but is still looked for."""
-    return [events.ForgetMember(name)] if state.forgotten.pop(name, None) else []
 
 
 def _forget(state: MembershipState, name: NodeName) -> list[Effect]:

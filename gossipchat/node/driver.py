@@ -289,10 +289,8 @@ class Driver:
                 self._keys.carry_out(effect).addCallback(self.feed)
             case membership.CheckKey(key, address):
                 self._transport.prove(key, address).addCallbacks(
-                    lambda _: self.feed(membership.KeyFound(key, address)),
-                    lambda why: self.feed(
-                        membership.KeyNotFound(key, address, why.getErrorMessage())
-                    ),
+                    lambda _: self.feed(membership.KeyChecked(key, address, True)),
+                    lambda _: self.feed(membership.KeyChecked(key, address, False)),
                 )
 
     def _answer(self, ask: Hashable, outcome: object) -> None:

@@ -705,7 +705,7 @@ def make_peer(
         tags[identity.KIND_TAG] = identity.GUEST if is_guest else identity.MEMBER
     second = identity.second_name(name, key)
     spare = second, identity.identity_tag(own, second, label)
-    me = LocalNode.restored(name, address, key, tags, stored.counters, spare, now_ms)
+    me = LocalNode(name, address, key, tags, stored.counters, spare, now_ms)
     remembered = [
         events.Remembered(
             m.name, m.address, m.key, max(0, now_ms - m.wall_ms) / 1000, m.left

@@ -9,7 +9,7 @@ Serf does not know). Its payload is ``"gc"``, a version byte, and a msgpack arra
 ones.
 
 A new datagram needs its class, with its type as tag, its place in ``Datagram``, and a
-row in ``MACHINE_OF`` of ``peer.py``, which says who handles it.
+row in ``MEANT_FOR`` of ``peer.py``, which says who handles it.
 
 Datagrams are sent to members that are known to be gossipchat's. They prove the
 cluster's key (where there is one), not who sent them: *sender* is its claim. So they
@@ -22,15 +22,8 @@ from msgspec import Struct
 
 from gossipchat.errors import DecodeError
 from gossipchat.types import Address, AuthorKey, FeedId
-from gossipchat.wire.frames import (
-    Array,
-    Hash,
-    Key,
-    Seq,
-    pack_array,
-    read_array,
-    unpack_array,
-)
+from gossipchat.wire import frames
+from gossipchat.wire.frames import Array, Hash, Key, Seq
 
 
 class DigestTold(Array, frozen=True, tag=0):
@@ -117,7 +110,7 @@ def is_datagram(seq_no: int, payload: bytes | None) -> bool:
 
 def encode_datagram(own: OwnDatagram) -> bytes:
     """The payload. Raises UsageError when it is outside the bounds readers check."""
-    return MARK + bytes([VERSION]) + pack_array(own.datagram, own.sender)
+    return MARK + bytes([VERSION]) + frames.pack_array(own.datagram, own.sender)
 
 
 def decode_datagram(payload: bytes) -> OwnDatagram:
@@ -126,11 +119,10 @@ def decode_datagram(payload: bytes) -> OwnDatagram:
         return OwnDatagram(NOBODY, UnknownDatagram(-1))
     if len(payload) > MAX_OWN_BYTES:
         raise DecodeError("datagram", len(payload), f"at most {MAX_OWN_BYTES} bytes")
-    match unpack_array(payload[len(MARK) + 1 :]):
+    match frames.unpack_array(payload[len(MARK) + 1 :]):
         case (tag, bytes(sender), *fields) if len(sender) == 32:
-            kind = _TYPES.get(tag)
-            datagram = (
-                read_array([tag, *fields], kind) if kind else UnknownDatagram(tag)
-            )
+            if tag not in _TYPES:
+                return OwnDatagram(AuthorKey(sender), UnknownDatagram(tag))
+            datagram = frames.read_array([tag, *fields], _TYPES[tag])
             return OwnDatagram(AuthorKey(sender), datagram)
     raise DecodeError("datagram", payload, "an array with type and sender")

@@ -196,15 +196,9 @@ class Clock(Array, frozen=True, tag=24):
 
 
 class Heal(Array, frozen=True, tag=32):
-    """
-    A cut is over: each member named raises its incarnation above the one given.
+    """A cut is over: each member named raises its incarnation above the one given."""
 
-    *nonce* (8 bytes) and *everyone* are not used.
-    """
-
-    nonce: _Eight
     named: Annotated[tuple[tuple[_Name, _U32], ...], Meta(max_length=MAX_NAMED)]
-    everyone: bool = False
 
 
 class Brief(Array, frozen=True):

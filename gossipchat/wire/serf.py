@@ -169,7 +169,8 @@ class Relay(Struct, frozen=True):
     inner: bytes
 
 
-_Gossip = LeaveIntent | JoinIntent | UserEventMessage | Query
+Intent = LeaveIntent | JoinIntent
+_Gossip = Intent | UserEventMessage | Query
 _Payload = ConflictResponse | KeyRequest | KeyResponse
 SerfMessage = _Gossip | _Payload | SerfState | QueryResponse | Relay
 

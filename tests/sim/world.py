@@ -437,7 +437,7 @@ class Node:
         tags = {TAG: identity_tag(self.signing, self.name, world.label), **self.tags}
         second = second_name(self.name, self.key)
         proof = identity_tag(self.signing, second, world.label)
-        me = LocalNode.restored(
+        me = LocalNode(
             self.name, self.address, self.key, tags, disk.counters, (second, proof)
         )
         begin_membership = partial(
@@ -705,8 +705,7 @@ class Node:
             and target.key == asked.key
             and self.world.network.may_open(self.place, target.place)
         )
-        outcome = membership.KeyFound if proven else membership.KeyNotFound
-        told = outcome(asked.key, asked.address)
+        told = membership.KeyChecked(asked.key, asked.address, proven)
         self.after(3 * self.world.network.delay(), partial(self.feed, told))
 
     def _dial(self, peer: AuthorKey, target: Node | None) -> None:

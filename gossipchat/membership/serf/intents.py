@@ -9,33 +9,21 @@ A node that leaves tells its intent first, so that it shows as meant, then membe
 seconds. Pings are answered meanwhile, or a suspicion would overtake the news.
 """
 
-from msgspec import Struct
-
-from gossipchat.effects import Count, Notify, StartTimer
-from gossipchat.membership.events import Effect, LeaveDone, SendPacket
+from gossipchat.effects import Count, Notify
+from gossipchat.membership.events import Effect, ForgetMember, LeaveDone
 from gossipchat.membership.members import MemberRecord, SerfStatus
 from gossipchat.membership.refutation import say_goodbye
-from gossipchat.membership.serf.state import RecentIntent
-from gossipchat.membership.state import LeavePhase, MembershipState
-from gossipchat.membership.updates import forget_address, left_by_intent, remove_member
+from gossipchat.membership.state import LeavePhase, MembershipState, after
+from gossipchat.membership.updates import left_by_intent, remove_member
 from gossipchat.types import NodeName
-from gossipchat.wire.memberlist import encode
-from gossipchat.wire.serf import JoinIntent, LeaveIntent, encode_serf, user_message
-
-Intent = JoinIntent | LeaveIntent
-
-
-class PruneDue(Struct, frozen=True):
-    """Timer: *name*, told at *ltime* to leave and be forgotten, had time to leave."""
-
-    name: NodeName
-    ltime: int
-
-
-class LeaveDue(Struct, frozen=True):
-    """Timer: *phase* took long enough."""
-
-    phase: LeavePhase
+from gossipchat.wire.memberlist import UserMessage
+from gossipchat.wire.serf import (
+    Intent,
+    JoinIntent,
+    LeaveIntent,
+    encode_serf,
+    user_message,
+)
 
 
 def tell_join(state: MembershipState) -> list[Effect]:
@@ -69,8 +57,10 @@ def hear_intent(
     effects = state.serf.clock.witness(intent.ltime)
     entry = state.members.get(intent.node)
     if entry is None:
-        if isinstance(intent, LeaveIntent) and intent.prune:
-            effects += forget_address(state, intent.node)
+        prunes = isinstance(intent, LeaveIntent) and intent.prune
+        if prunes and intent.node in state.forgotten:  # we still looked for it
+            del state.forgotten[intent.node]
+            effects.append(ForgetMember(intent.node))
         if not _keep_for_later(state, intent, now):
             return effects
     elif intent.ltime <= entry.status_ltime:
@@ -99,9 +89,7 @@ def _keep_for_later(state: MembershipState, intent: Intent, now: float) -> bool:
         return False
     full = intent.node not in kept and len(kept) >= state.config.max_intents
     crowded = full and state.serf.recent_intent(next(iter(kept)), now)
-    leaving = isinstance(intent, LeaveIntent)
-    until = now + state.config.recent_intent_timeout
-    kept.put(intent.node, RecentIntent(intent.ltime, leaving, until))
+    kept.put(intent.node, (intent, now + state.config.recent_intent_timeout))
     return not crowded
 
 
@@ -117,82 +105,58 @@ def _leave(
         return effects
     if not entry.lives:
         return effects + remove_member(state, entry.name)
-    due = PruneDue(entry.name, entry.status_ltime)
-    return [*effects, StartTimer(due, state.config.prune_wait)]
+    prune_later = after(state.config.prune_wait, _prune, entry.name, entry.status_ltime)
+    return [*effects, prune_later]
 
 
-def prune_due(state: MembershipState, due: PruneDue) -> list[Effect]:
-    """Forget it, unless it came back or said that it stays."""
-    entry = state.members.get(due.name)
-    if entry is None or entry.lives or entry.status_ltime != due.ltime:
+def _prune(
+    state: MembershipState, name: NodeName, ltime: int, now: float
+) -> list[Effect]:
+    """It has had time to leave: forget it, unless it came back or said it stays."""
+    entry = state.members.get(name)
+    if entry is None or entry.lives or entry.status_ltime != ltime:
         return []
-    return remove_member(state, due.name)
+    return remove_member(state, name)
 
 
 def leave(state: MembershipState, now: float) -> list[Effect]:
-    """Begin. With nobody there to be told, that's all."""
+    """Begin to leave. ``LeaveDone`` follows; at once, if nobody is there to be told."""
     if state.leave_phase is LeavePhase.GONE:
         return [Notify(LeaveDone())]
-    if state.leave_phase is not LeavePhase.STAYING:
-        return []
-    state.leave_phase = LeavePhase.LEAVING
-    state.us.serf_status = SerfStatus.LEAVING
-    told = _tell(state, LeaveIntent(state.serf.clock.value, state.us.name))
-    timer = StartTimer(LeaveDue(state.leave_phase), state.config.leave_timeout)
-    return [*told, timer, *go_on_leaving(state, now)]
-
-
-def leave_due(state: MembershipState, due: LeaveDue, now: float) -> list[Effect]:
-    """The network is slow or full: go on without waiting longer."""
-    if due.phase is not state.leave_phase:
-        return []
-    return [*_next_phase(state, now), *go_on_leaving(state, now)]
+    return _end_phase(state, LeavePhase.STAYING, now)
 
 
 def go_on_leaving(state: MembershipState, now: float) -> list[Effect]:
     """After each tick of gossip: the message that we wait for may have been told."""
-    match state.leave_phase:
-        case LeavePhase.LEAVING:
-            waits = state.broadcasts.intents.tells(state.us.name)
-        case LeavePhase.SAYING_GOODBYE:
-            waits = state.broadcasts.claims.tells(state.us.name)
-        case _:
-            return []
-    if waits and _others(state, 1):
+    phase, queues = state.leave_phase, state.broadcasts
+    if phase not in (LeavePhase.LEAVING, LeavePhase.SAYING_GOODBYE):
         return []
-    return _next_phase(state, now) + go_on_leaving(state, now)
+    queue = queues.intents if phase is LeavePhase.LEAVING else queues.claims
+    waits = queue.tells(state.us.name) and _living(state, 1)
+    return [] if waits else _end_phase(state, phase, now)
 
 
-def _next_phase(state: MembershipState, now: float) -> list[Effect]:
-    match state.leave_phase:
-        case LeavePhase.LEAVING:
-            state.leave_phase = LeavePhase.SAYING_GOODBYE
-            said = say_goodbye(state, now)
-            due = StartTimer(LeaveDue(state.leave_phase), state.config.leave_timeout)
-            return [*said, *_tell_directly(state), due]
-        case LeavePhase.SAYING_GOODBYE if _others(state, state.config.gossip_nodes + 1):
-            state.leave_phase = LeavePhase.LINGERING
-            return [StartTimer(LeaveDue(state.leave_phase), state.config.leave_linger)]
-        case _:
-            state.leave_phase = LeavePhase.GONE
-            return [Notify(LeaveDone())]
+def _end_phase(state: MembershipState, phase: LeavePhase, now: float) -> list[Effect]:
+    """Go on to the next one, unless that was done. A timer ends each at the latest."""
+    if phase is not state.leave_phase:
+        return []
+    us, few, wait = state.us, state.config.gossip_nodes, state.config.leave_timeout
+    if phase is LeavePhase.STAYING:
+        us.serf_status = SerfStatus.LEAVING
+        told = _tell(state, LeaveIntent(state.serf.clock.value, us.name))
+    elif phase is LeavePhase.LEAVING:
+        # directly, too: in a small cluster all gossip may go to the lately dead
+        intent = UserMessage(encode_serf(LeaveIntent(us.status_ltime, us.name)))
+        told = say_goodbye(state, now)
+        told += [one.packet(intent, state.death_of(us)) for one in _living(state, few)]
+    elif phase is LeavePhase.SAYING_GOODBYE and len(_living(state, few + 1)) > few:
+        told, wait = [], state.config.leave_linger
+    else:
+        state.leave_phase = LeavePhase.GONE
+        return [Notify(LeaveDone())]
+    state.leave_phase = phase = LeavePhase(phase + 1)
+    return [*told, after(wait, _end_phase, phase), *go_on_leaving(state, now)]
 
 
-def _tell_directly(state: MembershipState) -> list[Effect]:
-    """
-    Both messages straight to a few who live: in a small cluster all of gossip's quota
-    may go to the lately dead and ride on pings to them.
-    """
-    intent = encode_serf(LeaveIntent(state.us.status_ltime, state.us.name))
-    parts = (user_message(intent), encode(state.death_of(state.us)))
-    return [
-        SendPacket(entry.address, parts, entry.takes_checksums)
-        for entry in state.members.choose(
-            state.config.gossip_nodes, lambda entry: entry.lives
-        )
-    ]
-
-
-def _others(state: MembershipState, wanted: int) -> bool:
-    """Whether at least *wanted* others live."""
-    return len(state.members.choose(wanted, lambda entry: entry.lives)) >= wanted
+def _living(state: MembershipState, most: int) -> list[MemberRecord]:
+    return state.members.choose(most, lambda entry: entry.lives)

@@ -15,9 +15,7 @@ from collections.abc import Iterable
 from math import ceil, log10
 from typing import Any
 
-from msgspec import Struct
-
-from gossipchat.effects import Count, Notify, StartTimer
+from gossipchat.effects import Count, Notify
 from gossipchat.errors import Refused, UsageError
 from gossipchat.membership import events
 from gossipchat.membership.events import Answered, Effect, QueryAsked, SendPacket
@@ -29,7 +27,7 @@ from gossipchat.membership.serf.state import (
     QueryPurpose,
     RunningQuery,
 )
-from gossipchat.membership.state import MembershipState
+from gossipchat.membership.state import MembershipState, after
 from gossipchat.types import Address, NodeName
 from gossipchat.wire import serf as wire
 from gossipchat.wire.keyring import KEY_BYTES
@@ -50,13 +48,6 @@ MAX_RELAYS = 16
 """Whoever wants more relays than that would have us multiply packets."""
 READS_RELAYS = 5
 """From this protocol version on, a member passes answers on."""
-
-
-class QueryDue(Struct, frozen=True):
-    """Timer: so many quarters of the time of a query of ours are over."""
-
-    which: QueryId
-    quarters: int
 
 
 # --- asking; all raise UsageError for what can't be asked, or not now -----------------
@@ -124,7 +115,8 @@ def _ask(
     which = (query.ltime, query.id)
     state.serf.running[which] = RunningQuery(query, purpose, dict.fromkeys(awaited))
     return [
-        *(StartTimer(QueryDue(which, n), timeout * n / 4) for n in (1, 2, 3, 4)),
+        *(after(timeout * quarters / 4, _remind, which) for quarters in (1, 2, 3)),
+        after(timeout, _end, which),
         *state.serf.queries.begin_after(0),
         *hear_query(state, query, body, now),
     ]
@@ -158,23 +150,21 @@ def hear_response(
     return [] if running.awaited else _end(state, which)
 
 
-def query_due(state: MembershipState, due: QueryDue) -> list[Effect]:
-    """Ask those who are silent once more, or end the query."""
-    running = state.serf.running.get(due.which)
-    if running is None:
+def _remind(state: MembershipState, which: QueryId, now: float) -> list[Effect]:
+    """Ask those who are silent once more."""
+    if (running := state.serf.running.get(which)) is None:
         return []
-    if due.quarters == 4:
-        return _end(state, due.which)
     message = user_message(encode_serf(running.query))
     return [
         SendPacket(entry.address, (message,))
-        for entry in map(state.members.get, list(running.awaited)[:MAX_REMINDED])
-        if entry is not None and entry.lives and entry is not state.us
+        for entry in state.members.named(list(running.awaited)[:MAX_REMINDED])
+        if entry.lives and entry is not state.us
     ]
 
 
-def _end(state: MembershipState, which: QueryId) -> list[Effect]:
-    ended = state.serf.running.pop(which)
+def _end(state: MembershipState, which: QueryId, now: float = 0.0) -> list[Effect]:
+    if (ended := state.serf.running.pop(which, None)) is None:
+        return []  # all had answered before its time was over
     acks, responses = len(ended.acked), len(ended.responded)
     match ended.purpose:
         case QueryAsked(ask):

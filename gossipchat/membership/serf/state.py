@@ -7,8 +7,6 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Generic, Self, TypeVar
 
-from msgspec import Struct
-
 from gossipchat.membership import events
 from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.events import Effect, RememberCounter
@@ -16,7 +14,7 @@ from gossipchat.membership.members import LocalNode
 from gossipchat.membership.pacing import BoundedDict
 from gossipchat.types import Address, NodeName
 from gossipchat.wire.memberlist import Alive
-from gossipchat.wire.serf import EVENT_SLOTS, Query
+from gossipchat.wire.serf import EVENT_SLOTS, Intent, Query
 
 BLOCK = 64
 """Times stored ahead, so that few ticks write. A restart skips as many, and must stay
@@ -109,14 +107,6 @@ class LamportRing(Generic[Item]):
         return True
 
 
-class RecentIntent(Struct, frozen=True):
-    """The newest join or leave of an unknown member: the news may outrun it."""
-
-    ltime: int
-    leaving: bool
-    until: float
-
-
 @dataclass
 class KeyCount:
     """The answers to a key query: how many of *members* have which key."""
@@ -162,7 +152,8 @@ class SerfLayer:
     """Of intents."""
     event_clock: LamportClock
     query_clock: LamportClock
-    intents: BoundedDict[NodeName, RecentIntent]
+    intents: BoundedDict[NodeName, tuple[Intent, float]]
+    """The newest one of each unknown member, and until when it waits for that."""
     events: LamportRing[tuple[str, bytes | None]]
     queries: LamportRing[int]
     open: BoundedDict[QueryId, tuple[Query, float]]
@@ -179,14 +170,14 @@ class SerfLayer:
     @classmethod
     def of(cls, me: LocalNode, config: MembershipConfig) -> Self:
         """Going on from where the last life of *me* ended."""
-        limits = (MAX_SLOT_BYTES, config.max_event_bytes)
+        last, limits = me.counters.get, (MAX_SLOT_BYTES, config.max_event_bytes)
         return cls(
-            clock=LamportClock("clock", me.clock),
-            event_clock=LamportClock("event-clock", me.event_clock),
-            query_clock=LamportClock("", (me.query_heard or 0) + 1),
+            clock=LamportClock("clock", last("clock", 0) + 1),
+            event_clock=LamportClock("event-clock", last("event-clock", 0) + 1),
+            query_clock=LamportClock("", last("query-heard", 0) + 1),
             intents=BoundedDict(config.max_intents),
-            events=LamportRing("event-heard", me.event_heard, *limits),
-            queries=LamportRing("query-heard", me.query_heard, MAX_SLOT_QUERIES),
+            events=LamportRing("event-heard", last("event-heard"), *limits),
+            queries=LamportRing("query-heard", last("query-heard"), MAX_SLOT_QUERIES),
             open=BoundedDict(512),
         )
 
@@ -198,6 +189,6 @@ class SerfLayer:
         for clock in (self.clock, self.event_clock, self.query_clock):
             clock.latest = max(LEAST_LIMIT, int(wall_ms))
 
-    def recent_intent(self, name: NodeName, now: float) -> RecentIntent | None:
-        intent = self.intents.get(name)
-        return intent if intent and now <= intent.until else None
+    def recent_intent(self, name: NodeName, now: float) -> Intent | None:
+        intent, until = self.intents.get(name, (None, now))
+        return intent if now <= until else None

@@ -72,15 +72,10 @@ def secret_of(name: str) -> Ed25519PrivateKey:
     return Ed25519PrivateKey.from_private_bytes(name.encode().ljust(32, b"."))
 
 
-def myself() -> LocalNode:
-    return LocalNode(
-        ME,
-        MY_ADDRESS,
-        key_of(MY_SECRET),
-        {"role": "test"},
-        event_heard=0,
-        query_heard=0,
-    )
+def myself(heard: int | None = 0) -> LocalNode:
+    """Its last life *heard* events and queries up to that time; None: it is new."""
+    counters = {} if heard is None else {"event-heard": heard, "query-heard": heard}
+    return LocalNode(ME, MY_ADDRESS, key_of(MY_SECRET), {"role": "test"}, counters)
 
 
 def address_of(name: str) -> Address:

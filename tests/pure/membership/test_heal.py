@@ -60,7 +60,6 @@ from tests.pure.membership.builders import (
 HEALS = replace(quiet(), reconnect_pings=LAN.reconnect_pings, heal=True)
 BOBS_KEY = key_of(secret_of(BOB))
 PEER = key_of(secret_of("peer"))
-NONCE = bytes(8)
 
 
 def tagged(*names: str) -> Driven:
@@ -250,7 +249,7 @@ def brief_of(name: str, incarnation: int) -> Claims:
 
 
 def test_who_is_named_raises_its_incarnation_and_passes_it_on_once() -> None:
-    node, heal = tagged(BOB), Heal(NONCE, ((ME, 5),))
+    node, heal = tagged(BOB), Heal(((ME, 5),))
     assert SendOverLinks(heal, but=PEER) in node.feed(FrameHeard(PEER, heal))
     (claims,) = framed(node.advance(GATHERING), Claims)
     assert [(one.name, one.incarnation) for one in claims.briefs] == [(ME, 6)]
@@ -265,7 +264,7 @@ def test_many_heals_that_name_the_same_go_on_as_one() -> None:
         node.effects.clear()
         for first in range(len(names)):
             named = tuple((name, 1) for name in names[first : first + 10])
-            node.feed(FrameHeard(PEER, Heal(NONCE, named)))
+            node.feed(FrameHeard(PEER, Heal(named)))
         node.advance(NAMED_FOR)
         heals = framed(node.effects, Heal)
         assert [name for heal in heals for name, _ in heal.named] == names
@@ -273,7 +272,7 @@ def test_many_heals_that_name_the_same_go_on_as_one() -> None:
 
 
 def test_made_up_names_and_leaps_go_nowhere() -> None:
-    heal = Heal(NONCE, ((NodeName("nobody"), 1), (ME, 2_000_000)))
+    heal = Heal(((NodeName("nobody"), 1), (ME, 2_000_000)))
     assert tagged(BOB).feed(FrameHeard(PEER, heal)) == []
 
 
@@ -281,7 +280,7 @@ def test_a_heal_drops_the_deaths_that_wait() -> None:
     """Else they would be told to the other side, which is well."""
     node = tagged(BOB, "carl")
     node.hear(dead(BOB))
-    node.feed(FrameHeard(PEER, Heal(NONCE, ((ME, 1),))))
+    node.feed(FrameHeard(PEER, Heal(((ME, 1),))))
     told = [message for _, message in sent_to(node.advance(3))]
     assert dead(BOB) not in told
 
@@ -291,7 +290,7 @@ def test_the_still_dead_are_looked_for() -> None:
     node = Driven(HEALS).start()
     node.hear(*(alive(name, meta=proven(name)) for name in (BOB, "carl")))
     node.hear(dead(BOB), dead("carl"))
-    node.feed(FrameHeard(PEER, Heal(NONCE, ((ME, 1),))))
+    node.feed(FrameHeard(PEER, Heal(((ME, 1),))))
     sought = {to for to, m in sent_to(node.advance(0.4)) if isinstance(m, Ping)}
     assert sought >= {address_of(BOB), address_of("carl")}
 
@@ -299,7 +298,7 @@ def test_the_still_dead_are_looked_for() -> None:
 def test_claims_of_one_moment_are_flooded_together() -> None:
     """Who knows that a named one has risen says so at once; others follow in 10 ms."""
     node = tagged(BOB, *crowd(20))
-    node.feed(FrameHeard(PEER, Heal(NONCE, ((BOB, 0),))))
+    node.feed(FrameHeard(PEER, Heal(((BOB, 0),))))
     for name in crowd(20):
         node.feed(FrameHeard(PEER, brief_of(name, 7)))
     assert framed(node.effects, Claims) == [brief_of(BOB, 1)]

@@ -95,16 +95,15 @@ def test_suspects_still_live_where_they_are_and_the_dead_do_not() -> None:
 
 def test_a_fresh_node_begins_at_one_and_a_restarted_one_above_its_past() -> None:
     """Stored before use, raised at each start."""
-    first = Driven(me=LocalNode.restored(ME, MY_ADDRESS, key_of(MY_SECRET), {}, {}))
+    first = Driven(me=LocalNode(ME, MY_ADDRESS, key_of(MY_SECRET), {}, {}))
     stored = {
         counter.what: counter.value
         for counter in of_kind(first.feed(Started()), events.RememberCounter)
     }
     assert stored == {"incarnation": 1, "clock": 65, "event-clock": 65}
-    again = LocalNode.restored(ME, MY_ADDRESS, key_of(MY_SECRET), {}, stored)
-    assert (again.incarnation, again.clock) == (2, 66)
+    again = LocalNode(ME, MY_ADDRESS, key_of(MY_SECRET), {}, stored)
     second = Driven(me=again).start(BOB)
-    assert second.incarnation(ME) == 2
+    assert (second.incarnation(ME), second.membership.stats()["member_time"]) == (2, 66)
     told = [claim for claim in sent(second.advance(1), Alive) if claim.node == ME]
     assert {claim.incarnation for claim in told} == {2}
 

@@ -74,11 +74,11 @@ def test_a_key_counts_once_it_is_proven_at_that_address() -> None:
     claim = alive(incarnation=2, meta=proven(BOB, secret_of(EVE)))
     (asked,) = of_kind(node.hear(claim), events.CheckKey)
     assert asked == events.CheckKey(EVES_KEY, address_of(BOB))
-    node.feed(events.KeyNotFound(asked.key, asked.address))
+    node.feed(events.KeyChecked(asked.key, asked.address, found=False))
     assert node.member(BOB).key == key_of(secret_of(BOB))
     node.advance(4)
     node.hear(claim)
-    node.feed(events.KeyFound(asked.key, asked.address))
+    node.feed(events.KeyChecked(asked.key, asked.address, found=True))
     assert node.member(BOB).key == EVES_KEY
 
 
@@ -86,10 +86,10 @@ def test_who_has_no_key_is_believed_when_the_one_of_before_is_gone() -> None:
     """A Serf agent in its place."""
     node = known(proven(BOB))
     (asked,) = of_kind(node.hear(alive(incarnation=2)), events.CheckKey)
-    node.feed(events.KeyFound(asked.key, asked.address))
+    node.feed(events.KeyChecked(asked.key, asked.address, found=True))
     assert node.member(BOB).key is not None
     node.hear(alive(incarnation=2))
-    node.feed(events.KeyNotFound(asked.key, asked.address))
+    node.feed(events.KeyChecked(asked.key, asked.address, found=False))
     assert node.member(BOB).key is None
 
 

@@ -320,7 +320,7 @@ def test_who_wears_our_incarnations_out_stops_nobody() -> None:
     assert told == 1
     assert sent(node.advance(5), Ping)
     counters = {"incarnation": LAST_INCARNATION}
-    again = LocalNode.restored(ME, MY_ADDRESS, key_of(MY_SECRET), {}, counters)
+    again = LocalNode(ME, MY_ADDRESS, key_of(MY_SECRET), {}, counters)
     assert Driven(me=again).start().incarnation(ME) == 1
 
 

@@ -1,7 +1,6 @@
 """Serf's queries: answering, asking, keys; and the other requests."""
 
 import pytest
-from msgspec.structs import replace
 
 from gossipchat.effects import LeaveAsked
 from gossipchat.membership.events import (
@@ -194,7 +193,7 @@ def test_an_unknown_name_is_answered_too_but_our_own_is_not() -> None:
 
 def test_a_query_heard_before_the_start_is_not_obeyed_again() -> None:
     """Anybody can record a datagram and send it once more."""
-    me = replace(myself(), query_heard=7)
+    me = myself(heard=7)
     node = Driven(quiet(), me).start(BOB)
     assert not responses(node, query(ltime=7))
     assert responses(node, query(ltime=8))
@@ -202,7 +201,7 @@ def test_a_query_heard_before_the_start_is_not_obeyed_again() -> None:
 
 def test_who_is_new_obeys_no_query_before_it_knows_what_is_past() -> None:
     """The first push/pull tells."""
-    node = Driven(quiet(), replace(myself(), query_heard=None)).start()
+    node = Driven(quiet(), myself(heard=None)).start()
     assert not responses(node, query(ltime=7))
     swap(node, 8)
     assert not responses(node, query(ltime=7))

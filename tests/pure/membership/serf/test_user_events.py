@@ -94,7 +94,7 @@ def test_what_was_said_before_a_node_came_or_started_is_not_heard(
     last_life: int | None, theirs: tuple[EventsAt, ...], first: int
 ) -> None:
     """A newcomer's past ends with the newest event: a clock leaps at a restart."""
-    node = b.Driven(b.quiet(), replace(b.myself(), event_heard=last_life)).start()
+    node = b.Driven(b.quiet(), b.myself(last_life)).start()
     assert not heard(node, event(1))
     for clock in (100, 200):
         swap(node, SerfState(1, event_ltime=clock, events=theirs))
