@@ -118,6 +118,7 @@ class CausalBuffer:
     def not_written(self, runs: tuple[Run, ...]) -> None:
         """*runs* went on and could not be written: those that answer them wait on."""
         self._lost |= {run.feed: EntryId(*run.feed, run.last) for run in runs}
+        self._lost = dict(list(self._lost.items())[-self._most :])
         for one in self._held:
             self._want(one, partial(_is_in, runs))
 

@@ -25,7 +25,7 @@ what somebody else has said."""
 TAGS_ALONE = "tagmsg"
 """The kind of what has no text: client-only tags of IRC are all of it."""
 
-IN_PRIVATE_MESSAGES = ("emote", "notice", TAGS_ALONE, *REFERRING)
+IN_PRIVATE_MESSAGES = ("emote", "notice", TAGS_ALONE, "edit", "redact", "react")
 """The kinds that a private message can have, beside that of what is plainly said."""
 
 PRIVATE = "private"
@@ -93,7 +93,7 @@ class CastBody(Struct, frozen=True):
 class AuthorIntroduction(Struct, frozen=True):
     """The body of ``open``: what the first entry of an epoch tells of its author."""
 
-    name: str
+    name: Annotated[str, Meta(max_length=512)]
     last: tuple[int, int, bytes] | None = None
     """(epoch, seq, hash) of the last entry that the author knew of itself."""
     program: str = ""
@@ -149,6 +149,8 @@ def check_extras(token: str | None, tags: str) -> None:
     """Raises UsageError for a token, or client tags, that can't be said along."""
     if token is not None and not 1 <= len(token) <= MAX_TOKEN_CHARACTERS:
         raise UsageError(f"a token has 1 to {MAX_TOKEN_CHARACTERS} characters")
+    if token and token.encode(errors="replace").decode() != token:
+        raise UsageError("the token is not valid Unicode")
     if not tags.isprintable():
         raise UsageError("tags: they stand in one line")
     if len(tags.encode()) > MAX_TAGS_BYTES:

@@ -66,7 +66,7 @@ class Moderation(Struct):
         Raises UsageError or Refused with a sentence.
         """
         if asked.room.startswith("@"):
-            if asked.kind in KINDS:
+            if asked.kind in (*KINDS, "hide"):
                 raise UsageError(f"{asked.room}: only rooms have rules")
             return asked
         why = asked.text.partition(" ")[2] if asked.kind == "kick" else ""

@@ -411,9 +411,10 @@ class Reader:
             for (target,) in self.database.execute(query, some).fetchall():
                 line = targets[target]
                 user = {"author": line.id.author, "nick": line.nick, "room": line.room}
+                there = "target = :target AND +name = :room AND +peer IS :peer AND "
+                user |= {"target": target, "peer": line.peer}
                 for which, most in _COUNTED.items():
-                    where = f"target = :target AND +name = :room AND {which}"
-                    found = self.select(where, most, target=target, **user)
+                    found = self.select(there + which, most, **user)
                     about.setdefault(line.id, []).extend(found)
         return about
 
@@ -445,7 +446,7 @@ def _amended(
     if line.kind == "edit" and line.target:
         user = line.id.author, line.nick, line.room
         for one in in_order(about.get(line.target.id, ())):
-            if one.kind == "redact":
+            if one.kind in ("redact", "hide"):
                 return replace(line, text="", redacted=True)
             if one.kind == "edit" and (one.id.author, one.nick, one.room) == user:
                 edited = None if one.text == line.text else one.text

@@ -137,7 +137,8 @@ def set_aside(path: Path, wall_ms: int, what: str = "damaged") -> Path:
         sqlite.prepare(fresh, path)
         fresh.execute("BEGIN IMMEDIATE")
         for fact in found:
-            tables.remember(fresh, fact)
+            with suppress(sqlite3.IntegrityError):
+                tables.remember(fresh, fact)
         set_mark(fresh, "n", last_n)
         set_mark(fresh, "salvage", aside.name)
     return aside

@@ -31,7 +31,7 @@ from gossipchat.chat.events import (
     Settled,
     StoredRun,
 )
-from gossipchat.chat.messages import ROOM_CHANGE, SHOWN
+from gossipchat.chat.messages import ROOM_CHANGE, SHOWN, decoded
 from gossipchat.chat.room_members import chain_of, change_id
 from gossipchat.chat.rules import KINDS, RuleEntry
 from gossipchat.effects import Rename
@@ -199,7 +199,9 @@ class LogTables:
             (asked.now_ms, MAX_REVEALED),
         ).fetchall():
             self._execute("DELETE FROM future WHERE rowid = ?", (rowid,))
-            line = msgpack.decode(encoded, type=Line)
+            if (line := decoded(encoded, Line)) is None:
+                set_mark(self.database, "damaged", 1)
+                continue
             id = line.id._replace(epoch=unsigned(epoch))  # its feed may have forked
             lines.append(self._show(feed, replace(line, id=id), asked.wall_ms))
         return Revealed(tuple(lines), value(self.database, NEXT_DUE))

@@ -206,17 +206,27 @@ def test_no_other_nick_node_or_room_edits_or_takes_back_a_line(kept: Kept) -> No
     assert kept.line(ANNS) == before
 
 
-def test_what_was_corrected_or_taken_back_can_be_read_nowhere(kept: Kept) -> None:
+def test_no_third_node_has_a_say_in_a_private_conversation(kept: Kept) -> None:
+    """Anybody can take the nick that it is called by."""
+    kept.persist(altered(kept.ann.compose([said()]), room="@ann", peer=ANNS.author))
+    for by, emoji in ((kept.ann, "yes"), (pen(BOB), "no")):
+        run = by.compose([about("react", emoji, 1)])
+        kept.persist(altered(run, room="@ann", peer=by.feed.author))
+    assert kept.line(ANNS).reactions == (("yes", ("ann",)),)
+
+
+@pytest.mark.parametrize("end", ["redact", "hide"])
+def test_what_was_corrected_or_taken_back_is_read_nowhere(kept: Kept, end: str) -> None:
     """Not in its edits either, with or without the line on their page; it stays so."""
 
     def shown() -> list[tuple[str, str | None, bool]]:
         lines = kept.reader.history(LOBBY, None, 9, True)
         assert lines[1:] == kept.reader.lines(LOBBY, 1, 9)
-        return [(x.text, x.edited, x.redacted) for x in lines if x.kind != "redact"]
+        return [(x.text, x.edited, x.redacted) for x in lines if x.kind != end]
 
     kept.say("11", about("edit", "22", 1), about("edit", "no", 2))
     assert shown() == [("11", "no", False), ("22", "no", False), ("no", None, False)]
-    kept.say(about("redact", "", 3), about("edit", "33", 4))
+    kept.say(about(end, "", 3), about("edit", "33", 4))
     kept.say(about("edit", "it was 11", 5, "bob"), by=pen(BOB))
     assert shown() == [("", None, True)] * 5
 

@@ -13,7 +13,7 @@ from gossipchat.node.log_events import StoreSetAside
 from gossipchat.replication.events import EntriesLost
 from gossipchat.store.database import FORMAT, mark
 from gossipchat.store.repair import check_runs, salvage
-from tests.store.builders import LOBBY, WALL, Kept, pen, said, stored, until
+from tests.store.builders import LOBBY, WALL, Kept, altered, pen, said, stored, until
 
 PAGE = 4096
 UNREADABLE = Path("/proc/self/mem")
@@ -128,6 +128,22 @@ def test_what_is_older_or_makes_no_sense_is_set_aside_and_read(kept: Kept) -> No
     nonsense = "sql = 'CREATE ' || CAST(x'afaf' AS TEXT) WHERE name = 'rooms'"
     run, found = kept.say("2"), kept.restart(f"UPDATE sqlite_schema SET {nonsense}")
     assert (left_in(found.aside), found.is_old, kept.texts()) == ([run], False, [])
+
+
+def test_nonsense_about_members_keeps_nothing_else_from_being_read(kept: Kept) -> None:
+    kept.remember(RememberCounter("clock", 5))
+    odd = "CREATE TABLE members AS SELECT x'61' name, NULL, 'port', 1, 1 alive, 0"
+    run = kept.say("1")
+    found = kept.restart(f"DROP TABLE members; {odd}; PRAGMA user_version = 1")
+    assert (left_in(found.salvage_from), found.counters) == ([run], {"clock": 5})
+
+
+def test_a_rotten_line_that_waits_for_its_time_is_damage(kept: Kept) -> None:
+    """Or all that are due behind it would wait for ever."""
+    kept.persist(altered(run := kept.ann.compose([said()]), due_ms=WALL))
+    kept.restart("UPDATE future SET line = x'c1'")
+    assert kept.reveal(WALL).next_due_ms is None
+    assert left_in(kept.restart().aside) == [run]
 
 
 def test_people_are_told_why_a_file_was_set_aside() -> None:

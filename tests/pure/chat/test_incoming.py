@@ -9,15 +9,7 @@ from gossipchat import effects
 from gossipchat.chat import events
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
-from tests.pure.chat.builders import (
-    BOB,
-    CARL,
-    WALL,
-    World,
-    only,
-    run_of,
-    say,
-)
+from tests.pure.chat.builders import BOB, CARL, WALL, World, only, run_of, say
 
 HOUR_MS = 3600 * 1000
 SOON = WALL + 24 * HOUR_MS + 5000
@@ -140,6 +132,16 @@ def test_what_was_right_behind_a_failed_batch_is_marked(lost: str, then: str) ->
     ann.fail(first)
     ann.write(second)
     assert screen(ann) == then + "*"
+
+
+def test_what_is_remembered_of_made_up_feeds_is_bounded() -> None:
+    ann = World(max_held_runs=2)
+    for epoch in range(5):
+        ann.fail(ann.begin(run_of(Author(BOB, epoch), "hi")))
+    assert len(ann.chat._buffer._lost) == 2
+    bob, body = Author(BOB, 9), msgpack.encode({"name": "x" * 30_000})
+    ann.bring(bob.compose([Entry(1, WALL, (), "open", body)]))
+    assert len(ann.chat.directory.name(bob.feed.author)) <= 512
 
 
 def test_what_is_dated_a_day_ahead_is_kept_and_shown_in_its_time() -> None:

@@ -3,17 +3,18 @@
 from random import Random
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from gossipchat import effects
 from gossipchat.chat import events
 from gossipchat.chat.events import Answer, Persist, Refuse
+from gossipchat.chat.messages import IN_ROOMS, REFERRING
 from gossipchat.chat.outgoing import LONE, MOST_SHARES, TokenBucket
 from gossipchat.log.feed import Author
 from gossipchat.log.run import check
-from gossipchat.types import (
-    EntryId,
-    Reference,
-)
+from gossipchat.types import EntryId, Reference
 from tests.pure.chat.builders import ANN, BOB, World, key_of, only, run_of, say
 
 TARGET = Reference(EntryId(key_of(BOB), 2**64 - 1, 1), 2**64 - 1)
@@ -94,7 +95,8 @@ def test_a_burst_is_cut_into_runs_that_keep_their_bounds(size: int) -> None:
         (say("hi", nick="a b"), "nick"),
         (say("hi", nick="x" * 33), "1 to 32"),
         (say("hi", "open"), "nothing that can be said"),
-        (say("hi", token=""), "token"),
+        *((say("hi", token=token), "token") for token in ("", "x" * 65, "\udc80")),
+        (say("hi", tags="x" * 4095), "at most"),
         (say("hi", tags="a\nb"), "one line"),
         (say("hi", "edit"), "which message"),
         (say("hi", target=TARGET), "which message"),
@@ -115,7 +117,7 @@ def test_a_mistake_is_refused_with_a_sentence(asked: events.Event, reason: str) 
 @pytest.mark.parametrize(
     "asked",
     [
-        say("hi", tags="+a=b", token="t"),
+        say("x" * 8192, tags="x" * 4094, token="🦆" * 64, nick="🦆" * 32),
         say("better", "edit", target=TARGET),
         say("", "redact", target=TARGET),
         say("\N{OK HAND SIGN}", "react", target=TARGET),
@@ -129,6 +131,23 @@ def test_others_are_shown_what_the_author_is(asked: events.SayAsked) -> None:
     (line,) = bob.lines
     assert [line] == ann.lines
     assert (line.text, line.target) == (asked.text.strip(), asked.target)
+
+
+WORDS = st.text(st.characters(exclude_categories=["C", "Z"]), min_size=1, max_size=6)
+ANYTHING = WORDS | st.text(st.characters(), max_size=3)
+
+
+@given(st.sampled_from(IN_ROOMS), st.none() | WORDS, ANYTHING, WORDS, ANYTHING)
+def test_whatever_is_taken_here_is_read_the_same_elsewhere(
+    kind: str, room: str | None, text: str, nick: str, extra: str
+) -> None:
+    ann, bob = World(), World(BOB)
+    more = {"nick": nick, "token": extra, "tags": extra, "peer": key_of(BOB)}
+    target = TARGET if kind in REFERRING else None
+    asked = say(text, kind, f"#{room}" if room else "@bob", target=target, **more)
+    bob.bring(*(one.run for one in only(effects.Publish, ann.feed(asked))))
+    for own, read in zip(ann.lines, bob.lines, strict=True):
+        assert own == (read if room else replace(read, room=own.room, peer=own.peer))
 
 
 def test_the_first_thing_said_in_a_room_names_what_was_seen_there() -> None:

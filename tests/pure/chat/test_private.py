@@ -3,6 +3,7 @@
 import os
 
 import pytest
+from msgspec.structs import replace
 
 from gossipchat import effects
 from gossipchat.chat import events
@@ -39,8 +40,9 @@ def test_only_the_two_see_it_each_under_the_other_s_name(kind: str) -> None:
     assert tell(bob, say("what?", room="@ann", nick="bob")).after == (last[0].id,)
 
 
-def test_what_is_in_it_is_cleaned_like_any_other() -> None:
-    plain = spoken_body("", "a\nb", "text", None, kind="x-odd", peer="c d")
+@pytest.mark.parametrize("kind", ["x-odd", "hide", "kick"])
+def test_what_is_in_it_is_cleaned_and_nobody_is_operator_there(kind: str) -> None:
+    plain = spoken_body("", "a\nb", "text", None, kind=kind, peer="c d")
     bob, entry = World(BOB), Entry(1, 1, (), "private", ANNS.encrypt(BOBS.me, plain))
     bob.bring(Author(ANN, 1).compose([entry]))
     assert [(x.nick, x.to, x.kind) for x in bob.lines] == [("ab", "cd", "private")]
@@ -64,10 +66,18 @@ def test_it_opens_for_its_two_readers_unchanged_and_in_its_author_s_name() -> No
         assert not all(one.decrypt(ANNS.me, bent)[1] for one in (ANNS, BOBS)), at
 
 
-def test_one_can_write_to_oneself_but_not_to_a_key_that_is_none() -> None:
+def test_one_can_write_to_oneself_but_not_to_a_key_of_small_order() -> None:
     assert ANNS.decrypt(ANNS.me, ANNS.encrypt(ANNS.me, b"psst")) == (ANNS.me, b"psst")
-    with pytest.raises(Refused):
-        ANNS.encrypt(key(0), b"psst")
+    _, envelope = ANNS.seal(BOBS.me, [BOBS.me], b"psst")
+    for small in (AuthorKey(n.to_bytes(32, "little")) for n in (0, 1, 2**255 - 20)):
+        assert not any(BOBS.open(BOBS.me, ANNS.me, replace(envelope, pen=small)))
+        with pytest.raises(Refused):
+            ANNS.encrypt(small, b"psst")
+
+
+def test_an_envelope_of_a_room_passes_for_no_private_message() -> None:
+    _, envelope = ANNS.seal(BOBS.me + bytes(16), [BOBS.me], b"psst")
+    assert not any(BOBS.open(BOBS.me, ANNS.me, envelope))
 
 
 def key(number: int) -> AuthorKey:
