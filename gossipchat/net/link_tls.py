@@ -31,7 +31,7 @@ from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire import frames
 from gossipchat.wire.keyring import KeyRing
 
-PROOF_VERSION = 1
+PROOF_VERSION = 2
 COUNTED_AT_ONCE = 2048
 ANOTHER_KEY = "holds another cluster key, or none: the keys must be equal"
 

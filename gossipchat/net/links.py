@@ -26,7 +26,7 @@ from zope.interface import implementer
 
 from gossipchat.errors import DecodeError, PeerError, Unreachable
 from gossipchat.net.connections import ClockRead, NetContext
-from gossipchat.net.link_tls import LinkCredentials, ProvenConnection
+from gossipchat.net.link_tls import PROOF_VERSION, LinkCredentials, ProvenConnection
 from gossipchat.replication import events
 from gossipchat.types import Address, AuthorKey
 from gossipchat.wire import frames
@@ -215,7 +215,8 @@ class Link(ProvenConnection):
         links.open[self.number] = self
         links.reads.pace(self)
         net.counters["links.opened"] += 1
-        net.tell(events.LinkOpened(self.number, self.peer, self.dialled, proof.has_log))
+        told = proof.has_log, proof.version < PROOF_VERSION
+        net.tell(events.LinkOpened(self.number, self.peer, self.dialled, *told))
         links.heard(self)
         if not self.is_ended:  # from now on the two sides take turns
             self._clocks.ask(net.config.clock_interval / (1 if self.dialled else 2))

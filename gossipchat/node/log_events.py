@@ -64,7 +64,7 @@ class StoreSetAside(Struct, frozen=True):
         if self.is_old:
             return (
                 f"the database is of an older gossipchat: it is {self.aside} now; what"
-                " was said is read from it"
+                " this one can read of it comes back"
             )
         fails = "the disk fails to read all of it (see the system's log, dmesg), and it"
         how = fails if self.is_unread else "it"

@@ -37,7 +37,7 @@ from twisted.python.failure import Failure
 from gossipchat import __version__
 from gossipchat.chat.events import Line
 from gossipchat.chat.messages import AuthorIntroduction
-from gossipchat.effects import LeaveAsked, MemberForgotten, Started
+from gossipchat.effects import LeaveAsked, MemberForgotten, Started, Warned, WarningOver
 from gossipchat.errors import GossipChatError, NoAddress, Refused, UsageError
 from gossipchat.log.feed import MAX_BRANCHES, Author, Feed
 from gossipchat.membership import events, identity
@@ -57,6 +57,7 @@ from gossipchat.node.seeds import OwnAddress, Seeds, watch_bound_address
 from gossipchat.node.settings import NO_FOLDER, NodeSettings, check_tags, is_loopback
 from gossipchat.node.status import NodeStatus, StatusWatch, Troubles
 from gossipchat.peer import Peer
+from gossipchat.replication.events import LinkOpened
 from gossipchat.replication.machine import Replication
 from gossipchat.store.opening import StoredState
 from gossipchat.store.reader import Reader
@@ -82,6 +83,7 @@ FEEDS_AT_ONCE = 256
 MAX_SILENCED = 8
 """So many are named in the status."""
 
+RUNS_OLDER = "runs an older gossipchat, so not all that is said passes: upgrade it"
 STORE_FAILS = "; until then what is said here is refused, and nothing of others is kept"
 TOO_MANY_AUTHORS = (
     "more authors (or starts of them) than this node may know have spoken, and what"
@@ -625,6 +627,11 @@ class RunningMember:
         match event:
             case ClockRead():
                 return self._happened(event)
+            case LinkOpened(peer=key) if name := self.peer.name_of(key):
+                older = Warned(name, RUNS_OLDER, "version")
+                self._happened(
+                    older if event.is_older else WarningOver(name, "version")
+                )
             case events.PacketRefused():
                 self.driver.counts["dropped.undecodable"] += 1
                 self._happened(event)

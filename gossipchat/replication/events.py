@@ -28,6 +28,8 @@ class LinkOpened(Struct, frozen=True):
     dialled: bool
     has_log: bool = True
     """Whether the peer keeps what people say."""
+    is_older: bool = False
+    """Whether *peer* speaks an older version of links."""
 
 
 class LinkSilent(Struct, frozen=True):

@@ -61,7 +61,7 @@ class HasAsked(_OfFeed, frozen=True, tag=3):
 
 
 class UnknownDatagram(Struct, frozen=True):
-    """Of a newer version: skipped and counted."""
+    """Of another version: skipped and counted."""
 
     kind: int
 
@@ -95,7 +95,7 @@ class DatagramReceived(Struct, frozen=True):
 
 UNUSED_SEQ_NO = 0
 MARK = b"gc"
-VERSION = 1
+VERSION = 2
 MAX_OWN_BYTES = 1024
 """Of a payload; with label and encryption it stays below one packet."""
 

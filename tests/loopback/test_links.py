@@ -87,7 +87,8 @@ def test_a_proof_is_what_the_documentation_says_with_the_name_of_now(net: Net) -
     caller = Caller(bob, key=KEY)
     said = exporter(caller.transport.getHandle()) + bob.key + caller.own + b"\1"
     mac = hmac.digest(KEY, b"gossipchat link 1\0" + said, "sha256")
-    assert net.until(caller.frames)[0] == Proof(1, mac, name)
+    assert net.until(caller.frames)[0] == Proof(2, mac, name)
+    assert bob.told(LinkOpened)[0].is_older, "the caller says version 1"
 
 
 @pytest.mark.parametrize("keys", [([KEY], [OTHER_KEY]), ([KEY], []), ([], [KEY])])
@@ -163,8 +164,8 @@ def test_a_dial_ends_when_the_old_link_works_both_ways(
 
 
 UNPROVEN = {
-    "another cluster key": encoded(Proof(1, bytes(32), NodeName("carol"))),
-    "speaks version 2 of links": encoded(Proof(2, bytes(32), NodeName("carol"))),
+    "another cluster key": encoded(Proof(2, bytes(32), NodeName("carol"))),
+    "speaks version 3 of links": encoded(Proof(3, bytes(32), NodeName("carol"))),
     "want a proof": encoded(SMALL),
     "4096": (4097).to_bytes(4),
     "frame": NOISE,

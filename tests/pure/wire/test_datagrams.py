@@ -18,7 +18,7 @@ def ack(payload: bytes, seq_no: int = 0) -> bytes:
     return encode(Ack(seq_no, payload))
 
 
-def own(fields: object, version: int = 1) -> bytes:
+def own(fields: object, version: int = 2) -> bytes:
     packed: bytes = msgpack.packb(fields)
     return ack(b"gc" + bytes([version]) + packed)
 
@@ -29,20 +29,20 @@ def test_memberlist_reads_an_ack_of_a_number_that_is_never_used() -> None:
     fields = msgpack.unpackb(body[1:], raw=True)
     assert body[0] == 2
     assert fields[b"SeqNo"] == 0
-    assert fields[b"Payload"].startswith(b"gc\1")
+    assert fields[b"Payload"].startswith(b"gc\2")
 
 
 @pytest.mark.parametrize("seq_no", [0, 1])
 def test_other_acks_stay_acks(seq_no: int) -> None:
     """Of number 0 without the mark, and with it of another number."""
-    payload = b"\1" if seq_no == 0 else b"gc\1"
+    payload = b"\1" if seq_no == 0 else b"gc\2"
     assert decode(ack(payload, seq_no)) == Ack(seq_no, payload)
 
 
 def test_what_newer_nodes_say_is_skipped() -> None:
     """Unknown kinds and versions are named; further fields are ignored."""
     assert decode(own([99, ANNA, "anything"])) == OwnDatagram(ANNA, UnknownDatagram(99))
-    newer = decode(own([0, ANNA], version=2))
+    newer = decode(own([0, ANNA], version=3))
     assert isinstance(newer, OwnDatagram)
     assert isinstance(newer.datagram, UnknownDatagram)
     assert decode(own([0, ANNA, b"d" * 32, False, "more"])) == TOLD
