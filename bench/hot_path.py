@@ -39,6 +39,7 @@ from gossipchat.membership.events import Effect, PacketReceived, SendPacket
 from gossipchat.membership.identity import TAG, identity_tag
 from gossipchat.membership.machine import Membership
 from gossipchat.membership.members import LocalNode
+from gossipchat.membership.state import Later
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.keyring import KeyRing
 from gossipchat.wire.memberlist import OUR_VSN, Ack, Alive, Ping, encode
@@ -86,7 +87,7 @@ class Bench:
         self.feed(self.membership.handle(Started(), self.now))
         for number in range(1, MEMBERS):
             self.take(self.wire.pack([self.claim(number, 1)]))
-        while self.fire("GossipDue"):
+        while self.fire("_tick"):
             pass  # all is told: nothing rides on acks any more
 
     def _meta(self, number: int) -> bytes:
@@ -117,8 +118,8 @@ class Bench:
         return out
 
     def fire(self, kind: str) -> list[bytes]:
-        """The timer of that class name."""
-        known = (key for key in self.timers if type(key).__name__ == kind)
+        """The timer for the rule of that name."""
+        known = (key for key in self.timers if is_for(key, kind))
         key = next(known, None)
         if key is None:
             return []
@@ -127,7 +128,7 @@ class Bench:
 
     def drop_timers(self, kind: str) -> None:
         """They would have fired and found nothing to do."""
-        for key in [key for key in self.timers if type(key).__name__ == kind]:
+        for key in [key for key in self.timers if is_for(key, kind)]:
             del self.timers[key]
 
     def compound(self, incarnation: int, first: int) -> bytes:
@@ -171,7 +172,7 @@ def ack_case(bench: Bench) -> Iterator[tuple[Feed, int]]:
 
     def feed() -> int:
         for _ in range(200):
-            (asked,) = bench.fire("ProbeDue")
+            (asked,) = bench.fire("_each_period")
             ping = next(
                 message
                 for message in bench.wire.unpack(asked).messages
@@ -179,7 +180,7 @@ def ack_case(bench: Bench) -> Iterator[tuple[Feed, int]]:
             )
             bench.now += 0.001
             bench.take(bench.wire.pack([encode(Ack(ping.seq_no, payload))]))
-            for kind in ("AckDue", "RoundDue"):
+            for kind in ("_ask_helpers", "_time_is_up"):
                 bench.drop_timers(kind)
             bench.now += 1.0
         return 200
@@ -222,7 +223,7 @@ def gossip_case(bench: Bench) -> Iterator[tuple[Feed, int]]:
             bench.take(bench.compound(round_, first))
 
         def feed() -> int:
-            return sum(len(bench.fire("GossipDue")) for _ in range(10))
+            return sum(len(bench.fire("_tick")) for _ in range(10))
 
         yield feed, bench.wire.budget
 
@@ -234,6 +235,11 @@ CASES = {
     "news": news_case,
     "gossip": gossip_case,
 }
+
+
+def is_for(timer: object, rule: str) -> bool:
+    """Whether the *rule* of that name follows from *timer*."""
+    return isinstance(timer, Later) and timer.rule.__name__ == rule
 
 
 def measure(case: str, mode: str, seed: int, seconds: float) -> Speed:
