@@ -42,14 +42,8 @@ from gossipchat.membership.events import Joined, QueryCame, QueryReply
 from gossipchat.membership.events import Member as Member
 from gossipchat.membership.events import Status as Status
 from gossipchat.net.addresses import resolve
-from gossipchat.node.calls import (
-    AwaitableByAll,
-    Signal,
-    Stop,
-    Watchers,
-    deferred,
-    public,
-)
+from gossipchat.node import calls
+from gossipchat.node.calls import Signal, Stop, Watchers, deferred, public
 from gossipchat.node.driver import use_steady_clock
 from gossipchat.node.member import Change as Change
 from gossipchat.node.member import News as News
@@ -126,14 +120,13 @@ class Cluster:
         changes = {**(overrides or {})}
         # a program paces itself; the limit is for people who paste
         changes["chat"] = {"say_rate": 0.0, **changes.get("chat", {})}
-        keyring_file = keyring.absolute() if isinstance(keyring, Path) else None
         self._settings = NodeSettings(
             data=Path(os.path.expanduser(data or NO_FOLDER)).absolute(),
             listen=split_host_port(listen),
             advertise=None if advertise is None else split_host_port(advertise),
             name=name,
             seeds=tuple(map(split_host_port, seeds)),
-            keyring=keyring_file,
+            keyring=keyring.absolute() if isinstance(keyring, Path) else None,
             open=open,
             discover=discover,
             label=label,
@@ -539,7 +532,7 @@ class Following(Generic[Item]):
                 )
             if self._over.called:
                 raise StopAsyncIteration
-            self._waiting = AwaitableByAll()
+            self._waiting = calls.AwaitableByAll()
             try:
                 await self._waiting
             finally:

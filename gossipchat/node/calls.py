@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Coroutine, Generator, Mapping, Sequence
-from functools import wraps
+from functools import partial, wraps
 from inspect import Parameter, iscoroutinefunction, signature
 from types import NoneType, UnionType
 from typing import Any, Generic, ParamSpec, TypeVar, Union, get_args, get_type_hints
 
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -108,6 +108,13 @@ class Deadline:
 def deferred(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Deferred[T]]:
     """A coroutine function that begins when it is called, and returns a Deferred."""
     return wraps(method)(lambda *a, **k: Deferred.fromCoroutine(method(*a, **k)))
+
+
+def from_thread(reactor: Any, ask: Callable[..., None], *given: Any) -> Deferred[Any]:
+    """What *ask* calls back with on a thread of its own; fails if that is an error."""
+    fires: Deferred[Any] = Deferred()
+    ask(*given, partial(reactor.callFromThread, fires.callback))
+    return fires.addCallback(lambda it: fail(it) if isinstance(it, Exception) else it)
 
 
 def public(method: Callable[P, T]) -> Callable[P, T]:

@@ -10,7 +10,6 @@ import sys
 from collections import deque
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
-from pathlib import Path
 from typing import Any
 
 from msgspec import Struct
@@ -22,8 +21,6 @@ from gossipchat.effects import LinkLost, LinkMade, MemberForgotten, Warned
 from gossipchat.membership import events
 from gossipchat.membership.events import Joined, JoinFailed, MemberChanged, Status
 from gossipchat.node.calls import Stop, Watchers
-from gossipchat.node.seeds import SeedAnswered, SeedUnresolved
-from gossipchat.node.upkeep import CheckFailed, RunDamaged
 from gossipchat.replication.events import ForkSeen
 from gossipchat.types import LOG_LEVELS, AuthorKey
 
@@ -50,30 +47,6 @@ COPIED_KEY = (
 )
 
 
-class StoreSetAside(Struct, frozen=True):
-    """The store was damaged, or old; it is *aside* now, and a new one has begun."""
-
-    aside: Path
-    is_unread: bool = False
-    """It is the disk that does not give back all of it."""
-    is_old: bool = False
-    """It was sound, but of an older release."""
-
-    def __str__(self) -> str:
-        """As a sentence for people."""
-        if self.is_old:
-            return (
-                f"the database is of an older gossipchat: it is {self.aside} now; what"
-                " this one can read of it comes back"
-            )
-        fails = "the disk fails to read all of it (see the system's log, dmesg), and it"
-        how = fails if self.is_unread else "it"
-        return (
-            f"the database was damaged: {how} is {self.aside} now; what can be read of"
-            " it, and what other members hold, comes back"
-        )
-
-
 class EventLog:
     """Writes happenings to the log; a complaint that repeats is written once."""
 
@@ -94,6 +67,8 @@ class EventLog:
                 who = f"member {member.name!r} at {member.address}"
                 because = f" ({why})" if why else ""
                 self._write(level, f"{who} {STATUS_WORDS[member.status]}{because}")
+                if was is Status.ALIVE:  # if it is a seed, its silence is news again
+                    self._reasons.pop(f"can't join by {member.address}", None)
             case MemberForgotten(name):
                 self._write(log.info, f"member {str(name)!r} is forgotten")
             case Joined(address):
@@ -101,11 +76,9 @@ class EventLog:
                 if was_away or not self._has_joined:
                     self._has_joined = True
                     self._write(log.info, f"joined the cluster by {address}")
-            case JoinFailed(where, why) | SeedUnresolved(where, why):
+            case JoinFailed(where, why):
                 because = why.replace(str(where), "it")
                 self._warn_once(f"can't join by {where}", f"{because}; trying again")
-            case SeedAnswered(seed):
-                self._reasons.pop(f"can't join by {seed}", None)
             case Warned(name, what):
                 self._warn_once(f"member {str(name)!r}", what)
             case events.PacketRefused(source, why):
@@ -120,18 +93,6 @@ class EventLog:
                     f"signed two different entries {seq}: a copied machine, or a stolen"
                     " key",
                 )
-            case RunDamaged(run):
-                log.warn(
-                    "entries {first} to {last} of author {author} were damaged on disk:"
-                    " other members are asked for them",
-                    first=run.first,
-                    last=run.last,
-                    author=f"{run.feed.author.hex()[:8]}/{run.feed.epoch}",
-                )
-            case CheckFailed(why):
-                log.error("the database could not be checked: {why}", why=why)
-            case StoreSetAside():
-                log.error("{what}", what=str(happening))
 
     def _warn_once(self, subject: str, what: str, reason: str | None = None) -> None:
         """Warn, unless the same was logged about *subject* for the same *reason*."""

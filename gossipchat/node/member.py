@@ -22,13 +22,7 @@ from typing import Any, TypeVar
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import Struct
 from msgspec.structs import replace
-from twisted.internet.defer import (
-    CancelledError,
-    Deferred,
-    execute,
-    fail,
-    maybeDeferred,
-)
+from twisted.internet.defer import CancelledError, Deferred, execute, maybeDeferred
 from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
@@ -49,19 +43,18 @@ from gossipchat.net.addresses import advertised, is_own, resolve, route_to
 from gossipchat.net.connections import ClockRead, TransportEvent
 from gossipchat.net.discovery import Discovery
 from gossipchat.net.transport import Transport, wall_ms
-from gossipchat.node import data_dir, upkeep
+from gossipchat.node import calls, data_dir
 from gossipchat.node.calls import Deadline, Signal, Stop, Watchers, deferred, public
 from gossipchat.node.driver import Driver
-from gossipchat.node.log_events import EventLog, StoreSetAside
+from gossipchat.node.log_events import EventLog
 from gossipchat.node.seeds import OwnAddress, Seeds, watch_bound_address
 from gossipchat.node.settings import NO_FOLDER, NodeSettings, check_tags, is_loopback
-from gossipchat.node.status import NodeStatus, StatusWatch, Troubles
+from gossipchat.node.status import ClockWarnings, NodeStatus, StatusWatch, Troubles
 from gossipchat.peer import Peer
 from gossipchat.replication.events import LinkOpened
 from gossipchat.replication.machine import Replication
 from gossipchat.store.opening import StoredState
 from gossipchat.store.reader import Reader
-from gossipchat.store.repair import salvage
 from gossipchat.types import Address, AuthorKey, NodeName, split_host_port
 from gossipchat.wire.keyring import KeyRing
 from gossipchat.wire.memberlist import PushPull
@@ -70,6 +63,7 @@ from gossipchat.wire.serf import QueryResponse, encode_serf
 log = Logger()
 Found = TypeVar("Found")
 
+LIVING = (Status.ALIVE, Status.SUSPECT)
 LONGEST_LEAVE = 4.0
 """Seconds that the news of our leaving may take; a stop takes 5 in all."""
 JOIN_GRACE = 0.5
@@ -77,23 +71,11 @@ JOIN_GRACE = 0.5
 be left to find that we have failed."""
 MAX_EVENTS = 128
 """User events that are remembered, each at most a packet long."""
-MAX_QUERY_SECONDS = 3600
 FEEDS_AT_ONCE = 256
 """Looked at in one turn of the reactor for ``status``: some 2 ms."""
 MAX_SILENCED = 8
 """So many are named in the status."""
-
 RUNS_OLDER = "runs an older gossipchat, so not all that is said passes: upgrade it"
-STORE_FAILS = "; until then what is said here is refused, and nothing of others is kept"
-TOO_MANY_AUTHORS = (
-    "more authors (or starts of them) than this node may know have spoken, and what"
-    " they say is not taken: raise max_authors, max_vouched and max_feeds in"
-    " [replication] of its --config FILE"
-)
-SILENCED = (
-    "so many copies of {} have run at once (more than {} branches of what it said) that"
-    " what it says is passed on no longer: give it a new identity"
-)
 
 
 class UserEvent(Struct, frozen=True):
@@ -166,9 +148,7 @@ class RunningMember:
         self._crashed = crashed
         self._closers: list[Callable[[], Any]] = []
         """What closes all that is open, in the order in which it was opened."""
-        self._jobs: list[Callable[[], Coroutine[Any, Any, None]]] = []
-        """What goes on beside the peer from the start on."""
-        self._aside: StoreSetAside | None = None
+        self._started: Signal[None] = Signal()
         self._joining: dict[Address, Signal[str | None]] = {}
         """Whom we have asked; fires with why there was no answer, or None."""
         self._goodbye = Deadline(reactor, lambda: self.driver.feed(LeaveAsked()))
@@ -197,7 +177,7 @@ class RunningMember:
         if folder is not None:
             self._closers.append(partial(os.close, data_dir.lock_folder(folder)))
         own = data_dir.read_identity(folder)
-        self.key = _key_of(own)
+        self.key = AuthorKey(own.public_key().public_bytes_raw())
         ring_file = settings.keyring_file if self.keyring is None else None
         if ring_file is not None:
             self.keyring = data_dir.read_keyring(ring_file, settings.keyring is None)
@@ -247,7 +227,7 @@ class RunningMember:
             reactor, self.peer, transport, memory, keys, self._happened, self._fail
         )
         self._closers += [keys.turn.acquire, self.driver.stop]
-        self._clocks = upkeep.ClockWarnings(
+        self._clocks = ClockWarnings(
             self.name, self.peer.name_of, self.driver.feed, self._happened
         )
         self._up_since, self._started_ms = reactor.seconds(), wall_ms()
@@ -266,7 +246,7 @@ class RunningMember:
             partial(resolve, self._reactor),
             self.join,
             self.peer.membership.lives_at,
-            self._happened,
+            self._troubles.own,
         )
         self._finders: list[Seeds | Discovery] = [self._seeds]
         if keyring is not None and settings.discovers:
@@ -289,35 +269,32 @@ class RunningMember:
             )
         self._closers += [finder.stop for finder in self._finders]
         if not is_known:
-            self._plan(self._own_address.watch, is_own, partial(advertised, bound))
+            guess = partial(advertised, bound)
+            self._plan(self._own_address.watch, self._reactor, is_own, guess)
         elif not is_loopback(bound.host):
-            self._plan(watch_bound_address, name, bound, is_own, self._happened)
+            self._plan(watch_bound_address, self._reactor, name, bound, self._happened)
 
     def _open_chat(self, stored: StoredState) -> None:
-        store, feed = self.store, self.driver.feed
-        self._plan(upkeep.check_database, store, stored.last_n, feed, self._happened)
-        config = self.settings.of_table("store")
-        self._plan(upkeep.trim_database, store, config, wall_ms, feed, self._happened)
+        from gossipchat.node.upkeep import Upkeep
+
+        upkeep = Upkeep(self._reactor, self.store, self.driver.feed, self._troubles.own)
+        upkeep.note_opened(stored)
+        self._plan(upkeep.check, stored.last_n)
+        self._plan(upkeep.trim, self.settings.of_table("store"))
         if stored.salvage_from is not None:
-            read = partial(salvage, stored.salvage_from)
-            holds = self.peer.replication.holds
-            self._plan(upkeep.take_over_damaged, store, read, holds, feed)
-        if stored.aside is not None:
-            self._aside = StoreSetAside(stored.aside, stored.is_unread, stored.is_old)
+            self._plan(upkeep.salvage, stored.salvage_from, self.peer.replication.holds)
 
     def _plan(self, job: Callable[..., Coroutine[Any, Any, None]], *args: Any) -> None:
-        self._jobs.append(partial(job, self._reactor, *args))
+        """Let *job* go on beside the peer, from the start until the end."""
+        running = self._started.wait().addCallback(lambda _: deferred(job)(*args))
+        self._closers.append(running.addErrback(_job_ended).cancel)
 
     def start(self) -> None:
         """Be a member, and look for the others. The reactor runs."""
         self.driver.feed(Started())
         for finder in self._finders:
             finder.start()
-        for job in self._jobs:
-            running = Deferred.fromCoroutine(job()).addErrback(_job_ended)
-            self._closers.append(running.cancel)
-        if self._aside is not None:
-            self._happened(self._aside)
+        self._started.fire(None)
 
     def join(self, address: Address) -> None:
         """Ask whoever is at *address* to let us join, once."""
@@ -418,7 +395,7 @@ class RunningMember:
             raise Refused("a node can't forget itself; `gossipchat leave` ends it")
         if member is None:
             raise Refused(f"nobody here is called {name}; see `gossipchat members`")
-        if (status := member.status) in (Status.ALIVE, Status.SUSPECT):
+        if (status := member.status) in LIVING:
             raise Refused(f"{name} is {status.value}: only the dead are forgotten")
         self.driver.feed(events.ForgetAsked(member.name))
 
@@ -479,9 +456,6 @@ class RunningMember:
         each ack and answer until *timeout* seconds are over (None: Serf's default for
         so many members); then it fires.
         """
-        if timeout is not None and not 0 < timeout <= MAX_QUERY_SECONDS:
-            most = f"a query may wait for up to {MAX_QUERY_SECONDS} seconds"
-            return fail(UsageError(f"{most}, not {timeout}"))
         filters = tuple(map(NodeName, names)), tuple((tags or {}).items())
         asked = events.QueryAsked(object(), name, payload, timeout, *filters, acks=True)
         return self.driver.ask(asked, on_reply)
@@ -501,11 +475,6 @@ class RunningMember:
         ``remove`` *key* on all of them. Fires when all have answered or time is over,
         with the keys as they are then.
         """
-        if operation not in ("list", "install", "use", "remove"):
-            raise UsageError("keys: want one of list, install, use, remove")
-        if (key is None) != (operation == "list"):
-            wants = "takes no key" if key is not None else "needs a key"
-            raise UsageError(f"keys {operation} {wants}")
         if self.keyring is None:
             raise Refused(
                 "this node has no keys, so its cluster is open: to close it, give every"
@@ -562,15 +531,22 @@ class RunningMember:
         )
 
     def _troubles_of_log(self) -> Iterator[str]:
-        if not self.has_chat:
-            return
-        if self.store.failure:
-            yield self.store.failure + STORE_FAILS
+        if self.has_chat and self.store.failure:
+            so = "what is said here is refused, and nothing of others is kept"
+            yield f"{self.store.failure}; until then {so}"
         if self.peer.replication.turned_away:
-            yield TOO_MANY_AUTHORS
+            yield (
+                "more authors (or starts of them) than this node may know have spoken,"
+                " and what they say is not taken: raise max_authors, max_vouched and"
+                " max_feeds in [replication] of its --config FILE"
+            )
         for author in self.peer.replication.silenced[:MAX_SILENCED]:
             name = "this node" if author == self.key else self.peer.name_of(author)
-            yield SILENCED.format(name or f"the node {author.hex()[:8]}", MAX_BRANCHES)
+            yield (
+                f"so many copies of {name or 'the node ' + author.hex()[:8]} have run"
+                f" at once (more than {MAX_BRANCHES} branches of what it said) that"
+                " what it says is passed on no longer: give it a new identity"
+            )
 
     def metrics(self) -> Deferred[str]:
         """The status in Prometheus' text format."""
@@ -601,7 +577,7 @@ class RunningMember:
                     change = self._last_news[member.name] = Change(news, member)
                     self._told(change)
             case MemberForgotten(name) if last := self._last_news.pop(name, None):
-                if last.news in _HERE:  # a second name, after the first one is back
+                if last.member.status in LIVING:  # a second name that is given up
                     gone = replace(last.member, status=Status.LEFT)
                     self._told(Change(News.LEFT, gone))
                 self._told(MemberReaped(last.member))
@@ -661,33 +637,21 @@ class RunningMember:
         pool = self._reactor.getThreadPool()
         return deferToThreadPool(self._reactor, pool, *call, **named)
 
-    @deferred
-    async def _read(self, question: Callable[[Reader], Found]) -> Found:
-        answer: Deferred[Found | GossipChatError] = Deferred()
-        self.store.ask(question, partial(self._reactor.callFromThread, answer.callback))
-        if isinstance(found := await answer, GossipChatError):
-            raise found
-        return found
-
-
-def _key_of(own: Ed25519PrivateKey) -> AuthorKey:
-    return AuthorKey(own.public_key().public_bytes_raw())
+    def _read(self, question: Callable[[Reader], Found]) -> Deferred[Found]:
+        return calls.from_thread(self._reactor, self.store.ask, question)
 
 
 def _job_ended(why: Failure) -> None:
     if not why.check(CancelledError):
-        log.failure("the upkeep of the database failed", failure=why)
-
-
-_HERE = (News.JOINED, News.UPDATED)
+        log.failure("the upkeep of this node has failed", failure=why)
 
 
 def news_of(member: Member, last: Change | None) -> News | None:
     """What *member*, as it is now, means to programs that were *last* told that."""
-    if member.status in (Status.DEAD, Status.LEFT):
+    if member.status not in LIVING:
         gone = News.LEFT if member.status is Status.LEFT else News.FAILED
         return gone if last and last.news is not gone else None
-    if last is None or last.news not in _HERE:
+    if last is None or last.member.status not in LIVING:
         return News.JOINED
     is_same = (last.member.tags, last.member.address) == (member.tags, member.address)
     return None if is_same else News.UPDATED
@@ -701,7 +665,8 @@ def make_peer(
     budget: int,
 ) -> Peer:
     """The peer that remembers what is *stored*; its datagrams have *budget* bytes."""
-    chance, key = Random(secrets.randbits(64)), _key_of(own)
+    chance = Random(secrets.randbits(64))
+    key = AuthorKey(own.public_key().public_bytes_raw())
     host = re.sub("[^A-Za-z0-9]", "-", socket.gethostname().partition(".")[0])
     name = NodeName(settings.name or f"{host.strip('-') or 'node'}-{key.hex()[:4]}")
     label, now_ms = settings.label.encode(), wall_ms()

@@ -11,44 +11,26 @@ from contextlib import suppress
 from dataclasses import dataclass
 from random import Random
 
-from msgspec import Struct
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
+from twisted.logger import Logger
 
 from gossipchat.effects import Warned, WarningOver
 from gossipchat.errors import GossipChatError, UsageError
+from gossipchat.net.addresses import is_own
+from gossipchat.node.calls import Deadline
 from gossipchat.node.settings import is_loopback
 from gossipchat.types import Address, NodeName
 
+log = Logger("gossipchat")
+
 FIRST_WAIT, LONGEST_WAIT = 0.5, 15.0
 """Seconds from one try of all seeds to the next: at first, and in the end."""
-
 REMEMBERED_AT_ONCE = 3
 """How many remembered members are tried a time while nobody has answered."""
-
 ADDRESS_CHECK = 5.0
 """Seconds from one look at this machine's addresses to the next."""
-
-
-class SeedUnresolved(Struct, frozen=True):
-    """The name of *seed* leads nowhere."""
-
-    seed: str
-    why: str
-
-
-class SeedSilent(Struct, frozen=True):
-    """*seed* did not let us join: it is not there, or refuses us."""
-
-    seed: str
-    why: str
-
-
-class SeedAnswered(Struct, frozen=True):
-    """*seed*, of which one of the two was told, is a member now."""
-
-    seed: str
 
 
 @dataclass(eq=False)
@@ -65,17 +47,16 @@ class Seeds:
     join: Callable[[Address], None]
     lives_at: Callable[[Address], bool]
     """Whether a live member, or this node, is there."""
-    told: Callable[[SeedUnresolved | SeedSilent | SeedAnswered], None]
+    troubles: dict[str, str]
+    """A sentence is kept here for each seed that is not there."""
 
     def __post_init__(self) -> None:
         self._found: dict[str, Sequence[Address]] = {}
         """The last addresses of each seed."""
         self._resolving: set[str] = set()
         """Seeds whose names are being looked up: a name service may be slow."""
-        self._silent: dict[str, str] = {}
-        """Seeds that are not there, and why."""
         self._wait = FIRST_WAIT
-        self._timer: IDelayedCall | None = None
+        self._next = Deadline(self.reactor, self.start)
         self._stopped = False
 
     def start(self) -> None:
@@ -86,14 +67,12 @@ class Seeds:
         for address in self.chance.sample(self.remembered, count):
             self._ask(address)
         if self.seeds or self.remembered:
-            self._timer = self.reactor.callLater(self._wait, self.start)
+            self._next.within(self._wait)
             self._wait = min(LONGEST_WAIT, 2 * self._wait)
 
     def stop(self) -> None:
-        """Try no more."""
         self._stopped = True
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
+        self._next.cancel()
 
     def joined(self, address: Address) -> None:
         """Somebody has answered: the remembered ones need no more trying."""
@@ -101,13 +80,13 @@ class Seeds:
         self._wait = LONGEST_WAIT
         for seed, addresses in self._found.items():
             if address in addresses:
-                self._answered(seed)
+                self.troubles.pop(seed, None)
 
     def failed(self, address: Address, why: str) -> None:
         """Nobody at *address* let us join."""
         for seed, addresses in self._found.items():
             if address in addresses and not any(map(self.lives_at, addresses)):
-                self._not_there(seed, SeedSilent(seed, why))
+                self.troubles[seed] = f"no contact with the seed {seed}: {why}"
 
     async def _try(self, host: str, port: int) -> None:
         seed = str(Address(host, port))
@@ -116,24 +95,18 @@ class Seeds:
         self._resolving.add(seed)
         try:
             addresses = self._found[seed] = await self.resolve(host, port)
-        except GossipChatError as problem:
-            self._not_there(seed, SeedUnresolved(seed, str(problem)))
+        except GossipChatError as why:
+            what = f"no contact with the seed {seed}: {why}"
+            if self.troubles.get(seed) != what and not self._stopped:
+                log.warn("can't join by {at}: {why}; trying again", at=seed, why=why)
+            self.troubles[seed] = what
             return
         finally:
             self._resolving.remove(seed)
         if any(map(self.lives_at, addresses)):
-            self._answered(seed)
+            self.troubles.pop(seed, None)
         for address in addresses:
             self._ask(address)
-
-    def _not_there(self, seed: str, happening: SeedUnresolved | SeedSilent) -> None:
-        if not self._stopped and self._silent.get(seed) != happening.why:
-            self._silent[seed] = happening.why
-            self.told(happening)
-
-    def _answered(self, seed: str) -> None:
-        if self._silent.pop(seed, None) is not None:
-            self.told(SeedAnswered(seed))
 
     def _ask(self, address: Address) -> None:
         if not self._stopped and not self.lives_at(address):
@@ -209,11 +182,7 @@ class OwnAddress:
 
 
 async def watch_bound_address(
-    reactor: IReactorTime,
-    name: NodeName,
-    bound: Address,
-    is_own: Callable[[str], bool],
-    told: Callable[[Warned | WarningOver], None],
+    reactor: IReactorTime, name: NodeName, bound: Address, told: Callable[..., None]
 ) -> None:
     """Warn while this machine lacks the one address that the node *name* listens on."""
     what = (
@@ -221,11 +190,9 @@ async def watch_bound_address(
         " node: start it again with another --listen; one that listens on 0.0.0.0"
         " follows such changes"
     )
-    is_gone = False
     while True:
         await deferLater(reactor, ADDRESS_CHECK)
-        was_gone, is_gone = is_gone, not is_own(bound.host)
-        if is_gone != was_gone:
-            told(
-                Warned(name, what, "listen") if is_gone else WarningOver(name, "listen")
-            )
+        if is_own(bound.host):
+            told(WarningOver(name, "listen"))
+        else:
+            told(Warned(name, what, "listen"))

@@ -36,6 +36,7 @@ from gossipchat.types import Address
 
 log = Logger()
 
+CRASHED = "the node ends because of a mistake in gossipchat; what was said is on disk"
 NETWORK_WITHIN = 60.0
 """Seconds that a start waits for this machine's own address."""
 ENDS_UNUSED = "GOSSIPCHAT_ENDS_UNUSED"
@@ -213,11 +214,8 @@ class NodeService(Service):
         self.node.leave()
 
     def _crashed(self) -> None:
-        why = (
-            "the node ends because of a mistake in gossipchat; what was said is on disk"
-        )
-        log.critical("{why}", why=why)
-        self._reactor.addSystemEventTrigger("after", "shutdown", _end_badly, why)
+        log.critical(CRASHED)
+        self._reactor.addSystemEventTrigger("after", "shutdown", _end_badly, CRASHED)
         self._end()
 
 

@@ -120,54 +120,31 @@ class EventHandler(NamedTuple):
 
 @dataclass(frozen=True)
 class NodeSettings:
-    """How one node shall run. Raises UsageError with a sentence."""
+    """
+    How one node shall run: what each option means is said in ``options.Options``. Paths
+    are absolute. Raises UsageError with a sentence.
+    """
 
     data: Path
-    """Absolute directory of identity, log and sockets, at most 98 bytes long."""
     listen: HostPort = ("127.0.0.1", DEFAULT_PORT)
-    """Where UDP and TCP of the cluster are taken. Port 0: any free one."""
     advertise: HostPort | None = None
-    """What others are told, if not what ``listen`` says."""
     name: str | None = None
-    """1 to 128 bytes, nothing invisible, unique in the cluster; else HOST-xxxx."""
     seeds: tuple[HostPort, ...] = ()
-    """Members to join by. Tried for ever, their names looked up anew each time."""
     discover: bool | None = None
-    """Find members of the same key on the LAN. Left out: yes with a key beyond
-    loopback, unless ``open``."""
     keyring: Path | None = None
-    """Absolute path of the cluster's keys, if not DIR/keyring.json."""
     no_chat: bool = False
-    """Be a member only: nothing that people say is kept here, or passed on."""
     open: bool = False
-    """Run beyond loopback without a key: whoever reaches the port reads all."""
     label: str = ""
-    """memberlist's label, at most 255 bytes in each packet: keeps clusters apart."""
     profile: str = "lan"
-    """Timings: ``lan``, ``wan`` (slow paths) or ``local`` (loopback)."""
     tags: Mapping[str, str] = field(default_factory=dict)
-    """Serf's tags, which others see: 512 bytes at most, with our own."""
     nick: str = "user"
-    """Who speaks when nobody is named: 1 to 32 characters, no space or comma."""
     irc: str | None = None
-    """Where IRC clients connect, as Twisted writes it (``tcp:6667``), on this machine
-    alone unless it says ``interface=``; or ``none``. Left out: port 6667, or a free
-    one."""
     web: str | None = None
-    """Where browsers find the page, as Twisted writes it (``tcp:8080``), on this
-    machine alone unless it says ``interface=``; or ``none``. Left out: port 8080, or a
-    free one."""
     metrics: str = "none"
-    """Where /metrics, /livez and /readyz are served (``tcp:9746``), on this machine
-    alone unless it says ``interface=``."""
     socket_group: str | None = None
-    """A group, by name or number, whose members may do all that the command can."""
     event_handlers: tuple[EventHandler, ...] = ()
-    """Commands that are run at events, each ``[TYPE=]COMMAND``."""
     log_level: str = "info"
-    """What is less grave is not logged: ``debug``, ``info``, ``warn`` or ``error``."""
     log_format: str = "text"
-    """``text``, or ``json``: one object a line."""
     faces: Mapping[str, Mapping[str, object]] = field(default_factory=dict)
     """Settings of the faces, by name: see their pages."""
     overrides: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)

@@ -7,12 +7,12 @@ from msgspec import Struct, field
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
-from gossipchat.effects import MemberForgotten, Warned, WarningOver
+from gossipchat.chat.events import ClocksCompared
+from gossipchat.effects import LinkLost, MemberForgotten, Warned, WarningOver
 from gossipchat.membership.events import MemberChanged, PacketRefused, Status
+from gossipchat.net.connections import ClockRead
 from gossipchat.node.calls import Deadline, Stop, Watchers, deferred
-from gossipchat.node.log_events import COPIED_KEY, StoreSetAside
-from gossipchat.node.seeds import SeedAnswered, SeedSilent, SeedUnresolved
-from gossipchat.node.upkeep import CheckFailed, SaidMuch
+from gossipchat.node.log_events import COPIED_KEY
 from gossipchat.replication.events import ForkSeen
 from gossipchat.types import AuthorKey, Durations, NodeName
 
@@ -23,6 +23,9 @@ UNREADABLE_FOR = 60.0
 tries of a node that looks for its seeds."""
 LOOK_EVERY, LOOK_SOON = 1.0, 0.1
 """Seconds to the next look at a status that is watched; and when something happened."""
+MAX_CLOCK_ERROR = 10.0
+"""Seconds beside the median from which on a clock is named: as late as a line may be
+before it is marked as late. Machines that ask a time server are within one."""
 ANOTHER_KEY = (
     "it is sealed with a key that is not in our ring, so one of the two has an old or a"
     " wrong keyring.json"
@@ -83,8 +86,8 @@ class Troubles:
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
-        self._own: dict[object, str] = {}
-        self._of_seeds: dict[str, str] = {}
+        self.own: dict[str, str] = {}
+        """Of this node itself, by kind: who finds one puts it here, and removes it."""
         self._of_members: dict[tuple[NodeName, str], str] = {}
         self._unreadable: dict[str, tuple[float, str]] = {}
         """Hosts, when they last sent what can't be read, and why it can't."""
@@ -104,23 +107,7 @@ class Troubles:
                 for key in [one for one in self._of_members if one[0] == name]:
                     del self._of_members[key]
             case ForkSeen(own=True):
-                self._own[ForkSeen] = COPIED_KEY
-            case SeedUnresolved(seed, why) | SeedSilent(seed, why):
-                self._of_seeds[seed] = f"no contact with the seed {seed}: {why}"
-            case SeedAnswered(seed):
-                self._of_seeds.pop(seed, None)
-            case StoreSetAside():
-                self._own[StoreSetAside] = str(happening)
-            case CheckFailed(why):
-                self._own[CheckFailed] = why
-            case SaidMuch(0):
-                self._own.pop(SaidMuch, None)
-            case SaidMuch(said, most):
-                self._own[SaidMuch] = (
-                    f"this node has said {said / 2**20:.0f} MiB today: others keep the"
-                    f" newest {most / 2**20:.0f} MiB of that, unless author_bytes_a_day"
-                    " in their settings is more"
-                )
+                self.own["key"] = COPIED_KEY
             case PacketRefused((host, _), why, another_key):
                 if host in self._unreadable or len(self._hosts()) < MAX_TROUBLES:
                     why = ANOTHER_KEY if another_key else why
@@ -129,9 +116,8 @@ class Troubles:
 
     def list(self, *now: str) -> tuple[Trouble, ...]:
         """All that goes on; *now*: what else is wrong with this node."""
-        own = (*now, *self._own.values(), *self._of_seeds.values())
         return (
-            *(Trouble(None, what) for what in own),
+            *(Trouble(None, what) for what in (*now, *self.own.values())),
             *(Trouble(name, what) for (name, _), what in self._of_members.items()),
             *(Trouble(None, what) for _, what in self._hosts().values()),
         )
@@ -140,6 +126,71 @@ class Troubles:
         oldest = self._now() - UNREADABLE_FOR
         self._unreadable = {h: u for h, u in self._unreadable.items() if u[0] >= oldest}
         return self._unreadable
+
+
+class ClockWarnings(Struct):
+    """
+    Says whose clock is wrong: each clock is compared with the median of all of those we
+    are connected with.
+
+    A wrong clock loses nothing (the order of what is said doesn't rest on it), but
+    lines show wrong times, and what a clock far ahead dates is held back for a day.
+    """
+
+    me: NodeName
+    name_of: Callable[[AuthorKey], NodeName | None]
+    feed: Callable[[ClocksCompared], None]
+    told: Callable[[Warned | WarningOver], None]
+    _ahead: dict[AuthorKey, float] = field(default_factory=dict)
+    _warned: set[NodeName] = field(default_factory=set)
+    _median_ms: int | None = None
+    """As chat was told; None: nothing, while nobody knows whose clock is right."""
+
+    def note(self, happening: object) -> None:
+        """A clock was read, or the connection with its node has ended."""
+        match happening:
+            case ClockRead(peer, ahead):
+                self._ahead[peer] = ahead
+                self._compare()
+            case LinkLost(peer) if peer in self._ahead:
+                del self._ahead[peer]
+                self._compare()
+
+    def _compare(self) -> None:
+        clocks = sorted([0.0, *self._ahead.values()])
+        # of two in the middle the one nearer to ours: a single peer must not move it
+        median = min(clocks[(len(clocks) - 1) // 2], clocks[len(clocks) // 2], key=abs)
+        off = {self.name_of(key): ahead - median for key, ahead in self._ahead.items()}
+        off[self.me] = -median
+        wrong = {
+            who: by for who, by in off.items() if who and abs(by) > MAX_CLOCK_ERROR
+        }
+        # two clocks that don't agree say nothing about the time
+        is_pair = len(clocks) == 2
+        agree = is_pair and clocks[1] - clocks[0] <= MAX_CLOCK_ERROR
+        if agree or len(clocks) > 2 or self._median_ms is not None:
+            before, self._median_ms = self._median_ms, round(median * 1000)
+            if before != self._median_ms:
+                self.feed(ClocksCompared(self._median_ms))
+        warned, self._warned = self._warned, set(wrong)
+        for name in sorted(warned - self._warned):
+            self.told(WarningOver(name, "clock"))
+        for name in sorted(self._warned - warned):
+            whose = "this machine's" if name == self.me else "its"
+            way = "ahead of" if wrong[name] > 0 else "behind"
+            cure = "most members' clocks: set it"
+            if is_pair:
+                cure = "this machine's: set the one that is wrong"
+            what = f"{whose} clock is {in_words(abs(wrong[name]))} {way} {cure}"
+            self.told(Warned(name, what, "clock"))
+
+
+def in_words(seconds: float) -> str:
+    """A span of time as people say it, in its largest unit."""
+    for unit, length in ("days", 86_400), ("hours", 3_600), ("minutes", 60):
+        if round(seconds) >= 2 * length:
+            return f"{seconds / length:.0f} {unit}"
+    return f"{seconds:.0f} seconds"
 
 
 class StatusWatch:

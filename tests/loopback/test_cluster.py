@@ -113,6 +113,8 @@ async def test_a_query_is_acked_by_all_and_answered_by_some(start: Start) -> Non
 
     one.answer("upper", none)
     (await start("two", one)).answer("upper", lambda asked: asked.payload.upper())
+    with pytest.raises(UsageError, match="3600 seconds"):
+        await one.query("upper", timeout=10**400)
     replies = await one.query("upper", b"abc")
     assert {r.sender: r.payload for r in replies if not r.ack} == {"two": b"ABC"}
     assert {r.sender for r in replies if r.ack} == {"one", "two"}
@@ -158,6 +160,9 @@ async def test_keys_are_changed_on_all_while_they_run(start: Start) -> None:
     two = await start("two", one, keyring=[KEY])
     for operation in ("install", "use"):
         assert not (await one.membership.keys(operation, bytes(range(16, 32)))).problems
+    for operation, why in ("melt", "install"), ("use", "16, 24 or 32"):
+        with pytest.raises(UsageError, match=why):
+            await one.membership.keys(operation)
     listed = await two.membership.keys("list")
     assert (listed.keys, listed.primary) == ({KEY: 2, OTHER_KEY: 2}, OTHER_KEY)
 

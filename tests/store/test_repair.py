@@ -9,7 +9,6 @@ import pytest
 from gossipchat.errors import StoreDamaged, StoreError
 from gossipchat.log.run import Run
 from gossipchat.membership.events import RememberCounter
-from gossipchat.node.log_events import StoreSetAside
 from gossipchat.replication.events import EntriesLost
 from gossipchat.store.database import FORMAT, mark
 from gossipchat.store.repair import check_runs, salvage
@@ -144,12 +143,6 @@ def test_a_rotten_line_that_waits_for_its_time_is_damage(kept: Kept) -> None:
     kept.restart("UPDATE future SET line = x'c1'")
     assert kept.reveal(WALL).next_due_ms is None
     assert left_in(kept.restart().aside) == [run]
-
-
-def test_people_are_told_why_a_file_was_set_aside() -> None:
-    assert "dmesg" in str(StoreSetAside(Path(), is_unread=True))
-    assert "dmesg" not in str(StoreSetAside(Path()))
-    assert "of an older gossipchat" in str(StoreSetAside(Path(), is_old=True))
 
 
 def test_a_store_cut_short_begins_anew(kept: Kept, runs: list[Run]) -> None:

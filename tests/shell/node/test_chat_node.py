@@ -38,7 +38,7 @@ class Node(ChatNode):
         self.peer.chat.presence.check = lambda session: session
         self.driver = MagicMock(feed=self.fed.append, counts=Counter())
         self.store = MagicMock(failure="", ask=self.ask)
-        self._open_chat(MagicMock())
+        self._open_chat(MagicMock(aside=None))
         self.fed.clear()
 
     def ask(self, question: Any, answered: Any) -> None:

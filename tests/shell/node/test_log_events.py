@@ -16,19 +16,16 @@ from gossipchat.membership.events import (
     Status,
 )
 from gossipchat.node.log_events import MAX_SUBJECTS, MOST_LINES, EventLog
-from gossipchat.node.seeds import SeedAnswered, SeedSilent, SeedUnresolved
 from gossipchat.node.status import MAX_TROUBLES, UNREADABLE_FOR, Troubles
-from gossipchat.node.upkeep import SaidMuch
 from gossipchat.types import Address, NodeName
 
 BOB, SEED, OTHER = NodeName("bob"), Address("10.0.0.1", 1), Address("10.0.0.2", 1)
 AWAY, JOINED = JoinFailed(SEED, "10.0.0.1:1 refused"), Joined(SEED, 2)
 UDP, CLOCK = Warned(BOB, "blocked", "udp"), Warned(BOB, "ahead", "clock")
-DEAD = MemberChanged(Member(BOB, SEED, Status.DEAD, 1), None)
+DEAD = MemberChanged(Member(BOB, SEED, Status.DEAD, 1), Status.ALIVE)
 LEFT = MemberChanged(Member(BOB, SEED, Status.LEFT, 1), None)
 FORGED = [PacketRefused(Address(f"fd00::{n}", 1), "x: y") for n in range(1500)]
 SEALED = [PacketRefused(Address("10.0.0.9", port), "", True) for port in (1, 2)]
-MUCH = SaidMuch(80 << 20, 64 << 20)
 
 
 def told(*steps: Any) -> tuple[list[str], list[str]]:
@@ -52,6 +49,7 @@ def told(*steps: Any) -> tuple[list[str], list[str]]:
         ([AWAY, AWAY], ["can't join by 10.0.0.1:1: it refused; trying again"]),
         ([AWAY, JOINED, AWAY], ["can't", "joined the cluster by 10.0.0.1:1", "can't"]),
         ([Joined(OTHER, 2), JOINED, AWAY, JOINED, JOINED], [".2:1", "can't", "joined"]),
+        ([AWAY, DEAD, AWAY], ["can't", "is dead", "can't"]),
         ([AWAY, JoinFailed(SEED, "another")] * 5, ["refused", "another"]),
         ([PacketRefused(SEED, f"type: got {n}") for n in range(99)], ["got 0"]),
         ([*FORGED, AWAY], ["packets from"] * MAX_SUBJECTS + ["can't join"]),
@@ -70,8 +68,6 @@ def test_the_log_says_each_thing_once(steps: list[Any], lines: list[str]) -> Non
 @pytest.mark.parametrize(
     ("steps", "lines"),
     [
-        ([MUCH], ["80 MiB today: others keep the newest 64 MiB"]),
-        ([MUCH, SaidMuch(0, 64 << 20)], []),
         ([UDP, Warned(BOB, "still", "udp"), CLOCK], ["bob: still", "bob: ahead"]),
         ([UDP, CLOCK, WarningOver(BOB, "udp"), DEAD], ["ahead"]),
         ([UDP, LEFT], []),
@@ -81,8 +77,6 @@ def test_the_log_says_each_thing_once(steps: list[Any], lines: list[str]) -> Non
         ([*FORGED, *SEALED], ["fd00::"] * MAX_TROUBLES),
         ([*FORGED, UNREADABLE_FOR + 1, *SEALED], ["10.0.0.9"]),
         ([Warned(NodeName(f"{n}"), "x") for n in range(999)], ["x"] * MAX_TROUBLES),
-        ([SeedUnresolved("a:1", "?"), SeedSilent("a:1", "no")], ["the seed a:1: no"]),
-        ([SeedSilent("a:1", "no"), SeedAnswered("a:1")], []),
     ],
 )
 def test_a_warning_stands_while_it_goes_on(steps: list[Any], lines: list[str]) -> None:
