@@ -419,6 +419,21 @@ def test_an_answer_to_either_ping_a_helper_or_tcp_saves_it(way: int) -> None:
     assert bob_after(node, 0.8) is ALIVE
 
 
+def test_a_proof_is_void_once_its_member_has_restarted() -> None:
+    node = linked(*OTHERS)
+    lose_bob(node, "ggg")
+    node.hear(alive(BOB, 2, proven(BOB)))
+    assert bob_after(node, 0.9) is ALIVE
+
+
+def test_processes_are_checked_once_each_and_a_few_at_a_time() -> None:
+    node = linked().meet(*crowd(20))
+    for name in sorted(crowd(20) * 2):
+        node.feed(FrameHeard(KEYS[BOB], Verify(NONCE, name, 1)))
+    assert len(of_kind(node.effects, OpenStream)) == 16
+    assert framed(node.effects, Verified) == [Verified(NONCE, gone=False)] * 8
+
+
 def test_a_refused_tcp_ping_is_a_hint_and_a_link_that_is_closed_is_none() -> None:
     node = linked(*OTHERS)
     assert node.feed(LinkLost(KEYS[BOB], "leaving")) == []

@@ -87,11 +87,13 @@ def test_the_living_share_short_pings_to_the_dead(
     assert max(len(encode(ping)) for ping in pings) <= 20
 
 
-def test_they_are_pinged_long_after_they_are_listed_no_more() -> None:
+@pytest.mark.parametrize("here", [True, False])
+def test_they_are_pinged_long_after_they_are_listed_no_more(here: bool) -> None:
     node = without_bob(config=replace(HEALS, dead_timeout=60.0, reap_interval=15.0))
     node.advance(120)
     assert node.status(BOB) is None and sent(node.advance(10), Ping)
-    node.feed(events.ForgetAsked(BOB))
+    pruned = serf(LeaveIntent(3, BOB, prune=True))
+    node.feed(events.ForgetAsked(BOB)) if here else node.hear(pruned)
     assert not sent(node.advance(10), Ping)
 
 
@@ -154,12 +156,9 @@ def test_the_dead_are_tried_as_serf_does(
     node.hear(dead(by=by))
     tries = pushed(node.advance(1500))
     assert least <= len(tries) <= most
+    answer = PushPull(True, (listed(BOB, meta=proven(BOB)),))
     for dial, told in tries:
-        node.feed(
-            StreamAnswered(
-                dial.stream, PushPull(True, (listed(BOB, meta=proven(BOB)),))
-            )
-        )
+        node.feed(StreamAnswered(dial.stream, answer))
         assert (dial.to, told.join, node.status(BOB)) == (address_of(BOB), True, ALIVE)
 
 
@@ -172,14 +171,10 @@ def test_after_a_start_all_that_are_remembered_are_tried_in_turn() -> None:
     names = ["a", "b", "c"]
     node = Driven(quiet(), remembered=tuple(old(name) for name in names))
     tried = of_kind(node.feed(Started()), OpenStream)
-    assert len(tried) == 1
-    for number in range(2):
-        failed = StreamFailed(tried[-1].stream, "refused", refused=True)
-        tried += of_kind(node.feed(failed), OpenStream)
-        assert len(tried) == number + 2
+    for number in (1, 2, 3):
+        assert len(tried) == number
+        tried += of_kind(node.feed(StreamFailed(tried[-1].stream, "")), OpenStream)
     assert sorted(stream.to for stream in tried) == sorted(map(address_of, names))
-    last = StreamFailed(tried[-1].stream, "refused", refused=True)
-    assert not of_kind(node.feed(last), OpenStream)
 
 
 def test_nobody_is_tried_once_somebody_is_there() -> None:
@@ -287,8 +282,7 @@ def test_a_heal_drops_the_deaths_that_wait() -> None:
 
 def test_the_still_dead_are_looked_for() -> None:
     """The only one alive is lowest in any hash."""
-    node = Driven(HEALS).start()
-    node.hear(*(alive(name, meta=proven(name)) for name in (BOB, "carl")))
+    node = tagged(BOB, "carl")
     node.hear(dead(BOB), dead("carl"))
     node.feed(FrameHeard(PEER, Heal(((ME, 1),))))
     sought = {to for to, m in sent_to(node.advance(0.4)) if isinstance(m, Ping)}

@@ -68,19 +68,12 @@ def test_a_start_is_shown() -> None:
 def test_members_are_listed_by_name_this_node_included() -> None:
     """What people are shown."""
     node = Driven().start("zoe", "ann")
+    node.member(ME).tags["role"] = "changed in a copy"
     assert [member.name for member in node.membership.members()] == ["ann", "me", "zoe"]
     assert node.membership.member(ME) == events.Member(
         ME, MY_ADDRESS, ALIVE, 1, key_of(MY_SECRET), {"role": "test"}, None, 100.0
     )
     assert node.membership.member(NodeName("nobody")) is None
-
-
-def test_what_people_hold_can_not_change_what_swim_holds() -> None:
-    """A member's tags are a copy."""
-    node = Driven().start()
-    member = node.member(ME)
-    member.tags["role"] = "changed"
-    assert node.membership.members()[0].tags == {"role": "test"}
 
 
 def test_suspects_still_live_where_they_are_and_the_dead_do_not() -> None:

@@ -22,6 +22,8 @@ from tests.pure.membership.builders import (
     Driven,
     address_of,
     alive,
+    counted,
+    crowd,
     dead,
     key_of,
     notified,
@@ -76,6 +78,7 @@ def test_a_key_counts_once_it_is_proven_at_that_address() -> None:
     assert asked == events.CheckKey(EVES_KEY, address_of(BOB))
     node.feed(events.KeyChecked(asked.key, asked.address, found=False))
     assert node.member(BOB).key == key_of(secret_of(BOB))
+    assert not node.hear(claim), "no second handshake at once"
     node.advance(4)
     node.hear(claim)
     node.feed(events.KeyChecked(asked.key, asked.address, found=True))
@@ -91,6 +94,15 @@ def test_who_has_no_key_is_believed_when_the_one_of_before_is_gone() -> None:
     node.hear(alive(incarnation=2))
     node.feed(events.KeyChecked(asked.key, asked.address, found=False))
     assert node.member(BOB).key is None
+
+
+def test_checks_of_names_and_keys_are_bounded() -> None:
+    names = crowd(65)
+    node = Driven(quiet()).start().meet(*names)
+    moved = node.hear(*(alive(name, address=NEW) for name in names))
+    assert counted(moved) == ["names.asked"] * 64 + ["dropped.names"]
+    keyless = node.hear(*(alive(name, 2) for name in names))
+    assert len(of_kind(keyless, events.CheckKey)) == 64
 
 
 def newcomer(*silent: Address, held: State = State.ALIVE) -> Driven:

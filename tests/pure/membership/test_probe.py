@@ -120,18 +120,11 @@ def test_silence_to_the_end_makes_a_suspect() -> None:
     node.advance(0.999)
     assert node.status(ping.node) is ALIVE
     effects = node.advance(0.002)
+    node.hear(Ack(ping.seq_no), Ack(4711), Nack(4711))  # too late, or unknown
     assert node.status(ping.node) is SUSPECT
     assert "probes.failed" in counted(effects)
     told = sent(node.advance(0.3), Suspect)
     assert told[0] == Suspect(1, ping.node, ME)
-
-
-def test_an_ack_after_the_end_is_too_late() -> None:
-    """Unknown numbers are ignored."""
-    node, ping = probing(BOB)
-    node.advance(1.0)
-    node.hear(Ack(ping.seq_no), Ack(4711), Nack(4711))
-    assert node.status(BOB) is SUSPECT
 
 
 @pytest.mark.parametrize(
@@ -208,22 +201,11 @@ def test_a_stall_voids_the_round() -> None:
     assert node.status(BOB) is ALIVE
 
 
-def test_a_ping_for_another_is_not_answered() -> None:
-    """Non-empty Node that is not ours: silence; empty: anyone."""
-    node = Driven(quiet()).start(BOB)
-    assert not sent(node.hear(Ping(5, EVE, address_of(BOB), BOB)), Ack)
-    (ack,) = sent(node.hear(Ping(6, NodeName(""))), Ack)
-    assert ack.seq_no == 6
-
-
-def test_acks_go_to_the_source_that_the_ping_names() -> None:
-    """Not to the packet's, unless the ping has none."""
-    node = Driven(quiet()).start()
-    named = Ping(5, ME, address_of("named"), BOB)
-    (packet,) = of_kind(node.hear(named, source=address_of("seen")), SendPacket)
-    assert packet.to == address_of("named")
-    (packet,) = of_kind(node.hear(Ping(6, ME), source=address_of("seen")), SendPacket)
-    assert packet.to == address_of("seen")
+def test_pings_for_us_or_anybody_are_acked_to_the_source_that_they_name() -> None:
+    pings = Ping(5, EVE), Ping(6, NodeName("")), Ping(7, ME, address_of(EVE), BOB)
+    told = sent_to(Driven(quiet()).start().hear(*pings))
+    acks = [(one.seq_no, to) for to, one in told if isinstance(one, Ack)]
+    assert acks == [(6, address_of(BOB)), (7, address_of(EVE))]
 
 
 @pytest.mark.parametrize("seed", range(5))

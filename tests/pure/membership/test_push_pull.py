@@ -140,8 +140,7 @@ def test_a_stream_may_ping() -> None:
 def test_a_stream_may_bring_a_user_message() -> None:
     """Serf accepts it, though it never sends one."""
     node = Driven().start(BOB)
-    body = encode_serf(LeaveIntent(3, BOB))
-    assert node.feed(events.StreamReceived("s", SEED, UserMessage(body))) is not None
+    node.feed(events.StreamReceived("s", SEED, serf(LeaveIntent(3, BOB))))
     assert node.membership.state.serf.clock.value == 4
 
 
@@ -160,11 +159,8 @@ def test_the_answer_is_what_swim_listed_before(joins: bool) -> None:
     node, theirs = Driven(remembered=(old,)).start(BOB), PushPull(joins, (listed(EVE),))
     answer = answer_in(node.feed(events.StreamReceived("s", SEED, theirs)))
     assert answer.nodes == (listed(ME, meta=encode_tags({"role": "test"})), listed(BOB))
-    assert answer.join is joins and set(serf_state(node).status_ltimes) == {
-        ME,
-        BOB,
-        EVE,
-    }
+    assert answer.join is joins
+    assert set(serf_state(node).status_ltimes) == {ME, BOB, EVE}
 
 
 @pytest.mark.parametrize("state", [State.SUSPECT, State.DEAD, State.LEFT])

@@ -162,10 +162,8 @@ UNFIT = ["052255", "102255", "322255", "156255", "166255", "152000", "152244", "
 def test_whose_versions_would_fail_every_push_pull_is_left_out(digits: str) -> None:
     node, unfit = Driven().start(), digits in UNFIT
     effects = node.hear(*[alive(vsn=versions(digits))] * 2)
-    assert (node.status(BOB), len(warnings(effects))) == (
-        None if unfit else ALIVE,
-        unfit,
-    )
+    assert node.status(BOB) is (None if unfit else ALIVE)
+    assert len(warnings(effects)) == unfit
 
 
 def test_the_list_is_bounded_and_the_longest_dead_give_way() -> None:
@@ -187,6 +185,7 @@ def test_forgetting_frees_the_name() -> None:
     effects = node.feed(events.ForgetAsked(BOB))
     assert of_kind(effects, events.ForgetMember) == [events.ForgetMember(BOB)]
     assert notified(effects, MemberForgotten) == [MemberForgotten(BOB)]
+    assert events.ForgetMember(EVE) in node.feed(events.ForgetAsked(EVE))  # on disk?
     node.hear(alive(meta=proven(BOB, secret_of(EVE))))
     assert node.status(BOB) is ALIVE
 
@@ -198,14 +197,6 @@ def test_the_living_are_not_forgotten() -> None:
     assert of_kind(effects, events.ForgetMember) == []
     assert len(warnings(effects)) == 2
     assert node.status(BOB) is ALIVE
-
-
-def test_what_is_not_known_can_be_forgotten() -> None:
-    """The disk may know more."""
-    node = Driven().start()
-    assert of_kind(node.feed(events.ForgetAsked(BOB)), events.ForgetMember) == [
-        events.ForgetMember(BOB)
-    ]
 
 
 @pytest.mark.parametrize(("how", "seconds"), [("dead", 100), ("left", 200)])

@@ -24,14 +24,13 @@ from gossipchat.membership.events import (
     Request,
     RttAsked,
     SendPacket,
-    StreamReceived,
     TagsAsked,
     UserEventHeard,
 )
 from gossipchat.membership.identity import KIND_TAG, TAG, second_name
 from gossipchat.membership.members import LocalNode
 from gossipchat.types import Address, NodeName
-from gossipchat.wire.memberlist import OUR_VSN, Alive, PushPull, UserMessage
+from gossipchat.wire.memberlist import OUR_VSN, Alive, UserMessage
 from gossipchat.wire.serf import (
     ACK_FLAG,
     NO_BROADCAST_FLAG,
@@ -102,8 +101,7 @@ def query(
 
 def swap(node: Driven, query_ltime: int) -> None:
     """Somebody tells *node* where the clock of queries is."""
-    theirs = encode_serf(SerfState(1, event_ltime=1, query_ltime=query_ltime))
-    node.feed(StreamReceived("stream", ASKER, PushPull(False, (), theirs)))
+    node.push(state=encode_serf(SerfState(1, event_ltime=1, query_ltime=query_ltime)))
 
 
 def responses(node: Driven, *asked: Query) -> list[QueryResponse]:
@@ -171,24 +169,12 @@ def test_filters_made_to_be_slow_take_no_more_than_their_share() -> None:
     assert len(responses(node, query(number=99, filters=(plain,)))) == 1
 
 
-def test_whom_we_hold_for_a_name_is_told_in_a_conflict() -> None:
-    """The victim counts the answers that name its own address."""
-    asked = query(name="_serf_conflict", flags=0, payload=b"bob")
-    (answer,) = responses(idle(BOB), asked)
-    told = decode_serf(answer.payload or b"")
-    assert isinstance(told, ConflictResponse)
-    assert told.member is not None
-    assert (told.member.address, told.member.status) == (address_of(BOB), 1)
-
-
-def test_an_unknown_name_is_answered_too_but_our_own_is_not() -> None:
-    """We are a party then."""
-    unknown = query(name="_serf_conflict", flags=0, payload=b"nobody")
-    (answer,) = responses(idle(BOB), unknown)
-    assert decode_serf(answer.payload or b"") == ConflictResponse(None)
-    assert (
-        responses(idle(BOB), query(name="_serf_conflict", flags=0, payload=b"me")) == []
-    )
+def test_whom_we_hold_for_a_name_is_told_in_a_conflict_unless_it_is_ours() -> None:
+    bob = ConflictMember(BOB, address_of(BOB), {"role": ""}, 1, OUR_VSN)
+    for name, held in ((b"bob", [bob]), (b"nobody", [None]), (b"me", [])):
+        told = responses(idle(BOB), query(name="_serf_conflict", flags=0, payload=name))
+        answers = [decode_serf(one.payload or b"") for one in told]
+        assert answers == [*map(ConflictResponse, held)]
 
 
 def test_a_query_heard_before_the_start_is_not_obeyed_again() -> None:
@@ -283,14 +269,11 @@ def test_no_more_queries_run_than_can_be_looked_after() -> None:
 def test_an_event_of_ours_is_told_and_heard_here() -> None:
     """Each with the next Lamport time."""
     node = idle(BOB)
-    effects = node.feed(EventAsked("a", "deploy", b"v1", coalesce=False))
-    assert notified(effects, UserEventHeard) == [
-        UserEventHeard(1, "deploy", b"v1", coalesce=False)
-    ]
-    assert of_kind(effects, Answered) == [Answered("a", 1)]
-    assert of_kind(node.feed(EventAsked("b", "deploy", b"v1")), Answered) == [
-        Answered("b", 2)
-    ]
+    for ltime in (1, 2):
+        effects = node.feed(EventAsked("a", "deploy", b"v1", coalesce=False))
+        (heard,) = notified(effects, UserEventHeard)
+        assert heard == UserEventHeard(ltime, "deploy", b"v1", coalesce=False)
+        assert of_kind(effects, Answered) == [Answered("a", ltime)]
     told = serf_sent(node.advance(3), UserEventMessage)
     assert {(event.ltime, event.payload) for event in told} == {(1, b"v1"), (2, b"v1")}
 
@@ -363,10 +346,7 @@ def test_an_answer_goes_through_as_many_relays_as_asked() -> None:
 def test_who_is_silent_is_asked_again() -> None:
     """After each quarter of the time, and only those."""
     node = idle(BOB, EVE)
-    node.feed(ReachabilityAsked("r", timeout=4.0))
-    (query,) = {
-        query.id: query for query in serf_sent(node.advance(0.5), Query)
-    }.values()
+    query = asked(node, ReachabilityAsked("r", timeout=4.0))
     respond(node, query, BOB, None, ack=True)
     node.advance(0.4)  # what gossip tells is told by now
     reminded = [to for to, _ in sent_to(node.advance(3.05)) if to != address_of(BOB)]
@@ -405,6 +385,7 @@ def test_a_query_ends_when_all_that_live_have_answered() -> None:
     query = asked(node, ReachabilityAsked("r"))
     respond(node, query, BOB, None, ack=True)
     assert outcome(node, "r") == Reachability((BOB, ME), ())
+    assert not of_kind(node.advance(5), Answered)
 
 
 # --- keys -------------------------------------------------------------------------
@@ -456,6 +437,11 @@ def test_a_key_is_changed_by_the_shell_and_answered_for(operation: str) -> None:
     answer = KeyResponse(False, "the disk is full", None, "")
     assert response.payload == encode_serf(answer)
     assert not node.feed(KeyTaskDone(task.task, True))
+
+
+def test_key_tasks_that_wait_for_the_disk_are_bounded() -> None:
+    flood = (serf(query(ltime, name="_serf_list-keys")) for ltime in range(1, 100))
+    assert len(of_kind(idle().hear(*flood), KeyTask)) == 64
 
 
 def test_a_list_of_many_keys_is_cut_to_what_serf_takes() -> None:

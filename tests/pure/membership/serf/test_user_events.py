@@ -3,11 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.membership.events import RememberCounter, StreamReceived, UserEventHeard
+from gossipchat.membership.events import RememberCounter, UserEventHeard
 from gossipchat.membership.serf.serf import local_state
 from gossipchat.membership.serf.state import BLOCK, LEAST_LIMIT, LamportClock
 from gossipchat.wire import serf as wire
-from gossipchat.wire.memberlist import PushPull
 from gossipchat.wire.serf import EventsAt, SerfState, UserEventMessage
 from tests.pure.membership import builders as b
 from tests.pure.membership.serf.asking import idle
@@ -31,8 +30,7 @@ def kept(node: b.Driven) -> SerfState:
 
 
 def swap(node: b.Driven, theirs: SerfState) -> None:
-    told = PushPull(False, (), wire.encode_serf(theirs))
-    node.feed(StreamReceived("stream", b.address_of(b.BOB), told))
+    node.push(state=wire.encode_serf(theirs))
 
 
 @pytest.mark.parametrize(
