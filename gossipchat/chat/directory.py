@@ -8,8 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from msgspec import Struct
-
+from gossipchat.chat.events import StoredChat
 from gossipchat.chat.messages import AuthorIntroduction, folded
 from gossipchat.errors import Refused
 from gossipchat.types import AuthorKey, RoomName
@@ -17,20 +16,6 @@ from gossipchat.types import AuthorKey, RoomName
 MAX_AUTHORS = 4096
 MAX_USERS = 65536
 MAX_NICKS_OF_ONE = 1024
-
-
-class Acquaintance(Struct, frozen=True):
-    """What is on disk of one author."""
-
-    author: AuthorKey
-    opening: AuthorIntroduction | None
-    """Of its newest epoch."""
-    hlc: int
-    """When it said that."""
-    nicks: tuple[str, ...]
-    """Users who have spoken there."""
-    written: bool = False
-    """Whether somebody here has written to it privately."""
 
 
 def marked(nick: str, author: AuthorKey) -> str:
@@ -41,10 +26,10 @@ def marked(nick: str, author: AuthorKey) -> str:
 class Directory:
     """Authors, their names, and the nicks heard there; all bounded."""
 
-    def __init__(self, known: Iterable[Acquaintance] = ()) -> None:
+    def __init__(self, stored: StoredChat) -> None:
         self._openings: dict[AuthorKey, tuple[int, AuthorIntroduction]] = {}
         self._named: dict[str, AuthorKey] = {}
-        self._written: dict[AuthorKey, int] = {}
+        self._written = dict.fromkeys(stored.written, 0)
         """Whom people here have written to, or were told of as new: how many private
         messages were said since its node was last there."""
         self._there: set[AuthorKey] = set()
@@ -54,13 +39,11 @@ class Directory:
         self._nicks: dict[str, set[AuthorKey]] = {}
         """The same by nick: a list of users asks for each of them."""
         self._count = 0
-        for one in known:
-            if one.opening is not None:
-                self.introduce(one.author, one.opening, one.hlc)
-            for nick in one.nicks:
-                self.met(one.author, nick)
-            if one.written:
-                self._written[one.author] = 0
+        for author, told, hlc in stored.openings:
+            if told is not None:
+                self.introduce(author, told, hlc)
+        for author, nick in stored.users:
+            self.met(author, nick)
 
     def introduce(self, author: AuthorKey, told: AuthorIntroduction, hlc: int) -> None:
         """*author* has said what it is called, at the hybrid time *hlc*."""

@@ -6,21 +6,23 @@ What it says to replication, and hears from the others, is in ``gossipchat.effec
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from msgspec import Struct, field
 from msgspec.structs import replace
 
 from gossipchat import effects
-from gossipchat.chat.directory import Acquaintance
-from gossipchat.chat.messages import Said, clean_nick, clean_text
+from gossipchat.chat.messages import AuthorIntroduction, Said, clean_nick, clean_text
 from gossipchat.chat.room_members import HashChain, HeldSpan
 from gossipchat.chat.rules import RuleEntry, UserId
 from gossipchat.log.entry import Entry
 from gossipchat.log.run import Run
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, Reference, RoomName
 from gossipchat.wire.datagrams import DatagramReceived, SendDatagram
+
+LATE_MS = 10_000
+"""A line that is older, and belongs above shown ones, is marked late."""
 
 # --- what people see ----------------------------------------------------------
 
@@ -223,8 +225,12 @@ class StoredChat(Struct, frozen=True, kw_only=True):
     Of own ones, too, unless the newest is dated more than a day ahead."""
     highest_own: int = 0
     """Of own ones then: but for those dated more than a day ahead."""
-    known: tuple[Acquaintance, ...] = ()
-    """Authors with their newest ``open`` and the users who have spoken there."""
+    openings: Sequence[tuple[AuthorKey, AuthorIntroduction | None, int]] = ()
+    """The newest ``open`` of each author, and its hybrid time."""
+    users: Sequence[tuple[AuthorKey, str]] = ()
+    """The nicks that have spoken at each node."""
+    written: Sequence[AuthorKey] = ()
+    """Whom somebody here has written to privately."""
     next_due_ms: int | None = None
     """When the first entry that is not shown yet may be; None: all are shown."""
     rules: tuple[RuleEntry, ...] = ()
@@ -298,7 +304,7 @@ class SessionClosed(Struct, frozen=True):
 
 
 class ReceiptAsked(Struct, frozen=True):
-    """Who has the entry *id*? One ``ReceiptTold`` follows for *ask*."""
+    """Who has the entry *id*? One ``ReceiptTold`` or ``Refuse`` follows."""
 
     ask: Hashable
     id: EntryId
@@ -350,7 +356,7 @@ class RereadDone(Struct, frozen=True):
     """Those that are others than before, under new arrival numbers."""
     rest: Reread | None
     """What is left to do."""
-    rules: tuple[tuple[RoomName, tuple[RuleEntry, ...]], ...] = ()
+    rules: tuple[tuple[RoomName, list[RuleEntry]], ...] = ()
     """All rules of the rooms in which some count no more."""
     failed: bool = False
 
@@ -442,10 +448,10 @@ class Reveal(Struct, frozen=True):
 
 
 class ReceiptTold(Struct, frozen=True):
-    """Answers ``ReceiptAsked``; None: too many ask at once."""
+    """Answers ``ReceiptAsked``."""
 
     ask: Hashable
-    receipt: Receipt | None
+    receipt: Receipt
 
 
 _ToUsers = Answer | Refuse | Deliver | ReceiptTold

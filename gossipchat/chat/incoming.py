@@ -23,11 +23,12 @@ from msgspec.structs import replace
 from gossipchat.chat import messages
 from gossipchat.chat.directory import Directory
 from gossipchat.chat.encryption import NodeCipher
-from gossipchat.chat.events import Line, OrderKey, RoomRecord, StoredRun
+from gossipchat.chat.events import LATE_MS, Line, OrderKey, RoomRecord, StoredRun
 from gossipchat.chat.messages import CAST, PRIVATE, ROOM_LINE, VOID, Said, decoded
 from gossipchat.chat.private_rooms import PrivateRooms
 from gossipchat.errors import UsageError
-from gossipchat.log.clock import SKEW_MS, WRITTEN_MS, HybridClock, milliseconds
+from gossipchat.log import clock
+from gossipchat.log.clock import AHEAD_MS, SKEW_MS, HybridClock, milliseconds
 from gossipchat.log.entry import MAX_AFTER, Entry
 from gossipchat.log.run import Run
 from gossipchat.types import EntryId, FeedId, RoomName, place_name, room_name
@@ -38,12 +39,8 @@ MAX_HELD_BYTES = 4 << 20
 MAX_ROOMS = 10_000
 """Of so many the newest entries, and the rules, are remembered."""
 
-LATE_MS = 10_000
-"""A line that is older, and belongs above shown ones, is marked late."""
-
-SHOWN_AHEAD_MS = 24 * 3600 * 1000
-FOLLOWED_AHEAD_MS = SHOWN_AHEAD_MS - SKEW_MS
-"""How far ahead a line may be dated to be shown at once, and to move our clock."""
+FOLLOWED_AHEAD_MS = AHEAD_MS - SKEW_MS
+"""How far ahead a line may be dated to move our clock; to be shown, ``AHEAD_MS``."""
 
 Holds = Callable[[EntryId], bool]
 
@@ -195,7 +192,7 @@ class RunReader(Struct):
             opened = is_sealed and self._rooms.read(run, came.tip, seq, entry)
             line = opened or read_line(run.feed, seq, entry, self._rooms.cipher)
             sent_ms = milliseconds(entry.hlc)
-            if sent_ms - now_ms > SHOWN_AHEAD_MS:
+            if sent_ms - now_ms > AHEAD_MS:
                 line = replace(line, due_ms=sent_ms - FOLLOWED_AHEAD_MS)
             elif sent_ms - now_ms <= FOLLOWED_AHEAD_MS:
                 self._clock.witness(entry.hlc)
@@ -232,7 +229,7 @@ class RunReader(Struct):
         Before something is said: what a wrong clock said before counts no more. With
         nobody to compare with, ours is believed unless it has lost the time altogether.
         """
-        if self.ahead_ms is not None or wall_ms >= WRITTEN_MS:
+        if self.ahead_ms is not None or wall_ms >= clock.WRITTEN_MS:
             self._clock.set_right(self.reference_ms(wall_ms))
 
 

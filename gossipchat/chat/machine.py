@@ -100,7 +100,7 @@ class Chat:
         clock = HybridClock(stored.highest_hlc, stored.highest_own)
         self._me, self._log, self._is_new = me, log, opening.last is None
         self._heads = heads = incoming.Heads(stored.rooms)
-        self.directory = directory = Directory(stored.known)
+        self.directory = directory = Directory(stored)
         directory.introduce(me, opening, clock.value)
         self.rules = Rules(incoming.MAX_ROOMS, stored.rules)
         self.presence = users = presence.Presence(

@@ -203,9 +203,10 @@ class Receipts:
     # --- on demand: all that are counted are asked, three times --------------------
 
     def ask(self, asked: events.ReceiptAsked) -> list[Effect]:
-        """``ReceiptTold`` follows, with None if too many ask at once."""
+        """``ReceiptTold`` follows, or ``Refuse`` if too many ask at once."""
         if len(self.questions) >= MAX_TALLIES:
-            return [events.ReceiptTold(asked.ask, None)]
+            busy = "too many ask for receipts at once: try again"
+            return [events.Refuse(asked.ask, busy)]
         is_here = self._reach(asked.id.feed) >= asked.id.seq
         self.questions[asked.ask] = Tally(asked.id, asked.room, {self._me: is_here})
         return self.ask_silent(AnswerDue(asked.ask, 0))

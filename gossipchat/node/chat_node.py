@@ -376,8 +376,8 @@ class ChatNode(RunningMember):
 
         def read(reader: Reader) -> dict[RoomName, Room]:
             return {name: Room(name, users[name], "", None) for name in users} | {
-                one.name: Room(one.name, users.get(one.name, 0), one.topic, one.last_ms)
-                for one in reader.rooms()
+                name: Room(name, users.get(name, 0), topic, last_ms)
+                for name, topic, last_ms in reader.rooms()
             }
 
         rooms = await self._read(read)

@@ -252,9 +252,6 @@ class Driver:
                 self._answer(ask, Refused(why))
             case chat.Refuse(ask, why, retry_after):
                 self._answer(ask, TooFast(why, retry_after or 0.0))
-            case chat.ReceiptTold(ask, None):
-                busy = "too many ask for receipts at once: try again"
-                self._answer(ask, Refused(busy))
             case chat.ReceiptTold(ask, receipt):
                 self._answer(ask, receipt)
             case membership.QueryHeard(ask, reply):

@@ -33,7 +33,7 @@ from gossipchat.chat.events import Line
 from gossipchat.chat.messages import AuthorIntroduction
 from gossipchat.effects import LeaveAsked, MemberForgotten, Started, Warned, WarningOver
 from gossipchat.errors import GossipChatError, NoAddress, Refused, UsageError
-from gossipchat.log.feed import MAX_BRANCHES, Author, Feed
+from gossipchat.log.feed import MAX_BRANCHES, Author
 from gossipchat.membership import events, identity
 from gossipchat.membership.events import KeysOutcome, Member, QueryReply, Status
 from gossipchat.membership.machine import Membership
@@ -193,7 +193,7 @@ class RunningMember:
         else:
             memory = data_dir.MemberFile(reactor, folder)
             members, counters = memory.open()
-            stored = StoredState({}, {}, members, counters, 0, 0)
+            stored = StoredState({}, members, counters, 0)
             self._closers.append(memory.flush)
 
         transport = self.transport = Transport(
@@ -698,21 +698,11 @@ def make_peer(
     # fresh random bits at each start: an id that was used can't come again,
     # whatever became of the disk meanwhile
     author = Author(own, secrets.randbits(64))
-    # a feed of which retention has let go of all keeps its floor
-    feeds = {
-        feed: Feed(
-            feed,
-            stored.feeds.get(feed, ()),
-            stored.floors.get(feed, 0),
-            stored.signed.get(feed),
-        )
-        for feed in dict.fromkeys([*stored.feeds, *stored.floors])
-    }
-    replication = Replication(key, config, chance, feeds, author)
+    replication = Replication(key, config, chance, stored.feeds, author)
     last_own = None
-    for feed, held in stored.feeds.items():
-        if feed.author == key:
-            last_own = feed.epoch, held[-1].last, held[-1].tip
+    for id, feed in stored.feeds.items():
+        if id.author == key and (held := feed.segments):
+            last_own = id.epoch, held[-1].last, held[-1].tip
     told = AuthorIntroduction(name, last_own, __version__, settings.nick)
     chat = Chat(
         author, told, settings.of_table("chat"), stored, os.urandom, log=replication

@@ -66,8 +66,6 @@ TABLES = f"""
     END;
 
     CREATE TABLE rooms (id INTEGER PRIMARY KEY, name TEXT NOT NULL UNIQUE) STRICT;
-    CREATE TABLE speakers (room INTEGER, nick TEXT, PRIMARY KEY (room, nick))
-        STRICT, WITHOUT ROWID;
     CREATE TABLE users (author BLOB, nick TEXT, PRIMARY KEY (author, nick))
         STRICT, WITHOUT ROWID;
 
@@ -114,7 +112,7 @@ TABLES = f"""
     CREATE INDEX future_by_id ON future (feed, seq);
     CREATE INDEX future_by_due ON future (due);
 
-    -- what authors said of themselves last; it has their key, so it outlives its run
+    -- what authors said of themselves last; it has their name, so it outlives its run
     CREATE TABLE openings (author BLOB PRIMARY KEY, hlc INTEGER, body BLOB) STRICT;
 
     -- what was said of the rules of rooms, where retention has let go of the entry

@@ -7,49 +7,33 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterator
 from contextlib import suppress
-from itertools import chain
 from pathlib import Path
 
-from msgspec import field
-
-from gossipchat.chat.directory import MAX_USERS, Acquaintance
+from gossipchat.chat.directory import MAX_USERS
 from gossipchat.chat.events import OrderKey, StoredChat
 from gossipchat.chat.messages import read_opening
 from gossipchat.log.clock import AHEAD_MS, SKEW_MS
 from gossipchat.log.entry import MAX_HLC
-from gossipchat.log.feed import Segment
+from gossipchat.log.feed import Feed, Segment
 from gossipchat.membership.events import RememberMember
+from gossipchat.store import tables
 from gossipchat.store.database import PREV, column, mark, unsigned, value
 from gossipchat.store.reader import MAX_ROOMS, NEWEST_FIRST
-from gossipchat.store.tables import (
-    NEXT_DUE,
-    counters,
-    members,
-    room_names,
-    room_records,
-    rule_entries,
-)
 from gossipchat.types import AuthorKey, FeedId, RoomName
 
 
 class StoredState(StoredChat, frozen=True):
     """All that a peer needs to know of the disk at the start."""
 
-    feeds: dict[FeedId, list[Segment]]
+    feeds: dict[FeedId, Feed]
     """In the order in which they were first seen: an author's last one is its
     newest epoch, as far as known here."""
-    signed: dict[FeedId, FeedId]
-    """Of the branches among them: the feed that their runs were signed for."""
     members: tuple[RememberMember, ...]
     """Those that were last alive first."""
     counters: dict[str, int]
     """As ``RememberCounter`` left them."""
     last_n: int
     """The last arrival number that may have been given away."""
-    entries: int
-    """How many are held."""
-    floors: dict[FeedId, int] = field(default_factory=dict)
-    """Of feeds of which retention has removed something."""
     aside: Path | None = None
     """Where the file is that was damaged, or old; this one began anew."""
     is_old: bool = False
@@ -68,65 +52,57 @@ def read_state(
 
     Raises DecodeError or sqlite3.Error when the file is damaged.
     """
-    feeds = dict(_feeds(database))
-    signed, floors = {}, {}
-    rows = database.execute("SELECT author, epoch, signed, floor FROM feeds")
-    for author, epoch, signed_epoch, floor in rows:
-        feed = FeedId(author, unsigned(epoch))
-        if signed_epoch != epoch:
-            signed[feed] = FeedId(author, unsigned(signed_epoch))
-        if floor > 0:
-            floors[feed] = floor
     highest, highest_own = _highest_hlc(database, wall_ms, own)
+    told = database.execute("SELECT * FROM openings")
+    written = database.execute(
+        "SELECT DISTINCT peer FROM entries INDEXED BY private_by_peer"
+        " CROSS JOIN feeds ON id = feed WHERE peer IS NOT NULL AND author = ?",
+        (own,),
+    )
     return StoredState(
-        feeds=feeds,
-        signed=signed,
-        floors=floors,
+        feeds={feed.id: feed for feed in _feeds(database)},
         rooms={name: place for place, name in sorted(_newest_in_rooms(database))},
-        members=tuple(members(database)),
-        counters={counter.what: counter.value for counter in counters(database)},
+        members=tuple(tables.members(database)),
+        counters={one.what: one.value for one in tables.counters(database)},
         highest_hlc=0 if highest is None else unsigned(highest),
         highest_own=0 if highest_own is None else unsigned(highest_own),
         last_n=last_n,
-        entries=sum(one.last - one.first + 1 for one in chain(*feeds.values())),
-        known=tuple(_acquaintances(database, own)),
-        next_due_ms=value(database, NEXT_DUE),
-        rules=tuple(rule_entries(database)),
-        records=tuple(room_records(database)),
-        room_names=tuple(room_names(database)),
+        openings=[(by, read_opening(body), unsigned(hlc)) for by, hlc, body in told],
+        users=database.execute(f"SELECT * FROM users LIMIT {MAX_USERS}").fetchall(),
+        written=[peer for (peer,) in written],
+        next_due_ms=value(database, tables.NEXT_DUE),
+        rules=tuple(tables.rule_entries(database)),
+        records=tuple(tables.room_records(database)),
+        room_names=tuple(tables.room_names(database)),
         is_unsettled=bool(mark(database, "unsettled")),
     )
 
 
-def _feeds(database: sqlite3.Connection) -> Iterator[tuple[FeedId, list[Segment]]]:
-    def segment(feed: int, first: int, top: int, last: int) -> Segment:
-        """*top*: where its last run begins."""
-        run = "FROM runs WHERE feed = ? AND first = ?"
-        prev = value(database, f"SELECT {PREV} {run}", feed, first)
-        return Segment(
-            first, last, prev, value(database, f"SELECT tip {run}", feed, top)
-        )
+def _feeds(database: sqlite3.Connection) -> Iterator[Feed]:
+    feeds = "SELECT id, author, epoch, signed, floor FROM feeds ORDER BY id"
+    for feed, author, epoch, signed, floor in database.execute(feeds):
+        if (segments := list(_segments(database, feed))) or floor:
+            id, signed_id = (FeedId(author, unsigned(one)) for one in (epoch, signed))
+            yield Feed(id, segments, floor, signed_id)
 
-    # Runs never overlap. So a feed whose runs add up to the distance between its two
-    # ends has no gap, and one pass over a narrow index tells that of all feeds.
-    for author, epoch, feed, held, low, top, high in database.execute(
-        """
-        SELECT author, epoch, span.* FROM (
-            SELECT feed, sum(last - first + 1), min(first), max(first), max(last)
-            FROM runs INDEXED BY runs_by_place GROUP BY feed
-        ) AS span JOIN feeds ON id = feed ORDER BY id
-        """
-    ):
-        spans = [[low, top, high]]
-        if held != high - low + 1:
-            spans = []
-            runs = "SELECT first, last FROM runs WHERE feed = ? ORDER BY first"
-            for first, last in database.execute(runs, (feed,)):
-                if spans and spans[-1][2] + 1 == first:
-                    spans[-1][1:] = first, last
-                else:
-                    spans.append([first, first, last])
-        yield FeedId(author, unsigned(epoch)), [segment(feed, *one) for one in spans]
+
+def _segments(database: sqlite3.Connection, feed: int) -> Iterator[Segment]:
+    """Runs never overlap: if they add up to the feed's length, it has no gap."""
+    runs = "FROM runs WHERE feed = ?"
+    ends = f"SELECT sum(last - first + 1), min(first), max(first), max(last) {runs}"
+    held, low, top, high = database.execute(ends, (feed,)).fetchone()
+    spans = [[low, top, high]]  # top: where its last run begins
+    if not held or held != high - low + 1:
+        spans, places = [], f"SELECT first, last {runs} ORDER BY first"
+        for first, last in database.execute(places, (feed,)):
+            if spans and spans[-1][2] + 1 == first:
+                spans[-1][1:] = first, last
+            else:
+                spans.append([first, first, last])
+    for low, top, high in spans:
+        prev = value(database, f"SELECT {PREV} {runs} AND first = ?", feed, low)
+        tip = value(database, f"SELECT tip {runs} AND first = ?", feed, top)
+        yield Segment(low, high, prev, tip)
 
 
 def _newest_in_rooms(
@@ -171,28 +147,6 @@ def _highest_hlc(
         (own, followed, shown, own),
     ).fetchone()
     return others, ours
-
-
-def _acquaintances(
-    database: sqlite3.Connection, own: AuthorKey | None
-) -> Iterator[Acquaintance]:
-    nicks: dict[AuthorKey, list[str]] = {}
-    users = f"SELECT * FROM users ORDER BY author, nick LIMIT {MAX_USERS}"
-    for author, nick in database.execute(users):
-        nicks.setdefault(author, []).append(nick)
-    openings = {
-        author: (read_opening(body), unsigned(hlc))
-        for author, hlc, body in database.execute("SELECT * FROM openings")
-    }
-    rows = database.execute(
-        "SELECT DISTINCT peer FROM entries INDEXED BY private_by_peer"
-        " CROSS JOIN feeds ON id = feed WHERE peer IS NOT NULL AND author = ?",
-        (own,),
-    )
-    written = {peer for (peer,) in rows}
-    for author in sorted({*nicks, *openings}):
-        opening, spoken = openings.get(author, (None, 0)), tuple(nicks.get(author, ()))
-        yield Acquaintance(author, *opening, spoken, author in written)
 
 
 # --- Arrival numbers: no number is ever given twice, not even after a power cut.

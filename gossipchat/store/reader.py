@@ -16,7 +16,6 @@ from math import inf
 from pathlib import Path
 from typing import NamedTuple
 
-from msgspec import Struct
 from msgspec.structs import replace
 
 from gossipchat.chat.events import Line
@@ -26,15 +25,8 @@ from gossipchat.log.clock import AHEAD_MS, COUNTER_BITS
 from gossipchat.log.entry import MAX_SEQ
 from gossipchat.log.run import MAX_RUN_ENTRIES, Run
 from gossipchat.replication.events import Hole
-from gossipchat.store.database import (
-    SIDE_FILES,
-    column,
-    reference_column,
-    reference_in,
-    stat,
-    unsigned,
-    value,
-)
+from gossipchat.store import database as sqlite
+from gossipchat.store.database import column, reference_column, unsigned, value
 from gossipchat.types import AuthorKey, EntryId, FeedId, Reference, RoomName
 
 MAX_ROOMS = 10_000
@@ -56,18 +48,6 @@ NEWEST_FIRST = "ORDER BY hlc DESC, author DESC, epoch DESC, seq DESC"
 """The one order in which every node shows the same lines, backwards."""
 
 OLDEST_FIRST = "ORDER BY hlc, author, epoch, seq"
-
-
-class RoomState(Struct, frozen=True):
-    """A room that somebody has spoken in."""
-
-    name: RoomName
-    users: int
-    """Nicks that have spoken in it."""
-    topic: str
-    """The newest one, in the one order; empty: there is none."""
-    last_ms: int | None
-    """Wall time of the last thing said there, in the one order."""
 
 
 class Conversation(NamedTuple):
@@ -111,9 +91,8 @@ class Reader:
         """
         order = "ORDER BY n DESC" if since is None else "AND n > :since ORDER BY n"
         where = f"{in_place(room, peer)} {order}"
-        lines = self.current(
-            self.select(where, limit, room=room, peer=peer, since=since)
-        )
+        found = self.select(where, limit, room=room, peer=peer, since=since)
+        lines = self.current(found)
         return lines[::-1] if since is None else lines
 
     def history(
@@ -132,24 +111,22 @@ class Reader:
 
         Raises UsageError when that line is not held here.
         """
-        where = in_place(room, peer) + ("" if all_kinds else f" AND kind IN {SHOWN}")
-        before = None if after else before
-        return self._page(
-            where, after, before, limit, bool(after), room=room, peer=peer
-        )
+        before, kinds = None if after else before, None if all_kinds else SHOWN
+        return self.span(room, after, before, limit, bool(after), kinds, peer)
 
     def span(
         self,
-        place: RoomName | Conversation,
+        place: RoomName | Conversation | None,
         after: EntryId | int | None,
         before: EntryId | int | None,
         limit: int,
         oldest: bool,
-        kinds: Sequence[str],
+        kinds: Sequence[str] | None,
+        peer: AuthorKey | None = None,
     ) -> list[Line]:
         """
-        Lines of *kinds* between *after* and *before*, both left out, in the one order,
-        oldest first: the first *limit* of them (*oldest*), or the last.
+        Lines of *kinds* (None: all) between *after* and *before*, both left out, in the
+        one order, oldest first: the first *limit* of them (*oldest*), or the last.
 
         A bound is an entry, or milliseconds since 1970 by the clocks of the authors;
         None: there is none. Raises UsageError when an entry is not held here.
@@ -157,20 +134,10 @@ class Reader:
         if isinstance(place, Conversation):
             where, values = f"peer = :peer AND {_BETWEEN_TWO}", place._asdict()
         else:
-            where, values = in_place(place, None), {"room": place}
-        words = ", ".join(f"'{kind}'" for kind in kinds if kind.isidentifier())
-        where += f" AND kind IN ({words})"
-        return self._page(where, after, before, limit, oldest, **values)
-
-    def _page(
-        self,
-        where: str,
-        after: EntryId | int | None,
-        before: EntryId | int | None,
-        limit: int,
-        oldest: bool,
-        **values: object,
-    ) -> list[Line]:
+            where, values = in_place(place, peer), {"room": place, "peer": peer}
+        if kinds is not None:
+            words = ", ".join(f"'{kind}'" for kind in kinds if kind.isidentifier())
+            where += f" AND kind IN ({words})"
         for bound, sign in ((after, ">"), (before, "<")):
             if isinstance(bound, int):
                 # an entry's hybrid time is never before its wall time, so the index
@@ -242,11 +209,14 @@ class Reader:
         """
         return self.current([self._held(id)])[0] if self._meant(Reference(id)) else None
 
-    def rooms(self) -> list[RoomState]:
-        """By name; of more than ``MAX_ROOMS`` the first that were spoken in."""
+    def rooms(self) -> list[tuple[RoomName, str, int | None]]:
+        """
+        Name, topic (empty: none) and wall time of the last line of each room, by name;
+        of more than ``MAX_ROOMS`` the first that were spoken in.
+        """
         rows = self.database.execute(
             f"""
-            SELECT name, (SELECT count(*) FROM speakers WHERE room = rooms.id),
+            SELECT name,
                 (SELECT text FROM entries CROSS JOIN feeds ON feeds.id = feed
                  WHERE room = rooms.id AND kind = 'topic' {NEWEST_FIRST} LIMIT 1),
                 (SELECT wall FROM entries CROSS JOIN feeds ON feeds.id = feed
@@ -254,10 +224,7 @@ class Reader:
             FROM rooms WHERE name NOT LIKE '@%' ORDER BY id LIMIT {MAX_ROOMS}
             """
         )
-        return [
-            RoomState(RoomName(name), users, topic or "", last_ms)
-            for name, users, topic, last_ms in sorted(rows)
-        ]
+        return sorted((name, topic or "", last_ms) for name, topic, last_ms in rows)
 
     def unread(
         self, marks: Mapping[str, int], but: tuple[AuthorKey, str], most: int
@@ -311,7 +278,7 @@ class Reader:
 
     def bytes_on_disk(self) -> int:
         """The size of the database with SQLite's side files."""
-        return sum(stat(self.path, side).st_size for side in SIDE_FILES)
+        return sum(sqlite.stat(self.path, side).st_size for side in sqlite.SIDE_FILES)
 
     def select(self, where: str, limit: int, /, **values: object) -> Iterator[Line]:
         """The lines that the SQL *where* picks with *values*, as they were said."""
@@ -322,7 +289,7 @@ class Reader:
             id = EntryId(author, unsigned(epoch), seq)
             yield Line(
                 *(n, id, room, nick, kind, text, wall_ms, arrived_ms),
-                *(bool(late), target and reference_in(target), bool(gap), peer),
+                *(bool(late), target and sqlite.reference_in(target), bool(gap), peer),
                 fork=signed != epoch,
                 hlc=unsigned(hlc),
                 to=to,
@@ -381,23 +348,18 @@ class Reader:
         for place, line in enumerate(lines):
             if line.target is None:
                 continue
+            id, hlc = line.target
             if len(found := self._meant(line.target)) == 1:
-                lines[place] = replace(
-                    line, target=line.target._replace(id=found[0].id)
-                )
+                lines[place] = replace(line, target=Reference(found[0].id, hlc))
             else:  # as its own user would have it
-                id, hlc = line.target
                 found = [one for one in self._meant(Reference(id)) if one.id == id]
                 found.append(replace(line, id=id, hlc=hlc or 0, fork=True))
             if line.kind == "edit":
                 subjects.setdefault(found[0].id, found[0])
         about = self._about(subjects.values())
         reacts = (one for one in chain(*about.values()) if one.kind == "react")
-        undone = {
-            id
-            for id, done in self._about(reacts).items()
-            if any(one.kind == "redact" for one in done)
-        }
+        later = self._about(reacts).items()
+        undone = {id for id, its in later if any(one.kind == "redact" for one in its)}
         return [_amended(line, about, undone) for line in lines] if about else lines
 
     def _about(self, lines: Iterable[Line]) -> dict[EntryId, list[Line]]:

@@ -122,12 +122,8 @@ def set_aside(path: Path, wall_ms: int, what: str = "damaged") -> Path:
     found: list[tables.Fact | RoomRecord] = []
     last_n = wall_ms // 1000  # if the last can't be read: more than anybody has given
     with closing(sqlite3.connect(aside)) as old:
-        for read in (
-            tables.members,
-            tables.room_names,
-            _sound_records,
-            tables.counters,
-        ):
+        readers = tables.members, tables.room_names, _sound_records, tables.counters
+        for read in readers:
             with suppress(Exception):  # any column may hold anything
                 found.extend(read(old))
         with suppress(Exception):

@@ -3,7 +3,7 @@ What retention removes: entries that are too old, or too many for the disk.
 
 Entries go run by run from the beginning of their feed. The feed's floor is the last
 entry that was removed: it never sinks, and what is at or below it is neither kept nor
-asked of other nodes. ``Trimmer`` removes a step; ``StoreConfig`` has the limits.
+asked of other nodes. ``StoreConfig`` has the limits.
 """
 
 from __future__ import annotations
@@ -63,36 +63,52 @@ _LOWEST_RUNS = f"""
 """Date and arrival number of each feed's lowest run; one not shown yet sorts last."""
 
 
-class Trimmer:
-    """One step of retention, inside a transaction."""
+class Retention:
+    """
+    Counts what authors say, and removes what is too much, inside transactions.
 
-    def __init__(
-        self, database: sqlite3.Connection, config: StoreConfig, wall_ms: int
-    ) -> None:
+    A day is by its author's clock, not what has come within one: who fetches a long
+    history gets all of it at once, and must not take that for a flood. Only what is
+    committed counts: what a full disk refuses comes again.
+    """
+
+    def __init__(self, database: sqlite3.Connection) -> None:
         self._execute = database.execute
-        self._config = config
-        self._wall_ms = wall_ms
-        self._left = STEP
+        self.said: OrderedDict[tuple[AuthorKey | None, int], int] = OrderedDict()
+        """Bytes since the start, by author and day. None: we, who have no quota."""
+        self.uncommitted: list[tuple[tuple[AuthorKey | None, int], int]] = []
         self._floors: dict[int, FloorRaised] = {}
-        self.entries = 0
-        """How many have been removed."""
+        self._left = self.removed = 0
+        """Runs that may still go in this step, and entries that have gone in it."""
 
-    def trim(self, quotas: Quotas) -> tuple[FloorRaised, ...]:
+    def add(self, author: AuthorKey | None, size: int, said_ms: int) -> None:
+        """*author* has said *size* bytes at *said_ms*; below 0: they were removed."""
+        self.uncommitted.append(((author, said_ms // DAY_MS), size))
+
+    def commit(self) -> None:
+        """What was added is on disk."""
+        for day, size in self.uncommitted:
+            self.said[day] = self.said.pop(day, 0) + size
+            if len(self.said) > MAX_DAYS:
+                self.said.popitem(last=False)
+        self.uncommitted.clear()
+
+    def trim(self, config: StoreConfig, wall_ms: int) -> tuple[FloorRaised, ...]:
         """Remove ``STEP`` runs at most; the floors that have risen. None: done."""
-        quota, max_age = self._config.author_bytes_a_day, self._config.max_age
-        for (author, day), size in quotas.said.items():
-            if author is not None and 0 < quota < size:
-                quotas.add(author, -self._remove(author, size - quota), day * DAY_MS)
-        if max_age:
-            self._remove(None, before_ms=self._wall_ms - int(max_age * 1000))
-        if self._config.max_bytes:
-            self._by_size()
+        self._left, self.removed, self._floors = STEP, 0, {}
+        for (author, day), size in self.said.items():
+            if author is not None and 0 < (quota := config.author_bytes_a_day) < size:
+                self.add(author, -self._remove(author, size - quota), day * DAY_MS)
+        if config.max_age:
+            self._remove(None, before_ms=wall_ms - int(config.max_age * 1000))
+        if config.max_bytes:
+            self._by_size(config.max_bytes)
         if self._floors:
             self._execute(_OLDEST_RULES)
             self._execute(_OLDEST_KEYS, (ROOM_CHANGE, RECORD_BYTES, MAX_RECORD_BYTES))
         return tuple(self._floors.values())
 
-    def _by_size(self) -> None:
+    def _by_size(self, max_bytes: int) -> None:
         """
         Those who have said most lose their oldest, until they have no more than the
         next ones: else whoever floods would delete what all others have said.
@@ -102,11 +118,11 @@ class Trimmer:
             for what in ("page_count", "freelist_count", "page_size")
         )
         held = (pages - free) * page_bytes
-        if held <= self._config.max_bytes:
+        if held <= max_bytes:
             return
         query = "SELECT author, sum(bytes) FROM feeds GROUP BY author ORDER BY 2 DESC"
         sizes = dict(self._execute(query))
-        excess = sum(sizes.values()) * (held - self._config.max_bytes) // held + 1
+        excess = sum(sizes.values()) * (held - max_bytes) // held + 1
         share = fair_share(sizes.values(), excess)
         for author, size in sizes.items():
             if size > share:
@@ -127,17 +143,12 @@ class Trimmer:
             hlc, n = heappop(runs)
             if milliseconds(unsigned(hlc)) >= before_ms:
                 break
-            feed, last, tip, size = self._execute(
-                "DELETE FROM runs WHERE n = ?"
-                " RETURNING feed, last, tip, length(encoded)",
-                (n,),
-            ).fetchone()
+            delete = "DELETE FROM runs WHERE n = ? RETURNING feed, last, tip, encoded"
+            feed, last, tip, encoded = self._execute(delete, (n,)).fetchone()
             self._raise_floor(feed, last, tip)
             self._left -= 1
-            removed += size
-            if above := self._execute(
-                f"{_LOWEST_RUNS} WHERE id = ?", (feed,)
-            ).fetchone():
+            removed += len(encoded)
+            for above in self._execute(f"{_LOWEST_RUNS} WHERE id = ?", (feed,)):
                 heappush(runs, above)
         return removed
 
@@ -147,7 +158,7 @@ class Trimmer:
         self._execute(f"REPLACE INTO old_rules {rules} AND {below}", floor)
         for table in ("entries", "future"):
             deleted = self._execute(f"DELETE FROM {table} WHERE {below}", floor)
-            self.entries += deleted.rowcount
+            self.removed += deleted.rowcount
         author, epoch = self._execute(
             "UPDATE feeds SET floor = ?, floor_tip = ? WHERE id = ?"
             " RETURNING author, epoch",
@@ -165,31 +176,3 @@ def fair_share(sizes: Iterable[int], excess: int) -> int:
         if left >= count * next_size:
             return left // count
     return 0
-
-
-class Quotas:
-    """
-    What each author has said on each day, by its own clock, as far as it came here
-    in the life of this process.
-
-    Not what has come within a day: who fetches a long history gets all of it at once,
-    and must not take that for a flood. Only what is committed counts: what a full disk
-    refuses comes again, and would be counted each time.
-    """
-
-    def __init__(self) -> None:
-        self.said: OrderedDict[tuple[AuthorKey | None, int], int] = OrderedDict()
-        """Bytes by author and day. None: said here, which is never removed for that."""
-        self.uncommitted: list[tuple[tuple[AuthorKey | None, int], int]] = []
-
-    def add(self, author: AuthorKey | None, size: int, said_ms: int) -> None:
-        """*author* has said *size* bytes at *said_ms*; below 0: they were removed."""
-        self.uncommitted.append(((author, said_ms // DAY_MS), size))
-
-    def commit(self) -> None:
-        """What was added is on disk."""
-        for day, size in self.uncommitted:
-            self.said[day] = self.said.pop(day, 0) + size
-            if len(self.said) > MAX_DAYS:
-                self.said.popitem(last=False)
-        self.uncommitted.clear()

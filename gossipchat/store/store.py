@@ -22,39 +22,32 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from gossipchat.chat.events import (
-    Persist,
-    Persisted,
-    Reread,
-    RereadDone,
-    Reveal,
-    Revealed,
-)
+from gossipchat import errors
+from gossipchat.chat import events
 from gossipchat.effects import Rename
-from gossipchat.errors import (
-    GossipChatError,
-    StoreDamaged,
-    StoreError,
-    StoreOutdated,
-    UsageError,
-)
+from gossipchat.errors import StoreDamaged, StoreError, UsageError
 from gossipchat.replication.events import FloorRaised
 from gossipchat.store import database, opening, repair
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.opening import StoredState
 from gossipchat.store.reader import Reader
-from gossipchat.store.retention import DAY_MS, Trimmer
+from gossipchat.store.retention import DAY_MS
 from gossipchat.store.tables import ROW_BYTES, Fact, LogTables, remember, trim_members
 from gossipchat.store.writer import Job, Writer
 from gossipchat.types import AuthorKey
 
 Found = TypeVar("Found")
+Done = Callable[[Found | StoreError], None]
 
 MAX_WAITING = 16_384
 """Jobs behind which small facts are not put any more. Others bound themselves."""
 
 TRIM_EVERY = 1000
 """Facts about members between two trims of their table."""
+
+
+def ignore(outcome: object) -> None:
+    """For what nobody waits for."""
 
 
 class Store:
@@ -65,9 +58,7 @@ class Store:
     """
 
     def __init__(
-        self,
-        path: Path,
-        broke: Callable[[BaseException], None] = lambda problem: None,
+        self, path: Path, broke: Callable[[BaseException], None] = ignore
     ) -> None:
         """*broke*: is called by a thread that ends because something raised there."""
         self.path = path
@@ -119,10 +110,9 @@ class Store:
             try:
                 found = self._open_file(wall_ms, own)
             except StoreDamaged as problem:
-                old = isinstance(problem, StoreOutdated)
-                aside = repair.set_aside(
-                    self.path, wall_ms, "old" if old else "damaged"
-                )
+                old = isinstance(problem, errors.StoreOutdated)
+                why = "old" if old else "damaged"
+                aside = repair.set_aside(self.path, wall_ms, why)
                 found = self._open_file(wall_ms, own)
                 found = replace(found, aside=aside, is_unread=unread, is_old=old)
             self._reader = Reader(database.connect(self.path, "ro"), self.path)
@@ -193,9 +183,7 @@ class Store:
 
     # --- writing: ``done`` is called on the writing thread ------------------------
 
-    def persist(
-        self, batch: Persist, done: Callable[[Persisted | StoreError], None]
-    ) -> None:
+    def persist(self, batch: events.Persist, done: Done[events.Persisted]) -> None:
         """
         Write *batch*, whole or not at all.
 
@@ -205,15 +193,11 @@ class Store:
         """
         self._put(lambda: self._tables.put(batch), done, batch.own)
 
-    def reveal(
-        self, asked: Reveal, done: Callable[[Revealed | StoreError], None]
-    ) -> None:
+    def reveal(self, asked: events.Reveal, done: Done[events.Revealed]) -> None:
         """Show what was dated ahead and is due by now."""
         self._put(lambda: self._tables.reveal(asked), done)
 
-    def reread(
-        self, asked: Reread, done: Callable[[RereadDone | StoreError], None]
-    ) -> None:
+    def reread(self, asked: events.Reread, done: Done[events.RereadDone]) -> None:
         """Read some lines of private rooms again."""
         self._put(lambda: self._tables.reread(asked), done)
 
@@ -221,11 +205,7 @@ class Store:
         """Keep runs under another feed's id, before anything that follows."""
         self._put(lambda: self._writer.rename(change))
 
-    def remember(
-        self,
-        facts: Sequence[Fact],
-        done: Callable[[StoreError | None], None] = lambda outcome: None,
-    ) -> None:
+    def remember(self, facts: Sequence[Fact], done: Done[None] = ignore) -> None:
         """
         Write small facts. While very much waits for a disk that hangs they are refused
         at once: nothing waits for them.
@@ -245,21 +225,15 @@ class Store:
             done(StoreError(f"{self.path}: the disk hangs"))
 
     def trim(
-        self,
-        config: StoreConfig,
-        wall_ms: int,
-        done: Callable[[tuple[FloorRaised, ...] | StoreError], None],
+        self, config: StoreConfig, wall_ms: int, done: Done[tuple[FloorRaised, ...]]
     ) -> None:
         """Remove some of what is too old or too much; none: nothing is."""
 
         def write() -> tuple[FloorRaised, ...]:
-            trimmer, quotas = (
-                Trimmer(self._writing, config, wall_ms),
-                self._tables.quotas,
-            )
-            floors = trimmer.trim(quotas)
-            self.said_today = quotas.said.get((None, wall_ms // DAY_MS), 0)
-            self._tables.written_bytes += ROW_BYTES * trimmer.entries
+            retention = self._tables.retention
+            floors = retention.trim(config, wall_ms)
+            self.said_today = retention.said.get((None, wall_ms // DAY_MS), 0)
+            self._tables.written_bytes += ROW_BYTES * retention.removed
             return floors
 
         self._written_before = self._tables.written_bytes
@@ -272,7 +246,7 @@ class Store:
     def _put(
         self,
         work: Callable[[], Found],
-        done: Callable[[Found | StoreError], None] = lambda outcome: None,
+        done: Done[Found] = ignore,
         own: bool = False,
         reads: bool = False,
     ) -> None:
@@ -287,7 +261,7 @@ class Store:
     def ask(
         self,
         question: Callable[[Reader], Found],
-        done: Callable[[Found | GossipChatError], None],
+        done: Callable[[Found | errors.GossipChatError], None],
     ) -> None:
         """
         Call *question* on the reading thread, then *done* there with what it found,

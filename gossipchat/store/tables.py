@@ -18,19 +18,8 @@ from itertools import chain
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
-from gossipchat.chat.events import (
-    Line,
-    Persist,
-    Persisted,
-    RememberRoom,
-    Reread,
-    RereadDone,
-    Reveal,
-    Revealed,
-    RoomRecord,
-    Settled,
-    StoredRun,
-)
+from gossipchat.chat import events
+from gossipchat.chat.events import Line, Persist, RememberRoom, RoomRecord, StoredRun
 from gossipchat.chat.messages import ROOM_CHANGE, SHOWN, decoded
 from gossipchat.chat.room_members import chain_of, change_id
 from gossipchat.chat.rules import KINDS, RuleEntry
@@ -41,16 +30,10 @@ from gossipchat.log.entry import MAX_SEQ
 from gossipchat.log.ranges import Ranges
 from gossipchat.log.run import MAX_RUN_ENTRIES, Run
 from gossipchat.membership.events import ForgetMember, RememberCounter, RememberMember
-from gossipchat.store.database import (
-    PREV,
-    column,
-    reference_column,
-    set_mark,
-    unsigned,
-    value,
-)
+from gossipchat.store import database as sqlite
+from gossipchat.store.database import PREV, column, set_mark, unsigned, value
 from gossipchat.store.reader import OLDEST_FIRST
-from gossipchat.store.retention import RULES, Quotas
+from gossipchat.store.retention import RULES, Retention
 from gossipchat.store.search import words_apart
 from gossipchat.types import Address, AuthorKey, EntryId, FeedId, RoomName
 
@@ -66,9 +49,6 @@ around each, and a busy reactor makes every taking cost milliseconds. Few differ
 statements, so that all stay prepared."""
 
 NEXT_DUE = "SELECT min(due) FROM future"
-
-LATE_MS = 10_000
-"""A line that is opened so long after it was said is marked as late."""
 
 
 class _KnownFeed(Struct):
@@ -92,7 +72,7 @@ class LogTables:
         """The next arrival number."""
         self.written_bytes = 0
         """About what SQLite's write-ahead log has grown by, all in all."""
-        self.quotas = Quotas()
+        self.retention = Retention(database)
         self._feed = lru_cache(8192)(self._put_feed)
         self._room = lru_cache(65536)(self._put_room)
         self.commit()
@@ -100,16 +80,16 @@ class LogTables:
     def commit(self) -> None:
         """The transaction is on disk."""
         self._committed = self.next_n, self.written_bytes
-        self.quotas.commit()
+        self.retention.commit()
 
     def roll_back(self) -> None:
         """It is not: nothing of it counts, or a full disk would look like a flood."""
         self.next_n, self.written_bytes = self._committed
-        self.quotas.uncommitted.clear()
+        self.retention.uncommitted.clear()
         self._feed.cache_clear()
         self._room.cache_clear()
 
-    def put(self, batch: Persist) -> Persisted:
+    def put(self, batch: Persist) -> events.Persisted:
         """
         Insert *batch*; where it stands now.
 
@@ -135,7 +115,7 @@ class LogTables:
             self._insert(table, rows[table])
         if batch.unsettles:
             set_mark(self.database, "unsettled", 1)
-        return Persisted(batch.number, first_n, tuple(again))
+        return events.Persisted(batch.number, first_n, tuple(again))
 
     def _renew(self, feed: _KnownFeed, stored: StoredRun) -> bool:
         """Whether *stored* is held. Its bytes are put right then: see ``repair``."""
@@ -151,9 +131,8 @@ class LogTables:
             return False
         if found[1:] != (run.first, run.last, stored.tip):
             raise StoreError("another branch of this feed is kept in its place")
-        self._execute(
-            "UPDATE runs SET encoded = ? WHERE n = ?", (run.encoded, found[0])
-        )
+        renew = "UPDATE runs SET encoded = ? WHERE n = ?"
+        self._execute(renew, (run.encoded, found[0]))
         return True
 
     def _take(
@@ -168,7 +147,7 @@ class LogTables:
             feed.last, feed.tip = run.last, tip
         self.written_bytes += 2 * len(run.encoded) + ROW_BYTES * run.count
         said_ms = min(milliseconds(stored.lines[-1].hlc), batch.arrived_ms)
-        self.quotas.add(None if batch.own else author, len(run.encoded), said_ms)
+        self.retention.add(None if batch.own else author, len(run.encoded), said_ms)
         for record in stored.records:
             remember(self.database, record)
         if run.first == 1 and (entry := run.entries()[0]).kind == "open":
@@ -180,17 +159,12 @@ class LogTables:
         yield "runs", (self.next_n, feed.id, run.first, run.last, tip, run.encoded)
         for n, line in enumerate(stored.lines, self.next_n):
             if line.due_ms is None:
-                yield (
-                    "entries",
-                    self._row(n, feed.id, line, batch.arrived_ms, batch.own),
-                )
+                row = self._row(n, feed.id, line, batch.arrived_ms, batch.own)
             else:
-                yield (
-                    "future",
-                    (feed.id, line.id.seq, line.due_ms, msgpack.encode(line)),
-                )
+                row = feed.id, line.id.seq, line.due_ms, msgpack.encode(line)
+            yield "entries" if line.due_ms is None else "future", row
 
-    def reveal(self, asked: Reveal) -> Revealed:
+    def reveal(self, asked: events.Reveal) -> events.Revealed:
         """Show what was dated ahead and is due now, under new arrival numbers."""
         lines = []
         for rowid, feed, epoch, encoded in self._execute(
@@ -204,9 +178,9 @@ class LogTables:
                 continue
             id = line.id._replace(epoch=unsigned(epoch))  # its feed may have forked
             lines.append(self._show(feed, replace(line, id=id), asked.wall_ms))
-        return Revealed(tuple(lines), value(self.database, NEXT_DUE))
+        return events.Revealed(tuple(lines), value(self.database, NEXT_DUE))
 
-    def reread(self, asked: Reread) -> RereadDone:
+    def reread(self, asked: events.Reread) -> events.RereadDone:
         """Read the next few runs again, by what is known of private rooms now."""
 
         def select(what: str, first: int, last: int, more: str = "") -> sqlite3.Cursor:
@@ -228,7 +202,7 @@ class LogTables:
             }
         end = min(first + MAX_REVEALED, last)
         lines: list[Line] = []
-        rules: dict[RoomName, tuple[RuleEntry, ...]] = {}
+        rules: dict[RoomName, list[RuleEntry]] = {}
         runs = select("feed, epoch, tip, encoded", first, end, "ORDER BY first")
         for feed, epoch, tip, encoded in runs.fetchall():
             id = asked.feed._replace(epoch=unsigned(epoch))
@@ -237,17 +211,15 @@ class LogTables:
                     if (was := self._make_way(feed, line)) is None:
                         continue
                     if was in KINDS and line.room is not None:
-                        rules[line.room] = ()
-                    late = asked.wall_ms - line.wall_ms > LATE_MS
+                        rules[line.room] = []
+                    late = asked.wall_ms - line.wall_ms > events.LATE_MS
                     marked = replace(line, late=late, fork=id != asked.feed)
                     lines.append(self._show(feed, marked, asked.wall_ms))
-        for room in rules:
-            rules[room] = tuple(
-                r for r in rule_entries(self.database) if r.room == room
-            )
+        for rule in rule_entries(self.database) if rules else ():
+            rules.get(rule.room, []).append(rule)
         more = select("first", end + 1, last, "ORDER BY first LIMIT 1").fetchone()
         rest = more and replace(asked, first=more[0], last=last, chains=chains)
-        return RereadDone(tuple(lines), rest, tuple(rules.items()))
+        return events.RereadDone(tuple(lines), rest, tuple(rules.items()))
 
     def _make_way(self, feed: int, line: Line) -> str | None:
         """
@@ -300,7 +272,7 @@ class LogTables:
         speaker = line.nick if line.kind in SHOWN else None
         room = None if line.room is None else self._room(line.room, author, speaker)
         token = line.token if own or author == self._owner else None
-        target = line.target and reference_column(line.target)
+        target = line.target and sqlite.reference_column(line.target)
         apart = words_apart(line.text)
         return (
             *(n, feed, seq, column(line.hlc), line.wall_ms, arrived_ms, int(line.late)),
@@ -324,7 +296,6 @@ class LogTables:
         self._execute("INSERT OR IGNORE INTO rooms (name) VALUES (?)", (name,))
         room: int = value(self.database, "SELECT id FROM rooms WHERE name = ?", name)
         if nick is not None:
-            self._execute("INSERT OR IGNORE INTO speakers VALUES (?, ?)", (room, nick))
             self._execute("INSERT OR IGNORE INTO users VALUES (?, ?)", (author, nick))
         return room
 
@@ -348,7 +319,7 @@ def rule_entries(database: sqlite3.Connection) -> Iterator[RuleEntry]:
 # --- Small facts: members, counters, and what is known of private rooms.
 
 
-Fact = RememberMember | ForgetMember | RememberCounter | RememberRoom | Settled
+Fact = RememberMember | ForgetMember | RememberCounter | RememberRoom | events.Settled
 
 MAX_MEMBERS = 10_000
 REMEMBERED_MS = 30 * 24 * 3600 * 1000
@@ -370,7 +341,7 @@ def remember(database: sqlite3.Connection, fact: Fact | RoomRecord) -> None:
             execute("REPLACE INTO counters VALUES (?, ?)", (what, str(count)))
         case RememberRoom(id, room):
             execute("REPLACE INTO room_names VALUES (?, ?)", (id, room))
-        case Settled():
+        case events.Settled():
             set_mark(database, "unsettled", 0)
         case RoomRecord(entry, kind, body):
             hash = sha256(f"{entry} {kind} ".encode() + body).digest()

@@ -21,21 +21,12 @@ from functools import partial
 from pathlib import Path
 from queue import Empty, SimpleQueue
 from random import randint
-from typing import Any
-
-from msgspec import Struct
+from typing import Any, NamedTuple
 
 from gossipchat.effects import Rename
 from gossipchat.errors import StoreError
-from gossipchat.store.database import (
-    SENTENCES,
-    error_code,
-    explained,
-    mark,
-    set_mark,
-    stat,
-    value,
-)
+from gossipchat.store import database as sqlite
+from gossipchat.store.database import error_code, explained, set_mark, stat, value
 from gossipchat.store.search import STEP, index_words
 from gossipchat.store.tables import LogTables
 
@@ -69,7 +60,7 @@ COMMIT_BYTES = 24_000
 """About what a commit adds to the WAL, beside what is in it."""
 
 
-class Job(Struct, frozen=True):
+class Job(NamedTuple):
     """Something to write, whole or not at all; or something to read."""
 
     work: Callable[[], Any]
@@ -106,7 +97,7 @@ class Writer:
         self._has_disk_failed = False
         self._overdue: list[Rename] = []
         """What must be renamed before anything else is written."""
-        self._indexed: int | None = mark(self._database, "words")
+        self._indexed: int | None = sqlite.mark(self._database, "words")
         """The last entry in the index of words; None: the index is damaged."""
         self._until_fold = _around(CHECKPOINT_BYTES)
         """About the bytes that the WAL may still grow by until it is folded in."""
@@ -235,7 +226,7 @@ class Writer:
             self._indexed = last or self._tables.next_n - 1
             self._until_fold -= INDEX_BYTES
         except sqlite3.Error as problem:
-            if error_code(problem) in SENTENCES:
+            if error_code(problem) in sqlite.SENTENCES:
                 raise  # it is the disk, not the index
             self._indexed = None  # what is said can be kept without it
             self.note_damage()

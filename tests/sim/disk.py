@@ -10,7 +10,6 @@ from random import Random
 
 from msgspec.structs import replace
 
-from gossipchat.chat.directory import Acquaintance
 from gossipchat.chat.events import (
     Line,
     OrderKey,
@@ -21,7 +20,7 @@ from gossipchat.chat.events import (
     StoredRun,
 )
 from gossipchat.chat.incoming import lines_of
-from gossipchat.chat.messages import read_opening
+from gossipchat.chat.messages import AuthorIntroduction, read_opening
 from gossipchat.chat.rules import KINDS, RuleEntry
 from gossipchat.effects import Rename
 from gossipchat.log.entry import Entry
@@ -181,17 +180,17 @@ class Disk:
             if line.kind in KINDS and line.room is not None
         ]
 
-    def known(self) -> list[Acquaintance]:
+    def openings(self) -> list[tuple[AuthorKey, AuthorIntroduction | None, int]]:
         """Whom the disk knows, for a peer that starts."""
         openings = {}
         for feed, runs in self._runs.items():
             if 1 in runs:
                 entry = Entry.decode(runs[1].contents[0])
                 openings[feed.author] = read_opening(entry.body), entry.hlc
-        return [
-            Acquaintance(author, opening, hlc, tuple(self._nicks.get(author, ())))
-            for author, (opening, hlc) in openings.items()
-        ]
+        return [(author, *opening) for author, opening in openings.items()]
+
+    def users(self) -> list[tuple[AuthorKey, str]]:
+        return [(by, nick) for by, nicks in self._nicks.items() for nick in nicks]
 
     def _place(self, id: EntryId, line: Line) -> None:
         self.highest_hlc = max(self.highest_hlc, line.hlc)

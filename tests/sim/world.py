@@ -466,7 +466,8 @@ class Node:
         stored = chat.StoredChat(
             rooms=disk.newest,
             highest_hlc=disk.highest_hlc,
-            known=tuple(disk.known()),
+            openings=disk.openings(),
+            users=disk.users(),
             next_due_ms=disk.next_due_ms,
             rules=tuple(disk.rules),
         )

@@ -52,7 +52,8 @@ def agree(disk: Disk, kept: Kept) -> bool:
     found = kept.opening
     return (
         kept.lines() == [line for line in disk.lines if line.room is not None]
-        and found.feeds == {id: [*feed.segments] for id, feed in disk.feeds().items()}
+        and {id: feed.segments for id, feed in found.feeds.items()}
+        == {id: feed.segments for id, feed in disk.feeds().items()}
         and {member.name: member for member in found.members} == disk.members
         and (found.counters, found.rooms) == (disk.counters, disk.newest)
         and found.highest_hlc == disk.highest_hlc

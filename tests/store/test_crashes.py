@@ -47,7 +47,7 @@ def test_a_killed_process_loses_nothing_acknowledged(
     with opened(path) as kept:
         for epoch, last, n in (map(int, line.split()) for line in told):
             feed = kept.ann.feed._replace(epoch=epoch)
-            (segment,) = kept.opening.feeds[feed]
+            (segment,) = kept.opening.feeds[feed].segments
             assert segment.first == 1 and segment.last >= last
             assert kept.line(EntryId(*feed, last)).n == n + 2
 

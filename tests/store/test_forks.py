@@ -42,8 +42,8 @@ def test_what_follows_a_fork_has_a_new_name_and_its_old_number(kept: Kept) -> No
     loaded = [(run, run.feed) for run in kept.reader.runs(name, 1, 9, 1 << 20)]
     assert loaded == [(OURS, name), (MORE, name)]
     found = kept.restart()
-    (trunk,), (tail,) = found.feeds[FEED], found.feeds[name]
-    assert found.signed == {name: FEED}
+    (trunk,), (tail,) = found.feeds[FEED].segments, found.feeds[name].segments
+    assert found.feeds[FEED].signed == found.feeds[name].signed == FEED
     assert (trunk.last, tail.first, tail.last, tail.prev) == (1, 2, 3, trunk.tip)
 
 

@@ -37,7 +37,7 @@ def test_reopening_derives_the_feeds_as_they_were(kept: Kept, seed: int) -> None
             feed.take(run, stored(run).tip)
             kept.put(run)
         feeds.append((by.feed, [*feed.segments]))
-    assert [*kept.restart().feeds.items()] == feeds
+    assert [(f.id, [*f.segments]) for f in kept.restart().feeds.values()] == feeds
 
 
 def test_reopening_finds_the_newest_of_each_room(kept: Kept) -> None:
@@ -94,7 +94,7 @@ def test_of_very_many_rooms_a_part_is_looked_at(kept: Kept) -> None:
     many = [f"#{number:05}" for number in range(MAX_ROOMS + 256)]
     for start in range(0, len(many), 256):
         kept.say(*(said(room=room) for room in many[start : start + 256]))
-    assert [room.name for room in kept.reader.rooms()] == many[:MAX_ROOMS]
+    assert [name for name, _, _ in kept.reader.rooms()] == many[:MAX_ROOMS]
     assert list(kept.restart().rooms) == many[256:]
 
 

@@ -30,7 +30,7 @@ from gossipchat.chat.private_rooms import PrivateRooms
 from gossipchat.chat.room_members import Act, HeldSpan, RoomChange, change_body
 from gossipchat.errors import Refused
 from gossipchat.log.entry import Entry
-from gossipchat.log.feed import Author, Feed
+from gossipchat.log.feed import Author
 from gossipchat.log.run import Run, hashes, seal_run
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import Load, Loaded, Salvaged
@@ -40,7 +40,6 @@ from gossipchat.store.config import StoreConfig
 from gossipchat.store.database import TABLES
 from gossipchat.store.reader import Reader
 from gossipchat.store.repair import check_runs
-from gossipchat.store.retention import Quotas, Trimmer
 from gossipchat.store.search import index_words, search
 from gossipchat.store.tables import LogTables, remember
 from gossipchat.types import EntryId, RoomName
@@ -73,18 +72,9 @@ class Home:
         """As after kill -9: only the database is left."""
         self.rereads = True
         found = opening.read_state(self.database, WALL, 0, self.key)
-        feeds = {
-            id: Feed(
-                id,
-                found.feeds.get(id, ()),
-                found.floors.get(id, 0),
-                found.signed.get(id),
-            )
-            for id in [*found.feeds, *found.floors]
-        }
         self.author = Author(self.signing, next(TICKS))
         self.log = Replication(
-            self.key, ReplicationConfig(), Random(1), feeds, self.author
+            self.key, ReplicationConfig(), Random(1), found.feeds, self.author
         )
         told = AuthorIntroduction(self.nick, None, "", self.nick)
         self.chat = Chat(self.author, told, CONFIG, found, os.urandom, log=self.log)
@@ -150,7 +140,7 @@ class Home:
 
     def trim(self) -> None:
         """Retention has had all runs, and the node has started again."""
-        Trimmer(self.database, StoreConfig(max_age=86_400), 2 * WALL).trim(Quotas())
+        self.tables.retention.trim(StoreConfig(max_age=86_400), 2 * WALL)
         assert self.runs() == []
         self.start()
 

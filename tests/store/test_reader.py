@@ -114,7 +114,7 @@ def test_what_stands_in_no_room_is_kept_but_nobody_s_talk(kept: Kept) -> None:
     assert (kept.texts(), kept.line(ANNS).kind) == (["hi"], "open")
 
 
-def test_a_room_knows_its_speakers_topic_and_last_word(kept: Kept) -> None:
+def test_a_room_knows_its_topic_and_last_word(kept: Kept) -> None:
     for room, nick, kind, text, wall_ms in [
         ("#lobby", "ann", "topic", "new", 9),
         ("#lobby", "ghost", "react", "+", 20),
@@ -125,8 +125,8 @@ def test_a_room_knows_its_speakers_topic_and_last_word(kept: Kept) -> None:
         ("#attic", "ann", "react", "?", 3),
     ]:
         kept.say(said(text, room=room, nick=nick, kind=kind, wall_ms=wall_ms))
-    rooms = [(r.name, r.users, r.topic, r.last_ms) for r in kept.reader.rooms()]
-    assert rooms == [("#attic", 0, "", None), (GARDEN, 1, "", 4), (LOBBY, 2, "new", 9)]
+    rooms = [("#attic", "", None), (GARDEN, "", 4), (LOBBY, "new", 9)]
+    assert kept.reader.rooms() == rooms
 
 
 def test_runs_are_given_as_they_came(kept: Kept) -> None:

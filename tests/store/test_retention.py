@@ -11,7 +11,7 @@ from gossipchat.errors import StoreError
 from gossipchat.log.entry import Entry
 from gossipchat.log.run import Run
 from gossipchat.replication.events import FloorRaised
-from gossipchat.store.retention import DAY_MS, MAX_DAYS, Quotas, fair_share
+from gossipchat.store.retention import DAY_MS, MAX_DAYS, Retention, fair_share
 from tests.store.builders import ANN, BOB, WALL, Kept, pen, said, stored
 
 DAY = 24 * 3600
@@ -37,8 +37,8 @@ def test_what_is_too_old_goes_with_its_words_and_the_floor_stays(kept: Kept) -> 
     assert kept.trim(max_age=1.5 * DAY)[-1] == FloorRaised(feed, 596, tip)
     assert kept.texts() == kept.found("day") == ["day 1", "day 1", "day 0", "day 0"]
     assert kept.value("SELECT count(*) FROM words('day')") == 4
-    assert kept.restart().floors == {feed: 596}
-    assert [(one.first, one.prev) for one in kept.opening.feeds[feed]] == [(597, tip)]
+    assert (held := kept.restart().feeds[feed]).floor == 596
+    assert [(one.first, one.prev) for one in held.segments] == [(597, tip)]
 
 
 def test_rules_of_rooms_and_an_own_feed_outlive_all_their_lines(kept: Kept) -> None:
@@ -90,19 +90,15 @@ def test_what_is_oldest_goes_first_though_it_came_last(
     assert 10 < floor < 50
 
 
-def test_who_adds_more_than_a_quota_loses_its_own_oldest(kept: Kept) -> None:
-    """And nobody else anything."""
-    ann, bob = pen(ANN), pen(BOB)
-    kept.say(said("quiet"), by=bob)
-    for number in range(50):
-        kept.say(said(f"{number} " + "x" * 4000), by=ann)
+def test_who_is_above_the_quota_loses_its_own_oldest_however_dated(kept: Kept) -> None:
+    """What is dated ahead counts as of today, or a flood could be spread over days."""
+    kept.say("quiet", by=pen(BOB))
+    for day in range(50):
+        kept.say(said(f"{day}{LONG}", wall_ms=WALL + day * DAY_MS))
     floors = kept.trim(author_bytes_a_day=100_000)
-    assert {floor.feed for floor in floors} == {ann.feed}
-    assert kept.store.said_today == 0
-    texts = kept.texts()
-    assert texts[0] == "quiet"
-    assert texts[-1].startswith("49 ")
-    assert 20 <= len(texts) <= 27
+    assert ({one.feed for one in floors}, kept.store.said_today) == ({pen().feed}, 0)
+    first, *between, last = kept.texts()
+    assert (first, last) == ("quiet", f"49{LONG}") and 18 <= len(between) <= 25
 
 
 def test_what_a_full_disk_refused_again_and_again_is_no_flood(kept: Kept) -> None:
@@ -138,21 +134,11 @@ def test_an_author_s_newest_opening_is_known_when_its_run_is_gone(kept: Kept) ->
         told = msgpack.encode(Hello(f"ann {ms}"))
         kept.say(Entry(ms << 16, ms, (), "open", told), by=pen(ANN, ms))
     assert len(kept.trim(max_age=DAY)) == 3
-    (known,) = kept.restart().known
-    assert known.opening is not None and known.opening.name == "ann 3"
+    assert kept.restart().openings == [(pen().feed.author, Hello("ann 3"), 3 << 16)]
 
 
-def test_what_is_dated_ahead_counts_as_of_today(kept: Kept) -> None:
-    """Or a flood could be spread over days to come."""
-    ann = pen()
-    for day in range(50):
-        wall_ms = WALL + day * DAY_MS
-        kept.say(said("x" * 4000, wall_ms=wall_ms), by=ann)
-    assert kept.trim(author_bytes_a_day=100_000) != []
-
-
-def test_a_quota_counts_days_and_remembers_only_so_many() -> None:
-    quotas = Quotas()
+def test_a_quota_counts_days_and_remembers_only_so_many(kept: Kept) -> None:
+    quotas = Retention(kept.reader.database)
     author = pen().feed.author
     for hour in range(36):
         quotas.add(author, 10, hour * DAY_MS // 24)

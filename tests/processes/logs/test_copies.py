@@ -130,7 +130,7 @@ def twin_of(node: Node, tip_of: Node) -> Author:
     author = key.public_key().public_bytes_raw()
     with opened(tip_of.data / "gossipchat.db") as kept:
         own = [feed for feed in kept.opening.feeds if feed.author == author]
-        end = kept.opening.feeds[own[-1]][-1]
+        end = kept.opening.feeds[own[-1]].segments[-1]
     pen = Author(key, own[-1].epoch)
     pen.next_seq, pen.tip = end.last + 1, end.tip
     return pen

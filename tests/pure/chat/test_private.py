@@ -86,7 +86,7 @@ def key(number: int) -> AuthorKey:
 
 def nodes(*names: str) -> Directory:
     """They have introduced themselves one after the other, each with a user bob."""
-    known = Directory()
+    known = Directory(events.StoredChat())
     for number, name in enumerate(names):
         known.introduce(key(number), AuthorIntroduction(name, nick="bob"), number)
     return known

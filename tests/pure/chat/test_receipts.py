@@ -146,4 +146,4 @@ def test_what_is_remembered_is_bounded() -> None:
         mine.published(EntryId(*MINE, number + 1), 0.0, None)
         mine.ask(ReceiptAsked(number, FIRST))
     assert len(mine.tallies) == len(mine.questions) == 64
-    assert mine.ask(ReceiptAsked("x", FIRST)) == [ReceiptTold("x", None)]
+    assert "too many ask" in str(mine.ask(ReceiptAsked("x", FIRST)))
