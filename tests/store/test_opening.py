@@ -15,7 +15,18 @@ from gossipchat.store.opening import JUMP
 from gossipchat.store.reader import MAX_ROOMS
 from gossipchat.store.tables import MAX_MEMBERS, REMEMBERED_MS
 from gossipchat.types import Address, NodeName
-from tests.store.builders import ANN, BOB, LOBBY, WALL, Kept, opened, pen, said, stored
+from tests.store.builders import (
+    ANN,
+    BOB,
+    LOBBY,
+    WALL,
+    Kept,
+    altered,
+    opened,
+    pen,
+    said,
+    stored,
+)
 
 DAY = 24 * 3600 * 1000
 
@@ -81,12 +92,12 @@ def test_what_moved_no_clock_moves_none_after_a_restart(
 )
 def test_numbers_jump_after_a_power_cut_only(kept: Kept, boot: str, jump: int) -> None:
     """A backup of a live store is whole, and as if its process had ended there."""
-    kept.say("1", own=True)
+    kept.persist(altered(kept.ann.compose([said("1"), said()]), due_ms=WALL))
     with closing(sqlite3.connect(copied := kept.path.with_name("copy"))) as copy, copy:
         kept.reader.database.backup(copy)
         copy.execute(f"UPDATE marks SET value = {boot} WHERE what = 'boot'")
     with opened(copied) as again:
-        assert (again.texts(), again.opening.last_n) == (["1"], 1 + jump)
+        assert (again.texts(), again.opening.last_n) == (["1"], 2 + jump)
 
 
 def test_of_very_many_rooms_a_part_is_looked_at(kept: Kept) -> None:
@@ -96,6 +107,14 @@ def test_of_very_many_rooms_a_part_is_looked_at(kept: Kept) -> None:
         kept.say(*(said(room=room) for room in many[start : start + 256]))
     assert [name for name, _, _ in kept.reader.rooms()] == many[:MAX_ROOMS]
     assert list(kept.restart().rooms) == many[256:]
+
+
+def test_who_has_spoken_and_who_was_written_to_is_remembered(kept: Kept) -> None:
+    ann, bob = kept.ann.feed.author, pen(BOB).feed.author
+    kept.persist(altered(kept.ann.compose([said()]), peer=bob))
+    found = kept.restart(own=ann)
+    assert (found.users, found.written) == ([(ann, "ann")], [bob])
+    assert not kept.restart(own=bob).written
 
 
 def member(name: str, wall_ms: int = WALL) -> RememberMember:

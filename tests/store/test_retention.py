@@ -90,7 +90,7 @@ def test_what_is_oldest_goes_first_though_it_came_last(
     assert 10 < floor < 50
 
 
-def test_who_is_above_the_quota_loses_its_own_oldest_however_dated(kept: Kept) -> None:
+def test_who_adds_more_than_a_quota_loses_its_own_oldest(kept: Kept) -> None:
     """What is dated ahead counts as of today, or a flood could be spread over days."""
     kept.say("quiet", by=pen(BOB))
     for day in range(50):

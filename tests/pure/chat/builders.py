@@ -47,7 +47,7 @@ class Log:
         self.registers_of = registers_of
 
     def reach(self, feed: FeedId) -> int:
-        return 0
+        return int(self.holds(EntryId(*feed, 1)))
 
     def feeds_of(self, signed: FeedId) -> list[Feed]:
         return []

@@ -9,7 +9,8 @@ from gossipchat import effects
 from gossipchat.chat import events
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
-from tests.pure.chat.builders import BOB, CARL, WALL, World, only, run_of, say
+from gossipchat.wire.datagrams import DatagramReceived, HasAsked, HasUpTo, SendDatagram
+from tests.pure.chat.builders import BOB, CARL, HERE, WALL, World, only, run_of, say
 
 HOUR_MS = 3600 * 1000
 SOON = WALL + 24 * HOUR_MS + 5000
@@ -132,6 +133,17 @@ def test_what_was_right_behind_a_failed_batch_is_marked(lost: str, then: str) ->
     ann.fail(first)
     ann.write(second)
     assert screen(ann) == then + "*"
+
+
+def test_no_receipt_is_given_for_what_waits_for_its_question_or_the_disk() -> None:
+    ann, feed = World(), RUNS["answer"].feed
+    asked = DatagramReceived(feed.author, HERE, HasAsked(feed, 1))
+    ann.bring(RUNS["answer"])
+    told = ann.feed(asked)
+    batch = ann.begin(RUNS["question"])
+    told += ann.feed(asked) + ann.write(batch) + ann.feed(asked)
+    ends = [one.datagram for one in only(SendDatagram, told)]
+    assert ends == [HasUpTo(feed, end) for end in (0, 0, 1)]
 
 
 def test_what_is_remembered_of_made_up_feeds_is_bounded() -> None:
