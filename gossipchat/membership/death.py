@@ -60,46 +60,50 @@ def suspected(
     return effects
 
 
-def _set_timer(
-    state: MembershipState, entry: MemberRecord, now: float, anew: bool = False
-) -> list[Effect]:
+def _set_timer(state: MembershipState, entry: MemberRecord, now: float) -> list[Effect]:
     if entry.suspicion is None:
         return []
-    if anew:
-        entry.suspicion.began = now
-    deadline = entry.suspicion.deadline(state.config)
-    return [after(max(0.0, deadline - now), _timed_out, entry.name, deadline)]
+    due = entry.suspicion.due = entry.suspicion.deadline(state.config)
+    return [after(max(0.0, due - now), _timed_out, entry.name, due)]
 
 
 def _timed_out(
-    state: MembershipState, name: NodeName, deadline: float, now: float
+    state: MembershipState, name: NodeName, due: float, now: float
 ) -> list[Effect]:
     """
     A suspect has not refuted in memberlist's time: it is dead. One with an identity
     must fail a quorum check of ours first; if it does not, its time begins again.
     """
-    entry, config = state.members.get(name), state.config
-    if not (entry and entry.suspicion and entry.suspicion.deadline(config) == deadline):
+    entry = state.members.get(name)
+    if not (entry and entry.suspicion and entry.suspicion.due == due):
         return []
+    if entry.suspicion.deadline(state.config) > due:
+        return _set_timer(state, entry, now)
     if not _has_quorum(state, entry):
         return apply_dead(state, state.death_of(entry), now)
-    again = _set_timer(state, entry, now, anew=True)
+    entry.suspicion.began = now
+    again = _set_timer(state, entry, now)
     check = state.quorum_checks.get(name)
     if check and check.overdue and not check.undecided:
         return again
     return again + _begin_quorum_check(state, entry, now, overdue=True)
 
 
-def restart_suspicions(state: MembershipState, now: float) -> list[Effect]:
-    """We may have missed refutations: every suspect gets its time again."""
-    suspects = state.members.suspects.values()
-    return [new for one in suspects for new in _set_timer(state, one, now, anew=True)]
+def restart_suspicions(state: MembershipState, now: float) -> None:
+    """
+    We may have missed refutations: every suspect gets its time again. The timers stay:
+    to set thousands anew after a stall would cause the next one.
+    """
+    for entry in state.members.suspects.values():
+        if entry.suspicion:
+            entry.suspicion.began = now
 
 
 def restart_checks(state: MembershipState, now: float) -> list[Effect]:
     """This process stood still, and may have missed answers: wait for all anew."""
     state.probing.round, state.probing.predecessor_heard = None, now
-    effects = restart_suspicions(state, now)
+    restart_suspicions(state, now)
+    effects: list[Effect] = []
     for old in list(state.quorum_checks.values()):
         if not old.undecided and (entry := _suspect_of(state, old)):
             effects += _begin_quorum_check(state, entry, now, old.overdue)

@@ -204,7 +204,8 @@ def _cut_is_over(state: MembershipState, now: float) -> list[Effect]:
     state.broadcasts.drop_suspicions()
     suspects = state.members.choose(MOST_ASKED, lambda one: one.state is State.SUSPECT)
     pings = [ping_suspect(state, entry) for entry in suspects]
-    return [*restart_suspicions(state, now), *pings, after(SEARCH_AFTER, _search)]
+    restart_suspicions(state, now)
+    return [*pings, after(SEARCH_AFTER, _search)]
 
 
 def _search(state: MembershipState, now: float) -> list[Effect]:

@@ -21,6 +21,8 @@ class Suspicion(Struct):
     began: float
     suspected_by: dict[NodeName, None]
     """The first to suspect it, and then those whose confirmation has counted."""
+    due: float = 0.0
+    """When its timer fires. The deadline may have been put off since that was set."""
 
     def confirm(self, config: MembershipConfig, by: NodeName) -> bool:
         """Note that *by* suspects it too; returns whether that counts."""

@@ -123,7 +123,7 @@ def test_a_stall_gives_suspects_their_time_again() -> None:
     node = Driven(quiet(), answered=True).start(BOB)
     node.hear(suspect(by=EVE))
     node.advance(3.9)
-    node.feed(Stalled(2.0))
+    assert node.feed(Stalled(2.0)) == [], "timers for thousands would stall it again"
     node.advance(3.9)
     assert node.status(BOB) is SUSPECT
     node.advance(0.2)
