@@ -48,6 +48,8 @@ HOLES = tuple((10 * low, 10 * low + 2) for low in range(1, 17))
 TLS_RECORD = b"\x16"
 """How a link begins."""
 
+IP_BIND_ADDRESS_NO_PORT = 24
+
 HELD = 400
 """Connections that outsiders keep open; the older ones are closed."""
 
@@ -189,6 +191,9 @@ def half_open(node: Node) -> socket.socket:
     """A connection that looks like the start of a link, and is none."""
     connection = socket.socket()
     connection.setblocking(False)
+    # From a host of their own: a flood costs whoever shares its host their connections.
+    connection.setsockopt(socket.IPPROTO_IP, IP_BIND_ADDRESS_NO_PORT, 1)
+    connection.bind((node.where[0].removesuffix(".1") + ".2", 0))
     with contextlib.suppress(BlockingIOError):
         connection.connect(node.where)
     with contextlib.suppress(OSError):  # it may not be up yet

@@ -174,8 +174,12 @@ def test_a_crowd_of_made_up_members_parts_nobody(lab: Lab) -> None:
     ):
         for node in honest:
             crowd.join(node)
+        # in any state: who answers one ping late is suspected, and never refutes
         lab.wait_for_each(
-            honest, lambda node: len(node.names("alive")) > MADE_UP, "all have met them"
+            honest,
+            lambda node: len(node.ask("members")) > MADE_UP,
+            "all have met them",
+            deadline=100.0,
         )
         let_in = [crowd.link(honest[0], each) for each in range(20)]
         lab.note("links of made-up members", sum(let_in))
@@ -184,7 +188,7 @@ def test_a_crowd_of_made_up_members_parts_nobody(lab: Lab) -> None:
             honest,
             lambda node: len(node.names("alive")) < MADE_UP - MISSED,
             "their silence is noticed",
-            deadline=100.0,
+            deadline=300.0,  # probes alone find about one a second
         )
         for node in honest:
             node.say(f"{node.name} is here")
