@@ -53,9 +53,6 @@ class Ranges(tuple[tuple[int, int], ...]):
         cut = [(max(low, first), min(high, last)) for low, high in self]
         return Ranges([(low, high) for low, high in cut if low <= high])
 
-    def with_(self, first: int, last: int) -> Ranges:
-        return self.union(span(first, last))
-
     def first_numbers(self, most: int) -> Ranges:
         """The lowest *most* numbers of it."""
         for low, high in self:

@@ -337,9 +337,8 @@ class Replication:
         return effects
 
     def _repeat(self, key: DigestDue | AntiEntropyDue) -> list[Effect]:
-        return self.state.start_timer(
-            key, self.state.config.digest_interval, spread=0.2
-        )
+        interval = self.state.config.digest_interval
+        return self.state.start_timer(key, interval, spread=0.2)
 
     def _bound(self, near: Neighbour) -> None:
         """All links share one bound: they cost nothing to who makes up members."""

@@ -118,10 +118,9 @@ class Overlay:
 
     def wanted(self, peer: AuthorKey, address: Address) -> list[Effect]:
         """Dial *peer* now, whatever has failed, unless that is done already."""
-        is_done = (
-            peer == self._state.me or peer in self._dialling or self._link_to(peer)
-        )
-        return [] if is_done or self._leaving else [self._dial(peer, address)]
+        if self._leaving or peer == self._state.me or peer in self._dialling:
+            return []
+        return [] if self._link_to(peer) else [self._dial(peer, address)]
 
     def dial_back(self, peer: AuthorKey) -> list[Effect]:
         """*peer* can't dial us: dial it, unless that is under way or was in vain."""
@@ -177,9 +176,8 @@ class Overlay:
 
     def _successor(self) -> AuthorKey:
         """The member with the next larger key; after the largest the smallest."""
-        return min(
-            [key for key in self.members if key > self._state.me] or self.members
-        )
+        larger = [key for key in self.members if key > self._state.me]
+        return min(larger or self.members)
 
     # --- links open and end -----------------------------------------------------------
 

@@ -27,7 +27,7 @@ from gossipchat.effects import Rename
 from gossipchat.errors import DecodeError, StoreError
 from gossipchat.log.clock import milliseconds
 from gossipchat.log.entry import MAX_SEQ
-from gossipchat.log.ranges import Ranges
+from gossipchat.log.ranges import Ranges, span
 from gossipchat.log.run import MAX_RUN_ENTRIES, Run
 from gossipchat.membership.events import ForgetMember, RememberCounter, RememberMember
 from gossipchat.store import database as sqlite
@@ -107,7 +107,7 @@ class LogTables:
             if taken[run.feed].within(run.first, run.last) or self._renew(feed, stored):
                 again.append(place)
             else:
-                taken[run.feed] = taken[run.feed].with_(run.first, run.last)
+                taken[run.feed] = taken[run.feed].union(span(run.first, run.last))
                 for table, row in self._take(feed, stored, batch):
                     rows[table].append(row)
             self.next_n += run.count

@@ -80,3 +80,18 @@ def test_the_dead_make_way_and_then_who_has_most() -> None:
     machine.feed(MemberNamed(NodeName("n"), dead.feed.author, HERE))
     machine.wait(1)
     assert Digest in map(type, machine.sent(1)), "who is back is asked for"
+
+
+@given(st.lists(st.tuples(*[st.integers(0, 3)] * 3, st.booleans()), max_size=30))
+def test_chat_is_told_what_is_held_and_that_stays_within_the_bound(
+    steps: list[tuple[int, int, int, bool]],
+) -> None:
+    machine = Machine.linked(1, config=ReplicationConfig(max_register_bytes=6 * 256))
+    for seq, (who, epoch, more, lives) in enumerate(steps, 2):
+        run = say(author(who).of_register(REGISTERS[epoch], seq), 1 + more)
+        machine.feed(MemberNamed(NodeName("n"), run.feed.author, HERE, lives))
+        machine.hear_runs(1, run)
+    told = {one.feed: one.run for one in machine.all(RegisterChanged)}
+    held = {run for feed in told for run in machine.core.registers_of(feed.author)}
+    assert held == set(told.values()) - {None}
+    assert sum(run.count for run in held) <= 6
