@@ -73,6 +73,9 @@ async def test_who_stops_has_failed_and_the_status_says_so(start: Start) -> None
     one, told = await start("one", profile="local"), list[str]()
     two = await start("two", one)
     assert (await one.status()).whole
+    for name, why in ("one", "itself"), ("two", "only the dead"), ("x", "nobody"):
+        with pytest.raises(Refused, match=why):
+            await one.membership.forget(name)
     one.subscribe(lambda change: told.append(change.news.value))
     await two.stop()
     await until(lambda: told == ["failed"])
