@@ -37,7 +37,6 @@ from lab.chances import percentile
 from lab.paper import table, write
 from lab.pictures import draw_growth
 
-from gossipchat.membership.events import Status
 from tests.sim.arena import LAB, Arena, OurTeam
 from tests.sim.world import World
 
@@ -109,21 +108,15 @@ def _membership(run: Run) -> Cost:
     started, before = time.process_time(), arena.sent()
     arena.run(run.seconds)
     spent, sent = time.process_time() - started, arena.sent().since(before)
-    victim, death = arena.fate.choice(arena.names), arena.heap.now
-    arena.vanish(victim)
-    while arena.heap.now < death + 60 and not arena.all_hold(Status.DEAD, victim):
-        arena.run(0.25)
-    first = arena.record.first(Status.DEAD, victim, death)
-    others = arena.others(victim)
-    last = arena.record.all_know(Status.DEAD, victim, others, death)
+    found = arena.detect(arena.fate.choice(arena.names), "vanished")
     each = run.size * run.seconds
     return Cost(
         start_cpu=started - began,
         cpu_a_minute=spent * 60 / run.seconds,
         packets=sent.packets / each,
         bytes=(sent.packet_bytes + sent.stream_bytes) / each,
-        first=inf if first is None else first - death,
-        last=inf if last is None else last - death,
+        first=found.first or inf,
+        last=found.last or inf,
     )
 
 

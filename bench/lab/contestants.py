@@ -8,8 +8,7 @@ from dataclasses import replace
 
 from gossipchat.membership.config import MembershipConfig
 from tests.sim.arena import OurTeam, Team
-from tests.sim.baselines.memberlist import MemberlistTeam, Rules, lifeguard_teams
-from tests.sim.baselines.plain_swim import PlainTeam
+from tests.sim.baselines import MemberlistTeam, PlainTeam, lifeguard_teams
 
 LIFEGUARDS_ALPHA = 5
 """The suspicion multiplier of Lifeguard's paper; memberlist's is 4 today."""
@@ -51,8 +50,7 @@ def whole_peers() -> dict[str, Team]:
 
 def lifeguards() -> dict[str, Team]:
     """The five of Lifeguard's table, with its paper's settings."""
-    rules = replace(Rules(), suspicion_mult=LIFEGUARDS_ALPHA)
-    return {team.name: team for team in lifeguard_teams(rules)}
+    return {team.name: team for team in lifeguard_teams(LIFEGUARDS_ALPHA)}
 
 
 def without_rules() -> dict[str, Team]:

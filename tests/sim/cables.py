@@ -6,11 +6,12 @@ repeats it, twice as late each time, as TCP does: it may be silent for as long a
 when the cut is over. It breaks when the cut has lasted too long or one end is gone.
 """
 
-from collections.abc import Callable, Hashable
+from collections.abc import Callable
 from functools import partial
 from itertools import count
 from typing import Protocol
 
+from gossipchat.peer import Event
 from gossipchat.replication.events import (
     Drained,
     FrameReceived,
@@ -36,31 +37,26 @@ LOOK, REPEATS = 0.5, 2
 A_MOMENT = 1e-9
 """Seconds that don't count."""
 
+BANDWIDTH = 12_500_000.0
+"""Bytes a second on each link (100 Mbit/s)."""
+
 BUFFER = 128 * 1024
 """Bytes that an end takes that have not arrived."""
 
 HANDED_OVER = ("replaced", "silent")
 """Why a link that gets nothing through is cut (``net.links``)."""
 
-LinkEvent = (
-    LinkOpened | LinkSilent | LinkEnded | FrameReceived | FramesReceived | Drained
-)
-
 
 class Owner(Protocol):
     """Whoever has links: tells the place it is at and takes events."""
 
     key: AuthorKey
+    place: str
 
     @property
-    def place(self) -> Hashable:
-        """In the network; it stays."""
+    def has_log(self) -> bool: ...
 
-    @property
-    def has_log(self) -> bool:
-        """Whether it keeps what is said."""
-
-    def feed(self, event: LinkEvent) -> object:
+    def feed(self, event: Event) -> object:
         """Handle *event*, if alive."""
 
 
@@ -73,7 +69,6 @@ class End:
         self.other: End
         self.open = True
         self.last_arrival = 0.0
-        self.sent_bytes = 0
         self.under_way = 0
         """Bytes that have not arrived."""
         self.owes_drained = False
@@ -89,18 +84,15 @@ class End:
 class Cables:
     """All links of a world."""
 
-    def __init__(self, network: Network, bandwidth: float = 12_500_000.0) -> None:
-        """*bandwidth*: bytes a second on each link (100 Mbit/s)."""
-        self._network = network
-        self._heap = network.heap
-        self._bandwidth = bandwidth
+    def __init__(self, network: Network) -> None:
+        self._network, self._heap = network, network.heap
         self._numbers = count(1)
         self._ends: dict[int, End] = {}
         self.total_bytes = 0
         """Sent over all links since the world began."""
-        self.slow: dict[Hashable, float] = {}
+        self.slow: dict[str, float] = {}
         """Bytes a second of places that are badly connected."""
-        self.tamper: Callable[[Hashable, Hashable, Frame], Frame | None] | None = None
+        self.tamper: Callable[[str, str, Frame], Frame | None] | None = None
         """Changes (None: swallows) what is sent from one place to another."""
         network.on_cut = self._strain
 
@@ -124,11 +116,10 @@ class Cables:
             changed = [self.tamper(here, there, frame) for frame in frames]
             frames = tuple(frame for frame in changed if frame is not None)
         packed = b"".join(encode_frame(frame) for frame in frames)
-        end.sent_bytes += len(packed)
         self.total_bytes += len(packed)
-        taken = len(packed) / self._bandwidth
+        taken = len(packed) / BANDWIDTH
         if here in self.slow or there in self.slow:
-            rates = (self.slow.get(place, self._bandwidth) for place in (here, there))
+            rates = (self.slow.get(place, BANDWIDTH) for place in (here, there))
             begins = max(self._heap.now, end.free_at)
             end.free_at = begins + len(packed) / min(rates)
             taken = end.free_at - self._heap.now
@@ -146,7 +137,7 @@ class Cables:
     def far_end(self, number: int) -> str:
         """Whom that link leads to; empty: it has ended."""
         end = self._ends.get(number)
-        return str(end.other.owner.place) if end is not None else ""
+        return end.other.owner.place if end is not None else ""
 
     def end(self, number: int, reason: str) -> None:
         """Close on purpose: the other side gets CLOSE(*reason*), if anything."""
@@ -157,19 +148,15 @@ class Cables:
             packed = encode_frame(Close(reason))
             self._in_order(end, 0.0, lambda: self._land(end.other, packed))
 
-    def break_all_of(self, owner: Owner) -> None:
-        """*owner* is gone without a word: the system resets its connections."""
+    def break_all_of(self, owner: Owner, off: bool) -> None:
+        """*owner* is gone: its system resets its links, unless the machine is *off*."""
         for end in [end for end in self._ends.values() if end.owner is owner]:
             del self._ends[end.number]
-            end.open = False
-            self._in_order(end, 0.0, partial(self._lose, end.other, None))
-
-    def silence(self, owner: Owner) -> None:
-        """*owner*'s machine is off: nobody says anything, and the others give up."""
-        for end in [end for end in self._ends.values() if end.owner is owner]:
-            del self._ends[end.number]
-            end.open = False
-            self._heap.after(BREAKS_AFTER, partial(self._lose, end.other, None))
+            end.open, lose = False, partial(self._lose, end.other, None)
+            if off:
+                self._heap.after(BREAKS_AFTER, lose)
+            else:
+                self._in_order(end, 0.0, lose)
 
     def _strain(self) -> None:
         """The network has just been cut: links across break if it stays cut."""
@@ -242,7 +229,7 @@ class Cables:
         if reason is not None:
             self._lose(end, reason)
 
-    def _feed(self, end: End, event: LinkEvent) -> None:
+    def _feed(self, end: End, event: Event) -> None:
         if end.open:
             end.owner.feed(event)
 

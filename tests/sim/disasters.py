@@ -9,10 +9,11 @@ not change what happens to it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from copy import deepcopy
 from functools import partial
 from hashlib import sha256
+from itertools import count
 from math import inf
 from random import Random
 from typing import Any
@@ -29,14 +30,13 @@ from tests.sim.disk import COMMIT, Disk, FragileDisk
 from tests.sim.network import Weather
 from tests.sim.promises import (
     FORGED,
-    Account,
     Broken,
     Witness,
     broken_promises,
     same_entries,
     wrong_verdicts,
 )
-from tests.sim.world import EPOCH_MS, Node, Species, World
+from tests.sim.world import EPOCH_MS, Node, World
 
 # --- What may happen to a few nodes, each drawn from the disaster's chance.
 
@@ -49,7 +49,7 @@ HOURS = 7_200_000
 
 def say(disaster: Disaster) -> None:
     """Somebody says something, "ok" now and then."""
-    node, number = disaster.someone(), disaster.next_ask()
+    node, number = disaster.someone(), next(disaster.asks)
     text = disaster.chance.choice(["ok", f"line {number}"])
     disaster.world.say(node.place, text, ask=number)
 
@@ -59,12 +59,12 @@ def answer(disaster: Disaster) -> None:
     node = disaster.someone()
     heard = [
         line.id
-        for line in disaster.witness.shown_order(node.place).values()
+        for line in disaster.witness.seen[node.place].values()
         if line.room is not None and line.id.author != node.key
     ]
     if heard:
-        number = disaster.next_ask()
-        disaster.account.threads.append((heard[-1], node.place, number))
+        number = next(disaster.asks)
+        disaster.witness.threads.append((heard[-1], node.place, number))
         disaster.world.say(node.place, f"answer {number}", ask=number)
 
 
@@ -219,6 +219,8 @@ def forge(disaster: Disaster) -> None:
 
 
 ROUGH = Weather(latency=0.002, jitter=0.01, loss=0.02, duplication=0.02)
+PATIENCE = 120.0
+"""Seconds after which the end is not waited for any more."""
 QUIET = 15.0
 """Seconds at the end in which nothing happens, and nobody may be called dead."""
 SEE_ALL = 5.0
@@ -246,7 +248,6 @@ class Disaster:
         seed: what happens, and how the network behaves.
         size: nodes, at least 3.
         steps: things that happen, some 2 s apart.
-        patience: seconds after which all must be well again.
         script: what may happen, and how often next to the others; else ``SCRIPT``.
         settings: more of what ``World`` takes.
     """
@@ -257,18 +258,11 @@ class Disaster:
         *,
         size: int = 5,
         steps: int = 25,
-        patience: float = 120.0,
-        weather: Weather = ROUGH,
         script: Mapping[Mishap, int] | None = None,
-        species: Species | None = None,
         **settings: Any,
     ) -> None:
-        self.world = World(
-            seed, weather, species=species, disks=FragileDisk, **settings
-        )
-        self.account = Account()
-        self.witness = Witness(self.world, self.account)
-        self.world.watch = self.witness
+        self.world = World(seed, ROUGH, disks=FragileDisk, **settings)
+        self.witness = self.world.watch = Witness(self.world)
         self.chance = Random(f"disaster {seed}")
         self.backups: dict[str, Disk] = {}
         """Old disks, by the machine's place."""
@@ -278,10 +272,9 @@ class Disaster:
         """Machines that have ended for good."""
         self.forgeries = 0
         self._script = script or SCRIPT
-        self._size = size
-        self._steps = steps
-        self._patience = patience
-        self._asked = 0
+        self._size, self._steps = size, steps
+        self.asks = count(1)
+        """By which what is said can be asked for."""
         self._room_since = -ROOM
         self._copy_ended = -COPY_ENDS
 
@@ -320,7 +313,7 @@ class Disaster:
         )
         since = max(world.heap.now, self._copy_ended + COPY_ENDS)
         world.run(QUIET)
-        broken = broken_promises(world, self.account, self.witness)
+        broken = broken_promises(world, self.witness)
         return [*late, *broken, *wrong_verdicts(world, since)]
 
     def _recover(self, seen_within: float, told_within: float) -> list[Broken]:
@@ -331,7 +324,7 @@ class Disaster:
             "all see all": (world.all_see_all, seen_within),
             "all have the same entries": (lambda: same_entries(world), told_within),
         }
-        while awaited and world.heap.now < began + self._patience:
+        while awaited and world.heap.now < began + PATIENCE:
             took = world.heap.now - began
             for what in [what for what, (holds, _) in awaited.items() if holds()]:
                 _, limit = awaited.pop(what)
@@ -346,11 +339,6 @@ class Disaster:
     def someone(self) -> Node:
         """Any node whose process lives."""
         return self.chance.choice(self.world.living)
-
-    def next_ask(self) -> int:
-        """By which the next thing that is said can be asked for."""
-        self._asked += 1
-        return self._asked
 
     def start(self, node: Node) -> None:
         """
@@ -393,14 +381,14 @@ class Disaster:
         """Links of *places* may end without a word; *ends*: what did it is over."""
         until = self.world.heap.now + LINKS_END if ends else inf
         for place in places:
-            known = self.account.partings.get(place, 0.0)
-            self.account.partings[place] = max(known, until)
+            known = self.witness.partings.get(place, 0.0)
+            self.witness.partings[place] = max(known, until)
 
     def heal(self) -> None:
         """All that was cut is whole."""
-        for place, until in self.account.partings.items():
+        for place, until in self.witness.partings.items():
             if until == inf:
-                self.account.partings[place] = self.world.heap.now + LINKS_END
+                self.witness.partings[place] = self.world.heap.now + LINKS_END
         self.world.heal()
 
     def make_room(self) -> None:
@@ -414,7 +402,7 @@ class Disaster:
         """What was said, and no disk holds now."""
         nodes = self.world.nodes.values()
         said: list[EntryId] = [id for node in nodes for id in node.answers.values()]
-        self.account.gone.update(
+        self.witness.gone.update(
             id for id in said if not any(node.disk.holds(id) for node in nodes)
         )
 
@@ -447,24 +435,19 @@ SECOND_SCRIPT: dict[Mishap, int] = {
 }
 """The same with all that ``World`` knew of next."""
 
-THIRD_SCRIPT: dict[Mishap, int] = {**SECOND_SCRIPT, fail_disk: 1}
-"""The same with disks that can't be read, either."""
 
-FOURTH_SCRIPT: dict[Mishap, int] = {**THIRD_SCRIPT, run_twice: 1, Disaster.end_copy: 1}
-"""The same with folders that run twice."""
+THIRD_SCRIPT = SECOND_SCRIPT | {fail_disk: 1, run_twice: 1, Disaster.end_copy: 1}
+"""The same with disks that can't be read, and folders that run twice."""
 
-SCRIPT = FOURTH_SCRIPT
+SCRIPT = THIRD_SCRIPT
 """All that it knows of."""
-
-
-LOBBY = RoomName("lobby")
 
 
 class Forger:
     """Has links, and a key that is nobody's."""
 
     def __init__(self, number: int) -> None:
-        self.place: Hashable = f"forger {number}"
+        self.place = f"forger {number}"
         self.has_log = True
         seed = sha256(f"forger {number}".encode()).digest()
         self._signing = Ed25519PrivateKey.from_private_bytes(seed)
@@ -478,6 +461,6 @@ class Forger:
 
     def run(self, feed: FeedId, text: str) -> bytes:
         """A run of *feed* with one line, under the forger's own seal."""
-        body = spoken_body(LOBBY, "anybody", text, None, None)
+        body = spoken_body(RoomName("lobby"), "anybody", text, None, None)
         entry = Entry(EPOCH_MS << 16, EPOCH_MS, (), "say", body)
         return seal_run(self._signing, feed, 1, GENESIS, [entry.encode()]).encoded

@@ -172,12 +172,9 @@ class Disk:
     def rules(self) -> list[RuleEntry]:
         """What was said about the rules of rooms."""
         return [
-            RuleEntry(
-                *(line.id, line.hlc, line.wall_ms, line.room, line.nick),
-                *(line.kind, line.text),
-            )
-            for line in self.lines
-            if line.kind in KINDS and line.room is not None
+            RuleEntry(x.id, x.hlc, x.wall_ms, x.room, x.nick, x.kind, x.text)
+            for x in self.lines
+            if x.kind in KINDS and x.room is not None
         ]
 
     def openings(self) -> list[tuple[AuthorKey, AuthorIntroduction | None, int]]:
@@ -216,34 +213,24 @@ class Disk:
         told = sorted(self.members.values(), key=lambda one: (-one.wall_ms, one.name))
         return [
             Remembered(
-                one.name,
-                one.address,
-                one.key,
-                max(0, wall_ms - one.wall_ms) / 1000,
-                one.left,
+                m.name, m.address, m.key, max(0, wall_ms - m.wall_ms) / 1000, m.left
             )
-            for one in told
-            if one.name != but
+            for m in told
+            if m.name != but
         ]
 
-    def lose_any(self, chance: Random) -> list[EntriesLost]:
+    def lose_any(self, chance: Random) -> EntriesLost:
         """One run turns out to be damaged: it is let go of, its lines are not."""
-        held = [run for runs in self._runs.values() for run in runs.values()]
-        if not held:
-            return []
-        run = chance.choice(held)
+        run = chance.choice(self.runs())
         tip = hashes(run)[-1]
         self._feeds[run.feed].lose(run.first, run.last, run.prev, tip)
         del self._runs[run.feed][run.first]
         self._lost[run.encoded] = run.feed
-        return [EntriesLost(run.feed, run.first, run.last, run.prev, tip)]
+        return EntriesLost(run.feed, run.first, run.last, run.prev, tip)
 
-    def trim_any(self, chance: Random) -> list[FloorRaised]:
+    def trim_any(self, chance: Random) -> FloorRaised:
         """Retention lets go of the lower part of some feed."""
-        held = [run for runs in self._runs.values() for run in runs.values()]
-        if not held:
-            return []
-        highest = chance.choice(held)
+        highest = chance.choice(self.runs())
         floor, tip = highest.last, hashes(highest)[-1]
         self._feeds[highest.feed].raise_floor(floor, tip)
         runs = self._runs[highest.feed]
@@ -256,7 +243,7 @@ class Disk:
             for one in self.lines
             if one.id.feed != highest.feed or one.id.seq > floor
         ]
-        return [FloorRaised(highest.feed, floor, tip)]
+        return FloorRaised(highest.feed, floor, tip)
 
     def load(
         self, feed: FeedId, first: int, last: int, max_bytes: int
@@ -281,12 +268,14 @@ class Disk:
         feed = self._feeds.get(id.feed)
         return feed is not None and feed.holds(id.seq)
 
+    def runs(self) -> list[Run]:
+        return [run for runs in self._runs.values() for run in runs.values()]
+
     def entries(self) -> list[tuple[int, EntryId, bytes]]:
         """All that is kept, in the one order: (hlc, id, content) of each entry."""
         entries = [
             (Entry.decode(content).hlc, EntryId(*run.feed, seq), content)
-            for runs in self._runs.values()
-            for run in runs.values()
+            for run in self.runs()
             for seq, content in enumerate(run.contents, run.first)
         ]
         return sorted(entries)
@@ -300,14 +289,10 @@ class Disk:
 
     def last_own(self, author: AuthorKey) -> tuple[int, int, bytes] | None:
         """(epoch, seq, hash) of the last entry that *author* knows of itself."""
-        own = [
-            feed
-            for id, feed in self._feeds.items()
-            if id.author == author and feed.segments
-        ]
-        if not own:
-            return None
-        return own[-1].id.epoch, own[-1].segments[-1].last, own[-1].segments[-1].tip
+        for id, feed in reversed(self._feeds.items()):
+            if id.author == author and feed.segments:
+                return id.epoch, feed.segments[-1].last, feed.segments[-1].tip
+        return None
 
 
 # --- A disk that may lose power: what was not synced may be gone, from the last on.

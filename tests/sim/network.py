@@ -1,21 +1,20 @@
 """
 What lies between machines: a network that delays, loses, cuts and rejects.
 
-It carries anything, between any ends.
+It carries anything, between places that are known by their names.
 """
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable, Hashable, Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from enum import Enum
 from functools import partial
-from typing import NamedTuple, Protocol
+from typing import Any, NamedTuple
 
 from tests.sim.heap import Heap
 
-Way = tuple[Hashable, Hashable]
+Way = tuple[str, str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,37 +56,37 @@ class Network:
         self._cuts: set[Way] = set()
         self._rejected: set[Way] = set()
         self._walls: set[Way] = set()
-        self._lossy: dict[Hashable, tuple[float, float]] = {}
+        self._lossy: dict[str, tuple[float, float]] = {}
         self.on_cut: Callable[[], None] = lambda: None
         """Called after each cut: links across it may break."""
 
     # --- what is wrong with it ------------------------------------------------
 
-    def cut(self, side: Iterable[Hashable], other: Iterable[Hashable]) -> None:
+    def cut(self, side: Iterable[str], other: Iterable[str]) -> None:
         """Nothing passes between the two sides any more, either way."""
         self._cuts.update(_both_ways(side, other))
         self.on_cut()
 
-    def cut_one_way(self, source: Hashable, target: Hashable) -> None:
+    def cut_one_way(self, source: str, target: str) -> None:
         """Nothing passes from *source* to *target* any more."""
         self._cuts.add((source, target))
         self.on_cut()
 
-    def reject(self, side: Iterable[Hashable], other: Iterable[Hashable]) -> None:
+    def reject(self, side: Iterable[str], other: Iterable[str]) -> None:
         """A firewall between the two: a cut, but whoever dials is refused at once."""
         ways = _both_ways(side, other)
         self._cuts.update(ways)
         self._rejected.update(ways)
         self.on_cut()
 
-    def wall(self, source: Hashable, target: Hashable) -> None:
+    def wall(self, source: str, target: str) -> None:
         """
         A firewall that knows connections: neither packets nor new connections pass
         from *source* to *target*; what *target* opens works both ways.
         """
         self._walls.add((source, target))
 
-    def lose(self, place: Hashable, inbound: float, outbound: float) -> None:
+    def lose(self, place: str, inbound: float, outbound: float) -> None:
         """From now on *place* loses these shares of what it gets and sends."""
         self._lossy[place] = (inbound, outbound)
 
@@ -99,24 +98,24 @@ class Network:
 
     # --- questions ------------------------------------------------------------
 
-    def passes(self, source: Hashable, target: Hashable) -> bool:
+    def passes(self, source: str, target: str) -> bool:
         """Whether the way from *source* to *target* is open now."""
         return (source, target) not in self._cuts
 
-    def may_open(self, source: Hashable, target: Hashable) -> bool:
+    def may_open(self, source: str, target: str) -> bool:
         """Whether *source* can open a connection to *target* now."""
         both_ways = self.passes(source, target) and self.passes(target, source)
         return both_ways and (source, target) not in self._walls
 
-    def rejects(self, source: Hashable, target: Hashable) -> bool:
+    def rejects(self, source: str, target: str) -> bool:
         """Whether a firewall refuses what *source* dials to *target*."""
         return (source, target) in self._rejected
 
-    def gets_through(self, source: Hashable, target: Hashable) -> bool:
+    def gets_through(self, source: str, target: str) -> bool:
         """Whether one packet sent now arrives, drawn."""
         return (source, target) not in self._walls and self.carries(source, target)
 
-    def carries(self, source: Hashable, target: Hashable) -> bool:
+    def carries(self, source: str, target: str) -> bool:
         """The same for a packet of a connection that stands: walls let it pass."""
         if self._cuts and not self.passes(source, target):
             return False
@@ -138,24 +137,8 @@ class Network:
             delay += chance.expovariate(1 / weather.jitter)
         return delay
 
-    # --- packets --------------------------------------------------------------
 
-    def send(
-        self, source: Hashable, target: Hashable, arrive: Callable[[], None]
-    ) -> None:
-        """Let one packet travel: *arrive* is called never, once or twice."""
-
-        def land() -> None:
-            if not self._cuts or self.passes(source, target):  # a cut takes these too
-                arrive()
-
-        if self.gets_through(source, target):
-            self.heap.after(self.delay(), land)
-            if self.heap.chance.random() < self.weather.duplication:
-                self.heap.after(self.delay(), land)
-
-
-def _both_ways(side: Iterable[Hashable], other: Iterable[Hashable]) -> set[Way]:
+def _both_ways(side: Iterable[str], other: Iterable[str]) -> set[Way]:
     others = list(other)
     there = {(one, two) for one in side for two in others}
     return there | {(two, one) for one, two in there}
@@ -176,23 +159,21 @@ LEAST_CHARGE = 832
 HEADERS = 640
 """What the kernel keeps beside a larger datagram's bytes."""
 
-Waiting = tuple[int, Callable[[], None]]
-"""Something that came in: what it takes of the buffer, and how it is read."""
 
 Reply = Callable[[object, int], None]
 """Called with the answer to a stream and its size in bytes."""
 
 
-class Program(Protocol):
-    """What runs on a host."""
+class Program:
+    """What runs on a host; it ignores what it has no method of its own for."""
 
-    sockets_first: bool
+    sockets_first = True
     """After a pause, whether it reads what came in before its late timers fire."""
 
-    def read(self, source: Host, datagram: object) -> None:
+    def read(self, source: Host, datagram: Any) -> None:
         """A datagram came."""
 
-    def asked(self, source: Host, message: object, reply: Reply) -> None:
+    def asked(self, source: Host, message: Any, reply: Reply) -> None:
         """Somebody opened a stream and said *message*; maybe ``reply``."""
 
     def resumed(self, gap: float) -> None:
@@ -202,7 +183,7 @@ class Program(Protocol):
 class Host:
     """One machine at a *place* of the network."""
 
-    def __init__(self, network: Network, place: Hashable) -> None:
+    def __init__(self, network: Network, place: str) -> None:
         self.network = network
         self.place = place
         self.program: Program | None = None
@@ -215,8 +196,6 @@ class Host:
         """Of datagrams, without IP's and UDP's 28 bytes each."""
         self.stream_bytes = 0
         """Sent over streams, without TCP's own."""
-        self.dropped = 0
-        """Datagrams for which the buffer had no room."""
         self.on_end: Callable[[bool], None] = lambda off: None
         """Called when its process has ended; True: the whole machine went off."""
         self.stills: list[tuple[float, float]] = []
@@ -224,7 +203,7 @@ class Host:
         self.paused = False
         self._still_since: float | None = None
         self._buffered = 0
-        self._arrived = deque[Waiting]()
+        self._arrived: list[Callable[[], object]] = []
         self._late: list[Callable[[], object]] = []
 
     # --- its fate -------------------------------------------------------------
@@ -262,7 +241,7 @@ class Host:
         if not self.paused or self.program is None:
             return
         woken: Callable[[], object] = partial(self.program.resumed, self._runs_again())
-        late, arrived = self._late, [read for _, read in self._arrived]
+        late, arrived = self._late, self._arrived
         self._empty()
         if self.program.sockets_first:
             things = [*arrived, woken, *late]
@@ -294,8 +273,7 @@ class Host:
         return now - since
 
     def _empty(self) -> None:
-        self._arrived, self._buffered = deque(), 0
-        self._late = []
+        self._arrived, self._late, self._buffered = [], [], 0
 
     # --- its program's wishes -------------------------------------------------
 
@@ -313,35 +291,34 @@ class Host:
 
         self.network.heap.after(delay, due)
 
-    def send(self, target: Host | None, datagram: object, size: int) -> None:
-        """Let a datagram of *size* bytes travel; to nowhere, it is lost."""
+    def send(self, target: Host, datagram: object, size: int) -> None:
+        """Let a datagram of *size* bytes travel: it arrives never, once or twice."""
         self.packets_sent += 1
         self.bytes_sent += size
-        if target is not None:
-            arrive = partial(target.receive, self, datagram, size)
-            self.network.send(self.place, target.place, arrive)
+        network, arrive = self.network, partial(target.receive, self, datagram, size)
+        if network.gets_through(self.place, target.place):
+            network.heap.after(network.delay(), arrive)
+            if network.heap.chance.random() < network.weather.duplication:
+                network.heap.after(network.delay(), arrive)
 
     # --- what reaches it ------------------------------------------------------
 
     def receive(self, source: Host, datagram: object, size: int) -> None:
         """A datagram is here: read at once, or when there is room and time."""
-        if self.program is None:
-            return
+        if self.program is None or not self.network.passes(source.place, self.place):
+            return  # a cut takes what is on its way, too
         if not self.paused:
             self.program.read(source, datagram)
             return
         charge = max(LEAST_CHARGE, size + HEADERS)
-        if self._buffered + charge > BUFFER_BYTES:
-            self.dropped += 1
-        else:
+        if self._buffered + charge <= BUFFER_BYTES:
             self._buffered += charge
-            read = partial(self.program.read, source, datagram)
-            self._arrived.append((charge, read))
+            self._arrived.append(partial(self.program.read, source, datagram))
 
     def when_awake(self, do: Callable[[], None]) -> None:
         """Something came over a stream: *do* it now, or when the pause is over."""
         if self.paused:
-            self._arrived.append((0, do))
+            self._arrived.append(do)
         else:
             do()
 
@@ -386,7 +363,6 @@ SAY_AGAIN = 0.2
 class Outcome(Enum):
     """What a call brought, if it brought no answer."""
 
-    ACCEPTED = "accepted"
     REFUSED = "refused"
     SILENT = "timed out"
     CLOSED = "closed"
@@ -395,10 +371,8 @@ class Outcome(Enum):
 @dataclass
 class Call:
     """
-    One stream. *message* None: only dialled, to see whether anybody accepts.
-
-    *done* gets the answer or an ``Outcome`` within *timeout* seconds, unless the caller
-    dies before.
+    One stream: *done* gets the answer to *message*, or an ``Outcome``, within *timeout*
+    seconds, unless the caller dies before.
     """
 
     caller: Host
@@ -441,9 +415,7 @@ class Call:
             self._carry(self._far, DIAL_AGAIN, partial(self._result, Outcome.REFUSED))
 
     def _accepted(self) -> None:
-        if self.message is None:
-            self._result(Outcome.ACCEPTED)
-        elif self._life is not None:
+        if self._life is not None:
             self.caller.stream_bytes += self.size
             self._carry(self.caller, SAY_AGAIN, self._deliver)
 

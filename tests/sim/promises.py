@@ -7,11 +7,10 @@ seen. The numbers are those of "The promises" in docs/architecture.md.
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Hashable, Iterable, Iterator
-from dataclasses import dataclass, field
+from collections import Counter, defaultdict
+from collections.abc import Hashable, Iterable
+from dataclasses import dataclass
 from math import inf
-from typing import TypeVar
 
 from gossipchat.chat.events import Line, ReceiptChanged
 from gossipchat.effects import LinkLost
@@ -20,18 +19,11 @@ from gossipchat.replication.events import ForkSeen
 from gossipchat.types import EntryId
 from tests.sim.world import Node, World
 
-Happening = TypeVar("Happening")
 
-
-def broken_promises(world: World, account: Account, witness: Witness) -> list[Broken]:
+def broken_promises(world: World, witness: Witness) -> list[Broken]:
     """What is not as promised in *world*, in which all is well again by now."""
-    found = [
-        *_unseen(world),
-        *_lost(world, account),
-        *_not_shown(world, witness),
-        *_told_apart(world),
-        *_out_of_order(world, account, witness),
-    ]
+    found = [*_unseen(world), *_lost(world, witness), *_told_apart(world)]
+    found += _out_of_order(world, witness)
     return [*witness.broken, *(Broken(*each, world.heap.now) for each in found)]
 
 
@@ -51,18 +43,10 @@ def wrong_verdicts(world: World, since: float) -> list[Broken]:
     living = {(node.name, node.address) for node in world.living}
     return [
         Broken(2, f"{who} calls {happening.member.name} dead, which lives", at)
-        for at, who, happening in _told(world, MemberChanged)
+        for at, who, happening in world.told(MemberChanged)
         if at > since and (happening.member.name, happening.member.address) in living
         if happening.member.status is Status.DEAD
     ]
-
-
-def _told(
-    world: World, kind: type[Happening]
-) -> Iterator[tuple[float, str, Happening]]:
-    for at, who, happening in world.happenings:
-        if isinstance(happening, kind):
-            yield at, who, happening
 
 
 def _unseen(world: World) -> Iterable[tuple[int, str]]:
@@ -75,8 +59,8 @@ def _unseen(world: World) -> Iterable[tuple[int, str]]:
             yield 5, f"{node.name} holds {name} for {statuses.get(name)}"
 
 
-def _lost(world: World, account: Account) -> Iterable[tuple[int, str]]:
-    """Promise 3: what was answered is everywhere, each under an id of its own."""
+def _lost(world: World, witness: Witness) -> Iterable[tuple[int, str]]:
+    """Promises 3 and 4: what was answered is kept and shown by all, under its id."""
     answers = [
         (id, f"{node.name} was told that {ask} is said")
         for node in world.nodes.values()
@@ -87,15 +71,11 @@ def _lost(world: World, account: Account) -> Iterable[tuple[int, str]]:
             yield 4, f"{count} things said have one id, {id}"
     for node in world.living:
         for id, told in answers:
-            if id not in account.gone and not node.disk.holds(id):
+            if id not in witness.gone and not node.disk.holds(id):
                 yield 3, f"{told}, and {node.name} does not have it"
-
-
-def _not_shown(world: World, witness: Witness) -> Iterable[tuple[int, str]]:
-    """Promise 4: what is kept was shown, and not only once somebody looked."""
-    for node in world.living:
-        for line in witness.never_shown(node):
-            if line.room is not None:
+        known = witness.found[node.place].union(witness.seen[node.place])
+        for line in node.disk.lines:
+            if line.room is not None and line.id not in known:
                 yield 4, f"{node.name} has {line.text!r}, and never showed it"
 
 
@@ -106,15 +86,13 @@ def _told_apart(world: World) -> Iterable[tuple[int, str]]:
     for name in others:
         if entries[name] != entries[first]:
             yield 4, f"{name} has other entries than {first}"
-    for _, who, fork in _told(world, ForkSeen):
+    for _, who, fork in world.told(ForkSeen):
         yield 4, f"{who} has seen an id used twice: {fork}"
 
 
-def _out_of_order(
-    world: World, account: Account, witness: Witness
-) -> Iterable[tuple[int, str]]:
+def _out_of_order(world: World, witness: Witness) -> Iterable[tuple[int, str]]:
     """Promise 4: no answer before what it answers, in history or on a screen."""
-    for question, place, ask in account.threads:
+    for question, place, ask in witness.threads:
         answer = world.nodes[place].answers.get(ask)
         if answer is None:
             continue
@@ -122,7 +100,7 @@ def _out_of_order(
             places = {id: place for place, (_, id, _) in enumerate(node.disk.entries())}
             if _precedes(places, answer, question):
                 yield 4, f"{node.name} keeps {ask!r} before what it answers"
-            shown = list(witness.shown_order(node.place).values())
+            shown = list(witness.seen[node.place].values())
             places = {line.id: place for place, line in enumerate(shown)}
             # One marked line before it: what it answers was known to be missing.
             if _precedes(places, answer, question) and not any(
@@ -163,35 +141,22 @@ class Broken:
         return f"promise {self.promise} at {self.at:.3f} s: {self.what}"
 
 
-@dataclass(slots=True)
-class Account:
-    """What really happened in a world, as whoever wrote the script knows it."""
-
-    gone: set[EntryId] = field(default_factory=set)
-    """What no disk holds any more: nobody can be asked for it."""
-    threads: list[tuple[EntryId, str, Hashable]] = field(default_factory=list)
-    """Answers given: what was answered, where, and how that is asked for."""
-    partings: dict[str, float] = field(default_factory=dict)
-    """Where links may end without a word, crashed or cut off; until when."""
-
-
-@dataclass(slots=True)
-class _Seen:
-    """What the users of one machine have seen since it has its disk."""
-
-    shown: dict[EntryId, Line] = field(default_factory=dict)
-    """As it came, in order."""
-    found: set[EntryId] = field(default_factory=set)
-    """What was on the disk when a process began: it is read from there."""
-
-
 class Witness:
-    """Stands beside every node (``World.watch``)."""
+    """Stands beside every node (``World.watch``); the script says what it did."""
 
-    def __init__(self, world: World, account: Account) -> None:
+    def __init__(self, world: World) -> None:
         self.broken: list[Broken] = []
-        self._world, self._account = world, account
-        self._seen: dict[str, _Seen] = {}
+        self.gone: set[EntryId] = set()
+        """What no disk holds any more: nobody can be asked for it."""
+        self.threads: list[tuple[EntryId, str, Hashable]] = []
+        """Answers given: what was answered, where, and how that is asked for."""
+        self.partings: dict[str, float] = {}
+        """Where links may end without a word, crashed or cut off; until when."""
+        self.seen: dict[str, dict[EntryId, Line]] = defaultdict(dict)
+        """What was shown at each place since it has its disk, in order."""
+        self.found: dict[str, set[EntryId]] = defaultdict(set)
+        """What was on that disk when a process began: it is read from there."""
+        self._world = world
         self._robbed: set[str] = set()
         """Whose disk has lost something: they may have told of it before."""
         self._since: dict[tuple[str, str], float] = {}
@@ -201,11 +166,11 @@ class Witness:
 
     def began(self, node: Node) -> None:
         """A process starts: what its disk has can be read."""
-        self._of(node).found |= {line.id for line in node.disk.lines}
+        self.found[node.place] |= {line.id for line in node.disk.lines}
 
     def shown(self, node: Node, lines: tuple[Line, ...]) -> None:
         """Promises 3, 4 and 7: on disk before it is shown, once, and not forged."""
-        seen = self._of(node).shown
+        seen = self.seen[node.place]
         for line in lines:
             if not node.disk.holds(line.id):
                 self._note(3, f"{node.name} shows {line.text!r}, which no disk holds")
@@ -230,11 +195,13 @@ class Witness:
         match happening:
             case ReceiptChanged(id, receipt):
                 for name in receipt.have:
-                    if name not in self._robbed and not self._has(name, id):
+                    has = any(one.disk.holds(id) for one in self._called(name))
+                    if name not in self._robbed and not has:
                         what = f"{node.name} says that {name} has {id}"
                         self._note(6, f"{what}, and it has not")
             case LinkLost(peer, None):
-                other = self._world.owner_of(peer) or node
+                nodes = self._world.nodes.values()
+                other = next((one for one in nodes if one.key == peer), node)
                 if not (self._may_part(node) or self._may_part(other)):
                     what = f"the link of {node.name} to {other.name}"
                     self._note(6, f"{what} ended without a word")
@@ -243,37 +210,22 @@ class Witness:
         """The machine of that name; two, while its folder runs twice."""
         return [node for node in self._world.nodes.values() if node.name == name]
 
-    def _has(self, name: str, id: EntryId) -> bool:
-        return any(node.disk.holds(id) for node in self._called(name))
-
     def _may_part(self, node: Node) -> bool:
         """Whether links to that name may end without a word now."""
-        partings = self._account.partings
-        until = (partings.get(one.place, -inf) for one in self._called(node.name))
+        until = (self.partings.get(one.place, -inf) for one in self._called(node.name))
         return self._world.heap.now <= max(until)
 
     def new_disk(self, node: Node) -> None:
         """Its disk was changed for another: what it shows begins anew."""
-        self._seen.pop(node.place, None)
+        self.seen[node.place], self.found[node.place] = {}, set()
         self._robbed.add(node.name)
 
     def lost_some(self, node: Node) -> None:
         """The last that was on its disk is gone: it may be shown again."""
         self._robbed.add(node.name)
-        seen = self._of(node)
-        seen.shown = {id: x for id, x in seen.shown.items() if node.disk.holds(id)}
-        seen.found = {id for id in seen.found if node.disk.holds(id)}
-
-    def shown_order(self, place: str) -> dict[EntryId, Line]:
-        """What was shown at *place* since it has its disk, in order."""
-        return self._seen.get(place, _Seen()).shown
-
-    def never_shown(self, node: Node) -> Iterator[Line]:
-        """What is on its disk to be read, and was not shown there when it came."""
-        seen = self._of(node)
-        for line in node.disk.lines:
-            if line.id not in seen.shown and line.id not in seen.found:
-                yield line
+        place, holds = node.place, node.disk.holds
+        self.seen[place] = {id: x for id, x in self.seen[place].items() if holds(id)}
+        self.found[place] = set(filter(holds, self.found[place]))
 
     # --- now and then ---------------------------------------------------------
 
@@ -287,7 +239,8 @@ class Witness:
         living = {node.name for node in self._world.living}
         for node in nodes:
             held = self._held_alive(node)
-            near = self._within_reach(node) if held else set()
+            reached = self._within_reach(node) if held else []
+            near = {other.name for other in reached}
             for name in names:
                 gone = name not in living and name in held
                 if self._lasts(f"{name} lives", node, gone) > KNOWN:
@@ -295,7 +248,7 @@ class Witness:
                 apart = name in living and name in {*held} - near
                 if self._lasts(f"{name} is near", node, apart) > KNOWN:
                     self._note(6, f"{node.name} shows {name} alive, cut off")
-            alone = bool(held) and self._is_alone(node)
+            alone = len(reached) == 1
             if self._lasts("is not alone", node, alone) > ALONE:
                 self._note(6, f"{node.name} reaches nobody, and shows {held} alive")
 
@@ -307,23 +260,17 @@ class Witness:
         statuses = node.statuses().items()
         return [name for name, held in statuses if held is alive and name != node.name]
 
-    def _within_reach(self, node: Node) -> set[str]:
+    def _within_reach(self, node: Node) -> list[Node]:
         """Whom something may come from, over others too; *node* among them."""
-        near, asked = {node.place: node}, [node]
-        while asked:
-            here = asked.pop()
-            for other in self._world.living:
-                if other.place not in near and self._hears(here, other):
-                    near[other.place] = other
-                    asked.append(other)
-        return {other.name for other in near.values()}
-
-    def _is_alone(self, node: Node) -> bool:
-        """Nothing comes from anybody; who is refused by a firewall is answered."""
-        others = [other for other in self._world.living if other is not node]
-        return not any(self._hears(node, other) for other in others)
+        near, living = [node], self._world.living
+        for here in near:
+            near += [
+                one for one in living if one not in near and self._hears(here, one)
+            ]
+        return near
 
     def _hears(self, node: Node, other: Node) -> bool:
+        """Who is refused by a firewall is answered."""
         network, ends = self._world.network, (node.place, other.place)
         passes = network.passes(*ends) or network.passes(*reversed(ends))
         return passes or network.rejects(*ends)
@@ -334,9 +281,6 @@ class Witness:
         if not is_so:
             self._since.pop((what, node.place), None)
         return now - self._since.setdefault((what, node.place), now) if is_so else 0.0
-
-    def _of(self, node: Node) -> _Seen:
-        return self._seen.setdefault(node.place, _Seen())
 
     def _note(self, promise: int, what: str) -> None:
         self.broken.append(Broken(promise, what, self._world.heap.now))

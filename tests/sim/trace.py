@@ -9,7 +9,7 @@ It looks over the shoulder of the world's network and nodes; what happens is the
 with and without it.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import NamedTuple
 
 from gossipchat.chat.events import Deliver
@@ -21,14 +21,8 @@ from gossipchat.types import Address
 from gossipchat.wire.memberlist import decode
 from tests.sim.world import Node, World
 
-SENT, STREAM, FRAME, BELIEVED, SHOWN, DONE = (
-    "packet",
-    "stream",
-    "frame",
-    "believes",
-    "shows",
-    "done",
-)
+SENT, STREAM, FRAME = "packet", "stream", "frame"
+BELIEVED, SHOWN, DONE = "believes", "shows", "done"
 
 ON_NODES = ("start", "crash", "lose_power", "leave", "pause", "resume", "say")
 SCRIPTED = (*ON_NODES, "cut", "cut_one_way", "reject", "heal")
@@ -79,27 +73,25 @@ class Trace:
         setattr(self.world, name, noted)
 
     def _carried_out(self, node: Node, effect: Effect) -> None:
-        for kind, of, what, status in self._told(effect):
-            self._note(kind, node.name, of, what, status)
-
-    def _told(self, effect: Effect) -> Iterator[tuple[str, str, str, Status | None]]:
         match effect:
             case SendPacket(to, parts):
                 what = ", ".join(type(decode(part)).__name__ for part in parts)
-                yield SENT, self._who(to), what, None
+                self._note(SENT, node.name, self._who(to), what)
             case OpenStream(to=to, message=message):
-                yield STREAM, self._who(to), type(message).__name__, None
+                self._note(STREAM, node.name, self._who(to), type(message).__name__)
             case SendFrames(link, frames):
                 what = ", ".join(type(frame).__name__ for frame in frames)
-                yield FRAME, self.world.cables.far_end(link), what, None
+                self._note(FRAME, node.name, self.world.cables.far_end(link), what)
             case Notify(MemberChanged(member, was, why)):
                 before = "" if was is None else f"{was.value} -> "
                 what = f"{before}{member.status.value} ({why})"
-                yield BELIEVED, member.name, what, member.status
+                self._note(BELIEVED, node.name, member.name, what, member.status)
             case Deliver(lines):
                 for line in lines:
                     if line.room is not None:
-                        yield SHOWN, line.room, f"{line.nick}: {line.text}", None
+                        self._note(
+                            SHOWN, node.name, line.room, f"{line.nick}: {line.text}"
+                        )
 
     def _who(self, address: Address) -> str:
         node = self.world.node_at(address)

@@ -1,17 +1,8 @@
 """
 Whole peers in virtual time: the driver of the same machines that ship.
 
-    world = World(seed=17)
-    world.start_all(5)
-    world.run(3)
-    world.say("n0", "hello")
-    world.cut(["n0", "n1"], ["n2", "n3", "n4"])
-    world.run(30)
-    world.heal()
-    world.wait(world.agree, 60)
-
-Packets, streams and frames are really encoded and decoded; crypto is real. Not
-modelled: the processor's time.
+CONTRIBUTING.md has an example. Packets, streams and frames are really encoded and
+decoded; crypto is real. Not modelled: the processor's time.
 """
 
 from __future__ import annotations
@@ -23,7 +14,7 @@ from dataclasses import dataclass
 from functools import partial
 from hashlib import sha256
 from random import Random
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, TypeVar, cast
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
@@ -49,14 +40,9 @@ from gossipchat.log.feed import Author
 from gossipchat.membership import events as membership
 from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.events import Status
-from gossipchat.membership.identity import (
-    KIND_TAG,
-    TAG,
-    identity_tag,
-    second_name,
-)
+from gossipchat.membership.identity import KIND_TAG, TAG, identity_tag, second_name
 from gossipchat.membership.machine import Membership
-from gossipchat.membership.members import LocalNode, MemberRecord
+from gossipchat.membership.members import LocalNode
 from gossipchat.membership.push_pull import newest_digest
 from gossipchat.peer import Effect, Event, Peer
 from gossipchat.replication import events as replication
@@ -71,10 +57,21 @@ from gossipchat.wire.streams import StreamReader, encode_stream
 from tests.sim.cables import Cables
 from tests.sim.disk import Disk, FragileDisk
 from tests.sim.heap import Heap
-from tests.sim.network import Call, Host, Network, Outcome, Reply, Traffic, Weather
+from tests.sim.network import (
+    Call,
+    Host,
+    Network,
+    Outcome,
+    Program,
+    Reply,
+    Traffic,
+    Weather,
+)
 
 if TYPE_CHECKING:
     from tests.sim.promises import Witness
+
+Happening = TypeVar("Happening")
 
 FIRST_WAIT = 0.5
 """Seconds until a seed that has not answered is asked again; then twice that."""
@@ -94,7 +91,6 @@ class World:
         disks: type[Disk] = Disk,
         *,
         network: Network | None = None,
-        members_only: bool = False,
         keys: tuple[bytes, ...] = (),
         label: bytes = b"",
     ) -> None:
@@ -102,7 +98,6 @@ class World:
         Args:
             disks: what machines have; who is to lose power has ``FragileDisk``.
             network: one that is shared with others; else a new one with *weather*.
-            members_only: no links, logs and chat, as with other protocols.
             keys: the key ring file of each machine; none: the cluster is open.
         """
         self.seed = seed
@@ -110,7 +105,8 @@ class World:
         self.heap = self.network.heap
         self.species, self.disks = species or Species(), disks
         self.cables = self.species.cables(self.network)
-        self.members_only = members_only
+        self.members_only = False
+        """Nodes that start have no links, logs and chat, as with other protocols."""
         self.keys, self.label = keys, label
         self.packets = Packets(None, label, compress=False)  # as nodes send them
         self.nodes: dict[str, Node] = {}
@@ -160,16 +156,14 @@ class World:
         return self.nodes[place]
 
     def _seek(
-        self,
-        node: Node,
-        seeds: list[Address],
-        remembered: list[Address],
-        wait: float,
+        self, node: Node, seeds: list[Address], remembered: list[Address], wait: float
     ) -> None:
         """Ask seeds for ever, whom it knew until one lives (``node.seeds``)."""
-        assert node.peer is not None
-        alive = [m for m in node.peer.membership.members() if m.status is Status.ALIVE]
-        known = {node.address, *(member.address for member in alive)}
+        members = node.running.membership.members()
+        known = {
+            node.address,
+            *(m.address for m in members if m.status is Status.ALIVE),
+        }
         wanted = [*seeds, *(remembered if len(known) == 1 else [])]
         for address in wanted:
             if address not in known:
@@ -294,6 +288,16 @@ class World:
         histories = [node.history() for node in self.living]
         return all(history == histories[0] for history in histories)
 
+    def told(
+        self, kind: type[Happening], since: float = 0.0
+    ) -> list[tuple[float, str, Happening]]:
+        """When, and to whom, something of this *kind* has happened."""
+        return [
+            (at, who, what)
+            for at, who, what in self.happenings
+            if at >= since and isinstance(what, kind)
+        ]
+
     def sent(self) -> Traffic:
         """By all machines, so far."""
         hosts = [node.host for node in self.nodes.values()]
@@ -302,10 +306,6 @@ class World:
     def node_at(self, address: Address) -> Node | None:
         """The machine that has *address*, with or without a peer."""
         return self._by_address.get(address)
-
-    def owner_of(self, key: AuthorKey) -> Node | None:
-        """The machine that has *key*."""
-        return next((node for node in self.nodes.values() if node.key == key), None)
 
 
 EPOCH_MS = 1_790_000_000_000
@@ -328,15 +328,13 @@ Dial = tuple[AuthorKey, int, AuthorKey]
 Outcomes = membership.Answered | membership.Declined | membership.QueryHeard
 
 
-class Node:
+class Node(Program):
     """
     A machine: its disk stays, its peer comes and goes.
 
     It carries the peer's effects out in virtual time, as ``node.driver`` does on
     sockets and disks.
     """
-
-    sockets_first = True
 
     def __init__(
         self, world: World, name: str, number: int, secret: str, place: str
@@ -385,9 +383,10 @@ class Node:
         return KIND_TAG not in self.tags
 
     @property
-    def awake(self) -> bool:
-        """Whether a process runs here now."""
-        return self.peer is not None and not self.host.paused
+    def running(self) -> Peer:
+        """Its peer, for who knows that there is one."""
+        assert self.peer is not None, f"{self.place} is down"
+        return self.peer
 
     def holds(self, name: str) -> Status | None:
         """Whether this node holds the member *name* to be alive, dead …"""
@@ -481,10 +480,7 @@ class Node:
         """Its process is gone without a word; *off*: the whole machine is."""
         self.peer = None
         self._disk_free_at = 0.0
-        if off:
-            self.world.cables.silence(self)
-        else:
-            self.world.cables.break_all_of(self)
+        self.world.cables.break_all_of(self, off)
 
     def feed(self, event: Event) -> None:
         """
@@ -505,18 +501,16 @@ class Node:
 
     # --- what its host brings -------------------------------------------------
 
-    def read(self, source: Host, datagram: object) -> None:
-        """A datagram, with who sent it."""
-        match datagram:
-            case (Address() as sender, bytes() as packed):
-                try:
-                    messages = self.packets.unpack(packed).messages
-                except DecodeError as problem:
-                    self._refuse(sender, problem)
-                else:
-                    self.feed(membership.PacketReceived(sender, messages))
+    def read(self, source: Host, datagram: tuple[Address, bytes]) -> None:
+        sender, packed = datagram
+        try:
+            messages = self.packets.unpack(packed).messages
+        except DecodeError as problem:
+            self._refuse(sender, problem)
+        else:
+            self.feed(membership.PacketReceived(sender, messages))
 
-    def asked(self, source: Host, message: object, reply: Reply) -> None:
+    def asked(self, source: Host, message: tuple[Address, bytes], reply: Reply) -> None:
         """A stream's opening, with who sent it; no answer: it is closed."""
         answers: list[bytes] = []
 
@@ -524,14 +518,13 @@ class Node:
             answers.append(self._packed(told, answer=True))
             reply(answers[-1], len(answers[-1]))
 
-        match message:
-            case (Address() as sender, bytes() as packed):
-                try:
-                    opening = self._unpacked(packed, answer=False)
-                except DecodeError as problem:
-                    self._refuse(sender, problem)
-                else:
-                    self.feed(membership.StreamReceived(answer, sender, opening))
+        sender, packed = message
+        try:
+            opening = self._unpacked(packed, answer=False)
+        except DecodeError as problem:
+            self._refuse(sender, problem)
+        else:
+            self.feed(membership.StreamReceived(answer, sender, opening))
         if not answers:
             reply(Outcome.CLOSED, 0)
 
@@ -562,9 +555,11 @@ class Node:
             case Count(what, by):
                 self.counts[what] += by
             case membership.SendPacket(to, parts, crc):
-                self._send_packet(to, parts, crc)
+                if target := world.node_at(to):
+                    datagram = self.packets.pack(parts, crc)
+                    self.host.send(target.host, (self.address, datagram), len(datagram))
             case membership.OpenStream():
-                self.open_stream(effect)
+                self._open_stream(effect)
             case membership.AnswerStream(answer, message) if callable(answer):
                 answer(message)
             case membership.CheckKey():
@@ -594,7 +589,7 @@ class Node:
             case chat.Persist():
                 self._on_disk(partial(self._commit, effect))
             case chat.Reveal():
-                self._on_disk(partial(self._reveal, effect))
+                self._on_disk(lambda: self.feed(self.disk.reveal(effect)))
             case chat.Deliver(lines):
                 if world.watch is not None:
                     world.watch.shown(self, lines)
@@ -618,15 +613,8 @@ class Node:
             world.watch.noticed(self, happening)
 
     def _commit(self, batch: chat.Persist) -> None:
-        written = self.disk.commit(batch)
-        if written is None:
-            why = self.disk.trouble or "another branch is in its place"
-            self.feed(chat.PersistFailed(batch.number, why))
-        else:
-            self.feed(written)
-
-    def _reveal(self, wish: chat.Reveal) -> None:
-        self.feed(self.disk.reveal(wish))
+        why = self.disk.trouble or "another branch is in its place"
+        self.feed(self.disk.commit(batch) or chat.PersistFailed(batch.number, why))
 
     def _on_disk(self, do: Callable[[], object]) -> None:
         """*do* when the disk is there, after all that it was asked before."""
@@ -640,13 +628,8 @@ class Node:
             self.feed(membership.KeyTaskDone(task.task, False, "there is no key ring"))
             return
         try:
-            match task.operation:
-                case "install":
-                    ring.install(key)
-                case "use":
-                    ring.use(key)
-                case "remove":
-                    ring.remove(key)
+            if task.operation != "list":
+                getattr(ring, task.operation)(key)
         except UsageError as mistake:
             self.feed(membership.KeyTaskDone(task.task, False, str(mistake)))
             return
@@ -656,24 +639,13 @@ class Node:
 
     # --- what it sends ----------------------------------------------------------
 
-    def _send_packet(self, to: Address, parts: tuple[bytes, ...], crc: bool) -> None:
-        """Let one datagram travel; to nowhere, it is lost."""
-        target = self.world.node_at(to)
-        if target is not None:
-            datagram = self.packets.pack(parts, crc)
-            self.host.send(target.host, (self.address, datagram), len(datagram))
-
-    def open_stream(self, opened: membership.OpenStream) -> None:
+    def _open_stream(self, opened: membership.OpenStream) -> None:
         """Ask one question over a stream, and get its answer."""
         target = self.world.node_at(opened.to)
         packed = self._packed(opened.message, answer=False)
+        called, done = target.host if target else None, partial(self._hang_up, opened)
         Call(
-            self.host,
-            None if target is None else target.host,
-            (self.address, packed),
-            len(packed),
-            opened.timeout,
-            partial(self._hang_up, opened),
+            self.host, called, (self.address, packed), len(packed), opened.timeout, done
         )
 
     def _hang_up(self, opened: membership.OpenStream, got: object) -> None:
@@ -702,7 +674,8 @@ class Node:
         target = self.world.node_at(asked.address)
         proven = (
             target is not None
-            and target.awake
+            and target.alive
+            and not target.host.paused
             and target.key == asked.key
             and self.world.network.may_open(self.place, target.place)
         )
@@ -776,12 +749,6 @@ class MembersOnly(Peer):
         return [*self.membership.handle(cast(membership.Event, event), moment.now)]
 
 
-# --- Members that have known each other for long: a start after the start.
-#
-# The first minute of a thousand members is a million introductions. Scenarios that are
-# about what comes later begin here, and say so.
-
-
 def introduce(nodes: Sequence[Node], now: float) -> None:
     """
     Let all of *nodes*, which have just started, hold all alive since *now*.
@@ -789,19 +756,19 @@ def introduce(nodes: Sequence[Node], now: float) -> None:
     As if each had been introduced to each, all had been told, and the last ack of each
     had said so: nobody has anything to tell. Disks, links and chat know all as well.
     """
-    peers = [node.peer for node in nodes if node.peer is not None]
+    peers = [node.running for node in nodes]
     states = [peer.membership.state for peer in peers]
+    records = [state.members.us for state in states]
     for state in states:
-        for other in states:
-            if other is not state:
-                us = other.members.us
-                state.members.list_anew(_introduced(us, now))
+        for other in records:
+            if other is not state.members.us:
+                copy = replace(other, changed=now, stored=now, listed=False)
+                state.members.list_anew(copy)
         state.broadcasts.claims.drop_where(lambda _: True)
     for state in states:
         digest = newest_digest(state)
         for entry in state.members:
             entry.digest, entry.acked = digest, now
-    records = [state.members.us for state in states]
     facts = [membership.RememberMember(us.name, us.address, us.key) for us in records]
     members = [us.as_member() for us in records]
     for node, peer in zip(nodes, peers, strict=True):
@@ -810,20 +777,3 @@ def introduce(nodes: Sequence[Node], now: float) -> None:
                 node.disk.remember(fact)
                 if not isinstance(peer, MembersOnly):
                     node.carry_out(peer._tell_of_member(member, node.moment))
-
-
-def _introduced(other: MemberRecord, now: float) -> MemberRecord:
-    """How *other* is known to somebody else; what can be shared is."""
-    return MemberRecord(
-        other.name,
-        other.address,
-        other.meta,
-        other.vsn,
-        other.incarnation,
-        other.state,
-        now,
-        other.tags,
-        other.key,
-        serf_status=other.serf_status,
-        stored=now,
-    )

@@ -2,26 +2,15 @@
 The arena: what a kernel does with a paused process, how streams fail, who knows when.
 """
 
-from functools import partial
-
 import pytest
 
-from gossipchat.membership.events import Status
-from tests.sim.arena import Arena, OurTeam, firewall
+from tests.sim.arena import SHAPES, Alarms, Arena, OurTeam
 from tests.sim.heap import Heap
-from tests.sim.network import (
-    BUFFER_BYTES,
-    LEAST_CHARGE,
-    Call,
-    Host,
-    Network,
-    Outcome,
-    Reply,
-    Weather,
-)
+from tests.sim.network import Call, Host, Network, Outcome, Program, Reply, Weather
+from tests.simulated.builders import DEAD
 
 
-class Listener:
+class Listener(Program):
     """Writes down what happens to it, in order; answers every stream."""
 
     def __init__(self, sockets_first: bool = True) -> None:
@@ -32,6 +21,7 @@ class Listener:
         self.heard.append(datagram)
 
     def asked(self, source: Host, message: object, reply: Reply) -> None:
+        self.heard.append(message)
         reply(f"re: {message}", 10)
 
     def resumed(self, gap: float) -> None:
@@ -56,8 +46,7 @@ def test_a_paused_host_keeps_what_fits_the_kernels_buffer() -> None:
         here.send(there, number, 90)
         network.heap.run_until(network.heap.now + 0.01)
     there.resume()
-    assert listener.heard[:-1] == list(range(BUFFER_BYTES // LEAST_CHARGE))
-    assert there.dropped == 300 - 256
+    assert listener.heard[:-1] == list(range(256))
 
 
 @pytest.mark.parametrize("sockets_first", [True, False])
@@ -75,55 +64,30 @@ def test_timers_that_fell_due_in_a_pause_fire_after_it(sockets_first: bool) -> N
     assert listener.heard == (expected if sockets_first else late_first)
 
 
-def dial(
-    network: Network, here: Host, there: Host, message: object = "hello"
-) -> list[object]:
-    """What a call of five seconds at most brings within a minute."""
-    brought: list[object] = []
-    Call(here, there, message, 10, 5.0, brought.append)
-    network.heap.run_until(network.heap.now + 60)
-    return brought
-
-
-def test_a_call_brings_its_answer() -> None:
-    network, here, there, _ = two_hosts()
-    assert dial(network, here, there) == ["re: hello"]
-
-
-@pytest.mark.parametrize(
-    ("fate", "outcome"),
-    [
-        ("kill", Outcome.REFUSED),
-        ("vanish", Outcome.SILENT),
-        ("pause", Outcome.SILENT),
-        ("reject", Outcome.REFUSED),
-        ("cut", Outcome.SILENT),
-    ],
-)
-def test_who_dials_learns_what_tcp_tells(fate: str, outcome: Outcome) -> None:
+@pytest.mark.parametrize("fate", ["kill", "reject", "vanish", "pause", "cut"])
+def test_who_dials_learns_what_tcp_tells(fate: str) -> None:
     """A dead process and a firewall refuse; the rest is silence."""
     network, here, there, _ = two_hosts()
-    between = {
-        "reject": partial(network.reject, ["here"], ["there"]),
-        "cut": partial(network.cut, ["here"], ["there"]),
-    }
-    (between[fate] if fate in between else getattr(there, fate))()
-    assert dial(network, here, there) == [outcome]
+    if hasattr(there, fate):
+        getattr(there, fate)()
+    else:
+        getattr(network, fate)(["here"], ["there"])
+    got: list[object] = []
+    Call(here, there, "hello", 10, 5.0, got.append)
+    network.heap.run_until(60)
+    assert got == [Outcome.REFUSED if fate in ("kill", "reject") else Outcome.SILENT]
 
 
-def test_a_paused_process_still_accepts() -> None:
-    """Its kernel does; nobody answers."""
-    network, here, there, _ = two_hosts()
-    there.pause()
-    assert dial(network, here, there, message=None) == [Outcome.ACCEPTED]
-
-
-def test_a_lost_dial_is_repeated() -> None:
-    """As TCP does: a second later, then two, then four."""
-    network, here, there, _ = two_hosts()
+@pytest.mark.parametrize("killed", [False, True])
+def test_a_lost_dial_is_repeated_while_its_process_lives(killed: bool) -> None:
+    network, here, there, listener = two_hosts()
     network.cut(["here"], ["there"])
+    Call(here, there, "hello", 10, 5.0, listener.heard.append)
     network.heap.after(2.0, network.heal)
-    assert dial(network, here, there) == ["re: hello"]
+    if killed:
+        here.kill()
+    network.heap.run_until(60)
+    assert listener.heard == ([] if killed else ["hello", "re: hello"])
 
 
 def test_one_way_loss_is_of_one_host() -> None:
@@ -138,34 +102,14 @@ def test_one_way_loss_is_of_one_host() -> None:
     assert here.program.heard == []
 
 
-def test_our_core_plays_and_its_words_are_written_down() -> None:
-    """A death: nobody else is accused, all know, and who said so first is known."""
-    arena = Arena(3, OurTeam(), 8)
-    arena.run(5)
-    start = arena.heap.now
-    arena.kill("n3")
-    arena.run(30)
-    others = arena.others("n3")
-    assert {word.by for word in arena.record.verdicts()} == set(others)
-    assert {word.of for word in arena.record.verdicts()} == {"n3"}
-    assert len(arena.record.declared()) == 1
-    first = arena.record.first(Status.DEAD, arena.names[3], start)
-    last = arena.record.all_know(Status.DEAD, arena.names[3], others, start)
-    assert first is not None
-    assert last is not None
-    assert start < first < last < start + 25
-
-
 def test_a_verdict_about_who_stands_still_is_not_false() -> None:
     """Paused or dead now, or in the last ten seconds: something is wrong with it."""
     arena = Arena(3, OurTeam(), 6)
-    arena.pause("n2")
-    arena.run(40)
-    arena.resume("n2")
-    arena.kill("n4")
-    arena.run(40)
-    assert {word.of for word in arena.record.verdicts()} == {"n2", "n4"}
-    assert arena.record.wrong() == (0, 0, 0, 0)
+    arena.pause(["n2"], 40)
+    found = arena.detect("n4", "killed")
+    assert found.first and found.last and found.first < found.last < 25
+    assert {word.of for word in arena.said(DEAD)} == {"n2", "n4"}
+    assert arena.alarms() == Alarms(0, 0, 0, 0, 0, pauses=1)
 
 
 def test_a_verdict_about_who_only_cannot_be_heard_is_false() -> None:
@@ -173,15 +117,17 @@ def test_a_verdict_about_who_only_cannot_be_heard_is_false() -> None:
     arena = Arena(3, OurTeam(), 6)
     arena.network.cut(["n2"], arena.others("n2"))
     arena.run(40)
-    wrong = arena.record.wrong()
-    assert wrong.verdicts == len(arena.record.verdicts()) >= len(arena.names) - 1
+    wrong = arena.alarms()
+    assert wrong.verdicts == len(arena.said(DEAD)) >= len(arena.names) - 1
     assert wrong.raised_by_healthy == wrong.deaths >= 1
     assert wrong.at_healthy == wrong.verdicts
 
 
-@pytest.mark.parametrize("seed", [1, 2])
-def test_a_firewall_between_two_kills_nobody(seed: int) -> None:
-    """All others reach both."""
-    found = firewall(OurTeam(), 8, seed)
-    assert found.first is None
-    assert found.wrong == 0
+@pytest.mark.parametrize("shape", SHAPES)
+@pytest.mark.parametrize("size", [3, 10, 128])
+def test_the_parts_of_a_cut_are_all_there_is(shape: str, size: int) -> None:
+    """The largest first; nobody in two, nobody in none, no part empty."""
+    counts = SHAPES[shape](size)
+    assert sum(counts) == size
+    assert min(counts) >= 1
+    assert counts == sorted(counts, reverse=True)

@@ -1,17 +1,14 @@
-"""
-The baselines behave as their papers and labs say: the yardstick is straight."""
+"""The baselines behave as their papers and labs say: the yardstick is straight."""
 
-from math import e
+from math import e, inf
 from statistics import mean, median
 
 import pytest
 
-from gossipchat.membership.events import Status
-from tests.sim.arena import LAB, Arena, crash, lifeguard_grid, lossy, pauses
-from tests.sim.baselines.memberlist import MemberlistTeam, Rules, lifeguard_teams
-from tests.sim.baselines.plain_swim import PlainRules, PlainTeam
+from tests.sim.arena import LAB, Arena, crash, lifeguard_grid, lossy, pauses, split
+from tests.sim.baselines import MemberlistTeam, PlainTeam, lifeguard_teams
 from tests.sim.network import Weather
-from tests.simulated.seeds import seeds
+from tests.simulated.builders import DEAD, SUSPECT, seeds
 
 
 def test_an_idle_swim_sends_two_messages_a_member_a_period() -> None:
@@ -26,36 +23,32 @@ def test_an_idle_swim_sends_two_messages_a_member_a_period() -> None:
 
 def test_swim_suspects_first_after_e_over_e_minus_one_periods() -> None:
     """SWIM (2002), section 3.1: expected 1.58 periods, with random probes in step."""
-    rules = PlainRules(laps=False, in_step=True)
     waits = []
     for seed in range(100):
-        arena = Arena(seed, PlainTeam(rules), 24, Weather.even(0.002, 0.001))
+        arena = Arena(seed, PlainTeam(laps=False), 24, Weather.even(0.002, 0.001))
         arena.run(0.5)
-        arena.kill("n3")
-        start = 1.0
-        while arena.record.first(Status.SUSPECT, arena.names[3]) is None:
+        arena.hosts["n3"].kill()
+        while not arena.said(SUSPECT):
             arena.run(1)
-        waits.append(arena.heap.now - 0.5 - start)
+        waits.append(arena.heap.now - 1.5)
     assert mean(waits) == pytest.approx(e / (e - 1), abs=0.25)
 
 
 def test_in_laps_a_death_is_probed_within_two_laps() -> None:
     """SWIM (2002), section 4.3: 2n - 1 periods at most for each member."""
-    arena = Arena(5, PlainTeam(PlainRules(patience=1000)), 8)
+    arena = Arena(5, PlainTeam(patience=1000), 8)
     arena.run(3)
-    arena.kill("n3")
+    arena.hosts["n3"].kill()
     arena.run(2 * 8 - 1 + 1)
-    accusers = {word.by for word in arena.record.of(Status.SUSPECT)}
+    accusers = {word.by for word in arena.said(SUSPECT)}
     assert accusers == set(arena.others("n3"))
 
 
 def test_patience_is_memberlists() -> None:
     """Measured with agents: of 4, one confirmation brings 24 s down to 11.38 s."""
-    rules = Rules()
-    assert rules.patience(4, 0) == pytest.approx(24.0)
-    assert rules.patience(4, 1) == pytest.approx(11.38, abs=0.005)
-    assert rules.patience(4, 2) == pytest.approx(4.0)
-    assert rules.only().patience(4, 0) == pytest.approx(4.0)
+    times = [MemberlistTeam().patience(4, heard) for heard in range(3)]
+    assert times == pytest.approx([24, 11.38, 4], abs=0.005)
+    assert MemberlistTeam(lha_suspicion=False).patience(4, 0) == 4
 
 
 def test_memberlist_finds_a_death_when_serfs_agents_do() -> None:
@@ -67,42 +60,31 @@ def test_memberlist_finds_a_death_when_serfs_agents_do() -> None:
     assert 5.0 < min(known) <= max(known) < 11.0
 
 
-@pytest.mark.parametrize("seed", seeds(2))
+@seeds(2)
 def test_who_was_called_dead_by_mistake_refutes(seed: int) -> None:
     """A member that stood still for 20 s is called dead, wakes and is alive for all."""
     arena = Arena(seed, MemberlistTeam(), 12, LAB)
     arena.run(3)
-    arena.pause("n5")
-    arena.run(20)
-    assert arena.all_hold(Status.DEAD, "n5")
-    arena.resume("n5")
+    arena.pause(["n5"], 20)
+    assert arena.all_hold(DEAD, "n5")
     arena.run(10)
     assert arena.whole()
-    assert arena.record.wrong() == (0, 0, 0, 0)
+    assert arena.alarms().verdicts == 0
 
 
-@pytest.mark.parametrize("seed", seeds(2))
+@seeds(2)
 def test_serf_finds_the_other_half_of_a_cut_again(seed: int) -> None:
     """memberlist forgets after half a minute; Serf's reconnect heals."""
-    arena = Arena(seed, MemberlistTeam(), 8, LAB)
-    names = arena.names
-    arena.network.cut(names[:4], names[4:])
-    arena.run(60)
-    assert all(
-        arena.players[by].holds(of) is Status.DEAD
-        for by in names[:4]
-        for of in names[4:]
-    )
-    arena.network.heal()
-    arena.run(60)
-    assert arena.whole()
+    alone = MemberlistTeam(reconnect_interval=1e6)
+    assert split(alone, 8, seed, "half", cut=60, patience=60).contact == inf
+    assert split(MemberlistTeam(), 8, seed, "half", cut=60).all_see < 60
 
 
 def test_lifeguard_spares_the_healthy() -> None:
     """Members that wake for a millisecond only blame others; less with Lifeguard."""
     membership, lifeguard, suspicion = (
         lifeguard_grid(team, 24, 1, 4, 8.0, 0.001, lasts=40).deaths
-        for team in map(lifeguard_teams(Rules()).__getitem__, (0, 4, 2))
+        for team in map(lifeguard_teams(4).__getitem__, (0, 4, 2))
     )
     assert membership >= 4
     assert max(suspicion, lifeguard) <= membership / 4

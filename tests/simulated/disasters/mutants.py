@@ -36,7 +36,7 @@ class Mutant:
     """How a disaster's nodes differ from those that ship."""
 
     species: Species = field(default_factory=Species)
-    settings: dict[str, Any] = field(default_factory=dict)
+    config: MembershipConfig | None = None
     caught: int = 0
     """A seed that was the first to catch it once: tried before all others."""
 
@@ -52,20 +52,16 @@ class NeverRefutes(Membership):
             case membership.PacketReceived(source, messages):
                 kept = tuple(each for each in messages if not self._accused_by(each))
                 event = membership.PacketReceived(source, kept)
-            case membership.StreamReceived(stream, source, PushPull() as told):
-                event = membership.StreamReceived(
-                    stream, source, self._without_me(told)
-                )
-            case membership.StreamAnswered(stream, PushPull() as told):
-                event = membership.StreamAnswered(stream, self._without_me(told))
+            case (
+                membership.StreamReceived(message=PushPull() as told)
+                | membership.StreamAnswered(message=PushPull() as told)
+            ):
+                others = tuple(one for one in told.nodes if one.name != self.me.name)
+                event = replace(event, message=replace(told, nodes=others))
         return super().handle(event, now)
 
     def _accused_by(self, message: object) -> bool:
         return isinstance(message, Suspect | Dead) and message.node == self.me.name
-
-    def _without_me(self, told: PushPull) -> PushPull:
-        states = tuple(one for one in told.nodes if one.name != self.me.name)
-        return replace(told, nodes=states)
 
 
 class BuriesWhomItSuspects(Membership):
@@ -102,15 +98,11 @@ class ShowsBeforeDisk(Chat):
                 case chat.Persist(own=False):
                     shown = [x for each in effect.runs for x in lines_of(each, 0, 0)]
                     effects += [chat.Deliver(tuple(shown)), effect]
-                case chat.Deliver() if not _is_own(event):
+                case chat.Deliver() if not isinstance(event, chat.SayAsked):
                     pass
                 case _:
                     effects.append(effect)
         return effects
-
-
-def _is_own(event: chat.Event) -> bool:
-    return isinstance(event, chat.SayAsked)
 
 
 class AnswersBeforeDisk(Chat):
@@ -299,25 +291,16 @@ class EndsWithoutAWord(Cables):
             self._in_order(end, 0.0, lambda: self._lose(end.other, None))
 
 
+ASLEEP = MembershipConfig(probe_interval=600, proof_of_death=False)
+
 MUTANTS = {
     "never refutes": Mutant(Species(membership=NeverRefutes), caught=2),
     "buries whom it suspects": Mutant(
-        Species(membership=BuriesWhomItSuspects),
-        {"membership_config": MembershipConfig(indirect_checks=0)},
+        Species(membership=BuriesWhomItSuspects), MembershipConfig(indirect_checks=0)
     ),
-    "looks after nobody": Mutant(
-        settings={
-            "membership_config": MembershipConfig(
-                probe_interval=600, proof_of_death=False
-            )
-        },
-        caught=1,
-    ),
+    "looks after nobody": Mutant(config=ASLEEP, caught=1),
     "waits to be asked after a cut": Mutant(
-        settings={
-            "membership_config": MembershipConfig(reconnect_pings=0.0, heal=False)
-        },
-        caught=14,
+        config=MembershipConfig(reconnect_pings=0.0, heal=False), caught=14
     ),
     "shows before it is on disk": Mutant(Species(chat=ShowsBeforeDisk)),
     "shows its own alone": Mutant(Species(chat=ShowsItsOwnAlone)),

@@ -11,13 +11,13 @@ import pytest
 
 from tests.sim.disasters import (
     FIRST_SCRIPT,
-    FOURTH_SCRIPT,
     SCRIPT,
     SECOND_SCRIPT,
+    THIRD_SCRIPT,
     Disaster,
     Mishap,
 )
-from tests.simulated.seeds import seeds
+from tests.simulated.builders import seeds
 
 FOUND = (
     13,  # a line was shown unmarked before the one its author had said before
@@ -41,7 +41,7 @@ FOUND_WITH_COPIES = (
     425,  # was called dead, for what it said while its copy lived was forgotten
     457,  # was a suspect for that
 )
-"""Those of the fourth script, in which folders run twice."""
+"""Those of the third script, in which folders run twice."""
 
 FOUND_LATELY = (
     1798178155722,  # restarted without its memory, and one member alone had it dead
@@ -58,7 +58,7 @@ FOUND_LATELY = (
 """Those of the present script."""
 
 
-@pytest.mark.parametrize("seed", seeds(100))
+@seeds(100)
 def test_every_promise_is_kept(seed: int) -> None:
     broken = Disaster(seed).play()
     assert not broken, "\n".join(map(str, broken))
@@ -69,7 +69,7 @@ def test_every_promise_is_kept(seed: int) -> None:
     [
         *((FIRST_SCRIPT, seed) for seed in FOUND),
         *((SECOND_SCRIPT, seed) for seed in FOUND_SINCE),
-        *((FOURTH_SCRIPT, seed) for seed in FOUND_WITH_COPIES),
+        *((THIRD_SCRIPT, seed) for seed in FOUND_WITH_COPIES),
         *((SCRIPT, seed) for seed in FOUND_LATELY),
     ],
 )

@@ -3,7 +3,9 @@
 import pytest
 
 from tests.sim.disasters import Disaster
-from tests.simulated.disasters.mutants import MUTANTS
+from tests.sim.promises import KNOWN, Witness
+from tests.simulated.builders import cluster
+from tests.simulated.disasters.mutants import ASLEEP, MUTANTS
 
 WITHIN = 200
 """Seeds within which each must be caught."""
@@ -14,9 +16,26 @@ def test_a_broken_rule_is_noticed(name: str) -> None:
     """Some seed of 200 breaks a promise: usually the one that did so before."""
     mutant = MUTANTS[name]
     for seed in (mutant.caught, *range(WITHIN)):
-        play = Disaster(seed, species=mutant.species, **mutant.settings)
+        play = Disaster(seed, species=mutant.species, membership_config=mutant.config)
         if broken := play.play():
             stale = ("AttributeError", "TypeError", "NameError")
             assert not any(one in str(broken) for one in stale), "the mutant is stale"
             return
     raise AssertionError(f"{WITHIN} seeds, and nobody noticed")
+
+
+@pytest.mark.parametrize("copied", [False, True])
+@pytest.mark.parametrize("asleep", [False, True])
+def test_who_shows_the_cut_off_as_alive_is_noticed(asleep: bool, copied: bool) -> None:
+    """Promise 6: four in halves; a copy of one that has ended hides nothing."""
+    world = cluster(1, 4, membership_config=ASLEEP if asleep else None)
+    if copied:
+        world.run_twice("n2", "twin")
+        world.crash("twin")
+    witness = Witness(world)
+    world.cut(["n0", "n1"], ["n2", "n3"])
+    for _ in range(int(KNOWN) + 2):
+        witness.look()
+        world.run(1)
+    assert len({broken.what for broken in witness.broken}) == (8 if asleep else 0)
+    assert {broken.promise for broken in witness.broken} <= {6}

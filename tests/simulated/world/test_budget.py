@@ -19,28 +19,20 @@ import pytest
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.events import SessionOpened
 from gossipchat.log.entry import Entry
-from gossipchat.log.run import Run, check, seal_run
+from gossipchat.log.run import check, seal_run
 from gossipchat.peer import Peer
 from gossipchat.types import RoomName
 from tests.sim.disk import Disk
 from tests.sim.world import World
-
-pytestmark = pytest.mark.xdist_group("budget")  # one worker counts for all
+from tests.simulated.builders import cluster
 
 NODES = 8
-LINES = 400
-CALM_LINES = 80
 OURS = ("gossipchat.", "tests.sim.")
 
-BATCH = 40
-"""Lines said between two seals, by one author."""
-
-DELIVERIES = LINES * (NODES - 1)
 
 COUNTED: dict[CodeType, str] = {
     check.__code__: "seals checked",
     Entry.decode.__func__.__code__: "entries decoded",  # type: ignore[attr-defined]
-    Run.parse.__func__.__code__: "runs parsed",  # type: ignore[attr-defined]
     seal_run.__code__: "runs sealed",
     Peer.handle.__code__: "wake-ups",
     Disk.commit.__code__: "writer hops",
@@ -62,8 +54,7 @@ def counting() -> Iterator[Counter[str]]:
         if event != "call" or not str(frame.f_globals.get("__name__")).startswith(OURS):
             return
         counts["calls"] += 1
-        what = COUNTED.get(frame.f_code)
-        if what is not None:
+        if what := COUNTED.get(frame.f_code):
             counts[what] += 1
 
     gc.collect()
@@ -97,86 +88,33 @@ def talking(lines: int, speakers: int, batch: int) -> Counter[str]:
     return counted
 
 
-@pytest.fixture(scope="module")
-def counts() -> Counter[str]:
-    """One author speaks fast in a quiet cluster."""
-    return talking(LINES, 1, BATCH)
-
-
-@pytest.fixture(scope="module")
-def counts_of_all() -> Counter[str]:
-    """All speak at once, a line each, eighty lines a second."""
-    return talking(LINES, NODES, NODES)
-
-
-@pytest.fixture(scope="module")
-def counts_of_calm() -> Counter[str]:
-    """Everybody speaks now and then, ten lines a second in all."""
-    return talking(CALM_LINES, NODES, 1)
-
-
 @pytest.mark.parametrize(
-    ("what", "most"),
+    ("lines", "speakers", "batch", "budget"),
     [
-        ("calls", 72.0),  # 63; the simulated network and disk among them
-        ("wake-ups", 0.4),  # 0.32: says, frames, commits and timers of everybody
-        ("entries decoded", 1.2),  # 1.14: the author makes its own
-        ("seals checked", 0.03),  # 0.025: once for each run of 40 lines
-        ("runs sealed", 0.005),  # 0.0036; with a page for each line 0.14
-        ("writer hops", 0.033),  # 0.0286: the author's, too
+        pytest.param(400, 1, 40, (72, 0.4, 0.03, 0.033), id="one speaks fast"),
+        pytest.param(400, NODES, NODES, (365, 2.1, 0.4, 0.47), id="all at once"),
+        pytest.param(80, NODES, 1, (1000, 7, 1.05, 1.2), id="calm talk"),
     ],
 )
 def test_a_delivery_costs_no_more_than_its_budget(
-    what: str, most: float, counts: Counter[str]
+    lines: int, speakers: int, batch: int, budget: tuple[float, ...]
 ) -> None:
-    """At most *most* of *what* for each line at each node but its author's; beside it
-    stands what it took when this was written."""
-    assert counts[what] / DELIVERIES <= most
-
-
-@pytest.mark.parametrize(
-    ("what", "most"),
-    [
-        ("calls", 365.0),  # 326
-        ("wake-ups", 2.1),  # 1.83; real nodes hear all links in one
-        ("seals checked", 0.4),  # 0.36
-        ("writer hops", 0.47),  # 0.41
-    ],
-)
-def test_where_all_speak_a_delivery_costs_no_more_than_its_budget(
-    what: str, most: float, counts_of_all: Counter[str]
-) -> None:
-    """The same where hardly three lines share a seal: what a run costs by itself."""
-    assert counts_of_all[what] / DELIVERIES <= most
-
-
-@pytest.mark.parametrize(
-    ("what", "most"),
-    [
-        ("calls", 1000.0),  # 907; 1149 when each line was noted on each link at once
-        ("wake-ups", 7.0),  # 6.4; 9.8
-        ("seals checked", 1.05),  # 1.00
-        ("writer hops", 1.2),  # 1.14: the author's, too
-    ],
-)
-def test_in_calm_talk_a_delivery_costs_no_more_than_its_budget(
-    what: str, most: float, counts_of_calm: Counter[str]
-) -> None:
-    """The same where each line comes by itself: what latency on a busy machine is."""
-    assert counts_of_calm[what] / (CALM_LINES * (NODES - 1)) <= most
-
-
-def test_a_seal_is_checked_once_a_node(counts: Counter[str]) -> None:
-    """However often a run comes, its seal is looked at once."""
-    runs = counts["writer hops"] / NODES
-    assert counts["seals checked"] <= runs * (NODES - 1)
+    """For a line at a node, the simulator's calls included: about a tenth is spare."""
+    counts = talking(lines, speakers, batch)
+    kinds = "calls", "wake-ups", "seals checked", "writer hops"
+    most = dict(zip(kinds, budget, strict=True))
+    if speakers == 1:
+        most |= {"entries decoded": 1.2, "runs sealed": 0.005}
+        runs = counts["writer hops"] / NODES
+        assert counts["seals checked"] <= runs * (NODES - 1), "once a node"
+    for what in most:
+        assert counts[what] / (lines * (NODES - 1)) <= most[what], what
 
 
 def cost_of_changes(as_entries: bool) -> tuple[int, int]:
     """Bytes and writes of all nodes for 80 changes of users, or lines of their size."""
-    world = World(1)
-    names = world.start_all(NODES)
-    assert world.wait(world.all_see_all, 20)
+    world = cluster(1, NODES)
+    names = list(world.nodes)
 
     def change(rounds: int) -> None:
         for number, name in enumerate(names * rounds):

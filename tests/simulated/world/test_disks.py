@@ -1,49 +1,34 @@
-"""
-A node whose disk is full, or fails, still carries what others say.
+"""Disks that are full, fail, are slow, lose power, rot, or keep less than others."""
 
-``GOSSIPCHAT_SEED=17 pytest …`` replays one seed.
-"""
-
-import pytest
-
-from tests.sim.world import World
-from tests.simulated.seeds import seeds
+from tests.sim.disk import Disk, FragileDisk
+from tests.simulated.builders import cluster, kept, seeds, shown, shown_once, talk
 
 
-@pytest.mark.parametrize("seed", seeds(5))
+@seeds(5)
 def test_what_cannot_be_kept_is_passed_on(seed: int) -> None:
     """n0 and n2 hear each other through n1 alone, whose disk is full."""
-    world = World(seed)
-    world.start_all(3)
-    assert world.wait(world.all_see_all, 10)
+    world = cluster(seed, 3)
     world.cut(["n0"], ["n2"])
     world.run(20)
     middle = world.nodes["n1"]
     middle.disk.full = True
-    for number in range(3):
-        world.say("n0", f"line {number}")
-        world.run(0.5)
-    assert [text for _, text in world.nodes["n2"].history()] == [
-        "line 0",
-        "line 1",
-        "line 2",
-    ]
-    assert middle.history() == []
+    talk(world, ["n0"], 3, pause=0.5)
+    assert kept(world.nodes["n2"]) == ["0 of n0", "1 of n0", "2 of n0"]
+    assert kept(middle) == shown(middle) == []
     world.say("n1", "mine")
     world.run(1)
     assert "full" in middle.refusals["mine"]
     middle.disk.full = False
-    assert world.wait(lambda: len(middle.history()) == 3, 60)
+    assert world.wait(lambda: len(shown(middle)) == 3, 30)
+    world.say("n1", "room again")
+    assert world.wait(lambda: world.agree() and len(shown(middle)) == 4, 5)
+    assert shown_once(world)
 
 
-@pytest.mark.parametrize("seed", seeds(2))
-def test_a_disk_that_fails_holds_up_nobody_and_gives_all_once_it_is_well(
-    seed: int,
-) -> None:
+@seeds(2)
+def test_a_disk_that_fails_holds_up_nobody_and_gives_all_later(seed: int) -> None:
     """n1 alone has what n0 said, and can't read it when n2 and n3 ask."""
-    world = World(seed)
-    world.start_all(2)
-    assert world.wait(world.all_see_all, 10)
+    world = cluster(seed, 2)
     for number in range(30):
         world.say("n0", f"line {number}")
     sick = world.nodes["n1"]
@@ -59,7 +44,99 @@ def test_a_disk_that_fails_holds_up_nobody_and_gives_all_once_it_is_well(
     world.say("n2", "theirs")
     world.run(5)
     assert sick.refusals["mine"] == "the disk fails"
-    assert [text for _, text in world.nodes["n3"].history()] == ["theirs"]
+    assert kept(world.nodes["n3"]) == ["theirs"]
     sick.disk.fails = False
     assert world.wait(world.agree, 60)
     assert len(world.nodes["n3"].history()) == 31
+
+
+def test_a_power_cut_takes_what_was_not_synced_and_it_comes_again() -> None:
+    """Own lines are synced; the last of others' may go, under numbers never reused."""
+    world = cluster(5, 3, disks=FragileDisk)
+    world.run(3)
+    node, lost = world.nodes["n1"], 0
+    for number in range(6):
+        world.say("n1", f"own {number}")
+        world.run(0.5)
+        world.say("n0", f"theirs {number}")
+        world.run(0.5)
+        before = node.history()
+        world.lose_power("n1")
+        lost += len(before) - len(node.history())
+        own = [text for _, text in node.history() if text.startswith("own")]
+        assert len(own) == number + 1
+        world.start("n1")
+        assert world.wait(world.agree, 20)
+    assert lost > 0
+    numbers = [line.n for line in node.shown]
+    assert len(set(numbers)) == len(numbers)
+    assert len(node.history()) == 12
+
+
+def test_a_slow_disk_is_waited_for() -> None:
+    """Said is said once it is on disk, and travels from then on."""
+    world = cluster(5, 2)
+    world.run(3)
+    world.nodes["n0"].disk.takes = 3.0
+    world.say("n0", "first")
+    world.nodes["n0"].disk.takes = 0.5
+    world.say("n0", "second")
+    world.run(2.9)
+    assert world.nodes["n1"].history() == []
+    assert world.nodes["n0"].answers == {}
+    world.run(1)
+    assert [line.text for line in world.nodes["n1"].shown[-2:]] == ["first", "second"]
+
+
+@seeds(5)
+def test_what_a_disk_has_lost_comes_back(seed: int) -> None:
+    """Own runs and others'; what was shown of them stays, under its number."""
+    world = cluster(seed, 4)
+    talk(world, world.nodes, 3, pause=0.2)
+    assert world.wait(world.agree, 10)
+    node = world.nodes["n1"]
+    held, lines, before = node.disk.entries(), [*node.disk.lines], node.history()
+    for _ in range(4):
+        node.feed(node.disk.lose_any(world.heap.chance))
+    assert len(node.disk.entries()) < len(held)
+    assert world.wait(lambda: node.disk.entries() == held, 5)
+    assert node.disk.lines == lines
+    assert shown_once(world)
+    world.crash("n1")
+    node.disk = Disk()  # as when a damaged store is moved aside
+    world.start("n1", ["n3"])
+    assert world.wait(lambda: node.history() == before, 60)
+    world.say("n1", "well again")
+    assert world.wait(lambda: world.agree() and len(kept(node)) == 13, 20)
+
+
+@seeds(4)
+def test_what_retention_took_stays_away_and_others_keep_it(seed: int) -> None:
+    """Through talk, crashes and cuts; a newcomer gets all from who has it."""
+    world = cluster(seed, 4)
+    chance = world.heap.chance
+    short = [world.nodes[name] for name in ("n1", "n2")]
+    taken: dict[str, set[object]] = {node.name: set() for node in short}
+    for number in range(40):
+        world.say(chance.choice(list(world.nodes)), f"line {number}")
+        world.run(chance.uniform(0, 1))
+        node = short[number // 4 % len(short)]
+        if number % 4 == 3 and node.alive:
+            before = set(node.history())
+            node.feed(node.disk.trim_any(chance))
+            taken[node.name] |= before - set(node.history())
+        if number % 10 == 9:
+            world.crash(node.name)
+            world.run(1)
+            world.start(node.name)
+    world.run(5)
+    world.start("n4", ["n1"])
+    assert world.wait(world.all_see_all, 60)
+    everything = set(world.nodes["n0"].history())
+    assert world.wait(lambda: set(world.nodes["n4"].history()) == everything, 30)
+    world.run(40)
+    assert set(world.nodes["n3"].history()) == everything
+    for node in short:
+        assert taken[node.name]
+        assert set(node.history()) == everything - taken[node.name]
+        assert node.running.replication.behind() == {}

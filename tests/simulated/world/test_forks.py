@@ -1,10 +1,5 @@
-"""
-One author, two tails: a machine cloned in memory, in whole worlds.
+"""One author twice: a machine that is cloned in memory, a folder that is copied."""
 
-``GOSSIPCHAT_SEED=17 pytest …`` replays one seed.
-"""
-
-from collections import Counter
 from collections.abc import Callable
 from copy import copy, deepcopy
 from pathlib import Path
@@ -18,16 +13,10 @@ from gossipchat.log.entry import Entry
 from gossipchat.log.run import check
 from gossipchat.replication.events import ForkSeen
 from gossipchat.types import Reference
+from tests.sim.disasters import ROUGH
 from tests.sim.world import Node, World
-from tests.simulated.seeds import seeds
+from tests.simulated.builders import cluster, has_name, kept, seeds, shown_once
 from tests.store.builders import opened
-
-each_seed = pytest.mark.parametrize("seed", seeds(2))
-
-
-def said(node: Node) -> Counter[str]:
-    """How often *node* has each text."""
-    return Counter(text for _, text in node.history())
 
 
 def speak(world: World, name: str, texts: list[str]) -> None:
@@ -41,7 +30,6 @@ def clone(
     trunk: int,
     ours: int,
     theirs: int,
-    *,
     heard: Callable[[Node], None] = lambda by: None,
 ) -> None:
     """
@@ -49,8 +37,6 @@ def clone(
     one heard by n1 alone, the other by n2 and n3; *heard* may let these do
     something about it. Then all meet.
     """
-    names = world.start_all(4)
-    assert world.wait(world.all_see_all, 10)
     speak(world, "n0", [f"both {number}" for number in range(trunk)])
     assert world.wait(world.agree, 10)
     world.run(1)
@@ -73,31 +59,38 @@ def clone(
     heard(world.nodes["n2"])
     world.run(1)
     world.heal()
-    assert world.wait(lambda: world.agree() and world.all_see_all(), 120), names
+    assert world.wait(lambda: world.agree() and world.all_see_all(), 120)
 
 
-def expected(trunk: int, ours: int, theirs: int) -> Counter[str]:
-    parts = {"both": trunk, "ours": ours, "theirs": theirs}
-    return Counter(f"{what} {n}" for what, count in parts.items() for n in range(count))
-
-
-@each_seed
-def test_both_branches_are_read_by_all_under_the_same_names(seed: int) -> None:
-    """Whatever came where first, and however long each branch is."""
-    world = World(seed)
-    lengths = [world.heap.chance.randint(low, 30) for low in (0, 1, 1)]
-    if seed % 3 == 0:
-        lengths[2] = lengths[1]
+@seeds(2)
+@pytest.mark.parametrize("lengths", [(0, 25, 25), (3, 4, 19), (2, 5, 3), (1, 330, 300)])
+def test_both_branches_are_read_by_all_under_the_same_names(
+    seed: int, lengths: tuple[int, int, int]
+) -> None:
+    """However long each is: the way down to a fork is walked in strides of 256."""
+    world = cluster(seed, 4)
     clone(world, *lengths)
+    parts = zip(("both", "ours", "theirs"), lengths, strict=True)
+    said = sorted(f"{what} {n}" for what, count in parts for n in range(count))
+    world.say("n0", "alone again")  # in an epoch of its own, and unmarked
+    world.run(5)
     for node in world.living:
-        assert said(node) == expected(*lengths)
-        ids = [id for id, _ in node.history()]
-        assert len(set(ids)) == len(ids)
-        marked = {line.text.split()[0] for line in node.disk.lines if line.fork}
-        assert marked >= {"ours", "theirs"}
-        assert "both" not in marked
-    told = {who for _, who, what in world.happenings if isinstance(what, ForkSeen)}
-    assert told == {"n0", "n1", "n2", "n3"}
+        assert kept(node) == ["alone again", *said]
+        assert len(dict(node.history())) == 1 + len(said), "each has its own id"
+        marked = [line for line in node.disk.lines if line.fork and line.room]
+        assert {line.text.split()[0] for line in marked} == {"ours", "theirs"}
+        assert len({line.id.feed for line in marked}) == 2
+    assert {who for _, who, _ in world.told(ForkSeen)} == set(world.nodes)
+
+    before = world.nodes["n1"].history()
+    for name in world.nodes:  # names are derived from what is on disk alone
+        world.crash(name)
+        world.run(1)
+        world.start(name)
+        world.run(1)
+    newcomer = world.start("n4", ["n2"])
+    assert world.wait(lambda: world.agree() and world.all_see_all(), 120)
+    assert newcomer.history() == before
 
 
 def react(node: Node) -> None:
@@ -110,15 +103,15 @@ def react(node: Node) -> None:
 
 def reactions(node: Node, folder: Path) -> dict[str, list[str]]:
     """What people on *node* would see, by line: its disk as a store would have it."""
-    with opened(folder / f"{node.name}.db") as kept:
+    with opened(folder / f"{node.name}.db") as store:
         for feed in node.disk.feeds():
             for run in node.disk.load(feed, 1, 1 << 62, 1 << 30):
                 rows = tuple(
                     read_line(feed, seq, Entry.decode(content), None)
                     for seq, content in enumerate(run.contents, run.first)
                 )
-                kept.persist(Persist(1, (StoredRun(run, check(run), rows),), False, 0))
-        lines = kept.ask(lambda reader: reader.history(None, None, 1000, False))
+                store.persist(Persist(1, (StoredRun(run, check(run), rows),), False, 0))
+        lines = store.ask(lambda reader: reader.history(None, None, 1000, False))
     return {
         line.text: [emoji for emoji, _ in line.reactions]
         for line in lines
@@ -126,12 +119,12 @@ def reactions(node: Node, folder: Path) -> dict[str, list[str]]:
     }
 
 
-@pytest.mark.parametrize("seed", seeds(2))
+@seeds(2)
 def test_what_is_about_a_line_follows_it_to_its_new_name(
     seed: int, tmp_path: Path
 ) -> None:
     """Each side's reaction stays with its line though both lines had one id."""
-    world = World(seed)
+    world = cluster(seed, 4)
     clone(world, 2, 3, 3, heard=react)
     for node in world.living:
         assert reactions(node, tmp_path) == {
@@ -147,42 +140,36 @@ def test_what_is_about_a_line_follows_it_to_its_new_name(
     assert after and all(map(world.nodes["n3"].disk.holds, after)), "names of now"
 
 
-@each_seed
-def test_the_author_flees_its_twin(seed: int) -> None:
-    """What it says from then on is in an epoch of its own, and unmarked."""
-    world = World(seed)
-    clone(world, 3, 4, 5)
-    world.say("n0", "alone again")
-    world.run(5)
-    node = world.nodes["n1"]
-    forks = {line.id.feed for line in node.disk.lines if line.fork}
-    (last,) = [line for line in node.disk.lines if line.text == "alone again"]
-    assert len(forks) == 2
-    assert last.id.feed not in forks and not last.fork
+@seeds(2)
+def test_what_both_copies_of_a_folder_say_is_read_once_by_all(seed: int) -> None:
+    """Each writes under an epoch of its own; when one has ended, all is well again."""
+    world = cluster(seed, 4)
+    world.say("n0", "one and only")
+    assert world.wait(lambda: world.agree() and bool(kept(world.nodes["n3"])), 5)
+    world.run_twice("n0", "twin")
+    expected = ["one and only"]
+    for number in range(5):
+        for name in ("n0", "twin", "n1"):
+            world.say(name, f"{name} {number}")
+            expected = sorted([*expected, f"{name} {number}"])
+        world.run(2)
+    others = [world.nodes[name] for name in ("n1", "n2", "n3")]
+    assert world.wait(lambda: all(kept(node) == expected for node in others), 60)
+    world.crash("twin")
+    assert world.wait(world.all_see_all, 60)
+    assert world.wait(world.agree, 60)
+    assert sorted(dict(others[0].history()).values()) == expected
+    assert shown_once(world)
 
 
-@each_seed
-def test_branches_outlive_restarts_and_reach_newcomers(seed: int) -> None:
-    """Names are derived from what is on disk alone."""
-    world = World(seed)
-    clone(world, 2, 5, 3)
-    before = world.nodes["n1"].history()
-    for name in ("n0", "n1", "n2", "n3"):
-        world.crash(name)
-        world.run(1)
-        world.start(name)
-        world.run(1)
-    newcomer = world.start("n4", ["n2"])
-    assert world.wait(lambda: world.agree() and world.all_see_all(), 120)
-    assert newcomer.history() == before
-
-
-@pytest.mark.parametrize("seed", seeds(1))
-def test_branches_that_parted_long_ago_are_found(seed: int) -> None:
-    """
-    The way down to the fork is walked in strides (of 256), and the branches are
-    then read from there up, though the newest of other feeds comes first.
-    """
-    world = World(seed)
-    clone(world, 1, 330, 300 + 60 * seed)
-    assert said(world.nodes["n1"]) == expected(1, 330, 300 + 60 * seed)
+@pytest.mark.parametrize("seed", [3, 9, 11, 13])
+def test_when_one_copy_dies_the_other_is_known_in_its_place(seed: int) -> None:
+    """Others knew the name where the copy was; the seeds once took 5 to 13 s."""
+    world = cluster(seed, 5, weather=ROUGH)
+    world.run(3)
+    world.run_twice("n2", "twin")
+    world.run(10 + seed)
+    world.crash("twin")
+    world.run(2)
+    assert world.all_see_all()
+    assert has_name(world.nodes["n2"])

@@ -1,120 +1,96 @@
-"""After a cut, in whole peers: all see all within seconds, and nobody is wronged."""
+"""
+After a cut all see all within seconds, nobody is wronged, and all have all.
 
+Hardest are cuts that end while verdicts are being given. Their seeds are those that
+once wronged somebody, or left somebody suspect for half a minute.
+"""
+
+from collections.abc import Iterable
 from itertools import combinations
 
 import pytest
 
-from gossipchat.membership.events import MemberChanged, Status
+from tests.sim.arena import OurTeam, parts, split
 from tests.sim.world import World
+from tests.simulated.builders import (
+    DEAD,
+    called,
+    cluster,
+    duplicates,
+    seeds,
+    shown_once,
+    talk,
+)
 
-ALL_SEE_ALL_S = 5.0
-KNOWN_S = 0.5
-BACK_S = 0.5
-
-CUTS = [
-    pytest.param(1, ("n0 n1 n2", "n3 n4 n5"), id="1-halves"),
-    pytest.param(2, ("n0", "n1 n2 n3 n4 n5"), id="2-one against the rest"),
-    pytest.param(3, ("n0 n1", "n2 n3", "n4 n5"), id="3-three ways"),
-]
-
-
-def started(seed: int) -> World:
-    world = World(seed)
-    world.start_all(6)
-    assert world.wait(world.all_see_all, 20)
-    return world
+CUTS = [(1, "n0 n1 n2|n3 n4 n5"), (2, "n0|n1 n2 n3 n4 n5"), (3, "n0 n1|n2 n3|n4 n5")]
 
 
-def cut_into(sides: tuple[str, ...], seed: int) -> World:
-    """A world whose *sides*, names with a space between, hear nothing of each other."""
-    world = started(seed)
-    for one, other in combinations(map(str.split, sides), 2):
+def cut_into(world: World, sides: Iterable[list[str]], seconds: float) -> None:
+    """Let *seconds* pass, from which on the *sides* hear nothing of each other."""
+    for one, other in combinations(sides, 2):
         world.cut(one, other)
-    return world
+    world.run(seconds)
 
 
-def deaths(world: World, since: float) -> list[tuple[str, str, str]]:
-    return [
-        (name, what.member.name, what.why)
-        for at, name, what in world.happenings
-        if at > since
-        and isinstance(what, MemberChanged)
-        and what.member.status is Status.DEAD
-    ]
-
-
-@pytest.mark.parametrize(("seed", "sides"), CUTS)
-def test_a_cut_heals_within_seconds_and_buries_nobody(
-    seed: int, sides: tuple[str, ...]
-) -> None:
-    """Whatever its shape, after a minute in which each side buried the others."""
-    world = cut_into(sides, seed)
-    world.run(60)
-    assert not world.all_see_all()
+def heal(world: World, grace: float = 0.0) -> None:
+    """All see all in 5 s, have all in one more, and after *grace* nobody is dead."""
     world.heal()
-    healed = world.heap.now
-    assert world.wait(world.all_see_all, ALL_SEE_ALL_S)
+    since = world.heap.now + grace
+    assert world.wait(world.all_see_all, 5)
+    assert world.wait(world.agree, 1)
     world.run(10)
-    assert deaths(world, healed) == []
+    assert not called(world, DEAD, since)
     assert world.all_see_all()
 
 
 @pytest.mark.parametrize(("seed", "sides"), CUTS)
+def test_a_cut_heals_within_seconds_and_buries_nobody(seed: int, sides: str) -> None:
+    """Whatever its shape, after a minute in which each side buried the others."""
+    world = cluster(seed, 6)
+    cut_into(world, map(str.split, sides.split("|")), 60)
+    assert not world.all_see_all()
+    heal(world)
+
+
+@pytest.mark.parametrize(("seed", "sides"), CUTS)
 def test_a_cut_heals_though_all_processes_were_restarted_in_it(
-    seed: int, sides: tuple[str, ...]
+    seed: int, sides: str
 ) -> None:
     """Promise 5: their disks alone know of the other side, and nobody names a seed."""
-    world = cut_into(sides, seed)
-    world.run(20)
-    names = list(world.nodes)
-    for name in names:
+    world = cluster(seed, 6)
+    cut_into(world, map(str.split, sides.split("|")), 20)
+    for name in world.nodes:
         world.crash(name)
     world.run(1)
-    for name in names:
+    for name in world.nodes:
         world.start(name)
     world.run(20)
-    for side in sides:
-        first = side.split()[0]
-        world.say(first, f"{first} starts again")
-    world.run(1)
+    talk(world, world.nodes, 1, pause=0.2)
     assert not world.agree()
-    world.heal()
-    healed = world.heap.now
-    assert world.wait(world.all_see_all, ALL_SEE_ALL_S)
-    assert world.wait(world.agree, 1)
-    assert len(world.nodes["n0"].history()) == len(sides)
-    world.run(10)
-    assert deaths(world, healed) == []
+    heal(world)
+    assert len(world.nodes["n0"].history()) == 6
 
 
-@pytest.mark.parametrize("seed", [4, 5])
-def test_a_killed_process_is_known_by_proof(seed: int) -> None:
-    """By all, and nobody else is thought dead."""
-    world = started(seed)
-    world.run(5)
-    killed = world.heap.now
-    world.crash("n3")
-
-    def known() -> bool:
-        return all(node.statuses().get("n3") is Status.DEAD for node in world.living)
-
-    assert world.wait(known, KNOWN_S)
-    world.run(3)
-    assert {dead for _, dead, _ in deaths(world, killed)} == {"n3"}
+@seeds(2)
+def test_both_halves_of_a_cut_end_with_the_same_history(seed: int) -> None:
+    """Promises 3 and 5: nobody speaks after the heal, and all have all."""
+    world = cluster(seed, 6)
+    world.cut(*parts(world.heap.chance, list(world.nodes), "half"))
+    talk(world, world.nodes, 4, pause=1)
+    world.run(world.heap.chance.uniform(0, 60))
+    heal(world)
+    assert len(world.nodes["n0"].history()) == 24
+    assert shown_once(world)
 
 
 def test_a_firewall_around_one_kills_nobody_whom_a_third_reaches() -> None:
     """All but one turn each other away with the fenced one, for half a minute."""
-    world = started(1)
-    names = list(world.nodes)
+    world = cluster(1, 6)
     world.run(3)
-    began = world.heap.now
-    fenced, third = world.heap.chance.sample(names, 2)
-    world.network.reject(
-        [fenced], [name for name in names if name not in (fenced, third)]
-    )
+    fenced, _, *others = world.heap.chance.sample(list(world.nodes), 6)
+    world.reject([fenced], others)
     world.run(30)
-    assert deaths(world, began) == []
+    assert not called(world, DEAD)
 
 
 def test_those_whom_a_long_cut_has_unlisted_are_back_at_once() -> None:
@@ -126,4 +102,79 @@ def test_those_whom_a_long_cut_has_unlisted_are_back_at_once() -> None:
     world.cut(names[:12], names[12:])
     world.run(100)
     world.heal()
-    assert world.wait(world.all_see_all, BACK_S)
+    assert world.wait(world.all_see_all, 0.5)
+
+
+@pytest.mark.parametrize(("seed", "cut"), [(106, 5.9231), (119, 5.2603), (101, 4.37)])
+def test_a_short_cut_of_whole_peers_wrongs_nobody_after_it(
+    seed: int, cut: float
+) -> None:
+    """Nine in three parts; from a round trip after the heal on."""
+    world = cluster(seed, 9)
+    world.run(5)
+    cut_into(world, parts(world.heap.chance, list(world.nodes), "three"), cut)
+    heal(world, grace=world.network.weather.slow_round_trip)
+
+
+@pytest.mark.parametrize(("seed", "cut"), [(0, 1.2), (1, 2.0), (2, 4.7), (3, 8.0)])
+def test_what_was_said_in_a_short_cut_crosses_at_once_and_once(
+    seed: int, cut: float
+) -> None:
+    """Though links outlive it with full buffers, and TCP waits for as long again."""
+    world = cluster(seed, 4)
+    names = list(world.nodes)
+    talk(world, names[::2], 4, pause=0.5)  # so that trees grow
+    world.cut(names[:2], names[2:])
+    heals = world.heap.now + cut
+    for number in range(200):
+        for name in names[::2]:
+            world.say(name, f"{number}".rjust(1000))
+        world.run(0.001)
+    world.run(heals - world.heap.now)
+    for node in world.living:
+        node.counts.clear()
+    world.heal()
+    assert world.wait(world.agree, 1.1), "a dial each second, then round trips"
+    world.run(5)
+    assert duplicates(world.living) <= 0.05
+
+
+@pytest.mark.parametrize("shape", ["half", "three"])
+def test_many_that_meet_at_once_name_each_member_about_once(shape: str) -> None:
+    """Each name floods over all links: all named by all would be members squared."""
+    world = World(1)
+    names = world.start_settled(48)
+    world.run(10)
+    assert world.all_see_all()
+    cut_into(world, parts(world.heap.chance, names, shape), 3)
+    world.heal()
+    assert world.wait(world.all_see_all, 5)
+    world.run(2)
+    heard_by_each = sum(node.counts["heals"] for node in world.living) / len(names)
+    assert 0 < heard_by_each <= 2 * len(names)
+
+
+@pytest.mark.parametrize(
+    ("size", "shape", "seed", "cut"),
+    [
+        (16, "three", 2, 4.741),
+        (16, "tenth", 9, 4.745),
+        (9, "tenth", 118, 2.4224),
+        (9, "one", 110, 2.6258),
+        (9, "half", 143, 3.946),
+        (9, "tenth", 148, 2.083),
+        (9, "three", 282, 2.674),
+        (9, "three", 196, 8.451),
+        (9, "half", 30, 2.782),
+        (9, "three", 47, 2.14),
+        (9, "half", 16, 6.219),
+        (8, "half", 1, 30.0),
+    ],
+)
+def test_a_cut_of_membership_alone_wrongs_nobody_after_it(
+    size: int, shape: str, seed: int, cut: float
+) -> None:
+    """Without links; and nobody stays a suspect whose refutation got lost."""
+    healed = split(OurTeam(), size, seed, shape, cut)
+    assert healed.contact <= healed.all_see < 5
+    assert healed.wrong == 0

@@ -3,36 +3,46 @@
 import pytest
 
 from gossipchat.effects import Warned
-from gossipchat.membership.events import Status
-from tests.sim.world import World
-from tests.simulated.builders import PATIENCE, cluster, start_namesake, verdicts
-from tests.simulated.seeds import seeds
+from gossipchat.membership.events import PacketReceived
+from gossipchat.wire.memberlist import Dead
+from tests.sim.world import Node, World
+from tests.simulated.builders import (
+    ALIVE,
+    DEAD,
+    LEFT,
+    SUSPECT,
+    called,
+    cluster,
+    has_name,
+    seeds,
+    shown,
+    talk,
+)
 
-ALIVE, SUSPECT, DEAD, LEFT = Status
 
-
-@pytest.mark.parametrize("seed", seeds(4))
+@seeds(4)
 def test_all_who_join_by_one_seed_know_all(seed: int) -> None:
     """Within a second or two, and nobody is accused afterwards."""
     world = cluster(seed, size=12)
     assert world.heap.now < 3.0
     world.run(20)
-    found = verdicts(world, 0.0)
-    assert not found[SUSPECT] | found[DEAD] | found[LEFT]
+    assert not any(called(world, status) for status in (SUSPECT, DEAD, LEFT))
 
 
-@pytest.mark.parametrize("seed", seeds(4))
+@seeds(4)
 def test_all_who_join_in_a_chain_know_all(seed: int) -> None:
-    """Each knows its predecessor only; the first seed is nothing special."""
+    """Each knows its predecessor only; when the middle dies, the ends talk on."""
     world = World(seed)
-    names = [f"n{number}" for number in range(10)]
-    for name, before in zip(names, [None, *names], strict=False):
-        world.start(name, [before] if before else ())
-    assert world.wait(world.all_see_all, PATIENCE)
-    assert world.heap.now < 20.0
+    for number in range(10):
+        world.start(f"n{number}", [f"n{number - 1}"] if number else ())
+    assert world.wait(world.all_see_all, 20)
+    world.run(1)
+    world.crash("n5")
+    world.say("n0", "still there?")
+    assert world.wait(lambda: "still there?" in shown(world.nodes["n9"]), 0.5)
 
 
-@pytest.mark.parametrize("seed", seeds(4))
+@seeds(4)
 def test_a_leave_shows_as_left_everywhere(seed: int) -> None:
     """Below two seconds, and never as dead on the way."""
     world = cluster(seed)
@@ -41,12 +51,12 @@ def test_a_leave_shows_as_left_everywhere(seed: int) -> None:
     world.leave("n5")
     assert world.nodes["n5"].left
     assert world.heap.now - start < 2.0
-    assert world.wait(lambda: world.all_hold(LEFT, "n5"), PATIENCE)
+    assert world.wait(lambda: world.all_hold(LEFT, "n5"), 60)
     world.run(20)
-    assert not verdicts(world, start)[DEAD]
+    assert not called(world, DEAD, start)
 
 
-@pytest.mark.parametrize("seed", seeds(2))
+@seeds(2)
 @pytest.mark.parametrize("down", [0.5, 40.0])
 def test_who_restarts_under_its_name_is_alive_again(seed: int, down: float) -> None:
     """Before anyone noticed, and long after all did; by another seed than before."""
@@ -58,59 +68,145 @@ def test_who_restarts_under_its_name_is_alive_again(seed: int, down: float) -> N
     world.start("n0", ["n4"])
     assert world.wait(world.all_see_all, 10.0)
     world.run(20)
-    assert not verdicts(world, start + 2.0)[SUSPECT]
+    assert not called(world, SUSPECT, start + 2.0)
     assert world.all_see_all()
 
 
-@pytest.mark.parametrize("seed", seeds(2))
+@seeds(2)
 def test_a_one_way_cut_between_two_hurts_nobody(seed: int) -> None:
     """Others reach both."""
     world = cluster(seed)
     world.cut_one_way("n1", "n2")
-    start = world.heap.now
+    world.say("n1", "by another way")
+    assert world.wait(lambda: bool(shown(world.nodes["n2"])), 20)
     world.run(40)
-    assert not verdicts(world, start)[DEAD]
+    assert not called(world, DEAD)
     assert world.all_see_all()
 
 
-@pytest.mark.parametrize("seed", seeds(2))
-def test_who_sleeps_wakes_among_friends_and_blames_nobody(seed: int) -> None:
-    """Three seconds are mostly a suspicion, thirty always a death; both get refuted."""
+@seeds(2)
+@pytest.mark.parametrize("nap", [1, 3, 8, 30])
+def test_who_sleeps_wakes_among_friends_and_blames_nobody(seed: int, nap: int) -> None:
+    """One second is no death, three may be one, more are; nothing said is lost."""
     world = cluster(seed)
-    for nap in (3.0, 30.0):
-        start = world.heap.now
-        world.pause("n2")
-        world.run(nap)
-        world.resume("n2")
-        assert world.wait(world.all_see_all, PATIENCE), nap
-        world.run(10)
-        found = verdicts(world, start)
-        assert found[SUSPECT] | found[DEAD] <= {"n2"}
-        assert found[DEAD] or nap < 20
+    world.run(3)
+    world.pause("n2")
+    talk(world, ["n0", "n2"], 1, pause=nap / 2)
+    assert not world.agree()
+    world.resume("n2")
+    assert world.wait(world.all_see_all, 5)
+    assert world.wait(lambda: all(len(shown(one)) == 2 for one in world.living), 2)
+    world.run(10)
+    assert called(world, SUSPECT) | called(world, DEAD) <= {"n2"}
+    assert nap == 3 or bool(called(world, DEAD)) == (nap > 3)
 
 
-@pytest.mark.parametrize("seed", seeds(2))
+@seeds(2)
 def test_key_and_label_change_nothing(seed: int) -> None:
     """Encrypted and labelled, within the smaller budget."""
     world = cluster(seed, keys=(bytes(32),), label=b"prod")
     world.crash("n1")
     assert world.wait(lambda: world.all_hold(DEAD, "n1"), 40.0)
-    assert not [told for _, _, told in world.happenings if isinstance(told, Warned)]
+    assert not world.told(Warned)
 
 
-@pytest.mark.parametrize("seed", seeds(3))
-def test_a_name_that_is_taken_is_not_believed_of_another(seed: int) -> None:
-    """Somebody with a member's name and a key of its own: told, and nobody moves."""
+@pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.parametrize(("size", "killed"), [(2, 1), (3, 2), (3, 1), (2, 0), (3, 0)])
+def test_who_is_left_alone_knows_it(seed: int, size: int, killed: int) -> None:
+    """Some of the others are killed, the rest is cut off for eight seconds."""
+    world = cluster(seed, size)
+    world.run(5)
+    _, *others = world.nodes
+    world.cut(others[killed:], world.nodes)
+    for name in others[:killed]:
+        world.crash(name)
+    world.run(8)
+    assert {world.nodes["n0"].holds(name) for name in others} == {DEAD}
+    world.heal()
+    assert world.wait(world.all_see_all, 5)
+
+
+def start_namesake(world: World, name: str) -> Node:
+    """A member with another key that calls itself *name*, too, joins by ``n0``."""
+    world.add(name, "namesake", secret="another")
+    return world.start("namesake", ["n0"])
+
+
+@seeds(3)
+def test_who_was_killed_has_its_name_again_at_another_address(seed: int) -> None:
+    """A container that is made anew, without its disk: another key, too."""
     world = cluster(seed, size=5)
-    owner = world.nodes["n2"]
-    start_namesake(world, "n2")
+    world.crash("n2")
+    namesake = start_namesake(world, "n2")
+    assert world.wait(lambda: has_name(namesake), 5.0)
+
+
+@seeds(3)
+def test_who_comes_second_goes_on_under_another_name(seed: int) -> None:
+    """And has its name as soon as it is free."""
+    world = cluster(seed, size=5)
+    first = world.nodes["n2"]
+    namesake = start_namesake(world, "n2")
+    second = f"n2-{namesake.key.hex()[:4]}"
+    assert world.wait(lambda: world.all_hold(ALIVE, second), 10.0)
+    assert has_name(first)
     world.run(30)
-    for name in ("n0", "n1", "n3", "n4"):
-        peer = world.nodes[name].peer
-        member = peer.membership.member(owner.name) if peer else None
-        assert member is not None
-        assert (member.status, member.address) == (ALIVE, owner.address)
-        assert member.key == owner.key
-    assert "n0" in {
-        who for _, who, told in world.happenings if isinstance(told, Warned)
-    }
+    assert has_name(first)
+    assert all(
+        (m := one.member("n2")) and m.key == first.key for one in world.living[:5]
+    )
+    assert "n0" in {who for _, who, _ in world.told(Warned)}
+    world.crash("n2")
+    assert world.wait(lambda: has_name(namesake), 15.0)
+    world.run(20)
+    assert world.nodes["n0"].holds(second) is None
+
+
+@seeds(3)
+@pytest.mark.parametrize("size", [1, 2, 5])
+def test_who_has_just_started_keeps_its_name_from_who_joins_by_it(
+    seed: int, size: int
+) -> None:
+    """The newcomer is the one that joins, however young the other one is."""
+    world = cluster(seed, size)
+    first = world.nodes["n0"]
+    namesake = start_namesake(world, "n0")
+    second = f"n0-{namesake.key.hex()[:4]}"
+    assert world.wait(lambda: world.all_hold(ALIVE, second), 5.0)
+    world.run(15)
+    assert has_name(first)
+    assert str(first.running.membership.name) == "n0"
+
+
+@seeds(3)
+def test_a_forged_goodbye_frees_no_name(seed: int) -> None:
+    """Anybody with the cluster's key may say that a member has left."""
+    world = cluster(seed, size=5)
+    first = world.nodes["n2"]
+    namesake = start_namesake(world, "n2")
+    for _ in range(40):
+        for node in world.living:
+            higher = 1000 + world.heap.chance.randrange(1000)
+            forged = Dead(higher, first.name, first.name)
+            node.feed(PacketReceived(namesake.address, (forged,)))
+        world.run(0.25)
+    world.run(3)
+    assert has_name(first)
+
+
+@seeds(3)
+def test_of_two_that_lived_through_a_split_one_keeps_the_name(seed: int) -> None:
+    """Whom most hold to be it."""
+    world = cluster(seed, size=5)
+    first = world.nodes["n2"]
+    world.cut(["n2"], ["n0", "n1", "n3", "n4"])
+    world.run(10)
+    namesake = start_namesake(world, "n2")
+    world.cut(["n2"], [namesake.place])
+    assert world.wait(lambda: has_name(namesake, [world.nodes["n0"]]), 10)
+    world.run(20)
+    world.heal()
+    world.run(20)
+    names = {str(first.running.membership.name), str(namesake.running.membership.name)}
+    assert "n2" in names and len(names) == 2
+    assert has_name(namesake)

@@ -1,10 +1,6 @@
-"""
-How what is said reaches everybody once: trees, late joiners, slow lines, liars.
+"""How what is said reaches everybody once: trees, late joiners, slow lines, liars."""
 
-``GOSSIPCHAT_SEED=17 pytest …`` replays one seed.
-"""
-
-from collections.abc import Callable, Hashable, Iterable
+from collections.abc import Callable
 
 import pytest
 
@@ -14,21 +10,8 @@ from gossipchat.replication.events import HolesWanted
 from gossipchat.types import EntryId
 from gossipchat.wire.frames import Frame, Have, Holding, Runs
 from tests.sim.network import Weather
-from tests.sim.world import Node, World
-from tests.simulated.builders import cluster
-from tests.simulated.seeds import seeds
-
-
-def talk(
-    world: World, names: Iterable[str], lines: int, pause: float = 0.02, length: int = 0
-) -> None:
-    """Each of *names* says so many lines, in turns, of *length* characters at least."""
-    names = list(names)
-    for number in range(lines):
-        for name in names:
-            text = f"{number} of {name}".ljust(length, ".")
-            world.say(name, text, ask=object())
-            world.run(pause)
+from tests.sim.world import World
+from tests.simulated.builders import cluster, duplicates, seeds, shown, talk
 
 
 def all_have(world: World, *names: str) -> Callable[[], bool]:
@@ -41,13 +24,6 @@ def all_have(world: World, *names: str) -> Callable[[], bool]:
         )
 
     return holds
-
-
-def duplicates(nodes: Iterable[Node]) -> float:
-    """Runs that came and were known, for each one that was not."""
-    counts = [node.counts for node in nodes]
-    taken = sum(count["runs.taken"] for count in counts)
-    return sum(count["runs.duplicate"] for count in counts) / taken
 
 
 @pytest.mark.parametrize("size", [5, 16, 32])
@@ -65,26 +41,26 @@ def test_once_trees_have_grown_hardly_anything_comes_twice(size: int) -> None:
     assert duplicates(world.living) < 0.05
 
 
-@pytest.mark.parametrize("seed", seeds(2))
+@seeds(2)
 def test_a_broken_branch_mends_within_the_graft_timer(seed: int) -> None:
     """Whom a run doesn't reach hears of it from others, and asks for it: once."""
     world = cluster(seed, size=5, weather=Weather(latency=0.004, jitter=0.0))
     talk(world, ["n0"], 5, pause=0.3)
 
-    def swallow(source: Hashable, target: Hashable, frame: Frame) -> Frame | None:
+    def swallow(source: str, target: str, frame: Frame) -> Frame | None:
         lost = (source, target) == ("n0", "n1") and isinstance(frame, Runs)
         return None if lost else frame
 
     world.cables.tamper = swallow
     for limit in (1.5, 0.1):
         world.say("n0", f"within {limit} s")
-        assert world.wait(lambda: len(world.nodes["n0"].answers) > 5, 1)
-        assert world.wait(all_have(world, "n1"), limit)
+        world.run(limit)
+        assert f"within {limit} s" in shown(world.nodes["n1"])
         world.run(1)
 
 
 @pytest.mark.parametrize("size", [5, 12])
-@pytest.mark.parametrize("seed", seeds(4))
+@seeds(4)
 def test_what_one_neighbour_got_of_a_crashed_author_reaches_all(
     seed: int, size: int
 ) -> None:
@@ -92,8 +68,7 @@ def test_what_one_neighbour_got_of_a_crashed_author_reaches_all(
     world = cluster(seed, size)
     world.run(3)
     author, *others = world.living
-    assert author.peer is not None
-    links = author.peer.replication.links()
+    links = author.running.replication.links()
     lucky = next(node for node in others if node.key in links)
     world.cut(["n0"], [node.place for node in others if node is not lucky])
     world.say("n0", "my last words")
@@ -102,7 +77,7 @@ def test_what_one_neighbour_got_of_a_crashed_author_reaches_all(
     assert world.wait(all_have(world, *(node.place for node in others)), 1)
 
 
-@pytest.mark.parametrize("seed", seeds(2))
+@seeds(2)
 def test_a_late_joiner_gets_the_history_about_once(seed: int) -> None:
     """It pulls each range from one link; its neighbours don't push what is past."""
     small = ReplicationConfig(cache_bytes=20_000, max_wanted_bytes=40_000)
@@ -114,7 +89,7 @@ def test_a_late_joiner_gets_the_history_about_once(seed: int) -> None:
     assert duplicates([joiner]) < 0.1
 
 
-@pytest.mark.parametrize("seed", seeds(2))
+@seeds(2)
 def test_a_page_that_somebody_waits_for_comes_before_the_rest(seed: int) -> None:
     """Below what is read, over a slow line."""
     config = ReplicationConfig(batch_bytes=8192, newest_first=32)
@@ -124,8 +99,7 @@ def test_a_page_that_somebody_waits_for_comes_before_the_rest(seed: int) -> None
     world.cables.slow["joiner"] = 30_000
     joiner = world.start("joiner", ["n0"])
     world.run(3)
-    assert joiner.peer is not None
-    logs = joiner.peer.replication
+    logs = joiner.running.replication
     holes = logs.holes()
     assert len(holes) == 2, "the newest is here, and some of the beginning"
     joiner.feed(HolesWanted(tuple(holes)))
@@ -141,21 +115,19 @@ def test_a_page_that_somebody_waits_for_comes_before_the_rest(seed: int) -> None
     assert world.wait(all_have(world, "joiner"), 120)
 
 
-@pytest.mark.parametrize("seed", seeds(2))
+@seeds(2)
 def test_a_slow_line_delays_nobody_else(seed: int) -> None:
     """Its owner has all in the end."""
     world = cluster(seed, size=5)
     world.cables.slow["n4"] = 20_000
-    for _ in range(300):
-        world.say("n1", "x" * 2000, ask=object())
-        world.run(0.01)
+    talk(world, ["n1"], 300, pause=0.01, length=2000)
     assert world.wait(all_have(world, "n0", "n1", "n2", "n3"), 0.5)
     assert not all_have(world, "n4")()
     world.run(60)
     assert all_have(world, "n4")()
 
 
-@pytest.mark.parametrize("seed", seeds(2))
+@seeds(2)
 def test_a_flood_slows_its_author_alone(seed: int) -> None:
     """Two authors behind one slow line: the quiet one is heard within a batch or so."""
     rate = 100_000
@@ -163,13 +135,12 @@ def test_a_flood_slows_its_author_alone(seed: int) -> None:
     world.cut(["n0", "n1"], ["n3"])
     world.run(15)
     world.cables.slow["n3"] = rate
-    began, far = world.heap.now, world.nodes["n3"].peer
+    began, far = world.heap.now, world.nodes["n3"].running
     for number in range(250):
         world.say("n0", "x" * 4000, ask=object())
         if number % 10 == 0:
             world.say("n1", f"line {number}")
         world.run(0.02)
-    assert far is not None
     quiet = list(world.nodes["n1"].answers.values())
     world.run(3 * ReplicationConfig().batch_bytes / rate)
     assert all(map(far.replication.holds, quiet))
@@ -178,7 +149,7 @@ def test_a_flood_slows_its_author_alone(seed: int) -> None:
     assert world.heap.now - began > 250 * 4000 / rate
 
 
-@pytest.mark.parametrize("seed", seeds(4))
+@seeds(4)
 def test_a_lying_neighbour_only_delays(seed: int) -> None:
     """What it claims and does not send is asked of another after a while."""
     world = cluster(seed, size=3)
@@ -189,7 +160,7 @@ def test_a_lying_neighbour_only_delays(seed: int) -> None:
         Holding.of(feed.id, ((1, feed.segments[-1].last),)) for feed in feeds
     )
 
-    def lie(source: Hashable, target: Hashable, frame: Frame) -> Frame | None:
+    def lie(source: str, target: str, frame: Frame) -> Frame | None:
         if "liar" in (source, target) and isinstance(frame, Runs):
             return None
         told = source == "liar" and isinstance(frame, Have)
@@ -201,21 +172,20 @@ def test_a_lying_neighbour_only_delays(seed: int) -> None:
     world.cut(["joiner"], ["n0", "n1", "n2"])
     joiner = world.start("joiner", ["liar"])
     world.run(3)
-    assert joiner.peer is not None
-    assert joiner.peer.replication.links() == (world.nodes["liar"].key,)
-    assert sum(joiner.peer.replication.behind().values()) >= 45
+    assert joiner.running.replication.links() == (world.nodes["liar"].key,)
+    assert sum(joiner.running.replication.behind().values()) >= 45
     world.heal()
     assert world.wait(all_have(world, "joiner"), 20)
 
 
-@pytest.mark.parametrize("seed", seeds(4))
+@seeds(4)
 def test_corrupted_runs_end_the_link_and_nothing_else(seed: int) -> None:
     """A run whose seal fails is not kept; the link is made anew, all arrives."""
     world = cluster(seed, size=5)
     world.run(3)
     spoilt: list[bytes] = []
 
-    def spoil(source: Hashable, target: Hashable, frame: Frame) -> Frame:
+    def spoil(source: str, target: str, frame: Frame) -> Frame:
         wanted = (source, target) == ("n0", "n1") and not spoilt
         if not wanted or not isinstance(frame, Runs):
             return frame
@@ -233,5 +203,41 @@ def test_corrupted_runs_end_the_link_and_nothing_else(seed: int) -> None:
     told = [(name, what) for _, name, what in world.happenings]
     assert ("n1", LinkLost(sender.key, "bad run")) in told
     assert ("n0", LinkLost(victim.key, "bad run")) in told
-    assert victim.peer is not None
-    assert sender.key in victim.peer.replication.links()
+    assert sender.key in victim.running.replication.links()
+
+
+@seeds(3)
+def test_a_one_way_firewall_keeps_nobody_apart(seed: int) -> None:
+    """The successor that can't be dialled is asked, through a third, to dial back."""
+    world = World(seed)
+    world.start("n0")
+    world.run(0.1)
+    for number in range(1, 12):
+        world.start(f"n{number}", ["n0"])
+    ring = sorted(world.nodes.values(), key=lambda node: node.key)
+    walled = list(zip(ring, [*ring[1:], ring[0]], strict=True))[::2]
+    for source, target in walled:
+        world.network.wall(source.place, target.place)
+    assert world.wait(world.all_see_all, 30)
+    world.run(30)
+    assert all(other.key in one.running.replication.links() for one, other in walled)
+
+
+@seeds(2)
+def test_what_links_have_lost_is_found_out_by_digests(seed: int) -> None:
+    """Few links, and those between two parts carry nothing that is said meanwhile."""
+    sparse = ReplicationConfig(mesh_members=1, min_links=1)
+    world = cluster(seed, replication_config=sparse)
+    world.run(5)
+    here = {"n0", "n1", "n2", "n3"}
+
+    def part(source: str, target: str, frame: Frame) -> Frame | None:
+        across = (source in here) != (target in here)
+        return None if across and isinstance(frame, Runs | Have) else frame
+
+    world.cables.tamper = part
+    world.say("n1", "heard by half")
+    world.run(1)
+    assert not world.agree()
+    world.cables.tamper = None
+    assert world.wait(world.agree, 90)

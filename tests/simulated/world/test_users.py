@@ -2,12 +2,10 @@
 
 from collections import Counter
 
-import pytest
-
 from gossipchat.chat.events import SessionClosed, SessionOpened
 from gossipchat.types import RoomName
 from tests.sim.world import Node, World
-from tests.simulated.seeds import seeds
+from tests.simulated.builders import seeds
 
 USERS = 500
 
@@ -36,7 +34,7 @@ def test_five_hundred_users_of_one_node_are_listed_by_the_other() -> None:
     assert world.wait(lambda: listed(b) == 1, 5)
 
 
-@pytest.mark.parametrize("seed", seeds(4))
+@seeds(4)
 def test_after_restarts_and_cuts_all_list_who_is_there_and_agree(seed: int) -> None:
     """Whatever the clocks say; and registers don't pile up."""
     world = World(seed)

@@ -1,14 +1,12 @@
 """Members without chat: they know who lives as fast as the others, and hear no word."""
 
-from __future__ import annotations
-
 import pytest
 
-from gossipchat.membership.events import Status
 from gossipchat.membership.identity import GUEST, KIND_TAG, MEMBER
 from gossipchat.replication.events import SendFrames
 from gossipchat.wire.frames import MembershipFrame
 from tests.sim.world import Node, World
+from tests.simulated.builders import DEAD, called
 
 
 def mixed(size: int, seed: int = 1) -> tuple[World, list[str], list[str]]:
@@ -28,17 +26,13 @@ def mixed(size: int, seed: int = 1) -> tuple[World, list[str], list[str]]:
 def test_what_is_said_goes_to_those_with_chat_alone(size: int) -> None:
     """No log is offered to the others, nor asked of them."""
     world, talking, silent = mixed(size)
-    strays: list[object] = []
-    travelled = 0
+    ends: set[str] = set()
 
     def listen(node: Node, effect: object) -> None:
-        nonlocal travelled
-        if isinstance(effect, SendFrames):
-            frames = [f for f in effect.frames if not isinstance(f, MembershipFrame)]
-            end = world.nodes[world.cables.far_end(effect.link)]
-            travelled += len(frames)
-            if frames and KIND_TAG in {**node.tags, **end.tags}:
-                strays.append(frames)
+        if isinstance(effect, SendFrames) and not all(
+            isinstance(frame, MembershipFrame) for frame in effect.frames
+        ):
+            ends.update((node.place, world.cables.far_end(effect.link)))
 
     world.listen = listen
     for name in talking:
@@ -46,7 +40,7 @@ def test_what_is_said_goes_to_those_with_chat_alone(size: int) -> None:
     world.run(20)
     assert all(len(world.nodes[name].history()) == len(talking) for name in talking)
     assert all(not world.nodes[name].disk.lines for name in silent)
-    assert (strays, travelled > len(talking)) == ([], True)
+    assert ends == set(talking)
 
 
 @pytest.mark.parametrize("size", [6, 32, 64])
@@ -57,7 +51,9 @@ def test_a_killed_process_of_either_kind_is_known_to_all_in_half_a_second(
     world, talking, silent = mixed(size)
     for victim in (talking[2], silent[2]):
         world.crash(victim)
-        assert world.wait(lambda: world.all_hold(Status.DEAD, victim), 0.5), victim  # noqa: B023
+        assert world.wait(lambda: world.all_hold(DEAD, victim), 0.5), victim  # noqa: B023
+    world.run(3)
+    assert called(world, DEAD) == {talking[2], silent[2]}
 
 
 def test_a_cut_heals_among_both_kinds_as_fast_as_ever() -> None:
@@ -78,7 +74,7 @@ def test_who_has_neither_name_nor_folder_is_forgotten_soon_after_its_end() -> No
     world.crash("guest")
     world.crash(silent[0])
     world.run(200)
-    assert world.all_hold(Status.DEAD, "guest", silent[0])
+    assert world.all_hold(DEAD, "guest", silent[0])
     world.run(200)
     assert all(node.holds("guest") is None for node in world.living)
-    assert world.all_hold(Status.DEAD, silent[0])
+    assert world.all_hold(DEAD, silent[0])

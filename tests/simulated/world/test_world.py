@@ -1,143 +1,17 @@
-"""
-Whole peers in virtual time: the promises, under crashes, cuts and loss.
+"""The simulator itself: a run is its seed, may begin settled, and can be told."""
 
-``GOSSIPCHAT_SEED=17 pytest …`` replays one seed.
-"""
-
+import os
+import subprocess
+import sys
 from itertools import takewhile
 from pathlib import Path
 
 import pytest
 
-from gossipchat.membership.events import MemberChanged, Status
-from tests.sim.network import Weather
-from tests.sim.world import Node, World
-from tests.simulated.seeds import seeds
-
-each_seed = pytest.mark.parametrize("seed", seeds(2))
-
-
-def texts(node: Node) -> list[str]:
-    """What *node* has shown, in order of arrival."""
-    return [line.text for line in node.shown if line.room is not None]
-
-
-def shown_once(world: World) -> bool:
-    """No node has shown an entry twice, in all its lives (promise 4)."""
-    return all(
-        len({line.id for line in node.shown}) == len(node.shown)
-        for node in world.nodes.values()
-    )
-
-
-@each_seed
-def test_a_line_said_on_any_is_shown_on_all_once(seed: int) -> None:
-    """Promises 2, 3 and 4 on a quiet day; "ok" twice is shown twice."""
-    world = World(seed)
-    names = world.start_all(5)
-    assert world.wait(world.all_see_all, 10)
-    for name in names:
-        world.say(name, f"hello from {name}")
-    world.say("n1", "ok", ask=1)
-    world.say("n1", "ok", ask=2)
-    assert world.wait(lambda: all(len(texts(n)) == 7 for n in world.living), 5)
-    assert all(texts(node).count("ok") == 2 for node in world.living)
-    assert shown_once(world)
-
-
-@each_seed
-def test_a_chain_whose_middle_dies_still_talks_at_once(seed: int) -> None:
-    """A-B-C-D-E, each knows its predecessor; C is killed; A and E talk."""
-    world = World(seed)
-    names = ["a", "b", "c", "d", "e"]
-    for before, name in zip([None, *names], names, strict=False):
-        world.start(name, [before] if before else [])
-        world.run(0.2)
-    assert world.wait(world.all_see_all, 10)
-    world.run(1)
-    world.crash("c")
-    world.say("a", "still there?")
-    assert world.wait(lambda: "still there?" in texts(world.nodes["e"]), 0.5)
-
-
-@each_seed
-def test_what_was_answered_survives_a_crash_and_reaches_everyone(seed: int) -> None:
-    """kill -9 right after `say` returned; no id is used twice."""
-    world = World(seed)
-    world.start_all(3)
-    assert world.wait(world.all_see_all, 10)
-    world.say("n0", "on disk")
-    assert world.wait(lambda: "on disk" in world.nodes["n0"].answers, 1)
-    world.crash("n0")
-    world.run(seed % 7)
-    world.start("n0")
-    world.say("n0", "second life")
-    assert world.wait(lambda: all(len(n.history()) == 2 for n in world.living), 60)
-    assert world.agree()
-    assert all("on disk" in {t for _, t in n.history()} for n in world.living)
-    ids = [id for id, _ in world.nodes["n1"].history()]
-    assert len(set(ids)) == len(ids) == 2
-    assert shown_once(world)
-
-
-@each_seed
-def test_both_halves_of_a_cut_end_with_the_same_history(seed: int) -> None:
-    """Promises 3 and 5: nobody speaks after the heal, and all have all."""
-    world = World(seed)
-    names = world.start_all(6)
-    assert world.wait(world.all_see_all, 10)
-    half = world.heap.chance.sample(names, 3)
-    rest = [name for name in names if name not in half]
-    world.cut(half, rest)
-    for number in range(20):
-        world.say(world.heap.chance.choice(names), f"during the cut {number}")
-        world.run(1)
-    world.run(world.heap.chance.uniform(0, 60))
-    world.heal()
-    assert world.wait(world.all_see_all, 120)
-    assert world.wait(world.agree, 30)
-    assert len(world.nodes["n0"].history()) == 20
-    assert shown_once(world)
-
-
-@each_seed
-def test_a_full_disk_refuses_and_catches_up_when_there_is_room(seed: int) -> None:
-    """Nothing unwritten is acknowledged; all is well again with room."""
-    world = World(seed)
-    world.start_all(3)
-    assert world.wait(world.all_see_all, 10)
-    world.nodes["n1"].disk.full = True
-    world.say("n1", "no room for me")
-    world.say("n0", "for all")
-    world.run(2)
-    assert "no room for me" in world.nodes["n1"].refusals
-    assert texts(world.nodes["n1"]) == []
-    assert texts(world.nodes["n2"]) == ["for all"]
-    world.nodes["n1"].disk.full = False
-    world.say("n1", "room again")
-    assert world.wait(lambda: world.agree() and len(texts(world.nodes["n1"])) == 2, 30)
-    assert shown_once(world)
-
-
-@each_seed
-def test_a_bad_network_loses_nothing_and_buries_nobody(seed: int) -> None:
-    """10 % of packets lost, 10 % doubled, all overtaking each other."""
-    world = World(seed, Weather(latency=0.01, jitter=0.02, loss=0.1, duplication=0.1))
-    names = world.start_all(8)
-    assert world.wait(world.all_see_all, 60)
-    for number in range(30):
-        world.say(world.heap.chance.choice(names), f"line {number}")
-        world.run(1)
-    assert world.wait(world.agree, 10)
-    assert len(world.nodes["n0"].history()) == 30
-    called_dead = [
-        happening
-        for _, _, happening in world.happenings
-        if isinstance(happening, MemberChanged)
-        and happening.member.status is Status.DEAD
-    ]
-    assert called_dead == []
-    assert shown_once(world)
+from tests.sim.arena import LAB, Arena, OurTeam
+from tests.sim.trace import DONE, FRAME, SENT, SHOWN, Trace
+from tests.sim.world import World
+from tests.simulated.builders import DEAD
 
 
 def test_the_script_of_the_docs_runs_as_it_is_written(
@@ -152,16 +26,74 @@ def test_the_script_of_the_docs_runs_as_it_is_written(
     assert capsys.readouterr().out.startswith("True True\n")
 
 
-def test_a_run_is_its_seed() -> None:
-    """The same seed gives the same happenings at the same instants."""
+def test_a_settled_world_stays_as_it_is() -> None:
+    """About two datagrams a member a second (a probe and its ack), and no verdicts."""
+    arena = Arena(3, OurTeam(), 48, LAB)
+    before = arena.sent()
+    assert arena.whole()
+    arena.run(20)
+    assert arena.whole()
+    assert not arena.words
+    sent = arena.sent().since(before)
+    assert sent.packets <= 2.3 * 48 * 20
 
-    def trace(seed: int) -> list[tuple[float, str, str]]:
-        world = World(seed, Weather(loss=0.05))
-        world.start_all(5)
-        world.say("n3", "hello")
-        world.crash("n1")
-        world.run(20)
-        return [(at, who, repr(what)) for at, who, what in world.happenings]
 
-    assert trace(7) == trace(7)
-    assert trace(7) != trace(8)
+def test_whole_peers_begin_settled_too() -> None:
+    """Links grow by themselves; what is said comes to all, and is counted in bytes."""
+    world = World(5)
+    names = world.start_settled(24)
+    world.run(5)
+    assert world.all_see_all()
+    assert all(node.running.replication.links() for node in world.living)
+    assert set(world.nodes["n0"].disk.members) == set(names[1:])
+    before = world.sent()
+    world.say(names[7], "hello")
+    assert world.wait(lambda: all(node.history() for node in world.living), 5)
+    world.run(1)  # who probes whom, and who tells the author that it has come
+    sent = world.sent().since(before)
+    assert sent.link_bytes > len(names) * len("hello")
+    assert sent.packet_bytes > 20 * sent.packets > 0
+
+
+def played(world: World) -> object:
+    """Three nodes, a line, a crash."""
+    world.start_all(3)
+    world.run(3)
+    world.say("n0", "hello")
+    world.run(1)
+    world.crash("n2")
+    world.run(10)
+    return world.happenings
+
+
+def test_a_trace_tells_who_sent_believed_and_showed_what() -> None:
+    """And what the script did, in the order of time."""
+    world = World(3)
+    steps = Trace(world).steps
+    assert played(world) == played(World(3)) != played(World(4)), "it only looks"
+    assert [step.at for step in steps] == sorted(step.at for step in steps)
+    done = [step.what for step in steps if step.kind == DONE]
+    assert done[-2:] == ["say n0 hello", "crash n2"]
+    shown = {step.by for step in steps if step.kind == SHOWN}
+    assert shown == {"n0", "n1", "n2"}
+    dead = {(step.by, step.of) for step in steps if step.status is DEAD}
+    assert dead == {("n0", "n2"), ("n1", "n2")}
+    pings = [step for step in steps if step.kind == SENT and "Ping" in step.what]
+    assert {step.of for step in pings} >= {"n0", "n1", "n2"}
+    assert any(step.kind == FRAME and step.of == "n1" for step in steps)
+
+
+def test_a_disaster_is_told_alike_whatever_python_hashes(tmp_path: Path) -> None:
+    """Nobody iterates over a bare set of names. And it is drawn, a lane a node."""
+    run = [sys.executable, str(Path(__file__).parents[3] / "scripts" / "trace"), "1"]
+    one, other = (
+        subprocess.check_output(
+            [*run, "--size=8"], env=os.environ | {"PYTHONHASHSEED": n}
+        )
+        for n in "12"
+    )
+    assert one == other
+    assert all(step in one for step in (b" cut ", b" heal", b"-> suspect", b"shows"))
+    subprocess.check_call([*run, "--steps=3", f"--picture={tmp_path}/run.svg"])
+    drawn = (tmp_path / "run.svg").read_text(encoding="utf-8")
+    assert drawn.startswith("<svg") and drawn.count("<text") >= 6
