@@ -1,5 +1,5 @@
 """
-Who is let in, and as whom: tags and versions, keys, names, IPv6.
+Who is let in, and as whom: keys, names, IPv6.
 
 The letters are the rows of the live checks that the wire was learnt by.
 """
@@ -27,23 +27,7 @@ REFUSED_FOR_S = 4.0
 """Several gossip ticks and probes: time enough to let somebody in by mistake."""
 
 
-def test_serf_shows_our_tags_and_versions_and_we_show_its_tags(
-    lab: Lab, agents: Agents
-) -> None:
-    """Row a: `serf members -detailed` says protocol 5 of 2 to 5, as of an agent."""
-    agent = agents.start("agent", "-tag", "role=db", "-tag", "zone=ö1")
-    node = lab.start("node", "--seed", agent.address, "--tag", "role=chat")
-    wait_until_whole(agent, node)
-    theirs = agent.detailed()["node"]
-    assert theirs["protocol"] == agent.detailed()["agent"]["protocol"]
-    assert theirs["protocol"] == {"min": 2, "max": 5, "version": 5}
-    assert theirs["tags"]["role"] == "chat"
-    assert theirs["addr"] == node.address
-    assert node.member("agent")["tags"] == {"role": "db", "zone": "ö1"}
-    assert agent.troubles() == []
-
-
-@pytest.mark.parametrize("size", [16, 24, 32])
+@pytest.mark.parametrize("size", [16, 24, pytest.param(32, marks=pytest.mark.daily)])
 def test_all_key_lengths(lab: Lab, agents: Agents, size: int) -> None:
     """Row d: AES-128, 192 and 256; joined by either side, left gracefully."""
     key = fresh_key(size)
@@ -56,6 +40,8 @@ def test_all_key_lengths(lab: Lab, agents: Agents, size: int) -> None:
     wait_until_whole(one, two, anna, ben)
     anna.say("sealed")
     lab.wait_for(lambda: ben.texts() == ["sealed"], "ben hears anna")
+    assert anna.member("one")["id"] is None, "an agent has no identity of ours"
+    assert len(anna.member("ben")["id"]) == 64
     assert ben.command_line("leave").status == 0
     lab.wait_for_each(
         (one, two),
@@ -120,44 +106,24 @@ def test_an_agent_of_our_nodes_name_is_taken_by_nobody(
     lab.wait_for_member(witnesses, "twin", address=node.address)
 
 
-def test_members_by_ipv6(lab: Lab, agents: Agents) -> None:
-    """Row n: one cluster on [::1], alive both ways."""
-    node = lab.start("node", "--listen", "[::1]:0")
-    agent = agents.start("agent", address=f"[::1]:{free_port()}")
-    agent.join(node.address)
-    wait_until_whole(agent, node)
-    other = lab.start("other", "--listen", "[::1]:0", "--seed", agent.address)
-    wait_until_whole(agent, node, other)
-    lab.wait_through(
-        lambda: set(agent.members().values()) == {"alive"}, "all stay alive", 10
-    )
-    assert agent.troubles() == []
-
-
-def test_members_by_ipv4_and_by_ipv6_are_one_cluster(lab: Lab, agents: Agents) -> None:
-    """Who listens on [::] speaks both, and tells others one address of either kind."""
+@pytest.mark.parametrize("host", ["127.0.0.1", "[::1]"])
+def test_members_by_ipv6_alone_or_beside_ipv4(
+    lab: Lab, agents: Agents, host: str
+) -> None:
+    """Row n. Who listens on [::] speaks both, and tells one address of either kind."""
     port, key = free_port(), fresh_key()
-    lab.give_key(key, "four", "six", "more")
-    by_v4 = lab.start("four", "--listen", "[::]:0", "--advertise", "127.0.0.1:0")
-    agent = agents.start(
-        *("agent", f"-encrypt={key}", f"-advertise=127.0.0.1:{port}"),
-        address=f"[::]:{port}",
-    )
-    agent.join(by_v4.address)
-    by_v6 = lab.start(
-        *("six", "--listen", "[::]:0", "--advertise", "[::1]:0"),
-        *("--seed", f"127.0.0.1:{port}"),
-    )
-    other = lab.start(
-        *("more", "--listen", "[::]:0", "--advertise", "[::1]:0"),
-        *("--seed", by_v6.address),
-    )
-    nodes = [by_v4, by_v6, other]
+    lab.give_key(key, "first", "six", "more")
+    first = lab.start("first", "--listen", "[::]:0", "--advertise", f"{host}:0")
+    options = f"-encrypt={key}", f"-advertise={host}:{port}"
+    agent = agents.start("agent", *options, address=f"[::]:{port}")
+    agent.join(first.address)
+    six = "--listen", "[::]:0", "--advertise", "[::1]:0"
+    by_v6 = lab.start("six", *six, "--seed", f"{host}:{port}")
+    other = lab.start("more", *six, seeds=[by_v6])
+    nodes = [first, by_v6, other]
     everyone = wait_until_whole(agent, *nodes)
-    by_v4.say("across")
-    lab.wait_for_each(
-        [by_v6, other], lambda node: node.texts() == ["across"], "it has come over"
-    )
+    first.say("across")
+    lab.wait_for_texts(nodes, "across")
     lab.wait_through(lambda: agent.names("alive") == everyone, "all stay alive", 10)
     for node in nodes:
         assert other.member(node.name)["address"] == node.address

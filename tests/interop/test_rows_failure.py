@@ -1,24 +1,18 @@
-"""
-Who is dead, and who only seemed so: frozen, killed, muted, forced to leave.
-"""
+"""Who is dead, and who only seemed so: frozen, killed, muted, forced to leave."""
 
 import re
 import signal
 import time
 from collections.abc import Sequence
 from datetime import datetime
+from functools import partial
 from math import log
 
 import pytest
 
 from tests.interop.walls import WalledLab
 from tests.processes.lab import Follower, Lab, Node
-from tests.processes.lab.serf import (
-    EXCHANGES_S,
-    Agent,
-    Agents,
-    wait_until_whole,
-)
+from tests.processes.lab.serf import EXCHANGES_S, Agent, Agents, wait_until_whole
 
 pytestmark = pytest.mark.processes
 
@@ -46,27 +40,18 @@ AT_ONCE_S = 4.0
 """The least time in which a suspect that is no node of ours is buried."""
 
 
-def time_of(
-    follower: Follower, name: str, status: str, since: int = 0
-) -> datetime | None:
-    """
-    When a follower of members was first told that *name* is *status*, its first
-    *since* rows left out.
-    """
-    told = [
-        row["time"]
-        for row in follower.rows[since:]
-        if (row["name"], row["status"]) == (name, status) and "time" in row
-    ]
-    return datetime.fromisoformat(told[0]) if told else None
-
-
 def wait_for_time(
-    lab: Lab, follower: Follower, name: str, status: str, since: int = 0
+    lab: Lab, seen: Follower, name: str, status: str, since: int = 0
 ) -> datetime:
-    return lab.wait_for(
-        lambda: time_of(follower, name, status, since), f"{name} is seen {status}", 40
-    )
+    """When *name* first became *status*, the first *since* rows left out."""
+
+    def times() -> list[str]:
+        rows = [row for row in seen.rows[since:] if row["name"] == name]
+        return [
+            row["time"] for row in rows if row["status"] == status and "time" in row
+        ]
+
+    return datetime.fromisoformat(lab.wait_for(times, f"{name} is seen {status}")[0])
 
 
 @pytest.mark.parametrize("frozen", ["agents", "nodes", "one of each"])
@@ -98,7 +83,9 @@ def test_the_frozen_are_buried_in_the_formulas_time_and_taken_back(
             took = serfs_patience(lab, (one, two), logged, victim.name)
             due, slack = formula(confirmations(one, two, victim)), WHOLE_SECONDS
         else:
-            took = our_patience(lab, seen, shown, victim.name)
+            when = partial(wait_for_time, lab, seen, victim.name, since=shown)
+            suspected, buried = when("suspect"), when("dead")
+            took = (buried - suspected).total_seconds()
             due, slack = formula(confirmations(anna, victim)), 0.0
         first = QUORUM_S if frozen == "one of each" and victim is ben else due
         lab.note(f"from {victim.name}'s suspicion to its death, due {due:.1f}", took)
@@ -128,16 +115,6 @@ def confirmations(*judges: Agent | Node) -> int:
 
 def log_of(judge: Agent | Node) -> list[str]:
     return judge.said() if isinstance(judge, Agent) else judge.said().splitlines()
-
-
-def our_patience(lab: Lab, seen: Follower, since: int, name: str) -> float:
-    """
-    Seconds from *name*'s first suspicion to its death, as one node tells them after
-    its first *since* rows.
-    """
-    first = wait_for_time(lab, seen, name, "suspect", since)
-    death = wait_for_time(lab, seen, name, "dead", since)
-    return (death - first).total_seconds()
 
 
 def serfs_patience(
@@ -184,13 +161,12 @@ def test_who_is_reached_through_others_only_is_kept(
     seen = node.follow_members()
     walled.part(node.address, agent.address)
     walled.wait_through(
-        lambda: agent.members() == everyone and time_of(seen, "agent", "dead") is None,
+        lambda: agent.members() == everyone and "agent" not in seen.names("dead"),
         "helpers keep both alive",
         2 * STAYS_S,
     )
     assert agent.said("Failed ping: node"), "nothing passes directly"
-    doubts = [row for row in seen.rows if row["status"] == "suspect"]
-    assert len(doubts) <= MOST_DOUBTS, "no helper answers in time"
+    assert len(seen.names("suspect")) <= MOST_DOUBTS, "no helper answers in time"
 
 
 def test_an_agent_that_restarts_at_once_is_not_missed(lab: Lab, agents: Agents) -> None:
@@ -213,7 +189,7 @@ def test_an_agent_that_restarts_at_once_is_not_missed(lab: Lab, agents: Agents) 
     )
     lab.wait_for(lambda: node.status_of("agent") == "alive", "and nobody doubts it")
     # who needs longer on a busy machine may be buried meanwhile
-    assert time_of(seen, "agent", "dead") is None or not at_once
+    assert "agent" not in seen.names("dead") or not at_once
     assert agent.troubles_about(node) == []
 
 
@@ -226,7 +202,7 @@ def test_a_name_needs_no_folder_to_come_back(lab: Lab, agents: Agents) -> None:
     anna = lab.start("anna", "--seed", agent.address)
     ben = lab.start("ben", "--seed", agent.address)
     wait_until_whole(agent, anna, ben)
-    for folder in (lab.home / "fresh", ben.data):
+    for folder in (ben.data, lab.home / "fresh", ben.data):
         ben.kill()
         lab.wait_for(lambda: agent.sees("ben", "failed"), "the agent sees it dead", 60)
         lab.wait_for(lambda: anna.status_of("ben") == "dead", "so does anna")
@@ -272,10 +248,8 @@ def test_who_is_muted_is_kept_by_tcp_and_then_suspected_and_refutes(
         "TCP keeps all alive",
         STAYS_S,
     )
-    assert time_of(seen, "node", "dead") is None
-    assert [
-        row["what"] for row in witness.status()["warnings"] if row["member"] == "node"
-    ]
+    assert "node" not in seen.names("dead")
+    assert "node" in [row["member"] for row in witness.status()["warnings"]]
     walled.mute(node.address, "tcp")
     wait_for_time(walled, seen, "node", "suspect")
     walled.unmute()
@@ -287,5 +261,24 @@ def test_who_is_muted_is_kept_by_tcp_and_then_suspected_and_refutes(
         "the agents keep it",
         STAYS_S,
     )
-    assert time_of(seen, "node", "dead") is None
+    assert "node" not in seen.names("dead")
     walled.wait_for(lambda: not witness.status()["warnings"], "the warning is over", 40)
+
+
+def test_a_firewall_that_rejects_between_two_kills_neither(walled: WalledLab) -> None:
+    """
+    Their links are reset, their connections refused, their pings lost; but others
+    reach both, and say so when they are asked.
+    """
+    nodes = walled.cluster("anna", "ben", "carl", "dora")
+    walled.wait_for_each(nodes, lambda node: node.links() == 3, "all linked")
+    seen = [node.follow_members() for node in nodes]
+    walled.reject(nodes[0].address, nodes[1].address)
+    nodes[0].say("hello")
+    walled.wait_through(
+        lambda: not any(one.names("dead") for one in seen), "nobody is called dead", 5
+    )
+    walled.wait_for_each(
+        nodes[:2], lambda node: node.counted("proof.tests") > 0, "it looked like death"
+    )
+    assert [node.counted("proof.dead") for node in nodes] == [0] * len(nodes)

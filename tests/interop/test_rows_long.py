@@ -1,23 +1,18 @@
-"""
-What takes its time: Serf's half-minute push/pull, and a cluster that stays whole.
-"""
+"""What takes its time: Serf's half-minute push/pull, staying whole, and a heal."""
+
+import re
+from itertools import cycle
 
 import pytest
 
 from tests.processes.lab import Lab, Node
-from tests.processes.lab.serf import (
-    Agent,
-    Agents,
-    fresh_key,
-    wait_until_whole,
-)
+from tests.processes.lab.serf import Agent, Agents, fresh_key, wait_until_whole
+from tests.processes.lab.wires import WiredLab
 
 pytestmark = pytest.mark.processes
 
-SIDE = 5
-"""So many agents, and so many nodes."""
 
-MOST_SUSPICIONS = SIDE
+MOST_SUSPICIONS = 5
 """
 A minute: of one member that was busy for a second, as each node may tell it. Of
 somebody who does not answer well there is another one every few seconds.
@@ -51,30 +46,19 @@ def test_an_agents_periodic_push_pull_is_answered(lab: Lab, agents: Agents) -> N
 
 
 @pytest.mark.minute
-def test_five_agents_and_five_nodes_stay_whole_for_a_minute(
-    lab: Lab, agents: Agents
+@pytest.mark.parametrize("seconds", [60, pytest.param(600, marks=pytest.mark.soak)])
+def test_five_agents_and_five_nodes_stay_whole(
+    lab: Lab, agents: Agents, seconds: int
 ) -> None:
     """Encrypted, joined by each other: nobody is buried, no agent complains of us."""
-    stay_whole(lab, agents, 60)
-
-
-@pytest.mark.soak
-def test_five_agents_and_five_nodes_stay_whole_for_ten_minutes(
-    lab: Lab, agents: Agents
-) -> None:
-    """The same for long enough that all have probed, swapped and reaped many times."""
-    stay_whole(lab, agents, 600)
-
-
-def stay_whole(lab: Lab, agents: Agents, seconds: float) -> None:
-    """Ten members of both kinds see each other alive for *seconds*."""
-    judges, nodes = mixed_cluster(lab, agents)
+    key = fresh_key()
+    judges = [agents.start(f"agent-{n}", f"-encrypt={key}") for n in range(5)]
+    nodes = nodes_among(judges, key, *(f"node-{n}" for n in range(5)))
     everyone = wait_until_whole(*judges, *nodes)
     followers = [node.follow_members() for node in nodes]
 
     def told(status: str) -> int:
-        rows = [row for seen in followers for row in seen.rows]
-        return sum(row["status"] == status for row in rows)
+        return sum(len(seen.names(status)) for seen in followers)
 
     def nobody_is_buried() -> bool:
         failed = [line for judge in judges for line in judge.said("MemberFailed")]
@@ -88,15 +72,77 @@ def stay_whole(lab: Lab, agents: Agents, seconds: float) -> None:
         assert judge.troubles_about(*nodes) == []
 
 
-def mixed_cluster(lab: Lab, agents: Agents) -> tuple[list[Agent], list[Node]]:
-    """Five agents and five nodes with one key; each has joined by the other kind."""
-    key = fresh_key()
-    judges = [agents.start(f"agent-{n}", f"-encrypt={key}") for n in range(SIDE)]
-    nodes = []
-    for number, judge in enumerate(judges):
-        lab.give_key(key, f"node-{number}")
-        nodes.append(lab.begin(f"node-{number}", "--seed", judge.address))
-    for number, node in enumerate(nodes):
+def nodes_among(judges: list[Agent], key: str, *names: str) -> list[Node]:
+    """Each has joined by an agent, and each agent by another one's node."""
+    lab, seeds = judges[0].lab, cycle(judges)
+    lab.give_key(key, *names)
+    nodes = [lab.begin(name, "--seed", next(seeds).address) for name in names]
+    for node in nodes:
         node.wait_until_up()
-        judges[(number + 1) % SIDE].join(node.address)
-    return judges, nodes
+    for number, judge in enumerate(judges):
+        judge.join(nodes[number - 1].address)
+    return nodes
+
+
+BURIED_S = 60.0
+"""memberlist's longest patience with a suspect, and as much again."""
+
+HEALED_S = 30.0
+"""Agents look for the dead each half minute; our nodes seek them within a second."""
+
+
+EXPECTED = (
+    "Refuting a (suspect|dead) message|other probes failed"
+    "|Push/Pull with .* failed: dial .* i/o timeout"
+)
+"""
+What agents write at WARN or ERR of good members: a denial of what was said of them, as
+at each heal among agents, too (they take back a death in no other way); that one was
+busy for half a second and answered by TCP, as who shares a processor may be; and, ten
+seconds after it began, the end of an exchange that the cut has swallowed.
+"""
+
+
+@pytest.mark.daily
+def test_agents_and_nodes_that_were_cut_apart_are_one_again(wired: WiredLab) -> None:
+    """
+    Two of each on either side, until each side has buried the other. After the heal
+    nobody is called dead, and no agent complains of us (but denies its own death).
+    """
+    lab, key = wired, fresh_key()
+    judges = [
+        Agents(lab).start(name, f"-encrypt={key}", address=f"{lab.host_of(name)}:7946")
+        for name in ("one", "two")
+    ]
+    nodes = nodes_among(judges, key, "anna", "ben", "carl", "dora")
+    everyone = wait_until_whole(*judges, *nodes)
+    left, right = {"one", "anna", "carl"}, {"two", "ben", "dora"}
+    lab.cut(left, right)
+
+    def has_buried(one: Agent | Node) -> bool:
+        buried = one.names("failed" if isinstance(one, Agent) else "dead")
+        return buried == (right if one.name in left else left)
+
+    lab.wait_for_each(judges, has_buried, "agents have buried the others", BURIED_S)
+    lab.wait_for_each(nodes, has_buried, "nodes have buried the others", BURIED_S)
+    seen = [node.follow_members() for node in nodes]
+    buried = [one.names("dead") for one in seen]
+    logged = [len(judge.said()) for judge in judges]
+    lab.heal()
+    lab.wait_for_each(
+        nodes, lambda node: node.names("alive") == everyone, "nodes see all", HEALED_S
+    )
+    wait_until_whole(*judges, *nodes)
+    lab.wait_through(
+        lambda: all(set(judge.members().values()) == {"alive"} for judge in judges),
+        "it stays so",
+        5,
+    )
+    assert [one.names("dead") for one in seen] == buried
+    for judge, before in zip(judges, logged, strict=True):
+        since = judge.said()[before:]
+        assert not [line for line in since if "MemberFailed" in line]
+        about_us = judge.troubles_about(*nodes)
+        assert not [
+            line for line in about_us if line in since and not re.search(EXPECTED, line)
+        ]

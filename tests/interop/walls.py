@@ -30,8 +30,8 @@ class WalledLab(Lab):
         """What of *protocols* (udp, tcp) comes from or goes to *address* is lost."""
         host, _, port = address.rpartition(":")
         for protocol in protocols:
-            self._drop(f"ip saddr {host} {protocol} sport {port}")
-            self._drop(f"ip daddr {host} {protocol} dport {port}")
+            self._rule(f"ip saddr {host} {protocol} sport {port} drop")
+            self._rule(f"ip daddr {host} {protocol} dport {port} drop")
 
     def part(self, one: str, other: str) -> None:
         """
@@ -79,10 +79,7 @@ class WalledLab(Lab):
             host, _, port = source.rpartition(":")
             whose, _, door = target.rpartition(":")
             there = f"ip daddr {whose} udp dport {door}"
-            self._drop(f"ip saddr {host} udp sport {port} {there}")
-
-    def _drop(self, what: str) -> None:
-        self._rule(f"{what} drop")
+            self._rule(f"ip saddr {host} udp sport {port} {there} drop")
 
     def _rule(self, rule: str) -> None:
         self._in_network("nft", f"add rule {TABLE} wall {rule}")

@@ -9,10 +9,8 @@ timing falls into it differs from run to run.
 from collections.abc import Callable, Iterator
 from itertools import pairwise
 from random import Random
-from typing import NamedTuple
 
 from gossipchat.errors import GossipChatError
-from gossipchat.faces.socket.client import Client
 from tests.processes.lab import Node, pause
 from tests.processes.lab.wires import WiredLab
 
@@ -21,13 +19,6 @@ MAX_DOWN = 3
 """So many are dead or frozen at a time, at most."""
 
 LONGEST_CUT_S = 8.0
-
-
-class Said(NamedTuple):
-    """What a node answered to `say`."""
-
-    id: str
-    text: str
 
 
 class Chaos:
@@ -42,10 +33,9 @@ class Chaos:
         self._dead: list[Node] = []
         self._frozen: list[Node] = []
         self._cut_ticks = 0
-        self._doors: dict[str, Client] = {}
         self._spoken = 0
-        self.said: list[Said] = []
-        """All that was acknowledged, in the order of speaking."""
+        self.said: list[tuple[str, str]] = []
+        """Id and text of all that was acknowledged, in the order of speaking."""
         self.doubtful: set[str] = set()
         """Texts whose speaker was killed before it could answer."""
         self.diary: list[str] = []
@@ -67,9 +57,6 @@ class Chaos:
             self._restart(node)
         for node in self._nodes:
             node.wait_until_up()
-        for door in self._doors.values():
-            door.close()
-        self._doors.clear()
 
     # --- one tick -----------------------------------------------------------
 
@@ -103,7 +90,6 @@ class Chaos:
     def _kill(self, node: Node) -> str:
         node.kill()
         self._dead.append(node)
-        self._hang_up(node)
         return f"kill {node.name}"
 
     def _restart(self, node: Node) -> str:
@@ -141,17 +127,9 @@ class Chaos:
         text = f"{self._spoken} by {node.name}"
         self.doubtful.add(text)
         try:
-            door = self._doors.get(node.name)
-            if door is None:
-                door = self._doors[node.name] = node.socket()
-            answer = door.ask("say", room="lobby", text=text)
+            with node.socket() as client:
+                answer = client.ask("say", room="lobby", text=text)
         except GossipChatError:
-            self._hang_up(node)  # it is just starting, or ending
-            return
+            return  # it is just starting, or ending
         self.doubtful.remove(text)
-        self.said.append(Said(answer["id"], text))
-
-    def _hang_up(self, node: Node) -> None:
-        door = self._doors.pop(node.name, None)
-        if door is not None:
-            door.close()
+        self.said.append((answer["id"], text))

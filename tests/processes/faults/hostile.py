@@ -50,9 +50,7 @@ class Hostile:
             for start in range(0, len(honest), 4)
         ]
         states = tuple(
-            NodeState(
-                NodeName(f"ghost-{n}"), home, b"", n, State(n % 4), (1, 5, 2, 2, 5, 5)
-            )
+            NodeState(NodeName(f"ghost-{n}"), home, b"", n, State(n % 4), OUR_VSN)
             for n in range(5)
         )
         swap = PushPull(join=True, nodes=states, user_state=b"\x02\x80")

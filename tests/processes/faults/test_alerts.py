@@ -157,9 +157,8 @@ def test_a_split_fires_two_alerts_a_crash_one_and_probes_see_neither(
     seen.fire()
     seen.record(3)
     seen.fire(MemberDead=nodes, ClusterSplit=nodes)
-    assert {get(one, path)[0] for one in nodes for path in ("/livez", "/readyz")} == {
-        200
-    }
+    for path in ("/livez", "/readyz"):
+        assert {get(one, path)[0] for one in nodes} == {200}
     wired.heal()
     until_whole(wired, nodes)
     seen.record(2)
@@ -177,7 +176,7 @@ def test_a_split_fires_two_alerts_a_crash_one_and_probes_see_neither(
 def test_a_flood_of_nonsense_fires_its_alert_and_one_of_talk_none(
     lab: Lab, minute: float
 ) -> None:
-    unlimited = lab.settings("[chat]\nsay_rate = 0")
+    unlimited = lab.unhurried()
     anna, bert, _ = nodes = lab.cluster(*"abc", options=(*METRICS, *unlimited))
     seen = Recording(lab, nodes, minute)
 
@@ -275,12 +274,8 @@ def test_strangers_keep_no_probe_out(lab: Lab) -> None:
     anna = lab.start("anna", *METRICS)
     where = "127.0.0.1", port_of(anna)
     with ExitStack() as idle:
-        for sent in (
-            b"",
-            b"\x16\3\1",
-            b"A" * 99_999,
-            b"GET /metrics HTTP/1.0\n\n",
-        ) * 50:
+        odd = b"", b"\x16\3\1", b"A" * 99_999, b"GET /metrics HTTP/1.0\n\n"
+        for sent in odd * 50:
             with suppress(ConnectionError):
                 idle.enter_context(socket.create_connection(where)).sendall(sent)
         assert get(anna, "/readyz?verbose") == (200, "ok\n")

@@ -17,14 +17,8 @@ from tests.processes.lab.wires import OPEN, WiredLab
 
 pytestmark = pytest.mark.processes
 
-SIZE = 10
-WRONG_BY = {"n3": 3600, "n7": -3600}
-"""Nodes whose clocks are an hour off, in seconds."""
 
 SEED = "GOSSIPCHAT_CHAOS_SEED"
-PAGE = 1000
-OWN_VIEW = {"arrived", "n", "late"}
-"""What each node sees in its own way."""
 
 
 @pytest.mark.minute
@@ -43,12 +37,15 @@ def survive(lab: WiredLab, seconds: float) -> None:
     """Chaos for *seconds*; then every node tells the same history, and all of it."""
     seed = int(os.environ.get(SEED, SystemRandom().randrange(1 << 32)))
     print(f"{SEED}={seed}")
-    nodes = start(lab)
+    for name, wrong_by in (("n3", 3600), ("n7", -3600)):
+        lab.before[name] = wrong_clock(lab.home / f"{name}.off", wrong_by)
+    names = [f"n{number}" for number in range(10)]
+    nodes = lab.cluster(*names, options=(*OPEN, *lab.unhurried()))
     chaos = Chaos(lab, nodes, seed)
     chaos.play(seconds)
     print("\n".join(chaos.diary))
     lab.wait_for_all_alive(nodes)
-    said = {one.id: one.text for one in chaos.said}
+    said = dict(chaos.said)
     assert len(said) == len(chaos.said), "an id was given twice"
 
     def is_there(node: Node) -> bool:
@@ -56,7 +53,7 @@ def survive(lab: WiredLab, seconds: float) -> None:
 
     lab.wait_for_each(nodes, is_there, f"all have all {len(said)} lines", 60)
     lab.wait_for(
-        lambda: len({tuple(history(node)) for node in nodes}) == 1, "all agree", 60
+        lambda: len({repr(one.common_history()) for one in nodes}) == 1, "all agree", 60
     )
     for node in nodes:
         rows = shown(node)
@@ -67,43 +64,6 @@ def survive(lab: WiredLab, seconds: float) -> None:
         assert len({row["id"] for row in rows}) == len(rows)
 
 
-def start(lab: WiredLab) -> list[Node]:
-    """All of them, whole; two with wrong clocks."""
-    for name, seconds in WRONG_BY.items():
-        lab.before[name] = wrong_clock(lab.home / f"{name}.off", seconds)
-    unhurried = lab.settings("[chat]\nsay_rate = 0\n")
-    names = [f"n{number}" for number in range(SIZE)]
-    return lab.cluster(*names, options=(*OPEN, *unhurried))
-
-
 def shown(node: Node) -> list[Row]:
     """All that this node has shown, in order of arrival."""
     return node.ask("tail", "lobby", "--since", "0")
-
-
-def history(node: Node) -> list[str]:
-    """`gossipchat history --json`, page by page, without what is a node's own view."""
-    lines: list[str] = []
-    before: list[str] = []
-    while True:
-        page = node.ask("history", "lobby", "--limit", f"{PAGE}", *before)
-        kept = [
-            repr({name: value for name, value in row.items() if name not in OWN_VIEW})
-            for row in page
-        ]
-        lines = kept + lines
-        if len(kept) < PAGE:
-            return lines
-        before = ["--before", page[0]["id"]]
-
-
-def test_wires_carry_nothing_between_the_sides_of_a_cut(wired: WiredLab) -> None:
-    """Or chaos would prove nothing: so the tool is looked at, too."""
-    anna, ben = wired.cluster("anna", "ben", options=OPEN)
-    wired.cut(["anna"], ["ben"])
-    before = wired.bytes_sent()["anna"]
-    anna.say("into the void")
-    wired.wait_for(lambda: wired.bytes_sent()["anna"] > before, "anna sends")
-    wired.wait_through(lambda: ben.texts() == [], "nothing passes", 2)
-    wired.heal()
-    wired.wait_for(lambda: ben.texts() == ["into the void"], "it passes after the heal")

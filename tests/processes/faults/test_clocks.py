@@ -18,9 +18,7 @@ def test_a_wrong_clock_is_named_and_keeps_nobody_from_talking(lab: Lab) -> None:
     """
     lab.before["carl"] = wrong_clock(lab.home / "carl.off", TWO_HOURS)
     others = lab.cluster("anna", "ben")
-    lab.wait_for_each(
-        others, lambda node: node.status()["links"] == 1, "both are linked"
-    )
+    lab.wait_for_each(others, lambda node: node.links() == 1, "both are linked")
     carl = lab.start("carl", seeds=others)
     off = "its clock is 2 hours ahead of most members' clocks: set it"
     lab.wait_for_each(
@@ -58,7 +56,7 @@ def test_a_clock_that_is_set_while_a_node_runs_stops_nothing(
     off = lab.home / "anna.off"
     lab.before["anna"] = wrong_clock(off, 0)
     anna, ben = lab.cluster("anna", "ben")
-    lab.wait_for(lambda: anna.status()["links"] == 1, "both are linked")
+    lab.wait_for(lambda: anna.links() == 1, "both are linked")
     set_clock(off, turn)
     anna.say("what time is it?")
     lab.wait_for(lambda: bool(ben.texts()), "anna is heard")

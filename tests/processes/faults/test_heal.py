@@ -4,12 +4,11 @@ import sqlite3
 
 import pytest
 
-from tests.processes.lab import Lab, Node
+from tests.processes.lab import Node
 from tests.processes.lab.wires import OPEN, WiredLab
 
 pytestmark = pytest.mark.processes
 
-UNHURRIED = "[chat]\nsay_rate = 0\n"
 LINE = "line {} of {}, about as long as what people write in a chat room"
 
 CONTACT_S = 60.0
@@ -46,17 +45,9 @@ def test_halves_with_2000_messages_each_are_whole_after_the_heal(
 
 
 @pytest.mark.soak
-def test_a_cut_so_short_that_links_outlive_it_costs_no_more(wired: WiredLab) -> None:
-    """What was on its way when the cable went does not come as well."""
-    heal_with(wired, four_who_talked(wired), 10_000, links_end=False)
-
-
-@pytest.mark.soak
-def test_halves_with_10000_messages_each_are_whole_after_the_heal(
-    wired: WiredLab,
-) -> None:
-    """The same as with 2000, five times as much."""
-    heal_with(wired, four_who_talked(wired), 10_000, links_end=True)
+@pytest.mark.parametrize("links_end", [False, True])
+def test_so_are_halves_with_10000(wired: WiredLab, links_end: bool) -> None:
+    heal_with(wired, four_who_talked(wired), 10_000, links_end=links_end)
 
 
 def four_who_talked(lab: WiredLab) -> list[Node]:
@@ -64,7 +55,7 @@ def four_who_talked(lab: WiredLab) -> list[Node]:
     Two pairs; the first of each has talked before, so links are eager or lazy for it.
     (A new author's lines go over all links at once.)
     """
-    options = (*OPEN, *lab.settings(UNHURRIED))
+    options = (*OPEN, *lab.unhurried())
     nodes = lab.cluster("anna", "ben", "cleo", "dan", options=options)
     for _ in range(4):
         for node in nodes[::2]:
@@ -79,29 +70,30 @@ def heal_with(lab: WiredLab, nodes: list[Node], lines: int, *, links_end: bool) 
     (unless *links_end*) as soon as these are said.
     """
     sides = nodes[:2], nodes[2:]
-    before = entries(nodes[0])
+    before = nodes[0].entries()
     lab.cut(*([node.name for node in side] for side in sides))
     for side in sides:
-        speak(lab, side[0], lines)
+        side[0].say_lines(LINE.format(number, side[0].name) for number in range(lines))
     for side in sides:
         lab.wait_for_each(
-            side, lambda node: entries(node) >= before + lines, "a side is whole", 60
+            side, lambda node: node.entries() >= before + lines, "a side is whole", 60
         )
     if links_end:
-        lab.wait_for_each(nodes, lambda node: links(node) == 1, "no link is left", 120)
+        lab.wait_for_each(nodes, lambda node: node.links() == 1, "no link is left", 120)
     runs = [run for side in sides for run in runs_bytes(side[0], before)]
     missing = 2 * sum(runs)
-    held = max(map(entries, nodes))
+    held = max(map(Node.entries, nodes))
+    assert held < before + 2 * lines, "nothing has passed the cut"
     again = duplicates(nodes)
     lab.heal()
     sent = sum(lab.bytes_sent().values())
     lab.wait_for(
-        lambda: any(entries(node) > held for node in nodes), "contact", CONTACT_S
+        lambda: any(node.entries() > held for node in nodes), "contact", CONTACT_S
     )
     all_of_it = before + 2 * lines
     patience = max(25.0, 5 * (WHOLE_S + missing / BYTES_A_SECOND))
     lab.wait_for_each(
-        nodes, lambda node: entries(node) >= all_of_it, "all are whole", patience
+        nodes, lambda node: node.entries() >= all_of_it, "all are whole", patience
     )
     cost = sum(lab.bytes_sent().values()) - sent
     again = duplicates(nodes) - again
@@ -112,16 +104,7 @@ def heal_with(lab: WiredLab, nodes: list[Node], lines: int, *, links_end: bool) 
     )
     # Who waits for a run too long, as on a busy machine, asks somebody else as well.
     assert again <= MOST_AGAIN * 2 * len(runs)
-    assert cost <= MAX_OVERHEAD * (missing + again * max(runs)) + NEW_LINKS
-
-
-def speak(lab: Lab, node: Node, lines: int) -> None:
-    """Say so many lines, as fast as the node takes them."""
-    text = "".join(LINE.format(number, node.name) + "\n" for number in range(lines))
-    ran = lab.run(
-        "gossipchat", "say", "lobby", "-", "--data", str(node.data), text=text
-    )
-    assert ran.status == 0, ran.errors
+    assert 0 < cost <= MAX_OVERHEAD * (missing + again * max(runs)) + NEW_LINKS
 
 
 def runs_bytes(node: Node, before: int) -> list[int]:
@@ -133,14 +116,5 @@ def runs_bytes(node: Node, before: int) -> list[int]:
     return [int(size) for (size,) in found]
 
 
-def entries(node: Node) -> int:
-    return int(node.status()["entries"])
-
-
-def links(node: Node) -> int:
-    return int(node.status()["links"])
-
-
 def duplicates(nodes: list[Node]) -> int:
-    counted = [node.status()["counts"] for node in nodes]
-    return sum(counts.get("runs.duplicate", 0) for counts in counted)
+    return sum(node.counted("runs.duplicate") for node in nodes)

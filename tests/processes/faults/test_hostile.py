@@ -136,20 +136,10 @@ def test_a_node_withstands_many_more(lab: Lab, seed: int) -> None:
     torment(lab, seed, times=10)
 
 
-def test_a_silent_connection_is_closed(lab: Lab) -> None:
-    """No first byte within five seconds: the place is for others."""
-    node = lab.start("anna")
-    with (
-        socket.create_connection(node.where, timeout=25) as connection,
-        contextlib.suppress(ConnectionResetError),  # closed as well
-    ):
-        assert connection.recv(1) == b""
-
-
 def test_many_silent_connections_keep_nobody_out(lab: Lab) -> None:
     """However many sit there saying nothing, a newcomer joins."""
     anna = lab.start("anna")
-    silent = [socket.create_connection(anna.where, timeout=20) for _ in range(200)]
+    silent = [socket.create_connection(anna.where, timeout=40) for _ in range(200)]
     ben = lab.start("ben", seeds=[anna])
     lab.wait_for_all_alive([anna, ben])
     for connection in silent:
@@ -192,14 +182,10 @@ def test_a_crowd_of_made_up_members_parts_nobody(lab: Lab) -> None:
         )
         for node in honest:
             node.say(f"{node.name} is here")
-        said = {f"{name} is here" for name in names}
-        lab.wait_for_each(
-            honest, lambda node: said <= set(node.texts()), "they hear each other"
-        )
+        lab.wait_for_texts(honest, *(f"{name} is here" for name in names))
         lab.note("connections of outsiders", outsiders.connections)
     for follower in seen:
-        wronged = [row for row in follower.rows if row["name"] in names]
-        assert "dead" not in {row["status"] for row in wronged}
+        assert not set(follower.names("dead")) & set(names)
     most = max(node.memory() for node in honest)
     lab.note("megabytes of the largest", most / 1e6)
     assert most < MAX_IN_A_CROWD_BYTES

@@ -1,6 +1,4 @@
-"""
-A process that is killed is known to be dead by all, at once.
-"""
+"""A process that is killed is known to be dead by all, at once."""
 
 import pytest
 
@@ -18,15 +16,5 @@ def test_a_killed_process_is_known_to_be_dead_by_proof(lab: Lab) -> None:
     victim, *others = lab.cluster("victim", "anna", "ben", "carl", "dora")
     seen = [node.follow_members() for node in others]
     victim.kill()
-    lab.wait_for_each(
-        seen,
-        lambda one: any(
-            (row["name"], row["status"]) == ("victim", "dead") for row in one.rows
-        ),
-        "all know that it was killed",
-        KNOWN_S,
-    )
-    buried = {
-        row["name"] for one in seen for row in one.rows if row["status"] == "dead"
-    }
-    assert buried == {"victim"}
+    lab.wait_for_each(seen, lambda one: "victim" in one.names("dead"), "known", KNOWN_S)
+    assert {name for one in seen for name in one.names("dead")} == {"victim"}

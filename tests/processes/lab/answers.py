@@ -47,3 +47,7 @@ class Follower:
     @property
     def texts(self) -> list[str]:
         return [row["text"] for row in self.rows]
+
+    def names(self, status: str) -> list[str]:
+        """Whom a follower of members has shown as *status*, each time."""
+        return [row["name"] for row in self.rows if row["status"] == status]

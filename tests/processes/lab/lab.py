@@ -92,6 +92,10 @@ class Lab:
         path.write_text(text, encoding="utf-8")
         return "--config", str(path)
 
+    def unhurried(self) -> tuple[str, str]:
+        """The option with which users may speak as fast as they can."""
+        return self.settings("chat.say_rate = 0")
+
     def give_key(self, key: str, *names: str) -> None:
         """These nodes find *key* in their folders at their next start."""
         for name in names:
@@ -115,6 +119,19 @@ class Lab:
             lambda node: node.names("alive") >= names,
             f"all {len(nodes)} list all as alive",
         )
+
+    def wait_for_texts(self, nodes: Sequence[Node], *texts: str) -> None:
+        """Until all tell one history, which has just these *texts*, in any order."""
+
+        def agree() -> bool:
+            first, *others = (node.common_history() for node in nodes)
+            by_id = {row["id"]: row["text"] for row in first}
+            has_all = sorted(by_id.values()) == sorted(texts) and len(first) == len(
+                texts
+            )
+            return has_all and all(other == first for other in others)
+
+        self.wait_for(agree, "all have all, once", 100)
 
     def wait_for(
         self,

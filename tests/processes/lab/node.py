@@ -6,7 +6,7 @@ import re
 import signal
 import subprocess
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -146,6 +146,23 @@ class Node:
         """Say *text*; the message's id."""
         return str(self.ask("say", room, text)[0]["id"])
 
+    def say_lines(self, lines: Iterable[str], *words: str) -> list[Row]:
+        """`gossipchat say WORDS -`, as fast as the node takes *lines*."""
+        say = ("gossipchat", "say", *(words or ["lobby"]), "-", f"--data={self.data}")
+        ran = self.lab.run(*say, text="".join(f"{line}\n" for line in lines))
+        assert ran.status == 0, ran.errors
+        return ran.rows
+
+    def common_history(self) -> list[Row]:
+        """All pages of the lobby, without what each node sees in its own way."""
+        rows = page = self.history()
+        while len(page) == 1000:
+            page = self.ask(
+                "history", "lobby", "--limit=1000", "--before", rows[0]["id"]
+            )
+            rows = page + rows
+        return [row | dict.fromkeys(("n", "arrived", "late")) for row in rows]
+
     def history(self, room: str = "lobby") -> list[Row]:
         """All that carries text, in the one order."""
         return self.ask("history", room, "--limit", "1000")
@@ -162,6 +179,15 @@ class Node:
 
     def status(self) -> Row:
         return self.ask("status")[0]
+
+    def entries(self) -> int:
+        return int(self.status()["entries"])
+
+    def links(self) -> int:
+        return int(self.status()["links"])
+
+    def counted(self, what: str) -> int:
+        return int(self.status()["counts"].get(what, 0))
 
     def member(self, name: str) -> Row:
         """One member as seen from here; empty when unknown."""

@@ -1,6 +1,4 @@
-"""
-A node's folder is copied, restored or deleted: no id is used twice, all read all.
-"""
+"""A folder is moved, copied, restored or deleted: no id is used twice, all read all."""
 
 import shutil
 import sqlite3
@@ -11,35 +9,18 @@ from contextlib import closing
 import pytest
 
 from gossipchat.log.feed import Author
-from gossipchat.log.run import Run
 from gossipchat.node.data_dir import read_identity
 from gossipchat.types import EntryId
-from tests.processes.lab import Lab, Node
+from tests.processes.lab import Lab, Node, loopback_host
 from tests.store.builders import opened, said
 
 pytestmark = pytest.mark.processes
-
-OWN_VIEW = ("n", "arrived", "late")
 
 
 def copied(node: Node, name: str) -> None:
     """The folder of *node*, which has ended, once more under *name*."""
     leave_out = shutil.ignore_patterns("*.sock")
     shutil.copytree(node.data, node.lab.home / name, ignore=leave_out)
-
-
-def put_back(node: Node, name: str) -> None:
-    """The copy *name* in place of the folder of *node*, which has ended."""
-    shutil.rmtree(node.data)
-    (node.lab.home / name).rename(node.data)
-
-
-def told(node: Node) -> list[object]:
-    """Its history, but for what is a node's own view."""
-    return [
-        {name: row[name] for name in row if name not in OWN_VIEW}
-        for row in node.history()
-    ]
 
 
 class Texts(dict[str, str]):
@@ -54,11 +35,7 @@ class Texts(dict[str, str]):
 
 def assert_all_tell(nodes: list[Node], texts: dict[str, str]) -> None:
     """The same history everywhere: each of *texts* (by id), once."""
-    lab = nodes[0].lab
-    lab.wait_for_each(
-        nodes, lambda node: len(node.ids()) == len(texts), "all have all", 60
-    )
-    lab.wait_for_each(nodes, lambda node: told(node) == told(nodes[0]), "all agree")
+    nodes[0].lab.wait_for_texts(nodes, *texts.values())
     for node in nodes:
         assert {row["id"]: row["text"] for row in node.history()} == texts
         shown = node.ask("tail", "lobby", "--since", "0")
@@ -102,16 +79,16 @@ def test_an_old_copy_and_an_empty_folder_lose_nothing_and_repeat_nothing(
     assert_all_tell([anna, ben], texts)
     assert ben.stop() == 0
     anna.kill()
-    put_back(anna, "backup")
+    shutil.rmtree(anna.data)
+    (lab.home / "backup").rename(anna.data)
     anna.restart()
     assert anna.texts() == ["before the copy"]
     texts.say(anna, "restored and alone")
     ben.restart()
     assert_all_tell([anna, ben], texts)
     anna.kill()
-    (anna.data / "gossipchat.db").unlink()
-    for side in anna.data.glob("gossipchat.db-*"):
-        side.unlink()
+    for path in anna.data.glob("gossipchat.db*"):
+        path.unlink()
     anna.restart()
     texts.say(anna, "with an empty database")
     texts.say(ben, "welcome back")
@@ -136,12 +113,6 @@ def twin_of(node: Node, tip_of: Node) -> Author:
     return pen
 
 
-def spoken(pen: Author, *texts: str) -> list[Run]:
-    """What the twin says: a run for each."""
-    now_ms = time.time_ns() // 1_000_000
-    return [pen.compose([said(text, wall_ms=now_ms, nick="twin")]) for text in texts]
-
-
 def test_both_branches_of_a_fork_are_read_by_all_alike(lab: Lab) -> None:
     """One machine, cloned in memory, used the same numbers twice; nobody picks one."""
     anna, ben, cleo = nodes = lab.cluster("anna", "ben", "cleo")
@@ -151,19 +122,16 @@ def test_both_branches_of_a_fork_are_read_by_all_alike(lab: Lab) -> None:
     first = anna.say("anna 0")
     said_by_anna = [first, anna.say("anna 1")]
     anna.kill()
-    runs = spoken(twin_of(anna, ben), "twin 0", "twin 1", "twin 2")
+    pen, now_ms = twin_of(anna, ben), time.time_ns() // 1_000_000
+    runs = [pen.compose([said(f"twin {n}", wall_ms=now_ms)]) for n in range(3)]
     with opened(ben.data / "gossipchat.db") as kept:
         kept.put(*runs)
     assert EntryId(*runs[0].feed, runs[0].first) == EntryId.parse(first)
     ben.restart()
     anna.restart()
     texts = {"both", "anna 0", "anna 1", "twin 0", "twin 1", "twin 2"}
-    lab.wait_for_each(
-        nodes, lambda node: set(node.texts()) == texts, "all have both branches", 60
-    )
-    lab.wait_for(lambda: told(anna) == told(ben) == told(cleo), "all tell the same")
+    lab.wait_for_texts(nodes, *texts)
     rows = cleo.history()
-    assert len(rows) == len({row["id"] for row in rows}) == len(texts)
     assert {row["text"] for row in rows if row.get("fork")} == texts - {"both"}
     assert not set(said_by_anna) & {row["id"] for row in rows}  # she is renamed, too
     lab.wait_for(lambda: "speaks in this node's name" in anna.said(), "anna is warned")
@@ -184,3 +152,25 @@ def test_a_backup_of_a_running_node_costs_it_nothing(lab: Lab) -> None:
     anna.kill()
     anna.restart()
     assert anna.texts() == ["before", "after"]
+
+
+def test_a_node_that_moves_is_taken_at_its_new_address(lab: Lab) -> None:
+    """Leave, copy the folder, start it there: the same member to all."""
+    anna, ben, cleo = lab.cluster("anna", "ben", "cleo")
+    said = {anna.say("before"), ben.say("I am moving")}
+    lab.wait_for_texts([anna, ben, cleo], "before", "I am moving")
+    identity = ben.status()["id"]
+    assert ben.command_line("leave").status == 0
+    assert ben.ended() == 0
+    ben.data = ben.data.rename(lab.home / "another machine")
+    before, ben.listen = ben.address, f"{loopback_host()}:0"
+    ben.begin()
+    ben.wait_until_up()
+    assert ben.address != before
+    lab.wait_for_all_alive([anna, ben, cleo])
+    lab.wait_for_member([anna, cleo], "ben", address=ben.address, id=identity)
+    assert set(ben.ids()) == said
+    said |= {ben.say("here I am"), cleo.say("welcome")}
+    lab.wait_for_each(
+        [anna, ben, cleo], lambda node: set(node.ids()) == said, "all hear all"
+    )

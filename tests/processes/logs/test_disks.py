@@ -8,7 +8,7 @@ import shutil
 import signal
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -20,9 +20,6 @@ pytestmark = [
     pytest.mark.skipif(os.geteuid() != 0, reason="mounting needs root: make test"),
 ]
 
-strace = pytest.mark.skipif(
-    shutil.which("strace") is None, reason="strace isn't installed"
-)
 
 RECOVERY_S = 40.0
 """A failing disk is tried every 5 s; what was missed is asked for within 30 s more."""
@@ -76,11 +73,9 @@ def fill(folder: Path) -> Path:
     filler = folder / "filler"
     with filler.open("wb", buffering=0) as file:
         for size in (1 << 16, 1 << 12, 1):
-            while True:
-                try:
+            with suppress(OSError):
+                while True:
                     file.write(bytes(size))
-                except OSError:
-                    break
     return filler
 
 
@@ -93,10 +88,6 @@ def refused(node: Node, text: str) -> str:
 
 def store_ok(node: Node) -> bool:
     return bool(node.status()["store"]["ok"])
-
-
-def warned(node: Node) -> bool:
-    return any(warning["member"] is None for warning in node.status()["warnings"])
 
 
 def all_is_well(lab: Lab, sick: Node, others: list[Node]) -> None:
@@ -128,7 +119,10 @@ def test_a_full_disk(lab: Lab) -> None:
         )
         assert "is full" in refusal
         lab.wait_for(lambda: not store_ok(sick), "its status says so")
-        lab.wait_for(lambda: warned(sick), "and warns")
+        lab.wait_for(
+            lambda: None in [x["member"] for x in sick.status()["warnings"]],
+            "and warns",
+        )
         meanwhile = ben.say("meanwhile")
         lab.wait_for(lambda: meanwhile in cleo.ids(), "the others talk on")
         assert not sick.names("dead")
@@ -158,35 +152,20 @@ def test_a_disk_that_was_full_at_kill_9_keeps_what_was_acknowledged(lab: Lab) ->
         sick.stop()
 
 
-@strace
-@pytest.mark.parametrize("error", ["EIO", "ENOSPC"])
-def test_a_disk_whose_fsync_fails(lab: Lab, error: str) -> None:
-    """What can't be made sure of is refused; the others don't notice."""
+@pytest.mark.skipif(shutil.which("strace") is None, reason="strace isn't installed")
+@pytest.mark.parametrize("error", ["EIO", "ENOSPC", "EROFS"])
+def test_a_disk_that_fails(lab: Lab, error: str) -> None:
+    """Its syncs do; or its writes, as when the kernel remounts a broken file system."""
     sick, ben = lab.cluster("sick", "ben")
-    before = sick.say("before")
-    with injected(lab, sick, "fsync,fdatasync", error):
+    before, read_only = sick.say("before"), error == "EROFS"
+    with injected(lab, sick, "pwrite64" if read_only else "fsync,fdatasync", error):
         assert "the disk" in refused(sick, "not on disk")
         lab.wait_for(lambda: not store_ok(sick), "its status says so")
         meanwhile = ben.say("meanwhile")
+        assert not read_only or sick.ids() == [before], "it still shows what it has"
         assert not sick.names("dead")
     all_is_well(lab, sick, [ben])
     assert {before, meanwhile} <= set(sick.ids())
-    assert "not on disk" not in ben.texts()
-
-
-@strace
-def test_a_database_that_becomes_read_only(lab: Lab) -> None:
-    """As when the kernel remounts a broken file system: every write is refused."""
-    sick, ben = lab.cluster("sick", "ben")
-    before = sick.say("before")
-    with injected(lab, sick, "pwrite64", "EROFS"):
-        assert refused(sick, "not on disk")
-        lab.wait_for(lambda: not store_ok(sick), "its status says so")
-        meanwhile = ben.say("meanwhile")
-        assert sick.ids() == [before], "it still shows what it has"
-        assert not sick.names("dead")
-    all_is_well(lab, sick, [ben])
-    assert meanwhile in sick.ids()
     assert "not on disk" not in ben.texts()
 
 

@@ -9,21 +9,6 @@ from tests.processes.lab import Lab, Node
 
 pytestmark = pytest.mark.processes
 
-UNHURRIED = "[chat]\nsay_rate = 0\n"
-"""Users may speak as fast as they can."""
-
-
-def assert_nothing_twice(*nodes: Node) -> None:
-    """Equal histories soon, and each id in them once."""
-    told: list[list[str]] = []
-
-    def alike() -> bool:
-        told[:] = [node.ids() for node in nodes]
-        return all(ids == told[0] for ids in told)
-
-    nodes[0].lab.wait_for(alike, "all tell the same")
-    assert len(set(told[0])) == len(told[0])
-
 
 @pytest.mark.daily
 def test_what_say_acknowledged_outlives_kill_9(lab: Lab) -> None:
@@ -40,12 +25,12 @@ def test_what_say_acknowledged_outlives_kill_9(lab: Lab) -> None:
         assert {row["id"]: row["text"] for row in anna.history()} == said
     ben = lab.start("ben", seeds=[anna])
     lab.wait_for(lambda: ben.ids() == list(said), "ben has it all")
-    assert_nothing_twice(anna, ben)
+    lab.wait_for_texts([anna, ben], *said.values())
 
 
 def test_what_a_stream_acknowledged_outlives_kill_9(lab: Lab) -> None:
     """In the middle of many lines: each id that was printed is there again."""
-    anna, ben = lab.cluster("anna", "ben", options=lab.settings(UNHURRIED))
+    anna, ben = lab.cluster("anna", "ben", options=lab.unhurried())
     printed = lab.home / "printed.log"
     endless = lab.spawn("seq", "inf", output=subprocess.PIPE).stdout
     assert endless is not None
@@ -59,14 +44,14 @@ def test_what_a_stream_acknowledged_outlives_kill_9(lab: Lab) -> None:
     rows = [line for line in printed.read_text().splitlines() if line.startswith("{")]
     promised = {json.loads(row)["id"] for row in rows}
     anna.restart()
-    missing = promised - {row["id"] for row in anna.ask("tail", "--since", "0")}
-    assert missing == set()
+
+    def has(node: Node) -> set[str]:
+        return {row["id"] for row in node.ask("tail", "--since", "0")}
+
+    assert promised <= has(anna)
     anna.say("end")
 
-    def ben_has_it_all() -> bool:
-        return promised <= {row["id"] for row in ben.ask("tail", "--since", "0")}
-
-    lab.wait_for(ben_has_it_all, f"all {len(promised)} promised lines have reached ben")
+    lab.wait_for(lambda: promised <= has(ben), "all promised lines have reached ben")
 
 
 @pytest.mark.daily
@@ -78,26 +63,13 @@ def test_a_node_killed_among_others_comes_back_with_all_it_said(lab: Lab) -> Non
     ben.say("is anna gone?")
     anna.restart()
     anna.say("no")
-    said = {"last words", "is anna gone?", "no"}
-    lab.wait_for_each(
-        (anna, ben, cleo), lambda node: set(node.texts()) == said, "all have it all"
-    )
-    assert_nothing_twice(anna, ben, cleo)
+    lab.wait_for_texts([anna, ben, cleo], "last words", "is anna gone?", "no")
 
 
 def test_who_starts_last_gets_the_whole_history(lab: Lab) -> None:
     """From whoever is there, in the same order."""
-    anna, ben = lab.cluster("anna", "ben", options=lab.settings(UNHURRIED))
+    anna, ben = lab.cluster("anna", "ben", options=lab.unhurried())
+    lines = [f"line {number}" for number in range(150)]
     for node in (anna, ben):
-        text = "".join(f"{node.name} {number}\n" for number in range(150))
-        ran = lab.run(
-            *("gossipchat", "say", "lobby", "-", "--data", str(node.data)),
-            *("--json",),
-            text=text,
-        )
-        assert ran.status == 0, ran
-        assert len({row["id"] for row in ran.rows}) == 150
-    last = lab.start("last", seeds=[ben])
-    lab.wait_for(lambda: len(last.ids()) == 300, "the last has 300 lines")
-    lab.wait_for(lambda: len(anna.ids()) == len(ben.ids()) == 300, "so have the others")
-    assert_nothing_twice(anna, ben, last)
+        assert len({row["id"] for row in node.say_lines(lines)}) == 150
+    lab.wait_for_texts([anna, ben, lab.start("last", seeds=[ben])], *lines, *lines)

@@ -1,4 +1,4 @@
-"""A long history: who has it starts at once, and who lacks it chats meanwhile."""
+"""A long history: who has it, who lacks it, and who does not want it."""
 
 import pytest
 
@@ -8,30 +8,16 @@ from tests.processes.lab.past import write_past
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.parametrize("lines", [10**5, pytest.param(10**6, marks=pytest.mark.soak)])
 def test_who_joins_100000_messages_reads_the_newest_and_chats_at_once(
-    lab: Lab,
+    lab: Lab, lines: int
 ) -> None:
     """A node that has them starts at once; who is killed half-way ends whole."""
-    catch_up(lab, 100_000, 300)
-
-
-@pytest.mark.soak
-def test_who_joins_a_million_messages_reads_the_newest_and_chats_at_once(
-    lab: Lab,
-) -> None:
-    """The same, ten times as long."""
-    catch_up(lab, 1_000_000, 1800)
-
-
-def catch_up(lab: Lab, lines: int, patience: float) -> None:
-    """
-    One node has *lines* lines; another begins with nothing, is killed half-way and
-    has all within *patience* seconds.
-    """
+    patience = 300 if lines == 10**5 else 1800
     write_past(lab.home / "old", lines)
     old = lab.begin("old")
     lab.wait_for(old.is_up, f"a node with {lines} messages is up")
-    assert entries(old) >= lines
+    assert old.entries() >= lines
     new = lab.start("new", seeds=[old])
     both = {"old", "new"}
     lab.wait_for(lambda: new.names("alive") == both, "new lists all")
@@ -42,23 +28,18 @@ def catch_up(lab: Lab, lines: int, patience: float) -> None:
     )
     arrived = [row["n"] for row in new.ask("history", "lobby")]
     assert max(arrived) < lines * 0.9, "the newest came last"
-    chat(lab, new, old)
-    lab.wait_for(lambda: entries(new) > lines * 0.4, "new has nearly half", patience)
-    new.kill()
-    old.freeze()  # so that what new has after its start is what it has kept
-    new.restart()
-    lab.note("per cent that new has kept", 100 * entries(new) / lines)
-    assert entries(new) > lines * 0.3
-    old.thaw()
-    lab.wait_for(lambda: entries(new) == entries(old), "new has all", patience)
-    assert page(new) == page(old)
-
-
-def chat(lab: Lab, new: Node, old: Node) -> None:
-    """Each hears the other while the past comes in."""
     asked, answered = new.say("I am new here"), old.say("welcome")
     lab.wait_for(lambda: asked in page(old), "new is heard")
     lab.wait_for(lambda: answered in page(new), "new hears")
+    lab.wait_for(lambda: new.entries() > lines * 0.4, "new has nearly half", patience)
+    new.kill()
+    old.freeze()  # so that what new has after its start is what it has kept
+    new.restart()
+    lab.note("per cent that new has kept", 100 * new.entries() / lines)
+    assert new.entries() > lines * 0.3
+    old.thaw()
+    lab.wait_for(lambda: new.entries() == old.entries(), "new has all", patience)
+    assert page(new) == page(old)
 
 
 def page(node: Node, before: str | None = None) -> list[str]:
@@ -67,5 +48,24 @@ def page(node: Node, before: str | None = None) -> list[str]:
     return [row["id"] for row in node.ask("history", "lobby", *options)]
 
 
-def entries(node: Node) -> int:
-    return int(node.status()["entries"])
+def test_a_node_that_keeps_seconds_among_nodes_that_keep_all(lab: Lab) -> None:
+    """What is too old goes here, is not asked for again, and stays with the others."""
+    short = lab.settings("[store]\nmax_age = 8\ntrim_interval = 0.5\n")
+    anna = lab.start("anna")
+    ben = lab.start("ben", *short, seeds=[anna])
+    shown = ben.follow("tail", "lobby")  # it remembers what ben lets go of
+    lab.wait_for(
+        lambda: anna.asked("say", "lobby", "old") and shown.rows, "ben has heard it"
+    )
+    old = [shown.rows[0]["id"], ben.say("old, too")]
+    lab.wait_for(lambda: ben.ids() == [], "ben has let go of it")
+    new = ben.say("new")
+    lab.wait_for(lambda: new in anna.ids(), "anna hears ben")
+    assert set(old) < set(anna.ids())
+    lab.wait_for(lambda: ben.status()["whole"], "nothing is missing to ben")
+    ben.kill()
+    ben.restart()
+    lab.wait_for_all_alive([anna, ben])
+    lab.wait_through(lambda: not set(old) & set(ben.ids()), "it stays away", 3)
+    cleo = lab.start("cleo", seeds=[ben])
+    lab.wait_for(lambda: set(cleo.ids()) >= {*old, new}, "cleo gets all from anna")

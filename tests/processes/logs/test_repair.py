@@ -12,13 +12,10 @@ pytestmark = pytest.mark.processes
 def talk(*nodes: Node) -> list[str]:
     """Some lines by each; the ids, once all have all."""
     for node in nodes:
-        for number in range(3):
-            node.say(f"{node.name} {number}")
-    first = nodes[0]
-    first.lab.wait_for_each(
-        nodes, lambda node: len(node.ids()) == 3 * len(nodes), "all have all"
-    )
-    return first.ids()
+        for text in "abc":
+            node.say(text)
+    nodes[0].lab.wait_for_texts(nodes, *"abc" * len(nodes))
+    return nodes[0].ids()
 
 
 def test_a_damaged_database_is_moved_aside_and_fetched_anew(lab: Lab) -> None:
@@ -89,7 +86,7 @@ def test_a_run_that_has_rotted_is_mended_while_the_node_runs(lab: Lab) -> None:
     database.close()
     ben.restart()
     lab.wait_for(lambda: "were damaged on disk" in ben.said(), "it is found")
-    lab.wait_for(lambda: entries(ben) == entries(anna), "ben has it all again")
+    lab.wait_for(lambda: ben.entries() == anna.entries(), "ben has it all again")
     lab.wait_for(lambda: ben.ids() == said, "and tells it")
     assert arrived(ben) == before, "nothing was shown twice"
     lab.wait_for(lambda: ben.texts() == anna.texts(), "both show the same")
@@ -98,7 +95,3 @@ def test_a_run_that_has_rotted_is_mended_while_the_node_runs(lab: Lab) -> None:
 def arrived(node: Node) -> list[tuple[int, str]]:
     """What was shown here, in order of arrival."""
     return [(row["n"], row["id"]) for row in node.ask("tail", "--since", "0")]
-
-
-def entries(node: Node) -> int:
-    return int(node.status()["entries"])

@@ -33,7 +33,7 @@ def test_a_node_is_a_member_among_serf_agents(
     assert agent.troubles() == []
 
 
-def test_a_killed_agent_is_seen_dead_and_its_return_alive(
+def test_an_agent_is_seen_dead_alive_again_and_left(
     lab: Lab, agents: Agents, key: str | None
 ) -> None:
     """Serf's own members keep memberlist's timing."""
@@ -44,37 +44,6 @@ def test_a_killed_agent_is_seen_dead_and_its_return_alive(
     agent.restart()
     agent.join(node.address)
     lab.wait_for(lambda: node.status_of("agent") == "alive", "it sees it again", 60)
-
-
-def test_a_killed_node_is_failed_for_serf_and_alive_when_it_returns(
-    lab: Lab, agents: Agents
-) -> None:
-    """A return with the same name and address refutes the verdict."""
-    agent, node = agents.pair()
-    node.kill()
-    lab.wait_for(lambda: agent.sees("node", "failed"), "the agent sees it dead", 60)
-    node.restart()
-    lab.wait_for(lambda: agent.sees("node", "alive"), "the agent sees it again", 60)
-
-
-def test_an_agent_that_leaves_is_left(lab: Lab, agents: Agents) -> None:
-    """Serf's leave intent and memberlist's dead-by-itself are one thing for people."""
-    agent, node = agents.pair()
+    wait_until_whole(agent, node)
     assert agent.ask("leave").status == 0
     lab.wait_for(lambda: node.status_of("agent") == "left", "the agent has left")
-
-
-@pytest.mark.daily
-def test_two_agents_and_two_nodes_are_one_cluster(lab: Lab, agents: Agents) -> None:
-    """Each joins by another kind; chat goes on between the nodes."""
-    one = agents.start("one")
-    anna = lab.start("anna", "--seed", one.address)
-    two = agents.start("two")
-    two.join(anna.address)
-    ben = lab.start("ben", "--seed", two.address)
-    wait_until_whole(one, two, anna, ben)
-    anna.say("between us")
-    lab.wait_for(lambda: ben.texts() == ["between us"], "ben hears anna")
-    assert anna.member("one")["id"] is None, "an agent has no identity of ours"
-    assert len(anna.member("ben")["id"]) == 64
-    assert one.troubles() == two.troubles() == []

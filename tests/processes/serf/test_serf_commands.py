@@ -86,8 +86,8 @@ def test_user_events_go_both_ways(mixed: Mixed) -> None:
 
 def test_an_event_too_long_for_a_packet_is_refused(mixed: Mixed) -> None:
     """At the sender, with the limit in the sentence."""
-    ran = mixed.anna.command_line("event", "long", "x" * 5000)
-    assert ran.status == 1
+    ran = mixed.anna.command_line("event", "long", "x" * 1500)
+    assert (ran.status, ran.output) == (1, "")
     assert re.search(r"\d{3,4}.*most|most.*\d{3,4}", ran.last_line), ran
 
 
@@ -102,16 +102,6 @@ def acked(asker: Node | Agent, *filters: str) -> set[str]:
     return {row["from"] for row in rows if row["ack"]}
 
 
-def test_queries_are_acked_on_both_sides(mixed: Mixed) -> None:
-    """By everybody, whoever asks; who is busy for a second is asked again."""
-    askers: list[Node | Agent] = [mixed.anna, mixed.agent]
-    mixed.lab.wait_for_each(
-        askers,
-        lambda asker: acked(asker) == {"anna", "ben", "serf"},
-        "everybody acks",
-    )
-
-
 def test_queries_reach_those_that_are_meant_on_both_sides(mixed: Mixed) -> None:
     """Row b': by name and by tag, from either side, with answers by detours too."""
     mixed.anna.ask("tags", "set", "role=web")
@@ -123,6 +113,8 @@ def test_queries_reach_those_that_are_meant_on_both_sides(mixed: Mixed) -> None:
         what = f"{', '.join(sorted(who)) or 'nobody'} acks {asker.name}"
         mixed.lab.wait_for(lambda: acked(asker, *filters) == who, what)
 
+    meant(mixed.anna, (), {"anna", "ben", "serf"})
+    meant(mixed.agent, (), {"anna", "ben", "serf"})
     detour = "-relay-factor=2"
     meant(mixed.agent, (detour, "-node=ben", "-node=serf"), {"ben", "serf"})
     meant(mixed.agent, (detour, "-tag=role=^w.b$"), {"anna"})
@@ -182,21 +174,22 @@ def test_keys_are_rotated_from_either_side_while_chat_goes_on(
     lab.wait_for(lambda: mixed.agent.sees("ben", "alive"), "ben is back")
 
 
-def test_a_node_without_keys_says_so(lab: Lab) -> None:
-    """And what to do."""
-    anna = lab.start("anna")
-    ran = anna.command_line("keys", "list")
+def test_a_node_without_keys_says_what_to_do(mixed: Mixed) -> None:
+    ran = mixed.anna.command_line("keys", "list")
     assert ran.status == 1
     assert "keygen --write" in ran.last_line
 
 
 def test_tags_are_seen_and_changed_at_run_time(lab: Lab, agents: Agents) -> None:
     """In `serf members -detailed`; those of the start come back with a restart."""
-    agent = agents.start("serf", "-tag=role=agent")
+    agent = agents.start("serf", "-tag=role=agent", "-tag=zone=ö1")
     anna = lab.start("anna", "--seed", agent.address, "--tag", "role=web")
     wait_until_whole(agent, anna)
     assert tags_of(agent, "anna")["role"] == "web"
-    assert anna.member("serf")["tags"] == {"role": "agent"}
+    assert anna.member("serf")["tags"] == {"role": "agent", "zone": "ö1"}
+    assert agent.detailed()["anna"]["addr"] == anna.address
+    for member in agent.detailed().values():
+        assert member["protocol"] == {"min": 2, "max": 5, "version": 5}
     (now,) = anna.ask("tags", "set", "role=db", "rack=b3")
     assert (now["tags"]["role"], now["tags"]["rack"]) == ("db", "b3")
     lab.wait_for(lambda: tags_of(agent, "anna")["role"] == "db", "serf sees the change")

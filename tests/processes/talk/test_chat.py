@@ -84,7 +84,10 @@ def test_the_node_of_a_killed_terminal_ends_when_the_last_one_has_gone(
 
 
 def test_leaving_keeps_a_node_that_was_there(lab: Lab, friend: Node) -> None:
-    """It belongs to someone else."""
+    """It is someone else's: options for it would be without effect, and are refused."""
+    ran = friend.command_line("chat", "--seed", "127.0.0.1:1")
+    assert ran.status == 1, ran
+    assert "runs" in ran.last_line or "running" in ran.last_line, ran
     screen = Screen(lab, "gossipchat", "chat", "--data", str(friend.data))
     screen.type("I only visit")
     lab.wait_for(lambda: friend.texts() == ["I only visit"], "the node hears me")
@@ -92,10 +95,3 @@ def test_leaving_keeps_a_node_that_was_there(lab: Lab, friend: Node) -> None:
     assert screen.ended() == 0
     screen.close()
     assert friend.command_line("status").status == 0
-
-
-def test_node_options_while_a_node_runs_are_refused(lab: Lab, friend: Node) -> None:
-    """They would be without effect, and nobody would know."""
-    ran = friend.command_line("chat", "--seed", "127.0.0.1:1")
-    assert ran.status == 1, ran
-    assert "runs" in ran.last_line or "running" in ran.last_line, ran

@@ -1,18 +1,16 @@
-"""What can be said beside lines: on real nodes, seen from the others."""
+"""Lines, and what else can be said: on real nodes, seen from the others."""
 
 from pathlib import Path
 
 import pytest
 
 from gossipchat.errors import TooFast
-from tests.processes.lab import Lab, Row
+from tests.processes.lab import Lab
 
 pytestmark = pytest.mark.processes
 
 
-def test_an_edit_a_redaction_and_a_reaction_are_seen_on_the_other_node(
-    lab: Lab,
-) -> None:
+def test_edits_redactions_and_reactions_are_seen_and_found_by_all(lab: Lab) -> None:
     """All nodes show the same; only who said a line may change it."""
     anna, ben = lab.cluster("anna", "ben")
     one, two = anna.say("helo"), anna.say("oops")
@@ -22,7 +20,7 @@ def test_an_edit_a_redaction_and_a_reaction_are_seen_on_the_other_node(
     ben.ask("react", one, "\N{THUMBS UP SIGN}", "--nick", "benny")
 
     def same() -> bool:
-        rows = [[plain(row) for row in node.history()] for node in (anna, ben)]
+        rows = [node.common_history() for node in (anna, ben)]
         return rows[0] == rows[1] and "reactions" in rows[0][0]
 
     lab.wait_for(same, "both show the same")
@@ -30,12 +28,11 @@ def test_an_edit_a_redaction_and_a_reaction_are_seen_on_the_other_node(
     assert (shown["text"], shown["edited"]) == ("helo", "hello")
     assert shown["reactions"] == {"\N{THUMBS UP SIGN}": ["benny"]}
     assert (taken_back["text"], taken_back["redacted"]) == ("", True)
+    for node in (anna, ben):
+        assert [row["id"] for row in node.ask("search", "hello")] == [one]
+        assert node.ask("search", "oops") == node.ask("search", "hello", "you") == []
     for words in (["edit", one, "mine"], ["redact", one]):
         assert ben.command_line(*words).status == 1
-
-
-def plain(row: Row) -> Row:
-    return {key: row[key] for key in row if key not in ("n", "arrived", "late")}
 
 
 def test_a_private_message_reaches_who_was_away_though_its_author_is_gone(
@@ -68,32 +65,20 @@ def test_a_flood_is_refused_and_nothing_else(lab: Lab) -> None:
         for _ in range(20):  # a command for each could be slow enough to pass
             door.ask("say", room="lobby", text="again", nick="hasty")
     anna.say("somebody else")
-    paced = lab.run(
-        *("gossipchat", "say", "ops", "-", "--nick", "patient"),
-        *("--data", str(anna.data)),
-        text="".join(f"{number}\n" for number in range(7)),
-    )
-    assert paced.status == 0
-    assert anna.texts("ops") == [f"{number}" for number in range(7)]
+    anna.say_lines("1234567", "--nick=patient", "ops")
+    assert anna.texts("ops") == [*"1234567"]
 
 
-def test_a_search_finds_the_same_on_every_node(lab: Lab) -> None:
-    """Indexed or not, edited or taken back."""
-    anna, ben = lab.cluster("anna", "ben")
-    for text in ("red apple", "green apple", "red pear"):
-        anna.say(text)
-    last = ben.say("the last red apple")
-    lab.wait_for(lambda: len(anna.history()) == 4, "anna has it all")
-    lab.wait_for(lambda: len(ben.history()) == 4, "ben has it all")
-    green = next(row for row in anna.history() if row["text"] == "green apple")
-    anna.ask("edit", green["id"], "red", "plum")
-    ben.ask("redact", last)
-    found = ["red apple", "green apple", "red pear"]
-
-    def both_find() -> bool:
-        rows = [node.ask("search", "red") for node in (anna, ben)]
-        ids = [[row["id"] for row in each] for each in rows]
-        return ids[0] == ids[1] and [row["text"] for row in rows[0]] == found
-
-    lab.wait_for(both_find, "both find the same")
-    assert [row["text"] for row in ben.ask("search", "red", "apple")] == ["red apple"]
+@pytest.mark.daily
+def test_a_line_said_on_any_is_shown_on_all_once_in_its_room(lab: Lab) -> None:
+    """Two equal texts are two messages; `lobby` and `#lobby` are one room."""
+    nodes = lab.cluster("anna", "ben", "cleo")
+    watching = [node.follow("tail", "lobby", "--since", "0") for node in nodes]
+    nodes[0].say("out there", "garden")
+    said = [node.say("ok", room) for room in ("lobby", "#lobby") for node in nodes]
+    lab.wait_for_texts(nodes, *["ok"] * 6)
+    lab.wait_for_each(watching, lambda seen: len(seen.rows) >= 6, "all is shown")
+    for seen in watching:
+        assert sorted(row["id"] for row in seen.rows) == sorted(said)
+    lab.wait_for(lambda: nodes[1].texts("garden") == ["out there"], "the garden's line")
+    assert {row["room"] for row in nodes[1].ask("rooms")} == {"#lobby", "#garden"}

@@ -4,12 +4,10 @@ The four questions that the authors of the old chat left open, turned round.
 Theirs was a chain of peers: each knew who it had joined by, and passed messages on.
 """
 
-from collections import Counter
 from collections.abc import Callable
 
 import pytest
 
-from gossipchat.faces.socket.client import Client
 from tests.processes.lab import Lab, Node
 
 pytestmark = pytest.mark.processes
@@ -18,19 +16,6 @@ pytestmark = pytest.mark.processes
 def leave(node: Node) -> None:
     assert node.command_line("leave").status == 0
     assert node.ended() == 0
-
-
-def chain(lab: Lab) -> list[Node]:
-    """Five nodes that were each told only of the one before; all see all."""
-    nodes: list[Node] = []
-    for name in "abcde":
-        nodes.append(lab.start(name, seeds=nodes[-1:]))
-    lab.wait_for_all_alive(nodes)
-    return nodes
-
-
-def linked(node: Node) -> int:
-    return int(node.ask("status")[0]["links"])
 
 
 @pytest.mark.parametrize(
@@ -61,7 +46,10 @@ def test_when_the_first_node_quits_all_others_stay_one_network(
 
 def test_in_a_chain_whose_middle_is_killed_both_ends_talk_on(lab: Lab) -> None:
     """What A sent the instant before reaches D and E, long before C is called dead."""
-    nodes = chain(lab)
+    nodes: list[Node] = []
+    for name in "abcde":
+        nodes.append(lab.start(name, seeds=nodes[-1:]))
+    lab.wait_for_all_alive(nodes)
     a, b, c, d, e = nodes
     rest = [a, b, d, e]
     watching = [node.follow("tail", "lobby", "--since", "0") for node in rest]
@@ -82,6 +70,14 @@ def test_in_a_chain_whose_middle_is_killed_both_ends_talk_on(lab: Lab) -> None:
     lab.wait_for_each(
         rest, lambda node: node.status_of("c") == "dead", "all list c as dead", 60
     )
+    for node in (a, e):  # B and D were told of A and C alone
+        node.kill()
+    b.say("is anybody there?")
+    lab.wait_for(lambda: "is anybody there?" in d.texts(), "d hears b")
+    d.kill()
+    d.restart()
+    d.say("I am")
+    lab.wait_for(lambda: "I am" in b.texts(), "b hears d, whose seed is dead")
 
 
 def test_with_links_to_several_nothing_is_shown_twice_and_nothing_circles(
@@ -92,62 +88,29 @@ def test_with_links_to_several_nothing_is_shown_twice_and_nothing_circles(
     known by their place, counted and go no further.
     """
     nodes = lab.cluster("ann", "ben", "cleo", "dan", "eve", "fay")
-    lab.wait_for_each(nodes, lambda node: linked(node) >= 2, "all have several links")
+    lab.wait_for_each(nodes, lambda node: node.links() >= 2, "all have several links")
     watching = [node.follow("tail", "lobby", "--since", "0") for node in nodes]
     said = [f"{node.name} {line}" for line in range(10) for node in nodes]
-    doors = [node.socket() for node in nodes]
-    for line in range(10):
-        for node, door in zip(nodes, doors, strict=True):
-            door.ask("say", room="lobby", text=f"{node.name} {line}")
+    for node, text in zip(nodes * 10, said, strict=True):
+        node.say(text)
     lab.wait_for_each(
         watching, lambda seen: len(seen.rows) >= len(said), "everyone has heard all"
     )
-    wait_until_quiet(lab, doors)
-    for watcher, node in zip(watching, nodes, strict=True):
-        assert Counter(watcher.texts) == Counter(said)
-        assert len(set(node.ids())) == len(said)
-    assert len({tuple(node.ids()) for node in nodes}) == 1, "all tell the same"
-    taken = sum(counted(node)["runs.taken"] for node in nodes)
-    again = sum(counted(node)["runs.duplicate"] for node in nodes)
-    # counted after what has come of it: so nothing has come that was not sent
-    sent = sum(map(runs_sent, doors))
-    for door in doors:
-        door.close()
+    looks: list[int] = []
+
+    def total(what: str) -> int:
+        return sum(node.counted(f"runs.{what}") for node in nodes)
+
+    def nothing_moves() -> bool:
+        looks.append(total("sent"))
+        return looks[-4:] == looks[-1:] * 4
+
+    lab.wait_for(nothing_moves, "nothing circles")
+    assert all(sorted(watcher.texts) == sorted(said) for watcher in watching)
+    lab.wait_for_texts(nodes, *said)
+    # in this order: so nothing has come that was not sent
+    taken, again, sent = map(total, ("taken", "duplicate", "sent"))
     lab.note("copies that were not needed, for each that was", again / taken)
     # were everyone linked to everyone, each link would carry a message once each way
     ways = len(nodes) * (len(nodes) - 1)
     assert again + taken <= sent <= ways * (len(said) + len(nodes))
-
-
-def counted(node: Node) -> Counter[str]:
-    """What this node has counted since its start."""
-    return Counter(node.ask("status")[0]["counts"])
-
-
-def runs_sent(door: Client) -> int:
-    """How many runs the node has sent since its start."""
-    return int(door.ask("status")["counts"].get("runs.sent", 0))
-
-
-def wait_until_quiet(lab: Lab, doors: list[Client]) -> None:
-    """Until no run is on its way any more."""
-    last: list[int] = []
-
-    def nothing_moves() -> bool:
-        last.append(sum(map(runs_sent, doors)))
-        return len(last) > 3 and len(set(last[-4:])) == 1
-
-    lab.wait_for(nothing_moves, "nothing circles")
-
-
-def test_the_neighbours_of_a_dead_node_find_each_other_by_themselves(lab: Lab) -> None:
-    """B and D were told of A and C alone; all three others die, and one restarts."""
-    a, b, c, d, e = chain(lab)
-    for node in (a, c, e):
-        node.kill()
-    b.say("is anybody there?")
-    lab.wait_for(lambda: d.texts() == ["is anybody there?"], "d hears b")
-    d.kill()
-    d.restart()
-    d.say("I am")
-    lab.wait_for(lambda: "I am" in b.texts(), "b hears d, whose seed is dead")

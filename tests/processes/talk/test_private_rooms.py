@@ -53,10 +53,7 @@ def have(lab: Lab, nodes: Sequence[Node], *texts: str) -> None:
 
 
 def carry_the_same(lab: Lab, nodes: Sequence[Node]) -> None:
-    def entries() -> set[int]:
-        return {node.ask("status")[0]["entries"] for node in nodes}
-
-    lab.wait_for(lambda: len(entries()) == 1, "all carry all", 90)
+    lab.wait_for(lambda: len({one.entries() for one in nodes}) == 1, "all carry it", 90)
 
 
 def test_three_of_five_have_a_room_through_kills_splits_and_absence(
@@ -125,17 +122,14 @@ def test_members_removed_on_both_sides_of_a_split_are_both_out(wired: WiredLab) 
 
 
 def test_who_is_still_catching_up_waits_before_removing(lab: Lab) -> None:
-    anna, bert = people(
-        lab, "anna", "bert", options=lab.settings("[chat]\nsay_rate = 0")
-    )
+    anna, bert = people(lab, "anna", "bert", options=lab.unhurried())
     anna.ask("room", "family", "--private")
     anna.ask("invite-to", ROOM, "bert")
     lab.wait_for(lambda: readers(bert), "bert is invited")
     anna.stop()
-    say = ("gossipchat", "say", ROOM, "-", "--data", str(bert.data))
-    assert lab.run(*say, text="while she was away\n" * 10_000).status == 0
+    bert.say_lines(["while she was away"] * 10_000, ROOM)
     anna.restart()
-    lab.wait_for(lambda: anna.ask("status")[0]["entries"] > 50, "the first lines")
+    lab.wait_for(lambda: anna.entries() > 50, "the first lines")
     anna.ask("kick", ROOM, "bert")
     carry_the_same(lab, [anna, bert])
     kinds = [row["kind"] for row in anna.ask("tail", ROOM, "--since", "0")]

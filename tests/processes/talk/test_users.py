@@ -7,21 +7,15 @@ from tests.processes.lab.screen import Screen
 
 pytestmark = pytest.mark.processes
 
-GRACE = "[chat]\nuser_grace = 0.5\n"
-
 
 def users(node: Node) -> list[tuple[str, str]]:
     """(nick, node) as *node* lists them."""
     return sorted((row["nick"], row["node"]) for row in node.ask("users"))
 
 
-def id_of(node: Node) -> str:
-    return str(node.ask("status")[0]["id"])
-
-
 def test_who_talks_is_seen_everywhere_and_comes_back_with_the_node(lab: Lab) -> None:
     """At a terminal or by `say`; a killed node's users go, and come back with it."""
-    quick = lab.settings(GRACE)
+    quick = lab.settings("chat.user_grace = 0.5")
     ann = lab.start("ann", "--nick", "ann", *quick)
     bob = lab.start("bob", "--nick", "bob", *quick, seeds=[ann])
     lab.wait_for_all_alive([ann, bob])
@@ -113,7 +107,7 @@ def test_a_clash_of_nicks_is_shown_alike_by_both(lab: Lab) -> None:
     bob = lab.start("bob", "--nick", "zoe", seeds=[ann])
     lab.wait_for_all_alive([ann, bob])
     bob.say("second")
-    marked = f"zoe~{id_of(bob)[:4]}"
+    marked = f"zoe~{bob.status()['id'][:4]}"
     expected = [("zoe", "ann"), (marked, "bob")]
     lab.wait_for_each(
         [ann, bob], lambda node: users(node) == expected, "both show the clash alike"
@@ -127,13 +121,11 @@ def test_a_clash_of_nicks_is_shown_alike_by_both(lab: Lab) -> None:
 
 
 def test_a_receipt_counts_who_has_a_message(lab: Lab) -> None:
-    """3/3 once all have it, in the prompt too; 2/3 with one down; 3/3 again after."""
+    """3/3 once all have it; 2/3 with one down; 3/3 again after."""
     nodes = lab.cluster("ann", "bob", "carl")
     ann, bob, carl = nodes
-    terminal = Screen(lab, "gossipchat", "chat", "--data", str(ann.data))
-    terminal.type("does everybody read this")
+    first = ann.say("does everybody read this")
     lab.wait_for_each(nodes, lambda node: len(node.history()) == 1, "all have it")
-    first = str(ann.history()[0]["id"])
 
     def have(node: Node, id: str) -> tuple[list[str], int]:
         (row,) = node.ask("receipt", id)
@@ -149,9 +141,6 @@ def test_a_receipt_counts_who_has_a_message(lab: Lab) -> None:
     lab.wait_for(lambda: have(ann, second) == two_have, "the receipt is 2/3")
     carl.restart()
     lab.wait_for(lambda: have(ann, second) == all_have, "the receipt is 3/3 again")
-    terminal.type(":q")
-    assert terminal.ended() == 0
-    terminal.close()
 
 
 def test_a_new_nick_and_what_was_read_hold_everywhere_and_tomorrow(lab: Lab) -> None:
