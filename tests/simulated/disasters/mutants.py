@@ -294,7 +294,7 @@ class EndsWithoutAWord(Cables):
 ASLEEP = MembershipConfig(probe_interval=600, proof_of_death=False)
 
 MUTANTS = {
-    "never refutes": Mutant(Species(membership=NeverRefutes), caught=2),
+    "never refutes": Mutant(Species(membership=NeverRefutes), caught=23),
     "buries whom it suspects": Mutant(
         Species(membership=BuriesWhomItSuspects), MembershipConfig(indirect_checks=0)
     ),
@@ -309,10 +309,10 @@ MUTANTS = {
     "trusts a full disk": Mutant(Species(chat=TrustsAFullDisk)),
     "says nothing twice": Mutant(Species(chat=SaysNothingTwice)),
     "orders by wall clock": Mutant(Species(chat=OrdersByWallClock), caught=51),
-    "waits for no question": Mutant(Species(chat=WaitsForNoQuestion), caught=18),
+    "waits for no question": Mutant(Species(chat=WaitsForNoQuestion)),
     "uses an epoch again": Mutant(Species(author=UsesOneEpoch)),
     "tells nobody of the past": Mutant(Species(replication=sending(not_the_past))),
-    "compares no digests": Mutant(Species(replication=ComparesNoDigests), caught=24),
+    "compares no digests": Mutant(Species(replication=ComparesNoDigests), caught=25),
     "passes on nothing": Mutant(
         Species(replication=sending(no_runs_of_others)), caught=1
     ),
