@@ -92,10 +92,10 @@ def test_an_answerer_that_fails_is_logged_each_time(answerer: Any, error: type) 
 
 def test_answers_may_take_their_time_but_do_not_pile_up() -> None:
     cluster, later = Cluster(), [Deferred[bytes]() for _ in range(MAX_ANSWERING + 5)]
-    first = later[0]
+    kept = later.copy()  # one that is collected would make room
     cluster.answer("ping", lambda asked: later.pop(0))
     answers = ping(cluster, MAX_ANSWERING + 5)
-    first.callback(b"late")
+    kept[0].callback(b"late")
     assert (answers, len(later)) == ([QueryAnswered((4, 17), b"late")], 5)
     ping(cluster, 5)
     assert len(later) == 4

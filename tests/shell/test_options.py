@@ -203,7 +203,8 @@ print("made")
 def making(*words: str) -> subprocess.CompletedProcess[str]:
     """makeService in a process of its own: a node there changes what a fork does."""
     line = [sys.executable, "-c", MAKING, *words]
-    return subprocess.run(line, capture_output=True, text=True, check=False)
+    root = Path(__file__).parents[2]  # other Pythons run from the source tree
+    return subprocess.run(line, capture_output=True, text=True, check=False, cwd=root)
 
 
 def test_makeservice_opens_nothing(tmp_path: Path) -> None:
