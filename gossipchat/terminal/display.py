@@ -236,7 +236,7 @@ class Display:
         self._is_lost = True
         if self._watch is not None:
             self.loop.remove_watch_file(self._watch)
-        self.talk.inform("the node has stopped; this goes on when it is back")
+        self.talk.inform("the node has stopped; this goes on when it runs again")
         self._give_up_at = time.monotonic() + BACK_WITHIN
         self.loop.set_alarm_in(LOOK_FOR_IT_EVERY, self.look_for_node)
 

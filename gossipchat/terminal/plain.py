@@ -193,7 +193,7 @@ def talk_in_lines(client: Client, look_after: Callable[[], None]) -> None:
                 return window.run()
             except NodeStopped:
                 pass
-            screen.show(["-- the node has stopped; this goes on when it is back"])
+            screen.show(["-- the node has stopped; this goes on when it runs again"])
             if not window.wait_for_node(look_after):
                 return
             screen.show(["-- the node is back"])
