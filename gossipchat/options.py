@@ -194,7 +194,7 @@ def settings_of(typed: Mapping[str, Any], filed: Mapping[str, Any]) -> NodeSetti
     given = {**filed, **typed}
     data = _read("data", given["data"]) if "data" in given else default_data()
     agreed = kept_json(data / NETWORK, dict) or {}
-    for name in ("listen", "seed", "label"):
+    for name in ("listen", "seed", "label", "name", "nick"):
         if name in agreed and name not in given:
             try:
                 _read(name, given.setdefault(name, agreed[name]))

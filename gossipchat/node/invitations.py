@@ -107,6 +107,9 @@ class Invitations(Struct):
         if is_loopback(host):
             find_own((EVERYWHERE, port or DEFAULT_PORT), None)
             network["listen"] = f"{EVERYWHERE}:{port or DEFAULT_PORT}"
+        network["nick"] = self.settings.nick  # tomorrow no option shall be needed
+        if self.settings.name:
+            network["name"] = self.settings.name
         path = self.settings.data / NETWORK
         before = kept_json(path, dict)
         keep_json(path, {**(before or {}), **network})

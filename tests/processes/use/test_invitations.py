@@ -25,11 +25,13 @@ def test_a_second_machine_comes_in_by_one_line(wired: WiredLab) -> None:
         on("anna", "say", "lobby", "anybody there?")
         line = on("anna", "invite", "--yes")
         assert line == on("anna", "invite")
-        on("bert", "accept", "--name", "bert", text=line)
+        on("bert", "accept", "--name", "bert", "--nick", "bertie", text=line)
         on("bert", "leave")
         on("bert", "chat", text="yes!\n")
         wired.wait_for(lambda: "anybody" in on("bert", "tail"), "bert reads anna")
         wired.wait_for(lambda: "yes!" in on("anna", "tail"), "anna reads the answer")
+        assert "<bertie> yes!" in on("anna", "tail")
+        assert on("bert", "status").startswith("bert is up")
     finally:
         for name in ("anna", "bert"):
             wired.run("gossipchat", "leave", "--data", str(wired.home / name))
