@@ -7,7 +7,7 @@ other: an effect of one that ``gossipchat.peer`` hands to another as an event.
 """
 
 from collections.abc import Callable, Hashable
-from typing import NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from msgspec import Struct
 
@@ -55,6 +55,22 @@ class Notify(Struct, frozen=True):
     """Effect: tell those who watch that *happening* came to pass (a frozen value)."""
 
     happening: object
+
+
+class Answered(Struct, frozen=True):
+    """Effect: what came of the request *ask*. Each gets this once, or ``Declined``."""
+
+    ask: Hashable
+    outcome: Any
+
+
+class Declined(Struct, frozen=True):
+    """Effect: nothing came of it; *why* is a sentence for people."""
+
+    ask: Hashable
+    why: str
+    retry_after: float | None = None
+    """Seconds after which it would be taken; None: nobody knows."""
 
 
 class HandlingFailed(Struct, frozen=True):

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from gossipchat import effects
 from gossipchat.chat.messages import AuthorIntroduction, Said, clean_nick, clean_text
 from gossipchat.chat.room_members import HashChain, HeldSpan
-from gossipchat.chat.rules import RuleEntry, UserId
+from gossipchat.chat.rules import UserId
 from gossipchat.log.entry import Entry
 from gossipchat.log.run import Run
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, Reference, RoomName
@@ -233,7 +233,7 @@ class StoredChat(Struct, frozen=True, kw_only=True):
     """Whom somebody here has written to privately."""
     next_due_ms: int | None = None
     """When the first entry that is not shown yet may be; None: all are shown."""
-    rules: tuple[RuleEntry, ...] = ()
+    rules: tuple[Line, ...] = ()
     """All that was said about the rules of rooms, in the one order."""
     records: tuple[RoomRecord, ...] = ()
     room_names: tuple[RememberRoom, ...] = ()
@@ -246,7 +246,7 @@ class StoredChat(Struct, frozen=True, kw_only=True):
 
 class SayAsked(Struct, frozen=True):
     """
-    A local user says something. One ``Answer`` or ``Refuse`` follows for *ask*.
+    A local user says something. *ask* is answered with its id, once it is on disk.
 
     *room*: a room, or ``@NICK``, ``@NODE`` or ``@NICK@NODE`` for that user alone.
     *token*: the same token again is answered with the first one's id.
@@ -304,7 +304,7 @@ class SessionClosed(Struct, frozen=True):
 
 
 class ReceiptAsked(Struct, frozen=True):
-    """Who has the entry *id*? One ``ReceiptTold`` or ``Refuse`` follows."""
+    """Who has the entry *id*? *ask* is answered with a ``Receipt``."""
 
     ask: Hashable
     id: EntryId
@@ -356,7 +356,7 @@ class RereadDone(Struct, frozen=True):
     """Those that are others than before, under new arrival numbers."""
     rest: Reread | None
     """What is left to do."""
-    rules: tuple[tuple[RoomName, list[RuleEntry]], ...] = ()
+    rules: tuple[tuple[RoomName, list[Line]], ...] = ()
     """All rules of the rooms in which some count no more."""
     failed: bool = False
 
@@ -415,22 +415,6 @@ class RememberRoom(Struct, frozen=True):
     name: RoomName
 
 
-class Answer(Struct, frozen=True):
-    """*ask* is done: on disk, under *id*."""
-
-    ask: Hashable
-    id: EntryId
-
-
-class Refuse(Struct, frozen=True):
-    """*ask* was not done; *why* is a sentence for people."""
-
-    ask: Hashable
-    why: str
-    retry_after: float | None = None
-    """Seconds after which it would be taken; None: nobody knows."""
-
-
 class Deliver(Struct, frozen=True):
     """Show these, in this order; they are on disk."""
 
@@ -447,14 +431,7 @@ class Reveal(Struct, frozen=True):
     wall_ms: int
 
 
-class ReceiptTold(Struct, frozen=True):
-    """Answers ``ReceiptAsked``."""
-
-    ask: Hashable
-    receipt: Receipt
-
-
-_ToUsers = Answer | Refuse | Deliver | ReceiptTold
+_ToUsers = effects.Answered | effects.Declined | Deliver
 _ToNode = effects.StartTimer | effects.Notify | effects.Count
 _ToStore = Persist | Reveal | Reread | Settled | RememberRoom
 _ToPeers = effects.Publish | SendDatagram

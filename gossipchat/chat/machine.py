@@ -27,8 +27,8 @@ from gossipchat.chat.moderation import Moderation
 from gossipchat.chat.outgoing import OwnFeed, TokenBucket
 from gossipchat.chat.private_rooms import PrivateRooms
 from gossipchat.chat.room_actions import RoomActions
-from gossipchat.chat.rules import KINDS, RuleEntry, Rules, addressed
-from gossipchat.effects import Moment, Notify
+from gossipchat.chat.rules import KINDS, Rules, addressed
+from gossipchat.effects import Declined, Moment, Notify
 from gossipchat.errors import TooFast, UsageError
 from gossipchat.log.clock import HybridClock
 from gossipchat.log.feed import Author, Feed
@@ -241,7 +241,7 @@ class Chat:
             answered = self._own_feed.take(asked, moment.now)
         except UsageError as refusal:
             wait = refusal.retry_after if isinstance(refusal, TooFast) else None
-            return [events.Refuse(asked.ask, str(refusal), wait)]
+            return [Declined(asked.ask, str(refusal), wait)]
         is_unseen = is_cast or asked.room.startswith("&")
         here = [] if is_unseen else self.presence.speak(asked, moment)
         return [*answered, *self._sign(moment), *here]
@@ -391,16 +391,11 @@ class Chat:
 
     def _obey(self, line: Line, feed: FeedId, moment: Moment) -> list[Effect]:
         """*line* of *feed* is about the rules of a room; who is kicked here leaves."""
-        self._add_rule(replace(line, id=EntryId(*feed, line.id.seq)))
+        self.rules.add(replace(line, id=EntryId(*feed, line.id.seq)))
         _, user, why = addressed(line.text)
         if not (line.kind == "kick" and line.room and user and user.author == self._me):
             return []
         return self.presence.kick(user.account, line.room, why, line.wall_ms, moment)
-
-    def _add_rule(self, line: Line) -> None:
-        if line.kind in KINDS and line.room is not None:
-            said = (line.wall_ms, line.room, line.nick, line.kind, line.text)
-            self.rules.add(RuleEntry(line.id, line.hlc, *said))
 
     def _not_written(self, batch: Persist, why: str) -> list[Effect]:
         runs = tuple(stored.run for stored in batch.runs)
@@ -437,5 +432,5 @@ class Chat:
         """*lines* were on disk before, and can be shown by now."""
         for line in lines:
             self.reader.reveal(line)
-            self._add_rule(line)
+            self.rules.add(line)
         return Deliver(lines)

@@ -22,12 +22,13 @@ from msgspec.structs import replace
 from gossipchat.chat import messages
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.directory import Directory
-from gossipchat.chat.events import Answer, Line, Refuse, SayAsked, StoredRun
+from gossipchat.chat.events import Line, SayAsked, StoredRun
 from gossipchat.chat.incoming import Heads
 from gossipchat.chat.messages import CAST, PRIVATE, ROOM_CHANGE, ROOM_KEY, ROOM_LINE
 from gossipchat.chat.private_rooms import records_in
 from gossipchat.chat.room_actions import ACTIONS, Body, RoomActions
 from gossipchat.chat.rules import KINDS
+from gossipchat.effects import Answered, Declined
 from gossipchat.errors import Refused, TooFast, UsageError
 from gossipchat.log.clock import HybridClock
 from gossipchat.log.entry import Entry
@@ -91,7 +92,7 @@ class OwnFeed(Struct):
     _same_token: dict[str | None, list[Hashable]] = field(default_factory=dict)
     """Who else has asked to say what waits with this token."""
 
-    def take(self, asked: SayAsked, now: float) -> list[Answer]:
+    def take(self, asked: SayAsked, now: float) -> list[Answered]:
         """
         Let *asked* wait, or answer it at once if its token is known.
 
@@ -100,7 +101,7 @@ class OwnFeed(Struct):
         said = self._cast(asked) if asked.kind == CAST else self._checked(asked)
         token, waiting = said.asked.token, len(self._waiting)
         if token is not None and token in self._tokens:
-            return [Answer(asked.ask, self._tokens[token])]
+            return [Answered(asked.ask, self._tokens[token])]
         if token in self._same_token:
             self._same_token[token].append(asked.ask)
             return []
@@ -124,7 +125,7 @@ class OwnFeed(Struct):
         is_due = not self._writing and (self._waiting or self.introduces)
         return self.pace.wait(now) if is_due else None
 
-    def sign(self, now: float, wall_ms: int) -> tuple[StoredRun | None, list[Refuse]]:
+    def sign(self, now: float, wall_ms: int) -> tuple[StoredRun | None, list[Declined]]:
         """The next run, on its way to the disk from now on; and what is refused."""
         said, refused = self._next_said(wall_ms)
         feed, first = self._author.feed, self._author.next_seq
@@ -147,12 +148,12 @@ class OwnFeed(Struct):
         run = self._author.compose(entries)
         return StoredRun(run, self._author.tip, tuple(lines), records_in(run)), refused
 
-    def written(self, run: Run) -> list[Answer]:
+    def written(self, run: Run) -> list[Answered]:
         """*run* is on disk: `say` is answered, with the id of each message."""
-        answers: list[Answer] = []
+        answers: list[Answered] = []
         for seq, said in enumerate(self._writing, run.first):
             id = EntryId(*run.feed, seq)
-            answers += [Answer(ask, id) for ask in self._asks(said)]
+            answers += [Answered(ask, id) for ask in self._asks(said)]
             if said.asked.token is not None:
                 self._tokens[said.asked.token] = id
                 if len(self._tokens) > MAX_REMEMBERED:
@@ -160,27 +161,27 @@ class OwnFeed(Struct):
         self._writing = []
         return answers
 
-    def not_written(self, run: Run, why: str) -> list[Refuse]:
+    def not_written(self, run: Run, why: str) -> list[Declined]:
         """*run* is not on disk: its ids go back, all that waits is refused."""
         self._author.take_back(run)
         self._clock.take_back(self._clock_before)
         self._rooms.not_written()
         refused = [*self._writing, *self._waiting]
         self._writing, self._waiting = [], deque()
-        return [Refuse(ask, why) for said in refused for ask in self._asks(said)]
+        return [Declined(ask, why) for said in refused for ask in self._asks(said)]
 
     def _asks(self, said: Utterance) -> list[Hashable]:
         """All who wait for *said*, and wait no longer."""
         asks = [said.asked.ask, *self._same_token.pop(said.asked.token, [])]
         return [ask for ask in asks if ask is not None]
 
-    def _next_said(self, wall_ms: int) -> tuple[list[Utterance], list[Refuse]]:
+    def _next_said(self, wall_ms: int) -> tuple[list[Utterance], list[Declined]]:
         """
         A change of a private room counts when it is on disk: so what may depend on it,
         or it on what was said before, waits for the next run.
         """
         said: list[Utterance] = []
-        refused: list[Refuse] = []
+        refused: list[Declined] = []
         size, key_bytes, has_change = 0, 0, False
         while self._waiting and len(said) < MAX_RUN_ENTRIES - 1:
             kind, body, asked = one = self._waiting[0]
@@ -203,7 +204,7 @@ class OwnFeed(Struct):
                     has_change |= kind == ROOM_CHANGE
                     said.append(one)
             except UsageError as mistake:
-                refused += [Refuse(ask, str(mistake)) for ask in self._asks(one)]
+                refused += [Declined(ask, str(mistake)) for ask in self._asks(one)]
         return said, refused
 
     def _sealed(self, said: Utterance, place: int) -> list[Utterance]:

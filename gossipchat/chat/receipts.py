@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from gossipchat.chat import events
 from gossipchat.chat.events import Effect, Receipt
-from gossipchat.effects import MemberNamed, Notify, StartTimer
+from gossipchat.effects import Answered, Declined, MemberNamed, Notify, StartTimer
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, RoomName
 from gossipchat.wire.datagrams import DatagramReceived, HasAsked, HasUpTo, SendDatagram
 
@@ -203,10 +203,10 @@ class Receipts:
     # --- on demand: all that are counted are asked, three times --------------------
 
     def ask(self, asked: events.ReceiptAsked) -> list[Effect]:
-        """``ReceiptTold`` follows, or ``Refuse`` if too many ask at once."""
+        """``Answered`` follows, or ``Declined`` if too many ask at once."""
         if len(self.questions) >= MAX_TALLIES:
             busy = "too many ask for receipts at once: try again"
-            return [events.Refuse(asked.ask, busy)]
+            return [Declined(asked.ask, busy)]
         is_here = self._reach(asked.id.feed) >= asked.id.seq
         self.questions[asked.ask] = Tally(asked.id, asked.room, {self._me: is_here})
         return self.ask_silent(AnswerDue(asked.ask, 0))
@@ -223,7 +223,7 @@ class Receipts:
         return [*(SendDatagram(key, question) for key in silent), again]
 
     def _answer(self, ask: Hashable) -> list[Effect]:
-        return [events.ReceiptTold(ask, self._receipt(self.questions.pop(ask)))]
+        return [Answered(ask, self._receipt(self.questions.pop(ask)))]
 
     # --- whose word counts ---------------------------------------------------------
 

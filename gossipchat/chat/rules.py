@@ -23,11 +23,14 @@ import re
 from collections import OrderedDict
 from collections.abc import Iterable
 from heapq import nsmallest
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from gossipchat.errors import UsageError
 from gossipchat.log.clock import milliseconds
 from gossipchat.types import AuthorKey, EntryId, NodeName, RoomName
+
+if TYPE_CHECKING:
+    from gossipchat.chat.events import Line
 
 KINDS = ("mode", "invite", "kick")
 """The kinds of entries that are about rules."""
@@ -320,25 +323,13 @@ class RoomRules:
             del self._registers[name]
 
 
-class RuleEntry(NamedTuple):
-    """An entry about rules, as the disk has it."""
-
-    id: EntryId
-    hlc: int
-    wall_ms: int
-    room: RoomName
-    nick: str
-    kind: str
-    text: str
-
-
 NO_RULES = RoomRules()
 
 
 class Rules:
     """The rules of all rooms, made from the entries that are on disk here."""
 
-    def __init__(self, most_rooms: int, known: Iterable[RuleEntry] = ()) -> None:
+    def __init__(self, most_rooms: int, known: Iterable[Line] = ()) -> None:
         self._most_rooms = most_rooms
         self._rooms: OrderedDict[RoomName, RoomRules] = OrderedDict()
         for entry in known:
@@ -353,21 +344,22 @@ class Rules:
         rooms = [room for room, one in self._rooms.items() if one.is_invited(user)]
         return sorted(room for room in rooms if room.startswith("#"))
 
-    def replace(self, room: RoomName, entries: Iterable[RuleEntry]) -> None:
+    def replace(self, room: RoomName, entries: Iterable[Line]) -> None:
         """*entries* are all that counts in *room*."""
         self._rooms.pop(room, None)
         for entry in entries:
             self.add(entry)
 
-    def add(self, entry: RuleEntry) -> None:
-        """*entry* is on disk: it counts from now on."""
+    def add(self, entry: Line) -> None:
+        """*entry* is on disk: if it is about rules, it counts from now on."""
         changes: dict[str, str | None] = {}
         if entry.kind == "mode":
             for change in read_changes(entry.text):
                 changes[change.register] = change.value if change.on else None
-        elif id := addressed(entry.text)[1]:  # who was kicked needs another invitation
+        elif entry.kind in KINDS and (id := addressed(entry.text)[1]):
+            # who was kicked needs another invitation
             changes[f"invite {id}"] = "" if entry.kind == "invite" else None
-        if not changes:
+        if not changes or entry.room is None:
             return
         rules = self._rooms.setdefault(entry.room, RoomRules())
         self._rooms.move_to_end(entry.room)

@@ -11,6 +11,8 @@ from enum import Enum
 from msgspec import Struct, field
 
 from gossipchat import effects
+from gossipchat.effects import Answered as Answered
+from gossipchat.effects import Declined as Declined
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.frames import MembershipFrame
 from gossipchat.wire.memberlist import Alive, Message, Suspect
@@ -324,20 +326,6 @@ class CheckKey(Struct, frozen=True):
 
     key: AuthorKey
     address: Address
-
-
-class Answered(Struct, frozen=True):
-    """What came of the request *ask*."""
-
-    ask: Hashable
-    outcome: object
-
-
-class Declined(Struct, frozen=True):
-    """Nothing came of it; *why* is a sentence for people."""
-
-    ask: Hashable
-    why: str
 
 
 class QueryReply(Struct, frozen=True):

@@ -246,14 +246,10 @@ class Driver:
             case chat.Deliver(lines):
                 for line in lines:
                     self._told(line)
-            case chat.Answer(ask, outcome) | membership.Answered(ask, outcome):
+            case effects.Answered(ask, outcome):
                 self._answer(ask, outcome)
-            case chat.Refuse(ask, why, None) | membership.Declined(ask, why):
-                self._answer(ask, Refused(why))
-            case chat.Refuse(ask, why, retry_after):
-                self._answer(ask, TooFast(why, retry_after or 0.0))
-            case chat.ReceiptTold(ask, receipt):
-                self._answer(ask, receipt)
+            case effects.Declined(ask, why, wait):
+                self._answer(ask, TooFast(why, wait) if wait else Refused(why))
             case membership.QueryHeard(ask, reply):
                 if (asker := self._askers.get(ask)) and asker.on_reply:
                     with log.failuresHandled("whoever sent a query raised at a reply"):

@@ -22,7 +22,7 @@ from gossipchat.chat import events
 from gossipchat.chat.events import Line, Persist, RememberRoom, RoomRecord, StoredRun
 from gossipchat.chat.messages import ROOM_CHANGE, SHOWN, decoded
 from gossipchat.chat.room_members import chain_of, change_id
-from gossipchat.chat.rules import KINDS, RuleEntry
+from gossipchat.chat.rules import KINDS
 from gossipchat.effects import Rename
 from gossipchat.errors import DecodeError, StoreError
 from gossipchat.log.clock import milliseconds
@@ -202,7 +202,7 @@ class LogTables:
             }
         end = min(first + MAX_REVEALED, last)
         lines: list[Line] = []
-        rules: dict[RoomName, list[RuleEntry]] = {}
+        rules: dict[RoomName, list[Line]] = {}
         runs = select("feed, epoch, tip, encoded", first, end, "ORDER BY first")
         for feed, epoch, tip, encoded in runs.fetchall():
             id = asked.feed._replace(epoch=unsigned(epoch))
@@ -216,7 +216,8 @@ class LogTables:
                     marked = replace(line, late=late, fork=id != asked.feed)
                     lines.append(self._show(feed, marked, asked.wall_ms))
         for rule in rule_entries(self.database) if rules else ():
-            rules.get(rule.room, []).append(rule)
+            if rule.room and rule.room in rules:
+                rules[rule.room].append(rule)
         more = select("first", end + 1, last, "ORDER BY first LIMIT 1").fetchone()
         rest = more and replace(asked, first=more[0], last=last, chains=chains)
         return events.RereadDone(tuple(lines), rest, tuple(rules.items()))
@@ -308,12 +309,13 @@ class LogTables:
                 done += size
 
 
-def rule_entries(database: sqlite3.Connection) -> Iterator[RuleEntry]:
+def rule_entries(database: sqlite3.Connection) -> Iterator[Line]:
     """All that was said about the rules of rooms, in the one order."""
-    for author, epoch, seq, hlc, *said in database.execute(
+    for author, epoch, seq, hlc, wall_ms, room, nick, kind, text in database.execute(
         f"{RULES.format(index='rules')} UNION SELECT * FROM old_rules {OLDEST_FIRST}"
     ):
-        yield RuleEntry(EntryId(author, unsigned(epoch), seq), unsigned(hlc), *said)
+        id = EntryId(author, unsigned(epoch), seq)
+        yield Line(0, id, room, nick, kind, text, wall_ms, 0, False, hlc=unsigned(hlc))
 
 
 # --- Small facts: members, counters, and what is known of private rooms.

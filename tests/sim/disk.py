@@ -21,7 +21,7 @@ from gossipchat.chat.events import (
 )
 from gossipchat.chat.incoming import lines_of
 from gossipchat.chat.messages import AuthorIntroduction, read_opening
-from gossipchat.chat.rules import KINDS, RuleEntry
+from gossipchat.chat.rules import KINDS
 from gossipchat.effects import Rename
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Feed
@@ -169,13 +169,9 @@ class Disk:
         return min((line.due_ms or 0 for line in self.early.values()), default=None)
 
     @property
-    def rules(self) -> list[RuleEntry]:
+    def rules(self) -> list[Line]:
         """What was said about the rules of rooms."""
-        return [
-            RuleEntry(x.id, x.hlc, x.wall_ms, x.room, x.nick, x.kind, x.text)
-            for x in self.lines
-            if x.kind in KINDS and x.room is not None
-        ]
+        return [x for x in self.lines if x.kind in KINDS and x.room is not None]
 
     def openings(self) -> list[tuple[AuthorKey, AuthorIntroduction | None, int]]:
         """Whom the disk knows, for a peer that starts."""

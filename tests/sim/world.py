@@ -325,7 +325,7 @@ Dial = tuple[AuthorKey, int, AuthorKey]
 """Who dials, in which of its lives, and whom."""
 
 
-Outcomes = membership.Answered | membership.Declined | membership.QueryHeard
+Outcomes = membership.Answered | membership.QueryHeard
 
 
 class Node(Program):
@@ -566,10 +566,6 @@ class Node(Program):
                 self._prove(effect)
             case membership.KeyTask():
                 self.after(KEY_FILE_TIME, partial(self._change_keys, effect))
-            case (
-                membership.Answered() | membership.Declined() | membership.QueryHeard()
-            ):
-                self.outcomes.append(effect)
             case membership.RememberMember():
                 self.disk.remember(replace(effect, wall_ms=self.moment.wall_ms))
             case membership.ForgetMember() | membership.RememberCounter():
@@ -594,14 +590,16 @@ class Node(Program):
                 if world.watch is not None:
                     world.watch.shown(self, lines)
                 self.shown += lines
-            case chat.Answer(ask, entry_id):
+            case membership.Answered(ask, EntryId() as entry_id):
                 if world.watch is not None:
                     world.watch.answered(self, ask, entry_id)
                 self.answers[ask] = entry_id
-            case chat.Refuse(ask, why):
+            case membership.Declined(ask, why):
                 if world.watch is not None:
                     world.watch.refused(self, ask, why)
                 self.refusals[ask] = why
+            case membership.Answered() | membership.QueryHeard():
+                self.outcomes.append(effect)
 
     def _notice(self, happening: object) -> None:
         if isinstance(happening, HandlingFailed):

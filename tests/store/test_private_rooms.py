@@ -28,6 +28,7 @@ from gossipchat.chat.machine import Chat
 from gossipchat.chat.messages import AuthorIntroduction, spoken_body
 from gossipchat.chat.private_rooms import PrivateRooms
 from gossipchat.chat.room_members import Act, HeldSpan, RoomChange, change_body
+from gossipchat.effects import Declined
 from gossipchat.errors import Refused
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
@@ -115,7 +116,7 @@ class Home:
         asked = self.asked(kind, text, room)
         self.feed(asked)
         _, answer = (e for e in self.effects if getattr(e, "ask", 0) is asked.ask)
-        if isinstance(answer, events.Refuse):
+        if isinstance(answer, Declined):
             raise Refused(answer.why)
 
     def forge(self, *bodies: tuple[str, bytes]) -> Run:

@@ -12,7 +12,13 @@ from gossipchat.chat.events import Effect, Event, Line, Persist, SayAsked
 from gossipchat.chat.incoming import Holds
 from gossipchat.chat.machine import Chat
 from gossipchat.chat.messages import AuthorIntroduction, spoken_body
-from gossipchat.effects import Moment, RunsArrived, StartTimer, TimerFired
+from gossipchat.effects import (
+    Declined,
+    Moment,
+    RunsArrived,
+    StartTimer,
+    TimerFired,
+)
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author, Feed
 from gossipchat.log.run import Run, check
@@ -126,7 +132,7 @@ class World:
 
     def refuses(self, text: str, kind: str = "say", **more: Any) -> str:
         """Why that can't be said; empty: it is taken."""
-        refusals = only(events.Refuse, self.feed(say(text, kind, **more)))
+        refusals = only(Declined, self.feed(say(text, kind, **more)))
         return "".join(one.why for one in refusals)
 
     @property

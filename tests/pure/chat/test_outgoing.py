@@ -9,9 +9,10 @@ from msgspec.structs import replace
 
 from gossipchat import effects
 from gossipchat.chat import events
-from gossipchat.chat.events import Answer, Persist, Refuse
+from gossipchat.chat.events import Persist
 from gossipchat.chat.messages import IN_ROOMS, REFERRING
 from gossipchat.chat.outgoing import LONE, MOST_SHARES, TokenBucket
+from gossipchat.effects import Answered, Declined
 from gossipchat.log.feed import Author
 from gossipchat.log.run import check
 from gossipchat.types import EntryId, Reference
@@ -21,7 +22,7 @@ TARGET = Reference(EntryId(key_of(BOB), 2**64 - 1, 1), 2**64 - 1)
 
 
 def answers(world: World) -> dict[object, int]:
-    return {one.ask: one.id.seq for one in only(Answer, world.effects)}
+    return {one.ask: one.outcome.seq for one in only(Answered, world.effects)}
 
 
 def test_nothing_leaves_or_is_answered_before_it_is_on_disk() -> None:
@@ -30,7 +31,7 @@ def test_nothing_leaves_or_is_answered_before_it_is_on_disk() -> None:
     batch = ann.begin(say("hello"))
     run, (publish, answer, _) = batch.runs[0].run, ann.write(batch)
     assert batch.own and publish == effects.Publish(run, check(run))
-    assert answer == Answer("hello", EntryId(key_of(ANN), 7, 2))
+    assert answer == Answered("hello", EntryId(key_of(ANN), 7, 2))
     assert [(line.n, line.text) for line in ann.lines] == [(2, "hello")]
 
 
@@ -60,7 +61,7 @@ def test_a_batch_that_cannot_be_written_is_refused_with_all_that_waits() -> None
     batch = ann.begin(say("one", ask=1, token="t"))
     ann.feed(say("one", ask=2, token="t"))
     ann.feed(say("two", ask=3))
-    assert ann.fail(batch) == [Refuse(ask, "full") for ask in (1, 2, 3)]
+    assert ann.fail(batch) == [Declined(ask, "full") for ask in (1, 2, 3)]
     ann.feed(say("one", ask=4, token="t"))
     assert answers(ann) == {4: 2}
 
@@ -111,7 +112,7 @@ def test_a_burst_is_cut_into_runs_that_keep_their_bounds(size: int) -> None:
 )
 def test_a_mistake_is_refused_with_a_sentence(asked: events.Event, reason: str) -> None:
     (refused,) = World().feed(asked)
-    assert isinstance(refused, Refuse) and reason in refused.why
+    assert isinstance(refused, Declined) and reason in refused.why
 
 
 @pytest.mark.parametrize(
@@ -161,7 +162,7 @@ def test_the_first_thing_said_in_a_room_names_what_was_seen_there() -> None:
 def test_each_user_may_say_twenty_at_once_and_then_five_a_second() -> None:
     ann = World()
     assert not any(ann.refuses("hi") for _ in range(20))
-    (refused,) = only(Refuse, ann.feed(say("hi", nick="ANN")))
+    (refused,) = only(Declined, ann.feed(say("hi", nick="ANN")))
     assert refused.retry_after == pytest.approx(0.2)
     assert not ann.refuses("hi", nick="zoe")
     ann.now = 0.2

@@ -1,8 +1,8 @@
 """Receipts: who has an entry on disk, as the members say."""
 
-from gossipchat.chat.events import Effect, ReceiptAsked, ReceiptChanged, ReceiptTold
+from gossipchat.chat.events import Effect, ReceiptAsked, ReceiptChanged
 from gossipchat.chat.receipts import AnswerDue, Receipts, ReportsDue, TallyDue
-from gossipchat.effects import MemberNamed, Notify, StartTimer
+from gossipchat.effects import Answered, MemberNamed, Notify, StartTimer
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName
 from gossipchat.wire.datagrams import DatagramReceived, HasAsked, HasUpTo, SendDatagram
 from tests.pure.chat.builders import HERE, only
@@ -33,7 +33,7 @@ def from_(sender: AuthorKey, datagram: HasAsked | HasUpTo) -> DatagramReceived:
 def told(effects: list[Effect]) -> str:
     """What the faces hear, asked or unasked."""
     changed = only(ReceiptChanged, (one.happening for one in only(Notify, effects)))
-    heard = [one.receipt for one in only(ReceiptTold, effects)]
+    heard = [one.outcome for one in only(Answered, effects)]
     heard += [one.receipt for one in changed]
     return "".join(f"{' '.join(one.have)}/{one.of}" for one in heard if one)
 

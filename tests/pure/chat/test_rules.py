@@ -5,8 +5,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gossipchat.chat import rules as modes
-from gossipchat.chat.events import Kicked, SessionOpened, UserChanged
-from gossipchat.chat.rules import Person, RoomRules, RuleEntry, Rules, UserId, named
+from gossipchat.chat.events import Kicked, Line, SessionOpened, UserChanged
+from gossipchat.chat.rules import Person, RoomRules, Rules, UserId, named
 from gossipchat.effects import Notify
 from gossipchat.errors import UsageError
 from gossipchat.types import AuthorKey, EntryId, RoomName
@@ -17,10 +17,10 @@ ANN, BEN = (UserId(AuthorKey(bytes([n]) * 32), nick) for n, nick in enumerate("a
 ANNA = Person(ANN, "anna!a@laptop.01010101")
 
 
-def entry(hlc: int, text: str, kind: str = "mode") -> RuleEntry:
+def entry(hlc: int, text: str, kind: str = "mode") -> Line:
     """What somebody said of the rules at the time *hlc*."""
     id = EntryId(AuthorKey(bytes(32)), 1, hlc)
-    return RuleEntry(id, hlc, hlc * 1000, ROOM, "op", kind, text)
+    return Line(0, id, ROOM, "op", kind, text, hlc * 1000, 0, False, hlc=hlc)
 
 
 def rules(*texts: str) -> RoomRules:

@@ -15,7 +15,14 @@ from msgspec.structs import replace
 from gossipchat.chat import events as chat
 from gossipchat.chat.incoming import lines_of
 from gossipchat.chat.machine import Chat, HeldLog
-from gossipchat.effects import Kept, Moment, Notify, NotKept, RunsArrived
+from gossipchat.effects import (
+    Answered,
+    Kept,
+    Moment,
+    Notify,
+    NotKept,
+    RunsArrived,
+)
 from gossipchat.log.feed import Author
 from gossipchat.log.run import Run
 from gossipchat.membership import events as membership
@@ -114,7 +121,7 @@ class AnswersBeforeDisk(Chat):
         for batch in going:
             if batch.own and isinstance(event, chat.SayAsked):
                 run = batch.runs[-1].run
-                effects.append(chat.Answer(event.ask, EntryId(*run.feed, run.last)))
+                effects.append(Answered(event.ask, EntryId(*run.feed, run.last)))
         return effects
 
 
@@ -174,12 +181,12 @@ class SaysNothingTwice(Chat):
     def handle(self, event: chat.Event, moment: Moment) -> list[chat.Effect]:
         if isinstance(event, chat.SayAsked):
             if event.text in self._ids:
-                return [chat.Answer(event.ask, self._ids[event.text])]
+                return [Answered(event.ask, self._ids[event.text])]
             self._texts[event.ask] = event.text
         effects = super().handle(event, moment)
         for effect in effects:
-            if isinstance(effect, chat.Answer):
-                self._ids[self._texts[effect.ask]] = effect.id
+            if isinstance(effect, Answered):
+                self._ids[self._texts[effect.ask]] = effect.outcome
         return effects
 
 
