@@ -1,6 +1,6 @@
 """The settings of chat."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from gossipchat.errors import ConfigError
 from gossipchat.log.feed import REGISTER_ENTRIES, REGISTERS
@@ -10,7 +10,7 @@ from gossipchat.log.feed import REGISTER_ENTRIES, REGISTERS
 class ChatConfig:
     """Sizes in bytes, durations in seconds."""
 
-    max_text_bytes: int = 8192
+    max_text_bytes: int = field(default=8192, metadata={"least": 1})
     """The longest message. Every node stores every message."""
 
     max_pending: int = 10_000
@@ -28,19 +28,19 @@ class ChatConfig:
     max_held_runs: int = 512
     """Batches that wait so; above it the oldest is shown."""
 
-    say_rate: float = 5.0
+    say_rate: float = field(default=5.0, metadata={"least": 0})
     """Messages a second that one user may say for long. 0: no limit."""
 
-    say_burst: int = 20
+    say_burst: int = field(default=20, metadata={"least": 1})
     """Messages that one user may say at once after a quiet time."""
 
-    user_grace: float = 30.0
+    user_grace: float = field(default=30.0, metadata={"least": 0})
     """Seconds for which users of a dead node are listed as unreachable."""
 
     speaker_linger: float = 600.0
     """Seconds for which who spoke without a login is listed. 0: not at all."""
 
-    max_local_users: int = 500
+    max_local_users: int = field(default=500, metadata={"least": 1})
     """Users that may be logged in at this node; 1024 at most."""
 
     def __post_init__(self) -> None:

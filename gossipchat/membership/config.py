@@ -1,6 +1,6 @@
 """How eager, patient and frugal we are: memberlist's, Serf's and our figures."""
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from gossipchat.errors import ConfigError
 
@@ -15,25 +15,25 @@ class MembershipConfig:
     ``wan()`` and ``local()`` are its two other sets. Durations are seconds.
     """
 
-    probe_interval: float = 1.0
+    probe_interval: float = field(default=1.0, metadata={"least": 0.01})
     """Seconds from one probe to the next, for two packets a member each."""
 
-    probe_timeout: float = 0.5
+    probe_timeout: float = field(default=0.5, metadata={"least": 0.001})
     """Seconds to wait for an ack before helpers are asked; below ``probe_interval``."""
 
-    indirect_checks: int = 3
+    indirect_checks: int = field(default=3, metadata={"least": 0})
     """Helpers that ping a silent member for us, for four packets each."""
 
-    tcp_pings: bool = True
+    tcp_pings: bool = field(default=True, metadata={"least": False})
     """Ping silent members over TCP too: keeps those whose UDP is blocked."""
 
-    tcp_timeout: float = 10.0
+    tcp_timeout: float = field(default=10.0, metadata={"least": 0.1})
     """Seconds that a push/pull may take."""
 
     max_awareness: int = 8
     """Periods that a probe may take while this node is slow itself. 1: one."""
 
-    suspicion_mult: int = 4
+    suspicion_mult: int = field(default=4, metadata={"least": 1})
     """A suspect has this * max(1, log10 n) * ``probe_interval`` to refute, at least."""
 
     suspicion_max_mult: int = 6
@@ -54,7 +54,7 @@ class MembershipConfig:
     quorum_size: int = 4
     """Members chosen to check a suspect, ten packets each. 0: timers alone."""
 
-    quorum_window: float = 1.5
+    quorum_window: float = field(default=1.5, metadata={"least": 0.1})
     """Seconds in which a suspect must answer those who check it; more for members that
     stand still at times."""
 
@@ -67,22 +67,22 @@ class MembershipConfig:
     tell_deaths_at_once: bool = True
     """Pass a death on as it comes, instead of at the next gossip tick."""
 
-    gossip_interval: float = 0.2
+    gossip_interval: float = field(default=0.2, metadata={"least": 0.01})
     """Seconds from one gossip tick to the next, while there is something to tell."""
 
-    gossip_nodes: int = 3
+    gossip_nodes: int = field(default=3, metadata={"least": 1})
     """Members that each gossip tick tells, for a packet each."""
 
     gossip_to_the_dead: float = 30.0
     """Seconds for which the dead get gossip, so that they can refute."""
 
-    retransmit_mult: int = 4
+    retransmit_mult: int = field(default=4, metadata={"least": 1})
     """News is sent this * log10 n times: more survives more loss."""
 
-    push_pull_interval: float = 30.0
+    push_pull_interval: float = field(default=30.0, metadata={"least": 0.1})
     """Seconds between full exchanges with a random member; longer above 32 members."""
 
-    reconnect_interval: float = 30.0
+    reconnect_interval: float = field(default=30.0, metadata={"least": 0.1})
     """Seconds from one connection to a dead member to the next, as Serf's."""
 
     reap_interval: float = 15.0
@@ -106,10 +106,10 @@ class MembershipConfig:
     proof_of_death: bool = True
     """Look at once whether a process is gone when its link breaks: 0.5 s, not 3."""
 
-    dead_timeout: float = DAY
+    dead_timeout: float = field(default=DAY, metadata={"least": 1})
     """Seconds for which a dead member is listed."""
 
-    left_timeout: float = DAY
+    left_timeout: float = field(default=DAY, metadata={"least": 1})
     """Seconds for which a member that left is listed."""
 
     guest_timeout: float = 300.0
@@ -130,7 +130,7 @@ class MembershipConfig:
     leave_linger: float = 0.4
     """Seconds that we still answer after our goodbye, so that nobody suspects us."""
 
-    max_members: int = 10_000
+    max_members: int = field(default=10_000, metadata={"least": 2})
     """Members known, a kilobyte each; new ones take the place of the longest dead."""
 
     max_queue: int = 4096

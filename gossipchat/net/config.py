@@ -1,6 +1,6 @@
 """The transport's limits and deadlines."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 
 @dataclass(frozen=True)
@@ -31,11 +31,11 @@ class NetConfig:
     close_grace: float = 1.0
     """Seconds for a last answer to be taken before a connection is cut."""
 
-    dead_peer_timeout: float = 10.0
+    dead_peer_timeout: float = field(default=10.0, metadata={"least": 3})
     """Seconds without an acknowledgement after which a link is broken; not below 3."""
 
     clock_interval: float = 180.0
     """Seconds between questions for the time on a link, 300 bytes each."""
 
-    receive_buffer_bytes: int = 4 << 20
+    receive_buffer_bytes: int = field(default=4 << 20, metadata={"least": 1})
     """Asked of the system for the UDP socket; it may give less."""

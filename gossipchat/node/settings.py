@@ -3,14 +3,14 @@ What a node is told at its start: addresses, names, files, timings.
 
 The command line and the file of ``--config`` both end up here, checked. A new setting
 of the node is a field of ``NodeSettings`` and a row of ``options``; one of membership,
-chat and so on is a field of that folder's ``config.py`` and a row of ``TABLES``.
+chat and so on is a field of that folder's ``config.py``: see ``TABLES``.
 """
 
 import ipaddress
 import os
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field, fields, replace
 from importlib import import_module
 from pathlib import Path
 from typing import Any, NamedTuple, Self
@@ -31,52 +31,9 @@ NETWORK = "network.json"
 
 HostPort = tuple[str, int]
 
-TABLES: Mapping[str, Mapping[str, float]] = {
-    "membership": {
-        "probe_interval": 0.01,
-        "probe_timeout": 0.001,
-        "indirect_checks": 0,
-        "tcp_pings": False,
-        "tcp_timeout": 0.1,
-        "suspicion_mult": 1,
-        "quorum_window": 0.1,
-        "gossip_interval": 0.01,
-        "gossip_nodes": 1,
-        "retransmit_mult": 1,
-        "push_pull_interval": 0.1,
-        "reconnect_interval": 0.1,
-        "dead_timeout": 1,
-        "left_timeout": 1,
-        "max_members": 2,
-    },
-    "replication": {
-        "min_links": 1,
-        "cache_bytes": 1,
-        "max_authors": 1,
-        "max_vouched": 1,
-        "max_feeds": 1,
-    },
-    "chat": {
-        "max_text_bytes": 1,
-        "say_rate": 0,
-        "say_burst": 1,
-        "user_grace": 0,
-        "max_local_users": 1,
-    },
-    "store": {
-        "max_age": 0,
-        "max_bytes": 0,
-        "author_bytes_a_day": 0,
-        "trim_interval": 0.01,
-    },
-    "net": {"dead_peer_timeout": 3, "receive_buffer_bytes": 1},
-}
-"""
-What users may set in the tables of the file, each with its smallest value.
-
-Each is a field in the ``config.py`` of the folder that the table is named after. The
-other fields there are constants of the protocol, which only tests and benches vary.
-"""
+TABLES = ("membership", "replication", "chat", "store", "net")
+"""The tables of the file, each named after a folder. Users may set those fields of its
+``config.py`` that name their ``least`` value; only tests and benches vary the rest."""
 
 _TYPE_WORDS = {bool: "true or false", int: "a whole number", float: "a number"}
 
@@ -182,12 +139,12 @@ class NodeSettings:
     def of_table(self, table: str) -> Any:
         """The settings of *table*: those of *profile*, with *overrides*."""
         config, changes = table_config(table), self.overrides.get(table, {})
-        least, types = TABLES[table], config.__annotations__
+        least = {f.name: f.metadata["least"] for f in fields(config) if f.metadata}
         for name, value in changes.items():
             where = f"{table}.{name}"
             if name not in least:
                 raise UsageError(f"{where} is no setting; there are {', '.join(least)}")
-            wanted = types[name]
+            wanted = config.__annotations__[name]
             if type(value) not in ((int, float) if wanted is float else (wanted,)):
                 raise ConfigError(where, value, f"must be {_TYPE_WORDS[wanted]}")
             if not least[name] <= value < 2**63:

@@ -1,6 +1,6 @@
 """The settings of replication."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from math import ceil, log2
 
 from gossipchat.errors import ConfigError
@@ -26,7 +26,7 @@ class ReplicationConfig:
     mesh_members: int = 5
     """Up to so many members everyone links to everyone."""
 
-    min_links: int = 3
+    min_links: int = field(default=3, metadata={"least": 1})
     """Links that a node seeks in larger clusters; log2 n if that is more."""
 
     spare_links: int = 2
@@ -51,7 +51,7 @@ class ReplicationConfig:
     batch_bytes: int = 64 * 1024
     """Handed to a link at a time. More lets new lines wait behind old ones."""
 
-    cache_bytes: int = 16 * MIB
+    cache_bytes: int = field(default=16 * MIB, metadata={"least": 1})
     """Kept in memory for links that are nearly up to date."""
 
     newest_first: int = 64
@@ -88,16 +88,16 @@ class ReplicationConfig:
     digest_interval: float = 15.0
     """Seconds between digests to a link that may lack something."""
 
-    max_authors: int = 4096
+    max_authors: int = field(default=4096, metadata={"least": 1})
     """Authors whose entries are taken."""
 
-    max_vouched: int = 3072
+    max_vouched: int = field(default=3072, metadata={"least": 1})
     """Of these, at most so many that this node never met."""
 
     max_epochs: int = 16384
     """Starts of one author that are told apart."""
 
-    max_feeds: int = 32768
+    max_feeds: int = field(default=32768, metadata={"least": 1})
     """Starts of all authors together, half a kilobyte each."""
 
     max_link_ranges: int = 32768

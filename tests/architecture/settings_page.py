@@ -7,7 +7,7 @@ docs/settings.md, made from the docstrings of the settings themselves.
 import ast
 import inspect
 import textwrap
-from collections.abc import Container, Iterator
+from collections.abc import Iterator
 from dataclasses import Field, fields
 from typing import Any
 
@@ -28,16 +28,16 @@ def page() -> str:
     """The whole page, as Markdown."""
     parts = [HEAD]
     for table in TABLES:
-        parts += _section(f"[{table}]", table_config(table), TABLES[table])
+        parts += _section(f"[{table}]", table_config(table))
     return "\n".join(parts)
 
 
-def _section(title: str, config: type[Any], names: Container[str]) -> Iterator[str]:
+def _section(title: str, config: type[Any]) -> Iterator[str]:
     told = dict(_docstrings(config))
     yield f"## {title}\n"
     yield "setting | default | what it does\n---|---|---"
     for field in fields(config):
-        if field.name in names:
+        if field.metadata:
             default = _default(config, field)
             yield f"`{field.name}` | {default} | {told[field.name]}"
     yield ""
