@@ -191,8 +191,6 @@ class RunsArrived(Struct, frozen=True):
     """
 
     runs: tuple[Run, ...]
-    tips: tuple[bytes, ...]
-    """The hash of each run's last entry."""
 
 
 class RegisterChanged(Struct, frozen=True):
@@ -207,8 +205,8 @@ class Rename(Struct, frozen=True):
     """
     What is kept of *old* from entry *first* on, up to the next gap, is *new* now.
 
-    Only if the run that begins there comes after the hash *prev*, and ends with
-    *tip* where that is given: otherwise nothing is to be done.
+    Only if the run that begins there ends with the hash *tip* or, where that is not
+    given, comes after *prev*: otherwise nothing is to be done.
     """
 
     old: FeedId
@@ -225,8 +223,6 @@ class Publish(Struct, frozen=True):
     """An own run is on disk, or is a register: let it travel."""
 
     run: Run
-    tip: bytes
-    """The hash of its last entry, 32 bytes."""
 
 
 class EntryWanted(Struct, frozen=True):

@@ -276,9 +276,9 @@ class Chat:
     def _read(self, arrived: effects.RunsArrived, moment: Moment) -> list[Effect]:
         self._own_feed.pace.others_spent(len(arrived.runs), moment.now)
         came, failed = [], []
-        for run, tip in zip(arrived.runs, arrived.tips, strict=True):
+        for run in arrived.runs:
             try:
-                came.append(self.reader.take(run, tip))
+                came.append(self.reader.take(run, run.tip))
             except Exception as problem:  # those that came with it stand
                 failed.append(Notify(effects.HandlingFailed(run, problem)))
         follows = self._settle()
@@ -358,7 +358,7 @@ class Chat:
                     shown += self._obey(line, stored.run.feed, moment)
         if batch.own:
             (stored,) = batch.runs
-            publish = effects.Publish(stored.run, stored.tip)
+            publish = effects.Publish(stored.run)
             answers = self._own_feed.written(stored.run)
             return [publish, *answers, *shown, *self._own_written(stored, moment)]
         feeds = dict.fromkeys(

@@ -542,7 +542,7 @@ class Presence(Roster):
                 bodies = map(msgspec.msgpack.encode, told.values() or [Profile("")])
                 entries = [Entry(hlc, wall_ms, (), "user", body) for body in bodies]
                 writer = self._writer(epoch, moment)
-                effects.append(Publish(writer.compose(entries), writer.tip))
+                effects.append(Publish(writer.compose(entries)))
         self._stale.clear()
         self._changed = {one.account: one for one in new}  # until the gone make room
         return effects + self._publish(moment)

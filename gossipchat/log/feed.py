@@ -18,18 +18,16 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable, Sequence
-from enum import Enum
 from hashlib import sha256, sha512
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec import Struct
 
-from gossipchat.errors import UsageError
 from gossipchat.log.entry import GENESIS, Entry
 from gossipchat.log.ranges import NONE, Ranges
-from gossipchat.log.run import Run, hashes, seal_run
-from gossipchat.types import MAX_EPOCH, AuthorKey, FeedId
+from gossipchat.log.run import Run, seal_run
+from gossipchat.types import AuthorKey, FeedId
 
 MAX_SEGMENTS = 8
 
@@ -57,14 +55,9 @@ class Segment(Struct, frozen=True, order=True):
     tip: bytes
     """The hash of entry *last*."""
 
-
-class RunStatus(Enum):
-    """What a run is to a feed."""
-
-    NEW = "new"
-    KNOWN = "known"
-    FORKED = "forked"
-    TOO_SCATTERED = "too scattered"
+    @classmethod
+    def of(cls, run: Run) -> Segment:
+        return cls(run.first, run.last, run.prev, run.tip)
 
 
 class Feed:
@@ -90,36 +83,25 @@ class Feed:
         """Nothing at or below it is wanted any more; 0: everything is."""
         self.segments: tuple[Segment, ...] = ()
         """Ascending, never touching."""
+        self.damaged: Sequence[Segment] = ()
+        """Runs in them that have rotted on disk. Their lines were shown, so they keep
+        their place: no run of another branch may take it."""
         self.ranges = NONE
-        """The numbers in them."""
+        """The numbers in them, without the damaged: what others can be sent."""
         if segments:
             self._keep(*segments)
 
-    def status_of(self, run: Run, tip: bytes) -> RunStatus:
+    def contradicts(self, run: Run) -> bool:
         """
-        What *run*, whose seal was found good and its last hash *tip*, is to us.
-
-        FORKED means that its author sealed two different entries under one id, and
-        is certain: the run ends at an edge of a segment with another hash than
-        ours, or next to one without chaining to it, or lies across one (an author
-        never seals an entry in two runs). A fork wholly inside a segment cannot
-        be seen from the edges and is KNOWN.
+        Whether *run*, which begins in a gap, proves a fork: it lies next to a segment
+        without chaining to it, or reaches into one (no entry is sealed in two runs).
         """
-        if run.last <= self.floor:
-            return RunStatus.KNOWN
-        if held := self.segment_at(run.first):
-            forked = (
-                run.last > held.last
-                or (run.first == held.first and run.prev != held.prev)
-                or (run.last == held.last and tip != held.tip)
-            )
-            return RunStatus.FORKED if forked else RunStatus.KNOWN
-        below, above = self.segment_at(run.first - 1), self.segment_at(run.last + 1)
-        breaks = (below and below.tip != run.prev) or (above and above.prev != tip)
-        if breaks or self.ranges.within(run.first, run.last):
-            return RunStatus.FORKED
-        fits = below or above or len(self.segments) < MAX_SEGMENTS
-        return RunStatus.NEW if fits else RunStatus.TOO_SCATTERED
+        return any(
+            run.first < one.first <= run.last
+            or (one.last + 1 == run.first and one.tip != run.prev)
+            or (run.last + 1 == one.first and run.tip != one.prev)
+            for one in self.segments
+        )
 
     def holds(self, seq: int) -> bool:
         return self.segment_at(seq) is not None
@@ -137,37 +119,32 @@ class Feed:
             return held.tip
         return None if seq else GENESIS
 
-    def take(self, run: Run, tip: bytes) -> None:
-        """Hold *run*. Raises UsageError, and changes nothing, unless it is NEW."""
-        status = self.status_of(run, tip)
-        if status is not RunStatus.NEW:
-            raise UsageError(f"{run.first} to {run.last} of a feed: {status.value}")
-        self.add(Segment(run.first, run.last, run.prev, tip))
+    def add(self, *new: Segment, damaged: Iterable[Segment] = ()) -> None:
+        """Hold *new*, which chain where they touch; note runs that are *damaged*."""
+        self.damaged = (*self.damaged, *damaged)
+        self._keep(*self.segments, *new)
 
-    def add(self, new: Segment) -> None:
-        """Hold *new*, which is not held and chains where it touches."""
-        self._keep(*self.segments, new)
+    def lose(self, part: Segment) -> None:
+        """Hold *part* no more, if all of it is held."""
+        if (whole := self.segment_at(part.first)) and part.last <= whole.last:
+            below = Segment(whole.first, part.first - 1, whole.prev, part.prev)
+            above = Segment(part.last + 1, whole.last, part.tip, whole.tip)
+            self._keep(below, above, *[one for one in self.segments if one != whole])
 
-    def lose(self, first: int, last: int, prev: bytes, tip: bytes) -> bool:
-        """Hold that segment no more. False: not all of it was held."""
-        whole = self.segment_at(first)
-        if whole is None or whole.last < last:
-            return False
-        below = Segment(whole.first, first - 1, whole.prev, prev)
-        above = Segment(last + 1, whole.last, tip, whole.tip)
-        self._keep(below, above, *[one for one in self.segments if one != whole])
-        return True
-
-    def cut(self, first: int, prev: bytes) -> Segment | None:
-        """Give up and return the rest of its segment from *first* on, after *prev*."""
-        if whole := self.segment_at(first):
-            self.lose(first, whole.last, prev, whole.tip)
-        return whole and Segment(first, whole.last, prev, whole.tip)
+    def move(self, first: int, prev: bytes, to: Feed) -> range:
+        """Hand over a segment from *first* on, which follows *prev*; its numbers."""
+        if not (whole := self.segment_at(first)):
+            return range(0)
+        rest = Segment(first, whole.last, prev, whole.tip)
+        numbers = range(first, whole.last + 1)
+        to.add(rest, damaged=[one for one in self.damaged if one.first in numbers])
+        self.lose(rest)
+        return numbers
 
     def raise_floor(self, floor: int, tip: bytes) -> None:
         """Hold nothing up to *floor*, whose hash is *tip*, and want none of it."""
         self.floor = max(self.floor, floor)
-        self.lose(floor, floor, b"", tip)
+        self.lose(Segment(floor, floor, b"", tip))
         self._keep(*[one for one in self.segments if one.first > floor])
 
     def _keep(self, *segments: Segment) -> None:
@@ -179,6 +156,10 @@ class Feed:
                 kept.append(one)
         self.segments = tuple(kept)
         self.ranges = Ranges([(one.first, one.last) for one in kept])
+        if self.damaged:
+            self.damaged = sorted(one for one in self.damaged if self.holds(one.first))
+            gaps = Ranges([(one.first, one.last) for one in self.damaged])
+            self.ranges = self.ranges.minus(gaps)
 
 
 class Author:
@@ -190,8 +171,6 @@ class Author:
     """
 
     def __init__(self, key: Ed25519PrivateKey, epoch: int) -> None:
-        if not 0 <= epoch <= MAX_EPOCH:
-            raise UsageError(f"epoch {epoch}: it has 64 bits")
         self._key = key
         self.feed = FeedId(AuthorKey(key.public_key().public_bytes_raw()), epoch)
         self.next_seq = 1
@@ -207,7 +186,7 @@ class Author:
         """
         contents = [entry.encode() for entry in entries]
         run = seal_run(self._key, self.feed, self.next_seq, self.tip, contents)
-        self.tip = hashes(run)[-1]
+        self.tip = run.tip
         self.next_seq = run.last + 1
         return run
 
@@ -245,11 +224,8 @@ class Author:
         *run* could not be written and has not left this node: go back to before it.
 
         All that was composed after it goes with it. Taking back what is already
-        gone, or was said in an epoch before this one, does nothing. Raises
-        UsageError for a run of somebody else.
+        gone, or was said in an epoch before this one, does nothing.
         """
-        if run.signed.author != self.feed.author:
-            raise UsageError("only an author's own run can be taken back")
         if run.signed == self.feed and run.first < self.next_seq:
             self.next_seq = run.first
             self.tip = run.prev

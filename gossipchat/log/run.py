@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
+from functools import cached_property
 from hashlib import sha256
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -38,7 +39,7 @@ _SEALED = struct.Struct(">18s32sQQQ32s")
 _SEAL_DOMAIN = b"gossipchat seal 1\0"
 
 
-class Run(Struct, frozen=True, eq=False):
+class Run(Struct, frozen=True, eq=False, dict=True):
     """
     Entries *first*, *first* + 1, … of *feed*; made by ``parse`` or ``seal_run`` only.
 
@@ -57,7 +58,6 @@ class Run(Struct, frozen=True, eq=False):
     signed: FeedId
     """What its author sealed it for."""
     _entries: tuple[Entry, ...] | None = None
-    """What ``entries`` returns, once it was asked."""
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Run) and self.encoded == other.encoded
@@ -79,6 +79,11 @@ class Run(Struct, frozen=True, eq=False):
     @property
     def last(self) -> int:
         return self.first + len(self.contents) - 1
+
+    @cached_property
+    def tip(self) -> bytes:
+        """The hash of its last entry."""
+        return _tip(self.signed, self.first, self.prev, self.contents)
 
     def entries(self) -> tuple[Entry, ...]:
         """The contents, decoded once for all who ask. Raises DecodeError."""
@@ -114,11 +119,6 @@ class Run(Struct, frozen=True, eq=False):
         return cls(feed, first, prev, tuple(contents), seal, encoded, feed)
 
 
-def hashes(run: Run) -> tuple[bytes, ...]:
-    """The hash of each of its entries, in order: the chain from ``run.prev``."""
-    return _chain(run.signed, run.first, run.prev, run.contents)
-
-
 def check(run: Run) -> bytes:
     """
     The hash of the last entry, when every entry is one and the author sealed them.
@@ -126,11 +126,10 @@ def check(run: Run) -> bytes:
     Raises DecodeError otherwise. Costs one Ed25519 verification; do it once a run.
     """
     run.entries()
-    tip = hashes(run)[-1]
-    sealed = _SEALED.pack(_SEAL_DOMAIN, *run.signed, run.first, run.last, tip)
+    sealed = _SEALED.pack(_SEAL_DOMAIN, *run.signed, run.first, run.last, run.tip)
     if not is_signed(run.signed.author, run.seal, sealed):
         raise DecodeError("run.seal", run.seal, "its author's signature")
-    return tip
+    return run.tip
 
 
 def seal_run(
@@ -148,7 +147,7 @@ def seal_run(
     if not contents or len(prev) != 32:
         raise UsageError("a run has entries, and a hash of 32 bytes before them")
     try:
-        last, tip = first + len(contents) - 1, _chain(feed, first, prev, contents)[-1]
+        last, tip = first + len(contents) - 1, _tip(feed, first, prev, contents)
         seal = key.sign(_SEALED.pack(_SEAL_DOMAIN, *feed, first, last, tip))
         header = _HEADER.pack(VERSION, *feed, first, len(contents), prev, seal)
         entries = [len(content).to_bytes(4) + content for content in contents]
@@ -179,16 +178,12 @@ def is_signed(key: bytes, signature: bytes, message: bytes) -> bool:
     return True
 
 
-def _chain(
-    feed: FeedId, first: int, prev: bytes, contents: Sequence[bytes]
-) -> tuple[bytes, ...]:
+def _tip(feed: FeedId, first: int, prev: bytes, contents: Sequence[bytes]) -> bytes:
     """
     An entry's hash covers the SHA-256 of its content, not the content itself: so a
     later version can drop what was said in one room, and still prove the rest.
     """
-    chain = []
     for seq, content in enumerate(contents, first):
         hashed = _HASHED.pack(_HASH_DOMAIN, *feed, seq, prev, sha256(content).digest())
         prev = sha256(hashed).digest()
-        chain.append(prev)
-    return tuple(chain)
+    return prev

@@ -85,7 +85,7 @@ class Upkeep(Struct):
                 log.warn(
                     "entries {run.first} to {run.last} of author {author} were damaged"
                     " on disk: other members are asked for them",
-                    run=lost,
+                    run=lost.run,
                     author=f"{lost.feed.author.hex()[:8]}/{lost.feed.epoch}",
                 )
                 self.feed(lost)

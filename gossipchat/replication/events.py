@@ -9,6 +9,7 @@ from typing import NamedTuple
 from msgspec import Struct
 
 from gossipchat import effects as shared
+from gossipchat.log.feed import Segment
 from gossipchat.log.run import Run
 from gossipchat.types import Address, AuthorKey, FeedId
 from gossipchat.wire.datagrams import DatagramReceived, SendDatagram
@@ -96,18 +97,11 @@ class Loaded(Struct, frozen=True):
     runs: tuple[Run, ...]
 
 
-class EntriesLost(Struct, frozen=True):
-    """
-    Entries *first* to *last*, one run, were damaged on disk: they are held no more.
-
-    *prev* is the hash of the entry before them, *tip* that of their last one.
-    """
+class RunDamaged(Struct, frozen=True):
+    """One *run* of *feed* has rotted on disk: it must come again."""
 
     feed: FeedId
-    first: int
-    last: int
-    prev: bytes
-    tip: bytes
+    run: Segment
 
 
 class Salvaged(Struct, frozen=True):
@@ -143,7 +137,7 @@ class HolesWanted(Struct, frozen=True):
 
 _OfLinks = LinkOpened | LinkSilent | LinkEnded | DialFailed | Drained
 _OfOthers = FrameReceived | FramesReceived | DatagramReceived
-_OfDisk = Loaded | EntriesLost | Salvaged | FloorRaised
+_OfDisk = Loaded | RunDamaged | Salvaged | FloorRaised
 _OfChat = shared.Publish | shared.Kept | shared.NotKept | HolesWanted
 _OfMembers = (
     shared.MemberNamed | shared.RoundTrip | shared.WantLink | shared.SendOverLinks

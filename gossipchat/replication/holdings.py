@@ -5,7 +5,8 @@ from __future__ import annotations
 import struct
 from bisect import bisect_right, insort
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from operator import attrgetter
 from typing import NamedTuple
 
@@ -13,7 +14,7 @@ from msgspec import Struct
 
 from gossipchat.log.feed import MAX_BRANCHES, REGISTERS, Feed, Segment
 from gossipchat.log.ranges import NONE, Ranges, span
-from gossipchat.log.run import Run, hashes
+from gossipchat.log.run import Run
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.digests import Buckets
 from gossipchat.types import AuthorKey, FeedId
@@ -138,10 +139,12 @@ class Holdings:
         if member in self._register_bytes:
             self._absent[member] = None
 
-    def take(self, run: Run, tip: bytes) -> Sealed:
-        """Hold *run*, which was judged NEW, and is on its way to disk."""
+    def take(self, run: Run) -> Sealed:
+        """Hold *run*, which is new or was damaged, and is on its way to disk."""
         held = self._open(run.feed, run.signed)
-        held.take(run, tip)
+        if held.damaged:
+            held.lose(Segment.of(run))
+        held.add(Segment.of(run))
         self.entries += run.count
         self._hash(held)
         return self.cache.add(run)
@@ -149,25 +152,19 @@ class Holdings:
     def drop(self, run: Run) -> None:
         """*run* could not be written: it is held no more."""
         if run.encoded in self.cache.unkept:
-            self.lose(run.feed, run.first, run.last, run.prev, hashes(run)[-1])
             self.cache.remove(run.encoded)
+            with self.losing(run.feed, run.first, run.last) as held:
+                held.lose(Segment.of(run))
 
-    def lose(
-        self, feed: FeedId, first: int, last: int, prev: bytes, tip: bytes
-    ) -> None:
-        """That run is held no more, and may come again."""
-        if self[feed].lose(first, last, prev, tip):
-            self.entries -= last - first + 1
-            self.cache.lose(feed, first, last)
-            self._hash(self[feed])
-
-    def raise_floor(self, feed: FeedId, floor: int, tip: bytes) -> None:
-        """Retention has let go of the lower part of *feed*."""
-        if held := self.feeds.get(feed):
-            self.entries -= held.ranges.within(1, floor).size
-            held.raise_floor(floor, tip)
-            self.cache.lose(feed, 1, floor)
-            self._hash(held)
+    @contextmanager
+    def losing(self, feed: FeedId, first: int, last: int) -> Iterator[Feed]:
+        """*feed*, to take *first* to *last* from it; count, cache and digest follow."""
+        held = self[feed]
+        before = held.ranges.size
+        yield held
+        self.entries -= before - held.ranges.size
+        self.cache.lose(feed, first, last)
+        self._hash(held)
 
     def _open(self, feed: FeedId, signed: FeedId) -> Feed:
         if feed not in self.feeds:
@@ -178,7 +175,8 @@ class Holdings:
     def _hash(self, held: Feed) -> None:
         """Let digests tell of *held* as it is now, unless it is relayed no more."""
         content = b""
-        for segment in () if self.is_silenced(held.id.author) else held.segments:
+        parts = (*held.segments, *held.damaged)
+        for segment in () if self.is_silenced(held.id.author) else parts:
             # who keeps less has nothing to ask of who keeps more, nor the other way
             first = 1 if segment.first == held.floor + 1 else segment.first
             content += _SEGMENT.pack(first, segment.last, segment.tip)
@@ -191,7 +189,7 @@ class Holdings:
         found = (self.cache.find(FeedId(author, epoch), 1) for epoch in epochs)
         return [run for run in found if run]
 
-    def take_register(self, run: Run, tip: bytes) -> tuple[Sealed | None, list[FeedId]]:
+    def take_register(self, run: Run) -> tuple[Sealed | None, list[FeedId]]:
         """
         Hold *run* in the place of all before it. Returns it, if there was room, and the
         registers that have made room. They do so for living members only: first those
@@ -216,7 +214,7 @@ class Holdings:
         self._register_room -= more
         if author not in self._living:
             self._absent[author] = None
-        self.feeds[feed] = Feed(feed, [Segment(1, run.last, run.prev, tip)])
+        self.feeds[feed] = Feed(feed, [Segment(1, run.last, run.prev, run.tip)])
         self._hash(self.feeds[feed])
         return self.cache.add(run), dropped
 
@@ -270,11 +268,9 @@ class Holdings:
 
     def move(self, old: Feed, new: FeedId, root: Root) -> None:
         """What is held of *old* from *root* on, up to the next gap, is *new* now."""
-        if moved := old.cut(*root):
-            self._open(new, old.signed).add(moved)
-            self.cache.rename(old.id, new, moved.first, moved.last)
-            self._hash(old)
-            self._hash(self[new])
+        self.cache.rename(old.id, new, old.move(*root, self._open(new, old.signed)))
+        self._hash(old)
+        self._hash(self[new])
         if not old.segments:  # it has turned out to be the rest of another branch
             self.roots.get(new.author, {}).pop(old.id, None)
 
@@ -360,7 +356,7 @@ class RunCache:
             if run.last <= last and run.encoded in self._kept:
                 self.remove(run.encoded)
 
-    def rename(self, old: FeedId, new: FeedId, first: int, last: int) -> None:
+    def rename(self, old: FeedId, new: FeedId, numbers: range) -> None:
         for run in self._by_feed.pop(old, []):
-            run.feed = new if first <= run.first <= last else old
+            run.feed = new if run.first in numbers else old
             insort(self._by_feed.setdefault(run.feed, []), run, key=_FIRST)

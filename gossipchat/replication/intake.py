@@ -14,10 +14,11 @@ asks for their first runs, and comes to the same names.
 from itertools import dropwhile
 
 from gossipchat.effects import Count, Notify, RegisterChanged, Rename, RunsArrived
+from gossipchat.errors import DecodeError
 from gossipchat.log import feed as log
-from gossipchat.log.feed import REGISTERS, Feed, RunStatus, branch_of
+from gossipchat.log.feed import REGISTERS, Feed, Segment, branch_of
 from gossipchat.log.ranges import span
-from gossipchat.log.run import Run, check, hashes
+from gossipchat.log.run import Run, check
 from gossipchat.replication import pull, push
 from gossipchat.replication.events import Effect, ForkSeen, Link, Load, Loaded
 from gossipchat.replication.holdings import Root, Sealed
@@ -60,68 +61,72 @@ class Intake:
             if cache.unkept_bytes > self._state.config.max_unkept_bytes:
                 self._seen(Sealed.of(run))
                 return [Count("dropped.busy")]
-        return self.place(run, check(run))
+        check(run)
+        return self.place(run)
 
-    def place(self, run: Run, tip: bytes, loaded: Loaded | None = None) -> list[Effect]:
+    def place(self, run: Run, loaded: Loaded | None = None) -> list[Effect]:
         """
-        Put *run*, whose seal is good and whose last hash *tip*, into its feed or a
-        branch of that. *loaded*: what the disk has at its place, if it waited for that.
+        Put *run*, whose seal is good, into its feed or a branch of that.
+        *loaded*: what the disk has at its place, if it waited for that.
         """
         if run.feed.epoch in REGISTERS:
-            return self._replace(run, tip)
+            return self._replace(run)
         branches = self._holdings.branches(run.signed)
         feeds = branches or [self._holdings.feeds.get(run.signed) or Feed(run.signed)]
         if feeds[0].signed != run.signed:
             return self._repeated(Sealed.of(run))  # a name drawn to clash
         holders = [feed for feed in feeds if feed.holds(run.first)]
+        for feed in holders:
+            if any(one.tip == run.tip for one in feed.damaged):
+                return self._take(run.named(feed.id))
         followed = [one for one in feeds if one not in holders and _follows(run, one)]
         if siblings := self._holdings.branches_at(run.signed, _root(run)):
-            name = branch_of(run.signed, run.first, tip)
+            name = branch_of(run.signed, run.first, run.tip)
             if name in siblings and self._holdings[name] in holders:
                 return self._repeated(Sealed.of(run.named(name)))
             if run.first == 1 or followed:
-                return self._begin_branch(run, tip)
+                return self._begin_branch(run)
         if holders and not followed:
-            return self._compare(run, tip, holders, loaded)
+            return self._compare(run, holders, loaded)
         if branches and not followed:  # only what comes before it can show its branch
             return self._refuse(run, "dropped.scattered")
         feed = (followed or feeds)[0]
-        match feed.status_of(run, tip):
-            case RunStatus.NEW:
-                return self._take(run.named(feed.id), tip)
-            case RunStatus.KNOWN:
-                return self._repeated(Sealed.of(run.named(feed.id)))
-            case RunStatus.TOO_SCATTERED:
-                return self._refuse(run, "dropped.scattered")
-            case RunStatus.FORKED if followed:  # what is above is of another branch
-                above = next(one for one in feed.segments if one.first > run.first)
-                return self._part(feed, _root(above)) + self.place(run, tip)
-        return self._search_below(run)
+        if run.last <= feed.floor:
+            return self._repeated(Sealed.of(run.named(feed.id)))
+        if feed.contradicts(run):
+            if not followed:
+                return self._search_below(run)
+            above = next(one for one in feed.segments if one.first > run.first)
+            return self._part(feed, _root(above)) + self.place(run)
+        is_full = len(feed.segments) >= log.MAX_SEGMENTS
+        if is_full and not (feed.holds(run.first - 1) or feed.holds(run.last + 1)):
+            return self._refuse(run, "dropped.scattered")
+        return self._take(run.named(feed.id))
 
-    def _take(self, run: Run, tip: bytes) -> list[Effect]:
-        sealed, author = self._holdings.take(run, tip), self._state.author
+    def _take(self, run: Run) -> list[Effect]:
+        sealed, author = self._holdings.take(run), self._state.author
         effects = self._join(run) if self._holdings.branches(run.signed) else []
         effects += self._pass_on(sealed)
         if self._link is not None:
             if author and author.feed == run.signed:  # a copy of us, or a thief
-                effects.append(self._forked(run.signed, run.first, tip))
-            return [*effects, Count("runs.taken"), RunsArrived((run,), (tip,))]
+                effects.append(self._forked(run.signed, run.first, run.tip))
+            return [*effects, Count("runs.taken"), RunsArrived((run,))]
         self._holdings.cache.kept(run.encoded)
         if run.feed != run.signed:
-            effects.insert(0, self._rename(run.signed, run.feed, _root(run), tip))
+            effects.insert(0, self._rename(run.signed, run.feed, _root(run), run.tip))
         return effects
 
-    def _replace(self, run: Run, tip: bytes) -> list[Effect]:
+    def _replace(self, run: Run) -> list[Effect]:
         """Of a register the highest number counts, and then the highest hash."""
         told = [] if self._link is None else [RegisterChanged(run.feed, run)]
         held = self._holdings[run.feed].segments
-        if held and (run.last, tip) <= (held[0].last, held[0].tip):
+        if held and (run.last, run.tip) <= (held[0].last, held[0].tip):
             is_own = run.feed.author == self._state.me
             return [*self._repeated(Sealed.of(run)), *(told if is_own else [])]
         longest = max(map(len, run.contents))
         if run.count > log.REGISTER_ENTRIES or longest > log.REGISTER_ENTRY_BYTES:
             return self._refuse(run, "dropped.register_limit")
-        taken, dropped = self._holdings.take_register(run, tip)
+        taken, dropped = self._holdings.take_register(run)
         gone = [RegisterChanged(feed, None) for feed in dropped]
         if taken:
             return [*self._pass_on(taken), *gone, *told]
@@ -156,11 +161,11 @@ class Intake:
     # --- forks ------------------------------------------------------------------------
 
     def _compare(
-        self, run: Run, tip: bytes, holders: list[Feed], loaded: Loaded | None
+        self, run: Run, holders: list[Feed], loaded: Loaded | None
     ) -> list[Effect]:
         """Compare *run* with what *holders* have there, in memory or on disk."""
         for feed in holders:
-            if feed.tip_at(run.last) == tip:
+            if feed.tip_at(run.last) == run.tip:
                 return self._repeated(Sealed.of(run.named(feed.id)))
         self._seen(Sealed.of(run))
         if loaded:  # those before it were looked at
@@ -168,28 +173,34 @@ class Intake:
         if loaded and not (holders and loaded.runs):
             return [Count("dropped.not_compared")]  # whoever has it will say so again
         for feed in holders:
-            if loaded and loaded.feed == feed.id:
-                ours = loaded.runs[0]
+            ours: Run | Segment
+            if rotten := [d for d in feed.damaged if d.first <= run.first <= d.last]:
+                ours = rotten[0]
+            elif loaded and loaded.feed == feed.id:
+                try:
+                    check(ours := loaded.runs[0])
+                except DecodeError:  # it has rotted, and would pass for a branch
+                    return [Count("dropped.not_compared")]
             elif cached := self._holdings.cache.find(feed.id, run.first):
                 ours = Run.parse(cached.encoded)
             else:
-                return self._load(run, tip, feed.id)
+                return self._load(run, feed.id)
             if _root(ours) == _root(run):
-                if hashes(ours)[-1] == tip:
+                if ours.tip == run.tip:
                     return [Count("runs.duplicate")]
-                parted = self._part(feed, _root(run), hashes(ours)[-1])
-                return parted + self._begin_branch(run, tip)
+                parted = self._part(feed, _root(run), ours.tip)
+                return parted + self._begin_branch(run)
         return self._search_below(run)
 
-    def _load(self, run: Run, tip: bytes, feed: FeedId) -> list[Effect]:
+    def _load(self, run: Run, feed: FeedId) -> list[Effect]:
         """Let *run* wait until what *feed* has at its place is read from disk."""
         waiting, seq = self._state.uncompared, run.first
-        sizes = [len(one.encoded) for some in waiting.values() for one, _, _ in some]
+        sizes = [len(one.encoded) for some in waiting.values() for one, _ in some]
         too_many = len(waiting) >= MAX_SEARCHES or len(sizes) >= MAX_COMPARED
         if too_many or sum(sizes) > MAX_COMPARED_BYTES:
             return [Count("dropped.not_compared")]
         is_asked = (feed, seq) in waiting
-        waiting.setdefault((feed, seq), []).append((run, tip, self._link))
+        waiting.setdefault((feed, seq), []).append((run, self._link))
         return [] if is_asked else [Load(FROM_DISK, feed, seq, seq, 1)]
 
     def _search_below(self, run: Run) -> list[Effect]:
@@ -222,13 +233,13 @@ class Intake:
             self._state.tell_all_of(name)
         return effects
 
-    def _begin_branch(self, run: Run, tip: bytes) -> list[Effect]:
+    def _begin_branch(self, run: Run) -> list[Effect]:
         if self._holdings.is_silenced(run.feed.author):
             return [Count("dropped.branches")]
-        name = branch_of(run.signed, run.first, tip)
+        name = branch_of(run.signed, run.first, run.tip)
         self._holdings.begin_branch(name, run.signed, _root(run))
         self._state.tell_all_of(name)
-        return self._take(run.named(name), tip)
+        return self._take(run.named(name))
 
     def _join(self, run: Run) -> list[Effect]:
         """What waited under another name and chains to *run* is one with it."""
@@ -264,7 +275,7 @@ class Intake:
         return Notify(ForkSeen(feed, seq, own=feed.author == self._state.me))
 
 
-def _root(part: Run | log.Segment) -> Root:
+def _root(part: Run | Segment) -> Root:
     return Root(part.first, part.prev)
 
 

@@ -17,7 +17,7 @@ from msgspec import Struct
 from gossipchat import effects as shared
 from gossipchat.effects import Count, RunsArrived, guarded
 from gossipchat.errors import DecodeError
-from gossipchat.log.feed import REGISTERS, Author, Feed
+from gossipchat.log.feed import REGISTERS, Author, Feed, Segment
 from gossipchat.log.ranges import NONE, Ranges, span
 from gossipchat.log.run import Run
 from gossipchat.replication import events, pull, push
@@ -25,9 +25,8 @@ from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import Effect, Event, Hole, Link, Load, SendFrames
 from gossipchat.replication.holdings import Holdings, Sealed
 from gossipchat.replication.intake import FROM_DISK, Intake
-from gossipchat.replication.neighbours import Neighbour
 from gossipchat.replication.overlay import LookDue, Overlay, RedialDue
-from gossipchat.replication.state import ReplicationState
+from gossipchat.replication.state import Neighbour, ReplicationState
 from gossipchat.types import AuthorKey, EntryId, FeedId
 from gossipchat.wire import datagrams, frames
 
@@ -199,8 +198,8 @@ class Replication:
                 effects = self._frame(event, now)
             case shared.TimerFired(key):
                 return self._timer(key, now)
-            case shared.Publish(run, tip):
-                return Intake(state, None, now).place(run, tip)
+            case shared.Publish(run):
+                return Intake(state, None, now).place(run)
             case shared.SendOverLinks(frame, to, but):
                 # membership's frames go at once, whatever is under way on a link
                 for near in state.links.values():
@@ -233,21 +232,23 @@ class Replication:
                 if back.asker == peer:
                     return [datagrams.SendDatagram(back.target, back)]
             case events.Loaded(link, feed, first) if link == FROM_DISK:
-                for run, tip, origin in state.uncompared.pop((feed, first), ()):
-                    effects += Intake(state, origin, now).place(run, tip, event)
+                for run, origin in state.uncompared.pop((feed, first), ()):
+                    effects += Intake(state, origin, now).place(run, event)
             case events.Loaded(link, feed, first, last, runs) if link in state.links:
                 sealed = [Sealed.of(run) for run in runs]
                 state.links[link].outbox.loaded(feed, first, last, sealed)
             case shared.NotKept(runs):
                 pull.runs_not_kept(state, map(self.named, runs), now)
-            case events.EntriesLost(feed, first, last, prev, tip):
-                state.holdings.lose(feed, first, last, prev, tip)
+            case events.RunDamaged(feed, Segment(first, last) as rotten):
+                with state.holdings.losing(feed, first, last) as held:
+                    held.add(damaged=[rotten])
                 for near in state.neighbours:
                     near.outbox.remove(feed, span(first, last))
                 for near in state.neighbours[:2]:  # if they lack it, digests find it
                     near.want(feed, span(first, last))
             case events.FloorRaised(feed, floor, tip):
-                state.holdings.raise_floor(feed, floor, tip)
+                with state.holdings.losing(feed, 1, floor) as held:
+                    held.raise_floor(floor, tip)
                 for near in state.neighbours:
                     near.outbox.remove(feed, span(1, floor))
                     near.tell_of(feed)
@@ -379,18 +380,16 @@ class Replication:
         """
         counts: dict[str, int] = {}
         runs: list[Run] = []
-        tips: list[bytes] = []
         rest: list[Effect] = []
         for effect in effects:
             if isinstance(effect, Count):
                 counts[effect.what] = counts.get(effect.what, 0) + effect.by
             elif isinstance(effect, RunsArrived):
                 runs += map(self.named, effect.runs)
-                tips += effect.tips
             else:
                 rest.append(effect)
         if runs:
-            rest.append(RunsArrived(tuple(runs), tuple(tips)))
+            rest.append(RunsArrived(tuple(runs)))
         return [*map(Count, counts, counts.values()), *rest]
 
 

@@ -12,8 +12,7 @@ from gossipchat.effects import Count, LinkLost, LinkMade, Notify, StartTimer
 from gossipchat.replication import pull, push
 from gossipchat.replication.digests import DigestExchange
 from gossipchat.replication.events import Dial, Effect, EndLink, LinkOpened
-from gossipchat.replication.neighbours import Neighbour, Outbox
-from gossipchat.replication.state import ReplicationState
+from gossipchat.replication.state import Neighbour, Outbox, ReplicationState
 from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.datagrams import DialBack, DigestTold, SendDatagram
 

@@ -15,8 +15,7 @@ from gossipchat.log.run import Run
 from gossipchat.replication.config import MAX_PAIRS, PART
 from gossipchat.replication.events import Hole
 from gossipchat.replication.holdings import Sealed
-from gossipchat.replication.neighbours import Neighbour, Request
-from gossipchat.replication.state import ReplicationState
+from gossipchat.replication.state import Neighbour, ReplicationState, Request
 from gossipchat.types import FeedId
 from gossipchat.wire.frames import Have, Holding, Want
 

@@ -19,8 +19,7 @@ from gossipchat.log.ranges import NONE
 from gossipchat.replication.config import PART, SOON
 from gossipchat.replication.events import Effect
 from gossipchat.replication.holdings import Sealed
-from gossipchat.replication.neighbours import Neighbour
-from gossipchat.replication.state import Parent, ReplicationState
+from gossipchat.replication.state import Neighbour, Parent, ReplicationState
 from gossipchat.types import AuthorKey, FeedId
 from gossipchat.wire.frames import Graft, Prune
 

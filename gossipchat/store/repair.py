@@ -28,8 +28,9 @@ from gossipchat.chat.messages import ROOM_CHANGE, ROOM_KEY, ROOM_WELCOME
 from gossipchat.chat.room_members import read_change
 from gossipchat.errors import DecodeError
 from gossipchat.log.entry import GENESIS
+from gossipchat.log.feed import Segment
 from gossipchat.log.run import Run, check
-from gossipchat.replication.events import EntriesLost
+from gossipchat.replication.events import RunDamaged
 from gossipchat.store import database as sqlite
 from gossipchat.store import tables
 from gossipchat.store.database import damaged, mark, set_mark, unsigned, value
@@ -73,7 +74,7 @@ class CheckedRuns(NamedTuple):
 
     last_n: int | None
     """Where the next step goes on; None: all has been checked."""
-    damaged: tuple[EntriesLost, ...]
+    damaged: tuple[RunDamaged, ...]
 
 
 def check_runs(reader: Reader, after_n: int, most: int) -> CheckedRuns:
@@ -97,7 +98,7 @@ def check_runs(reader: Reader, after_n: int, most: int) -> CheckedRuns:
             before = "SELECT tip FROM runs WHERE feed = ? AND last = ?"
             prev = value(reader.database, before, feed, first - 1) or GENESIS
             id = FeedId(author, unsigned(epoch))
-            lost.append(EntriesLost(id, first, last, prev, tip))
+            lost.append(RunDamaged(id, Segment(first, last, prev, tip)))
         last_n, left = n, left - (last - first + 1)
         if left <= 0:
             break

@@ -246,7 +246,7 @@ class LogTables:
             " WHERE author = ? AND epoch = ? AND first >= ? ORDER BY first",
             (change.old.author, column(change.old.epoch), change.first),
         ).fetchall():
-            is_meant = prev == change.prev and change.tip in (None, tip)
+            is_meant = tip == change.tip if change.tip else prev == change.prev
             if first != follows or (first == change.first and not is_meant):
                 break
             follows, new = last + 1, self._feed(change.new, unsigned(signed)).id

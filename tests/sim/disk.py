@@ -24,15 +24,15 @@ from gossipchat.chat.messages import AuthorIntroduction, read_opening
 from gossipchat.chat.rules import KINDS
 from gossipchat.effects import Rename
 from gossipchat.log.entry import Entry
-from gossipchat.log.feed import Feed
-from gossipchat.log.run import Run, hashes
+from gossipchat.log.feed import Feed, Segment
+from gossipchat.log.run import Run
 from gossipchat.membership.events import (
     ForgetMember,
     RememberCounter,
     Remembered,
     RememberMember,
 )
-from gossipchat.replication.events import EntriesLost, FloorRaised
+from gossipchat.replication.events import FloorRaised, RunDamaged
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, RoomName
 
 Fact = RememberMember | ForgetMember | RememberCounter
@@ -64,7 +64,7 @@ class Disk:
         self.early: dict[EntryId, Line] = {}
         self._next_n = 1
         self._overdue: list[Rename] = []
-        self._lost: dict[bytes, FeedId] = {}
+        self.rotten: set[Run] = set()
         self._nicks: dict[AuthorKey, dict[str, None]] = {}
         self._runs: dict[FeedId, dict[int, Run]] = {}
         self._feeds: dict[FeedId, Feed] = {}
@@ -89,12 +89,14 @@ class Disk:
         for place, stored in enumerate(batch.runs):
             run = stored.run
             feed = self._feeds.setdefault(run.feed, Feed(run.feed, signed=run.signed))
-            feed.take(run, stored.tip)  # raises when somebody stores what is there
-            self._runs.setdefault(run.feed, {})[run.first] = run
-            if run.encoded in self._lost:
-                self._put_back(run)
+            if run in self.rotten and feed.holds(run.first):
+                self.rotten.remove(run)
                 again.append(place)
             else:
+                assert run.last > feed.floor and not feed.holds(run.first)
+                assert not feed.contradicts(run)
+                feed.add(Segment.of(run))
+                self._runs.setdefault(run.feed, {})[run.first] = run
                 self.lines += lines_of(stored, self._next_n, batch.arrived_ms)
             self._next_n += run.count
             for line in stored.lines:
@@ -104,11 +106,6 @@ class Disk:
                 else:
                     self.early[id] = line
         return Persisted(batch.number, first_n, tuple(again))
-
-    def _put_back(self, run: Run) -> None:
-        """*run* was lost; what was shown of it has its name of now."""
-        name = self._lost.pop(run.encoded)
-        self._call(name, run.feed, range(run.first, run.last + 1), run.signed)
 
     def rename(self, wish: Rename) -> None:
         """Keep under another name what *wish* is about."""
@@ -121,24 +118,16 @@ class Disk:
         run = runs.get(wish.first)
         if run is None or run.prev != wish.prev:
             return
-        if wish.tip not in (None, hashes(run)[-1]):
+        if wish.tip not in (None, run.tip):
             return
-        segment = self._feeds[wish.old].cut(wish.first, wish.prev)
-        assert segment is not None
         new = self._feeds.setdefault(wish.new, Feed(wish.new, signed=run.signed))
-        new.add(segment)
-        for first in [n for n in sorted(runs) if segment.first <= n <= segment.last]:
-            moved = runs.pop(first).named(wish.new)
-            self._runs.setdefault(wish.new, {})[first] = moved
-        moved_seqs = range(segment.first, segment.last + 1)
-        self._call(wish.old, wish.new, moved_seqs, run.signed)
-
-    def _call(self, old: FeedId, new: FeedId, seqs: range, signed: FeedId) -> None:
-        """The lines *seqs* of *old* are called *new* now."""
+        moved = self._feeds[wish.old].move(wish.first, wish.prev, new)
+        for first in [n for n in sorted(runs) if n in moved]:
+            self._runs.setdefault(new.id, {})[first] = runs.pop(first).named(new.id)
         for place, line in enumerate(self.lines):
-            if line.id.feed == old and line.id.seq in seqs:
-                id = EntryId(*new, line.id.seq)
-                self.lines[place] = replace(line, id=id, fork=new != signed)
+            if line.id.feed == wish.old and line.id.seq in moved:
+                id = EntryId(*new.id, line.id.seq)
+                self.lines[place] = replace(line, id=id, fork=new.id != new.signed)
 
     def _is_taken(self, stored: StoredRun) -> bool:
         """Whether another branch is kept in its place."""
@@ -215,25 +204,18 @@ class Disk:
             if m.name != but
         ]
 
-    def lose_any(self, chance: Random) -> EntriesLost:
-        """One run turns out to be damaged: it is let go of, its lines are not."""
-        run = chance.choice(self.runs())
-        tip = hashes(run)[-1]
-        self._feeds[run.feed].lose(run.first, run.last, run.prev, tip)
-        del self._runs[run.feed][run.first]
-        self._lost[run.encoded] = run.feed
-        return EntriesLost(run.feed, run.first, run.last, run.prev, tip)
+    def lose_any(self, chance: Random) -> RunDamaged:
+        """One run turns out to be damaged; it keeps its place, and its lines."""
+        self.rotten.add(run := chance.choice(self.runs()))
+        return RunDamaged(run.feed, Segment.of(run))
 
     def trim_any(self, chance: Random) -> FloorRaised:
         """Retention lets go of the lower part of some feed."""
         highest = chance.choice(self.runs())
-        floor, tip = highest.last, hashes(highest)[-1]
+        floor, tip = highest.last, highest.tip
         self._feeds[highest.feed].raise_floor(floor, tip)
         runs = self._runs[highest.feed]
         self._runs[highest.feed] = {n: runs[n] for n in runs if n > floor}
-        for encoded, feed in list(self._lost.items()):
-            if feed == highest.feed and Run.parse(encoded).last <= floor:
-                del self._lost[encoded]
         self.lines = [
             one
             for one in self.lines
@@ -251,7 +233,7 @@ class Disk:
         runs = self._runs.get(feed, {})
         for start in sorted(runs):
             run = runs[start]
-            if run.last < first or run.first > last:
+            if run.last < first or run.first > last or run in self.rotten:
                 continue
             max_bytes -= len(run.encoded)
             if found and max_bytes < 0:
@@ -265,7 +247,8 @@ class Disk:
         return feed is not None and feed.holds(id.seq)
 
     def runs(self) -> list[Run]:
-        return [run for runs in self._runs.values() for run in runs.values()]
+        kept = [run for runs in self._runs.values() for run in runs.values()]
+        return [run for run in kept if run not in self.rotten]
 
     def entries(self) -> list[tuple[int, EntryId, bytes]]:
         """All that is kept, in the one order: (hlc, id, content) of each entry."""

@@ -3,11 +3,14 @@
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.effects import Rename
+from gossipchat.effects import Rename, RunsArrived
 from gossipchat.errors import UsageError
 from gossipchat.log.feed import branch_of
 from gossipchat.log.run import Run
+from gossipchat.replication.events import Load, Loaded
+from gossipchat.store.repair import check_runs
 from gossipchat.types import EntryId, FeedId, Reference
+from tests.pure.replication.builders import Machine
 from tests.store.builders import BOB, DUE, Kept, altered, pen, said, stored
 
 AUTHOR, TWIN = pen(), pen()
@@ -59,7 +62,7 @@ def test_an_old_id_finds_its_line_but_of_two_neither_is_guessed(kept: Kept) -> N
 def test_a_wish_about_another_branch_changes_nothing(kept: Kept) -> None:
     kept.put(TRUNK, OURS)
     fork(kept, OURS, tip=bytes(32))
-    fork(kept, OURS, prev=b"p" * 32)
+    fork(kept, OURS, prev=b"p" * 32, tip=None)
     fork(kept, OURS, old=branch(THEIRS))
     assert {line.id.feed for line in kept.lines()} == {FEED}
 
@@ -87,3 +90,30 @@ def test_number_and_time_tell_what_was_meant(
     (meant,) = [line for line in kept.lines() if line.edited or line.reactions]
     assert (meant.hlc, meant.edited, len(meant.reactions)) == (hlc, "new", 1)
     assert [line.target.id for line in kept.lines() if line.target] == [meant.id] * 2
+
+
+@pytest.mark.parametrize("is_found", [True, False])
+@pytest.mark.parametrize("came", [[OURS], [OURS, THEIRS], [THEIRS, OURS], [THEIRS]])
+def test_a_fork_at_a_rotten_run_shows_each_line_once(
+    kept: Kept, came: list[Run], is_found: bool
+) -> None:
+    """Nor does rot that the check has not found yet pass for a branch."""
+    kept.put(TRUNK, OURS, MORE)
+    rotten = OURS.encoded.replace(b"ours", b"hers").hex()
+    found = kept.restart(f"UPDATE runs SET encoded = x'{rotten}' WHERE first = 2")
+    (machine := Machine(feeds=found.feeds)).open(1)
+    for checks in (is_found, True):
+        for damaged in check_runs(kept.reader, 0, 9).damaged if checks else ():
+            machine.feed(damaged)
+        for effect in (effects := machine.hear_runs(1, *came)):
+            match effect:
+                case Load(link, feed, first, last):
+                    runs = tuple(kept.reader.runs(feed, first, last, 1))
+                    effects += machine.feed(Loaded(link, feed, first, last, runs))
+                case Rename():
+                    kept.store.rename(effect)
+                case RunsArrived(runs):
+                    kept.put(*runs)
+    assert kept.texts() == ["both", "ours", "more"] + ["theirs"] * (THEIRS in came)
+    assert {line.fork for line in kept.lines()[1:]} == {THEIRS in came}
+    assert machine.core.entries == 2 + len(came)

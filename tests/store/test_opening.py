@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.errors import StoreError
-from gossipchat.log.feed import Feed
+from gossipchat.log.feed import Feed, Segment
 from gossipchat.membership.events import ForgetMember, RememberCounter, RememberMember
 from gossipchat.store.database import FORMAT, check_version
 from gossipchat.store.opening import JUMP
@@ -25,7 +25,6 @@ from tests.store.builders import (
     opened,
     pen,
     said,
-    stored,
 )
 
 DAY = 24 * 3600 * 1000
@@ -45,7 +44,7 @@ def test_reopening_derives_the_feeds_as_they_were(kept: Kept, seed: int) -> None
         runs = [by.compose([said()] * chance.randint(1, 3)) for _ in range(12)]
         feed = Feed(by.feed)
         for run in chance.sample(runs, held):
-            feed.take(run, stored(run).tip)
+            feed.add(Segment.of(run))
             kept.put(run)
         feeds.append((by.feed, [*feed.segments]))
     assert [(f.id, [*f.segments]) for f in kept.restart().feeds.values()] == feeds

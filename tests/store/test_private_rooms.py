@@ -32,7 +32,7 @@ from gossipchat.effects import Declined
 from gossipchat.errors import Refused
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
-from gossipchat.log.run import Run, hashes, seal_run
+from gossipchat.log.run import Run, seal_run
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import Load, Loaded, Salvaged
 from gossipchat.replication.machine import Replication
@@ -388,7 +388,7 @@ def test_nothing_that_a_removed_member_backdates_counts(forged_first: bool) -> N
 def test_any_order_gives_the_same_members_and_lines(orders: int) -> None:
     """Of the pure code alone; a dictionary is its disk."""
     (ann, _, cat, *_), forged = betrayed()
-    runs = [(run, hashes(run)[-1]) for run in [*ann.runs(), *forged] if run.last > 1]
+    runs = [(run, run.tip) for run in [*ann.runs(), *forged] if run.last > 1]
 
     class Remembering(NodeCipher):
         """Most of the time would go into opening the same envelopes."""

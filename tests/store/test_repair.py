@@ -7,12 +7,13 @@ from pathlib import Path
 import pytest
 
 from gossipchat.errors import StoreDamaged, StoreError
+from gossipchat.log.feed import Segment
 from gossipchat.log.run import Run
 from gossipchat.membership.events import RememberCounter
-from gossipchat.replication.events import EntriesLost
+from gossipchat.replication.events import RunDamaged
 from gossipchat.store.database import FORMAT, mark
 from gossipchat.store.repair import check_runs, salvage
-from tests.store.builders import LOBBY, WALL, Kept, altered, pen, said, stored, until
+from tests.store.builders import LOBBY, WALL, Kept, altered, pen, said, until
 
 PAGE = 4096
 UNREADABLE = Path("/proc/self/mem")
@@ -27,7 +28,7 @@ def runs(kept: Kept) -> list[Run]:
     return made
 
 
-def look(kept: Kept) -> tuple[EntriesLost, ...]:
+def look(kept: Kept) -> tuple[RunDamaged, ...]:
     return kept.ask(lambda reader: check_runs(reader, 0, 999)).damaged
 
 
@@ -55,7 +56,7 @@ def test_a_rotten_run_is_taken_again_and_its_lines_stay(
 ) -> None:
     before, run = kept.lines(), runs[seq - 1]
     kept.restart(f"UPDATE runs SET encoded = {rot} WHERE first = {seq}")
-    assert look(kept) == (EntriesLost(run.feed, seq, seq, run.prev, stored(run).tip),)
+    assert look(kept) == (RunDamaged(run.feed, Segment.of(run)),)
     assert kept.put(run).again == (0,), "so nobody is shown it anew"
     assert (look(kept), kept.lines()) == ((), before)
     assert kept.restart().aside is None

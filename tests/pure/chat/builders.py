@@ -21,7 +21,7 @@ from gossipchat.effects import (
 )
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author, Feed
-from gossipchat.log.run import Run, check
+from gossipchat.log.run import Run
 from gossipchat.types import Address, AuthorKey, EntryId, FeedId, RoomName
 
 ANN = Ed25519PrivateKey.from_private_bytes(b"a" * 32)
@@ -122,7 +122,7 @@ class World:
     def bring(self, *runs: Run) -> list[Effect]:
         for run in runs:
             self.held |= {EntryId(*run.feed, n) for n in range(run.first, run.last + 1)}
-        return self.feed(RunsArrived(runs, tuple(map(check, runs))))
+        return self.feed(RunsArrived(runs))
 
     def wait(self) -> list[Effect]:
         """Until the last timer fires."""

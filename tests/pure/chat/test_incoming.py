@@ -86,7 +86,7 @@ def test_no_line_is_made_where_nobody_watches() -> None:
 def test_a_run_that_can_not_be_read_takes_no_other_with_it() -> None:
     ann = World()
     runs: Any = RUNS["question"], None, RUNS["other"]
-    (told,) = only(effects.Notify, ann.feed(effects.RunsArrived(runs, (b"",) * 3)))
+    (told,) = only(effects.Notify, ann.feed(effects.RunsArrived(runs)))
     assert isinstance(told.happening, effects.HandlingFailed)
     assert screen(ann) == "question other"
 

@@ -14,7 +14,6 @@ from gossipchat.chat.messages import IN_ROOMS, REFERRING
 from gossipchat.chat.outgoing import LONE, MOST_SHARES, TokenBucket
 from gossipchat.effects import Answered, Declined
 from gossipchat.log.feed import Author
-from gossipchat.log.run import check
 from gossipchat.types import EntryId, Reference
 from tests.pure.chat.builders import ANN, BOB, World, key_of, only, run_of, say
 
@@ -30,7 +29,7 @@ def test_nothing_leaves_or_is_answered_before_it_is_on_disk() -> None:
     ann = World()
     batch = ann.begin(say("hello"))
     run, (publish, answer, _) = batch.runs[0].run, ann.write(batch)
-    assert batch.own and publish == effects.Publish(run, check(run))
+    assert batch.own and publish == effects.Publish(run)
     assert answer == Answered("hello", EntryId(key_of(ANN), 7, 2))
     assert [(line.n, line.text) for line in ann.lines] == [(2, "hello")]
 

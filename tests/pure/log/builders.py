@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from gossipchat.log.entry import MAX_HLC, MAX_SEQ, MAX_WALL_MS, Entry
 from gossipchat.log.feed import Author
-from gossipchat.log.run import Run, hashes
+from gossipchat.log.run import Run
 from gossipchat.types import MAX_EPOCH, AuthorKey, EntryId
 
 KEY = Ed25519PrivateKey.from_private_bytes(bytes(range(32)))
@@ -32,10 +32,6 @@ def runs_of(lengths: Sequence[int], by: Author | None = None) -> list[Run]:
         by.compose([entry(f"{number}/{each}") for each in range(length)])
         for number, length in enumerate(lengths)
     ]
-
-
-def tip_of(run: Run) -> bytes:
-    return hashes(run)[-1]
 
 
 ids = st.builds(

@@ -22,7 +22,6 @@ from gossipchat.log.run import (
     MAX_RUN_ENTRIES,
     Run,
     check,
-    hashes,
     is_signed,
     seal_run,
 )
@@ -70,7 +69,7 @@ def test_the_seal_is_what_the_document_says() -> None:
     """docs/protocol.md, "Formats": signed are domain, author, epoch, both ends, tip."""
     run = runs_of([2, 3])[1]
     signed = b"gossipchat seal 1\0" + FEED.author
-    signed += pack(">QQQ", EPOCH, 3, 5) + hashes(run)[-1]
+    signed += pack(">QQQ", EPOCH, 3, 5) + run.tip
     Ed25519PublicKey.from_public_bytes(FEED.author).verify(run.seal, signed)
 
 
@@ -87,7 +86,7 @@ def test_what_is_sealed_parses_to_itself_and_is_good(said: list[list[Entry]]) ->
             run.prev,
         )
         assert [Entry.decode(content) for content in parsed.contents] == batch
-        assert check(parsed) == hashes(parsed)[-1] == by.tip
+        assert check(parsed) == parsed.tip == by.tip
 
 
 @given(st.binary(max_size=400))
@@ -163,7 +162,7 @@ def test_nobody_can_cut_a_run_shorter() -> None:
     half as a run, and nobody who took that could ever take the whole.
     """
     run = runs_of([3])[0]
-    cut = encoded(first=2, prev=hashes(run)[0], contents=run.contents[1:])
+    cut = encoded(first=2, prev=runs_of([1])[0].tip, contents=run.contents[1:])
     with pytest.raises(DecodeError, match="seal"):
         check(Run.parse(cut[:83] + run.seal + cut[147:]))
 

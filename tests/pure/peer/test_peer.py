@@ -127,7 +127,7 @@ def test_of_two_that_share_a_key_the_other_takes_over() -> None:
 def test_what_breaks_a_machine_takes_no_other_frame_with_it() -> None:
     """Two break membership or chat; all else is said, and each break is told."""
     good, bad = Heal(()), Heal(((BEN_LIVES.name, 1),))
-    arrived = RunsArrived((), ())
+    arrived = RunsArrived(())
 
     def membership(event: Any) -> list[object]:
         return [Count(f"healed {1 // (event.frame == good)}")]

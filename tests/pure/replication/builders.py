@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from gossipchat.effects import MemberNamed, Started, StartTimer, TimerFired
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author, Feed
-from gossipchat.log.run import Run, hashes
+from gossipchat.log.run import Run
 from gossipchat.replication import events as happened
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import Effect, Event, SendFrames
@@ -54,10 +54,6 @@ def some_runs(number: int, count: int, entries: int = 1, size: int = 20) -> list
     """The first *count* runs of author *number*."""
     writer = author(number)
     return [say(writer, entries, size) for _ in range(count)]
-
-
-def tip(run: Run) -> bytes:
-    return hashes(run)[-1]
 
 
 def member(number: int, reachable: bool = True) -> MemberNamed:

@@ -56,7 +56,6 @@ from tests.pure.replication.builders import (
     runs_in,
     say,
     some_runs,
-    tip,
 )
 
 RUNS = some_runs(1, 5)
@@ -67,7 +66,7 @@ def holding_runs(*links: int) -> Machine:
     """A machine that had published RUNS before it was linked."""
     machine = Machine()
     for run in RUNS:
-        machine.feed(Publish(run, tip(run)))
+        machine.feed(Publish(run))
     for link in links:
         machine.open(link)
     machine.effects.clear()
@@ -132,7 +131,7 @@ def test_what_is_not_in_memory_is_read_from_disk() -> None:
     runs = some_runs(1, 4, size=300)
     machine = Machine(ReplicationConfig(cache_bytes=1, batch_bytes=900))
     for run in runs:
-        machine.feed(Publish(run, tip(run)))
+        machine.feed(Publish(run))
     machine.open(1)
     effects = machine.hear(1, Want((holding(FEED, (1, 4)),)))
     assert [each for each in effects if isinstance(each, Load)] == [
@@ -175,7 +174,7 @@ def test_what_could_not_be_kept_is_as_if_it_had_never_come() -> None:
     machine.feed(TimerFired(WantsDue()))
     assert machine.sent(1) == [Want((holding(FEED, (1, 1)),))]
     effects = machine.hear_runs(1, RUNS[0])
-    assert effects[-1] == RunsArrived((RUNS[0],), (tip(RUNS[0]),))
+    assert effects[-1] == RunsArrived((RUNS[0],))
 
 
 def test_runs_on_their_way_to_disk_are_served() -> None:
@@ -194,7 +193,7 @@ def test_a_bad_run_ends_the_link() -> None:
     machine.hear(1, Runs((RUNS[0].encoded, RUNS[1].encoded[:-1] + b"!")))
     assert machine.all(EndLink) == [EndLink(1, "bad run")]
     assert Count("dropped.run", 1) in machine.effects
-    assert machine.all(RunsArrived) == [RunsArrived((RUNS[0],), (tip(RUNS[0]),))]
+    assert machine.all(RunsArrived) == [RunsArrived((RUNS[0],))]
     assert machine.core.links() == (key(2),)
 
 
@@ -234,7 +233,7 @@ def test_what_was_salvaged_is_taken_and_offered() -> None:
     rotten = RUNS[1].encoded[:-1] + bytes([RUNS[1].encoded[-1] ^ 1])
     found = (RUNS[0].encoded, rotten, b"no run", RUNS[1].encoded, RUNS[2].encoded)
     effects = machine.feed(happened.Salvaged(found))
-    assert RunsArrived(tuple(RUNS[:3]), tuple(map(tip, RUNS[:3]))) in effects
+    assert RunsArrived(tuple(RUNS[:3])) in effects
     assert [bare(frame) for frame in frames_to(1, effects)] == [
         Have((holding(FEED, (1, 3)),))
     ]
@@ -263,7 +262,6 @@ def test_what_several_links_bring_leaves_as_one_batch() -> None:
     hear(machine, (1, Runs((ANNAS[0].encoded,))), (2, Runs((BERTS[0].encoded,))))
     (arrived,) = machine.all(RunsArrived)
     assert arrived.runs == (ANNAS[0], BERTS[0])
-    assert arrived.tips == (tip(ANNAS[0]), tip(BERTS[0]))
     writes = [sent.link for sent in machine.all(SendFrames)]
     assert sorted(writes) == [1, 2, 3]
     assert set(runs_in(machine.sent(3))) == {ANNAS[0].encoded, BERTS[0].encoded}

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gossipchat.effects import Count, Kept, MemberNamed, Notify, NotKept, Rename
-from gossipchat.log.feed import MAX_BRANCHES, Feed, branch_of
+from gossipchat.log.feed import MAX_BRANCHES, Feed, Segment, branch_of
 from gossipchat.log.run import Run
 from gossipchat.replication import events
 from gossipchat.replication.config import ReplicationConfig
@@ -27,7 +27,6 @@ from tests.pure.replication.builders import (
     runs_in,
     say,
     some_runs,
-    tip,
 )
 
 RUNS = some_runs(1, 5)
@@ -55,7 +54,7 @@ def test_the_digest_is_over_what_is_held_however_that_came(
     machine.feed(Kept(tuple(runs[:cut])))
     machine.feed(NotKept(tuple(runs)))
     for run in runs[:cut]:
-        feeds.setdefault(run.feed, Feed(run.feed)).take(run, tip(run))
+        feeds.setdefault(run.feed, Feed(run.feed)).add(Segment.of(run))
     assert (digest(machine), machine.core.entries) == (
         digest(Machine(feeds=feeds)),
         cut,
@@ -93,7 +92,7 @@ def test_members_have_room_that_strangers_can_not_take() -> None:
 
 def test_a_floor_is_told_and_what_is_below_it_is_neither_served_nor_missed() -> None:
     machine = given_runs(RUNS)
-    machine.feed(FloorRaised(FEED, 3, tip(RUNS[2])))
+    machine.feed(FloorRaised(FEED, 3, RUNS[2].tip))
     assert machine.flush() == [(1, Have((Holding.of(FEED, ((4, 5),), 3),)))]
     machine.hear(1, Have((holding(FEED, (1, 5)),)))
     machine.hear_runs(1, *RUNS[:3])
@@ -122,7 +121,7 @@ def tails(trunk: int, *lengths: int) -> list[list[Run]]:
 
 
 def name(root: Run) -> FeedId:
-    return branch_of(FEED, root.first, tip(root))
+    return branch_of(FEED, root.first, root.tip)
 
 
 @given(st.data())
@@ -147,7 +146,7 @@ def test_a_run_inside_a_segment_is_compared_with_what_the_disk_has(forks: bool) 
     machine.hear_runs(1, theirs[0] if forks else ours[0])
     (load,) = machine.all(Load)
     machine.feed(Loaded(load.link, load.feed, load.first, load.last, (ours[0],)))
-    renamed = Rename(FEED, name(ours[0]), 3, ours[0].prev, tip(ours[0]))
+    renamed = Rename(FEED, name(ours[0]), 3, ours[0].prev, ours[0].tip)
     assert machine.all(Rename) == [renamed] * forks
     assert machine.all(Notify) == [Notify(ForkSeen(FEED, 3))] * forks
     assert machine.core.entries == 8 + 2 * forks
@@ -163,7 +162,7 @@ def test_equal_lengths_are_told_apart_by_the_hash_at_their_end() -> None:
     trunk, ours, theirs = tails(2, 2, 2)
     machine = given_runs(trunk + ours)
     for tail, wanted in ((ours, []), (theirs, [Want((holding(FEED, (6, 6)),))])):
-        machine.hear(1, Have((Holding.of(FEED, ((1, 6),), 0, tip(tail[-1])[:8]),)))
+        machine.hear(1, Have((Holding.of(FEED, ((1, 6),), 0, tail[-1].tip[:8]),)))
         assert machine.sent(1) == wanted
 
 

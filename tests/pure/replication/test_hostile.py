@@ -40,7 +40,6 @@ from tests.pure.replication.builders import (
     key,
     say,
     some_runs,
-    tip,
 )
 from tests.pure.replication.builders import author as author_of
 
@@ -171,7 +170,7 @@ class Hostile(RuleBasedStateMachine):
         run = POOL[place]
         if run.encoded not in self.taken:
             self.taken[run.encoded] = None
-            self.feed(Publish(run, tip(run)))
+            self.feed(Publish(run))
 
     @invariant()
     def answers_questions(self) -> None:

@@ -3,9 +3,9 @@
 from typing import Any
 
 from gossipchat.effects import Kept, NotKept, Stalled, TimerFired
-from gossipchat.log.feed import branch_of
+from gossipchat.log.feed import Segment, branch_of
 from gossipchat.replication.config import ReplicationConfig
-from gossipchat.replication.events import EntriesLost, Hole, HolesWanted, LinkEnded
+from gossipchat.replication.events import Hole, HolesWanted, LinkEnded, RunDamaged
 from gossipchat.replication.machine import WantsDue
 from gossipchat.replication.pull import MAX_ASKED
 from gossipchat.types import FeedId
@@ -17,7 +17,6 @@ from tests.pure.replication.builders import (
     holding,
     say,
     some_runs,
-    tip,
 )
 
 RUNS = some_runs(1, 10, entries=10)
@@ -85,7 +84,7 @@ def test_a_forked_feed_is_read_in_order_from_one_link() -> None:
     machine = offered(10, newest_first=5)
     machine.hear_runs(1, RUNS[0], say(author(1), 2))
     machine.flush()
-    branch = branch_of(FEED, 1, tip(RUNS[0]))
+    branch = branch_of(FEED, 1, RUNS[0].tip)
     offer(machine, 1, 100, branch)
     offer(machine, 2, 200, branch)
     assert asked(machine) == [(1, want(11, 100, feed=branch))]
@@ -160,7 +159,7 @@ def test_a_slow_disk_slows_the_asking() -> None:
 def test_what_the_disk_has_lost_is_asked_for_at_once() -> None:
     machine = Machine.linked(1)
     machine.hear_runs(1, *RUNS)
-    machine.feed(EntriesLost(FEED, 11, 20, RUNS[1].prev, tip(RUNS[1])))
+    machine.feed(RunDamaged(FEED, Segment.of(RUNS[1])))
     assert asked(machine) == [(1, want(11, 20))]
 
 

@@ -9,7 +9,7 @@ from gossipchat.log.run import Run
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.types import NodeName
 from gossipchat.wire.frames import Digest, Have, Runs, Want
-from tests.pure.replication.builders import HERE, Machine, author, holding, say, tip
+from tests.pure.replication.builders import HERE, Machine, author, holding, say
 
 
 def register(number: int, first: int, entries: int = 1, size: int = 20) -> Run:
@@ -22,7 +22,7 @@ FEED = VERSIONS[0].feed
 
 @given(st.permutations(VERSIONS))
 def test_the_last_run_counts_in_any_order_and_is_no_message(came: list[Run]) -> None:
-    last = max(VERSIONS[2:], key=tip)
+    last = max(VERSIONS[2:], key=lambda run: run.tip)
     machine = Machine.linked(1, config=ReplicationConfig(cache_bytes=1))
     machine.hear_runs(1, *came)
     assert machine.core.registers_of(FEED.author) == [last]

@@ -9,11 +9,12 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from gossipchat.effects import LinkLost
 from gossipchat.errors import StoreError
+from gossipchat.log.feed import Segment
 from gossipchat.net.connections import ClockRead
 from gossipchat.node import upkeep
 from gossipchat.node.status import ClockWarnings
 from gossipchat.node.upkeep import ROUND_PAUSE, STEP_PAUSE
-from gossipchat.replication.events import EntriesLost, FloorRaised, Salvaged
+from gossipchat.replication.events import FloorRaised, RunDamaged, Salvaged
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.repair import CheckedRuns, Salvage
 from gossipchat.types import AuthorKey, EntryId, NodeName
@@ -47,7 +48,7 @@ class Bench(Reactor):
         self.advance(upkeep.FIRST_CHECK)
 
 
-LOST = EntriesLost(ANN.feed, 3, 4, b"p" * 32, b"t" * 32)
+LOST = RunDamaged(ANN.feed, Segment.of(RUNS[2]))
 ENDS = [
     (CheckedRuns(None, ()), []),
     (CheckedRuns(100, ()), []),  # what came since the start is not looked at again
