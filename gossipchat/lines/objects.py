@@ -217,6 +217,7 @@ def status_object(node: ChatNode, status: NodeStatus) -> Object:
         "members": {one.value: status.members.get(one, 0) for one in Status},
         "whole": status.whole,
         "cut": list(status.cut),
+        "silent_seeds": list(status.silent_seeds),
         "links": status.links,
         "linked": list(status.linked),
         "entries": status.entries,

@@ -7,23 +7,28 @@ from __future__ import annotations
 
 import ipaddress
 import os
+import time
 from collections import Counter
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any
 from weakref import WeakSet
 
-from msgspec import Struct
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from msgspec import Struct, field
 from twisted.internet import error
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, DeferredLock
 from twisted.internet.interfaces import IAddress, IConnector, IDelayedCall
 from twisted.internet.protocol import ClientFactory, Protocol
+from twisted.internet.threads import deferToThreadPool
 from twisted.python.failure import Failure
 
 from gossipchat.errors import DecodeError, PeerError, Unreachable
-from gossipchat.membership.events import PacketReceived, PacketRefused, StreamReceived
+from gossipchat.membership.events import PacketRefused
 from gossipchat.net.config import NetConfig
-from gossipchat.replication import events as replication
-from gossipchat.types import Address, AuthorKey
+from gossipchat.peer import Event
+from gossipchat.types import Address, AuthorKey, NodeName
+from gossipchat.wire.keyring import KeyRing
 
 MAX_MEMBER_SITES = 10_000
 """As many as there may be members."""
@@ -38,6 +43,11 @@ the pings that wait behind it."""
 STOPPED = "this node has stopped"
 
 
+def wall_ms() -> int:
+    """The machine's clock, in milliseconds since 1970 UTC."""
+    return time.time_ns() // 1_000_000
+
+
 class ClockRead(Struct, frozen=True):
     """The clock of *peer* is *ahead* seconds before ours, give or take a second."""
 
@@ -45,30 +55,27 @@ class ClockRead(Struct, frozen=True):
     ahead: float
 
 
-TransportEvent = (
-    PacketReceived
-    | PacketRefused
-    | StreamReceived
-    | replication.LinkOpened
-    | replication.LinkSilent
-    | replication.LinkEnded
-    | replication.DialFailed
-    | replication.FrameReceived
-    | replication.FramesReceived
-    | replication.Drained
-    | ClockRead
-)
-"""All that a transport tells whoever made it."""
-
-
+@dataclass(eq=False)
 class NetContext:
     """What the parts of one transport share."""
 
-    def __init__(
-        self, reactor: Any, config: NetConfig, told: Callable[[TransportEvent], None]
-    ) -> None:
-        self.reactor = reactor
-        self.config = config
+    reactor: Any
+    config: NetConfig
+    _told: Callable[[Event | ClockRead], None]
+    """Takes all that comes of the network, until the transport stops."""
+    identity: Ed25519PrivateKey
+    keyring: KeyRing | None
+    """The cluster's keys, shared with whoever changes them; None: it is open."""
+    label: bytes
+    has_log: bool = True
+    """Whether this node keeps what people say; links tell it."""
+    wall_ms: Callable[[], int] = wall_ms
+
+    def __post_init__(self) -> None:
+        config = self.config
+        self.key = AuthorKey(self.identity.public_key().public_bytes_raw())
+        self.name = NodeName("")
+        """What this node calls itself in its proofs."""
         self.is_stopped = False
         self.counters: Counter[str] = Counter()
         self.timers: WeakSet[IDelayedCall] = WeakSet()
@@ -77,11 +84,11 @@ class NetContext:
         self.callers = Quota(self, "connections", config.max_unproven_connections)
         self.handshakes = Quota(self, "links", config.max_unproven_links)
         self.stream_bytes = Quota(self, "streams", config.max_streams_bytes)
-        self._told = told
+        self.small_work, self.large_work = DeferredLock(), DeferredLock()
         self._refusals: Counter[str] = Counter()
         self._refusals_since = 0.0
 
-    def tell(self, event: TransportEvent) -> None:
+    def tell(self, event: Event | ClockRead) -> None:
         if not self.is_stopped:
             self._told(event)
 
@@ -90,6 +97,10 @@ class NetContext:
         timer: IDelayedCall = self.reactor.callLater(delay, call, *args)
         self.timers.add(timer)
         return timer
+
+    def in_thread(self, *call: Any, **named: Any) -> Deferred[Any]:
+        pool = self.reactor.getThreadPool()
+        return deferToThreadPool(self.reactor, pool, *call, **named)
 
     def refuse(self, counter: str, source: Address, problem: object) -> None:
         """Count and tell that something from *source* was dropped."""
@@ -108,7 +119,7 @@ class NetContext:
             del self.member_sites[next(iter(self.member_sites))]
 
 
-class Quota:
+class Quota(Struct):
     """
     A limit on what all unproven callers hold together.
 
@@ -117,32 +128,28 @@ class Quota:
     from many keeps no members out, for a share is free for each of their sites.
     """
 
-    def __init__(self, net: NetContext, name: str, limit: int) -> None:
-        self._net = net
-        self._name = name
-        self._limit = limit
-        self._held: Counter[TcpConnection] = Counter()
+    net: NetContext
+    name: str
+    limit: int
+    held: Counter[TcpConnection] = field(default_factory=Counter)
 
     def take(self, connection: TcpConnection, amount: int = 1) -> None:
         """Make room for *amount* more, which may cut *connection* itself."""
         while not connection.is_ended:
-            if not self._held or self._held.total() + amount <= self._limit:
-                self._held[connection] += amount
+            if not self.held or self.held.total() + amount <= self.limit:
+                self.held[connection] += amount
                 return
             self._evict()
 
-    def release(self, connection: TcpConnection) -> None:
-        self._held.pop(connection, None)
-
     def _evict(self) -> None:
         used: dict[str, int] = {}
-        for one, amount in self._held.items():
+        for one, amount in self.held.items():
             used[one.site] = used.get(one.site, 0) + amount
-        free, members = self._limit // MEMBER_SHARE, self._net.member_sites
+        free, members = self.limit // MEMBER_SHARE, self.net.member_sites
         site = max(used, key=lambda site: used[site] - free * (site in members))
-        of_site = (one for one in self._held if one.site == site)
-        largest = max(of_site, key=self._held.__getitem__)
-        self._net.counters[f"{self._name}.evicted"] += 1
+        of_site = (one for one in self.held if one.site == site)
+        largest = max(of_site, key=self.held.__getitem__)
+        self.net.counters[f"{self.name}.evicted"] += 1
         largest.abort(PeerError("a connection had to make room before it was proven"))
 
 
@@ -205,7 +212,7 @@ class TcpConnection(Protocol, ClientFactory):
 
     def release_quotas(self) -> None:
         for quota in (self.net.callers, self.net.handshakes, self.net.stream_bytes):
-            quota.release(self)
+            quota.held.pop(self, None)
 
     def forget(self) -> None:
         """The socket is gone, or never was, or another protocol has it."""
@@ -215,6 +222,11 @@ class TcpConnection(Protocol, ClientFactory):
         if not self.closed.called:
             del self.net.connections[self]
             self.closed.callback(None)
+
+    def refuse(self, why: Failure, counter: str) -> None:
+        """Tell *why* a caller's outcome has failed; but hanging up is no mistake."""
+        if why.trap(Unreachable, PeerError) is PeerError:
+            self.net.refuse(counter, self.address, why.value)
 
     def buildProtocol(self, addr: IAddress | None) -> Any:
         return self

@@ -12,17 +12,17 @@ import socket
 import struct
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
-from random import Random
-from typing import Any, Self
+from random import SystemRandom
+from typing import Self
 
-from msgspec import Struct
-from twisted.internet.interfaces import IDelayedCall
+from msgspec import Struct, field
+from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from gossipchat.errors import DecodeError
 from gossipchat.net.addresses import Card, cards_of, udp_socket
-from gossipchat.net.udp import UdpPort
+from gossipchat.net.connections import NetContext
+from gossipchat.net.transport import UdpPort
 from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.keyring import KeyRing
 
@@ -74,51 +74,41 @@ class Beacon(Struct, frozen=True):
         return cls(key, Address(str(host.ipv4_mapped or host), port))
 
 
-@dataclass(eq=False)
-class Discovery:
-    """Sends beacons while the node *key* is alone, and answers those of others."""
+class Discovery(Struct):
+    """Sends beacons while the node is alone, and answers those of others."""
 
-    reactor: Any
-    chance: Random
+    net: NetContext
     keyring: KeyRing
-    label: bytes
-    key: AuthorKey
     bound: Address
     """Where the node listens; beacons go by the cards that lead there."""
     advertise: Address | None
     """What beacons say; None: the address of the card that they go by."""
     living: Callable[[], list[AuthorKey | None]]
     """The keys of the other members that live; None for each Serf agent."""
-    join: Callable[[Address], None]
+    join: Callable[[Address], object]
     """Asks whoever is at an address to let us join."""
+    _groups: dict[Card, UdpPort | None] = field(default_factory=dict)
+    """None: the system has refused, and the log has said so."""
+    _newcomers: set[Address] = field(default_factory=set)
+    _wait: float = 0.0
 
-    def __post_init__(self) -> None:
-        self._groups: dict[Card, UdpPort | None] = {}
-        """None: the system has refused, and the log has said so."""
-        self._newcomers: dict[Address, IDelayedCall] = {}
-        self._wait = 0.0
-        self._sent_at = self.reactor.seconds()
-        self._timer: IDelayedCall | None = None
-
-    def start(self) -> None:
-        """Send a beacon if one is due, now and again and again."""
-        self._use_cards(cards_of(self.bound.host)[:MAX_CARDS])
-        now = self.reactor.seconds()
-        if self.living():
-            self._wait = 0.0
-        elif now >= self._sent_at + self._wait:
-            self._send()
-            self._sent_at = now
-            self._wait = min(LONGEST_WAIT, 2 * self._wait or FIRST_WAIT)
-        due = self._sent_at + self._wait - now if self._wait else LOOK_EVERY
-        self._timer = self.reactor.callLater(min(due, LOOK_EVERY), self.start)
-
-    def stop(self) -> None:
-        """Send and answer nothing more."""
-        self._use_cards([])
-        for timer in (self._timer, *self._newcomers.values()):
-            if timer is not None and timer.active():
-                timer.cancel()
+    async def run(self) -> None:
+        """Until it is cancelled."""
+        sent_at = 0.0
+        try:
+            while True:
+                self._use_cards(cards_of(self.bound.host)[:MAX_CARDS])
+                now = self.net.reactor.seconds()
+                if self.living():
+                    self._wait = 0.0
+                elif now >= sent_at + self._wait:
+                    self._send(self.net)
+                    sent_at = now
+                    self._wait = min(LONGEST_WAIT, 2 * self._wait or FIRST_WAIT)
+                due = sent_at + self._wait - now if self._wait else LOOK_EVERY
+                await deferLater(self.net.reactor, min(due, LOOK_EVERY))
+        finally:
+            self._use_cards([])
 
     def _use_cards(self, cards: list[Card]) -> None:
         for card in [one for one in self._groups if one not in cards]:
@@ -127,43 +117,35 @@ class Discovery:
         for card in [one for one in cards if one not in self._groups]:
             self._wait = 0.0  # a new network is asked at once
             try:
-                group = UdpPort(self.reactor, join_group(card), self._heard)
+                group = UdpPort(self.net.reactor, join_group(card), self._heard)
             except OSError as problem:
-                group = None
-                log.warn(
-                    "can't look for members on the network of {host} (UDP port {port}:"
-                    " {why}): name one with --seed",
-                    host=card.host,
-                    port=PORT,
-                    why=problem.strerror,
-                )
+                group, why = None, f"UDP port {PORT}: {problem.strerror}"
+                text = "can't look for members on the network of {host} ({why})"
+                log.warn(text + ": name one as a seed", host=card.host, why=why)
             self._groups[card] = group
 
-    def _send(self) -> None:
+    def _send(self, net: NetContext) -> None:
         for card, group in self._groups.items():
             if group is not None:
                 address = self.advertise or Address(card.host, self.bound.port)
-                beacon = Beacon(self.key, address).encrypted(self.keyring, self.label)
+                beacon = Beacon(net.key, address).encrypted(self.keyring, net.label)
                 with suppress(OSError):  # more will follow
                     group.socket.sendto(beacon, group.socket.getsockname())
 
     def _heard(self, datagram: bytes, source: object) -> None:
         try:
-            beacon = Beacon.decrypted(datagram, self.keyring, self.label)
+            beacon = Beacon.decrypted(datagram, self.keyring, self.net.label)
         except DecodeError:
             return  # other clusters share the LAN, and that is nobody's mistake
-        is_new = beacon.key != self.key and beacon.address not in self._newcomers
+        is_new = beacon.key != self.net.key and beacon.address not in self._newcomers
         if is_new and len(self._newcomers) < MAX_NEWCOMERS:
             spread = min(LONGEST_DELAY, DELAY_A_MEMBER * (1 + len(self.living())))
-            self._newcomers[beacon.address] = self.reactor.callLater(
-                self.chance.uniform(0, spread), self._answer, beacon
-            )
+            self._newcomers.add(beacon.address)
+            self.net.later(SystemRandom().uniform(0, spread), self._answer, beacon)
 
     def _answer(self, beacon: Beacon) -> None:
         """Once a second at most, however often the beacon is played again."""
-        self._newcomers[beacon.address] = self.reactor.callLater(
-            FIRST_WAIT, self._newcomers.pop, beacon.address
-        )
+        self.net.later(FIRST_WAIT, self._newcomers.remove, beacon.address)
         if beacon.key not in self.living():
             self.join(beacon.address)
 

@@ -1,36 +1,57 @@
 """
 Links: the TLS connections over which members exchange logs.
 
-``Links`` has all of a node, ``Link`` is one end of one. Once both ends have proven
-themselves (``link_tls``) frames go both ways, until a CLOSE frame says why the link
-ends. ``ReadScheduler`` says how much is read at a time, ``Link.send`` how much written.
+``Links`` has all of a node, ``Link`` is one end of one. It goes through three steps:
+
+1. TLS 1.3. There is no authority: a certificate says nothing but a public key, and TLS
+   proves that the other side holds the private one. Whoever dials hangs up here unless
+   that is the member that was meant.
+2. The dialler proves that it holds the cluster's key, then the dialled side does: who
+   has no key gets nothing that was made with it.
+3. Frames go both ways, until a CLOSE frame says why the link ends. ``ReadScheduler``
+   says how much is read at a time, ``Link.send`` how much written.
 """
 
 from __future__ import annotations
 
+import hmac
 import socket
 import struct
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
+from datetime import UTC, datetime
 from itertools import count
 from math import ceil, exp, inf
 from typing import Any
 
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives.asymmetric import ed25519
+from OpenSSL import SSL, crypto
 from twisted.internet import error
-from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IConnector, IPushProducer
+from twisted.internet.interfaces import (
+    IConnector,
+    IHandshakeListener,
+    IOpenSSLContextFactory,
+    IPushProducer,
+)
 from twisted.internet.protocol import connectionDone
+from twisted.protocols.tls import TLSMemoryBIOFactory, TLSMemoryBIOProtocol
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from gossipchat.errors import DecodeError, PeerError, Unreachable
-from gossipchat.net.connections import ClockRead, NetContext
-from gossipchat.net.link_tls import PROOF_VERSION, LinkCredentials, ProvenConnection
+from gossipchat.errors import DecodeError, PeerError, Unreachable, shortened
+from gossipchat.membership.events import KeyChecked
+from gossipchat.net.connections import ClockRead, NetContext, TcpConnection
 from gossipchat.replication import events
 from gossipchat.types import Address, AuthorKey
 from gossipchat.wire import frames
 from gossipchat.wire.frames import Clock, Close, Frame, Proof
+
+PROOF_VERSION = 2
+COUNTED_AT_ONCE = 2048
+ANOTHER_KEY = "holds another cluster key, or none: the keys must be equal"
 
 DELIVERY_CHECK = 0.5
 """Seconds from one check of the links on which something was written to the next."""
@@ -40,32 +61,31 @@ MAX_RETRANSMITS = 2
 least 0.2 s after what it repeats, the second twice as long after the first."""
 
 
+@implementer(IOpenSSLContextFactory)
 class Links:
     """Makes links, knows the open ones by number, and tells what becomes of them."""
 
-    def __init__(
-        self, net: NetContext, own: LinkCredentials, wall_ms: Callable[[], int]
-    ) -> None:
+    def __init__(self, net: NetContext) -> None:
         self.net = net
-        self.own = own
-        self.wall_ms = wall_ms
         self.numbers = count(1)
         self.open: dict[int, Link] = {}
         self.reads = ReadScheduler(net, self.open.values())
         self._dials: dict[AuthorKey, Link] = {}
         self._unacked: dict[Link, None] = {}
+        self._context = make_context(net.identity)
+
+    @property
+    def cluster_keys(self) -> tuple[bytes, ...]:
+        """The primary first. An open cluster has the empty key."""
+        return (b"",) if self.net.keyring is None else self.net.keyring.keys
+
+    def getContext(self) -> SSL.Context:  # noqa: N802
+        return self._context
 
     def accept(self, source: Address) -> Any:
         """The protocol for a caller that speaks TLS."""
-
-        def refuse(why: Failure) -> None:
-            if why.check(Unreachable):  # no mistake: it froze, or found another way
-                self.net.counters["links.refused"] += 1
-            else:
-                self.net.refuse("links.refused", source, why.value)
-
         link = Link(self, source, None)
-        link.outcome.addCallbacks(link.opened, refuse)
+        link.outcome.addErrback(link.refuse, "links.refused")
         self.net.callers.take(link)
         self.net.handshakes.take(link)
         return link.buildProtocol()
@@ -73,38 +93,25 @@ class Links:
     def dial(self, peer: AuthorKey, address: Address) -> None:
         """``LinkOpened`` or ``DialFailed`` follows; once, if a dial was under way."""
 
-        def settled(outcome: Proof | Failure) -> None:
-            link = self._dials.pop(peer)
-            if isinstance(outcome, Proof):
-                link.opened(outcome)
-            else:
+        def settled(why: Failure | None) -> None:
+            del self._dials[peer]
+            if why is not None:
                 self.net.counters["dials.failed"] += 1
-                self.net.tell(events.DialFailed(peer, str(outcome.value)))
+                self.net.tell(events.DialFailed(peer, str(why.value)))
 
-        if peer == self.own.key:
-            why = f"{address} would be a link of this node to itself"
-            self.net.later(0, self.net.tell, events.DialFailed(peer, why))
-        elif peer not in self._dials:
+        if peer not in self._dials:
             link = self._dials[peer] = Link(self, address, peer)
             link.outcome.addBoth(settled)
             link.dial()
 
-    def prove(self, peer: AuthorKey, address: Address) -> Deferred[None]:
+    def check_key(self, peer: AuthorKey, address: Address) -> None:
         """
-        Fires when whoever is at *address* has proven to be *peer*, and to hold the
-        cluster key; fails with PeerError. The link that is open then is like any
-        other: ``LinkOpened`` follows.
+        ``KeyChecked`` tells whether *peer* is at *address*, and holds the cluster key.
+        The link that is open then is like any other: ``LinkOpened`` follows.
         """
-
-        def opened(proof: Proof) -> None:
-            proven.callback(None)
-            link.opened(proof)
-
-        proven: Deferred[None] = Deferred()
-        link = Link(self, address, peer)
-        link.outcome.addCallbacks(opened, proven.errback)
+        link, tell = Link(self, address, peer), self.net.tell
+        link.outcome.addBoth(lambda why: tell(KeyChecked(peer, address, why is None)))
         link.dial()
-        return proven
 
     def send(self, number: int, said: Iterable[Frame]) -> bool:
         """
@@ -125,7 +132,7 @@ class Links:
     def keys_changed(self) -> None:
         """End the links that were proven by a key that has left the ring."""
         for link in self.open.values():
-            if link.cluster_key not in self.own.cluster_keys:
+            if link.cluster_key not in self.cluster_keys:
                 link.end("key")
 
     def heard(self, link: Link) -> None:
@@ -169,21 +176,37 @@ is in it. What comes meanwhile goes in one; after a quiet time a write goes at o
 LARGE_WRITE = 16_384
 """After so many bytes the next write waits for the reactor's next turn only."""
 
+LONGEST_ROUND_TRIP = 2.0
+"""Seconds; an answer that took longer says too little about the clock."""
 
-@implementer(IPushProducer)
-class Link(ProvenConnection):
-    """One end of one link."""
+
+@implementer(IHandshakeListener, IPushProducer)
+class Link(TcpConnection):
+    """
+    One end of one link. Its outcome comes when the peer has proven itself. *meant* is
+    whom we dial; None when the other side called.
+    """
+
+    peer: AuthorKey
+    """Whom TLS has proven."""
+    cluster_key: bytes | None = None
+    """The one that the peer has proven to hold."""
 
     def __init__(self, links: Links, address: Address, meant: AuthorKey | None) -> None:
-        super().__init__(links.net, links.own, address, meant)
+        super().__init__(links.net, address)
+        self.dialled = meant is not None
+        self.unread = bytearray()
         self.number = next(links.numbers)
         self.is_paused = False
         self._links = links
         self._redials = iter(REDIAL_AFTER)
-        self._written_at = -inf
+        self._meant = meant
+        self._question = Clock(0, 0)
+        self._written_at = self._asked_at = self._answered_at = -inf
         self._is_full = False
         """Whether Twisted's buffer has more than its 64 KiB."""
         self._owes_drained = False
+        self.set_timer(self.net.config.proof_timeout, self._too_slow)
 
     def dial(self) -> None:
         self.connect(next(self._redials, None))
@@ -195,7 +218,7 @@ class Link(ProvenConnection):
             super().clientConnectionFailed(connector, reason)
 
     def connectionMade(self) -> None:
-        # TCP's keep-alive stays off: ``ClockSync`` says something now and then, and one
+        # TCP's keep-alive stays off: ``_ask_time`` says something now and then, and one
         # lost probe of the kernel's would end the link.
         self._socket: socket.socket = self.transport.transport.getHandle()
         for name, value in (
@@ -206,20 +229,6 @@ class Link(ProvenConnection):
             with suppress(AttributeError, OSError):  # not every system has them all
                 option = getattr(socket, name)
                 self._socket.setsockopt(socket.IPPROTO_TCP, option, value)
-
-    def opened(self, proof: Proof) -> None:
-        """Both sides have proven themselves."""
-        net, links = self.net, self._links
-        self._clocks = ClockSync(self, links.wall_ms)
-        self.transport.registerProducer(self, True)
-        links.open[self.number] = self
-        links.reads.pace(self)
-        net.counters["links.opened"] += 1
-        told = proof.has_log, proof.version < PROOF_VERSION
-        net.tell(events.LinkOpened(self.number, self.peer, self.dialled, *told))
-        links.heard(self)
-        if not self.is_ended:  # from now on the two sides take turns
-            self._clocks.ask(net.config.clock_interval / (1 if self.dialled else 2))
 
     def tcp_info(self) -> tuple[int, int]:
         """
@@ -232,6 +241,83 @@ class Link(ProvenConnection):
                 return struct.unpack("=2xB21xI", info)
         return 0, 0
 
+    # --- proofs -----------------------------------------------------------------
+
+    def buildProtocol(self, addr: object = None) -> Any:
+        tls = TLSMemoryBIOFactory(self._links, self.dialled, self, self.net.reactor)
+        return LinkTLS(tls, self)  # type: ignore[no-untyped-call]
+
+    def handshakeCompleted(self) -> None:
+        shown = raw_key(self.transport.getPeerCertificate())
+        if shown is None or shown == self.net.key:
+            self._give_up("is this node itself")
+        elif self._meant is not None and shown != self._meant:
+            self._give_up(
+                "is not the member that was meant: it shows the key"
+                f" {shown.hex()[:16]}…, not {self._meant.hex()[:16]}…"
+            )
+        else:
+            self.peer, self._secret = shown, exporter(self.transport.getHandle())
+            if self.dialled:
+                self._prove()
+
+    def _read_proof(self) -> None:
+        try:
+            first = frames.take_frame(self.unread, frames.MAX_FIRST_FRAME_BYTES)
+        except DecodeError as problem:
+            return self.abort(problem)
+        match first:
+            case Proof():
+                self._check(first)
+            case Close("key"):
+                self._give_up(ANOTHER_KEY)
+            case Close(reason):
+                self._give_up(f"ended the link at once: {shortened(reason)}")
+            case _ if first is not None:
+                self.abort(DecodeError("first frame", first, "a proof"))
+
+    def _prove(self) -> None:
+        net, key = self.net, self._links.cluster_keys[0]
+        mac = prove(key, self._secret, net.key, self.peer, dials=self.dialled)
+        self.write(Proof(PROOF_VERSION, mac, net.name, net.has_log))
+
+    def _check(self, proof: Proof) -> None:
+        bound_to = self._secret, self.peer, self.net.key
+        for key in self._links.cluster_keys:
+            mac = prove(key, *bound_to, dials=not self.dialled)
+            if hmac.compare_digest(mac, proof.mac):
+                self.cluster_key = key
+                return self._opened(proof)
+        why = ANOTHER_KEY
+        if proof.version != PROOF_VERSION:
+            versions = f"{proof.version} of links, this node {PROOF_VERSION}"
+            why = f"speaks version {versions}: bring them to one release"
+        self.settle(Failure(PeerError(f"{self.address} {why}")))
+        self.close(Close("key"))
+
+    def _too_slow(self) -> None:
+        verb = "answer" if self.transport is None else "prove itself"
+        self._give_up(f"did not {verb} within {self.net.config.proof_timeout:g} s")
+
+    def _give_up(self, why: str) -> None:
+        self.abort(PeerError(f"{self.address} {why}"))
+
+    def _opened(self, proof: Proof) -> None:
+        net, links = self.net, self._links
+        self.release_quotas()
+        if not self.dialled:
+            self._prove()
+        self.settle(None)
+        self.transport.registerProducer(self, True)
+        links.open[self.number] = self
+        links.reads.pace(self)
+        net.counters["links.opened"] += 1
+        told = proof.has_log, proof.version < PROOF_VERSION
+        net.tell(events.LinkOpened(self.number, self.peer, self.dialled, *told))
+        links.heard(self)
+        if not self.is_ended:  # from now on the two sides take turns
+            self._ask_time(net.config.clock_interval / (1 if self.dialled else 2))
+
     # --- writing ----------------------------------------------------------------
 
     def send(self, said: Iterable[Frame]) -> bool:
@@ -243,6 +329,17 @@ class Link(ProvenConnection):
             self._owes_drained = True
             self.net.later(0 if is_large else WRITE_INTERVAL, self._tell_drained)
         return not self._owes_drained
+
+    def write(self, *said: Frame) -> int:
+        """Returns how many bytes that were."""
+        data = b"".join(map(frames.encode_frame, said))
+        self.transport.write(data)
+        # Twisted would hand it to the kernel in its next turn, and until then other
+        # threads and links come first. An error shows again in that turn.
+        tcp = self.transport.transport
+        if tcp.connected and not tcp.disconnecting:
+            tcp.doWrite()
+        return len(data)
 
     def pauseProducing(self) -> None:
         self._is_full = True
@@ -262,11 +359,17 @@ class Link(ProvenConnection):
     # --- reading, and the end ---------------------------------------------------
 
     def dataReceived(self, data: bytes) -> None:
-        super().dataReceived(data)
+        if not self.is_ended:
+            self.unread += data
+        if not self.outcome.called:
+            self._read_proof()
         self._links.reads.wants_turn(self)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        super().connectionLost(reason)
+        self.forget()
+        if not self.outcome.called:
+            why = f"{self.address} hung up before the link was proven"
+            self.abort(Unreachable(why))
         self._links.reads.wants_turn(self)  # what came is still good, a CLOSE above all
 
     @property
@@ -290,7 +393,7 @@ class Link(ProvenConnection):
             case Close(reason):  # nobody listens any more to what is on its way
                 self._finish(reason, cut=self.tcp_info()[1] > 0)
             case Clock():
-                self._clocks.received(frame)
+                self._read_clock(frame)
             case _:
                 self._links.heard(self)
         return frame
@@ -317,6 +420,47 @@ class Link(ProvenConnection):
         else:
             self.close(*last)
         self.net.later(0, tell)  # after the frames of this turn
+
+    def close(self, *last: Close) -> None:
+        """
+        Close once all is written and the peer has agreed, within the grace. What
+        the peer still sends is read and forgotten: closing a socket with unread
+        bytes would destroy our *last* frame on its way.
+        """
+        self.is_ended = True
+        self.unread.clear()
+        if not self.closed.called:
+            self.write(*last)
+            self.set_timer(self.net.config.close_grace, self.abort)
+            self.transport.resumeProducing()
+            self.transport.unregisterProducer()
+            self.transport.loseConnection()
+
+    # --- clocks -----------------------------------------------------------------
+
+    def _ask_time(self, again_in: float) -> None:
+        """
+        The answer tells how far apart the two machines' clocks are, give or take half
+        the round trip (Cristian, "Probabilistic clock synchronization", 1989). And as
+        an idle link says nothing else, the question shows whether it is still there.
+        """
+        self._question = Clock(self._question.asked + 1, self.net.wall_ms())
+        self._asked_at = self.net.reactor.seconds()
+        self.set_timer(again_in, self._ask_time, self.net.config.clock_interval)
+        self.write(self._question)
+
+    def _read_clock(self, frame: Clock) -> None:
+        now, wall_ms = self.net.reactor.seconds(), self.net.wall_ms()
+        # Once a second: who asks on and on, and reads nothing, would fill our memory.
+        if not frame.answers and now - self._answered_at >= 1:
+            self._answered_at = now
+            self.write(Clock(frame.asked, wall_ms, answers=True))
+        elif frame.answers and frame.asked == self._question.asked:
+            took, self._asked_at = now - self._asked_at, -inf  # one answer counts
+            was_set_by = abs((wall_ms - self._question.wall_ms) / 1000 - took)
+            if took + was_set_by <= LONGEST_ROUND_TRIP:
+                ahead_ms = frame.wall_ms - (wall_ms + self._question.wall_ms) / 2
+                self.net.tell(ClockRead(self.peer, ahead_ms / 1000))
 
 
 MAX_UNREAD = 16_384
@@ -418,42 +562,77 @@ class ReadScheduler:
             self.pace(link)
 
 
-LONGEST_ROUND_TRIP = 2.0
-"""Seconds; an answer that took longer says too little about the clock."""
+class LinkTLS(TLSMemoryBIOProtocol):
+    """TLS under a ``Link``, with a bound on what comes before the proof."""
+
+    wrappedProtocol: Link  # noqa: N815
+    _received = 0
+
+    def dataReceived(self, data: bytes) -> None:
+        link = self.wrappedProtocol
+        while data:
+            # In pieces, for what follows the proof in one read does not count.
+            size = COUNTED_AT_ONCE if link.cluster_key is None else len(data)
+            piece, data = data[:size], data[size:]
+            super().dataReceived(piece)  # type: ignore[no-untyped-call]
+            if link.cluster_key is None:
+                self._received += len(piece)
+                if self._received > link.net.config.max_handshake_bytes:
+                    return link.abort()
 
 
-class ClockSync:
+def make_context(key: ed25519.Ed25519PrivateKey) -> SSL.Context:
+    """TLS 1.3 only, a certificate of *key* shown, one Ed25519 certificate required."""
+    name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "gossipchat")])
+    unsigned = (
+        x509.CertificateBuilder()
+        .subject_name(name)
+        .issuer_name(name)
+        .public_key(key.public_key())
+        .serial_number(1)
+        # Machines' clocks are wrong, and "this is my key" does not age.
+        .not_valid_before(datetime(1970, 1, 1, tzinfo=UTC))
+        .not_valid_after(datetime(9999, 12, 31, tzinfo=UTC))
+    )
+    context: Any = SSL.Context(SSL.TLS_METHOD)  # its stubs are older than it
+    context.set_min_proto_version(SSL.TLS1_3_VERSION)
+    context.use_certificate(unsigned.sign(key, None))
+    context.use_privatekey(key)
+    # A resumed session would skip the certificates, so there are none to resume.
+    context.set_session_cache_mode(SSL.SESS_CACHE_OFF)
+    context.set_options(SSL.OP_NO_TICKET)
+    # That nobody we know has signed a certificate, and its dates, are no problem here.
+    context.set_verify(
+        SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT,
+        lambda tls, shown, problem, depth, ok: depth == 0 and bool(raw_key(shown)),
+    )
+    return context  # type: ignore[no-any-return]
+
+
+def raw_key(shown: crypto.X509 | None) -> AuthorKey | None:
+    """The 32 bytes of a certificate's Ed25519 key; None if it has another kind."""
+    try:
+        public = shown and shown.get_pubkey().to_cryptography_key()
+    except (ValueError, TypeError, UnsupportedAlgorithm, crypto.Error):
+        return None
+    if not isinstance(public, ed25519.Ed25519PublicKey):
+        return None
+    return AuthorKey(public.public_bytes_raw())
+
+
+def exporter(connection: SSL.Connection) -> bytes:
+    """32 bytes that only the two ends of this one connection know (RFC 8446, 7.5)."""
+    return bytes(connection.export_keying_material(b"EXPERIMENTAL gossipchat link", 32))
+
+
+def prove(
+    key: bytes, exported: bytes, sender: AuthorKey, receiver: AuthorKey, *, dials: bool
+) -> bytes:
     """
-    Each side of a link asks the other for the time, when it opens and now and then.
+    The proof that *sender*, who *dials* or was dialled, holds the cluster's *key*.
 
-    The answer tells how far apart the two machines' clocks are, give or take half the
-    round trip (Cristian, "Probabilistic clock synchronization", 1989). And since an
-    idle link says nothing else, the question shows whether it is still there.
+    It is bound to one TLS connection (by what ``exporter`` gave), to both identities
+    and to the side that gives it, so it can be neither passed on nor sent back.
     """
-
-    def __init__(self, link: Link, wall_ms: Callable[[], int]) -> None:
-        self._link = link
-        self._wall_ms = wall_ms
-        self._question = Clock(0, 0)
-        self._asked_at = self._answered_at = -inf
-
-    def ask(self, again_in: float) -> None:
-        link = self._link
-        self._question = Clock(self._question.asked + 1, self._wall_ms())
-        self._asked_at = link.net.reactor.seconds()
-        link.set_timer(again_in, self.ask, link.net.config.clock_interval)
-        link.write(self._question)
-
-    def received(self, frame: Clock) -> None:
-        link, question = self._link, self._question
-        now, wall_ms = link.net.reactor.seconds(), self._wall_ms()
-        # Once a second: who asks on and on, and reads nothing, would fill our memory.
-        if not frame.answers and now - self._answered_at >= 1:
-            self._answered_at = now
-            link.write(Clock(frame.asked, wall_ms, answers=True))
-        elif frame.answers and frame.asked == question.asked:
-            took, self._asked_at = now - self._asked_at, -inf  # one answer counts
-            was_set_by = abs((wall_ms - question.wall_ms) / 1000 - took)
-            if took + was_set_by <= LONGEST_ROUND_TRIP:
-                ahead_ms = frame.wall_ms - (wall_ms + question.wall_ms) / 2
-                link.net.tell(ClockRead(link.peer, ahead_ms / 1000))
+    said = exported + sender + receiver + (b"\0" if dials else b"\1")
+    return hmac.digest(key, b"gossipchat link 1\0" + said, "sha256")

@@ -1,40 +1,29 @@
 """
 A node's network in one piece: one port, with packets, streams and links on it.
 
-UDP (``udp``) and TCP have the same number. TCP serves both memberlist's ``streams`` and
-our ``links``; a caller's first byte tells which of the two it wants.
+UDP, for packets, and TCP have the same number. TCP serves both memberlist's ``streams``
+and our ``links``; a caller's first byte tells which of the two it wants.
 """
 
 import errno
 import socket
-import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from typing import Any
 
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from twisted.internet import tcp
-from twisted.internet.defer import Deferred
+from twisted.internet import abstract, tcp
 from twisted.internet.error import CannotListenError
 from twisted.internet.protocol import ServerFactory, connectionDone
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from gossipchat.errors import PeerError, Unreachable, UsageError
+from gossipchat.errors import DecodeError, PeerError, Unreachable, UsageError
+from gossipchat.membership.events import OpenStream, PacketReceived
 from gossipchat.net.addresses import foreign, source_of, udp_socket
-from gossipchat.net.config import NetConfig
-from gossipchat.net.connections import (
-    STOPPED,
-    NetContext,
-    TcpConnection,
-    TransportEvent,
-)
-from gossipchat.net.link_tls import LinkCredentials
+from gossipchat.net.connections import STOPPED, NetContext, TcpConnection
 from gossipchat.net.links import Links
-from gossipchat.net.streams import Streams
-from gossipchat.net.udp import Datagrams, UdpPort
-from gossipchat.types import Address, NodeName
-from gossipchat.wire.keyring import KeyRing
+from gossipchat.net.streams import MessageStream
+from gossipchat.types import Address
 from gossipchat.wire.packets import Packets
 
 TLS_HANDSHAKE = 0x16
@@ -44,58 +33,23 @@ ACCEPTS_A_TURN = 4
 """At 0.2 ms each, and a millisecond for a TLS handshake in the next turn."""
 MAX_TRIES = 32
 """A number that is free for TCP may be taken for UDP; so many are tried."""
+DATAGRAMS_A_TURN = 64
+LONGEST_TURN = 0.004
+"""Seconds: at 20 to 100 µs each, 64 may take longer, on a busy machine above all."""
+MAX_DRAINED = 16_384
+"""More than a 4 MiB buffer can hold; a flood must not make a drain endless."""
 
 
-def wall_ms() -> int:
-    """The machine's clock, in milliseconds since 1970 UTC."""
-    return time.time_ns() // 1_000_000
-
-
-class Transport(ServerFactory):
-    """
-    Everything a node sends and receives over the network.
-
-    Args:
-        key: this node's identity; its TLS certificate is made of it.
-        keyring: the cluster's keys, shared with whoever changes them (who then calls
-            ``keys_changed``); None: the cluster is open.
-        told: takes each event; none from inside a call to the transport (but for
-            ``drain_udp``), and none after :meth:`stop`.
-        has_log: whether this node keeps what people say; links tell it.
-    """
+class Transport(NetContext, ServerFactory):
+    """Everything a node sends and receives over the network."""
 
     noisy = False
 
-    def __init__(
-        self,
-        reactor: Any,
-        key: Ed25519PrivateKey,
-        keyring: KeyRing | None,
-        label: bytes,
-        told: Callable[[TransportEvent], None],
-        config: NetConfig,
-        wall_ms: Callable[[], int] = wall_ms,
-        has_log: bool = True,
-    ) -> None:
-        packets = Packets(keyring, label, compress=False)
-        own = LinkCredentials(key, keyring, lambda: self.name, has_log)
-        self._net = net = NetContext(reactor, config, told)
-        self._udp = udp = Datagrams(net, packets)
-        self._streams = streams = Streams(net, keyring, label)
-        self._links = links = Links(net, own, wall_ms)
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        self.packets = Packets(self.keyring, self.label, compress=False)
+        self.links = Links(self)
         self._ports = ExitStack()
-
-        self.name = NodeName("")
-        """What this node calls itself in its proofs."""
-        self.counters = net.counters
-        """What came and went, by kind; only ever grows."""
-        self.packet_budget = packets.budget
-        """Bytes for the parts of one packet."""
-        self.send_packet, self.drain_udp = udp.send, udp.drain
-        self.open_stream, self.answer_stream = streams.ask, streams.answer
-        self.dial, self.prove = links.dial, links.prove
-        self.send_frames, self.end_link = links.send, links.end
-        self.keys_changed = links.keys_changed
 
     def start(self, address: Address) -> Address:
         """
@@ -112,34 +66,73 @@ class Transport(ServerFactory):
         except OSError as problem:
             raise cannot_listen(address, problem) from None
 
-    def stop(self) -> Deferred[None]:
+    async def stop(self) -> None:
         """
         End all links with CLOSE("leaving"), cut the rest, free the port.
 
-        Fires when the port is free and no connection is left, which takes
-        ``close_grace`` at most. Streams that we opened fail. May be called again.
+        Returns when the port is free and no connection is left, which takes
+        ``close_grace`` at most. May be called again.
         """
-        return Deferred.fromCoroutine(self._stop())
-
-    async def _stop(self) -> None:
-        net = self._net
-        net.is_stopped = True
+        self.is_stopped = True
         self._ports.close()
-        for link in list(self._links.open):
-            self.end_link(link, "leaving")
-        for connection in list(net.connections):
+        for link in list(self.links.open):
+            self.links.end(link, "leaving")
+        for connection in list(self.connections):
             if not connection.is_ended:
                 connection.abort(Unreachable(STOPPED))
-        for connection in list(net.connections):
+        for connection in list(self.connections):
             await connection.closed
-        await deferLater(net.reactor, 0)  # in which Twisted closes its port
-        for timer in list(net.timers):
+        await deferLater(self.reactor, 0)  # in which Twisted closes its port
+        for timer in list(self.timers):
             if timer.active():
                 timer.cancel()
 
+    def open_stream(self, asked: OpenStream) -> None:
+        MessageStream(self, asked.to, dialled=True).ask(asked)
+
+    def send_packet(
+        self, to: Address, parts: Sequence[bytes], crc: bool = False
+    ) -> None:
+        """
+        Send *parts* as one datagram. What the system refuses (no way there, its
+        buffer full, a firewall) is counted and forgotten: UDP promises nothing.
+        """
+        if self._udp.socket.family == socket.AF_INET6 and ":" not in to.host:
+            to = Address(f"::ffff:{to.host}", to.port)
+        try:
+            sent = self._udp.socket.sendto(self.packets.pack(parts, crc), to)
+        except (OSError, OverflowError):  # OverflowError: a port above 65535
+            self.counters["packets.unsent"] += 1
+        else:
+            self.counters["packets.sent"] += 1
+            self.counters["packet_bytes.sent"] += sent
+
+    def drain_udp(self) -> None:
+        """Tell of all that has arrived by now, from inside this call."""
+        self._udp.read(MAX_DRAINED, float("inf"))
+
+    def _received(self, datagram: bytes, sender: Any) -> None:
+        source = source_of(*sender[:2])
+        self.counters["packets.received"] += 1
+        self.counters["packet_bytes.received"] += len(datagram)
+        try:
+            opened = self.packets.unpack(datagram)
+        except DecodeError as problem:
+            self.refuse("packets.dropped", source, problem)
+        except Exception as bug:  # the reactor would drop a reader that raises
+            self.refuse(
+                "packets.dropped", source, f"a packet broke its reader: {bug!r}"
+            )
+        else:
+            for refused in opened.refused:
+                self.refuse("packets.dropped", source, refused)
+            if opened.messages:
+                self.heard_member(source)
+                self.tell(PacketReceived(source, opened.messages))
+
     def _bind(self, address: Address) -> Address:
-        net, (host, number) = self._net, address
-        port: Any = SlowAcceptPort(number, self, BACKLOG, host, net.reactor)
+        host, number = address
+        port: Any = SlowAcceptPort(number, self, BACKLOG, host, self.reactor)
         try:
             port.startListening()
         except CannotListenError as problem:
@@ -148,47 +141,84 @@ class Transport(ServerFactory):
             opened.callback(port.stopListening)
             udp = opened.enter_context(_dual_stack(udp_socket(host)))
             udp.bind(bound := Address(host, port.getHost().port))
-            _ask_for_buffer(udp, net.config.receive_buffer_bytes)
-            self._udp.port = UdpPort(net.reactor, udp, self._udp.received)
-            opened.callback(self._udp.port.close)
+            _ask_for_buffer(udp, self.config.receive_buffer_bytes)
+            self._udp = UdpPort(self.reactor, udp, self._received)
+            opened.callback(self._udp.close)
             self._ports = opened.pop_all()
         return bound
 
     def buildProtocol(self, addr: Any) -> Any:
-        net, source = self._net, source_of(addr.host, addr.port)
-
-        def hand_over(data: bytes) -> None:
-            caller.forget()
-            kind = self._links if data[0] == TLS_HANDSHAKE else self._streams
-            protocol = caller.transport.protocol = kind.accept(source)
-            protocol.makeConnection(caller.transport)
-            protocol.dataReceived(data)
-
-        def refuse(why: Failure) -> None:
-            if not why.check(Unreachable):
-                net.refuse("connections.silent", source, why.value)
-
-        caller = FirstByte(net, source)
-        caller.outcome.addCallbacks(hand_over, refuse)
-        return caller
+        return FirstByte(self, source_of(addr.host, addr.port))
 
     def logPrefix(self) -> str:  # noqa: N802
         """What Twisted's log says is "starting on" the port."""
         return "TCP for members"
 
 
+class UdpPort(abstract.FileDescriptor):
+    """
+    Hands what the socket *bound* brings to *received*, with its source, until closed.
+
+    Not ``reactor.listenUDP``: Twisted reads 256 KiB in one turn (10,000 small
+    datagrams, 0.1 s of work), counts empty datagrams as nothing, and offers no way to
+    read until the socket is empty.
+    """
+
+    def __init__(
+        self, reactor: Any, bound: socket.socket, received: Callable[[bytes, Any], None]
+    ) -> None:
+        super().__init__(reactor)
+        self.socket = bound
+        self._reactor = reactor
+        self._received = received
+        bound.setblocking(False)
+        reactor.addReader(self)
+
+    def read(self, most: int, seconds: float) -> None:
+        until = self._reactor.seconds() + seconds
+        for number in range(most):
+            if number % 4 == 3 and self._reactor.seconds() >= until:
+                return
+            try:
+                datagram, source = self.socket.recvfrom(65_535)
+            except OSError:  # it is empty, or closed
+                return
+            self._received(datagram, source)
+
+    def close(self) -> None:
+        self._reactor.removeReader(self)
+        self.socket.close()
+
+    def fileno(self) -> int:
+        return self.socket.fileno()
+
+    def doRead(self) -> None:  # noqa: N802
+        self.read(DATAGRAMS_A_TURN, LONGEST_TURN)
+
+
 class FirstByte(TcpConnection):
-    """A caller that has not said anything yet. Its outcome is its first bytes."""
+    """A caller that has not said anything yet."""
+
+    net: Transport
 
     def connectionMade(self) -> None:
         self.net.counters["connections.accepted"] += 1
+        self.outcome.addErrback(self.refuse, "connections.silent")
         self.net.callers.take(self)
         limit = self.net.config.first_byte_timeout
         silent = PeerError(f"a connection that said nothing for {limit:g} s")
         self.set_timer(limit, self.abort, silent)
 
     def dataReceived(self, data: bytes) -> None:
-        self.settle(data)
+        self.settle(None)
+        self.forget()
+        if data[0] == TLS_HANDSHAKE:
+            protocol = self.net.links.accept(self.address)
+        else:
+            protocol = MessageStream(self.net, self.address, dialled=False).accept()
+        self.transport.protocol = protocol
+        protocol.makeConnection(self.transport)
+        protocol.dataReceived(data)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self.forget()

@@ -34,7 +34,7 @@ from gossipchat.membership.events import Member as Member
 from gossipchat.membership.events import QueryReply as QueryReply
 from gossipchat.membership.events import Reachability as Reachability
 from gossipchat.membership.events import Status as Status
-from gossipchat.net.connection_user import connection_user as connection_user
+from gossipchat.net.addresses import connection_user as connection_user
 from gossipchat.node.calls import Stop as Stop
 from gossipchat.node.chat_node import ChatNode as ChatNode
 from gossipchat.node.chat_node import Room as Room

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 import msgspec
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -24,7 +24,8 @@ from twisted.logger import Logger
 from gossipchat.errors import StoreError, UsageError
 from gossipchat.membership import events
 from gossipchat.node.calls import Deadline, deferred
-from gossipchat.types import Address, AuthorKey, NodeName
+from gossipchat.node.settings import NO_FOLDER
+from gossipchat.types import NodeName
 from gossipchat.wire import keyring
 
 log = Logger()
@@ -80,9 +81,9 @@ def _unusable(path: Path, problem: OSError) -> StoreError:
     return StoreError(f"can't use the data directory {path}: {why}")
 
 
-def read_identity(folder: Path | None) -> Ed25519PrivateKey:
-    """The node's own key, which is made at the first call; None: somebody new."""
-    if folder is None:
+def read_identity(folder: Path) -> Ed25519PrivateKey:
+    """The node's own key, made at the first call; without a folder at each."""
+    if folder == NO_FOLDER:
         return Ed25519PrivateKey.generate()
     path = folder / "identity.json"
     try:
@@ -158,78 +159,71 @@ class KeyKeeper(Struct):
             self.changed()
 
 
-class _Known(Struct):
-    name: bytes  # it may be no proper text
-    host: str
-    port: int
-    key: AuthorKey | None
-    wall_ms: int
-    left: bool
+class DelayedFile(Deadline):
+    """Keeps *value*, as it is then, in *path* ``within`` a time; a fault is logged."""
+
+    def __init__(self, reactor: IReactorTime, path: Path, value: object) -> None:
+        super().__init__(reactor, partial(self._write, path, value))
+        self._is_failing = False
+
+    def flush(self) -> None:
+        if self.cancel():
+            self._call()
+
+    def _write(self, path: Path, value: object) -> None:
+        try:
+            keep_json(path, value)
+            self._is_failing = False
+        except StoreError as why:
+            if not self._is_failing:
+                log.error("{why}", why=str(why))
+            self._is_failing = True
 
 
 class _Kept(Struct):
-    members: list[_Known] = []
+    """What is in members.json. Its loss costs a search."""
+
+    members: dict[NodeName, events.RememberMember] = {}
     counters: dict[str, int] = {}
 
 
-class MemberFile:
-    """Whom a member without chat knows, and its counters; *folder* None: not kept."""
+class MemberFile(DelayedFile):
+    """Whom a member without chat knows, and its counters, unless it has no folder."""
 
-    def __init__(self, reactor: IReactorTime, folder: Path | None) -> None:
-        self._path = folder and folder / "members.json"
-        self._members: dict[NodeName, _Known] = {}
-        self._counters: dict[str, int] = {}
-        self._writing = Deadline(reactor, self._write)
-        self._is_failing = False
+    def __init__(self, reactor: IReactorTime, folder: Path) -> None:
+        path, self._has_folder = folder / "members.json", folder != NO_FOLDER
+        if not (kept := kept_json(path, _Kept)) and path.exists():
+            log.warn("{path} can't be read, and begins anew", path=str(path))
+        self._kept = kept or _Kept()
+        super().__init__(reactor, path, self._kept)
 
     def open(self) -> tuple[tuple[events.RememberMember, ...], dict[str, int]]:
-        """Members, the last one seen first, and counters. Their loss costs a search."""
-        kept = self._path and kept_json(self._path, _Kept)
-        if not kept and self._path and self._path.exists():
-            log.warn("{path} can't be read, and begins anew", path=str(self._path))
-        kept = kept or _Kept()
-        self._counters.update(kept.counters)
-        members = []
-        for one in sorted(kept.members, key=lambda one: -one.wall_ms):
-            name = NodeName(one.name.decode(errors="surrogateescape"))
-            self._members[name] = one
-            rest = Address(one.host, one.port), one.key, one.wall_ms, one.left
-            members.append(events.RememberMember(name, *rest))
-        return tuple(members), kept.counters
+        """Members, the last one seen first, and counters."""
+        members = sorted(self._kept.members.values(), key=lambda one: -one.wall_ms)
+        return tuple(members), dict(self._kept.counters)
 
     def remember(self, changes: Iterable[object]) -> None:
         """As the store's."""
-        for change in changes if self._path else ():
-            self._writing.within(WRITE_DELAY)
+        for change in changes if self._has_folder else ():
+            self.within(WRITE_DELAY)
             match change:
-                case events.RememberMember(name, address, key, wall_ms, left):
-                    raw = name.encode(errors="surrogateescape")
-                    self._members[name] = _Known(raw, *address, key, wall_ms, left)
+                case events.RememberMember(name):
+                    self._kept.members[name] = change
                 case events.ForgetMember(name):
-                    self._members.pop(name, None)
+                    self._kept.members.pop(name, None)
                 case events.RememberCounter(what, value):
-                    self._counters[what] = value
+                    self._kept.counters[what] = value
                     self.flush()
-
-    def flush(self) -> None:
-        if self._writing.cancel():
-            self._write()
-
-    def _write(self) -> None:
-        kept = _Kept(list(self._members.values()), self._counters)
-        try:
-            replace_file(cast(Path, self._path), msgspec.json.encode(kept))
-            self._is_failing = False
-        except OSError as why:
-            if not self._is_failing:
-                log.error("can't write {to}: {why}", to=self._path, why=why.strerror)
-            self._is_failing = True
 
 
 def keep_json(path: Path, value: object) -> None:
     """Replace *path* by *value*; after a crash it may be older. Raises StoreError."""
     try:
-        replace_file(path, json.dumps(value, default=msgspec.to_builtins).encode())
+        text = msgspec.json.encode(value)
+    except UnicodeEncodeError:  # a member's name may be any bytes; this is slower
+        text = json.dumps(msgspec.to_builtins(value)).encode()
+    try:
+        replace_file(path, text)
     except OSError as problem:
         raise StoreError(f"can't write {path}: {problem.strerror}") from None
 

@@ -12,13 +12,13 @@ from __future__ import annotations
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Hashable
+from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, fail
-from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -26,15 +26,16 @@ from twisted.python.failure import Failure
 from gossipchat import effects
 from gossipchat.chat import events as chat
 from gossipchat.effects import Count, HandlingFailed, Moment, Notify, StartTimer
-from gossipchat.errors import GossipChatError, Refused, TooFast, Unreachable
+from gossipchat.errors import GossipChatError, Refused, TooFast
 from gossipchat.membership import events as membership
 from gossipchat.membership.events import QueryReply
-from gossipchat.net.transport import Transport, wall_ms
-from gossipchat.node.data_dir import KeyKeeper, MemberFile
+from gossipchat.net.connections import wall_ms
+from gossipchat.net.streams import MessageStream
+from gossipchat.net.transport import Transport
+from gossipchat.node.data_dir import KeyKeeper
 from gossipchat.peer import Effect, Event, Peer
 from gossipchat.replication import events as replication
 from gossipchat.types import Durations
-from gossipchat.wire.memberlist import Message
 
 if TYPE_CHECKING:
     from gossipchat.store.store import Store
@@ -81,40 +82,28 @@ class _Asker(Struct):
     on_reply: Callable[[QueryReply], None] | None
 
 
+@dataclass(eq=False)
 class Driver:
-    """
-    Runs a peer on real sockets, clocks and disks.
+    """Runs a peer on real sockets, clocks and disks."""
 
-    Args:
-        told: is called with each happening (what ``Notify`` holds), and with each
-            ``Line``, in order of arrival.
-        crashed: is called when the peer raised on a timer or on own input: its state
-            can't be trusted any more, so the node ends (the log is safe).
-    """
+    _peer: Peer
+    _transport: Transport
+    _store: Store
+    """Without chat only its ``remember`` is called."""
+    _keys: KeyKeeper
+    _told: Callable[[object], None]
+    """Takes each happening (what ``Notify`` holds) and each ``Line``, in order."""
+    _crashed: Callable[[], None]
+    """The peer has raised on a timer or on own input: its state can't be trusted any
+    more, so the node ends (the log is safe)."""
 
-    def __init__(
-        self,
-        reactor: Any,
-        peer: Peer,
-        transport: Transport,
-        store: Store | MemberFile,
-        keys: KeyKeeper,
-        told: Callable[[object], None],
-        crashed: Callable[[], None],
-    ) -> None:
-        self._reactor = reactor
-        self._peer = peer
-        self._transport = transport
-        self._store = cast("Store", store)  # without chat only ``remember`` is called
-        self._keys = keys
-        self._told = told
-        self._crashed = crashed
+    def __post_init__(self) -> None:
+        self._reactor, self._links = self._transport.reactor, self._transport.links
         self._events: deque[Event] = deque()
         self._from_threads: deque[Event] = deque()
         self._threads_called = False
         self._busy = False
         self._stopped = False
-        self._timers: set[IDelayedCall] = set()
         self._awake_since = 0.0
         self._disk_logged = float("-inf")
         self._askers: dict[Hashable, _Asker] = {}
@@ -171,10 +160,8 @@ class Driver:
             await deferLater(self._reactor, 0.005)
 
     def stop(self) -> None:
-        """Take no more events; drop the timers."""
+        """Take no more events; the timers end with the transport."""
         self._stopped = True
-        while self._timers:
-            self._timers.pop().cancel()
         for ask in list(self._askers):
             self._answer(ask, Refused(STOPPING))
 
@@ -207,7 +194,7 @@ class Driver:
             # handled already are recognised
             self._events.extendleft(reversed(what.frames))
         elif isinstance(what, replication.FrameReceived | replication.SendFrames):
-            self._transport.end_link(what.link, "error")
+            self._links.end(what.link, "error")
             self.feed(replication.LinkEnded(what.link, "error"))
 
     # --- effects out --------------------------------------------------------
@@ -231,7 +218,8 @@ class Driver:
             case membership.SendPacket(to, parts, crc):
                 self._transport.send_packet(to, parts, crc)
             case StartTimer(key, delay):
-                self._start_timer(key, delay)
+                due = self._reactor.seconds() + delay
+                self._transport.later(delay, self._timer_fired, key, due)
             case Count(what, by):
                 self.counts[what] += by
             case Notify(HandlingFailed(what, problem)):
@@ -239,7 +227,7 @@ class Driver:
             case Notify(happening):
                 self._told(happening)
             case replication.SendFrames(link, frames):
-                if self._transport.send_frames(link, frames):
+                if self._links.send(link, frames):
                     self.feed(replication.Drained(link))
             case chat.Persist():
                 self._persist(effect)
@@ -263,13 +251,13 @@ class Driver:
             case chat.RememberRoom() | chat.Settled():
                 self._store.remember((effect,))
             case membership.OpenStream():
-                self._open_stream(effect)
-            case membership.AnswerStream(stream, message):
-                self._transport.answer_stream(cast(int, stream), message)
+                self._transport.open_stream(effect)
+            case membership.AnswerStream(MessageStream() as stream, message):
+                stream.answer(message)
             case replication.Dial(peer, address):
-                self._transport.dial(peer, address)
+                self._links.dial(peer, address)
             case replication.EndLink(link, reason):
-                self._transport.end_link(link, reason)
+                self._links.end(link, reason)
             case effects.Rename():
                 self._store.rename(effect)
             case replication.Load():
@@ -281,10 +269,7 @@ class Driver:
             case membership.KeyTask():
                 self._keys.carry_out(effect).addCallback(self.feed)
             case membership.CheckKey(key, address):
-                self._transport.prove(key, address).addCallbacks(
-                    lambda _: self.feed(membership.KeyChecked(key, address, True)),
-                    lambda _: self.feed(membership.KeyChecked(key, address, False)),
-                )
+                self._links.check_key(key, address)
 
     def _answer(self, ask: Hashable, outcome: object) -> None:
         """An answer that nobody waits for (any more) is dropped."""
@@ -293,20 +278,7 @@ class Driver:
                 outcome = Failure(outcome)
             asker.fires.callback(outcome)
 
-    def _start_timer(self, key: Hashable, delay: float) -> None:
-        if self._stopped:
-            return  # by somebody who was told something a moment ago
-        due = self._reactor.seconds() + delay
-
-        def fire() -> None:
-            self._timers.discard(timer)
-            self._notice_stall(due)
-            self.feed(effects.TimerFired(key))
-
-        timer = self._reactor.callLater(delay, fire)
-        self._timers.add(timer)
-
-    def _notice_stall(self, due: float) -> None:
+    def _timer_fired(self, key: Hashable, due: float) -> None:
         """
         After a stall, what lies in the sockets is older than the timers: it is read
         first, and the peer is told, so that nobody is blamed for our own pause.
@@ -319,6 +291,7 @@ class Driver:
             self.counts["stalls.ms"] += round(gap * 1000)
             self._transport.drain_udp()
             self.feed(effects.Stalled(gap))
+        self.feed(effects.TimerFired(key))
 
     def _persist(self, batch: chat.Persist) -> None:
         began = self._reactor.seconds()
@@ -348,18 +321,6 @@ class Driver:
             self.feed_from_thread(replication.Loaded(load.link, *where, found))
 
         self._store.ask(lambda reader: reader.runs(*where, load.max_bytes), done)
-
-    def _open_stream(self, effect: membership.OpenStream) -> None:
-        def answered(message: Message) -> None:
-            self.feed(membership.StreamAnswered(effect.stream, message))
-
-        def failed(failure: Failure) -> None:
-            refused = isinstance(failure.value, Unreachable) and failure.value.refused
-            why = failure.getErrorMessage()
-            self.feed(membership.StreamFailed(effect.stream, why, refused))
-
-        opened = self._transport.open_stream(effect.to, effect.message, effect.timeout)
-        opened.addCallbacks(answered, failed)
 
 
 def use_steady_clock(reactor: Any, clock: Callable[[], float] | None = None) -> None:

@@ -16,15 +16,13 @@ from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum
 from functools import partial
-from random import Random, SystemRandom
+from random import Random
 from typing import Any, TypeVar
 
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import Struct
 from msgspec.structs import replace
 from twisted.internet.defer import CancelledError, Deferred, execute, maybeDeferred
 from twisted.internet.task import deferLater
-from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -39,18 +37,18 @@ from gossipchat.membership.events import KeysOutcome, Member, QueryReply, Status
 from gossipchat.membership.machine import Membership
 from gossipchat.membership.members import LocalNode
 from gossipchat.membership.serf.queries import MAX_RESPONSE_BYTES
-from gossipchat.net.addresses import advertised, is_own, resolve, route_to
-from gossipchat.net.connections import ClockRead, TransportEvent
+from gossipchat.net.addresses import advertised, resolve, route_to
+from gossipchat.net.connections import ClockRead, wall_ms
 from gossipchat.net.discovery import Discovery
-from gossipchat.net.transport import Transport, wall_ms
+from gossipchat.net.transport import Transport
 from gossipchat.node import calls, data_dir
-from gossipchat.node.calls import Deadline, Signal, Stop, Watchers, deferred, public
+from gossipchat.node.calls import Signal, Stop, Watchers, deferred, public
 from gossipchat.node.driver import Driver
 from gossipchat.node.log_events import EventLog
 from gossipchat.node.seeds import OwnAddress, Seeds, watch_bound_address
 from gossipchat.node.settings import NO_FOLDER, NodeSettings, check_tags, is_loopback
 from gossipchat.node.status import ClockWarnings, NodeStatus, StatusWatch, Troubles
-from gossipchat.peer import Peer
+from gossipchat.peer import Event, Peer
 from gossipchat.replication.events import LinkOpened
 from gossipchat.replication.machine import Replication
 from gossipchat.store.opening import StoredState
@@ -149,9 +147,7 @@ class RunningMember:
         self._closers: list[Callable[[], Any]] = []
         """What closes all that is open, in the order in which it was opened."""
         self._started: Signal[None] = Signal()
-        self._joining: dict[Address, Signal[str | None]] = {}
-        """Whom we have asked; fires with why there was no answer, or None."""
-        self._goodbye = Deadline(reactor, lambda: self.driver.feed(LeaveAsked()))
+        self._jobs: list[Deferred[None]] = []
         self._is_leaving = False
         self._event_log = EventLog(reactor.seconds)
         self._troubles = Troubles(reactor.seconds)
@@ -172,42 +168,35 @@ class RunningMember:
 
         One that *may_be_offline* starts though the machine has no address yet.
         """
-        settings, reactor = self.settings, self._reactor
-        folder = None if settings.data == NO_FOLDER else settings.data
-        if folder is not None:
+        settings, reactor, folder = self.settings, self._reactor, self.settings.data
+        if folder != NO_FOLDER:
             self._closers.append(partial(os.close, data_dir.lock_folder(folder)))
         own = data_dir.read_identity(folder)
-        self.key = AuthorKey(own.public_key().public_bytes_raw())
         ring_file = settings.keyring_file if self.keyring is None else None
         if ring_file is not None:
             self.keyring = data_dir.read_keyring(ring_file, settings.keyring is None)
+        config, label = settings.of_table("net"), settings.label.encode()
+        net = self.transport = Transport(
+            reactor, config, self._received, own, self.keyring, label, self.has_chat
+        )
+        self.key = net.key
 
-        memory: Store | data_dir.MemberFile
+        memory: Any
         if self.has_chat:
             from gossipchat.store.store import Store  # others are spared its memory
 
             broke = partial(reactor.callFromThread, self._store_failed)
             memory = self.store = Store(settings.data / "gossipchat.db", broke)
             stored = self.store.open(own=self.key)
-            self._closers.append(partial(self._in_thread, self.store.close))
+            self._closers.append(partial(net.in_thread, self.store.close))
         else:
             memory = data_dir.MemberFile(reactor, folder)
             members, counters = memory.open()
             stored = StoredState({}, members, counters, 0)
             self._closers.append(memory.flush)
 
-        transport = self.transport = Transport(
-            reactor,
-            own,
-            self.keyring,
-            settings.label.encode(),
-            self._received,
-            settings.of_table("net"),
-            wall_ms=wall_ms,
-            has_log=not settings.no_chat,
-        )
-        bound = self.transport.start(listen)
-        self._closers.append(self.transport.stop)
+        bound = net.start(listen)
+        self._closers.append(net.stop)
         try:
             address = advertised(bound, advertise)
         except NoAddress as why:
@@ -218,19 +207,15 @@ class RunningMember:
         is_known = advertise is not None or address == bound
         self._own_address = OwnAddress(address, is_known, route_to, self._moved)
 
-        self.peer = make_peer(settings, own, address, stored, transport.packet_budget)
-        transport.name = self.name
-        keys = data_dir.KeyKeeper(
-            self.keyring, ring_file, self._in_thread, transport.keys_changed
-        )
-        self.driver: Driver = Driver(
-            reactor, self.peer, transport, memory, keys, self._happened, self._fail
-        )
-        self._closers += [keys.turn.acquire, self.driver.stop]
+        peer = self.peer = make_peer(settings, net, address, stored)
+        net.name, changed = self.name, net.links.keys_changed
+        keys = data_dir.KeyKeeper(self.keyring, ring_file, net.in_thread, changed)
+        self.driver = Driver(peer, net, memory, keys, self._happened, self._fail)
+        self._closers += [keys.turn.acquire, self.driver.stop, self._end_jobs]
         self._clocks = ClockWarnings(
             self.name, self.peer.name_of, self.driver.feed, self._happened
         )
-        self._up_since, self._started_ms = reactor.seconds(), wall_ms()
+        self._up_since, self.started_ms = reactor.seconds(), wall_ms()
         self._plan_search(stored, bound, is_known)
         if self.has_chat:
             self._open_chat(stored)
@@ -238,39 +223,27 @@ class RunningMember:
     def _plan_search(self, stored: StoredState, bound: Address, is_known: bool) -> None:
         """How others are found, and our own address unless that *is_known*."""
         settings, keyring, name = self.settings, self.keyring, self.name
-        self._seeds = Seeds(
-            self._reactor,
-            SystemRandom(),
-            settings.seeds,
-            [one.address for one in stored.members if one.name != name],
-            partial(resolve, self._reactor),
-            self.join,
-            self.peer.membership.lives_at,
-            self._troubles.own,
+        membership, look_up = self.peer.membership, partial(resolve, self._reactor)
+        seeds = self._seeds = Seeds(
+            self._reactor, look_up, self._join, membership.lives_at, self._troubles.own
         )
-        self._finders: list[Seeds | Discovery] = [self._seeds]
+        self._closers.append(seeds.stop)
+        for seed in settings.seeds:
+            self._plan(seeds.keep_trying, *seed)
+        remembered = [one.address for one in stored.members if one.name != name]
+        self._plan(seeds.try_remembered, remembered)
         if keyring is not None and settings.discovers:
-            discovery = Discovery(
-                self._reactor,
-                SystemRandom(),
-                keyring,
-                settings.label.encode(),
-                self.key,
-                bound,
-                self.address if is_known else None,
-                self.peer.membership.living_keys,
-                self.join,
-            )
-            self._finders.append(discovery)
+            told, living = self.address if is_known else None, membership.living_keys
+            lan = Discovery(self.transport, keyring, bound, told, living, seeds.join)
+            self._plan(lan.run)
         elif settings.discover:
             raise Refused(
                 "members discover each other by their key, and there is none: make one"
                 " with `gossipchat keygen --write` and copy it to every node"
             )
-        self._closers += [finder.stop for finder in self._finders]
         if not is_known:
             guess = partial(advertised, bound)
-            self._plan(self._own_address.watch, self._reactor, is_own, guess)
+            self._plan(self._own_address.watch, self._reactor, guess)
         elif not is_loopback(bound.host):
             self._plan(watch_bound_address, self._reactor, name, bound, self._happened)
 
@@ -285,22 +258,18 @@ class RunningMember:
             self._plan(upkeep.salvage, stored.salvage_from, self.peer.replication.holds)
 
     def _plan(self, job: Callable[..., Coroutine[Any, Any, None]], *args: Any) -> None:
-        """Let *job* go on beside the peer, from the start until the end."""
+        """Let *job* go on beside the peer, from the start until it leaves or ends."""
         running = self._started.wait().addCallback(lambda _: deferred(job)(*args))
-        self._closers.append(running.addErrback(_job_ended).cancel)
+        self._jobs.append(running.addErrback(_job_ended))
+
+    def _end_jobs(self) -> None:
+        for job in self._jobs:
+            job.cancel()
 
     def start(self) -> None:
         """Be a member, and look for the others. The reactor runs."""
         self.driver.feed(Started())
-        for finder in self._finders:
-            finder.start()
         self._started.fire(None)
-
-    def join(self, address: Address) -> None:
-        """Ask whoever is at *address* to let us join, once."""
-        self._own_address.ask(address.host)
-        self._joining.setdefault(address, Signal())
-        self.driver.feed(events.JoinAsked(address))
 
     @deferred
     async def join_any(self, seeds: Sequence[str]) -> int:
@@ -315,11 +284,7 @@ class RunningMember:
                 addresses |= dict.fromkeys(await resolve(self._reactor, host, port))
             except NoAddress as unknown:
                 problems.append(str(unknown))
-        if not self._closers:
-            raise Refused("this member is gone")
-        answers = [self._joining.setdefault(one, Signal()).wait() for one in addresses]
-        for address in addresses:
-            self.join(address)
+        answers = list(map(self._seeds.join, addresses))
         silent = [why for answer in answers if (why := await answer) is not None]
         if len(silent) == len(answers):
             raise Refused(f"nobody let us join: {'; '.join(problems + silent)}")
@@ -332,12 +297,10 @@ class RunningMember:
         """
         if not self._is_leaving:
             self._is_leaving = True
-            for finder in self._finders:
-                finder.stop()
-            late = Deadline(self._reactor, partial(self.left.fire, None))
-            late.within(LONGEST_LEAVE)
-            self._goodbye.within(JOIN_GRACE if self._joining else 0)
-            self.left.wait().addBoth(lambda _: (late.cancel(), self._goodbye.cancel()))
+            self._end_jobs()
+            later, joined = self.transport.later, self._seeds.stop(JOIN_GRACE)
+            later(LONGEST_LEAVE, self.left.fire, None)
+            joined.addBoth(lambda _: later(0, self.driver.feed, LeaveAsked()))
         return self.left.wait()
 
     async def close(self) -> None:
@@ -345,8 +308,7 @@ class RunningMember:
         while self._closers:
             with log.failuresHandled("something could not be closed"):
                 await maybeDeferred(self._closers.pop())
-        for address in list(self._joining):
-            self._join_settled(address, "this member is gone")
+        self.left.fire(None)
 
     # --- members ------------------------------------------------------------
 
@@ -523,11 +485,7 @@ class RunningMember:
             store_bytes=store_bytes,
             refused_name=membership.refused_name,
             is_leaving=membership.is_leaving,
-            started_ms=self._started_ms,
-            health_score=membership.health_score,
-            traffic=dict(self.transport.counters),
-            probes=membership.probe_durations,
-            commits=self.driver.commits,
+            silent_seeds=tuple(sorted(self._seeds.silent)),
         )
 
     def _troubles_of_log(self) -> Iterator[str]:
@@ -552,7 +510,7 @@ class RunningMember:
         """The status in Prometheus' text format."""
         from gossipchat.node.metrics import metrics_text
 
-        return self.status().addCallback(metrics_text, self.has_chat)
+        return self.status().addCallback(metrics_text, self)
 
     def watch_status(self, watcher: Callable[[NodeStatus], None]) -> Stop:
         """Call *watcher* in a moment, and whenever more than counters has changed."""
@@ -572,6 +530,8 @@ class RunningMember:
             case events.MemberChanged(member, was):
                 if member.status is not was:
                     self.driver.counts[f"members.{member.status.value}"] += 1
+                if member.status is Status.ALIVE and member.name != self.name:
+                    self._seeds.silent.clear()
                 self._member_watchers.tell(member)
                 if news := news_of(member, self._last_news.get(member.name)):
                     change = self._last_news[member.name] = Change(news, member)
@@ -588,18 +548,16 @@ class RunningMember:
                 self._told(event)
             case events.Joined(address):
                 self._own_address.met(address.host)
-                self._seeds.joined(address)
-                self._join_settled(address, None)
+                self._seeds.answered(address, None)
             case events.JoinFailed(address, why):
-                self._seeds.failed(address, why)
-                self._join_settled(address, why)
+                self._seeds.answered(address, why)
             case events.NameChanged(name):
                 self.transport.name = name
             case events.LeaveDone():
                 self.left.fire(None)
         self._told(happening)
 
-    def _received(self, event: TransportEvent) -> None:
+    def _received(self, event: Event | ClockRead) -> None:
         match event:
             case ClockRead():
                 return self._happened(event)
@@ -619,11 +577,9 @@ class RunningMember:
         log.info("others are told that this node is at {address} now", address=address)
         self.driver.feed(events.AddressChanged(address))
 
-    def _join_settled(self, address: Address, why: str | None) -> None:
-        if answer := self._joining.pop(address, None):
-            answer.fire(why)
-        if not self._joining and self._goodbye.cancel():
-            self._goodbye.within(0)
+    def _join(self, address: Address) -> None:
+        self._own_address.ask(address.host)
+        self.driver.feed(events.JoinAsked(address))
 
     def _store_failed(self, problem: BaseException) -> None:
         log.failure("the database stopped working", Failure(problem))
@@ -632,10 +588,6 @@ class RunningMember:
     def _fail(self) -> None:
         self._crashed()
         self.left.fire(None)
-
-    def _in_thread(self, *call: Any, **named: Any) -> Deferred[Any]:
-        pool = self._reactor.getThreadPool()
-        return deferToThreadPool(self._reactor, pool, *call, **named)
 
     def _read(self, question: Callable[[Reader], Found]) -> Deferred[Found]:
         return calls.from_thread(self._reactor, self.store.ask, question)
@@ -658,18 +610,13 @@ def news_of(member: Member, last: Change | None) -> News | None:
 
 
 def make_peer(
-    settings: NodeSettings,
-    own: Ed25519PrivateKey,
-    address: Address,
-    stored: StoredState,
-    budget: int,
+    settings: NodeSettings, net: Transport, address: Address, stored: StoredState
 ) -> Peer:
-    """The peer that remembers what is *stored*; its datagrams have *budget* bytes."""
-    chance = Random(secrets.randbits(64))
-    key = AuthorKey(own.public_key().public_bytes_raw())
+    """The peer that remembers what is *stored*."""
+    chance, now_ms = Random(secrets.randbits(64)), wall_ms()
+    own, key, label, budget = net.identity, net.key, net.label, net.packets.budget
     host = re.sub("[^A-Za-z0-9]", "-", socket.gethostname().partition(".")[0])
     name = NodeName(settings.name or f"{host.strip('-') or 'node'}-{key.hex()[:4]}")
-    label, now_ms = settings.label.encode(), wall_ms()
     tags = dict(settings.tags)
     tags[identity.TAG] = identity.identity_tag(own, name, label)
     if settings.no_chat:

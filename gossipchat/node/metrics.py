@@ -4,7 +4,6 @@ A node's status in Prometheus' text format. docs/monitoring.md explains the name
 No member, room or nick is a label: there is no bound to how many there are.
 """
 
-from collections import Counter
 from collections.abc import Iterator
 from itertools import accumulate
 from types import SimpleNamespace
@@ -12,6 +11,7 @@ from types import SimpleNamespace
 from prometheus_client import core, generate_latest
 
 from gossipchat import __version__
+from gossipchat.node.member import RunningMember
 from gossipchat.node.status import NodeStatus
 from gossipchat.types import DURATION_BOUNDS, Durations
 
@@ -19,27 +19,28 @@ Value = float | Durations | tuple[str, dict[str, int]]
 """A number; a histogram; or a label, and a number for each of its values."""
 
 
-def metrics_text(status: NodeStatus, has_chat: bool) -> str:
-    """The numbers of *status*; without *has_chat*, none about the log and its disk."""
-    families = [_family(*row) for row in _rows(status, has_chat)]
+def metrics_text(status: NodeStatus, node: RunningMember) -> str:
+    """The numbers of *node*; without chat, none about the log and its disk."""
+    families = [_family(*row) for row in _rows(status, node)]
     return generate_latest(SimpleNamespace(collect=lambda: families)).decode()
 
 
-def _rows(status: NodeStatus, has_chat: bool) -> Iterator[tuple[str, str, Value]]:
-    counts, traffic = Counter(status.counts), Counter(status.traffic)
+def _rows(status: NodeStatus, node: RunningMember) -> Iterator[tuple[str, str, Value]]:
+    counts, traffic = node.driver.counts, node.transport.counters
+    membership, commits = node.peer.membership, node.driver.commits
     members = {one.value: count for one, count in status.members.items()}
     yield "build_info", "Always 1.", ("version", {__version__: 1})
-    yield "start_time_seconds", "Since 1970.", status.started_ms / 1000
+    yield "start_time_seconds", "Since 1970.", node.started_ms / 1000
     yield "cluster_members", "Members, with this one.", ("status", members)
     doubt = "How much this node doubts itself; 0 is healthy."
-    yield "cluster_health_score", doubt, status.health_score
+    yield "cluster_health_score", doubt, membership.health_score
     is_alone = members["alive"] + members["suspect"] <= 1
     yield "alone", "1 while no other member is known to live.", is_alone
     changes = "status", {one: counts[f"members.{one}"] for one in members}
     yield "member_status_changes_total", "How often a member got this status.", changes
     yield "probes_total", "Probes begun.", counts["probes"]
     yield "probe_failures_total", "Probes without any answer.", counts["probes.failed"]
-    yield "probe_duration_seconds", "From ping to ack.", status.probes
+    yield "probe_duration_seconds", "From ping to ack.", membership.probe_durations
     for name, what in ("packets", "UDP packets."), ("packet_bytes", "Bytes over UDP."):
         ways = {way: traffic[f"{name}.{way}"] for way in ("sent", "received")}
         yield f"{name}_total", what, ("direction", ways)
@@ -57,7 +58,7 @@ def _rows(status: NodeStatus, has_chat: bool) -> Iterator[tuple[str, str, Value]
     yield "warnings", "Warnings in `gossipchat status`.", len(status.warnings)
     stalls = "How long the process stood still, in pauses above 0.2 s."
     yield "reactor_stall_seconds_total", stalls, counts["stalls.ms"] / 1000
-    if not has_chat:
+    if not node.has_chat:
         return
     yield "entries", "Entries of all logs that are here.", status.entries
     missing = sum(status.behind.values())
@@ -66,7 +67,7 @@ def _rows(status: NodeStatus, has_chat: bool) -> Iterator[tuple[str, str, Value]
     yield "runs_total", "Signed batches of entries.", ("what", runs)
     yield "store_up", "1 while the disk takes what is said.", status.store_ok
     yield "store_size_bytes", "The database on disk.", status.store_bytes
-    yield "store_commit_duration_seconds", "Until a batch is on disk.", status.commits
+    yield "store_commit_duration_seconds", "Until a batch is on disk.", commits
 
 
 def _family(name: str, what: str, value: Value) -> core.Metric:

@@ -6,12 +6,14 @@ member is where it leads: so a node finds its cluster whenever that comes up, an
 halves that share a seed find each other again.
 """
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from random import Random
+from random import SystemRandom
+from typing import Any
 
-from twisted.internet.defer import Deferred
+from msgspec import Struct, field
+from twisted.internet.defer import Deferred, DeferredList, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
@@ -19,98 +21,97 @@ from twisted.logger import Logger
 from gossipchat.effects import Warned, WarningOver
 from gossipchat.errors import GossipChatError, UsageError
 from gossipchat.net.addresses import is_own
-from gossipchat.node.calls import Deadline
+from gossipchat.node.calls import Signal
 from gossipchat.node.settings import is_loopback
 from gossipchat.types import Address, NodeName
 
 log = Logger("gossipchat")
 
 FIRST_WAIT, LONGEST_WAIT = 0.5, 15.0
-"""Seconds from one try of all seeds to the next: at first, and in the end."""
+"""Seconds from one try of a seed to the next: at first, and in the end."""
 REMEMBERED_AT_ONCE = 3
 """How many remembered members are tried a time while nobody has answered."""
+GONE = "this member is gone"
 ADDRESS_CHECK = 5.0
 """Seconds from one look at this machine's addresses to the next."""
 
 
-@dataclass(eq=False)
-class Seeds:
-    """Asks for joins until somebody answers, and for those who did not ever after."""
+class Seeds(Struct):
+    """Asks for joins, and knows what has become of them."""
 
     reactor: IReactorTime
-    chance: Random
-    seeds: Sequence[tuple[str, int]]
-    """Host and port; the host may be a name."""
-    remembered: Sequence[Address]
-    """Where members lived when this node last ran."""
     resolve: Callable[[str, int], Awaitable[Sequence[Address]]]
-    join: Callable[[Address], None]
+    ask: Callable[[Address], None]
+    """``answered`` follows."""
     lives_at: Callable[[Address], bool]
     """Whether a live member, or this node, is there."""
     troubles: dict[str, str]
     """A sentence is kept here for each seed that is not there."""
+    silent: set[str] = field(default_factory=set)
+    """The seeds, but for this node itself, until it has met any other member."""
+    _asked: dict[Address, Signal[str | None]] = field(default_factory=dict)
+    _has_joined: bool = False
+    _is_stopped: bool = False
 
-    def __post_init__(self) -> None:
-        self._found: dict[str, Sequence[Address]] = {}
-        """The last addresses of each seed."""
-        self._resolving: set[str] = set()
-        """Seeds whose names are being looked up: a name service may be slow."""
-        self._wait = FIRST_WAIT
-        self._next = Deadline(self.reactor, self.start)
-        self._stopped = False
+    def join(self, address: Address) -> Deferred[str | None]:
+        """Ask whoever is at *address* to let us join, once; why they did not."""
+        if self._is_stopped:
+            return succeed(GONE)
+        answer = self._asked.setdefault(address, Signal()).wait()
+        self.ask(address)
+        return answer
 
-    def start(self) -> None:
-        """Try all seeds now, and again and again."""
-        for host, port in self.seeds:
-            Deferred.fromCoroutine(self._try(host, port))
-        count = min(REMEMBERED_AT_ONCE, len(self.remembered))
-        for address in self.chance.sample(self.remembered, count):
-            self._ask(address)
-        if self.seeds or self.remembered:
-            self._next.within(self._wait)
-            self._wait = min(LONGEST_WAIT, 2 * self._wait)
+    def answered(self, address: Address, why_not: str | None) -> None:
+        self._has_joined |= why_not is None
+        if asked := self._asked.pop(address, None):
+            asked.fire(why_not)
 
-    def stop(self) -> None:
-        self._stopped = True
-        self._next.cancel()
-
-    def joined(self, address: Address) -> None:
-        """Somebody has answered: the remembered ones need no more trying."""
-        self.remembered = ()
-        self._wait = LONGEST_WAIT
-        for seed, addresses in self._found.items():
-            if address in addresses:
-                self.troubles.pop(seed, None)
-
-    def failed(self, address: Address, why: str) -> None:
-        """Nobody at *address* let us join."""
-        for seed, addresses in self._found.items():
-            if address in addresses and not any(map(self.lives_at, addresses)):
-                self.troubles[seed] = f"no contact with the seed {seed}: {why}"
-
-    async def _try(self, host: str, port: int) -> None:
+    async def keep_trying(self, host: str, port: int) -> None:
+        """Try one seed until this is cancelled."""
         seed = str(Address(host, port))
-        if seed in self._resolving:
-            return
-        self._resolving.add(seed)
-        try:
-            addresses = self._found[seed] = await self.resolve(host, port)
-        except GossipChatError as why:
-            what = f"no contact with the seed {seed}: {why}"
-            if self.troubles.get(seed) != what and not self._stopped:
-                log.warn("can't join by {at}: {why}; trying again", at=seed, why=why)
-            self.troubles[seed] = what
-            return
-        finally:
-            self._resolving.remove(seed)
-        if any(map(self.lives_at, addresses)):
-            self.troubles.pop(seed, None)
-        for address in addresses:
-            self._ask(address)
+        self.silent.add(seed)
 
-    def _ask(self, address: Address) -> None:
-        if not self._stopped and not self.lives_at(address):
-            self.join(address)
+        def note(why_not: str | None, addresses: Sequence[Address]) -> None:
+            if why_not is None or any(map(self.lives_at, addresses)):
+                self.troubles.pop(seed, None)
+                self.silent.discard(seed)
+            else:
+                self.troubles[seed] = f"no contact with the seed {seed}: {why_not}"
+
+        for wait in self._waits():
+            try:
+                found = await self.resolve(host, port)
+            except GossipChatError as why:
+                if str(why) not in self.troubles.get(seed, ""):
+                    log.warn("can't join by {a}: {why}; trying again", a=seed, why=why)
+                note(str(why), found := ())
+            for address in found:
+                answer = succeed(None) if self.lives_at(address) else self.join(address)
+                answer.addCallback(note, found)
+            await deferLater(self.reactor, wait)
+
+    async def try_remembered(self, where: Sequence[Address]) -> None:
+        """Try *where* members lived when this node last ran, until somebody answers."""
+        waits, count = self._waits(), min(REMEMBERED_AT_ONCE, len(where))
+        while where and not self._has_joined:
+            for address in SystemRandom().sample(where, count):
+                if not self.lives_at(address):
+                    self.join(address)
+            await deferLater(self.reactor, next(waits))
+
+    def stop(self, grace: float = 0) -> Deferred[Any]:
+        """Ask nobody more. Joins under way have *grace* seconds; fires after them."""
+        self._is_stopped = True
+        for address in [] if grace else list(self._asked):
+            self.answered(address, GONE)
+        waits = [asked.wait() for asked in self._asked.values()]
+        return DeferredList(waits, consumeErrors=True).addTimeout(grace, self.reactor)
+
+    def _waits(self) -> Iterator[float]:
+        wait = FIRST_WAIT
+        while True:
+            yield LONGEST_WAIT if self._has_joined else wait
+            wait = min(LONGEST_WAIT, 2 * wait)
 
 
 @dataclass(eq=False)
@@ -130,6 +131,7 @@ class OwnAddress:
     route_to: Callable[[str], str | None]
     """The own address by which this machine reaches a host, if it does."""
     moved: Callable[[Address], None]
+    is_own: Callable[[str], bool] = is_own
 
     def __post_init__(self) -> None:
         self._guess, self._has_met = self.address, self.is_settled
@@ -158,12 +160,7 @@ class OwnAddress:
             self.address = address
             self.moved(address)
 
-    async def watch(
-        self,
-        reactor: IReactorTime,
-        is_own: Callable[[str], bool],
-        guess: Callable[[], Address],
-    ) -> None:
+    async def watch(self, reactor: IReactorTime, guess: Callable[[], Address]) -> None:
         """
         Make another *guess* when the address that others know is gone, as when a laptop
         comes into another network, or has started without one.
@@ -173,7 +170,7 @@ class OwnAddress:
         """
         while True:
             await deferLater(reactor, ADDRESS_CHECK)
-            if is_own(self.address.host) and not is_loopback(self.address.host):
+            if self.is_own(self.address.host) and not is_loopback(self.address.host):
                 continue
             with suppress(UsageError):  # no network: wait for one
                 self._guess = guess()
@@ -192,7 +189,5 @@ async def watch_bound_address(
     )
     while True:
         await deferLater(reactor, ADDRESS_CHECK)
-        if is_own(bound.host):
-            told(WarningOver(name, "listen"))
-        else:
-            told(Warned(name, what, "listen"))
+        is_here = is_own(bound.host)
+        told(WarningOver(name, "listen") if is_here else Warned(name, what, "listen"))

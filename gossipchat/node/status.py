@@ -14,7 +14,7 @@ from gossipchat.net.connections import ClockRead
 from gossipchat.node.calls import Deadline, Stop, Watchers, deferred
 from gossipchat.node.log_events import COPIED_KEY
 from gossipchat.replication.events import ForkSeen
-from gossipchat.types import AuthorKey, Durations, NodeName
+from gossipchat.types import AuthorKey, NodeName
 
 MAX_TROUBLES = 100
 """Of what members are warned of, and of hosts that send nonsense: so many each."""
@@ -59,16 +59,8 @@ class NodeStatus(Struct, frozen=True):
     refused_name: NodeName | None = None
     """This node's own name, while another member has it; it goes on under another."""
     is_leaving: bool = False
-    started_ms: int = 0
-    """Wall time of the start."""
-    health_score: int = 0
-    """How much this node doubts itself (Lifeguard); 0 is healthy."""
-    traffic: dict[str, int] = field(default_factory=dict)
-    """Packets, their bytes, streams and frames since the start, by name."""
-    probes: Durations = Durations()
-    """From ping to ack."""
-    commits: Durations = Durations()
-    """Until a batch of entries was on disk."""
+    silent_seeds: tuple[str, ...] = ()
+    """Its seeds, for as long as this node has met no other member since its start."""
 
     @property
     def links(self) -> int:
@@ -77,8 +69,8 @@ class NodeStatus(Struct, frozen=True):
 
     @property
     def whole(self) -> bool:
-        """Whether every known member is alive and nothing is missing."""
-        return not self.cut and not self.behind and self.store_ok
+        """Whether it has found its cluster, all there live, and nothing is missing."""
+        return self.store_ok and not (self.cut or self.behind or self.silent_seeds)
 
 
 class Troubles:
@@ -235,6 +227,6 @@ class StatusWatch:
 
 _for_people = attrgetter(
     *("members", "cut", "linked", "warnings", "behind", "store_ok", "refused_name"),
-    "is_leaving",
+    *("is_leaving", "silent_seeds"),
 )
 """A status without the numbers that change all the time."""

@@ -11,7 +11,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from gossipchat.errors import GossipChatError
-from gossipchat.net.transport import wall_ms
+from gossipchat.net.connections import wall_ms
 from gossipchat.node.calls import from_thread
 from gossipchat.peer import Event
 from gossipchat.replication.events import Salvaged

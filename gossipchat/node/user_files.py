@@ -15,16 +15,13 @@ from pathlib import Path
 
 from msgspec import Struct, json
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 
 from gossipchat.chat.events import Line
 from gossipchat.chat.messages import checked_nick, folded
 from gossipchat.errors import Refused, StoreError, UsageError
-from gossipchat.node.calls import Deadline, Watchers
-from gossipchat.node.data_dir import keep_json, kept_json
+from gossipchat.node.calls import Watchers
+from gossipchat.node.data_dir import DelayedFile, keep_json, kept_json
 from gossipchat.types import place_name
-
-log = Logger()
 
 MAX_MUTED = 1000
 MAX_ACCOUNTS = 10_000
@@ -80,20 +77,20 @@ class ReadMark(Struct, frozen=True):
     n: int
 
 
-class ReadMarks:
+class ReadMarks(DelayedFile):
     """
     How far each account has read each room, so that all faces agree on what is new.
     Marks above *newest*, the last arrival number, are of a database that is gone.
     """
 
     def __init__(self, reactor: IReactorTime, folder: Path, newest: int) -> None:
-        self._path = folder / "read.json"
-        kept = kept_json(self._path, dict[str, dict[str, int]]) or {}
+        path = folder / "read.json"
+        kept = kept_json(path, dict[str, dict[str, int]]) or {}
         self._marks: dict[str, dict[str, int]] = {
             account: {room: n if n <= newest else 0 for room, n in marks.items()}
             for account, marks in kept.items()
         }
-        self._saving = Deadline(reactor, self._save)
+        super().__init__(reactor, path, self._marks)
         self._watchers: Watchers[ReadMark] = Watchers()
         self.watch = self._watchers.add
         """Calls a watcher with each mark that moves."""
@@ -117,18 +114,8 @@ class ReadMarks:
                 del table[next(iter(table))]
         if n > known:
             self._watchers.tell(ReadMark(account, room, n))
-            self._saving.within(SAVE_AFTER)
+            self.within(SAVE_AFTER)
         return marks[room]
-
-    def flush(self) -> None:
-        if self._saving.cancel():
-            self._save()
-
-    def _save(self) -> None:
-        try:
-            keep_json(self._path, self._marks)
-        except StoreError as problem:
-            log.warn("what was read is not kept: {why}", why=str(problem))
 
 
 class Account(Struct, frozen=True, array_like=True):

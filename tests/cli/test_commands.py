@@ -142,7 +142,7 @@ async def test_rooms_and_status_print_what_is_promised(served: Served) -> None:
     assert [set(row) for row in rooms.rows] == [{"room", "users", "topic", "last"}]
     status = await run("status", "--json", *data(served))
     fields = "name id members whole cut links entries behind store warnings"
-    more = {"refused_name", "linked", "faces", "uptime_s", "counts"}
+    more = {"refused_name", "silent_seeds", "linked", "faces", "uptime_s", "counts"}
     assert set(status.rows[0]) == {*fields.split(), *more}
     assert set(status.rows[0]["members"]) == {"alive", "suspect", "dead", "left"}
     assert set(status.rows[0]["store"]) == {"ok", "bytes"}

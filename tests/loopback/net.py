@@ -23,7 +23,7 @@ from twisted.python.threadpool import ThreadPool
 from zope.interface import implementer
 
 from gossipchat.net.config import NetConfig
-from gossipchat.net.link_tls import exporter, make_context, prove
+from gossipchat.net.links import exporter, make_context, prove
 from gossipchat.net.transport import Transport
 from gossipchat.replication.events import FrameReceived, FramesReceived, LinkOpened
 from gossipchat.types import Address, AuthorKey, NodeName
@@ -109,34 +109,23 @@ class Net(PollReactor):
         return address
 
 
-class Node:
-    """One transport, and what it told."""
+class Node(Transport):
+    """A transport that remembers what it told."""
 
     def __init__(
-        self,
-        net: Net,
-        *keys: bytes,
-        label: bytes = b"",
-        at: Address = V4,
-        **config: Any,
+        self, net: Net, *keys: bytes, label: bytes = b"", at: Address = V4, **more: Any
     ) -> None:
-        self.net = net
-        self.private = Ed25519PrivateKey.generate()
-        self.key = AuthorKey(self.private.public_key().public_bytes_raw())
-        self.keyring = KeyRing(keys) if keys else None
+        own, ring = Ed25519PrivateKey.generate(), KeyRing(keys) if keys else None
+        super().__init__(net, NetConfig(**more), self._take, own, ring, label)
+        self.wall_ms = lambda: round((1e9 + net.now + self.ahead) * 1000)
+        self.net, self.name = net, NodeName("node")
         self.ahead = 0.0
         self.events: list[object] = []
         self.turns: list[int] = []
         """How many frames were told together."""
         self.on: dict[type, Callable[[Any], object]] = {}
-        self.transport = Transport(
-            *(net, self.private, self.keyring, label, self._take, NetConfig(**config)),
-            wall_ms=lambda: round((1e9 + net.now + self.ahead) * 1000),
-        )
-        self.transport.name = NodeName("node")
-        self.counters = self.transport.counters
-        self.address = self.transport.start(at)
-        net.opened.callback(self.stop)
+        self.address = self.start(at)
+        net.opened.callback(self.end, NetConfig.close_grace)
 
     def _take(self, event: object) -> None:
         several = event.frames if isinstance(event, FramesReceived) else (event,)
@@ -161,12 +150,12 @@ class Node:
     def link_to(self, other: Node) -> list[int]:
         """Both sides' numbers of a new link."""
         before = {node: len(node.told(LinkOpened, 0)) for node in (self, other)}
-        self.transport.dial(other.key, other.address)
+        self.links.dial(other.key, other.address)
         return [node.told(LinkOpened, had + 1)[-1].link for node, had in before.items()]
 
-    def stop(self) -> None:
-        stopped = self.transport.stop()
-        self.net.advance(NetConfig.close_grace)
+    def end(self, within: float = 0) -> None:
+        stopped = Deferred.fromCoroutine(self.stop())
+        self.net.advance(within)
         assert self.net.outcome(stopped) is None
 
 

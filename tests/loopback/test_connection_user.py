@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from gossipchat.net.connection_user import connection_user
+from gossipchat.net.addresses import connection_user
 
 
 @pytest.mark.parametrize(

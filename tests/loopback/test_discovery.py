@@ -4,10 +4,11 @@ import os
 import select
 from collections.abc import Iterator
 from contextlib import suppress
-from random import Random
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from twisted.internet.defer import Deferred
 from twisted.internet.testing import MemoryReactorClock
 
 from gossipchat.errors import DecodeError
@@ -19,7 +20,7 @@ from gossipchat.net.discovery import (
     Discovery,
     join_group,
 )
-from gossipchat.net.udp import UdpPort
+from gossipchat.net.transport import UdpPort
 from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.keyring import KeyRing
 
@@ -42,11 +43,10 @@ class Lan:
         self._heard: list[bytes] = []
         (card,) = cards_of("127.0.0.1")
         self.other = UdpPort(self.reactor, join_group(card), self._hear)
-        self.anna = Discovery(
-            *(self.reactor, Random(1), self.ring, b"", ANNA.key, ANNA.address, None),
-            *(lambda: self.living, self.joined.append),
-        )
-        self.anna.start()
+        net: Any = SimpleNamespace(reactor=self.reactor, key=ANNA.key, label=b"")
+        net.later, ways = self.reactor.callLater, (self.living.copy, self.joined.append)
+        anna = Discovery(net, self.ring, ANNA.address, None, *ways)
+        self.anna = Deferred.fromCoroutine(anna.run())
 
     def send(self, datagram: bytes) -> None:
         """Returns when all have read it, and so what was sent before."""
@@ -75,7 +75,7 @@ class Lan:
 def lan() -> Iterator[Lan]:
     made = Lan()
     yield made
-    made.anna.stop()
+    made.anna.addErrback(lambda _: None).cancel()
     made.other.close()
     assert made.reactor.getReaders() == made.reactor.getDelayedCalls() == []
 
@@ -87,9 +87,9 @@ def test_who_is_alone_asks_ever_more_rarely_and_never_joins_itself(lan: Lan) -> 
 
 
 def test_a_member_of_a_cluster_is_silent_until_it_is_alone_again(lan: Lan) -> None:
-    lan.living = [None]
+    lan.living[:] = [None]
     lan.run(100)
-    lan.living = []
+    lan.living[:] = []
     lan.run(5)
     assert lan.beacons_at == [0, 101, 102, 104]
 
@@ -103,7 +103,7 @@ def test_a_beacon_that_is_played_again_and_again_is_answered_once(lan: Lan) -> N
 
 def test_whom_another_member_has_brought_in_is_left_in_peace(lan: Lan) -> None:
     lan.send(BEN.encrypted(lan.ring, b""))
-    lan.living = [BEN.key]
+    lan.living[:] = [BEN.key]
     lan.run(5)
     assert lan.joined == []
 

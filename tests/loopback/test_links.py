@@ -14,11 +14,11 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.hashes import SHA256
 from OpenSSL import SSL
 
-from gossipchat.membership.events import PacketRefused
+from gossipchat.membership.events import KeyChecked, PacketRefused
 from gossipchat.net import links
 from gossipchat.net.config import NetConfig
 from gossipchat.net.connections import ClockRead
-from gossipchat.net.link_tls import exporter, make_context
+from gossipchat.net.links import exporter, make_context
 from gossipchat.replication.events import (
     DialFailed,
     Drained,
@@ -59,7 +59,7 @@ def kernel_says(node: Node, link: int, retransmits: int, unacked: int) -> None:
     """Loopback loses nothing; real cuts are in tests/processes."""
     info = struct.pack("=2xB21xI", retransmits, unacked)
     lossy: Any = SimpleNamespace(getsockopt=lambda *_: info)
-    node.transport._links.open[link]._socket = lossy
+    node.links.open[link]._socket = lossy
 
 
 # --- who gets one
@@ -72,9 +72,9 @@ def test_any_key_of_the_ring_opens_a_link_for_frames_in_order_at_once(
 ) -> None:
     alice, bob = Node(net, *keys, at=at), Node(net, *keys[::-1], at=at)
     said: list[Frame] = [LARGE, *MANY[:3]]
-    bob.on[LinkOpened] = lambda opened: bob.transport.send_frames(opened.link, said)
+    bob.on[LinkOpened] = lambda opened: bob.links.send(opened.link, said)
     here, there = alice.link_to(bob)
-    alice.transport.send_frames(here, said[::-1])
+    alice.links.send(here, said[::-1])
     assert alice.told(LinkOpened) == [LinkOpened(here, bob.key, True)]
     assert bob.told(LinkOpened) == [LinkOpened(there, alice.key, False)]
     assert alice.frames(4) == bob.frames(4)[::-1] == said
@@ -83,7 +83,7 @@ def test_any_key_of_the_ring_opens_a_link_for_frames_in_order_at_once(
 def test_a_proof_is_what_the_documentation_says_with_the_name_of_now(net: Net) -> None:
     """Bound to connection, pair and direction, it can't be passed on or sent back."""
     bob = Node(net, KEY)
-    bob.transport.name = name = NodeName("renamed")
+    bob.name = name = NodeName("renamed")
     caller = Caller(bob, key=KEY)
     said = exporter(caller.transport.getHandle()) + bob.key + caller.own + b"\1"
     mac = hmac.digest(KEY, b"gossipchat link 1\0" + said, "sha256")
@@ -94,7 +94,7 @@ def test_a_proof_is_what_the_documentation_says_with_the_name_of_now(net: Net) -
 @pytest.mark.parametrize("keys", [([KEY], [OTHER_KEY]), ([KEY], []), ([], [KEY])])
 def test_both_sides_are_told_of_another_cluster_key(net: Net, keys: Any) -> None:
     alice, bob = Node(net, *keys[0]), Node(net, *keys[1])
-    alice.transport.dial(bob.key, bob.address)
+    alice.links.dial(bob.key, bob.address)
     why = "holds another cluster key, or none: the keys must be equal"
     assert alice.told(DialFailed) == [DialFailed(bob.key, f"{bob.address} {why}")]
     assert why in bob.told(PacketRefused)[0].why
@@ -103,28 +103,29 @@ def test_both_sides_are_told_of_another_cluster_key(net: Net, keys: Any) -> None
 
 def test_only_who_was_meant_proves_an_address(net: Net) -> None:
     alice, bob = Node(net), Node(net)
-    assert str(net.outcome(alice.transport.prove(NOBODY, bob.address))) == (
-        f"{bob.address} is not the member that was meant: it shows the key"
-        f" {bob.key.hex()[:16]}…, not {'0' * 16}…"
-    )
-    assert alice.never_told(LinkOpened, DialFailed) and bob.never_told(LinkOpened)
-    assert net.outcome(alice.transport.prove(bob.key, bob.address)) is None
+    alice.links.check_key(NOBODY, bob.address)
+    assert alice.told(KeyChecked) == [KeyChecked(NOBODY, bob.address, False)]
+    alice.links.dial(NOBODY, bob.address)
+    assert f"it shows the key {bob.key[:8].hex()}" in alice.told(DialFailed)[0].why
+    assert alice.never_told(LinkOpened) and bob.never_told(LinkOpened)
+    alice.links.check_key(bob.key, bob.address)
+    assert alice.told(KeyChecked, 2)[1] == KeyChecked(bob.key, bob.address, True)
     assert alice.told(LinkOpened)
 
 
 def test_a_node_links_neither_to_itself_nor_to_its_twin(net: Net) -> None:
     alice = Node(net)
-    alice.transport.dial(alice.key, alice.address)
+    alice.links.dial(alice.key, alice.address)
     assert alice.events == []  # not from inside the call
-    assert "to itself" in alice.told(DialFailed)[0].why
-    Caller(alice, tls=make_context(alice.private)).until_lost()
+    assert "this node itself" in alice.told(DialFailed)[0].why
+    Caller(alice, tls=make_context(alice.identity)).until_lost()
     assert "is this node itself" in alice.told(PacketRefused)[0].why
 
 
 def test_a_dial_says_what_it_found_instead_of_a_member(net: Net) -> None:
     alice = Node(net)
     other, there = net.bound(socket.SOCK_STREAM)
-    alice.transport.dial(NOBODY, there)
+    alice.links.dial(NOBODY, there)
     assert "nothing listens there" in alice.told(DialFailed)[0].why
     other.listen()
     other.settimeout(30)
@@ -132,7 +133,7 @@ def test_a_dial_says_what_it_found_instead_of_a_member(net: Net) -> None:
         (2, b"220 mail ESMTP\r\n", 0, "hung up before the link was proven"),
         (3, b"", 5, "did not prove itself within 5 s"),
     ):
-        alice.transport.dial(NOBODY, there)
+        alice.links.dial(NOBODY, there)
         net.advance(0)
         net.opened.enter_context(other.accept()[0]).send(says)
         net.advance(0)
@@ -144,7 +145,7 @@ def test_an_unanswered_dial_is_begun_anew_twice_and_fails_once(net: Net) -> None
     alice, there = Node(net), black_hole(net)
     attempts = set()
     for _ in range(10):
-        alice.transport.dial(NOBODY, there)
+        alice.links.dial(NOBODY, there)
         net.advance(0.5)
         attempts |= set(net.getWriters())
     assert len(attempts) == 3
@@ -157,7 +158,7 @@ def test_a_dial_ends_when_the_old_link_works_both_ways(
 ) -> None:
     bob, caller, link = called(net)
     kernel_says(bob, link, retransmits, 1)
-    bob.transport.dial(caller.own, black_hole(net))
+    bob.links.dial(caller.own, black_hole(net))
     caller.say(SMALL)
     bob.frames(1)
     assert bob.never_told(DialFailed) == bool(retransmits)
@@ -188,7 +189,7 @@ def test_only_identities_over_tls_1_3_are_let_in(net: Net, flaw: str) -> None:
     bob = Node(net)
     tls: Any = SSL.Context(SSL.TLS_METHOD)
     if flaw == "TLS 1.2":
-        tls = make_context(Node(net).private)
+        tls = make_context(Node(net).identity)
         tls.set_min_proto_version(SSL.TLS1_2_VERSION)
         tls.set_max_proto_version(SSL.TLS1_2_VERSION)
     elif flaw == "no Ed25519":
@@ -198,7 +199,7 @@ def test_only_identities_over_tls_1_3_are_let_in(net: Net, flaw: str) -> None:
         tls.use_certificate(unsigned.sign(key, SHA256()))
         tls.use_privatekey(key)
     Caller(bob, key=None, tls=tls).until_lost()
-    net.until(lambda: bob.counters["links.refused"] == 1)
+    assert bob.never_told(LinkOpened)
 
 
 def test_an_endless_handshake_is_cut(net: Net) -> None:
@@ -212,9 +213,9 @@ def test_an_endless_handshake_is_cut(net: Net) -> None:
 def test_only_the_other_side_is_told_why_a_link_ends(net: Net) -> None:
     alice, bob = Node(net), Node(net)
     here, there = alice.link_to(bob)
-    alice.transport.send_frames(here, [LARGE])
-    alice.transport.end_link(here, "spare")
-    assert not alice.transport.send_frames(here, [SMALL])
+    alice.links.send(here, [LARGE])
+    alice.links.end(here, "spare")
+    assert not alice.links.send(here, [SMALL])
     assert bob.told(LinkEnded) == [LinkEnded(there, "spare")]
     assert bob.frames(0) == [LARGE]
     assert alice.never_told(LinkEnded, Drained)
@@ -246,7 +247,7 @@ def test_a_removed_key_ends_the_links_that_it_proved(net: Net) -> None:
     Node(net, OTHER_KEY).link_to(bob)
     assert bob.keyring is not None
     bob.keyring.remove(KEY)
-    bob.transport.keys_changed()
+    bob.links.keys_changed()
     assert bob.told(LinkEnded, 0) == []  # not from inside the call
     assert alice.told(LinkEnded) == [LinkEnded(here, "key")]
     assert bob.told(LinkEnded) == [LinkEnded(there, "key")]
@@ -255,11 +256,11 @@ def test_a_removed_key_ends_the_links_that_it_proved(net: Net) -> None:
 def test_a_stop_says_goodbye_on_links_cuts_the_rest_and_tells_nothing(net: Net) -> None:
     alice, bob = Node(net), Node(net)
     _, there = alice.link_to(bob)
-    alice.transport.dial(NOBODY, net.silent())
+    alice.links.dial(NOBODY, net.silent())
     callers = [Raw(alice, says) for says in (b"", b"\x16", b"\x06")]
-    alice.transport.dial(bob.key, bob.address)  # not even connected
+    alice.links.dial(bob.key, bob.address)  # not even connected
     alice.events.clear()
-    net.outcome(alice.transport.stop())
+    alice.end()
     net.until(lambda: all(caller.lost for caller in callers))
     assert bob.told(LinkEnded) == [LinkEnded(there, "leaving")]
     assert alice.events == []
@@ -271,16 +272,16 @@ def test_a_link_to_a_sleeping_peer_ends_in_time(
 ) -> None:
     bob, caller, link = called(net)
     caller.transport.pauseProducing()
-    bob.transport.send_frames(link, [LARGE] * 20)
-    bob.transport.end_link(link, reason)
+    bob.links.send(link, [LARGE] * 20)
+    bob.links.end(link, reason)
     net.advance(grace)
-    assert net.outcome(bob.transport.stop()) is None
+    bob.end()
 
 
 def test_a_link_that_repeats_itself_in_vain_is_told_of_at_each_check(net: Net) -> None:
     """One lost packet happens; and once all is acknowledged nobody looks any more."""
     bob, _, link = called(net)
-    bob.transport.send_frames(link, [SMALL])
+    bob.links.send(link, [SMALL])
     for *info, told in ((1, 3, 0), (2, 3, 1), (2, 3, 2), (0, 0, 2), (9, 9, 2)):
         kernel_says(bob, link, *info)
         net.advance(links.DELIVERY_CHECK)
@@ -289,7 +290,7 @@ def test_a_link_that_repeats_itself_in_vain_is_told_of_at_each_check(net: Net) -
 
 def test_a_dead_peer_is_noticed_by_the_kernel(net: Net) -> None:
     bob, _, link = called(net)
-    option = bob.transport._links.open[link]._socket.getsockopt
+    option = bob.links.open[link]._socket.getsockopt
     assert option(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 10_000
     assert option(socket.SOL_SOCKET, socket.SO_KEEPALIVE) == 0
     assert option(socket.IPPROTO_TCP, socket.TCP_NODELAY) == 1
@@ -302,12 +303,12 @@ def test_small_writes_leave_at_once_but_apart_and_large_ones_each_turn(
     net: Net,
 ) -> None:
     bob, _, link = called(net)
-    room = [bob.transport.send_frames(link, [SMALL]) for _ in range(3)]
+    room = [bob.links.send(link, [SMALL]) for _ in range(3)]
     assert room == [True, False, False]
     assert net.getWriters() == []
     assert bob.never_told(Drained)
     net.advance(links.WRITE_INTERVAL)
-    assert not bob.transport.send_frames(link, [Runs((bytes(links.LARGE_WRITE),))])
+    assert not bob.links.send(link, [Runs((bytes(links.LARGE_WRITE),))])
     assert bob.told(Drained, 0) == [Drained(link)]
     assert bob.told(Drained, 2)
 
@@ -315,7 +316,7 @@ def test_small_writes_leave_at_once_but_apart_and_large_ones_each_turn(
 def test_a_slow_reader_gets_no_more_than_it_takes(net: Net) -> None:
     bob, caller, link = called(net)
     caller.transport.pauseProducing()
-    assert not bob.transport.send_frames(link, [LARGE] * 20)
+    assert not bob.links.send(link, [LARGE] * 20)
     net.advance(1)
     assert bob.never_told(Drained)
     caller.transport.resumeProducing()
@@ -326,7 +327,7 @@ def test_a_flood_waits_in_the_kernel_and_takes_turns_with_other_links(net: Net) 
     bob, calm, _ = called(net)
     Caller(bob, encoded(*MANY))
     bob.frames(500)
-    loud = bob.transport._links.open[bob.told(LinkOpened, 2)[1].link]
+    loud = bob.links.open[bob.told(LinkOpened, 2)[1].link]
     assert len(loud.unread) < 2 * 65_536
     calm.say(ONE_RUN)
     came = bob.frames(len(MANY) + 1)

@@ -11,9 +11,10 @@ from typing import Any
 
 import pytest
 
-from gossipchat.errors import PeerError, Unreachable, UsageError
+from gossipchat.errors import UsageError
+from gossipchat.membership import events
 from gossipchat.membership.events import PacketReceived, PacketRefused, StreamReceived
-from gossipchat.net.connections import REFUSALS_A_SECOND
+from gossipchat.net.connections import REFUSALS_A_SECOND, TcpConnection
 from gossipchat.net.transport import cannot_listen
 from gossipchat.replication.events import LinkEnded
 from gossipchat.types import Address, NodeName
@@ -24,6 +25,7 @@ from tests.loopback.net import KEY, OTHER_KEY, V4, V6, Net, Node, Raw
 
 pytestmark = pytest.mark.loopback
 
+MEMBER, FAR = "203.0.113.1", "203.0.113.2"
 PING = Ping(7, NodeName("bob"))
 
 
@@ -37,9 +39,12 @@ def push_pull(members: int) -> PushPull:
 def ask(one: Node, other: Node, question: Message, answer: Message | None) -> Any:
     """What *one* gets when *other* gives that *answer*."""
     if answer is not None:
-        give = other.transport.answer_stream
-        other.on[StreamReceived] = lambda asked: give(asked.stream, answer)
-    return one.net.outcome(one.transport.open_stream(other.address, question, 10))
+        other.on[StreamReceived] = lambda asked: asked.stream.answer(answer)
+    got: list[object] = []
+    one.on[events.StreamAnswered] = lambda told: got.append(told.message)
+    one.on[events.StreamFailed] = lambda told: got.append(told.why)
+    one.open_stream(events.OpenStream(1, other.address, question, 10))
+    return one.net.until(lambda: got)[0]
 
 
 @pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_DGRAM])
@@ -69,7 +74,7 @@ def test_one_port_takes_packets_and_streams_small_and_large(
     net: Net, keys: tuple[bytes, ...], label: bytes, at: Address
 ) -> None:
     alice, bob = (Node(net, *keys, label=label, at=at) for _ in range(2))
-    alice.transport.send_packet(bob.address, [encode(PING), encode(Ack(9))], crc=True)
+    alice.send_packet(bob.address, [encode(PING), encode(Ack(9))], crc=True)
     assert bob.told(PacketReceived) == [PacketReceived(alice.address, (PING, Ack(9)))]
     few, many = push_pull(3), push_pull(2_000)
     for question, answer in ((PING, Ack(7)), (few, many), (many, few)):
@@ -82,23 +87,23 @@ def test_a_port_on_all_addresses_speaks_ipv4_and_ipv6(net: Net, at: Address) -> 
     alice, bob = Node(net, at=at), Node(net, at=Address("::", 0))
     bob.address = Address(at.host, bob.address.port)
     for one, other in ((alice, bob), (bob, alice)):
-        one.transport.send_packet(other.address, [encode(PING)])
+        one.send_packet(other.address, [encode(PING)])
         assert other.told(PacketReceived)[0].source == one.address
         assert ask(one, other, PING, Ack(7)) == Ack(7)
 
 
-def test_a_stop_fails_streams_ends_packets_and_frees_the_port(net: Net) -> None:
+def test_a_stop_ends_streams_and_packets_and_frees_the_port(net: Net) -> None:
     alice, bob, silent = Node(net), Node(net), net.silent()
-    asked = [bob.transport.open_stream(silent, PING, 10)]
-    net.advance(0)
-    asked += [bob.transport.open_stream(silent, m, 10) for m in (PING, push_pull(600))]
-    alice.transport.send_packet(bob.address, [encode(PING)])
-    bob.stop()
+    for question in PING, PING, push_pull(600):
+        net.iterate()
+        bob.open_stream(events.OpenStream(1, silent, question, 10))
+    alice.send_packet(bob.address, [encode(PING)])
+    bob.end()
     Node(net, at=bob.address)
-    asked.append(bob.transport.open_stream(silent, PING, 10))
-    bob.transport.drain_udp()
-    bob.transport.send_packet(alice.address, [encode(PING)])
-    assert {str(net.outcome(each)) for each in asked} == {"this node has stopped"}
+    bob.open_stream(events.OpenStream(1, silent, PING, 10))
+    bob.drain_udp()
+    bob.send_packet(alice.address, [encode(PING)])
+    net.until(lambda: not bob.connections)
     assert alice.never_told(object) and bob.never_told(object)
 
 
@@ -113,21 +118,21 @@ def test_of_a_flood_of_nonsense_a_little_is_told_and_all_is_counted(net: Net) ->
     net.until(lambda: bob.counters["packets.dropped"] == 70)
     assert len(bob.events) == REFUSALS_A_SECOND
     net.advance(1)
-    Node(net, OTHER_KEY).transport.send_packet(bob.address, [encode(PING)])
+    Node(net, OTHER_KEY).send_packet(bob.address, [encode(PING)])
     assert bob.told(PacketRefused, REFUSALS_A_SECOND + 1)[-1].key
 
 
 def test_a_packet_that_breaks_its_reader_does_not_end_the_reading(net: Net) -> None:
     alice, bob = Node(net), Node(net)
-    del bob.transport._udp._packets
+    del bob.packets
     for times in (1, 2):
-        alice.transport.send_packet(bob.address, [encode(PING)])
+        alice.send_packet(bob.address, [encode(PING)])
         assert "broke its reader" in bob.told(PacketRefused, times)[-1].why
 
 
 def test_a_packet_that_can_not_be_sent_is_counted(net: Net) -> None:
     alice = Node(net)
-    alice.transport.send_packet(Address("::1", 7946), [encode(PING)])
+    alice.send_packet(Address("::1", 7946), [encode(PING)])
     assert alice.counters["packets.unsent"] == 1
 
 
@@ -135,12 +140,11 @@ def test_a_turn_reads_for_a_few_milliseconds_and_a_drain_all(net: Net) -> None:
     alice, bob = Node(net), Node(net)
     bob.on[PacketReceived] = lambda _: setattr(net, "now", net.now + 0.001)
     for seq_no in range(150):
-        alice.transport.send_packet(bob.address, [encode(Ack(seq_no))])
-    alice.transport.send_packet(alice.address, [encode(PING)])
-    assert alice.transport._udp.port is not None
-    select.select([alice.transport._udp.port], [], [], 30)  # then all have arrived
+        alice.send_packet(bob.address, [encode(Ack(seq_no))])
+    alice.send_packet(alice.address, [encode(PING)])
+    select.select([alice._udp], [], [], 30)  # then all have arrived
     assert len(bob.told(PacketReceived)) < 10
-    bob.transport.drain_udp()
+    bob.drain_udp()
     assert len(bob.events) == 150
 
 
@@ -150,27 +154,27 @@ def test_a_turn_reads_for_a_few_milliseconds_and_a_drain_all(net: Net) -> None:
 def test_a_refused_stream_is_told_from_a_silent_one(net: Net) -> None:
     """Only one of them is evidence that the process is gone."""
     alice, (_, free) = Node(net), net.bound(socket.SOCK_STREAM)
-    asked = [alice.transport.open_stream(to, PING, 3) for to in (net.silent(), free)]
-    refused = net.outcome(asked[1])
+    for to in net.silent(), free:
+        alice.open_stream(events.OpenStream(1, to, PING, 3))
+    alice.told(events.StreamFailed)
     net.advance(3)
-    late = net.outcome(asked[0])
+    refused, late = alice.told(events.StreamFailed, 2)
     assert refused.refused and not late.refused
-    assert str(refused) == f"{free} refused the connection: nothing listens there"
-    assert str(late).endswith("within 3 s")
+    assert refused.why == f"{free} refused the connection: nothing listens there"
+    assert late.why.endswith("within 3 s")
 
 
 def test_a_stream_that_fails_says_why(net: Net) -> None:
     alice, bob = Node(net), Node(net)
     keyed, labelled = Node(net, KEY), Node(net, label=b"prod")
-    for other, question, answer, kind, why in (
-        (bob, PING, None, Unreachable, "closed the stream without an answer"),
-        (bob, PING, Err("too many"), PeerError, "refused the stream: too many"),
-        (bob, Nack(1), None, UsageError, "Nack"),
-        (keyed, PING, Ack(7), PeerError, "they have a cluster key"),
-        (labelled, PING, Ack(7), Unreachable, "see whether its label"),
+    for other, question, answer, why in (
+        (bob, PING, None, "closed the stream without an answer"),
+        (bob, PING, Err("too many"), "refused the stream: too many"),
+        (bob, Nack(1), None, "Nack"),
+        (keyed, PING, Ack(7), "they have a cluster key"),
+        (labelled, PING, Ack(7), "see whether its label"),
     ):
-        failed = ask(alice, other, question, answer)
-        assert isinstance(failed, kind) and why in str(failed)
+        assert why in ask(alice, other, question, answer)
     for other in (keyed, labelled):
         assert len(other.told(PacketRefused)) == other.counters["streams.dropped"] == 1
 
@@ -239,12 +243,35 @@ def test_a_stream_that_no_key_opens_is_let_go_of_at_once(net: Net) -> None:
 def test_answers_for_callers_who_have_gone_do_not_pile_up(net: Net) -> None:
     """A question of a few bytes may be answered with all members."""
     bob, answer = Node(net), push_pull(600)
-    bob.transport._streams._large_work.acquire()  # the thread has much to do
-    bob.on[StreamReceived] = lambda one: bob.transport.answer_stream(one.stream, answer)
+    bob.large_work.acquire()  # the thread has much to do
+    bob.on[StreamReceived] = lambda one: one.stream.answer(answer)
     before = sys.getrefcount(answer)
     caller = Raw(bob, encode_stream(push_pull(1), None, b"", answer=False))
     net.until(lambda: sys.getrefcount(answer) > before)
     caller.hang_up()
-    net.until(lambda: not bob.transport._net.connections)
+    net.until(lambda: not bob.connections)
     after = sys.getrefcount(answer)
     assert after == before
+
+
+def survivors(net: Net, *hosts: str) -> list[int]:
+    """Which of the callers from *hosts* are left in 16 places."""
+    bob = Node(net, max_unproven_connections=16)
+    bob.heard_member(Address(MEMBER, 7946))
+    for number, host in enumerate(hosts):
+        caller = TcpConnection(bob, Address(host, number))
+        caller.outcome.addErrback(lambda _: None)
+        bob.callers.take(caller)
+    return [caller.address.port for caller in bob.connections]
+
+
+@pytest.mark.parametrize("site", ["198.51.100.7", "2001:db8:0:7::{:x}"])
+def test_a_flood_takes_its_own_places_only(net: Net, site: str) -> None:
+    """Who comes from afar has long to wait for its proof; an IPv6 network is one."""
+    assert survivors(net, FAR, *map(site.format, range(999))) == [0, *range(985, 1000)]
+
+
+def test_a_flood_from_everywhere_leaves_room_for_members(net: Net) -> None:
+    """Though one may have several connections, and each stranger has one."""
+    flood = (f"198.51.{number >> 8}.{number & 255}" for number in range(998))
+    assert survivors(net, MEMBER, MEMBER, *flood) == [0, 1, *range(986, 1000)]

@@ -32,7 +32,7 @@ SAY_AGAIN, MOST_AGAIN = 0.2, 3.2
 
 LOOK, REPEATS = 0.5, 2
 """Seconds between two looks at what is repeated; how often until an end is silent
-(``net.link_tls``)."""
+(``net.links``)."""
 
 A_MOMENT = 1e-9
 """Seconds that don't count."""

@@ -335,7 +335,9 @@ def what_lacks(status: Object) -> str:
     """Why *status* is not whole, in one line."""
     cut, missing = status["cut"], sum(status["behind"].values())
     more = f" and {len(cut) - 5} more" if len(cut) > 5 else ""
+    seeds = status["silent_seeds"]
     reasons = {
+        f"no seed has answered ({', '.join(seeds)})": seeds,
         f"no contact with {', '.join(map(written_out, cut[:5]))}{more}": cut,
         f"entries missing: {missing}": missing,
         "the disk takes nothing": not status["store"]["ok"],

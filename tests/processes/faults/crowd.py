@@ -15,7 +15,7 @@ from OpenSSL import SSL
 
 from gossipchat.errors import DecodeError
 from gossipchat.membership.identity import TAG, identity_tag
-from gossipchat.net.link_tls import exporter, make_context, prove, raw_key
+from gossipchat.net.links import exporter, make_context, prove, raw_key
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName
 from gossipchat.wire.frames import (
     MAX_HOLDINGS_IN_FRAME,

@@ -14,5 +14,8 @@ def test_a_seed_that_starts_late_is_found(lab: Lab) -> None:
     late.kill()
     early = lab.start("early", "--seed", address)
     lab.wait_for(lambda: address in early.said().partition("up:")[2], "it says so")
+    check = early.asked("status", "--check")
+    assert check.status == 1 and f"no seed has answered ({address})" in check.last_line
     late.restart()
     lab.wait_for_all_alive([early, late])
+    lab.wait_for(lambda: early.status()["whole"], "it is whole")

@@ -32,8 +32,8 @@ class Node(ChatNode):
         self.holes, self.fed, self.told = list[Hole](), list[Any](), list[Any]()
         settings = NodeSettings(folder, nick=nick)
         super().__init__(settings, self.clock, self.told.append, pytest.fail)
-        self.key, self._up_since, self._started_ms = FEED.author, 0, 0
-        self.peer = self.transport = self._clocks = MagicMock()
+        self.key, self._up_since = FEED.author, 0
+        self.peer = self.transport = self._clocks = self._seeds = MagicMock()
         self.peer.replication = MagicMock(holes=lambda: self.holes, turned_away=False)
         self.peer.chat.presence.check = lambda session: session
         self.driver = MagicMock(feed=self.fed.append, counts=Counter())

@@ -19,6 +19,7 @@ from gossipchat.membership.events import (
 )
 from gossipchat.node import data_dir
 from gossipchat.node.data_dir import KeyKeeper, MemberFile, lock_folder, read_keyring
+from gossipchat.node.settings import NO_FOLDER
 from gossipchat.store.store import Store
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.keyring import KeyRing, format_key, format_keyring_file
@@ -135,21 +136,20 @@ def test_keys_that_stay_as_they_are(operation: str, key: bytes, why: str) -> Non
 def test_members_are_kept_in_a_moment_and_counters_at_once(tmp_path: Path) -> None:
     """Over a damaged file. Who was alive last comes first."""
     (tmp_path / "members.json").write_text('{"members": [{"name"')
-    clock = Clock()
-    file, reopen = MemberFile(clock, tmp_path), MemberFile(clock, tmp_path).open
-    file.open()
+    reopen = partial(MemberFile, clock := Clock(), tmp_path)
+    file = reopen()
     file.remember([BEN, CLEO])
-    assert reopen()[0] == ()
+    assert reopen().open()[0] == ()
     clock.advance(data_dir.WRITE_DELAY)
-    assert reopen()[0] == (CLEO, BEN)
+    assert reopen().open()[0] == (CLEO, BEN)
     file.remember([RememberCounter("clock", 7), ForgetMember(BEN.name)])
-    assert reopen()[1] == {"clock": 7}
+    assert reopen().open()[1] == {"clock": 7}
     file.flush()
-    assert (reopen()[0], clock.getDelayedCalls()) == ((CLEO,), [])
+    assert (reopen().open()[0], clock.getDelayedCalls()) == ((CLEO,), [])
 
 
-@pytest.mark.parametrize("folder", [None, Path("/nowhere")])
-def test_members_that_can_not_be_kept_stop_nobody(folder: Path | None) -> None:
+@pytest.mark.parametrize("folder", [NO_FOLDER, Path("/nowhere")])
+def test_members_that_can_not_be_kept_stop_nobody(folder: Path) -> None:
     file = MemberFile(clock := Clock(), folder)
     file.remember([BEN, RememberCounter("clock", 1)])
-    assert (file.open()[0], clock.getDelayedCalls()) == ((), [])
+    assert clock.getDelayedCalls() == []

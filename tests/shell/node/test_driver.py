@@ -26,7 +26,8 @@ class Shell(Clock):
         self.handled, self.ended, self.woken = list[Any](), list[Any](), list[Any]()
         self.callFromThread = self.woken.append
         me: Any = self
-        self.driver = Driver(me, me, me, me, me, print, lambda: self.end_link("all"))
+        self.reactor = self.links = me
+        self.driver = Driver(me, me, me, me, print, lambda: self.end("all"))
 
     def do(self, *effects: object) -> None:
         self.driver.feed(list(effects))  # type: ignore[arg-type]
@@ -42,10 +43,10 @@ class Shell(Clock):
         self.handled.append(event)
         return []
 
-    def end_link(self, link: object, reason: str = "") -> None:
+    def end(self, link: object, reason: str = "") -> None:
         self.ended.append(link)
 
-    def send_frames(self, link: int, frames: tuple[object, ...]) -> bool:
+    def send(self, link: int, frames: tuple[object, ...]) -> bool:
         frames.index(GOOD)
         return link == 2
 

@@ -1,6 +1,5 @@
 """Seeds are tried for ever; others are told an address at which they reach us."""
 
-from random import Random
 from typing import Any
 
 import pytest
@@ -24,9 +23,10 @@ class Search(Clock):
         super().__init__()
         self.found, self.asked, self.living = found, list[Address](), set[Address]()
         ways = self.resolve, self.asked.append, self.living.__contains__
-        self.seeds = Seeds(self, Random(1), [("a", 1)], remembered, *ways, {})
+        self.seeds = Seeds(self, *ways, {})
         self.told = self.seeds.troubles.values()
-        self.seeds.start()
+        Deferred.fromCoroutine(self.seeds.keep_trying("a", 1))
+        Deferred.fromCoroutine(self.seeds.try_remembered(remembered))
 
     def resolve(self, host: str, port: int) -> Deferred[Any]:
         if isinstance(self.found, Deferred):
@@ -66,27 +66,29 @@ def test_a_name_that_leads_nowhere_is_logged_once() -> None:
 
 def test_the_remembered_are_tried_until_somebody_answers() -> None:
     search = Search([], A, B)
-    search.seeds.joined(B)
+    search.seeds.answered(B, None)
     assert sorted(search.after(3)) == [A, B]
 
 
 @pytest.mark.parametrize("it_joins_us", [False, True])
 def test_a_silent_seed_is_a_warning_until_it_is_a_member(it_joins_us: bool) -> None:
     search = Search([A])
-    search.seeds.failed(A, "nothing listens there")
-    search.seeds.failed(A, "another key")
-    assert list(search.told) == ["no contact with the seed a:1: another key"]
-    (search.living.add if it_joins_us else search.seeds.joined)(A)
+    search.seeds.answered(A, "nothing listens there")
     search.after(1)
-    assert not search.told
+    search.seeds.answered(A, "another key")
+    assert list(search.told) == ["no contact with the seed a:1: another key"]
+    search.after(1)
+    search.living.add(A) if it_joins_us else search.seeds.answered(A, None)
+    search.after(1)
+    assert not search.told and not search.seeds.silent
 
 
 def test_one_address_of_several_is_enough() -> None:
     search = Search([A, B])
     search.living.add(B)
-    search.seeds.failed(A, "no route")
-    search.seeds.failed(OUT, "remembered, and gone")
-    assert not search.told
+    search.seeds.answered(A, "no route")
+    search.seeds.answered(OUT, "remembered, and gone")
+    assert not search.told and not search.seeds.silent
 
 
 def test_an_address_is_replaced_when_it_is_gone_and_there_is_another() -> None:
@@ -98,8 +100,8 @@ def test_an_address_is_replaced_when_it_is_gone_and_there_is_another() -> None:
             raise NoAddress("no way to anywhere")
         return has[-1]
 
-    own = OwnAddress(OUT, False, str, told.append)
-    Deferred.fromCoroutine(own.watch(clock, lambda host: host in dict(has), guess))
+    own = OwnAddress(OUT, False, str, told.append, lambda host: host in dict(has))
+    Deferred.fromCoroutine(own.watch(clock, guess))
     for has[:], moves in ([OUT, IN], 0), ([], 0), ([IN], 1), ([IN], 1), ([OUT], 2):
         clock.advance(ADDRESS_CHECK)
         assert told == [IN, OUT][:moves]
