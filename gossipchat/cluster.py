@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import sys
 from base64 import b64decode, b64encode
 from collections import deque
@@ -25,6 +26,7 @@ from threading import Thread
 from typing import Any, Generic, Self, TypeVar
 
 from msgspec import Struct
+from msgspec.structs import replace
 from twisted.application.service import Service
 from twisted.internet.asyncioreactor import AsyncioSelectorReactor
 from twisted.internet.defer import Deferred
@@ -37,7 +39,13 @@ from twisted.python.threadpool import ThreadPool
 
 from gossipchat.chat.events import Line, SayAsked
 from gossipchat.chat.messages import CAST
-from gossipchat.errors import FellBehind, Refused, UsageError, shortened
+from gossipchat.errors import (
+    FellBehind,
+    GossipChatError,
+    Refused,
+    UsageError,
+    shortened,
+)
 from gossipchat.membership.events import Joined, QueryCame, QueryReply
 from gossipchat.membership.events import Member as Member
 from gossipchat.membership.events import Status as Status
@@ -144,6 +152,8 @@ class Cluster:
                 " there are no keys: give the cluster's keyring, or open=True to let"
                 " anyone join and read"
             )
+        elif discover and not self._settings.keyring_file:
+            raise Refused("Cluster: discover=True needs a key: give keyring as well")
         self._reactor: Any = reactor
         self._seeds = tuple(seeds)
         self._member: RunningMember | None = None
@@ -183,6 +193,8 @@ class Cluster:
             self._member.open(listen, advertise)
             self._member.start()
         except BaseException as problem:
+            if isinstance(problem, GossipChatError):
+                problem.args = (_with_arguments(str(problem)),)
             self._why_gone = str(problem) or "its start was cancelled"
             await self._end()
             raise
@@ -293,9 +305,13 @@ class Cluster:
         """All that are known, this one and the dead included, by name."""
         return self.membership.members()
 
-    def status(self) -> Deferred[NodeStatus]:
+    @public
+    @deferred
+    async def status(self) -> NodeStatus:
         """How this member is doing: whom it can't reach, and what is wrong."""
-        return self.membership.status()
+        status = await self.membership.status()
+        told = (replace(one, what=_with_arguments(one.what)) for one in status.warnings)
+        return replace(status, warnings=tuple(told))
 
     @public
     def metrics(self) -> Deferred[str]:
@@ -590,6 +606,12 @@ class LoopReactor(AsyncioSelectorReactor):
         self.fireSystemEvent("shutdown")
         self.removeReader(self.waker)  # type: ignore[no-untyped-call]
         self.waker.connectionLost(None)
+
+
+def _with_arguments(advice: str) -> str:
+    """A node's *advice*, with the arguments of ``Cluster`` in place of its options."""
+    option = r"(?<!\S)(?<!`gossipchat leave )--(listen|advertise|data)\b ?"
+    return re.sub(option, r"\1=", advice).replace("--config FILE", "overrides")
 
 
 def _current_reactor() -> Any:

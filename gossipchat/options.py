@@ -29,6 +29,8 @@ from gossipchat.node.data_dir import kept_json
 from gossipchat.node.settings import NETWORK, TABLES, EventHandler, NodeSettings
 from gossipchat.types import log_level, split_host_port
 
+MAX_SOCKET_PATH_BYTES = 107
+"""A Linux sockaddr_un has 108 bytes, one of them the end."""
 SETTING_OF = {"seed": "seeds", "event-handler": "event_handlers"}
 """Options that may be repeated, and their settings."""
 FLAGS = ("open", "no-chat")
@@ -205,12 +207,18 @@ def settings_of(typed: Mapping[str, Any], filed: Mapping[str, Any]) -> NodeSetti
         for name, value in given.items()
         if name not in ALL_TABLES
     }
-    return NodeSettings(
+    settings = NodeSettings(
         tags={**filed.get("tag", {}), **typed.get("tag", {})},
         overrides={table: filed[table] for table in TABLES if table in filed},
         faces=filed.get("faces", {}),
         **plain,
     )
+    if (size := len(os.fsencode(settings.socket))) > MAX_SOCKET_PATH_BYTES:
+        raise UsageError(
+            f"{settings.socket} has {size} bytes, and a socket's path ends at"
+            f" {MAX_SOCKET_PATH_BYTES}: choose a shorter --data DIR"
+        )
+    return settings
 
 
 def _login_name() -> str:

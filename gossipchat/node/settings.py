@@ -7,7 +7,6 @@ chat and so on is a field of that folder's ``config.py``: see ``TABLES``.
 """
 
 import ipaddress
-import os
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields, replace
@@ -22,8 +21,6 @@ from gossipchat.types import written_out
 
 DEFAULT_PORT = 7946
 MAX_LABEL_BYTES = 255
-MAX_SOCKET_PATH_BYTES = 107
-"""A Linux sockaddr_un has 108 bytes, one of them the end."""
 NO_FOLDER = Path("/nonexistent")
 """The ``data`` of a member that keeps nothing on disk."""
 NETWORK = "network.json"
@@ -115,11 +112,6 @@ class NodeSettings:
             raise ConfigError("profile", self.profile, "must be lan, wan or local")
         if self.log_format not in ("text", "json"):
             raise ConfigError("log-format", self.log_format, "must be text or json")
-        if (size := len(os.fsencode(self.socket))) > MAX_SOCKET_PATH_BYTES:
-            raise UsageError(
-                f"{self.socket} has {size} bytes, and a socket's path ends at"
-                f" {MAX_SOCKET_PATH_BYTES}: choose a shorter --data DIR"
-            )
         if (name := self.name) is not None:
             is_plain = name == written_out(name) == " ".join(name.split())
             if not (is_plain and 1 <= len(name.encode()) <= MAX_NAME_BYTES):

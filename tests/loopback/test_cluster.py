@@ -14,7 +14,7 @@ from twisted.application.service import MultiService
 from twisted.internet.defer import DeferredList
 
 from gossipchat import Asked, Cast, Cluster, ClusterService, Status, UserEvent
-from gossipchat.errors import Refused, UsageError
+from gossipchat.errors import GossipChatError, Refused, UsageError
 from tests.loopback.net import until
 
 pytestmark = pytest.mark.loopback
@@ -173,22 +173,30 @@ async def test_keys_are_changed_on_all_while_they_run(start: Start) -> None:
 async def test_without_the_key_nobody_joins(start: Start) -> None:
     one = await start("one", keyring=[KEY])
     caller = Cluster(seeds=[str(one.address)], keyring=[OTHER_KEY])
-    waiting = caller.joined()
     async with caller:
         with pytest.raises(Refused, match="nobody let us join"):
             await caller.join()
-    with pytest.raises(Refused, match="gone"):
-        await waiting
+        assert not (await caller.status()).whole
+        await start("three", caller, keyring=[OTHER_KEY])
+        assert (await caller.status()).whole, "a seed may be gone for ever"
     assert alive(one) == {"one"}
 
 
-async def test_a_taken_port_is_an_error_that_leaves_nothing_open(start: Start) -> None:
-    two = Cluster(str((await start("one")).address))
-    for why in "taken", "once":
-        with pytest.raises(UsageError, match=why):
-            await two.start()
-    with pytest.raises(UsageError, match="is gone"):
-        two.members()
+async def test_a_start_that_fails_names_arguments(start: Start, tmp_path: Path) -> None:
+    """A member has no socket, so the path of its folder may be long."""
+    one = await start("one", data=(folder := tmp_path / ("x" * 110)))
+    for two, advice in (
+        (Cluster(str(one.address)), "taken: choose another with listen=HOST:PORT"),
+        (Cluster(advertise="0.0.0.0:1"), "^advertise=0.0.0.0:1: others can't"),
+        (Cluster(data=folder), "leave --data DIR`. or choose another with data=DIR"),
+    ):
+        for why in advice, "once":
+            with pytest.raises(GossipChatError, match=why):
+                await two.start()
+        with pytest.raises(UsageError, match="is gone"):
+            two.members()
+        with pytest.raises(Refused, match="gone"):
+            await two.joined()
 
 
 async def test_a_crash_is_told_though_the_member_was_leaving(start: Start) -> None:
@@ -226,6 +234,7 @@ async def test_a_wrong_argument_is_named_and_changes_nothing(start: Start) -> No
         (lambda: Cluster(keyring=["short"]), "base64"),
         (lambda: Cluster(tags={"gc": "x"}), "gc"),
         (lambda: Cluster(chat=True), "folder"),
+        (lambda: Cluster(discover=True), "give keyring"),
         (lambda: Cluster(overrides={"membership": {"haste": 1}}), "no setting"),
         (lambda: Cluster(overrides={"kitchen": {}}), "membership, replication"),
         (lambda: Cluster(reactor=asyncio), "reactor is"),
