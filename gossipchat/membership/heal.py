@@ -65,23 +65,24 @@ AT_ONCE = 256
 
 def ping_a_dead_member(state: MembershipState, now: float) -> list[Effect]:
     """
-    Once a period, with such a probability that all the living together ping about
-    ``reconnect_pings`` of the dead. As most stay dead, the ping omits even the name.
+    In some periods, so that all the living together ping ``reconnect_pings`` of the
+    dead in each. It goes by turns: by chance, one would now and then wait for long.
+    As most stay dead, the ping omits even the name.
     """
-    config = state.config
-    if state.chance.random() * state.members.count_living >= config.reconnect_pings:
+    config, healing, turn = state.config, state.healing, int(state.healing.turns)
+    healing.turns += min(1.0, config.reconnect_pings / state.members.count_living)
+    if int(healing.turns) == turn:
         return []
     dead = [(one.changed, one.name, one.address) for one in dead_members(state)]
-    if dead and state.chance.random() < 0.5:
-        dead = nlargest(NEWLY_DEAD, dead)
-    else:
-        for name, (address, since) in state.forgotten.items():
-            unknown = state.members.get(name) is None and address != state.us.address
-            if unknown and now - since <= config.reconnect_memory:
-                dead.append((since, name, address))
+    for name, (address, since) in state.forgotten.items():
+        unknown = state.members.get(name) is None and address != state.us.address
+        if unknown and now - since <= config.reconnect_memory:
+            dead.append((since, name, address))
     if not dead:
         return []
-    _, name, address = state.chance.choice(dead)
+    if len(dead) > NEWLY_DEAD:
+        dead, turn = nlargest(NEWLY_DEAD, dead) if turn % 2 else dead, turn // 2
+    _, name, address = dead[turn % len(dead)]
     return [_ping_dead(state, name, address, by_name=False)]
 
 
@@ -118,11 +119,15 @@ def _ping_dead(
 def _dead_acked(
     state: MembershipState, name: NodeName, at: Address, by_name: bool, now: float
 ) -> list[Effect]:
-    """Anybody at that address answers a ping without a name: ask again, with it."""
+    """
+    Anybody at that address answers a ping without a name: ask again, with it. Even if
+    it is alive to us by now, for only that ping says who we are (``pinged_by``).
+    """
+    if not by_name:
+        return [_ping_dead(state, name, at)]
     entry = state.members.get(name)
-    if entry is not None and entry.status is not Status.DEAD:
-        return []
-    return _contact(state, name, at, now) if by_name else [_ping_dead(state, name, at)]
+    is_dead = entry is None or entry.status is Status.DEAD
+    return _contact(state, name, at, now) if is_dead else []
 
 
 def pinged_by(

@@ -349,6 +349,7 @@ class Membership:
         state.serf.set_wall_time(self.me.started_ms)
         period = chance.uniform(0, config.probe_interval)
         exchange = chance.uniform(0, config.push_pull_interval)
+        state.healing.turns = chance.uniform(0, config.max_members)
         state.untried = [entry.address for entry in heal.dead_members(state)]
         chance.shuffle(state.untried)
         return [

@@ -172,6 +172,8 @@ class Exchanging(Struct):
 class Healing(Struct):
     """When each step of a heal was last taken, and what is still to be flooded."""
 
+    turns: float = 0.0
+    """With each whole one the next of the dead is pinged."""
     began: float = NEVER
     compared: float = NEVER
     raised: float = NEVER

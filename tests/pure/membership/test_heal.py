@@ -107,9 +107,18 @@ def test_who_answers_is_asked_by_name_and_then_greeted() -> None:
         greeting = sent(node.hear(Ack(again.seq_no)), object, to=BOB)
         assert list(map(type, greeting)) == [Ping, Suspect, Alive]
         assert node.incarnation(ME) == 2
-    late = node.next_sent(Ping)
+    late = sent(node.advance(2), Ping)[-1]
     node.hear(alive(BOB, 2, proven(BOB)))
-    assert node.hear(Ack(late.seq_no)) == []
+    (again,) = sent(node.hear(Ack(late.seq_no)), Ping)  # it may not know us
+    assert again.source_node == ME and node.hear(Ack(again.seq_no)) == []
+
+
+@pytest.mark.parametrize(("count", "within"), [(5, 5), (40, 80)])
+def test_the_dead_are_pinged_in_turn(count: int, within: int) -> None:
+    node = tagged(*crowd(count))
+    node.hear(*(dead(name, by=ME) for name in crowd(count)))
+    effects = node.advance(within)
+    assert all(sent(effects, Ping, to=name) for name in crowd(count))
 
 
 def test_the_dead_that_ping_from_elsewhere_hear_that_they_are_suspected() -> None:

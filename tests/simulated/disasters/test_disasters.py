@@ -54,6 +54,7 @@ FOUND_LATELY = (
     1798179094243,  # the same
     1798180196847,  # an old disk told of its goodbye, and one member believed it
     1798180190524,  # doubted itself, and took two long probes to see that it was alone
+    1798194230791,  # remembered only a dead member, and by chance nobody pinged it
 )
 """Those of the present script."""
 
