@@ -1,8 +1,7 @@
 """What a node does for its database beside its work, a little at a time."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +16,7 @@ from gossipchat.peer import Event
 from gossipchat.replication.events import Salvaged
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.opening import StoredState
-from gossipchat.store.repair import Salvage, check_runs, salvage
+from gossipchat.store.repair import check_runs, salvage
 from gossipchat.store.store import Store
 from gossipchat.types import EntryId
 
@@ -27,8 +26,6 @@ FIRST_CHECK = 10.0
 """Seconds after the start at which the check begins, and at the latest a trim."""
 STEP_PAUSE = 0.25
 """Seconds between two steps of either: about a thirtieth of one core."""
-CHECKED_RUNS, TAKEN_BYTES = 32, 32 * 1024
-"""One step of the check, and of a salvage: its signatures take a few milliseconds."""
 GROWTH_CHECK = 5.0
 """Seconds between two looks at how much has come since the last trim: who joins a
 long past can be brought all of it long before ``trim_interval`` is over."""
@@ -53,44 +50,31 @@ class Upkeep(Struct):
 
     def note_opened(self, found: StoredState) -> None:
         """Tell people if the database had to begin anew."""
-        if found.aside is None:
-            return
-        fails = "the disk fails to read all of it (see the system's log, dmesg), and it"
-        what = self.troubles["aside"] = (
-            f"the database is of an older gossipchat: it is {found.aside} now; what"
-            " this one can read of it comes back"
-            if found.is_old
-            else f"the database was damaged: {fails if found.is_unread else 'it'} is"
-            f" {found.aside} now; what can be read of it, and what other members hold,"
-            " comes back"
-        )
-        log.error("{what}", what=what)
+        if found.trouble:
+            self.troubles["aside"] = found.trouble
+            log.error("{what}", what=found.trouble)
 
     async def check(self, last_n: int) -> None:
         """
         Look once at every run up to the arrival number *last_n*, and fetch damaged
         ones; what came since the start was checked then.
         """
-        next_n: int | None = 0
         await deferLater(self.reactor, FIRST_CHECK)
-        while next_n is not None and next_n < last_n:
-            check = partial(check_runs, after_n=next_n, most=CHECKED_RUNS)
-            try:
-                found = await from_thread(self.reactor, self.store.ask, check)
-            except GossipChatError as why:
-                self.troubles["check"] = str(why)
-                log.error("the database could not be checked: {why}", why=str(why))
-                return
-            for lost in found.damaged:
-                log.warn(
-                    "entries {run.first} to {run.last} of author {author} were damaged"
-                    " on disk: other members are asked for them",
-                    run=lost.run,
-                    author=f"{lost.feed.author.hex()[:8]}/{lost.feed.epoch}",
-                )
-                self.feed(lost)
-            next_n = found.last_n
-            await deferLater(self.reactor, STEP_PAUSE)
+        steps = check_runs(self.store.reader, last_n)
+        try:
+            while (found := await self._next(steps)) is not None:
+                for damaged in found:
+                    log.warn(
+                        "entries {run.first} to {run.last} of author {author} were"
+                        " damaged on disk: other members are asked for them",
+                        run=damaged.run,
+                        author=f"{damaged.feed.author.hex()[:8]}/{damaged.feed.epoch}",
+                    )
+                    self.feed(damaged)
+                await deferLater(self.reactor, STEP_PAUSE)
+        except GossipChatError as why:
+            self.troubles["check"] = str(why)
+            log.error("the database could not be checked: {why}", why=str(why))
 
     async def trim(self, config: StoreConfig) -> None:
         """Remove what is too old or too much, for ever."""
@@ -122,25 +106,22 @@ class Upkeep(Struct):
         is not taken again. Cancelled, or if it fails, it begins anew at the next start.
         """
         reactor, store = self.reactor, self.store
-
-        def step(after_n: int, reader: object) -> Salvage:
-            return salvage(aside, after_n, TAKEN_BYTES)
-
         await deferLater(reactor, FIRST_TAKEN)
         for _ in range(MAX_ROUNDS):
-            all_held = True
-            next_n: int | None = 0
-            while next_n is not None:
+            all_held, steps = True, salvage(aside)
+            while (runs := await self._next(steps)) is not None:
                 while not store.ok:
                     await deferLater(reactor, ROUND_PAUSE)
-                found = await from_thread(reactor, store.ask, partial(step, next_n))
-                ids = {r: EntryId._make((*r.signed, r.first)) for r in found.runs}
+                ids = {r: EntryId._make((*r.signed, r.first)) for r in runs}
                 if lacking := tuple(run.encoded for run in ids if not holds(ids[run])):
                     all_held = False
                     self.feed(Salvaged(lacking))
-                next_n = found.last_n
                 await deferLater(reactor, TAKE_PAUSE)
             if all_held:
                 break
             await deferLater(reactor, ROUND_PAUSE)
         store.end_salvage()
+
+    def _next(self, steps: Iterator[object]) -> Any:
+        """Take the next of *steps* on the reading thread; fires with it, or None."""
+        return from_thread(self.reactor, self.store.ask, lambda _: next(steps, None))

@@ -19,7 +19,7 @@ from gossipchat.types import EntryId, Reference
 APPLICATION = 0x67636874
 """``PRAGMA application_id``, the letters gcht: this file is ours."""
 
-FORMAT = 14
+FORMAT = 15
 """``PRAGMA user_version``. Whoever changes the tables counts on: a file with others is
 set aside, and what was said is read from it (``repair``)."""
 
@@ -138,18 +138,10 @@ TABLES = f"""
         kind TEXT NOT NULL,
         body BLOB NOT NULL
     ) STRICT;
-    -- what those are called here that somebody here was invited to
-    CREATE TABLE room_names (id BLOB NOT NULL UNIQUE, name TEXT NOT NULL) STRICT;
 
-    CREATE TABLE members (
-        name BLOB PRIMARY KEY,
-        host TEXT NOT NULL,
-        port INTEGER NOT NULL,
-        key BLOB,
-        alive INTEGER NOT NULL,
-        has_left INTEGER NOT NULL
-    ) STRICT, WITHOUT ROWID;
-    CREATE TABLE counters (what TEXT PRIMARY KEY, value TEXT) STRICT, WITHOUT ROWID;
+    -- members, counters and names of private rooms, in JSON; alive: a member, when last
+    CREATE TABLE facts (kind TEXT, key ANY, alive INT, fact TEXT, UNIQUE (kind, key))
+        STRICT;
     CREATE TABLE marks (what TEXT PRIMARY KEY, value ANY) STRICT, WITHOUT ROWID;
 """
 
@@ -210,7 +202,7 @@ def connect(path: Path, mode: str = "rw") -> sqlite3.Connection:
         isolation_level=None,  # BEGIN and COMMIT are said explicitly
         check_same_thread=False,  # opened by one thread, then used by one other
     )
-    database.execute("PRAGMA wal_autocheckpoint = 0")  # ``Writer`` runs them
+    database.execute("PRAGMA wal_autocheckpoint = 0")  # ``Store`` runs them
     database.execute("PRAGMA fullfsync = ON")  # these two matter on macOS only
     database.execute("PRAGMA checkpoint_fullfsync = ON")
     return database

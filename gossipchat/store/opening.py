@@ -10,15 +10,16 @@ from contextlib import suppress
 from pathlib import Path
 
 from gossipchat.chat.directory import MAX_USERS
-from gossipchat.chat.events import OrderKey, StoredChat
+from gossipchat.chat.events import OrderKey, RememberRoom, StoredChat
 from gossipchat.chat.messages import read_opening
 from gossipchat.log.clock import AHEAD_MS, SKEW_MS
 from gossipchat.log.entry import MAX_HLC
 from gossipchat.log.feed import Feed, Segment
-from gossipchat.membership.events import RememberMember
+from gossipchat.membership.events import RememberCounter, RememberMember
 from gossipchat.store import tables
 from gossipchat.store.database import PREV, column, mark, unsigned, value
 from gossipchat.store.reader import MAX_ROOMS, NEWEST_FIRST
+from gossipchat.store.tables import facts
 from gossipchat.types import AuthorKey, FeedId, RoomName
 
 
@@ -34,14 +35,10 @@ class StoredState(StoredChat, frozen=True):
     """As ``RememberCounter`` left them."""
     last_n: int
     """The last arrival number that may have been given away."""
-    aside: Path | None = None
-    """Where the file is that was damaged, or old; this one began anew."""
-    is_old: bool = False
-    """It was sound, but had the tables of an older release."""
-    is_unread: bool = False
-    """It is the disk that does not give back all of it."""
+    trouble: str = ""
+    """Why the file was set aside just now and this one began anew, for people."""
     salvage_from: Path | None = None
-    """The same, until all that is left of it has been taken over."""
+    """Where that file is, until all that is left of it has been taken over."""
 
 
 def read_state(
@@ -62,8 +59,8 @@ def read_state(
     return StoredState(
         feeds={feed.id: feed for feed in _feeds(database)},
         rooms={name: place for place, name in sorted(_newest_in_rooms(database))},
-        members=tuple(tables.members(database)),
-        counters={one.what: one.value for one in tables.counters(database)},
+        members=tuple(facts(database, RememberMember)),
+        counters={one.what: one.value for one in facts(database, RememberCounter)},
         highest_hlc=0 if highest is None else unsigned(highest),
         highest_own=0 if highest_own is None else unsigned(highest_own),
         last_n=last_n,
@@ -73,7 +70,7 @@ def read_state(
         next_due_ms=value(database, tables.NEXT_DUE),
         rules=tuple(tables.rule_entries(database)),
         records=tuple(tables.room_records(database)),
-        room_names=tuple(tables.room_names(database)),
+        room_names=tuple(facts(database, RememberRoom)),
         is_unsettled=bool(mark(database, "unsettled")),
     )
 

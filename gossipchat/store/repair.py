@@ -19,9 +19,9 @@ from bisect import bisect_left
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, suppress
 from datetime import UTC, datetime
+from functools import partial
 from itertools import count
 from pathlib import Path
-from typing import NamedTuple
 
 from gossipchat.chat.events import RoomRecord
 from gossipchat.chat.messages import ROOM_CHANGE, ROOM_KEY, ROOM_WELCOME
@@ -37,8 +37,13 @@ from gossipchat.store.database import damaged, mark, set_mark, unsigned, value
 from gossipchat.store.reader import Reader
 from gossipchat.types import FeedId
 
-MAX_ENTRIES = 512
-"""Entries checked in one step: a run may hold 256."""
+CHECKED_RUNS, CHECKED_ENTRIES, SALVAGED_BYTES = 32, 512, 32 * 1024
+"""One step of the check, and of a salvage: its signatures take a few milliseconds."""
+
+_ASIDE = "it is {} now; what can be read of it, and what other members hold, comes back"
+OLD = f"the database is of an older gossipchat: {_ASIDE}"
+BROKEN = f"the database was damaged: {_ASIDE}"
+UNREAD = f"{BROKEN}; the disk fails to read all of it (see the system's log, dmesg)"
 
 
 def check_file(database: sqlite3.Connection, path: Path) -> None:
@@ -69,43 +74,35 @@ def is_readable(path: Path, files: ExitStack) -> bool:
     return True
 
 
-class CheckedRuns(NamedTuple):
-    """One step of ``check_runs``."""
-
-    last_n: int | None
-    """Where the next step goes on; None: all has been checked."""
-    damaged: tuple[RunDamaged, ...]
-
-
-def check_runs(reader: Reader, after_n: int, most: int) -> CheckedRuns:
+def check_runs(reader: Reader, last_n: int) -> Iterator[list[RunDamaged]]:
     """
-    Check hashes and signatures of *most* runs behind arrival number *after_n*.
+    Check the runs up to arrival number *last_n* in steps; the damaged ones of each.
 
     Raises StoreDamaged when a run is whole, but not what the tables say of it.
     """
-    last_n, left, lost = None, MAX_ENTRIES, []
-    rows = reader.database.execute(
+    n = 0
+    while rows := reader.database.execute(
         "SELECT n, feed, author, epoch, signed, first, last, tip, encoded"
-        " FROM runs JOIN feeds ON id = feed WHERE n > ? ORDER BY n LIMIT ?",
-        (after_n, most),
-    )
-    for n, feed, author, epoch, signed, first, last, tip, encoded in rows.fetchall():
-        try:
-            run, place = Run.parse(encoded), (author, unsigned(signed), first, last)
-            if check(run) != tip or (*run.signed, run.first, run.last) != place:
-                raise damaged(reader.path, "a run is not in its place")
-        except DecodeError:
-            before = "SELECT tip FROM runs WHERE feed = ? AND last = ?"
-            prev = value(reader.database, before, feed, first - 1) or GENESIS
-            id = FeedId(author, unsigned(epoch))
-            lost.append(RunDamaged(id, Segment(first, last, prev, tip)))
-        last_n, left = n, left - (last - first + 1)
-        if left <= 0:
-            break
-    return CheckedRuns(last_n, tuple(lost))
+        " FROM runs JOIN feeds ON id = feed WHERE n > ? AND n <= ? ORDER BY n LIMIT ?",
+        (n, last_n, CHECKED_RUNS),
+    ).fetchall():
+        found = []
+        for n, feed, author, epoch, signed, first, last, tip, encoded in rows:
+            try:
+                run, place = Run.parse(encoded), (author, unsigned(signed), first, last)
+                if check(run) != tip or (*run.signed, run.first, run.last) != place:
+                    raise damaged(reader.path, "a run is not in its place")
+            except DecodeError:
+                before = "SELECT tip FROM runs WHERE feed = ? AND last = ?"
+                prev = value(reader.database, before, feed, first - 1) or GENESIS
+                id = FeedId(author, unsigned(epoch))
+                found.append(RunDamaged(id, Segment(first, last, prev, tip)))
+            if n + last - first + 1 >= rows[0][0] + CHECKED_ENTRIES:
+                break
+        yield found
 
 
-def set_aside(path: Path, wall_ms: int, what: str = "damaged") -> Path:
+def set_aside(path: Path, wall_ms: int, is_old: bool = False) -> Path:
     """
     Rename *path* and what belongs to it, and begin a new store in its place.
 
@@ -113,6 +110,7 @@ def set_aside(path: Path, wall_ms: int, what: str = "damaged") -> Path:
     taken over. Returns where the damaged one is now, which the mark ``salvage`` says,
     too, until all its runs have been read. Raises OSError or sqlite3.Error.
     """
+    what = "old" if is_old else "damaged"
     stamp = f"{path}.{what}-{datetime.fromtimestamp(wall_ms / 1000, UTC):%Y%m%d-%H%M%S}"
     aside, numbers = Path(stamp), count(2)
     while aside.exists():
@@ -123,10 +121,10 @@ def set_aside(path: Path, wall_ms: int, what: str = "damaged") -> Path:
     found: list[tables.Fact | RoomRecord] = []
     last_n = wall_ms // 1000  # if the last can't be read: more than anybody has given
     with closing(sqlite3.connect(aside)) as old:
-        readers = tables.members, tables.room_names, _sound_records, tables.counters
-        for read in readers:
+        kinds = map(partial(tables.facts, old), tables.FACTS)
+        for facts in (*kinds, _sound_records(old)):
             with suppress(Exception):  # any column may hold anything
-                found.extend(read(old))
+                found.extend(facts)
         with suppress(Exception):
             last_n = max(last_n, value(old, "SELECT max(n) FROM entries") or 0)
     sqlite.create(path)
@@ -155,24 +153,15 @@ def _sound_records(old: sqlite3.Connection) -> Iterator[RoomRecord]:
             yield record
 
 
-class Salvage(NamedTuple):
-    """Part of what is left."""
-
-    runs: tuple[Run, ...]
-    """Their signatures were not checked."""
-    last_n: int | None
-    """Where to go on; None: this was the end."""
-
-
-def salvage(path: Path, after_n: int, max_bytes: int) -> Salvage:
+def salvage(path: Path) -> Iterator[list[Run]]:
     """
-    Runs of the damaged file *path* behind the arrival number *after_n*: about
-    *max_bytes*, one at least.
+    The runs of the damaged file *path*, a few at a time and unchecked.
 
     Only runs are read: each proves itself by its signature, so nothing else of such a
     file need be believed.
     """
     runs: list[Run] = []
+    after_n = 0
     # Unreadable as a whole: it was moved away, or is no database at all any more.
     # SQLite's complaint may quote damaged bytes, which Python can't read then
     with suppress(sqlite3.Error, UnicodeError), closing(sqlite.connect(path)) as old:
@@ -183,10 +172,10 @@ def salvage(path: Path, after_n: int, max_bytes: int) -> Salvage:
             ((after_n, encoded),) = rows
             with suppress(DecodeError, TypeError, ValueError):
                 runs.append(Run.parse(encoded))
-                max_bytes -= len(encoded)
-            if max_bytes <= 0:
-                return Salvage(tuple(runs), after_n)
-    return Salvage(tuple(runs), None)
+            if sum(len(run.encoded) for run in runs) >= SALVAGED_BYTES:
+                yield runs
+                runs = []
+    yield runs
 
 
 def _next_run(old: sqlite3.Connection, after_n: int) -> list[tuple[int, bytes]] | None:

@@ -7,6 +7,7 @@ A run is kept as it was signed, in ``runs``. Of each of its lines a row is made 
 
 from __future__ import annotations
 
+import json
 import sqlite3
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
@@ -14,8 +15,9 @@ from contextlib import suppress
 from functools import lru_cache
 from hashlib import sha256
 from itertools import chain
+from typing import TypeVar
 
-from msgspec import Struct, msgpack
+from msgspec import Struct, convert, msgpack, to_builtins
 from msgspec.structs import replace
 
 from gossipchat.chat import events
@@ -35,7 +37,7 @@ from gossipchat.store.database import PREV, column, set_mark, unsigned, value
 from gossipchat.store.reader import OLDEST_FIRST
 from gossipchat.store.retention import RULES, Retention
 from gossipchat.store.search import words_apart
-from gossipchat.types import Address, AuthorKey, EntryId, FeedId, RoomName
+from gossipchat.types import AuthorKey, EntryId, FeedId, RoomName
 
 ROW_BYTES = 1_500
 """About what the pages touched by one more entry add to the write-ahead log."""
@@ -104,7 +106,7 @@ class LogTables:
         for place, stored in enumerate(batch.runs):
             run = stored.run
             feed = self._feed(run.feed, run.signed.epoch)
-            if taken[run.feed].within(run.first, run.last) or self._renew(feed, stored):
+            if taken[run.feed].within(run.first, run.last) or self._renew(feed, run):
                 again.append(place)
             else:
                 taken[run.feed] = taken[run.feed].union(span(run.first, run.last))
@@ -117,9 +119,8 @@ class LogTables:
             set_mark(self.database, "unsettled", 1)
         return events.Persisted(batch.number, first_n, tuple(again))
 
-    def _renew(self, feed: _KnownFeed, stored: StoredRun) -> bool:
-        """Whether *stored* is held. Its bytes are put right then: see ``repair``."""
-        run = stored.run
+    def _renew(self, feed: _KnownFeed, run: Run) -> bool:
+        """Whether *run* is held. Its bytes are put right then: see ``repair``."""
         if run.first > feed.last:
             return False
         found = self._execute(
@@ -129,7 +130,7 @@ class LogTables:
         ).fetchone()
         if found is None:
             return False
-        if found[1:] != (run.first, run.last, stored.tip):
+        if found[1:] != (run.first, run.last, run.tip):
             raise StoreError("another branch of this feed is kept in its place")
         renew = "UPDATE runs SET encoded = ? WHERE n = ?"
         self._execute(renew, (run.encoded, found[0]))
@@ -139,7 +140,7 @@ class LogTables:
         self, feed: _KnownFeed, stored: StoredRun, batch: Persist
     ) -> Iterator[tuple[str, tuple[object, ...]]]:
         """Count a new run and keep what outlives it; its rows, each with its table."""
-        run, tip, author = stored.run, stored.tip, stored.run.feed.author
+        run, tip, author = stored.run, stored.run.tip, stored.run.feed.author
         follows = run.first == feed.last + 1 and (not feed.last or run.prev == feed.tip)
         if batch.own and not follows:
             raise StoreError("what was said just before this could not be written")
@@ -322,6 +323,13 @@ def rule_entries(database: sqlite3.Connection) -> Iterator[Line]:
 
 
 Fact = RememberMember | ForgetMember | RememberCounter | RememberRoom | events.Settled
+Remembered = TypeVar("Remembered", bound=Fact)
+FACTS: dict[type, str] = {
+    RememberMember: "member",
+    RememberCounter: "counter",
+    RememberRoom: "room",
+}
+_MEMBERS = "FROM facts WHERE kind = 'member'"
 
 MAX_MEMBERS = 10_000
 REMEMBERED_MS = 30 * 24 * 3600 * 1000
@@ -333,16 +341,12 @@ def remember(database: sqlite3.Connection, fact: Fact | RoomRecord) -> None:
     """Write *fact* in the place of an earlier one about the same."""
     execute = database.execute
     match fact:
-        case RememberMember(name, address, key, wall_ms, left):
-            row = name.encode(errors="surrogateescape"), *address, key, wall_ms, left
-            execute("REPLACE INTO members VALUES (?, ?, ?, ?, ?, ?)", row)
+        case RememberMember(key) | RememberCounter(key) | RememberRoom(key):
+            # ``json`` and ``ascii`` take names that are no proper text, too
+            row = ascii(key), getattr(fact, "wall_ms", 0), json.dumps(to_builtins(fact))
+            execute("REPLACE INTO facts VALUES (?, ?, ?, ?)", (FACTS[type(fact)], *row))
         case ForgetMember(name):
-            encoded = name.encode(errors="surrogateescape")
-            execute("DELETE FROM members WHERE name = ?", (encoded,))
-        case RememberCounter(what, count):
-            execute("REPLACE INTO counters VALUES (?, ?)", (what, str(count)))
-        case RememberRoom(id, room):
-            execute("REPLACE INTO room_names VALUES (?, ?)", (id, room))
+            execute(f"DELETE {_MEMBERS} AND key = ?", (ascii(name),))
         case events.Settled():
             set_mark(database, "unsettled", 0)
         case RoomRecord(entry, kind, body):
@@ -360,23 +364,17 @@ def remember(database: sqlite3.Connection, fact: Fact | RoomRecord) -> None:
 def trim_members(database: sqlite3.Connection) -> None:
     """Forget the members above ``MAX_MEMBERS`` and beyond ``REMEMBERED_MS``."""
     database.execute(
-        "DELETE FROM members WHERE alive < (SELECT max(alive) FROM members) - ?"
-        " OR name IN (SELECT name FROM members ORDER BY alive DESC LIMIT -1 OFFSET ?)",
+        f"DELETE {_MEMBERS} AND (alive < (SELECT max(alive) {_MEMBERS}) - ?"
+        f" OR key IN (SELECT key {_MEMBERS} ORDER BY alive DESC LIMIT -1 OFFSET ?))",
         (REMEMBERED_MS, MAX_MEMBERS),
     )
 
 
-def members(database: sqlite3.Connection) -> Iterator[RememberMember]:
-    """Those that were last alive first."""
-    rows = database.execute("SELECT * FROM members ORDER BY alive DESC, name")
-    for encoded, host, port, key, alive, left in rows:
-        name = encoded.decode(errors="surrogateescape")
-        yield RememberMember(name, Address(host, port), key, alive, bool(left))
-
-
-def counters(database: sqlite3.Connection) -> Iterator[RememberCounter]:
-    for what, count in database.execute("SELECT * FROM counters ORDER BY what"):
-        yield RememberCounter(what, int(count))
+def facts(database: sqlite3.Connection, kind: type[Remembered]) -> Iterator[Remembered]:
+    """Members that were last alive first; others as they were written."""
+    query = "SELECT fact FROM facts WHERE kind = ? ORDER BY alive DESC, rowid"
+    for (fact,) in database.execute(query, (FACTS[kind],)):
+        yield convert(json.loads(fact), kind)
 
 
 def room_records(database: sqlite3.Connection) -> Iterator[RoomRecord]:
@@ -384,8 +382,3 @@ def room_records(database: sqlite3.Connection) -> Iterator[RoomRecord]:
     rows = database.execute("SELECT * FROM room_records ORDER BY rowid")
     for _, author, epoch, seq, kind, body in rows:
         yield RoomRecord(EntryId(author, unsigned(epoch), seq), kind, body)
-
-
-def room_names(database: sqlite3.Connection) -> Iterator[RememberRoom]:
-    for id, name in database.execute("SELECT * FROM room_names ORDER BY rowid"):
-        yield RememberRoom(id, name)

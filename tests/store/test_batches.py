@@ -12,8 +12,7 @@ import pytest
 
 from gossipchat.chat.events import Persist, Persisted, Revealed
 from gossipchat.errors import StoreError
-from gossipchat.store.store import MAX_WAITING, Store
-from gossipchat.store.writer import MAX_WAL_BYTES
+from gossipchat.store.store import MAX_WAITING, MAX_WAL_BYTES, Store
 from gossipchat.types import EntryId
 from tests.store.builders import (
     BOB,

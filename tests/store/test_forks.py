@@ -103,7 +103,7 @@ def test_a_fork_at_a_rotten_run_shows_each_line_once(
     found = kept.restart(f"UPDATE runs SET encoded = x'{rotten}' WHERE first = 2")
     (machine := Machine(feeds=found.feeds)).open(1)
     for checks in (is_found, True):
-        for damaged in check_runs(kept.reader, 0, 9).damaged if checks else ():
+        for damaged in next(check_runs(kept.reader, 9)) if checks else ():
             machine.feed(damaged)
         for effect in (effects := machine.hear_runs(1, *came)):
             match effect:

@@ -133,7 +133,7 @@ def test_members_and_counters_are_remembered_as_they_were_last(kept: Kept) -> No
 
 def test_of_too_many_members_those_longest_dead_go(kept: Kept) -> None:
     kept.remember(*(member(f"m{n}", WALL + n) for n in range(MAX_MEMBERS + 1500)))
-    assert kept.value("SELECT count(*) FROM members") == MAX_MEMBERS
+    assert kept.value("SELECT count(*) FROM facts") == MAX_MEMBERS
     assert kept.restart().members[-1].name == "m1500"
 
 

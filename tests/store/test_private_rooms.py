@@ -201,7 +201,7 @@ def test_who_is_invited_sees_by_whom_and_joins_or_not() -> None:
     assert ann.members() == "ann bob"
     assert not dan.chat.private_rooms.named
     for home in (ann, bob, cat, dan):
-        assert not check_runs(home.reader, 0, 99).damaged
+        assert not any(check_runs(home.reader, 10**6))
 
 
 def test_an_invitation_brings_the_rules_and_the_past_only_if_that_is_said() -> None:

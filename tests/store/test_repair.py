@@ -2,6 +2,7 @@
 
 import os
 import sqlite3
+from itertools import chain
 from pathlib import Path
 
 import pytest
@@ -29,20 +30,18 @@ def runs(kept: Kept) -> list[Run]:
 
 
 def look(kept: Kept) -> tuple[RunDamaged, ...]:
-    return kept.ask(lambda reader: check_runs(reader, 0, 999)).damaged
+    return kept.ask(lambda reader: (*chain(*check_runs(reader, 999)),))
 
 
-def left_in(path: Path | None, after_n: int | None = 0) -> list[Run]:
-    """All runs that a damaged file gives, in steps."""
-    if path is None or after_n is None:
-        return []
-    step = salvage(path, after_n, 10_000)
-    return [*step.runs, *left_in(path, step.last_n)]
+def left_in(path: Path | None) -> list[Run]:
+    return [*chain(*salvage(path))] if path else []
 
 
 def test_what_is_whole_is_found_whole_step_by_step(kept: Kept, runs: list[Run]) -> None:
-    steps = [check_runs(kept.reader, after, 200) for after in (0, 200, 300)]
-    assert steps == [(200, ()), (300, ()), (None, ())]
+    for _ in range(6):
+        kept.say(*["long"] * 256)
+    assert [*check_runs(kept.reader, 64)] == [[]] * 2
+    assert [*check_runs(kept.reader, 9999)] == [[]] * 12
 
 
 FLIPPED = "CAST(substr(encoded, 1, length(encoded) - 1) || '!' AS BLOB)"
@@ -59,7 +58,7 @@ def test_a_rotten_run_is_taken_again_and_its_lines_stay(
     assert look(kept) == (RunDamaged(run.feed, Segment.of(run)),)
     assert kept.put(run).again == (0,), "so nobody is shown it anew"
     assert (look(kept), kept.lines()) == ((), before)
-    assert kept.restart().aside is None
+    assert kept.restart().salvage_from is None
 
 
 def test_a_text_that_is_no_text_any_more_hides_no_others(kept: Kept) -> None:
@@ -87,13 +86,15 @@ def test_damage_that_is_met_in_use_moves_the_file_aside_at_the_next_start(
 ) -> None:
     kept.index_words()
     found = kept.restart(*UNSEEN[what])
-    if sqlite3.sqlite_version_info < (3, 44) or not found.aside:  # later ones see more
+    if (
+        sqlite3.sqlite_version_info < (3, 44) or not found.salvage_from
+    ):  # later ones see more
         with pytest.raises(StoreDamaged, match="start this node"):
             look(kept)
             kept.found("line")
             kept.ask(lambda reader: reader.history(LOBBY, None, 999, True))
         kept.restart()
-    assert left_in(kept.opening.aside) == runs
+    assert left_in(kept.opening.salvage_from) == runs
 
 
 def test_what_is_said_is_kept_though_words_cannot_be_indexed(kept: Kept) -> None:
@@ -101,7 +102,7 @@ def test_what_is_said_is_kept_though_words_cannot_be_indexed(kept: Kept) -> None
     first = kept.say("1", own=True)
     until(lambda: mark(kept.reader.database, "damaged"))
     assert kept.store.ok
-    assert [first, kept.say("2", own=True)] == left_in(kept.restart().aside)
+    assert [first, kept.say("2", own=True)] == left_in(kept.restart().salvage_from)
 
 
 def test_what_can_not_be_read_is_blamed_on_the_disk(kept: Kept) -> None:
@@ -116,25 +117,25 @@ def test_what_can_not_be_read_is_blamed_on_the_disk(kept: Kept) -> None:
     for _ in range(2):
         with pytest.raises(StoreError, match="dmesg"):
             kept.ask(meet_it)
-    assert kept.restart().aside is None
+    assert kept.restart().salvage_from is None
 
 
 def test_what_is_older_or_makes_no_sense_is_set_aside_and_read(kept: Kept) -> None:
     """Not even SQLite's complaint can be read of the second."""
     kept.remember(RememberCounter("clock", 5))
     run, found = kept.say("1"), kept.restart(f"PRAGMA user_version = {FORMAT - 1}")
-    assert found.is_old and ".db.old-" in str(found.aside)
-    assert (left_in(found.aside), found.counters) == ([run], {"clock": 5})
+    assert "older gossipchat" in found.trouble and ".db.old-" in str(found.salvage_from)
+    assert (left_in(found.salvage_from), found.counters) == ([run], {"clock": 5})
     nonsense = "sql = 'CREATE ' || CAST(x'afaf' AS TEXT) WHERE name = 'rooms'"
     run, found = kept.say("2"), kept.restart(f"UPDATE sqlite_schema SET {nonsense}")
-    assert (left_in(found.aside), found.is_old, kept.texts()) == ([run], False, [])
+    assert (left_in(found.salvage_from), kept.texts()) == ([run], [])
+    assert f"was damaged: it is {found.salvage_from} now" in found.trouble
 
 
 def test_nonsense_about_members_keeps_nothing_else_from_being_read(kept: Kept) -> None:
     kept.remember(RememberCounter("clock", 5))
-    odd = "CREATE TABLE members AS SELECT x'61' name, NULL, 'port', 1, 1 alive, 0"
-    run = kept.say("1")
-    found = kept.restart(f"DROP TABLE members; {odd}; PRAGMA user_version = 1")
+    odd = "INSERT INTO facts VALUES ('member', 1, 1, '[1]')"
+    run, found = kept.say("1"), kept.restart(odd)
     assert (left_in(found.salvage_from), found.counters) == ([run], {"clock": 5})
 
 
@@ -143,13 +144,13 @@ def test_a_rotten_line_that_waits_for_its_time_is_damage(kept: Kept) -> None:
     kept.persist(altered(run := kept.ann.compose([said()]), due_ms=WALL))
     kept.restart("UPDATE future SET line = x'c1'")
     assert kept.reveal(WALL).next_due_ms is None
-    assert left_in(kept.restart().aside) == [run]
+    assert left_in(kept.restart().salvage_from) == [run]
 
 
 def test_a_store_cut_short_begins_anew(kept: Kept, runs: list[Run]) -> None:
     kept.store.close()
     os.truncate(kept.path, 60 * PAGE)
-    assert kept.restart().aside is not None
+    assert kept.restart().salvage_from is not None
     kept.say("anew")
     assert kept.texts() == ["anew"]
 
@@ -164,13 +165,16 @@ def test_all_but_its_damaged_pages_is_read_of_a_file(
         content[at : at + PAGE] = bytes(PAGE)
     kept.path.write_bytes(content)
     found = kept.restart()
-    assert found.aside == kept.path.with_name("chat.db.damaged-20260921-141320")
+    assert found.salvage_from == kept.path.with_name("chat.db.damaged-20260921-141320")
     assert not found.feeds and found.last_n >= WALL // 1000, "no number is given twice"
     assert left_in(found.salvage_from) == [r for r in runs if r.encoded in content]
-    assert (kept.restart().salvage_from, kept.opening.aside) == (found.aside, None)
+    assert (kept.restart().salvage_from, kept.opening.trouble) == (
+        found.salvage_from,
+        "",
+    )
     kept.store.end_salvage()
     assert kept.restart().salvage_from is None
-    assert found.aside.read_bytes() == content
+    assert found.salvage_from.read_bytes() == content
 
 
 def test_a_file_that_is_nothing_any_more_gives_nothing(tmp_path: Path) -> None:

@@ -16,7 +16,6 @@ from gossipchat.node.status import ClockWarnings
 from gossipchat.node.upkeep import ROUND_PAUSE, STEP_PAUSE
 from gossipchat.replication.events import FloorRaised, RunDamaged, Salvaged
 from gossipchat.store.config import StoreConfig
-from gossipchat.store.repair import CheckedRuns, Salvage
 from gossipchat.types import AuthorKey, EntryId, NodeName
 from tests.shell.node.builders import Reactor
 from tests.store.builders import pen, said
@@ -38,7 +37,7 @@ class Bench(Reactor):
     def ask(self, *asked: Any) -> None:
         asked[-1](self.answers.pop(0))
 
-    trim = ask
+    trim, reader = ask, None
 
     def end_salvage(self) -> None:
         self.heard.append("end")
@@ -49,16 +48,11 @@ class Bench(Reactor):
 
 
 LOST = RunDamaged(ANN.feed, Segment.of(RUNS[2]))
-ENDS = [
-    (CheckedRuns(None, ()), []),
-    (CheckedRuns(100, ()), []),  # what came since the start is not looked at again
-    (StoreError("the disk fails"), ["the disk fails"]),
-]
 
 
-@pytest.mark.parametrize(("last", "told"), ENDS)
+@pytest.mark.parametrize(("last", "told"), [(None, []), (StoreError("why"), ["why"])])
 def test_runs_are_checked_once_and_step_by_step(last: object, told: list[Any]) -> None:
-    bench = Bench(CheckedRuns(9, (LOST,)), last, "not asked for")
+    bench = Bench([LOST], last, "not asked for")
     bench.begin(bench.upkeep.check(100))
     assert len(bench.answers) == 2
     bench.pump([STEP_PAUSE] * 9)
@@ -73,13 +67,6 @@ def test_who_says_more_than_others_keep_is_told_until_it_is_over() -> None:
         bench.advance(config.trim_interval)
         is_told = "MiB today: others keep the newest 64" in str(bench.upkeep.troubles)
         assert is_told == (bench.said_today == 80 << 20)
-
-
-@pytest.mark.parametrize("why", ["dmesg", "an older gossipchat", "damaged: it is"])
-def test_people_are_told_why_a_file_was_set_aside(why: str) -> None:
-    bench = Bench()
-    bench.upkeep.note_opened(Mock(is_unread=why == "dmesg", is_old="older" in why))
-    assert why in bench.upkeep.troubles["aside"]
 
 
 def test_when_much_has_come_it_is_trimmed_soon_until_that_is_cancelled() -> None:
@@ -103,7 +90,7 @@ def test_what_is_lacking_of_a_damaged_file_is_offered_until_held(rounds: int) ->
     def holds(id: EntryId) -> bool:
         return id.seq % 2 == 0 or (rounds == 1 and len(bench.heard) == 2)
 
-    bench = Bench(*[Salvage((*RUNS[:2],), 2), Salvage((*RUNS[2:],), None)] * 9)
+    bench = Bench(*[RUNS[:2], RUNS[2:], None] * 9)
     bench.ok = False
     bench.begin(bench.upkeep.salvage(Path(), holds))
     bench.pump([ROUND_PAUSE] * 3)
