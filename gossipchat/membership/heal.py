@@ -112,8 +112,9 @@ def dead_members(state: MembershipState) -> list[MemberRecord]:
 def _ping_dead(
     state: MembershipState, name: NodeName, address: Address, by_name: bool = True
 ) -> SendPacket:
-    seq_no = state.ping(name, on_ack(_dead_acked, name, address, by_name)).seq_no
-    return SendPacket(address, (encode(Ping(seq_no, name if by_name else NO_NAME)),))
+    ping = state.ping(name, on_ack(_dead_acked, name, address, by_name))
+    ping = ping if by_name else Ping(ping.seq_no, NO_NAME)
+    return SendPacket(address, (encode(ping),))
 
 
 def _dead_acked(
