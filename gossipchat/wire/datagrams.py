@@ -23,7 +23,7 @@ from msgspec import Struct
 from gossipchat.errors import DecodeError
 from gossipchat.types import Address, AuthorKey, FeedId
 from gossipchat.wire import frames
-from gossipchat.wire.frames import Array, Hash, Key, Seq
+from gossipchat.wire.frames import Array, Hash, Key, Seq, UnknownFrame
 
 
 class DigestTold(Array, frozen=True, tag=0):
@@ -60,13 +60,7 @@ class HasAsked(_OfFeed, frozen=True, tag=3):
     seq: Seq
 
 
-class UnknownDatagram(Struct, frozen=True):
-    """Of another version: skipped and counted."""
-
-    kind: int
-
-
-Datagram = DigestTold | DialBack | HasUpTo | HasAsked | UnknownDatagram
+Datagram = DigestTold | DialBack | HasUpTo | HasAsked | UnknownFrame
 _TYPES = {kind.__struct_config__.tag: kind for kind in get_args(Datagram)}
 
 
@@ -93,36 +87,27 @@ class DatagramReceived(Struct, frozen=True):
     datagram: Datagram
 
 
-UNUSED_SEQ_NO = 0
-MARK = b"gc"
-VERSION = 2
+MARK, VERSION = b"gc", b"\2"
 MAX_OWN_BYTES = 1024
 """Of a payload; with label and encryption it stays below one packet."""
-
-NOBODY = AuthorKey(bytes(32))
-"""The sender of what can't be read."""
-
-
-def is_datagram(seq_no: int, payload: bytes | None) -> bool:
-    """Whether an ack is none, but one of these."""
-    return seq_no == UNUSED_SEQ_NO and payload is not None and payload.startswith(MARK)
 
 
 def encode_datagram(own: OwnDatagram) -> bytes:
     """The payload. Raises UsageError when it is outside the bounds readers check."""
-    return MARK + bytes([VERSION]) + frames.pack_array(own.datagram, own.sender)
+    return MARK + VERSION + frames.pack_array(own.datagram, own.sender)
 
 
-def decode_datagram(payload: bytes) -> OwnDatagram:
-    """What :func:`encode_datagram` wrote. Raises DecodeError."""
-    if payload[len(MARK) : len(MARK) + 1] != bytes([VERSION]):
-        return OwnDatagram(NOBODY, UnknownDatagram(-1))
+def decode_datagram(payload: bytes) -> OwnDatagram | None:
+    """The reverse; None: it is not marked as one of ours. Raises DecodeError."""
+    if not payload.startswith(MARK + VERSION):
+        of_another_version = OwnDatagram(AuthorKey(bytes(32)), UnknownFrame(-1))
+        return of_another_version if payload.startswith(MARK) else None
     if len(payload) > MAX_OWN_BYTES:
         raise DecodeError("datagram", len(payload), f"at most {MAX_OWN_BYTES} bytes")
     match frames.unpack_array(payload[len(MARK) + 1 :]):
         case (tag, bytes(sender), *fields) if len(sender) == 32:
             if tag not in _TYPES:
-                return OwnDatagram(AuthorKey(sender), UnknownDatagram(tag))
+                return OwnDatagram(AuthorKey(sender), UnknownFrame(tag))
             datagram = frames.read_array([tag, *fields], _TYPES[tag])
             return OwnDatagram(AuthorKey(sender), datagram)
     raise DecodeError("datagram", payload, "an array with type and sender")

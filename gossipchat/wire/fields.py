@@ -1,10 +1,6 @@
 """
 How memberlist and Serf write a message: as a Go struct, which is a msgpack map.
 
-A :class:`Layout` gives each attribute of a message its name and its type in Go:
-
-    Layout(Suspect, Incarnation=U32, Node=MEMBER, From=NAME)
-
 Go writes the msgpack of before 2013, in which bytes are strings (so msgspec can neither
 read nor write it), with fields in the order of their names. We do the same, so that
 captures compare byte for byte. Read is all that a real peer takes: bin and raw, any
@@ -13,16 +9,16 @@ order, unknown fields (ignored), missing or nil ones (zero), and structs as arra
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from functools import lru_cache
+from functools import cache, lru_cache
 from itertools import count
-from typing import Any, Generic, NoReturn, TypeVar
+from typing import Annotated, Any, NoReturn, cast, get_args
 
 import msgpack
 from msgspec import Struct
-from msgspec.structs import astuple
+from msgspec.structs import astuple, fields
 
 from gossipchat.errors import DecodeError, UsageError, shortened
-from gossipchat.types import Address
+from gossipchat.types import Address, NodeName
 
 MAX_NAME_BYTES = 512
 """A member's name. Host names have at most 255; with 512 bytes of tags beside it a
@@ -34,7 +30,18 @@ MAX_VALUES = 300_000
 """In what is larger: Serf's state of the most members and events that we take."""
 
 MISFIT = (ValueError, TypeError, AttributeError)
-Value = TypeVar("Value")
+
+
+def _go_name(attribute: str) -> str:
+    return attribute.title().replace("_", "").replace("Ltime", "LTime")
+
+
+class GoStruct(Struct, frozen=True, rename=_go_name):
+    """
+    A message, with its type byte as tag and its fields in Go's order. ``seq_no`` is
+    Go's ``SeqNo``, unless ``field(name=…)`` says otherwise; ``Addr_Port`` is two fields
+    that make one. A type is one of ``_PLAIN``, or annotated with a ``GoType``.
+    """
 
 
 class GoType(Struct, frozen=True):
@@ -47,66 +54,77 @@ class GoType(Struct, frozen=True):
     """Left out of the struct when it is empty: so Go calls it, and does it."""
 
 
-class Layout(Generic[Value]):
+def encode(message: GoStruct) -> bytes:
+    """Type byte and struct. Raises UsageError for what is unreadable or harmful."""
+    tag: Any = message.__struct_config__.tag
+    return bytes([tag]) + pack_value(of(type(message)).write(message))
+
+
+@cache
+def readers(*kinds: Any) -> dict[int, GoType]:
+    """By its type byte, what reads each kind of message."""
+    tags = ((kind.__struct_config__.tag, kind) for kind in kinds)
+    return {tag: of(kind) for tag, kind in tags if tag is not None}
+
+
+def decode(known: dict[int, GoType], body: bytes, large: bool = False) -> Any:
+    """The message in *body*, by one of the *known* ``readers``. Raises DecodeError."""
+    if not body or body[0] not in known:
+        raise DecodeError("type byte", body[:1], f"one of {sorted(known)}")
+    return known[body[0]].read((unpack_large if large else unpack_value)(body[1:]))
+
+
+@cache
+def of(hint: Any) -> GoType:
+    """How Go has a type of ours."""
+    if isinstance(hint, type(GoStruct)):
+        named = {each.encode_name: of(each.type) for each in fields(hint)}
+        return struct(hint, **named)
+    return _PLAIN.get(hint) or get_args(hint)[-1]
+
+
+def struct(kind: Any = None, **types: GoType) -> GoType:
     """
-    A message as a struct: a field for each attribute, in Go's order and ours.
-    ``Addr_Port`` is two fields that make one attribute.
-
-    Reading raises DecodeError; writing raises UsageError, for what a peer could not
-    read or would come to harm by.
+    Fields of these *types* as a message of that *kind*, or as a tuple. One that does
+    not fit is named: in a DecodeError when it is read, in a UsageError when written.
     """
+    named = [(name.encode().split(b"_"), go) for name, go in types.items()]
+    # each with its only key, if it has but one
+    rows = [(len(keys) == 1 and keys[0], keys, go, go.read) for keys, go in named]
+    order = [key for keys, _ in named for key in keys]
+    blank = dict.fromkeys(sorted(order))
 
-    def __init__(self, message: Callable[..., Value], **fields: GoType) -> None:
-        self.message = message
-        self.type = GoType("a struct", self.read, self.write)
-        named = [(name.encode().split(b"_"), go) for name, go in fields.items()]
-        # each with its only key, if it has but one
-        self._fields = [(len(keys) == 1 and keys[0], keys, go) for keys, go in named]
-        self._keys = [key for keys, _ in named for key in keys]
-        self._sorted = dict.fromkeys(sorted(self._keys))
-        self._omitempty = [key for keys, go in named if go.omitempty for key in keys]
-
-    def pack(self, message: Value) -> bytes:
-        return pack_value(self.write(message))
-
-    def unpack(self, body: bytes) -> Value:
-        return self.read(unpack_value(body))
-
-    def read(self, struct: Any) -> Value:
-        if type(struct) is list:
-            struct = dict(zip(self._keys, struct, strict=False))
-        elif type(struct) is not dict:
-            raise DecodeError("body", struct, "a map of fields")
+    def read(told: Any) -> Any:
+        if type(told) is list:
+            told = dict(zip(order, told, strict=False))
+        elif type(told) is not dict:
+            raise DecodeError("body", told, "a map of fields")
         values = []
-        for key, keys, go in self._fields:
-            value = struct.get(key) if key else [*map(struct.get, keys)]
+        for key, keys, go, convert in rows:
+            value = told.get(key) if key else [*map(told.get, keys)]
             try:
-                values.append(go.read(value))
+                values.append(convert(value))
             except MISFIT:
                 raise DecodeError(keys[0].decode(), value, go.wants) from None
-        return self.message(*values)
+        return kind(*values) if kind else tuple(values)
 
-    def write(self, message: Any) -> dict[bytes, Any]:
-        struct = self._sorted.copy()
-        values = message if self.message is row else astuple(message)
-        for (key, keys, go), value in zip(self._fields, values, strict=True):
+    def write(message: Any) -> dict[bytes, Any]:
+        told, values = blank.copy(), astuple(message) if kind else message
+        for (key, keys, go, _), value in zip(rows, values, strict=True):
             try:
-                if key:
-                    struct[key] = go.write(value)
+                if go.omitempty and not value:
+                    for each in keys:
+                        del told[each]
+                elif key:
+                    told[key] = go.write(value)
                 else:
-                    struct.update(zip(keys, go.write(value), strict=True))
+                    told.update(zip(keys, go.write(value), strict=True))
             except MISFIT:
                 what = f"{keys[0].decode()} = {shortened(value)}"
                 raise UsageError(f"{what}, but it must be {go.wants}") from None
-        for key in self._omitempty:
-            if not struct[key]:
-                del struct[key]
-        return struct
+        return told
 
-
-def row(*values: Any) -> tuple[Any, ...]:
-    """The message of a struct that needs no class."""
-    return values
+    return GoType("a struct", read, write)
 
 
 def misfit() -> NoReturn:
@@ -177,23 +195,27 @@ def or_nil(go: GoType, nil: object = None) -> GoType:
     )
 
 
-U8, U16, U32, I64, U64 = (uint(2**bits - 1) for bits in (8, 16, 32, 63, 64))
-BOOL = plain("true or false", bool, False)
-BYTES, PAYLOAD = plain("bytes", bytes, b""), plain("bytes", bytes, None)
-TEXT = string(0, MAX_SHORT_BYTES)
-NAME, MEMBER = string(0, MAX_NAME_BYTES), string(1, MAX_NAME_BYTES)
+BYTE, PORT = uint(255), uint(65_535)
+BOOL, BYTES = plain("true or false", bool, False), plain("bytes", bytes, b"")
+TEXT, NAME = string(0, MAX_SHORT_BYTES), string(0, MAX_NAME_BYTES)
 _address = lru_cache(4096)(Address.from_packed)  # ten times what the rest costs
 ADDRESS = GoType(
     "an IP address and a port",
-    lambda pair: _address(BYTES.read(pair[0]), U16.read(pair[1])),
-    lambda address: (address.packed, U16.write(address.port)),
+    lambda pair: _address(BYTES.read(pair[0]), PORT.read(pair[1])),
+    lambda address: (address.packed, PORT.write(address.port)),
 )
 """Port 0 stays 0: the receiver's own is meant."""
 
+_PLAIN = {bool: BOOL, bytes: BYTES, str: TEXT, NodeName: NAME, Address: ADDRESS}
+Payload = Annotated[bytes | None, plain("bytes", bytes, None)]
+U8 = Annotated[int, BYTE]
+U32 = Annotated[int, uint(2**32 - 1)]
+U64 = Annotated[int, uint(2**64 - 1)]
+Named = Annotated[NodeName, string(1, MAX_NAME_BYTES)]
+
 
 def pack_value(value: object) -> bytes:
-    packed: bytes = msgpack.Packer(use_bin_type=False).pack(value)
-    return packed
+    return cast(bytes, msgpack.Packer(use_bin_type=False).pack(value))
 
 
 def unpack_value(body: bytes) -> Any:
@@ -210,8 +232,10 @@ def unpack_large(body: bytes) -> Any:
     """The same of any length, counting: 20 MB of lists would become a gigabyte."""
     with suppress(DecodeError):
         return unpack_value(body)
+    unpacker = msgpack.Unpacker(raw=True, max_ext_len=0, max_buffer_size=len(body) or 1)
+    unpacker.feed(body)
     try:
-        return _walk(body, _unpacker(body), count())
+        return _walk(body, unpacker, count())
     except (ValueError, IndexError, RecursionError, msgpack.OutOfData):
         raise DecodeError("body", body, f"up to {MAX_VALUES} msgpack values") from None
 
@@ -229,22 +253,11 @@ def _walk(body: bytes, unpacker: Any, made: Iterator[int]) -> Any:
     return unpacker.unpack()
 
 
-def split_values(body: bytes) -> Iterator[tuple[bytes, int]]:
-    """
-    The values behind the type byte of *body*, each still packed, and where it ends.
-    Raises DecodeError when one more is asked for than there is.
-    """
-    unpacker, end = _unpacker(body), 1
-    unpacker.read_bytes(1)
-    with suppress(ValueError, msgpack.OutOfData):
-        while True:
-            unpacker.skip()
-            start, end = end, unpacker.tell()
-            yield body[start:end], end
-    raise DecodeError("body", body[end : end + 32], "one more msgpack value")
-
-
-def _unpacker(body: bytes) -> Any:
-    unpacker = msgpack.Unpacker(raw=True, max_ext_len=0, max_buffer_size=len(body) or 1)
-    unpacker.feed(body)
-    return unpacker
+def unpack_head(body: bytes) -> tuple[Any, bytes]:
+    """A value, and the bytes that must follow it in *body*. Raises DecodeError."""
+    with suppress(*MISFIT):
+        try:
+            msgpack.unpackb(body, raw=True, max_array_len=MAX_ITEMS)
+        except msgpack.ExtraData as both:
+            return both.unpacked, both.extra
+    raise DecodeError("body", body, "a msgpack value, and more behind it")

@@ -12,6 +12,7 @@ decrypt, and changes in place; long streams are decrypted in other threads meanw
 import json
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -77,9 +78,7 @@ class KeyRing:
         """
         if len(key) not in KEY_BYTES:
             raise UsageError(f"a key has 16, 24 or 32 bytes, this one {len(key)}")
-        if key in self._ciphers:
-            return
-        if len(self._ciphers) >= MAX_KEYS:
+        if key not in self._ciphers and len(self._ciphers) >= MAX_KEYS:
             raise Refused(f"there are {MAX_KEYS} keys: remove one first")
         self._ciphers = {**self._ciphers, bytes(key): AESGCM(key)}
 
@@ -93,9 +92,7 @@ class KeyRing:
         """Never decrypt with *key* again. Raises Refused for the primary."""
         if key == self.primary:
             raise Refused("that key is the primary: use another first")
-        self._ciphers = {
-            other: cipher for other, cipher in self._ciphers.items() if other != key
-        }
+        self._ciphers = {one: self._ciphers[one] for one in self.keys if one != key}
 
     def encrypt(self, plain: bytes, aad: bytes = b"") -> bytes:
         """*plain* encrypted with the primary key; decrypting needs *aad*, too."""
@@ -124,21 +121,17 @@ class KeyRing:
 def _unpadded(plain: bytes) -> bytes:
     """PKCS7: the last byte says how many were added, 1 to 16, all of them alike."""
     count = plain[-1] if plain else 0
-    padding = bytes([count]) * count
-    if not 1 <= count <= 16 or not plain.endswith(padding):
+    if not 1 <= count <= 16 or not plain.endswith(bytes([count]) * count):
         raise DecodeError("padding", plain[-16:], "1 to 16 equal bytes")
     return plain[:-count]
 
 
 def parse_key(text: str) -> bytes:
     """A key from its base64, as ``serf keygen`` prints it. Raises UsageError."""
-    try:
-        key = b64decode(text.strip(), validate=True)
-    except ValueError:
-        key = b""
-    if len(key) not in KEY_BYTES:
-        raise UsageError("a key is base64 of 16, 24 or 32 bytes, as `keygen` prints it")
-    return key
+    with suppress(ValueError):
+        if len(key := b64decode(text.strip(), validate=True)) in KEY_BYTES:
+            return key
+    raise UsageError("a key is base64 of 16, 24 or 32 bytes, as `keygen` prints it")
 
 
 def format_key(key: bytes) -> str:

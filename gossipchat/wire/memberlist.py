@@ -2,29 +2,23 @@
 memberlist's messages (ping, suspect, alive, push/pull ...), as values and as bytes.
 
 On the wire a message is a type byte and one struct (docs/wire.md). A new one needs its
-class, its row in ``_LAYOUTS`` and its place in ``Message``. What has been decoded is
-within its bounds. The names of attributes are the SWIM paper's.
+class and its place in ``Message``. What has been decoded is within its bounds.
 """
 
-from contextlib import suppress
+from collections.abc import Callable
 from enum import IntEnum
-from functools import lru_cache
-from typing import Any
+from functools import lru_cache, partial
+from typing import Annotated, Any, get_args
 
-from msgspec import Struct
+from msgspec import Struct, field
+from msgspec.structs import replace
 
-from gossipchat.errors import DecodeError, UsageError
+from gossipchat.errors import UsageError
 from gossipchat.types import Address, NodeName
 from gossipchat.wire import datagrams
 from gossipchat.wire import fields as go
 from gossipchat.wire.datagrams import OwnDatagram
-from gossipchat.wire.fields import ADDRESS, BOOL, MEMBER, NAME, U32, GoType, Layout
-
-Vsn = tuple[int, int, int, int, int, int]
-"""Protocol min, max, current, then the delegate's (Serf's) min, max, current."""
-
-OUR_VSN: Vsn = (1, 5, 2, 2, 5, 5)
-"""What a Serf 0.9 agent says of itself; anything else is not admitted by it."""
+from gossipchat.wire.fields import ADDRESS, NAME, U32, GoStruct, GoType, Named
 
 MAX_META_BYTES = 512
 """A member's tags, packed, as in memberlist."""
@@ -32,13 +26,8 @@ MAX_NODES = 65_536
 """Members in a push/pull: six times the 10,000 we are made for, and 320 bytes each
 in the longest stream. At memberlist's limit, 1,048,576, one stream of nonsense would
 cost us some 300 MB as values."""
-MAX_NODE_BYTES = 4_096
-"""One member in a push/pull as it arrives: a name and tags have 512 bytes each.
-Larger ones are refused alone."""
-MAX_USER_STATE_BYTES = 20 << 20
-"""Serf's part of a push/pull, as in memberlist."""
 
-PUSH_PULL, USER = 6, 8
+USER = 8
 NO_NAME = NodeName("")
 
 
@@ -51,65 +40,87 @@ class State(IntEnum):
     LEFT = 3
 
 
-class Ping(Struct, frozen=True):
+def _meta(meta: Any) -> Any:
+    return meta if type(meta) is bytes and len(meta) <= MAX_META_BYTES else go.misfit()
+
+
+def _vsn(vsn: Any) -> bytes:
+    """A shorter one ends the process of a memberlist up to 0.6.0: never pass it on."""
+    return bytes(vsn) if len(vsn) == 6 else go.misfit()
+
+
+_SIX = GoType("6 bytes", lambda vsn: tuple(_vsn(vsn)), _vsn)
+Vsn = Annotated[tuple[int, int, int, int, int, int], _SIX]
+"""Protocol min, max, current, then the delegate's (Serf's) min, max, current."""
+OUR_VSN: Vsn = (1, 5, 2, 2, 5, 5)
+"""What a Serf 0.9 agent says of itself; anything else is not admitted by it."""
+
+_META = go.or_nil(GoType(f"at most {MAX_META_BYTES} bytes", _meta, _meta), b"")
+_STATE = GoType("0..3", lambda number: State(go.BYTE.read(number)), State)
+_SOURCE = replace(ADDRESS, read=lambda pair: ADDRESS.read(pair) if all(pair) else None)
+_Source = Annotated[Address | None, replace(_SOURCE, omitempty=True)]
+_SourceNode = Annotated[NodeName, replace(NAME, omitempty=True)]
+
+
+class Ping(GoStruct, frozen=True, tag=0):
     """Are you there? *node*, when not empty, is who is meant; others stay silent."""
 
-    seq_no: int
+    seq_no: U32
     node: NodeName
-    source: Address | None = None
+    source: _Source = field(default=None, name="SourceAddr_SourcePort")
     """Where the ack goes; None: to where the packet came from."""
-    source_node: NodeName = NO_NAME
+    source_node: _SourceNode = NO_NAME
 
 
-class IndirectPing(Struct, frozen=True):
+class IndirectPing(GoStruct, frozen=True, tag=1):
     """Please ping *node* at *target* for me, and pass its ack on with my *seq_no*."""
 
-    seq_no: int
-    target: Address
+    seq_no: U32
+    target: Address = field(name="Target_Port")
     node: NodeName
     nack: bool
     """Whether we understand a nack when the target stays silent."""
-    source: Address | None = None
-    source_node: NodeName = NO_NAME
+    source: _Source = field(default=None, name="SourceAddr_SourcePort")
+    source_node: _SourceNode = NO_NAME
 
 
-class Ack(Struct, frozen=True):
+class Ack(GoStruct, frozen=True, tag=2):
     """I am there. *payload*: Serf's network coordinate, or None (TCP, relayed)."""
 
-    seq_no: int
-    payload: bytes | None = None
+    seq_no: U32
+    payload: go.Payload = None
 
 
-class Nack(Struct, frozen=True):
+class Nack(GoStruct, frozen=True, tag=11):
     """A helper is there, its target did not answer it in time."""
 
-    seq_no: int
+    seq_no: U32
 
 
-class Suspect(Struct, frozen=True):
+class Suspect(GoStruct, frozen=True, tag=3):
     """*by* got no answer from *node*."""
 
-    incarnation: int
-    node: NodeName
-    by: NodeName
+    incarnation: U32
+    node: Named
+    by: NodeName = field(name="From")
 
 
-class Alive(Struct, frozen=True):
+class Alive(GoStruct, frozen=True, tag=4):
     """*node* lives at *address*, says itself (only it raises *incarnation*)."""
 
-    incarnation: int
-    node: NodeName
-    address: Address
-    meta: bytes
+    incarnation: U32
+    node: Named
+    address: Address = field(name="Addr_Port")
+    meta: Annotated[bytes, _META]
     vsn: Vsn
 
 
-class Dead(Struct, frozen=True):
+class Dead(GoStruct, frozen=True, tag=5):
     """*node* is dead, says *by*; when both are one, it has left gracefully."""
 
-    incarnation: int
-    node: NodeName
-    by: NodeName
+    incarnation: U32
+    node: Named
+    by: NodeName = field(name="From")
 
 
 class UserMessage(Struct, frozen=True):
@@ -118,20 +129,20 @@ class UserMessage(Struct, frozen=True):
     body: bytes
 
 
-class Err(Struct, frozen=True):
+class Err(GoStruct, frozen=True, tag=13):
     """A peer could not make sense of our stream (stream only)."""
 
     error: str
 
 
-class NodeState(Struct, frozen=True):
+class NodeState(GoStruct, frozen=True):
     """One member in a push/pull."""
 
-    name: NodeName
-    address: Address
-    meta: bytes
-    incarnation: int
-    state: State
+    name: Named
+    address: Address = field(name="Addr_Port")
+    meta: Annotated[bytes, _META]
+    incarnation: U32
+    state: Annotated[State, _STATE]
     vsn: Vsn
 
 
@@ -148,6 +159,10 @@ class PushPull(Struct, frozen=True):
 _Probe = Ping | IndirectPing | Ack | Nack
 Message = _Probe | Suspect | Alive | Dead | UserMessage | Err | PushPull | OwnDatagram
 
+_decode: Callable[[bytes], Message] = partial(go.decode, go.readers(*get_args(Message)))
+# Each claim comes several times, and is told several times.
+_encode_claim, _decode_claim = lru_cache(1024)(go.encode), lru_cache(1024)(_decode)
+
 
 def encode(message: Message) -> bytes:
     """
@@ -159,8 +174,10 @@ def encode(message: Message) -> bytes:
     if type(message) is UserMessage and message.body:
         return bytes([USER]) + message.body
     if type(message) is OwnDatagram:
-        message = Ack(datagrams.UNUSED_SEQ_NO, datagrams.encode_datagram(message))
-    return _encode(message)
+        message = Ack(0, datagrams.encode_datagram(message))
+    if not isinstance(message, GoStruct):
+        raise UsageError(f"this {type(message).__name__} can't be sent in a packet")
+    return go.encode(message)
 
 
 def decode(body: bytes) -> Message:
@@ -170,93 +187,6 @@ def decode(body: bytes) -> Message:
     if 0 < len(body) <= 1024 and body[0] in (3, 4, 5):  # nothing long is kept
         return _decode_claim(body)
     message = _decode(body)
-    if type(message) is Ack and datagrams.is_datagram(message.seq_no, message.payload):
-        return datagrams.decode_datagram(message.payload or b"")
+    if type(message) is Ack and message.seq_no == 0 and message.payload:
+        return datagrams.decode_datagram(message.payload) or message
     return message
-
-
-def encode_push_pull(message: PushPull) -> bytes:
-    """Type byte, header, a struct for each member, Serf's state. Raises UsageError."""
-    header = HEADER.pack((len(message.nodes), len(message.user_state), message.join))
-    nodes = map(_encode_node, message.nodes)
-    return b"".join((bytes([PUSH_PULL]), header, *nodes, message.user_state))
-
-
-def decode_push_pull(body: bytes) -> PushPull:
-    """The reverse; a malformed member is left out and counted. Raises DecodeError."""
-    values, nodes = go.split_values(body), []
-    header, end = next(values)
-    count, state_bytes, join = HEADER.unpack(header)
-    for _ in range(count):
-        node, end = next(values)
-        if len(node) <= MAX_NODE_BYTES:
-            with suppress(DecodeError):
-                nodes.append(_decode_node(node))
-    state = body[end : end + state_bytes]
-    if len(state) < state_bytes:
-        raise DecodeError("user state", f"{len(state)} bytes", str(state_bytes))
-    return PushPull(join, tuple(nodes), state, count - len(nodes))
-
-
-def _encode(message: Message) -> bytes:
-    kind = _TYPES.get(type(message))
-    if kind is None:
-        raise UsageError(f"this {type(message).__name__} can't be sent in a packet")
-    return bytes([kind]) + _LAYOUTS[kind].pack(message)
-
-
-def _decode(body: bytes) -> Message:
-    layout = _LAYOUTS.get(body[0]) if body else None
-    if layout is None:
-        raise DecodeError("type byte", body[:1], "a message of memberlist's")
-    return layout.unpack(body[1:])
-
-
-def _meta(meta: Any) -> Any:
-    return meta if type(meta) is bytes and len(meta) <= MAX_META_BYTES else go.misfit()
-
-
-def _vsn(vsn: Any) -> bytes:
-    """A shorter one ends the process of a memberlist up to 0.6.0: never pass it on."""
-    return bytes(vsn) if len(vsn) == 6 else go.misfit()
-
-
-_VSN = GoType("6 bytes", lambda vsn: tuple(_vsn(vsn)), _vsn)
-_META = go.or_nil(GoType(f"at most {MAX_META_BYTES} bytes", _meta, _meta), b"")
-_STATE = GoType("0..3", lambda number: State(go.U8.read(number)), State)
-_SOURCE = GoType(
-    ADDRESS.wants,
-    lambda pair: ADDRESS.read(pair) if all(pair) else None,
-    lambda source: ADDRESS.write(source) if source else (None, None),
-    omitempty=True,
-)
-_SOURCE_NODE = GoType(NAME.wants, NAME.read, NAME.write, omitempty=True)
-_ASKER = {"SourceAddr_SourcePort": _SOURCE, "SourceNode": _SOURCE_NODE}
-_PLACE = {"Addr_Port": ADDRESS, "Meta": _META}
-
-_LAYOUTS: dict[int, Layout[Message]] = {
-    0: Layout(Ping, SeqNo=U32, Node=NAME, **_ASKER),
-    1: Layout(
-        IndirectPing, SeqNo=U32, Target_Port=ADDRESS, Node=NAME, Nack=BOOL, **_ASKER
-    ),
-    2: Layout(Ack, SeqNo=U32, Payload=go.PAYLOAD),
-    3: Layout(Suspect, Incarnation=U32, Node=MEMBER, From=NAME),
-    4: Layout(Alive, Incarnation=U32, Node=MEMBER, **_PLACE, Vsn=_VSN),
-    5: Layout(Dead, Incarnation=U32, Node=MEMBER, From=NAME),
-    11: Layout(Nack, SeqNo=U32),
-    13: Layout(Err, Error=go.TEXT),
-}
-_TYPES = {layout.message: kind for kind, layout in _LAYOUTS.items()}
-HEADER = Layout(
-    go.row,
-    Nodes=go.uint(MAX_NODES),
-    UserStateLen=go.uint(MAX_USER_STATE_BYTES),
-    Join=BOOL,
-)
-_NODE = Layout(
-    NodeState, Name=MEMBER, **_PLACE, Incarnation=U32, State=_STATE, Vsn=_VSN
-)
-
-# Each claim and each member comes several times, and is told several times.
-_encode_claim, _decode_claim = lru_cache(1024)(_encode), lru_cache(1024)(_decode)
-_encode_node, _decode_node = lru_cache(4096)(_NODE.pack), lru_cache(4096)(_NODE.unpack)

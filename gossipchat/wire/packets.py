@@ -8,7 +8,6 @@ compression; a compound of several messages. The last two may hold each other.
 
 import struct
 from collections.abc import Sequence
-from itertools import chain
 from typing import NamedTuple
 from zlib import crc32
 
@@ -34,7 +33,7 @@ MAX_PARTS = 127
 counts the bytes of the lengths in eight bits and reads nonsense from 128 parts on."""
 
 COMPOUND, COMPRESS, HAS_CRC, LABEL = 7, 9, 12, 0xF4
-COMPRESSED = go.Layout(go.row, Algo=go.uint(0), Buf=go.BYTES)
+COMPRESSED = go.struct(Algo=go.uint(0), Buf=go.BYTES)
 """Algorithm 0 is LZW, and there has never been another."""
 
 
@@ -121,7 +120,7 @@ def _unfold(packet: bytes) -> Unpacked:
             elif packet[0] == COMPOUND:
                 stack += [(part, depth - 1) for part in reversed(_split_parts(packet))]
             else:
-                _, packed = COMPRESSED.unpack(packet[1:])
+                _, packed = COMPRESSED.read(go.unpack_value(packet[1:]))
                 limit, may_expand = may_expand, 0  # what fails has used it all up
                 plain = expand(packed, limit)
                 may_expand = limit - len(plain)
@@ -173,7 +172,7 @@ def _split_parts(packet: bytes) -> list[bytes]:
 
 def wrap(plain: bytes) -> bytes:
     """*plain* as a compressed message; can come out longer."""
-    return bytes([COMPRESS]) + COMPRESSED.pack((0, compress(plain)))
+    return bytes([COMPRESS]) + go.pack_value(COMPRESSED.write((0, compress(plain))))
 
 
 # LZW as memberlist uses it is GIF's kind, low bits first, bytes as literals. Codes
@@ -193,14 +192,12 @@ _LITERALS = (*(bytes([byte]) for byte in range(256)), b"", b"")
 
 def compress(plain: bytes) -> bytes:
     """*plain* packed, byte for byte as Go's writer packs it; some 0.2 ms a kilobyte."""
-    if not plain:
-        return (CLEAR | END << FIRST_WIDTH).to_bytes(3, "little")
     packed = bytearray()
     bits, held = CLEAR, FIRST_WIDTH
     sequences: dict[int, int] = {}
     width, last = FIRST_WIDTH, END
-    pending = plain[0]  # the code of what has been read, but is not written yet
-    for byte in chain(plain[1:], (END,)):  # with END no sequence goes on
+    pending, *rest = *plain, END  # pending: the code of what is read, but not written
+    for byte in rest:  # with END no sequence goes on
         longer = pending << 9 | byte
         if longer in sequences:
             pending = sequences[longer]

@@ -7,7 +7,12 @@ compressed, and then encrypted (docs/wire.md). The peer waits for our answer wit
 side open, so the end of a message must be found in its bytes.
 """
 
-from collections.abc import Generator, Iterator
+from collections import deque
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import lru_cache
+from itertools import pairwise
+from typing import Any
 
 import msgpack
 
@@ -15,11 +20,14 @@ from gossipchat.errors import DecodeError, UsageError
 from gossipchat.wire import fields as go
 from gossipchat.wire import memberlist, packets
 from gossipchat.wire.keyring import OVERHEAD, KeyRing
-from gossipchat.wire.memberlist import PUSH_PULL, USER, Message, PushPull, UserMessage
+from gossipchat.wire.memberlist import MAX_NODES, USER, Message, PushPull, UserMessage
 from gossipchat.wire.packets import COMPRESS
 
 MAX_STREAM_BYTES, MAX_EXPANDED_BYTES = 20 << 20, 40 << 20
 """One message as it arrives, and when it is expanded, as in memberlist."""
+MAX_NODE_BYTES = 4_096
+"""One member in a push/pull as it arrives: a name and tags have 512 bytes each.
+Larger ones are refused alone."""
 MAX_STREAM_COMPRESSED = 16_384
 """Longer streams go out uncompressed, which all peers read: LZW in Python needs
 0.2 ms a kilobyte, and pings must be answered meanwhile."""
@@ -27,14 +35,18 @@ HEAVY_PLAIN_BYTES, HEAVY_PACKED_BYTES = 16_384, 512
 """Longer streams are decoded off the reactor thread: a plain one takes 3 ms, and of a
 compressed or encrypted one LZW can make 100 KB, which take 20."""
 
-PING, ACK, ENCRYPTED, ERR = 0, 2, 10, 13
+PING, ACK, PUSH_PULL, ENCRYPTED, ERR = 0, 2, 6, 10, 13
 LENGTH_END = 5
 """An encrypted message begins with its type byte and its length."""
 _LIMITS = dict.fromkeys((PING, ACK, ERR), go.MAX_SHORT_BYTES)
-_LIMITS |= {PUSH_PULL: 4096, USER: 4096, COMPRESS: MAX_STREAM_BYTES}
+_LIMITS |= {PUSH_PULL: MAX_NODE_BYTES, USER: 4096, COMPRESS: MAX_STREAM_BYTES}
 """The types that come by stream, with the most bytes of their first struct."""
-_USER_HEADER = go.Layout(go.row, UserMsgLen=go.uint(go.MAX_SHORT_BYTES, least=1))
+_USER_HEADER = go.struct(UserMsgLen=go.uint(go.MAX_SHORT_BYTES, least=1))
 """Serf makes no message above 9 KiB; memberlist would take 20 MiB."""
+_HEADER = go.struct(
+    Nodes=go.uint(MAX_NODES), UserStateLen=go.uint(MAX_STREAM_BYTES), Join=go.BOOL
+)
+"""Of a push/pull. A struct for each member follows, then Serf's state."""
 
 
 def encode_stream(
@@ -51,10 +63,11 @@ def encode_stream(
     for what is no message for streams, or longer than a peer would read.
     """
     match message:
-        case PushPull():
-            body = memberlist.encode_push_pull(message)
+        case PushPull(join, nodes, state):
+            head = go.pack_value(_HEADER.write((len(nodes), len(state), join)))
+            body = b"".join((bytes([PUSH_PULL]), head, *map(_pack_node, nodes), state))
         case UserMessage(said):
-            body = bytes([USER]) + _USER_HEADER.pack((len(said),)) + said
+            body = bytes([USER]) + go.pack_value(_USER_HEADER.write([len(said)])) + said
         case memberlist.Ping() | memberlist.Ack() | memberlist.Err():
             body = memberlist.encode(message)
         case _:
@@ -115,17 +128,29 @@ class StreamReader:
         if body and body[0] == COMPRESS:
             _, packed = packets.COMPRESSED.read(go.unpack_large(body[1:]))
             body = packets.expand(packed, MAX_EXPANDED_BYTES)
-        if not body or body[0] not in _LIMITS:
-            raise DecodeError("stream type", body[:1], f"one of {[*_LIMITS]}")
-        if body[0] == PUSH_PULL:
-            return memberlist.decode_push_pull(body)
-        struct, end = next(go.split_values(body))
-        if body[0] != USER:
-            return memberlist.decode(body[:end])
-        (length,) = _USER_HEADER.unpack(struct)
-        if len(body) < end + length:
-            raise DecodeError("UserMsgLen", length, "as many bytes as follow")
-        return UserMessage(body[end : end + length])
+        ends = deque([1])
+        for _ in _wait_for_parts(body, ends):
+            raise DecodeError("stream", f"{len(body)} bytes", "a whole message")
+        if body[0] not in (USER, PUSH_PULL):
+            return memberlist.decode(body[: ends[-1]])
+        end, start = ends.pop(), ends[-1]
+        if body[0] == USER:
+            return UserMessage(body[start:end])
+        parts = (body[a:b] for a, b in pairwise(ends) if b - a <= MAX_NODE_BYTES)
+        count, _, join = _HEADER.read(go.unpack_value(next(parts)))
+        nodes = tuple(filter(None, map(_unpack_node, parts)))
+        return PushPull(join, nodes, body[start:end], refused=count - len(nodes))
+
+
+@lru_cache(4096)  # each member is told many times, and comes as often
+def _pack_node(node: memberlist.NodeState) -> bytes:
+    return go.pack_value(go.of(memberlist.NodeState).write(node))
+
+
+@lru_cache(4096)
+def _unpack_node(body: bytes) -> Any:
+    with suppress(DecodeError):  # a malformed one is left out alone
+        return go.of(memberlist.NodeState).read(go.unpack_value(body))
 
 
 def _wait_for_message(
@@ -146,41 +171,52 @@ def _wait_for_message(
         if not OVERHEAD < length <= MAX_STREAM_BYTES:
             wants = f"{OVERHEAD + 1} to {MAX_STREAM_BYTES}"
             raise DecodeError("length of the stream", length, wants)
-        end = LENGTH_END + length
+        while len(buffer) < LENGTH_END + length:
+            yield None
+        yield LENGTH_END + length
     elif buffer[0] == ENCRYPTED:
         wants = "plaintext: they have a cluster key, we have none (--keyring)"
         raise DecodeError("stream", "ciphertext", wants)
-    elif buffer[0] not in _LIMITS:
-        raise DecodeError("stream type", buffer[0], f"one of {[*_LIMITS]}")
     else:
-        end = yield from _wait_for_values(buffer, 1, 1, _LIMITS[buffer[0]])
-        if buffer[0] == USER:
-            end += _USER_HEADER.unpack(bytes(buffer[1:end]))[0]
-        elif buffer[0] == PUSH_PULL:
-            nodes, state_bytes, _ = memberlist.HEADER.unpack(bytes(buffer[1:end]))
-            end = yield from _wait_for_values(buffer, end, nodes, MAX_STREAM_BYTES)
-            end += state_bytes
-    while len(buffer) < end:
+        yield from _wait_for_parts(buffer, last := deque([1], maxlen=1))
+        yield last[0]
+
+
+def _wait_for_parts(body: bytes | bytearray, ends: deque[int]) -> Iterator[None]:
+    """Adds to *ends* where each struct ends, and then the bytes behind them."""
+    if not body or body[0] not in _LIMITS:
+        raise DecodeError("stream type", bytes(body[:1]), f"one of {[*_LIMITS]}")
+    yield from _wait_for_values(body, ends, 1, _LIMITS[body[0]])
+    length = 0
+    if body[0] == USER:
+        (length,) = _USER_HEADER.read(go.unpack_value(bytes(body[1 : ends[-1]])))
+    elif body[0] == PUSH_PULL:
+        nodes, length, _ = _HEADER.read(go.unpack_value(bytes(body[1 : ends[-1]])))
+        yield from _wait_for_values(body, ends, nodes, MAX_EXPANDED_BYTES)
+    ends.append(ends[-1] + length)
+    while len(body) < ends[-1]:
         yield None
-    yield end
 
 
 def _wait_for_values(
-    buffer: bytearray, start: int, count: int, limit: int
-) -> Generator[None, None, int]:
-    """Where *count* values from *start* on end. They are skipped, and take no room."""
-    scan, fed = msgpack.Unpacker(max_buffer_size=limit, read_size=1), start
+    body: bytes | bytearray, ends: deque[int], count: int, limit: int
+) -> Iterator[None]:
+    """*count* more, in *limit* bytes. They are skipped, and take no room."""
+    scan = msgpack.Unpacker(max_buffer_size=limit, read_size=1)
+    fed = start = ends[-1]
     while count:
+        if fed == start + limit:
+            raise DecodeError("stream", "more bytes", f"at most {limit}")
+        if fed == len(body):
+            yield None
+        scan.feed(more := body[fed : min(fed + 65_536, start + limit)])
+        fed += len(more)
         try:
-            scan.skip()
-            count -= 1
+            while count:
+                scan.skip()
+                ends.append(start + scan.tell())
+                count -= 1
         except msgpack.OutOfData:
-            if fed == start + limit:
-                raise DecodeError("stream", "more bytes", f"at most {limit}") from None
-            if fed == len(buffer):
-                yield
-            scan.feed(more := buffer[fed : start + limit])
-            fed += len(more)
+            continue
         except ValueError:
             raise DecodeError("stream", "other bytes", "msgpack") from None
-    return start + int(scan.tell())

@@ -63,7 +63,7 @@ def assert_says(message: Any, said: dict[str, Any]) -> None:
                 (at["LTime"], [(one["Name"], one["Payload"]) for one in at["Events"]])
                 for at in go[name]["non_nil"]
             ]
-        elif name != "filters":  # which have a test of their own
+        elif name not in ("filters", "digest"):  # which have tests of their own
             assert value == go[IN_GO.get(name, name.replace("_", ""))]
 
 
@@ -117,9 +117,9 @@ def test_tags_go_out_as_they_came(name: str) -> None:
 
 @each("serf-ack-payload")
 def test_a_coordinate_goes_out_as_it_came(name: str) -> None:
-    coordinate, _ = serf.decode_coordinate(RAW[name])
+    coordinate = serf.decode_as(serf.Coordinate, RAW[name])
     assert_says(coordinate, SAID[name]["coord"])
-    assert serf.encode_coordinate(coordinate) == RAW[name]
+    assert coordinate and serf.encode_serf(coordinate) == RAW[name]
 
 
 @each("serf-")

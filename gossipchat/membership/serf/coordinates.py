@@ -10,15 +10,15 @@ has them, after Ledlie, Gardner and Seltzer (NSDI 2007).
 """
 
 from collections import deque
+from functools import lru_cache
 from math import dist, hypot
 from operator import sub
 from random import Random
 
 from msgspec.structs import replace
 
-from gossipchat.errors import DecodeError
 from gossipchat.membership.members import MemberRecord
-from gossipchat.wire.serf import Coordinate, decode_coordinate, encode_coordinate
+from gossipchat.wire.serf import Coordinate, decode_as, encode_serf
 
 ORIGIN = Coordinate()
 """Where a node begins: with the largest error and the least height that there are."""
@@ -33,6 +33,7 @@ ZERO = 1e-6
 """Seconds below which two places are one."""
 FARTHEST = 60.0
 """Seconds. A place beyond that is a lie, which would throw ours off as well."""
+_encode = lru_cache(16)(encode_serf)
 
 
 class Coordinates:
@@ -42,29 +43,18 @@ class Coordinates:
         self._chance = chance
         self.here = ORIGIN
         self._misses = deque[float](maxlen=ADJUSTMENTS)
-        self._payload: bytes | None = None
-        self._digest = b""
 
     def payload(self, digest: bytes = b"") -> bytes:
         """Our place, for acks, and the *digest* of what we know (``push_pull``)."""
-        if self._payload is None or digest != self._digest:
-            self._digest = digest
-            self._payload = encode_coordinate(self.here, digest)
-        return self._payload
+        return _encode(replace(self.here, digest=digest))
 
     def heard(self, entry: MemberRecord, payload: bytes | None, rtt: float) -> None:
         """*entry* has answered a direct ping within *rtt* seconds, with its place."""
-        if not payload or not 0 <= rtt <= MAX_RTT:
+        there = decode_as(Coordinate, payload) if payload else None
+        if not (there and is_plausible(there) and 0 <= rtt <= MAX_RTT):
             return
-        try:
-            there, digest = decode_coordinate(payload)
-        except DecodeError:
-            return
-        if not is_plausible(there):
-            return
-        entry.coordinate, entry.digest = there, digest
+        entry.coordinate, entry.digest = there, there.digest
         entry.rtts = (*entry.rtts[1 - RTTS :], rtt)
-        self._payload = None
         self._move(there, max(ZERO, sorted(entry.rtts)[len(entry.rtts) // 2]))
         if not is_plausible(self.here):
             self.here = ORIGIN

@@ -16,14 +16,9 @@ from gossipchat.membership.refutation import say_goodbye
 from gossipchat.membership.state import LeavePhase, MembershipState, after
 from gossipchat.membership.updates import left_by_intent, remove_member
 from gossipchat.types import NodeName
+from gossipchat.wire import serf as wire
 from gossipchat.wire.memberlist import UserMessage
-from gossipchat.wire.serf import (
-    Intent,
-    JoinIntent,
-    LeaveIntent,
-    encode_serf,
-    user_message,
-)
+from gossipchat.wire.serf import Intent, JoinIntent, LeaveIntent, user_message
 
 
 def tell_join(state: MembershipState) -> list[Effect]:
@@ -39,7 +34,7 @@ def tell_gone(state: MembershipState, name: NodeName) -> list[Effect]:
 def _tell(state: MembershipState, intent: Intent) -> list[Effect]:
     if entry := state.members.get(intent.node):
         entry.status_ltime = intent.ltime
-    message = user_message(encode_serf(intent))
+    message = user_message(wire.encode_serf(intent))
     queued = state.broadcasts.put(state.broadcasts.intents, message, intent.node)
     return [*state.serf.clock.witness(intent.ltime), *queued]
 
@@ -146,7 +141,7 @@ def _end_phase(state: MembershipState, phase: LeavePhase, now: float) -> list[Ef
         told = _tell(state, LeaveIntent(state.serf.clock.value, us.name))
     elif phase is LeavePhase.LEAVING:
         # directly, too: in a small cluster all gossip may go to the lately dead
-        intent = UserMessage(encode_serf(LeaveIntent(us.status_ltime, us.name)))
+        intent = UserMessage(wire.encode_serf(LeaveIntent(us.status_ltime, us.name)))
         told = say_goodbye(state, now)
         told += [one.packet(intent, state.death_of(us)) for one in _living(state, few)]
     elif phase is LeavePhase.SAYING_GOODBYE and len(_living(state, few + 1)) > few:

@@ -11,7 +11,6 @@ who are known to be silent after each quarter of the time are asked straight.
 """
 
 import re
-from collections.abc import Iterable
 from math import ceil, log10
 from typing import Any
 
@@ -20,13 +19,7 @@ from gossipchat.errors import Refused, UsageError
 from gossipchat.membership import events
 from gossipchat.membership.events import Answered, Effect, QueryAsked, SendPacket
 from gossipchat.membership.identity import key_in
-from gossipchat.membership.serf.state import (
-    KeyCount,
-    Poll,
-    QueryId,
-    QueryPurpose,
-    RunningQuery,
-)
+from gossipchat.membership.serf.state import KeyCount, Poll, QueryId, RunningQuery
 from gossipchat.membership.state import MembershipState, after
 from gossipchat.types import Address, NodeName
 from gossipchat.wire import serf as wire
@@ -56,34 +49,28 @@ READS_RELAYS = 5
 def ask_programs(state: MembershipState, asked: QueryAsked, now: float) -> list[Effect]:
     """Each answer is handed to whoever asked. Only acks are awaited."""
     if not asked.name or asked.name.startswith(INTERNAL):
-        raise UsageError(
-            f"a query needs a name, and one that does not begin with {INTERNAL}"
-        )
+        raise UsageError(f"a query needs a name that does not begin with {INTERNAL}")
     if not 0 <= asked.relay_factor <= 255:
         raise UsageError("a query has 0 to 255 relays")
     for _, expression in asked.tags:
         search(expression, "")  # what nobody could read would silently match nobody
     awaited = (asked.names or _living(state)) if asked.acks and not asked.tags else ()
-    return _ask(state, asked, asked, awaited, now)
+    return _ask(state, asked, RunningQuery(asked, dict.fromkeys(awaited)), now)
 
 
 def ask_for_acks(
     state: MembershipState, asked: events.ReachabilityAsked, now: float
 ) -> list[Effect]:
     ping = QueryAsked(None, PING, b"", timeout=asked.timeout, acks=True)
-    return _ask(state, ping, asked, _living(state), now)
+    return _ask(state, ping, RunningQuery(asked, _living(state)), now)
 
 
-def _living(state: MembershipState) -> list[NodeName]:
-    return [entry.name for entry in state.members if entry.lives]
+def _living(state: MembershipState) -> dict[NodeName, None]:
+    return dict.fromkeys(entry.name for entry in state.members if entry.lives)
 
 
 def _ask(
-    state: MembershipState,
-    asked: QueryAsked,
-    purpose: QueryPurpose,
-    awaited: Iterable[NodeName],
-    now: float,
+    state: MembershipState, asked: QueryAsked, running: RunningQuery, now: float
 ) -> list[Effect]:
     """Ask all members, ourselves included."""
     if (timeout := asked.timeout) is None:
@@ -113,7 +100,7 @@ def _ask(
             f" included, but {MAX_QUERY_BYTES} is Serf's limit"
         )
     which = (query.ltime, query.id)
-    state.serf.running[which] = RunningQuery(query, purpose, dict.fromkeys(awaited))
+    state.serf.running[which], running.body = running, body
     return [
         *(after(timeout * quarters / 4, _remind, which) for quarters in (1, 2, 3)),
         after(timeout, _end, which),
@@ -135,7 +122,7 @@ def hear_response(
     if sender in known or len(known) >= state.config.max_members:
         return []  # relays bring it twice
     known.add(sender)
-    if is_ack == bool(running.query.flags & wire.ACK_FLAG):
+    if is_ack != isinstance(running.purpose, KeyCount):  # the others await acks
         running.awaited.pop(sender, None)
     match running.purpose:
         case QueryAsked(ask):
@@ -154,9 +141,8 @@ def _remind(state: MembershipState, which: QueryId, now: float) -> list[Effect]:
     """Ask those who are silent once more."""
     if (running := state.serf.running.get(which)) is None:
         return []
-    message = user_message(encode_serf(running.query))
     return [
-        SendPacket(entry.address, (message,))
+        SendPacket(entry.address, (user_message(running.body),))
         for entry in state.members.named(list(running.awaited)[:MAX_REMINDED])
         if entry.lives and entry is not state.us
     ]
@@ -325,12 +311,7 @@ def _compile(expression: str) -> tuple[Any, int]:
 
 # --- the cluster's keys: the ring is the node's, which does each ``KeyTask`` ----------
 
-QUERY_OF = {
-    "install": "_serf_install-key",
-    "use": "_serf_use-key",
-    "remove": "_serf_remove-key",
-    "list": "_serf_list-keys",
-}
+QUERY_OF = {**wire.KEY_QUERIES, "list": "_serf_list-keys"}
 OPERATION_OF = {query: operation for operation, query in QUERY_OF.items()}
 MAX_KEY_TASKS = 64
 MAX_KEYS_COUNTED, MAX_KEY_CHARACTERS, MAX_PROBLEM_CHARACTERS = 1024, 64, 200
@@ -349,7 +330,7 @@ def ask_for_keys(
             raise UsageError("a key has 16, 24 or 32 bytes")
         payload = encode_serf(wire.KeyRequest(asked.key))
     query = QueryAsked(None, QUERY_OF[asked.operation], payload)
-    return _ask(state, query, KeyCount(asked, len(living)), living, now)
+    return _ask(state, query, RunningQuery(KeyCount(asked, len(living)), living), now)
 
 
 def _begin_key_task(state: MembershipState, query: Query) -> list[Effect]:
@@ -411,9 +392,9 @@ def poll(state: MembershipState, rival: Alive, now: float) -> list[Effect]:
         return []
     state.serf.last_poll = now
     query = QueryAsked(None, CONFLICT, state.us.name.encode(errors="surrogateescape"))
-    since = state.names.rivals.get(rival.address, now)
+    known_before = state.names.rivals.get(rival.address, now) - KNOWN_BEFORE
     try:
-        return _ask(state, query, Poll(rival, since - KNOWN_BEFORE), (), now)
+        return _ask(state, query, RunningQuery(Poll(rival, known_before), {}), now)
     except UsageError:
         return []
 
@@ -422,11 +403,11 @@ def _answer_poll(state: MembershipState, query: Query) -> list[Effect]:
     name = NodeName((query.payload or b"").decode(errors="surrogateescape"))
     if not name or name == state.us.name:
         return []  # we are a party
-    held = None
-    if entry := state.members.get(name):
-        status = entry.serf_status.value
-        held = wire.ConflictMember(name, entry.address, entry.tags, status, entry.vsn)
-    return _respond(state, query, encode_serf(wire.ConflictResponse(held)))
+    if (entry := state.members.get(name)) is None:
+        return _respond(state, query, wire.NOBODY)
+    status = entry.serf_status.value
+    held = wire.ConflictMember(name, entry.address, entry.tags, status, entry.vsn)
+    return _respond(state, query, encode_serf(held))
 
 
 def _count_vote(
@@ -434,10 +415,10 @@ def _count_vote(
 ) -> None:
     """Only members that we hold alive have a vote, given from their own address."""
     voter = state.members.get(response.sender)
-    answer = wire.decode_as(wire.ConflictResponse, response.payload)
-    if voter and voter.lives and voter.address == source and answer and answer.member:
+    answer = wire.decode_as(wire.ConflictMember, response.payload)
+    if voter and voter.lives and voter.address == source and answer:
         votes = poll.votes if voter.met < poll.known_before else poll.late_votes
-        votes[answer.member.address] += 1
+        votes[answer.address] += 1
 
 
 def _is_lost(state: MembershipState, poll: Poll) -> bool:

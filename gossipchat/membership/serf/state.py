@@ -129,17 +129,14 @@ class Poll:
     """Of those who came with the rival: where nobody else is, they decide."""
 
 
-QueryPurpose = events.QueryAsked | events.ReachabilityAsked | KeyCount | Poll
-
-
 @dataclass
 class RunningQuery:
     """One of ours that may still be answered."""
 
-    query: Query
-    purpose: QueryPurpose
+    purpose: events.QueryAsked | events.ReachabilityAsked | KeyCount | Poll
     awaited: dict[NodeName, None]
     """Who should answer and has not, as far as that is known."""
+    body: bytes = b""
     acked: set[NodeName] = field(default_factory=set)
     responded: set[NodeName] = field(default_factory=set)
 

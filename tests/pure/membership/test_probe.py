@@ -27,7 +27,7 @@ from gossipchat.wire.memberlist import (
     Suspect,
     encode,
 )
-from gossipchat.wire.serf import Coordinate, LeaveIntent, encode_coordinate
+from gossipchat.wire.serf import Coordinate, LeaveIntent, encode_serf
 from tests.pure.membership.builders import (
     ALIVE,
     BOB,
@@ -239,7 +239,7 @@ def test_timeouts_follow_the_round_trips(
     for rtt in rtts:
         ping = node.next_sent(Ping)
         node.advance(rtt)
-        node.hear(Ack(ping.seq_no, encode_coordinate(Coordinate())))
+        node.hear(Ack(ping.seq_no, encode_serf(Coordinate())))
     if target == EVE:
         node.meet(EVE).hear(dead(BOB))
     node.next_sent(Ping)

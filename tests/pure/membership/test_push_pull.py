@@ -29,9 +29,8 @@ from gossipchat.wire.serf import (
     LeaveIntent,
     SerfState,
     UserEventMessage,
-    decode_coordinate,
+    decode_as,
     decode_serf,
-    encode_coordinate,
     encode_serf,
     encode_tags,
 )
@@ -293,7 +292,7 @@ def test_an_unreadable_user_state_costs_only_itself(junk: bytes) -> None:
 
 def digest_of(node: Driven, asker: NodeName = BOB) -> bytes:
     (ack,) = sent(node.hear(Ping(7, ME, source_node=asker)), Ack)
-    return decode_coordinate(ack.payload or b"")[1]
+    return (decode_as(Coordinate, ack.payload) or Coordinate()).digest
 
 
 def hearing(config: MembershipConfig, *digests: bytes) -> Driven:
@@ -301,7 +300,7 @@ def hearing(config: MembershipConfig, *digests: bytes) -> Driven:
     node = Driven(config, answered=True).start().meet(BOB, EVE)
     for name, digest in zip((BOB, EVE), digests, strict=True):
         told = digest_of(node) if digest == b"ours" else digest
-        node.payloads[address_of(name)] = encode_coordinate(Coordinate(), told)
+        node.payloads[address_of(name)] = encode_serf(Coordinate(digest=told))
     return node
 
 

@@ -20,7 +20,7 @@ from gossipchat.replication.events import FrameReceived, FramesReceived, HolesWa
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire import datagrams
 from gossipchat.wire.datagrams import DatagramReceived, OwnDatagram, SendDatagram
-from gossipchat.wire.frames import Digest, Heal
+from gossipchat.wire.frames import Digest, Heal, UnknownFrame
 from gossipchat.wire.memberlist import Ack, encode
 
 ME, BEN, EVE = (AuthorKey(bytes([n]) * 32) for n in range(3))
@@ -90,7 +90,7 @@ def test_a_packet_is_divided_among_the_machines() -> None:
     """What comes from nobody we know, or is of no kind we know, is counted."""
     stage = Stage()
     stage.members(BEN_LIVES)
-    unknown = OwnDatagram(BEN, datagrams.UnknownDatagram(9))
+    unknown = OwnDatagram(BEN, UnknownFrame(9))
     own = OwnDatagram(BEN, TOLD), OwnDatagram(EVE, TOLD), unknown
     dropped = stage.peer.handle(PacketReceived(HERE, (Ack(1), *own)), NOW)
     assert [type(each) for each in dropped] == [Count, Count]

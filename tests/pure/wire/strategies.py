@@ -130,7 +130,7 @@ serf_messages = (
     | st.builds(serf.UserEventMessage, u64, texts, payloads, st.booleans())
     | queries
     | st.builds(serf.QueryResponse, u64, u32, names, u32, payloads)
-    | st.builds(serf.ConflictResponse, st.none() | conflict_members)
+    | conflict_members
     | st.builds(serf.KeyRequest, st.binary(max_size=32))
     | st.builds(
         serf.KeyResponse,

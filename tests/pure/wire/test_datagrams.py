@@ -7,7 +7,8 @@ import pytest
 
 from gossipchat.errors import DecodeError, UsageError
 from gossipchat.types import AuthorKey
-from gossipchat.wire.datagrams import DigestTold, OwnDatagram, UnknownDatagram
+from gossipchat.wire.datagrams import DigestTold, OwnDatagram
+from gossipchat.wire.frames import UnknownFrame
 from gossipchat.wire.memberlist import Ack, decode, encode
 
 ANNA = AuthorKey(b"a" * 32)
@@ -41,10 +42,10 @@ def test_other_acks_stay_acks(seq_no: int) -> None:
 
 def test_what_newer_nodes_say_is_skipped() -> None:
     """Unknown kinds and versions are named; further fields are ignored."""
-    assert decode(own([99, ANNA, "anything"])) == OwnDatagram(ANNA, UnknownDatagram(99))
+    assert decode(own([99, ANNA, "anything"])) == OwnDatagram(ANNA, UnknownFrame(99))
     newer = decode(own([0, ANNA], version=3))
     assert isinstance(newer, OwnDatagram)
-    assert isinstance(newer.datagram, UnknownDatagram)
+    assert isinstance(newer.datagram, UnknownFrame)
     assert decode(own([0, ANNA, b"d" * 32, False, "more"])) == TOLD
 
 
@@ -73,4 +74,4 @@ def test_what_nobody_could_read_is_not_sent() -> None:
     with pytest.raises(UsageError):
         encode(OwnDatagram(ANNA, DigestTold(b"short")))
     with pytest.raises(UsageError):
-        encode(OwnDatagram(ANNA, UnknownDatagram(7)))
+        encode(OwnDatagram(ANNA, UnknownFrame(7)))

@@ -36,17 +36,17 @@ from gossipchat.wire.memberlist import (
     PushPull,
     UserMessage,
     encode,
-    encode_push_pull,
 )
 from gossipchat.wire.packets import Packets, expand
 from gossipchat.wire.serf import (
+    Coordinate,
     SerfState,
-    decode_coordinate,
+    decode_as,
     decode_serf,
     decode_tags,
     encode_serf,
 )
-from gossipchat.wire.streams import StreamReader
+from gossipchat.wire.streams import StreamReader, encode_stream
 
 SEED = int(os.environ.get("GOSSIPCHAT_SEED", "2026"))
 INPUTS = 100_000
@@ -146,7 +146,7 @@ def pass_on(*messages: Message) -> None:
     """What is read must also go out again."""
     for message in messages:
         if isinstance(message, PushPull):
-            encode_push_pull(message)
+            encode_stream(message, compress=False)
             decode_serf(message.user_state)
         elif isinstance(message, UserMessage):
             told = decode_serf(message.body)
@@ -185,7 +185,7 @@ DOORS: list[tuple[str, Callable[[bytes], object]]] = [
     ("link", link),
     ("serf", lambda raw: pass_on(UserMessage(raw.removeprefix(b"\x08")))),
     ("serf", lambda raw: decode_tags(b"\xff" + raw[1:])),
-    ("serf", decode_coordinate),
+    ("serf", lambda raw: decode_as(Coordinate, raw)),
 ]
 
 

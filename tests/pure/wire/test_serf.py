@@ -107,7 +107,6 @@ def test_the_largest_state_is_read() -> None:
     ("raw", "message"),
     [
         (packed(1, {"Node": "alice"}), serf.JoinIntent(0, ALICE)),
-        (b"\x06\xc0", serf.ConflictResponse(None)),
         (packed(2, {}), serf.SerfState(0)),
         (
             packed(2, {"Events": None, "LeftMembers": None, "LTime": 7}),
@@ -134,11 +133,11 @@ def test_a_filter_that_can_t_be_read_matches_nopacked(filter_body: bytes) -> Non
     """And is passed on as it came: others may know it."""
     query = decode_serf(packed(4, {"Addr": bytes(4), "Filters": [filter_body]}))
     assert isinstance(query, serf.Query)
-    assert query.filters == (serf.UnknownFilter(filter_body),)
+    assert query.filters == (filter_body,)
     assert decode_serf(encode_serf(query)) == query
 
 
-@pytest.mark.parametrize("name", serf.KEY_QUERIES)
+@pytest.mark.parametrize("name", serf.KEY_QUERIES.values())
 def test_a_key_query_without_a_key_is_neither_believed_nor_sent(name: str) -> None:
     """It would stop every Serf agent that hears it."""
     for payload in (None, b""):
@@ -154,7 +153,7 @@ def test_a_key_query_without_a_key_is_neither_believed_nor_sent(name: str) -> No
         serf.JoinIntent(2**64, ALICE),
         serf.JoinIntent(1, NodeName("")),
         serf.LeaveIntent(-1, ALICE),
-        replace(QUERY, filters=(serf.UnknownFilter(b""),)),
+        replace(QUERY, filters=(b"",)),
         replace(QUERY, filters=(serf.NodeFilter((ALICE,) * 1025),)),
         replace(QUERY, relay_factor=256),
         replace(QUERY, timeout_ns=-1),
@@ -192,17 +191,15 @@ def test_tags_have_at_most_512_bytes() -> None:
 @given(strategies.coordinates)
 def test_a_coordinate_goes_out_and_comes_back(coordinate: serf.Coordinate) -> None:
     """All bits of it."""
-    assert serf.decode_coordinate(serf.encode_coordinate(coordinate)) == (
-        coordinate,
-        b"",
-    )
+    assert serf.decode_as(serf.Coordinate, encode_serf(coordinate)) == coordinate
 
 
 @pytest.mark.parametrize(("sent", "digest"), [(b"v", b"v"), (5, b""), (bytes(33), b"")])
 def test_a_coordinate_may_come_with_a_digest(sent: object, digest: bytes) -> None:
     """One that is too long, or none, does not spoil the coordinate."""
     payload = packed(1, {"Vec": [0.0] * 8, "gc": sent})
-    assert serf.decode_coordinate(payload)[1] == digest
+    place = serf.decode_as(serf.Coordinate, payload)
+    assert place and place.digest == digest
 
 
 def test_a_coordinate_that_is_nowhere_is_neither_believed_nor_sent() -> None:
@@ -210,7 +207,7 @@ def test_a_coordinate_that_is_nowhere_is_neither_believed_nor_sent() -> None:
         *(b"", b"\x02\x80", b"\x01\x80", packed(1, {"Vec": [0.0] * 7})),
         *(packed(1, [[0.0] * 8, bad]) for bad in (float("inf"), b"1", True)),
     ):
-        assert refused(serf.decode_coordinate, payload)
+        assert serf.decode_as(serf.Coordinate, payload) is None
     for vec in ((0.0,) * 7, (float("nan"),) * 8):
         with pytest.raises(UsageError):
-            serf.encode_coordinate(serf.Coordinate(vec))
+            encode_serf(serf.Coordinate(vec))

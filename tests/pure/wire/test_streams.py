@@ -117,7 +117,7 @@ NONSENSE = [
     b"\x02\xdb\xff\xff\xff\xff" + bytes(66_000),
     b"\x06\x81\xa1x\xda\xff\xff" + bytes(5_000),
     *(header(nodes) for nodes in (memberlist.MAX_NODES + 1, -1, "1")),
-    *(header(1, size) for size in (memberlist.MAX_USER_STATE_BYTES + 1, -1)),
+    *(header(1, size) for size in (MAX_STREAM_BYTES + 1, -1)),
     *(packed(8, {"UserMsgLen": length}) for length in (-1, 0, 65_537)),
 ]
 INSIDE = [
@@ -154,7 +154,7 @@ def test_what_a_peer_would_not_read_never_goes_out() -> None:
     for message in (
         *(memberlist.Nack(1), UserMessage(b""), UserMessage(bytes(65_537))),
         PushPull(True, (NODE,) * (memberlist.MAX_NODES + 1)),
-        PushPull(True, (), bytes(memberlist.MAX_USER_STATE_BYTES)),
+        PushPull(True, (), bytes(MAX_STREAM_BYTES)),
         PushPull(True, (replace(NODE, vsn=(0,)),)),
     ):
         with pytest.raises(UsageError):

@@ -18,7 +18,7 @@ from gossipchat.membership.serf.coordinates import (
 )
 from gossipchat.types import NodeName
 from gossipchat.wire.memberlist import Ack, Ping
-from gossipchat.wire.serf import Coordinate, decode_coordinate, encode_coordinate
+from gossipchat.wire.serf import Coordinate, decode_as, encode_serf
 from tests.pure.membership.builders import (
     BOB,
     ME,
@@ -41,7 +41,7 @@ def test_a_node_begins_at_the_origin() -> None:
     assert Coordinate(EIGHT, 1.5, 0.0, 1e-5) == ORIGIN
     node = Driven(quiet()).start(BOB)
     (ack,) = sent(node.hear(Ping(5, ME, address_of(BOB), BOB)), Ack)
-    assert decode_coordinate(ack.payload or b"")[0] == ORIGIN
+    assert decode_as(Coordinate, ack.payload or b"") == ORIGIN
 
 
 def test_a_distance_counts_heights_and_adjustments() -> None:
@@ -56,7 +56,7 @@ def test_one_round_trip_moves_a_place_as_vivaldi_says() -> None:
     """By hand: from the origin, a peer 30 ms away on one axis, 50 ms measured."""
     here = Coordinates(Random(0))
     there = Coordinate((0.03, *EIGHT[1:]), error=1.5, height=1e-5)
-    here.heard(entry(), encode_coordinate(there), 0.05)
+    here.heard(entry(), encode_serf(there), 0.05)
     apart = 0.03 + 2e-5
     force = 0.25 * 0.5 * (0.05 - apart)
     assert here.here.vec[0] == pytest.approx(-force, rel=1e-3)
@@ -72,7 +72,7 @@ def test_one_round_trip_moves_a_place_as_vivaldi_says() -> None:
 def test_the_median_of_three_round_trips_counts() -> None:
     """One that was held up does not throw a place off."""
     calm, shaken = Coordinates(Random(1)), Coordinates(Random(1))
-    there = encode_coordinate(Coordinate((0.01, *EIGHT[1:])))
+    there = encode_serf(Coordinate((0.01, *EIGHT[1:])))
     one, other = entry(), entry()
     for rtt in (0.01, 0.01, 0.01):
         calm.heard(one, there, rtt)
@@ -103,10 +103,10 @@ def test_places_settle_until_distances_are_round_trips() -> None:
         (None, 0.1),
         (b"", 0.1),
         (b"\x02nonsense", 0.1),
-        (encode_coordinate(Coordinate((1e300, *EIGHT[1:]))), 0.1),
-        (encode_coordinate(Coordinate(error=-1.0)), 0.1),
-        (encode_coordinate(Coordinate()), 10.1),
-        (encode_coordinate(Coordinate()), -0.1),
+        (encode_serf(Coordinate((1e300, *EIGHT[1:]))), 0.1),
+        (encode_serf(Coordinate(error=-1.0)), 0.1),
+        (encode_serf(Coordinate()), 10.1),
+        (encode_serf(Coordinate()), -0.1),
     ],
 )
 def test_what_is_no_place_or_no_round_trip_moves_nobody(
@@ -128,22 +128,22 @@ def test_no_liar_moves_us_out_of_this_world(
 ) -> None:
     here, member = Coordinates(Random(0)), entry()
     for there, rtt in lies:
-        here.heard(member, encode_coordinate(there), rtt)
+        here.heard(member, encode_serf(there), rtt)
         assert is_plausible(here.here)
-        assert decode_coordinate(here.payload())[0] == here.here
+        assert decode_as(Coordinate, here.payload()) == here.here
 
 
 def test_only_the_ack_of_a_direct_ping_counts() -> None:
     """A helper's brings none, and a member that moves is measured anew."""
     node = Driven(quiet()).start(BOB)
-    place = encode_coordinate(Coordinate((0.02, *EIGHT[1:])))
+    place = encode_serf(Coordinate((0.02, *EIGHT[1:])))
     while not (pings := sent(node.advance(0.1), Ping)):
         pass
     node.now += 0.03
     node.hear(Ack(pings[0].seq_no, place), source=address_of(BOB))
     held = node.membership.state.members.get(BOB)
     assert held is not None
-    assert held.coordinate == decode_coordinate(place)[0]
+    assert held.coordinate == decode_as(Coordinate, place)
     assert len(held.rtts) == 1
     node.hear(alive(incarnation=2))
     assert len(held.rtts) == 1

@@ -35,7 +35,6 @@ from gossipchat.wire.serf import (
     ACK_FLAG,
     NO_BROADCAST_FLAG,
     ConflictMember,
-    ConflictResponse,
     Filter,
     KeyResponse,
     NodeFilter,
@@ -44,9 +43,7 @@ from gossipchat.wire.serf import (
     Relay,
     SerfState,
     TagFilter,
-    UnknownFilter,
     UserEventMessage,
-    decode_serf,
     decode_tags,
     encode_serf,
 )
@@ -145,7 +142,7 @@ def test_a_relayed_answer_is_handed_on_as_it_is_if_a_packet_takes_it() -> None:
         ((NodeFilter((ME,)), TagFilter("role", "^web$")), 0),
         ((TagFilter("missing", "^$"),), 1),
         ((TagFilter("role", "("),), 0),
-        ((UnknownFilter(b"\7"),), 0),
+        ((b"\7",), 0),
     ],
 )
 def test_who_is_not_meant_stays_silent_but_passes_it_on(
@@ -173,8 +170,8 @@ def test_whom_we_hold_for_a_name_is_told_in_a_conflict_unless_it_is_ours() -> No
     bob = ConflictMember(BOB, address_of(BOB), {"role": ""}, 1, OUR_VSN)
     for name, held in ((b"bob", [bob]), (b"nobody", [None]), (b"me", [])):
         told = responses(idle(BOB), query(name="_serf_conflict", flags=0, payload=name))
-        answers = [decode_serf(one.payload or b"") for one in told]
-        assert answers == [*map(ConflictResponse, held)]
+        wanted = [encode_serf(one) if one else b"\x06\xc0" for one in held]
+        assert [one.payload for one in told] == wanted
 
 
 def test_a_query_heard_before_the_start_is_not_obeyed_again() -> None:
@@ -486,7 +483,7 @@ def vote(
     node: Driven, query: Query, who: str, held: Address, source: Address | None = None
 ) -> None:
     member = ConflictMember(ME, held, {}, 1, OUR_VSN)
-    payload = encode_serf(ConflictResponse(member))
+    payload = encode_serf(member)
     answer = QueryResponse(query.ltime, query.id, NodeName(who), 0, payload)
     node.hear(serf(answer), source=source or address_of(who))
 
