@@ -42,6 +42,7 @@ from gossipchat.node.api import (
     UserSession,
 )
 from gossipchat.node.calls import Watchers
+from gossipchat.node.chat_node import WATCHED
 from gossipchat.node.invitations import Invitations
 from gossipchat.node.log_events import LogOutput
 from gossipchat.node.settings import NO_FOLDER, NodeSettings
@@ -90,7 +91,7 @@ class FakeNode(ChatNode):
         self._seqs: dict[AuthorKey, int] = {}
         self._next_n = 1
         self._tokens: dict[str, EntryId] = {}
-        self._line_watchers: Watchers[Line] = Watchers()
+        self._watching = {kind: Watchers() for kind in WATCHED}
         self._members: dict[str, Member] = {name: self.member(name)}
         self.ring = KeyRing([bytes(16)])
         """What ``keys`` changes; this member is the only one that has them."""
@@ -104,8 +105,7 @@ class FakeNode(ChatNode):
         self.marked: set[tuple[AuthorKey, str]] = set()
         """Authors and nicks that are shown as ``nick~abcd``."""
         self._users: dict[tuple[str, str], User] = {}
-        self._user_watchers: Watchers[User] = Watchers()
-        self.receipt_watchers: Watchers[ReceiptChanged] = Watchers()
+        self.receipt_watchers = self._watching[ReceiptChanged]
         """``tell`` them how far a line got."""
         self.faces: dict[str, str] = {"irc": "none", "web": "none"}
         self.page_key = "the-key-of-the-page"
@@ -154,17 +154,14 @@ class FakeNode(ChatNode):
     def private_rooms(self, account: str | None) -> list[str]:
         return []
 
-    def private_room(self, room: str, account: str) -> PrivateRoom | None:
+    def private_room(self, name: str, account: str) -> PrivateRoom | None:
         return None
 
-    def room_member(self, room: str, account: str, who: str) -> RoomMember:
-        raise Refused(f"you are no member of {room}")
+    def room_member(self, name: str, account: str, who: str) -> RoomMember:
+        raise Refused(f"you are no member of {name}")
 
-    def may_read(self, room: str | None, account: str) -> bool:
-        return not (room or "").startswith("&")
-
-    def watch_private_rooms(self, watcher: Callable[[str], None]) -> Stop:
-        return lambda: None
+    def may_read(self, name: str | None, account: str) -> bool:
+        return not (name or "").startswith("&")
 
     def topic(self, room: str) -> Deferred[str]:
         return self.rooms().addCallback(
@@ -287,9 +284,6 @@ class FakeNode(ChatNode):
             found.append(Unread(room, mark, len(others), last))
         return succeed(found)
 
-    def watch_lines(self, watcher: Callable[[Line], None]) -> Stop:
-        return self._line_watchers.add(watcher)
-
     def rooms(self) -> Deferred[list[Room]]:
         rooms: dict[str, Room] = {}
         nicks: dict[str, set[str]] = {}
@@ -331,7 +325,7 @@ class FakeNode(ChatNode):
         self._seqs[author] = seq
         self._next_n += 1
         self.kept.append(line)
-        self._line_watchers.tell(line)
+        self._watching[Line].tell(line)
         return line
 
     # --- members, events, queries and keys
@@ -446,7 +440,7 @@ class FakeNode(ChatNode):
     def meet(self, nick: str, node: str, *rooms: str, away: str | None = None) -> User:
         """Somebody called *nick* is logged in at *node*, or has changed."""
         names = tuple(room_name(room) for room in rooms)
-        user = User(key_of(node), nick, nick, NodeName(node), names, away, True)
+        user = User(nick, nick, names, away, author=key_of(node), node=NodeName(node))
         return self.put_user(user)
 
     def put_user(self, user: User) -> User:
@@ -455,7 +449,7 @@ class FakeNode(ChatNode):
             self._users[user.node, user.account] = user
         else:
             self._users.pop((user.node, user.account), None)
-        self._user_watchers.tell(user)
+        self._watching[User].tell(user)
         return user
 
     def login(
@@ -463,7 +457,7 @@ class FakeNode(ChatNode):
     ) -> FakeSession:
         """Two sessions of one user know nothing of each other."""
         nick = nick or self.nick
-        user = User(self.key, account or nick, nick, self.name, (), None, True)
+        user = User(account or nick, nick, author=self.key, node=self.name)
         return FakeSession(self, replace(user, real=real, bot=bot))
 
     def rename(self, nick: str) -> None:
@@ -473,21 +467,15 @@ class FakeNode(ChatNode):
     def users(self) -> list[User]:
         return [self._users[key] for key in sorted(self._users)]
 
-    def watch_users(self, watcher: Callable[[User], None]) -> Stop:
-        return self._user_watchers.add(watcher)
-
     def receipt(self, target: EntryId) -> Deferred[Receipt]:
         """This node has everything, and is alone."""
         return succeed(Receipt((NodeName(self.name),), 1, 1))
-
-    def watch_receipts(self, watcher: Callable[[ReceiptChanged], None]) -> Stop:
-        return self.receipt_watchers.add(watcher)
 
     def shown_nick(self, author: AuthorKey, nick: str) -> str:
         known = (author, nick) in self.marked
         return f"{nick}~{author.hex()[:4]}" if known else nick
 
-    def exact_place(self, author: AuthorKey, nick: str) -> str | None:
+    def exact_place(self, author: AuthorKey, nick: str) -> None:
         """Nodes have no names here."""
         return None
 
@@ -496,9 +484,8 @@ class FakeNode(ChatNode):
     @property
     def watchers(self) -> int:
         """How many watch something; 0 when everybody has cleaned up."""
-        chat = len(self._line_watchers) + len(self._member_watchers)
-        users = len(self._user_watchers) + len(self.receipt_watchers)
-        return chat + users + len(self._event_watchers)
+        chat = sum(map(len, self._watching.values())) + len(self._member_watchers)
+        return chat + len(self._event_watchers)
 
     def status(self) -> Deferred[NodeStatus]:
         status = NodeStatus(

@@ -7,9 +7,9 @@ What it says to replication, and hears from the others, is in ``gossipchat.effec
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
-from typing import NamedTuple
+from typing import Annotated, NamedTuple
 
-from msgspec import Struct, field
+from msgspec import Meta, Struct, field
 from msgspec.structs import replace
 
 from gossipchat import effects
@@ -23,6 +23,8 @@ from gossipchat.wire.datagrams import DatagramReceived, SendDatagram
 
 LATE_MS = 10_000
 """A line that is older, and belongs above shown ones, is marked late."""
+MAX_JOINED = 128
+"""Rooms that one user can be in."""
 
 # --- what people see ----------------------------------------------------------
 
@@ -84,30 +86,44 @@ class Line(Struct, frozen=True):
         return replace(self, n=n, arrived_ms=wall_ms, token=None, due_ms=None)
 
 
-class User(Struct, frozen=True):
-    """Somebody who is logged in at some node, as people are shown them."""
+class Profile(Struct, frozen=True, omit_defaults=True):
+    """A user as one session has them, or their node: the body of an entry ``user``."""
 
-    author: AuthorKey
     account: str
-    nick: str
-    """``nick~abcd`` where an earlier claim keeps the nick."""
-    node: NodeName
-    rooms: tuple[RoomName, ...]
-    away: str | None
+    nick: str = ""
+    """Empty: they are logged in no longer."""
+    rooms: Annotated[tuple[RoomName, ...], Meta(max_length=MAX_JOINED)] = ()
+    away: str | None = None
     """Why they are away; None: they are not."""
-    reachable: bool
-    """Their node lives, as seen from here."""
-    here: bool = True
-    """In a change: false when they are listed no more."""
     real: str = ""
     """Their real name, if they have told it."""
     bot: bool = False
-    since_ms: int = 0
-    """Wall time at which they logged in, by their node's clock."""
-    reason: str | None = None
-    """In a change by which they left a room, or all: what they said to that."""
     modes: str = ""
     """As on IRC: ``i`` is invisible to searches, ``o`` their node's operator."""
+    since_ms: Annotated[int, Meta(ge=0, le=2**53)] = 0
+    """Wall time at which they logged in, by their node's clock."""
+    claimed: Annotated[int, Meta(ge=0)] = 0
+    """When this user first went by this nick (hybrid clock): the earliest keeps it."""
+    reason: str | None = None
+    """What they said when they last left a room, or all."""
+
+    def without(self, room: str) -> Profile:
+        return replace(self, rooms=tuple(one for one in self.rooms if one != room))
+
+
+class User(Profile, frozen=True, kw_only=True):
+    """
+    Somebody who is logged in at some node, as people see them: as ``nick~abcd`` where
+    an earlier claim keeps the nick, and without *claimed*. In ``Notify`` when they
+    come, change or go; only the change by which they left has the *reason*.
+    """
+
+    author: AuthorKey
+    node: NodeName
+    reachable: bool = True
+    """Their node lives, as seen from here."""
+    here: bool = True
+    """In a change: false when they are listed no more."""
 
 
 class RoomMember(Struct, frozen=True):
@@ -158,12 +174,6 @@ class Receipt(Struct, frozen=True):
     """All that did not leave."""
     room: RoomName | None = None
     """The private room whose members alone are counted."""
-
-
-class UserChanged(Struct, frozen=True):
-    """In ``Notify``: *user* came, changed, or (``here`` false) is listed no more."""
-
-    user: User
 
 
 class Kicked(Struct, frozen=True):
@@ -249,7 +259,7 @@ class SayAsked(Struct, frozen=True):
     A local user says something. *ask* is answered with its id, once it is on disk.
 
     *room*: a room, or ``@NICK``, ``@NODE`` or ``@NICK@NODE`` for that user alone.
-    *token*: the same token again is answered with the first one's id.
+    *token*: is kept with it, so that whoever asks can find out if it was said.
     *target*: what an ``edit``, ``redact`` or ``react`` is about; whoever asks has
     made sure that it is there and may be treated so. *peer*: in a private
     conversation, the node at its other end, when it is known to whoever asks.
@@ -276,31 +286,18 @@ class OwnerRenamed(Struct, frozen=True):
     nick: str
 
 
-class SessionOpened(Struct, frozen=True):
+class SessionsChanged(Struct, frozen=True):
     """
-    *session* is a way in which the local user *account* is here; or it has changed.
-
-    *nick*, *rooms*, *away*: as this session has it. Whoever asks has made sure that
-    it may be so (``Presence.check``); otherwise nothing happens. *reason*: what is said
-    on leaving a room that is not among *rooms* any more.
+    The local user *account* is logged in through *sessions*, or through none any more.
+    Whoever tells has made sure that they may (``Presence.check``).
     """
 
-    session: Hashable
     account: str
-    nick: str
-    rooms: tuple[RoomName, ...] = ()
-    away: str | None = None
-    real: str = ""
-    bot: bool = False
+    sessions: Sequence[Profile] = ()
+    nick: str = ""
+    """Empty: as before."""
     reason: str | None = None
-    modes: str = ""
-
-
-class SessionClosed(Struct, frozen=True):
-    """*session* has ended; *reason*: what its user said last."""
-
-    session: Hashable
-    reason: str | None = None
+    """What they say if they leave a room by this, or all."""
 
 
 class ReceiptAsked(Struct, frozen=True):
@@ -310,13 +307,6 @@ class ReceiptAsked(Struct, frozen=True):
     id: EntryId
     room: RoomName | None = None
     """Where it stands: in a private room, members alone are asked."""
-
-
-class Watched(Struct, frozen=True):
-    """Whether anybody looks at *lines* and *receipts*; if not, none are made."""
-
-    lines: bool
-    receipts: bool
 
 
 class ClocksCompared(Struct, frozen=True):
@@ -361,8 +351,8 @@ class RereadDone(Struct, frozen=True):
     failed: bool = False
 
 
-_FromUsers = SayAsked | SessionOpened | SessionClosed | ReceiptAsked | OwnerRenamed
-_FromNode = effects.Started | effects.LeaveAsked | effects.TimerFired | Watched
+_FromUsers = SayAsked | SessionsChanged | ReceiptAsked | OwnerRenamed
+_FromNode = effects.Started | effects.LeaveAsked | effects.TimerFired
 _FromStore = Persisted | PersistFailed | Revealed | RereadDone
 _OfPeers = effects.MemberNamed | effects.MemberForgotten | ClocksCompared
 _OfLogs = effects.RunsArrived | effects.RegisterChanged | effects.Rename

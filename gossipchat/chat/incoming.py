@@ -2,16 +2,15 @@
 What others said: read, and put in the order in which it can be understood.
 
 A line that comes before the one it answers waits for it, two seconds at most
-(``CausalBuffer``). Then ``RunReader`` makes of each entry a ``Line``, which the store
+(``CausalBuffer``). Then ``read`` makes of each entry a ``Line``, which the store
 keeps, and knows whether it is late, or dated so far ahead that it can't be shown yet.
-``Heads`` are the newest lines of each room, which whoever speaks there names as seen.
 """
 
 from __future__ import annotations
 
 from base64 import b64encode
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from math import inf
@@ -21,23 +20,20 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from gossipchat.chat import messages
-from gossipchat.chat.directory import Directory
+from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.encryption import NodeCipher
 from gossipchat.chat.events import LATE_MS, Line, OrderKey, RoomRecord, StoredRun
 from gossipchat.chat.messages import CAST, PRIVATE, ROOM_LINE, VOID, Said, decoded
 from gossipchat.chat.private_rooms import PrivateRooms
+from gossipchat.chat.state import ChatState
 from gossipchat.errors import UsageError
-from gossipchat.log import clock
-from gossipchat.log.clock import AHEAD_MS, SKEW_MS, HybridClock, milliseconds
-from gossipchat.log.entry import MAX_AFTER, Entry
+from gossipchat.log.clock import AHEAD_MS, SKEW_MS, milliseconds
+from gossipchat.log.entry import Entry
 from gossipchat.log.run import Run
-from gossipchat.types import EntryId, FeedId, RoomName, place_name, room_name
+from gossipchat.types import EntryId, FeedId, place_name, room_name
 
 MAX_HELD_BYTES = 4 << 20
 """Of all runs that wait: far below what may wait for the disk."""
-
-MAX_ROOMS = 10_000
-"""Of so many the newest entries, and the rules, are remembered."""
 
 FOLLOWED_AHEAD_MS = AHEAD_MS - SKEW_MS
 """How far ahead a line may be dated to move our clock; to be shown, ``AHEAD_MS``."""
@@ -49,7 +45,6 @@ class ArrivedRun(Struct, eq=False):
     """A run of somebody else, on its way to the disk."""
 
     run: Run
-    tip: bytes
     live: bool
     """It was said just now: what it lacks may be on its way."""
     records: tuple[RoomRecord, ...]
@@ -65,15 +60,16 @@ def causes(run: Run, seq: int) -> tuple[EntryId, ...]:
 
 class CausalBuffer:
     """
-    Holds runs back whose entries answer what is not here, *wait* seconds at most, and
-    *most* of them at once. *holds*: whether an entry is on disk, or on its way there.
+    Holds runs back whose entries answer what is not here, as long and as many as
+    *config* says. *holds*: whether an entry is on disk, or on its way there.
 
     They wait before they go to the disk, so that arrival numbers have them in the right
     order too. They are handed on to other nodes without waiting, before they come here.
     """
 
-    def __init__(self, wait: float, most: int, holds: Holds) -> None:
-        self._wait, self._most, self._holds = wait, most, holds
+    def __init__(self, config: ChatConfig, holds: Holds) -> None:
+        self._wait, self._most = config.after_wait, config.max_held_runs
+        self._holds = holds
         self._held: OrderedDict[ArrivedRun, float] = OrderedDict()
         """Those that wait, and until when."""
         self._bytes = 0
@@ -93,7 +89,7 @@ class CausalBuffer:
         """The runs of *feed* that are held back."""
         return [one.run for one in self._feeds.get(feed, ())]
 
-    def admit(self, came: list[ArrivedRun], now: float) -> Iterator[ArrivedRun]:
+    def admit(self, came: Sequence[ArrivedRun], now: float) -> Iterator[ArrivedRun]:
         """Of *came* and of those that wait: what goes on now, in this order."""
         for one in came:  # what lies further back is not here yet
             self._feeds.setdefault(one.run.feed, []).append(one)
@@ -168,69 +164,41 @@ def _unlist(lists: dict[Any, list[ArrivedRun]], key: object, one: ArrivedRun) ->
         del lists[key]
 
 
-class RunReader(Struct):
-    """Reads the runs of others, and moves the clock by them."""
+def take(state: ChatState, rooms: PrivateRooms, run: Run) -> ArrivedRun:
+    """*run* has come; it is live if it is of about the time that we know."""
+    behind_ms = milliseconds(state.clock.read) - milliseconds(run.entries()[-1].hlc)
+    return ArrivedRun(run, behind_ms < LATE_MS, rooms.take(run))
 
-    _clock: HybridClock
-    _heads: Heads
-    _directory: Directory
-    _rooms: PrivateRooms
-    ahead_ms: int | None = None
-    """By how much the median of the linked nodes' clocks is ahead of ours; None: there
-    was nobody to compare with."""
 
-    def take(self, run: Run, tip: bytes) -> ArrivedRun:
-        """*run* has come; it is live if it is of about the time that we know."""
-        behind_ms = milliseconds(self._clock.read) - milliseconds(run.entries()[-1].hlc)
-        return ArrivedRun(run, tip, behind_ms < LATE_MS, self._rooms.take(run))
+def read(state: ChatState, rooms: PrivateRooms, came: ArrivedRun) -> StoredRun:
+    """*came* with a line for each entry, as the store keeps it; moves the clock."""
+    run, lines, now_ms = came.run, [], state.reference_ms
+    for seq, entry in enumerate(run.entries(), run.first):
+        opened = entry.kind == ROOM_LINE and rooms.read(run, seq)
+        line = opened or read_line(run.feed, seq, entry, rooms.cipher)
+        sent_ms = milliseconds(entry.hlc)
+        if sent_ms - now_ms > AHEAD_MS:
+            line = replace(line, due_ms=sent_ms - FOLLOWED_AHEAD_MS)
+        elif sent_ms - now_ms <= FOLLOWED_AHEAD_MS:
+            state.clock.witness(entry.hlc)
+        if state.wall_ms - entry.wall_ms > LATE_MS and state.heads.has_newer(line):
+            line = replace(line, late=True)
+        if came.missing and came.missing.intersection(causes(run, seq)):
+            line = replace(line, gap=True)
+        lines.append(line)
+    return StoredRun(run, run.tip, tuple(lines), came.records)
 
-    def read(self, came: ArrivedRun, wall_ms: int) -> StoredRun:
-        """*came* with a line for each entry, as the store keeps it."""
-        run, lines, now_ms = came.run, [], self.reference_ms(wall_ms)
-        for seq, entry in enumerate(run.entries(), run.first):
-            is_sealed = entry.kind == ROOM_LINE
-            opened = is_sealed and self._rooms.read(run, came.tip, seq, entry)
-            line = opened or read_line(run.feed, seq, entry, self._rooms.cipher)
-            sent_ms = milliseconds(entry.hlc)
-            if sent_ms - now_ms > AHEAD_MS:
-                line = replace(line, due_ms=sent_ms - FOLLOWED_AHEAD_MS)
-            elif sent_ms - now_ms <= FOLLOWED_AHEAD_MS:
-                self._clock.witness(entry.hlc)
-            if wall_ms - entry.wall_ms > LATE_MS and self._heads.has_newer(line):
-                line = replace(line, late=True)
-            if came.missing and came.missing.intersection(causes(run, seq)):
-                line = replace(line, gap=True)
-            lines.append(line)
-        return StoredRun(run, came.tip, tuple(lines), came.records)
 
-    def place(self, stored: StoredRun) -> None:
-        """*stored* is on disk: it counts as seen from now on."""
-        author, epoch = stored.run.feed
-        for line, entry in zip(stored.lines, stored.run.entries(), strict=True):
-            if line.kind == "open" and (told := messages.read_opening(entry.body)):
-                self._directory.introduce(author, told, entry.hlc)
-            elif line.room is not None and line.due_ms is None and line.kind != VOID:
-                place = OrderKey(line.hlc, author, epoch, line.id.seq)
-                self._heads.add(line.room, place, entry.after)
-                self._directory.met(author, line.nick)
-
-    def reveal(self, line: Line) -> None:
-        """*line*, which was dated ahead, counts as seen, and moves the clock."""
-        self._clock.witness(line.hlc)
-        if line.room is not None and line.kind != VOID:
-            self._heads.add(line.room, OrderKey(line.hlc, *line.id), ())
-
-    def reference_ms(self, wall_ms: int) -> int:
-        """What our clock, which says *wall_ms*, and the neighbours' say together."""
-        return wall_ms + (self.ahead_ms or 0)
-
-    def set_clock_right(self, wall_ms: int) -> None:
-        """
-        Before something is said: what a wrong clock said before counts no more. With
-        nobody to compare with, ours is believed unless it has lost the time altogether.
-        """
-        if self.ahead_ms is not None or wall_ms >= clock.WRITTEN_MS:
-            self._clock.set_right(self.reference_ms(wall_ms))
+def place(state: ChatState, stored: StoredRun) -> None:
+    """*stored* is on disk: it counts as seen from now on."""
+    author, epoch = stored.run.feed
+    for line, entry in zip(stored.lines, stored.run.entries(), strict=True):
+        if line.kind == "open" and (told := messages.read_opening(entry.body)):
+            state.directory.introduce(author, told, entry.hlc)
+        elif line.room is not None and line.due_ms is None and line.kind != VOID:
+            place = OrderKey(line.hlc, author, epoch, line.id.seq)
+            state.heads.add(line.room, place, entry.after)
+            state.directory.met(author, line.nick)
 
 
 def read_line(feed: FeedId, seq: int, entry: Entry, cipher: NodeCipher | None) -> Line:
@@ -270,46 +238,3 @@ def lines_of(stored: StoredRun, first_n: int, arrived_ms: int) -> list[Line]:
         return lines
     fork = feed != signed  # its feed may have forked since it was read
     return [replace(one, id=EntryId(*feed, one.id.seq), fork=fork) for one in lines]
-
-
-class Heads:
-    """
-    Of each room: the entries that no other one known here comes after. An entry names
-    up to four (`after`), so that no node shows it before them, whatever the clocks say.
-    """
-
-    def __init__(self, newest: Mapping[RoomName, OrderKey]) -> None:
-        self._newest = OrderedDict(newest)
-        self._heads = {room: [place] for room, place in newest.items()}
-
-    def has_newer(self, line: Line) -> bool:
-        """Whether *line* sorts before one that is known in its room."""
-        newest = self._newest.get(line.room) if line.room else None
-        return newest is not None and (line.hlc, *line.id) < newest
-
-    def seen_by(self, feed: FeedId, room: RoomName) -> tuple[EntryId, ...]:
-        """What *feed* names as `after` now; its own entries the chain names already."""
-        ids = {place.id for place in self._heads.get(room, ())}
-        return tuple(sorted(id for id in ids if id.feed != feed))
-
-    def add(self, room: RoomName, place: OrderKey, after: tuple[EntryId, ...]) -> None:
-        """*place* is known here now; it supersedes *after* and its own feed's."""
-        self._newest[room] = max(self._newest.pop(room, place), place)
-        if len(self._newest) > MAX_ROOMS:
-            del self._heads[self._newest.popitem(last=False)[0]]
-        known, heads = self._heads.get(room, []), []
-        if len(known) == MAX_AFTER and place < known[0]:
-            return  # of the past: it is older than all that would be named
-        for head in known:
-            if head.epoch == place.epoch and head.author == place.author:
-                place = head if head.seq > place.seq else place
-            elif not after or head.id not in after:
-                heads.append(head)
-        self._heads[room] = sorted([*heads, place])[-MAX_AFTER:]
-
-    def rename(self, old: FeedId, new: FeedId, first: int) -> None:
-        """What was called *old* from entry *first* on is called *new* now."""
-        for heads in self._heads.values():
-            for at, head in enumerate(heads):
-                if (head.author, head.epoch) == old and head.seq >= first:
-                    heads[at] = head._replace(epoch=new.epoch)

@@ -115,12 +115,11 @@ def spoken_body(
     text: str,
     token: str | None,
     target: Reference | None = None,
-    tags: str = "",
-    **encrypted: str,
+    **more: str,
 ) -> bytes:
-    """A ``Said`` as bytes; *encrypted*: its kind and peer, in the place of a room."""
+    """A ``Said`` as bytes; *more*: its tags, kind and peer."""
     id, hlc = target or (None, None)
-    return msgpack.encode(Said(nick, text, token, tags, id, hlc, room, **encrypted))
+    return msgpack.encode(Said(nick, text, token, target=id, of=hlc, room=room, **more))
 
 
 def read_opening(body: bytes) -> AuthorIntroduction | None:

@@ -12,27 +12,23 @@ from __future__ import annotations
 
 from base64 import b64decode
 from collections import OrderedDict, deque
-from collections.abc import Hashable, Iterable
-from math import exp
+from collections.abc import Iterable
+from math import exp, inf
 from typing import NamedTuple
 
-from msgspec import Struct, field, msgpack
+from msgspec import msgpack
 from msgspec.structs import replace
 
 from gossipchat.chat import messages
-from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.directory import Directory
 from gossipchat.chat.events import Line, SayAsked, StoredRun
-from gossipchat.chat.incoming import Heads
 from gossipchat.chat.messages import CAST, PRIVATE, ROOM_CHANGE, ROOM_KEY, ROOM_LINE
 from gossipchat.chat.private_rooms import records_in
 from gossipchat.chat.room_actions import ACTIONS, Body, RoomActions
 from gossipchat.chat.rules import KINDS
+from gossipchat.chat.state import ChatState
 from gossipchat.effects import Answered, Declined
 from gossipchat.errors import Refused, TooFast, UsageError
-from gossipchat.log.clock import HybridClock
 from gossipchat.log.entry import Entry
-from gossipchat.log.feed import Author
 from gossipchat.log.run import MAX_RUN_ENTRIES, Run
 from gossipchat.types import EntryId, RoomName, is_blank, private_name, room_name
 
@@ -43,7 +39,7 @@ MAX_BATCH_KEY_BYTES = 4096
 """Keys of private rooms in one run: sealing for some 50 nodes takes milliseconds."""
 
 MAX_REMEMBERED = 10_000
-"""Users whose pace is known; and tokens, of which older ones are looked up on disk."""
+"""Users whose pace is known."""
 
 ACTION, UNSEALED = "action", "unsealed"
 """In the place of a kind, in a private room: its entries are made when its turn has
@@ -68,114 +64,84 @@ class Utterance(NamedTuple):
     """As it is shown, and who waits for it."""
 
 
-class OwnFeed(Struct):
-    """What this process says: a feed of its own, which *_opening* begins."""
+class OwnFeed:
+    """What this process says, in a feed of its own."""
 
-    _author: Author
-    _opening: messages.AuthorIntroduction
-    _config: ChatConfig
-    _clock: HybridClock
-    _heads: Heads
-    _directory: Directory
-    _rooms: RoomActions
-    pace: TokenBucket
-    """How often a run may be signed."""
-    introduces: bool = False
-    """The first entry is to be written though nobody has said anything."""
-    _waiting: deque[Utterance] = field(default_factory=deque)
-    _writing: list[Utterance] = field(default_factory=list)
-    """What the run holds that is on its way to the disk."""
-    _clock_before: int = 0
-    _users: OrderedDict[str, TokenBucket] = field(default_factory=OrderedDict)
-    """How fast each local user speaks; who spoke longest ago is forgotten first."""
-    _tokens: OrderedDict[str, EntryId] = field(default_factory=OrderedDict)
-    _same_token: dict[str | None, list[Hashable]] = field(default_factory=dict)
-    """Who else has asked to say what waits with this token."""
+    def __init__(self, state: ChatState, rooms: RoomActions) -> None:
+        self._state, self._rooms = state, rooms
+        self._author, self._config = state.author, state.config
+        self.pace = TokenBucket(state.config.seal_burst, state.config.seal_interval)
+        """How often a run may be signed."""
+        self.introduces = state.opening.last is None
+        """The first entry is to be written though nobody has said anything."""
+        self._waiting: deque[Utterance] = deque()
+        self._writing: list[Utterance] = []
+        """What the run holds that is on its way to the disk."""
+        self._clock_before = 0
+        self._users: OrderedDict[str, TokenBucket] = OrderedDict()
+        """How fast each local user speaks; who spoke longest ago is forgotten first."""
 
-    def take(self, asked: SayAsked, now: float) -> list[Answered]:
-        """
-        Let *asked* wait, or answer it at once if its token is known.
-
-        Raises UsageError with what is wrong with it, Refused or TooFast.
-        """
+    def take(self, asked: SayAsked) -> None:
+        """Let *asked* wait. Raises UsageError, Refused or TooFast, with a sentence."""
         said = self._cast(asked) if asked.kind == CAST else self._checked(asked)
-        token, waiting = said.asked.token, len(self._waiting)
-        if token is not None and token in self._tokens:
-            return [Answered(asked.ask, self._tokens[token])]
-        if token in self._same_token:
-            self._same_token[token].append(asked.ask)
-            return []
-        if waiting >= self._config.max_pending:
+        if (waiting := len(self._waiting)) >= self._config.max_pending:
             raise Refused(f"{waiting} messages already wait for the disk: try again")
         # a room that is made again invites all at once; that has its own bound
         is_free = said.kind == ACTION and asked.kind in ("invite", "leave")
         if self._config.say_rate and not is_free:
-            self._check_pace(said.asked.nick, now)
-        if token is not None:
-            self._same_token[token] = []
+            self._check_pace(said.asked.nick, self._state.now)
         self._waiting.append(said)
-        return []
 
     def add(self, bodies: Iterable[Body]) -> None:
         """Let entries wait that nobody has asked for."""
         self._waiting.extend(map(_unasked, bodies))
 
-    def wait(self, now: float) -> float | None:
-        """Seconds until a run may be signed; None: there is nothing to do."""
+    def wait(self) -> float:
+        """Seconds until a run may be signed; infinite: there is nothing to do."""
         is_due = not self._writing and (self._waiting or self.introduces)
-        return self.pace.wait(now) if is_due else None
+        return self.pace.wait(self._state.now) if is_due else inf
 
-    def sign(self, now: float, wall_ms: int) -> tuple[StoredRun | None, list[Declined]]:
+    def sign(self) -> tuple[StoredRun | None, list[Declined]]:
         """The next run, on its way to the disk from now on; and what is refused."""
-        said, refused = self._next_said(wall_ms)
+        state = self._state
+        state.set_clock_right()
+        said, refused = self._next_said()
         feed, first = self._author.feed, self._author.next_seq
         introduces, self.introduces = self.introduces and first == 1, False
         if not said and not introduces:
             return None, refused
-        self.pace.spend(now, LONE if len(said) == 1 else 1.0)
+        self.pace.spend(state.now, LONE if len(said) == 1 else 1.0)
         if first == 1:
-            opening = "open", msgpack.encode(self._opening)
-            said.insert(0, _unasked(opening, self._opening.name))
-        self._writing, self._clock_before = said, self._clock.value
+            opening = "open", msgpack.encode(state.opening)
+            said.insert(0, _unasked(opening, state.opening.name))
+        self._writing, self._clock_before = said, state.clock.value
         entries, lines = [], []
         answered: set[str] = set()  # the chain orders the rest of the run
         for seq, (kind, body, asked) in enumerate(said, first):
             room = RoomName(asked.room)
-            after = () if room in answered else self._heads.seen_by(feed, room)
+            after = () if room in answered else state.heads.seen_by(feed, room)
             answered.add(room)
-            entries.append(Entry(self._clock.tick(wall_ms), wall_ms, after, kind, body))
+            entries.append(Entry(state.tick(), state.wall_ms, after, kind, body))
             lines.append(_line(EntryId(*feed, seq), entries[-1], asked))
         run = self._author.compose(entries)
         return StoredRun(run, self._author.tip, tuple(lines), records_in(run)), refused
 
     def written(self, run: Run) -> list[Answered]:
         """*run* is on disk: `say` is answered, with the id of each message."""
-        answers: list[Answered] = []
-        for seq, said in enumerate(self._writing, run.first):
-            id = EntryId(*run.feed, seq)
-            answers += [Answered(ask, id) for ask in self._asks(said)]
-            if said.asked.token is not None:
-                self._tokens[said.asked.token] = id
-                if len(self._tokens) > MAX_REMEMBERED:
-                    self._tokens.popitem(last=False)
+        asks = enumerate([one.asked.ask for one in self._writing], run.first)
         self._writing = []
-        return answers
+        return [Answered(a, EntryId(*run.feed, n)) for n, a in asks if a is not None]
 
     def not_written(self, run: Run, why: str) -> list[Declined]:
         """*run* is not on disk: its ids go back, all that waits is refused."""
         self._author.take_back(run)
-        self._clock.take_back(self._clock_before)
+        self._state.clock.take_back(self._clock_before)
         self._rooms.not_written()
-        refused = [*self._writing, *self._waiting]
+        asks = [one.asked.ask for one in (*self._writing, *self._waiting)]
         self._writing, self._waiting = [], deque()
-        return [Declined(ask, why) for said in refused for ask in self._asks(said)]
+        return [Declined(ask, why) for ask in asks if ask is not None]
 
-    def _asks(self, said: Utterance) -> list[Hashable]:
-        """All who wait for *said*, and wait no longer."""
-        asks = [said.asked.ask, *self._same_token.pop(said.asked.token, [])]
-        return [ask for ask in asks if ask is not None]
-
-    def _next_said(self, wall_ms: int) -> tuple[list[Utterance], list[Declined]]:
+    def _next_said(self) -> tuple[list[Utterance], list[Declined]]:
         """
         A change of a private room counts when it is on disk: so what may depend on it,
         or it on what was said before, waits for the next run.
@@ -194,7 +160,7 @@ class OwnFeed(Struct):
             self._waiting.popleft()
             try:
                 if kind == ACTION:
-                    steps = map(_step, self._rooms.plan(asked, wall_ms))
+                    steps = map(_step, self._rooms.plan(asked))
                     self._waiting.extendleft(reversed(_answering(asked, *steps)))
                 elif kind == UNSEALED:
                     sealed = self._sealed(one, len(said))
@@ -204,7 +170,7 @@ class OwnFeed(Struct):
                     has_change |= kind == ROOM_CHANGE
                     said.append(one)
             except UsageError as mistake:
-                refused += [Declined(ask, str(mistake)) for ask in self._asks(one)]
+                refused.append(Declined(asked.ask, str(mistake)))
         return said, refused
 
     def _sealed(self, said: Utterance, place: int) -> list[Utterance]:
@@ -259,12 +225,13 @@ class OwnFeed(Struct):
         return messages.checked_text(asked.text, self._config.max_text_bytes)
 
     def _private(self, asked: SayAsked) -> Utterance:
-        place = self._directory.spelled_out(private_name(asked.room))
+        directory = self._state.directory
+        place = directory.spelled_out(private_name(asked.room))
         if asked.kind == "topic":
             raise UsageError(f"{place}: a private conversation has no topic")
-        to, name = asked.peer or self._directory.find(place), place.split("@")[1]
+        to, name = asked.peer or directory.find(place), place.split("@")[1]
         body = self._rooms.cipher.encrypt(to, _body(asked, kind=asked.kind, peer=name))
-        self._directory.wrote(to)
+        directory.wrote(to)
         kind = PRIVATE if asked.kind == "say" else asked.kind
         shown = replace(asked, kind=kind, room="@" + name, peer=to)
         return Utterance(PRIVATE, body, shown)
@@ -280,9 +247,9 @@ class OwnFeed(Struct):
         return Utterance(CAST, body, SayAsked(asked.ask, CAST, "", topic, asked.text))
 
 
-def _body(asked: SayAsked, room: str = "", **hidden: str) -> bytes:
-    nick, text, token, target = asked.nick, asked.text, asked.token, asked.target
-    return messages.spoken_body(room, nick, text, token, target, asked.tags, **hidden)
+def _body(asked: SayAsked, room: str = "", **more: str) -> bytes:
+    nick, text, more["tags"] = asked.nick, asked.text, asked.tags
+    return messages.spoken_body(room, nick, text, asked.token, asked.target, **more)
 
 
 def _plain(asked: SayAsked) -> bytes:

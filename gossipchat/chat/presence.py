@@ -7,32 +7,24 @@ does is seen at once; other nodes are told once a second.
 
 A user is logged in through one or several sessions, such as a terminal and an IRC
 client: the rooms are those of both, and the user is away when both are. Who only spoke
-has a session as well, which makes way for anybody who logs in.
+is here for a while, too, but makes way for anybody who logs in.
 """
 
 from collections import Counter
-from collections.abc import Callable, Hashable, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
-from typing import Annotated, NamedTuple
 
-import msgspec
-from msgspec import Meta, Struct, field
-from msgspec.structs import replace
+from msgspec import Struct, field, msgpack
+from msgspec.structs import asdict, replace
 
-from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.directory import Directory, marked
-from gossipchat.chat.events import (
-    Effect,
-    Kicked,
-    SayAsked,
-    SessionOpened,
-    User,
-    UserChanged,
-)
-from gossipchat.chat.messages import checked_nick, folded
-from gossipchat.effects import MemberNamed, Moment, Notify, Publish, StartTimer
+from gossipchat.chat import events
+from gossipchat.chat.directory import marked
+from gossipchat.chat.events import MAX_JOINED, Effect, Profile, User
+from gossipchat.chat.messages import checked_nick, decoded, folded
+from gossipchat.chat.state import ChatState
+from gossipchat.effects import MemberNamed, Notify, Publish
 from gossipchat.errors import Refused, UsageError
-from gossipchat.log.clock import HybridClock, milliseconds
+from gossipchat.log.clock import milliseconds
 from gossipchat.log.entry import MAX_SEQ, MAX_WALL_MS, Entry
 from gossipchat.log.feed import REGISTER_ENTRIES, REGISTERS, Author
 from gossipchat.log.run import Run
@@ -47,56 +39,12 @@ machines with one identity would else overwrite each other as fast as they can."
 
 # Together these fit into an entry of a register: who is let in can be told of.
 MAX_ACCOUNT_BYTES = 128
-MAX_ROOMS = 128
 MAX_ROOMS_BYTES = 900
 MAX_NOTE_BYTES = 200
 """Of a real name, and of why somebody is away or leaves."""
 
 Key = tuple[AuthorKey, str]
 """A user: author and account."""
-
-
-class Profile(Struct, frozen=True, omit_defaults=True):
-    """A user as their node tells it: the body of an entry of kind ``user``."""
-
-    account: str
-    nick: str = ""
-    """Empty: they are logged in no longer."""
-    claimed: Annotated[int, Meta(ge=0)] = 0
-    """When this user first went by this nick (hybrid clock): the earliest keeps it."""
-    rooms: Annotated[tuple[RoomName, ...], Meta(max_length=MAX_ROOMS)] = ()
-    away: str | None = None
-    real: str = ""
-    bot: bool = False
-    since_ms: Annotated[int, Meta(ge=0, le=2**53)] = 0
-    modes: str = ""
-    reason: str | None = None
-    """What they said when they last left a room, or all. The rest is as in ``User``."""
-
-
-class SpeakerSession(NamedTuple):
-    """The session of somebody who has spoken without being logged in."""
-
-    account: str
-
-
-class PublishDue(NamedTuple):
-    """Timer: what has changed here may be told; and *register*, which a twin writes."""
-
-    register: int | None = None
-
-
-class GraceOver(NamedTuple):
-    """Timer: the node *author*, unreachable since *since*, may be back by now."""
-
-    author: AuthorKey
-    since: float
-
-
-class LingerOver(NamedTuple):
-    """Timer: *session*, of somebody who only spoke, may be over."""
-
-    session: SpeakerSession
 
 
 class NodePresence(Struct):
@@ -121,25 +69,11 @@ class Roster:
     A nick belongs to the earliest claim, (claimed, author, account); whoever else goes
     by it is shown as ``nick~abcd``, with the first hex digits of their node's key. So
     nodes that hold the same registers show the same, whatever came first.
-
-    *me* and *name* are this node's. *directory* learns who can be written to.
-    *registers_of* gives the registers that are held of an author.
     """
 
-    def __init__(
-        self,
-        me: AuthorKey,
-        name: NodeName,
-        config: ChatConfig,
-        directory: Directory,
-        registers_of: Callable[[AuthorKey], Iterable[Run]],
-    ) -> None:
-        self._me = me
-        self._config = config
-        self._directory = directory
-        self._registers_of = registers_of
-        self._nodes = {me: NodePresence(name)}
-        self._keys = {name: me}
+    def __init__(self, state: ChatState) -> None:
+        self._state, self._me = state, state.me
+        self._nodes = {state.me: NodePresence(state.name)}
         self._claims: dict[str, dict[Key, int]] = {}
         self._holders: dict[str, Key] = {}
         """Whose each claimed nick (folded) is."""
@@ -172,25 +106,24 @@ class Roster:
         holder, _ = self._holders.get(folded(nick), (author, ""))
         return nick if holder == author and "~" not in nick else marked(nick, author)
 
-    def member(self, member: MemberNamed, moment: Moment) -> list[Effect]:
+    def member(self, member: MemberNamed) -> list[Effect]:
         """*member* is there, has left, or is otherwise than before."""
-        key, name = member.key, member.name
+        key, name, state = member.key, member.name, self._state
+        known = self._nodes.get(key)
         # who was at a node of this name, with another key, is there no more
-        effects = self.forget(name) if self._keys.get(name) != key else []
-        self._keys[name] = key
-        unread = () if key in self._nodes else self._registers_of(key)
+        effects = [] if known and known.name == name else self.forget(name)
         # who is dead when we first hear of it may be so for days: it gets no grace
         node = self._nodes.setdefault(key, NodePresence(name, False, hidden=True))
         if node.reachable and not member.reachable:
-            node.since, grace = moment.now, self._config.user_grace
-            effects.append(StartTimer(GraceOver(key, node.since), grace))
+            node.since, grace = state.now, state.config.user_grace
+            effects += state.later(grace, self._end_grace, key, node.since)
         node.name, node.reachable = name, member.reachable
         node.hidden = not member.reachable and (node.hidden or member.left)
-        for run in unread:
+        for run in () if known else state.log.registers_of(key):
             effects += self._read(run.feed, run)
         return effects + self._show({(key, account): None for account in node.profiles})
 
-    def end_grace(self, author: AuthorKey, since: float) -> list[Effect]:
+    def _end_grace(self, author: AuthorKey, since: float) -> list[Effect]:
         """Users of *author* are listed no more, if it is unreachable *since* then."""
         node = self._nodes.get(author)
         if node is None or node.reachable or node.since != since:
@@ -200,13 +133,12 @@ class Roster:
 
     def forget(self, name: NodeName) -> list[Effect]:
         """The member *name* is remembered no more: its users go, and their claims."""
-        key = self._keys.pop(name, self._me)
-        node = self._nodes.get(key)
-        if key == self._me or node is None or node.name != name:
-            return []  # it may have another name by now
-        effects = self._put(key, [Profile(account) for account in node.profiles])
-        del self._nodes[key]
-        return effects
+        for key, node in self._nodes.items():
+            if node.name == name and key != self._me:
+                gone = self._put(key, [Profile(account) for account in node.profiles])
+                del self._nodes[key]
+                return gone
+        return []
 
     def _read(self, feed: FeedId, run: Run | None) -> list[Effect]:
         if feed.author not in self._nodes:
@@ -236,7 +168,7 @@ class Roster:
                 known[profile.account] = profile
                 nicks.append(folded(profile.nick))
                 self._claims.setdefault(nicks[-1], {})[key] = profile.claimed
-                self._directory.met(author, profile.nick)
+                self._state.directory.met(author, profile.nick)
         # of all who go by a nick, perhaps thousands, only two can look otherwise now
         for nick in dict.fromkeys(nicks):
             if nick in self._holders:
@@ -260,7 +192,7 @@ class Roster:
             if now and now != was:
                 if was and not (now.here and set(was.rooms) <= set(now.rooms)):
                     now = replace(now, reason=reason)
-                effects.append(Notify(UserChanged(now)))
+                effects.append(Notify(now))
         return effects
 
     def _user(self, author: AuthorKey, account: str) -> User | None:
@@ -268,59 +200,41 @@ class Roster:
         told = node.profiles.get(account)
         if told is None or node.hidden:
             return None
-        nick = told.nick
-        if self._holders[folded(nick)] != (author, account) or "~" in nick:
-            nick = marked(nick, author)
-        return User(
-            *(author, account, nick, node.name, told.rooms, told.away, node.reachable),
-            real=told.real,
-            bot=told.bot,
-            since_ms=told.since_ms,
-            modes=told.modes,
-        )
+        shown = asdict(told) | {"claimed": 0, "reason": None}
+        if self._holders[folded(told.nick)] != (author, account) or "~" in told.nick:
+            shown["nick"] = marked(told.nick, author)
+        return User(**shown, author=author, node=node.name, reachable=node.reachable)
 
 
 class Presence(Roster):
-    """The roster, and this node's part in it: its sessions and its registers."""
+    """The roster, and this node's part in it: its users and its registers."""
 
-    def __init__(
-        self,
-        author: Author,
-        name: NodeName,
-        clock: HybridClock,
-        config: ChatConfig,
-        directory: Directory,
-        registers_of: Callable[[AuthorKey], Iterable[Run]],
-    ) -> None:
-        super().__init__(author.feed.author, name, config, directory, registers_of)
-        self._author = author
-        self._clock = clock
-        self._most = config.max_local_users
+    def __init__(self, state: ChatState) -> None:
+        super().__init__(state)
+        self._most = state.config.max_local_users
         self._here = self._nodes[self._me].profiles
-        self._sessions: dict[str, dict[Hashable, SessionOpened]] = {}
-        self._accounts: dict[Hashable, str] = {}
-        self._speakers: dict[SpeakerSession, float] = {}
-        """When each of them is over, unless that user speaks again."""
+        self._speakers: dict[str, float] = {}
+        """Accounts that only spoke, and when each goes unless it speaks again."""
         self._earlier: dict[tuple[str, str], int] = {}
         """Since when an account went by a nick (folded) before this node's start."""
         self._changed: dict[str, Profile] = {}
         """What others have yet to hear."""
         self._writers: dict[int, Author] = {}
-        self._first_seq = 0
+        self._base = 0
         """Where the numbers of all these begin."""
         self._stale: set[int] = set()
         """Registers of which others hold what this process has not written."""
-        self._contested: dict[int, bool] = {}
-        """Registers that ever were stale, and whether a timer runs for them."""
+        self._contested: set[int] = set()
+        """Registers that ever were stale."""
         self._published_at = float("-inf")
-        self._is_timed = self._has_left = False
+        self._has_left = False
 
     def account_of(self, nick: str) -> str | None:
         """Of the user who is logged in here as *nick*."""
         account = self._called(nick)
-        return account if account and self._is_logged_in(account) else None
+        return None if account in self._speakers else account
 
-    def check(self, session: SessionOpened) -> SessionOpened:
+    def check(self, session: Profile) -> Profile:
         """*session* in proper form. Raises UsageError or Refused when it can't be."""
         session = replace(
             session,
@@ -333,53 +247,40 @@ class Presence(Roster):
         self._makes_way(session)
         rooms = {*session.rooms, *self._here.get(session.account, Profile("")).rooms}
         size = sum(len(room.encode()) + 2 for room in rooms)
-        if size > MAX_ROOMS_BYTES or len(rooms) > MAX_ROOMS:
+        if size > MAX_ROOMS_BYTES or len(rooms) > MAX_JOINED:
             raise UsageError(
-                f"you are in too many rooms: {MAX_ROOMS} fit, and {MAX_ROOMS_BYTES}"
+                f"you are in too many rooms: {MAX_JOINED} fit, and {MAX_ROOMS_BYTES}"
                 " bytes of names"
             )
         return session
 
-    def log_in(self, session: SessionOpened, moment: Moment) -> list[Effect]:
-        """*session* is new, or has changed; nothing happens if it can't be."""
-        if self._has_left:
-            return []
+    def log_in_or_out(self, changed: events.SessionsChanged) -> list[Effect]:
+        """Let a user be as their sessions say; nothing happens if that can't be."""
+        account, sessions = changed.account, changed.sessions
+        nick = changed.nick or self._here.get(account, Profile(account)).nick
+        if not (sessions and nick):
+            return self._update(Profile(account), changed.reason) + self._publish()
+        user = Profile(
+            account,
+            nick,
+            rooms=tuple(sorted({room for one in sessions for room in one.rooms})),
+            away=None if None in (one.away for one in sessions) else sessions[0].away,
+            real=next((one.real for one in sessions if one.real), ""),
+            bot=any(one.bot for one in sessions),
+            modes=_modes("".join(one.modes for one in sessions)),
+        )
         try:
-            effects = self._end(self._makes_way(session))
+            return self._log_in(user, changed.reason)
         except Refused:
             return []
-        account, nick = session.account, session.nick
-        user = self._here.get(account, Profile(account))
-        if folded(user.nick) != folded(nick):
-            now = self._clock.tick(moment.wall_ms)
-            claimed = self._earlier.pop((account, folded(nick)), now)
-            user = replace(user, claimed=claimed)
-        if not self._is_logged_in(account):
-            user = replace(user, since_ms=moment.wall_ms)
-            self._sessions[account] = {}
-            self._accounts.pop(SpeakerSession(account), None)
-        self._sessions[account][session.session] = session
-        self._accounts[session.session] = account
-        effects += self._update(replace(user, nick=nick), session.reason)
-        return effects + self._publish(moment)
 
-    def log_out(
-        self, session: Hashable, reason: str | None, moment: Moment
-    ) -> list[Effect]:
-        """*session* has ended; *reason*: what its user said last."""
-        return self._end(session, reason) + self._publish(moment)
-
-    def log_all_out(self, moment: Moment) -> list[Effect]:
+    def log_all_out(self) -> list[Effect]:
         """This node leaves: nobody is here any more, and nobody comes."""
         self._has_left = True
-        self._sessions.clear()
-        self._accounts.clear()
-        shown = [one for user in [*self._here.values()] for one in self._update(user)]
-        return shown + self._write_registers(moment)
+        shown = [one for name in [*self._here] for one in self._update(Profile(name))]
+        return shown + self._write_registers()
 
-    def kick(
-        self, account: str, room: RoomName, reason: str, at_ms: int, moment: Moment
-    ) -> list[Effect]:
+    def kick(self, account: str, room: RoomName, why: str, at_ms: int) -> list[Effect]:
         """
         *account*, of this node, has to leave *room*, as was said at *at_ms*. Others
         hear of that in a moment: who did it, and why, is on its way to them.
@@ -387,42 +288,35 @@ class Presence(Roster):
         user = self._here.get(account)
         if user is None or room not in user.rooms or at_ms < user.since_ms:
             return []  # it may be an old one, that came again
-        for key, one in self._sessions[account].items():
-            rooms = tuple(name for name in one.rooms if name != room)
-            self._sessions[account][key] = replace(one, rooms=rooms)
-        self._published_at = moment.now
-        shown = self._update(user, reason)
-        return [Notify(Kicked(account, room)), *shown, *self._publish(moment)]
+        self._published_at = self._state.now
+        shown = self._update(user.without(room), why)
+        return [Notify(events.Kicked(account, room)), *shown, *self._publish()]
 
-    def speak(self, said: SayAsked, moment: Moment) -> list[Effect]:
-        """Who speaks without being logged in is here for a while."""
-        linger, account = self._config.speaker_linger, folded(said.nick)
-        if linger <= 0 or self._is_logged_in(account) or self.account_of(said.nick):
+    def speak(self, said: events.SayAsked) -> list[Effect]:
+        """Who speaks without being logged in is here for a while, if they fit."""
+        linger, account = self._state.config.speaker_linger, folded(said.nick)
+        was = self._here.get(account, Profile(account))
+        fits = account in self._speakers if was.nick else len(self._here) < self._most
+        if linger <= 0 or not fits or self.account_of(said.nick):
             return []
-        session = SpeakerSession(account)
-        old = self._sessions.get(account, {}).get(session)
-        rooms = dict.fromkeys(old.rooms if old else ())
-        if not said.room.startswith("@"):
-            rooms[room_name(said.room)] = None
-        new = SessionOpened(session, account, said.nick, tuple(rooms))
+        room = [] if said.room.startswith("@") else [room_name(said.room)]
+        user = replace(was, nick=said.nick, rooms=tuple(sorted({*was.rooms, *room})))
         try:
-            effects = [] if new == old else self.log_in(self.check(new), moment)
-        except (UsageError, Refused):
+            effects = [] if user == was else self._log_in(self.check(user))
+        except UsageError:
             return []
-        if session not in self._speakers:
-            effects.append(StartTimer(LingerOver(session), linger))
-        self._speakers[session] = moment.now + linger
-        return effects
+        self._speakers[account] = self._state.now + linger
+        return effects + self._linger(account)
 
-    def end_linger(self, session: SpeakerSession, moment: Moment) -> list[Effect]:
-        """*session* is over, unless that user has spoken again."""
-        left = self._speakers[session] - moment.now
-        if left > 0 and session in self._accounts:
-            return [StartTimer(LingerOver(session), left)]
-        del self._speakers[session]
-        return self.log_out(session, None, moment)
+    def _linger(self, account: str) -> list[Effect]:
+        """Who only spoke goes when their time is over."""
+        if account not in self._speakers:
+            return []
+        if (left := self._speakers[account] - self._state.now) > 0:
+            return self._state.later(left, self._linger, account)
+        return self._update(Profile(account)) + self._publish()
 
-    def take(self, feed: FeedId, run: Run | None, moment: Moment) -> list[Effect]:
+    def take(self, feed: FeedId, run: Run | None) -> list[Effect]:
         """
         The register *feed* holds *run*. One of our own is of a twin, or of before our
         start: it says since when users have had their nicks, and is written anew.
@@ -431,7 +325,7 @@ class Presence(Roster):
         if author != self._me or run is None:
             return self._read(feed, run)
         ours = self._writers[epoch].next_seq - 1 if epoch in self._writers else 0
-        if self._first_seq <= run.last < ours:
+        if self._base <= run.last < ours:
             return []  # from a neighbour that is behind
         effects: list[Effect] = []
         for account, was in _profiles_in(run).items():
@@ -442,89 +336,72 @@ class Presence(Roster):
             elif was.nick and len(self._earlier) < 2 * self._most:
                 self._earlier.setdefault((account, folded(was.nick)), was.claimed)
         if ours <= run.last < MAX_SEQ // 2:  # a thief of our key may use numbers up
-            writer = self._writer(epoch, moment)
+            writer = self._writer(epoch)
             writer.next_seq = max(writer.next_seq, run.last + 1)
-            if epoch not in self._contested:
+            if epoch in self._contested:
+                effects += self._state.later(TWIN_INTERVAL, self._publish, epoch)
+            else:
+                self._contested.add(epoch)
                 self._stale.add(epoch)
-            elif not self._contested[epoch]:
-                effects.append(StartTimer(PublishDue(epoch), TWIN_INTERVAL))
-            self._contested[epoch] = epoch in self._contested
-        return effects + self._publish(moment)
-
-    def publish_due(self, register: int | None, moment: Moment) -> list[Effect]:
-        """What had to wait may be told."""
-        if register is None:
-            self._is_timed = False
-        else:
-            self._contested[register] = False
-            self._stale.add(register)
-        return self._publish(moment)
+        return effects + self._publish()
 
     def _called(self, nick: str) -> str | None:
         """The account that goes by *nick* here."""
         claims = self._claims.get(folded(nick), ())
         return next((name for author, name in claims if author == self._me), None)
 
-    def _is_logged_in(self, account: str) -> bool:
-        """Who only spoke is here without that."""
-        return account in self._here and SpeakerSession(account) not in self._accounts
-
-    def _makes_way(self, session: SessionOpened) -> SpeakerSession | None:
-        """Who must go for *session* to come, if anybody. Raises Refused."""
-        holder = self._called(session.nick)
-        if holder and holder != session.account:
-            if self._is_logged_in(holder):
-                raise Refused(
-                    f"{session.nick} is another user of this node: take another nick"
-                )
-            return SpeakerSession(holder)
-        if session.account in self._here or len(self._here) < self._most:
+    def _makes_way(self, user: Profile) -> str | None:
+        """The account that must go for *user* to come, if any. Raises Refused."""
+        holder = self._called(user.nick)
+        if holder and holder != user.account:
+            if holder not in self._speakers:
+                why = "is another user of this node: take another nick"
+                raise Refused(f"{user.nick} {why}")
+            return holder
+        if user.account in self._here or len(self._here) < self._most:
             return None
-        speakers = [one for one in self._accounts if isinstance(one, SpeakerSession)]
-        if not speakers or isinstance(session.session, SpeakerSession):
+        if not self._speakers:
             raise Refused(f"{self._most} users are logged in here: no more fit")
-        return speakers[0]
+        return next(iter(self._speakers))
 
-    def _end(self, session: Hashable, reason: str | None = None) -> list[Effect]:
-        if session not in self._accounts:
-            return []
-        account = self._accounts.pop(session)
-        del self._sessions[account][session]
-        if not self._sessions[account]:
-            del self._sessions[account]
-        return self._update(self._here[account], reason)
+    def _log_in(self, user: Profile, reason: str | None = None) -> list[Effect]:
+        """*user* comes, or has changed. Raises Refused."""
+        if self._has_left:
+            raise Refused("this node is leaving")
+        effects = self._update(Profile(gone)) if (gone := self._makes_way(user)) else []
+        was = self._here.get(user.account, Profile(user.account))
+        claimed, since_ms, nick = was.claimed, was.since_ms, folded(user.nick)
+        if nick != folded(was.nick):
+            claimed = self._earlier.pop((user.account, nick), self._state.tick())
+        if self._speakers.pop(user.account, None) is not None or not was.nick:
+            since_ms = self._state.wall_ms
+        user = replace(user, claimed=claimed, since_ms=since_ms, reason=was.reason)
+        return effects + self._update(user, reason) + self._publish()
 
     def _update(self, user: Profile, reason: str | None = None) -> list[Effect]:
-        """Let *user* be as their sessions say; *reason*: why they left, if so."""
-        sessions = self._sessions.get(user.account, {}).values()
-        away = [one.away for one in sessions]
-        now = replace(
-            user if sessions else Profile(user.account),
-            rooms=tuple(sorted({room for one in sessions for room in one.rooms})),
-            away=away[0] if away and None not in away else None,
-            real=next((one.real for one in sessions if one.real), ""),
-            bot=any(one.bot for one in sessions),
-            modes=_modes("".join(one.modes for one in sessions)),
-        )
-        if not sessions or not set(user.rooms) <= set(now.rooms):
-            now = replace(now, reason=reason and _cut(reason))
-        if now != self._here.get(user.account):
-            self._changed[user.account] = now
-        return self._put(self._me, [now])
-
-    def _publish(self, moment: Moment) -> list[Effect]:
-        """Tell others what has changed, now or in a moment."""
-        if not (self._changed or self._stale) or self._is_timed or self._has_left:
+        """*user* is so now; *reason*: why they have left a room or all, if so."""
+        was = self._here.get(user.account, Profile(user.account))
+        if user == was:
             return []
-        wait = self._published_at + PUBLISH_INTERVAL - moment.now
-        if wait <= 0:
-            return self._write_registers(moment)
-        self._is_timed = True
-        return [StartTimer(PublishDue(), wait)]
+        if not user.nick:
+            self._speakers.pop(user.account, None)
+        if not (user.nick and set(was.rooms) <= set(user.rooms)):
+            user = replace(user, reason=reason and _cut(reason))
+        self._changed[user.account] = user
+        return self._put(self._me, [user])
 
-    def _write_registers(self, moment: Moment) -> list[Effect]:
+    def _publish(self, *stale: int) -> list[Effect]:
+        """Tell others what has changed, and *stale* registers, now or in a moment."""
+        self._stale.update(stale)
+        if not (self._changed or self._stale) or self._has_left:
+            return []
+        if (wait := self._published_at + PUBLISH_INTERVAL - self._state.now) > 0:
+            return self._state.later(wait, self._publish)
+        return self._write_registers()
+
+    def _write_registers(self) -> list[Effect]:
         """Users stay in their register, and are there once more when they have left."""
-        self._published_at = moment.now
+        self._published_at = self._state.now
         registers, changed = self._nodes[self._me].registers, self._changed
         known = {account for told in registers.values() for account in told}
         new = [one for one in changed.values() if one.nick and one.account not in known]
@@ -537,22 +414,21 @@ class Presence(Roster):
                 del new[0]
             if told != before or epoch in self._stale:
                 registers[epoch] = {name: one for name, one in told.items() if one.nick}
-                hlc = self._clock.tick(moment.wall_ms)
-                wall_ms = min(max(moment.wall_ms, 0), MAX_WALL_MS)
-                bodies = map(msgspec.msgpack.encode, told.values() or [Profile("")])
+                hlc = self._state.tick()
+                wall_ms = min(max(self._state.wall_ms, 0), MAX_WALL_MS)
+                bodies = map(msgpack.encode, told.values() or [Profile("")])
                 entries = [Entry(hlc, wall_ms, (), "user", body) for body in bodies]
-                writer = self._writer(epoch, moment)
-                effects.append(Publish(writer.compose(entries)))
+                effects.append(Publish(self._writer(epoch).compose(entries)))
         self._stale.clear()
         self._changed = {one.account: one for one in new}  # until the gone make room
-        return effects + self._publish(moment)
+        return effects + self._publish()
 
-    def _writer(self, epoch: int, moment: Moment) -> Author:
+    def _writer(self, epoch: int) -> Author:
         """Numbers begin at the time, so that they are above those of before a start."""
         if not self._writers:
-            self._first_seq = milliseconds(self._clock.tick(moment.wall_ms)) + 2
+            self._base = milliseconds(self._state.tick()) + 2
         if epoch not in self._writers:
-            self._writers[epoch] = self._author.of_register(epoch, self._first_seq)
+            self._writers[epoch] = self._state.author.of_register(epoch, self._base)
         return self._writers[epoch]
 
 
@@ -560,9 +436,8 @@ def _profiles_in(run: Run) -> dict[str, Profile]:
     """By account. Any member may seal any bytes: what makes no sense shows nobody."""
     profiles = {}
     for entry in run.entries():
-        with suppress(msgspec.DecodeError, ValueError, RecursionError, UsageError):
-            told = msgspec.msgpack.decode(entry.body, type=Profile)
-            if entry.kind == "user":
+        if entry.kind == "user" and (told := decoded(entry.body, Profile)):
+            with suppress(UsageError):
                 profiles[_checked_account(told.account)] = replace(
                     told,
                     nick=told.nick and checked_nick(told.nick),

@@ -29,7 +29,6 @@ from gossipchat.chat.messages import ROOM_CHANGE, ROOM_KEY, ROOM_WELCOME, Said, 
 from gossipchat.chat.room_members import Chains, MemberList, RoomChange, Seat
 from gossipchat.effects import EntryWanted, Notify
 from gossipchat.errors import UsageError
-from gossipchat.log.entry import Entry
 from gossipchat.log.run import Run
 from gossipchat.types import AuthorKey, EntryId, FeedId, RoomName, new_private_room
 
@@ -336,10 +335,10 @@ class PrivateRooms:
 
     # --- lines --------------------------------------------------------------------
 
-    def read(self, run: Run, tip: bytes, seq: int, entry: Entry) -> Line | None:
-        """The sealed line *entry*, number *seq* of *run*; None: it stays closed."""
-        keys = self._readable_keys(EntryId(*run.signed, key_seq(entry.body)))
-        return _read_line(keys, run, tip, {}, seq)
+    def read(self, run: Run, seq: int) -> Line | None:
+        """The sealed line number *seq* of *run*; None: it stays closed."""
+        key = EntryId(*run.signed, key_seq(run.entries()[seq - run.first].body))
+        return _read_line(self._readable_keys(key), run, run.tip, {}, seq)
 
     def _readable_keys(self, id: EntryId) -> Sequence[ReadableKey]:
         found = self._readable.get(id)

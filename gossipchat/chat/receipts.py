@@ -16,7 +16,8 @@ from typing import NamedTuple
 
 from gossipchat.chat import events
 from gossipchat.chat.events import Effect, Receipt
-from gossipchat.effects import Answered, Declined, MemberNamed, Notify, StartTimer
+from gossipchat.chat.state import ChatState
+from gossipchat.effects import Answered, Declined, MemberNamed, Notify
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, RoomName
 from gossipchat.wire.datagrams import DatagramReceived, HasAsked, HasUpTo, SendDatagram
 
@@ -25,7 +26,7 @@ FIRST_REPORT = 0.125
 everywhere before nodes are busy with telling that they have it."""
 
 REPORT_INTERVAL = 1.0
-"""Seconds between two reports to one author."""
+"""Seconds between the reports to those who go on talking; they are sent together."""
 
 ASK_EVERY, STOP_AFTER = 2.0, 30.0
 """Seconds: how often, and how long, those are asked that lack an own message."""
@@ -42,21 +43,6 @@ ANSWER_WAITS = (0.3, 0.5, 1.0)
 
 TIMER_SLACK = 1e-6
 """Seconds: a timer may come by so much too early."""
-
-
-class ReportsDue(NamedTuple):
-    """Timer: authors that had to wait may be told, all together."""
-
-
-class TallyDue(NamedTuple):
-    """Timer: see who has not told yet."""
-
-
-class AnswerDue(NamedTuple):
-    """Timer: whoever waits for the answer to *ask* has waited for a while."""
-
-    ask: Hashable
-    tries: int
 
 
 class Tally(NamedTuple):
@@ -79,45 +65,35 @@ class Receipts:
 
     def __init__(
         self,
-        me: AuthorKey,
-        name: NodeName,
+        state: ChatState,
         reach: Callable[[FeedId], int],
         nodes: Callable[[RoomName | None], frozenset[AuthorKey] | None],
     ) -> None:
-        self._me, self._reach, self._nodes = me, reach, nodes
-        self._members = {me: (name, True)}
+        self._state, self._me, self._reach, self._nodes = state, state.me, reach, nodes
+        self._members = {state.me: (state.name, True)}
         """Who has not left: their name, and whether they are reachable."""
         self._counted = lru_cache(maxsize=256)(self._choose_counted)
-        self.is_watched = True
-        """Whether anybody wants to hear of ``ReceiptChanged``."""
         self.tallies: dict[EntryId, Tally] = {}
         self.questions: dict[Hashable, Tally] = {}
-        self._unreported: dict[AuthorKey, tuple[FeedId, float]] = {}
-        """The feed that each author is to be told of, and from when on."""
-        self._next_report: dict[AuthorKey, float] = {}
-        """When each may be told again."""
-        self._next_round = 0.0
-        """When those that have to wait for that are told, all together."""
-        self._reports_timed = self._tallies_timed = False
+        self._unreported: dict[AuthorKey, FeedId] = {}
+        """The feed that each author is to be told of."""
+        self._reported: set[AuthorKey] = set()
+        """Who was told in this ``REPORT_INTERVAL``."""
 
     def member(self, member: MemberNamed) -> None:
         """*member* is there, has left, or is otherwise than before."""
-        if member.key not in self._members:
+        if member.left or member.key not in self._members:
             self._counted.cache_clear()
         self._members[member.key] = member.name, member.reachable
         if member.left:
-            self._drop(member.key)
+            del self._members[member.key]
 
     def forget(self, name: NodeName) -> None:
         """The member *name* counts no more."""
         for key, (its, _) in list(self._members.items()):
             if its == name and key != self._me:
-                self._drop(key)
-
-    def _drop(self, key: AuthorKey) -> None:
-        del self._members[key]
-        self._next_report.pop(key, None)
-        self._counted.cache_clear()
+                del self._members[key]
+                self._counted.cache_clear()
 
     def heard(self, received: DatagramReceived) -> list[Effect]:
         """A member asks, or tells."""
@@ -130,7 +106,7 @@ class Receipts:
         for id, tally in self.tallies.items():
             if sender not in tally.has and id.seq <= told.end and id.feed == told.feed:
                 tally.has[sender] = True
-                effects += self._changed(tally)
+                effects.append(Notify(events.ReceiptChanged(id, self._receipt(tally))))
         for ask, tally in list(self.questions.items()):
             if sender not in tally.has and tally.id.feed == told.feed:
                 tally.has[sender] = tally.id.seq <= told.end
@@ -139,66 +115,47 @@ class Receipts:
 
     # --- what others said: their authors are told that it is here -----------------
 
-    def kept(self, feeds: Iterable[FeedId], now: float) -> list[Effect]:
+    def kept(self, feeds: Iterable[FeedId]) -> list[Effect]:
         """Something new of others' *feeds* is on disk."""
         for feed in feeds:
             if feed.author in self._members and self._me in self._counted(feed.author):
-                _, due = self._unreported.get(feed.author, (feed, now + FIRST_REPORT))
-                self._unreported[feed.author] = feed, due
-        if not self._unreported or self._reports_timed:
-            return []
-        self._reports_timed = True
-        first = min(map(self._waits_until, self._unreported))
-        return [StartTimer(ReportsDue(), max(0.0, first - now))]
+                self._unreported[feed.author] = feed
+        has_new = not self._reported.issuperset(self._unreported)
+        return self._state.later(FIRST_REPORT, self._report) if has_new else []
 
-    def report(self, now: float) -> list[Effect]:
-        """Tell those authors it is time to tell; the others a little later."""
-        self._reports_timed, self._next_round = False, now + REPORT_INTERVAL
-        effects: list[Effect] = []
-        for author, (feed, due) in list(self._unreported.items()):
-            if max(due, self._next_report.get(author, 0.0)) <= now + TIMER_SLACK:
-                del self._unreported[author]
-                self._next_report[author] = self._next_round
-                effects.append(SendDatagram(author, HasUpTo(feed, self._reach(feed))))
-        return [*effects, *self.kept((), now)]
-
-    def _waits_until(self, author: AuthorKey) -> float:
-        _, due = self._unreported[author]
-        return due if self._next_report.get(author, 0.0) <= due else self._next_round
+    def _report(self, interval_is_over: bool = False) -> list[Effect]:
+        if interval_is_over:
+            self._reported.clear()
+        due = [author for author in self._unreported if author not in self._reported]
+        self._reported.update(due)
+        effects = self._state.later(REPORT_INTERVAL, self._report, True) if due else []
+        for feed in map(self._unreported.pop, due):
+            effects.append(SendDatagram(feed.author, HasUpTo(feed, self._reach(feed))))
+        return effects
 
     # --- what was said here: followed until all have it, for half a minute ---------
 
-    def published(self, id: EntryId, now: float, room: RoomName | None) -> list[Effect]:
+    def published(self, id: EntryId, room: RoomName | None) -> list[Effect]:
         """*id* travels: the last of its batch in the private *room*, or in none."""
         if len(self._members) == 1:
             return []
-        tally = self.tallies[id] = Tally(id, room, {self._me: True}, now)
+        tally = self.tallies[id] = Tally(id, room, {self._me: True}, self._state.now)
         if len(self.tallies) > MAX_TALLIES:
             del self.tallies[next(iter(self.tallies))]
-        return [*self._changed(tally), *self._tally_later()]
+        told = Notify(events.ReceiptChanged(id, self._receipt(tally)))
+        return [told, *self._state.later(ASK_EVERY, self._follow_up)]
 
-    def ask_for_tallies(self, now: float) -> list[Effect]:
+    def _follow_up(self) -> list[Effect]:
         """Ask those that have not told of the newest; forget what is settled."""
-        self._tallies_timed = False
-        lacking = {}
+        lacking, now = {}, self._state.now
         for id, tally in list(self.tallies.items()):
             if now >= tally.since + STOP_AFTER or not (silent := self._silent(tally)):
                 del self.tallies[id]
             elif now + TIMER_SLACK >= tally.since + ASK_EVERY:  # else they will tell
                 lacking[tally.room], newest = silent, HasAsked(id.feed, id.seq)
         asked = dict.fromkeys(key for silent in lacking.values() for key in silent)
-        return [*(SendDatagram(key, newest) for key in asked), *self._tally_later()]
-
-    def _tally_later(self) -> list[Effect]:
-        if self._tallies_timed or not self.tallies:
-            return []
-        self._tallies_timed = True
-        return [StartTimer(TallyDue(), ASK_EVERY)]
-
-    def _changed(self, tally: Tally) -> list[Effect]:
-        if not self.is_watched:
-            return []
-        return [Notify(events.ReceiptChanged(tally.id, self._receipt(tally)))]
+        again = self._state.later(ASK_EVERY, self._follow_up) if self.tallies else []
+        return [*(SendDatagram(key, newest) for key in asked), *again]
 
     # --- on demand: all that are counted are asked, three times --------------------
 
@@ -209,18 +166,18 @@ class Receipts:
             return [Declined(asked.ask, busy)]
         is_here = self._reach(asked.id.feed) >= asked.id.seq
         self.questions[asked.ask] = Tally(asked.id, asked.room, {self._me: is_here})
-        return self.ask_silent(AnswerDue(asked.ask, 0))
+        return self._ask_silent(asked.ask, 0)
 
-    def ask_silent(self, due: AnswerDue) -> list[Effect]:
+    def _ask_silent(self, ask: Hashable, tries: int) -> list[Effect]:
         """Ask those once more who are silent, or give the answer without them."""
-        tally = self.questions.get(due.ask)
+        tally = self.questions.get(ask)
         if tally is None:
             return []
-        if due.tries == len(ANSWER_WAITS) or not (silent := self._silent(tally)):
-            return self._answer(due.ask)
+        if tries == len(ANSWER_WAITS) or not (silent := self._silent(tally)):
+            return self._answer(ask)
         question = HasAsked(tally.id.feed, tally.id.seq)
-        again = StartTimer(AnswerDue(due.ask, due.tries + 1), ANSWER_WAITS[due.tries])
-        return [*(SendDatagram(key, question) for key in silent), again]
+        again = self._state.later(ANSWER_WAITS[tries], self._ask_silent, ask, tries + 1)
+        return [*(SendDatagram(key, question) for key in silent), *again]
 
     def _answer(self, ask: Hashable) -> list[Effect]:
         return [Answered(ask, self._receipt(self.questions.pop(ask)))]

@@ -9,7 +9,7 @@ to exactly these members.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from hashlib import sha256
 from itertools import islice
 from typing import TypeVar
@@ -19,17 +19,16 @@ from msgspec.structs import replace
 
 from gossipchat import types
 from gossipchat.chat import messages, private_rooms, room_members
-from gossipchat.chat.directory import Directory, marked
+from gossipchat.chat.directory import marked
 from gossipchat.chat.encryption import NONCE_BYTES, LineCipher, RoomKey
 from gossipchat.chat.events import PrivateRoom, RoomMember, SayAsked
 from gossipchat.chat.messages import ROOM_CHANGE, clean_nick, folded
 from gossipchat.chat.presence import Presence
 from gossipchat.chat.private_rooms import MAX_RECORD_BYTES, KnownRoom, RoomWelcome
 from gossipchat.chat.room_members import MAX_MEMBERS, Act, HeldSpan, RoomChange, Seat
-from gossipchat.chat.rules import RoomRules, Rules, UserId, addressed, read_changes
+from gossipchat.chat.rules import RoomRules, UserId, addressed, read_changes
+from gossipchat.chat.state import ChatState
 from gossipchat.errors import NotAdmitted, Refused
-from gossipchat.log.clock import HybridClock
-from gossipchat.log.feed import Author, Feed
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, RoomName
 
 Item = TypeVar("Item")
@@ -54,27 +53,15 @@ Steps = list[Body | SayAsked]
 
 
 class RoomActions:
-    """
-    All methods raise UsageError or Refused with a sentence, and change nothing then.
-
-    *feeds_of*: what is held of a feed, and of its branches.
-    """
+    """A method that raises UsageError or Refused, with a sentence, changes nothing."""
 
     def __init__(
-        self,
-        author: Author,
-        rooms: private_rooms.PrivateRooms,
-        rules: Rules,
-        presence: Presence,
-        directory: Directory,
-        clock: HybridClock,
-        feeds_of: Callable[[FeedId], Sequence[Feed]],
-        owner: str,
+        self, state: ChatState, rooms: private_rooms.PrivateRooms, presence: Presence
     ) -> None:
-        self._author, self._me, self.cipher = author, author.feed.author, rooms.cipher
-        self._rooms, self._rules, self._feeds_of = rooms, rules, feeds_of
-        self._presence, self._directory, self._clock = presence, directory, clock
-        self._owner = self.owner_nick = folded(owner)
+        self._state, self._rooms, self._presence = state, rooms, presence
+        self._author, self._me, self.cipher = state.author, state.me, rooms.cipher
+        self._directory, self._clock = state.directory, state.clock
+        self._owner = self.owner_nick = folded(state.opening.nick)
         """The account of the user who runs this node, and their nick."""
         self._keys: dict[bytes, tuple[LineCipher, object]] = {}
         """Of each seat here, with ``MemberList.readers`` of the time when it was made.
@@ -144,11 +131,13 @@ class RoomActions:
                 f" too: write that, or join {asked.room} first"
             )
 
-    def may_read(self, name: str, account: str) -> bool:
+    def may_read(self, name: str | None, account: str) -> bool:
         """
         Members may; and who runs the node keeps what was said while they were one,
-        unless it goes on for another account here.
+        unless it goes on for another account here. All may what is no private room.
         """
+        if name is None or not name.startswith("&"):
+            return True
         room = self._room(name)
         ever = account == self._owner and self._me not in room.members.nodes
         return bool(self._seats(room, UserId(self._me, account), ever))
@@ -173,13 +162,14 @@ class RoomActions:
         users = (self._user(room, one) for one in operators)
         hlc, welcomes = self._told(room)
         told = (change for one in welcomes for change in read_changes(one.rules))
-        return self._rules.of(name).private(users, islice(told, MAX_TOLD_RULES), hlc)
+        said = self._state.rules.of(name)
+        return said.private(users, islice(told, MAX_TOLD_RULES), hlc)
 
     def has_rules(self, name: RoomName) -> bool:
         """False: nothing keeps a member of *name* from speaking."""
         told = self._room(name).told.values()
         is_told = any(one.rules for some in told for one in some.values())
-        return is_told or self._rules.of(name).created_ms is not None
+        return is_told or self._state.rules.of(name).created_ms is not None
 
     def told_topic(self, name: RoomName) -> tuple[int, str]:
         """Hybrid time and text of the topic that came with an invitation."""
@@ -197,11 +187,11 @@ class RoomActions:
         hlc, told = seat.invitation.hlc, room.told.get(seat.id, {})
         return hlc if hlc <= self._clock.value else 0, [told[id] for id in sorted(told)]
 
-    def view(self, name: RoomName, account: str) -> PrivateRoom | None:
+    def view(self, name: str, account: str) -> PrivateRoom | None:
         """*name* as *account* sees it; None: not at all."""
-        if not self.may_read(name, account):
+        if name not in self._rooms.named or not self.may_read(name, account):
             return None
-        room = self._rooms.named[name]
+        room, name = self._room(name), RoomName(name)
         listed, me = room.members, UserId(self._me, account)
         own = self._seats(room, me, ever=True)
         seat = max(own, key=lambda one: (one.is_member, one.invitation.hlc))
@@ -337,7 +327,7 @@ class RoomActions:
         return self._unasked_bytes <= MAX_RECORD_BYTES // 3
 
     def _is_trimmed(self, id: EntryId) -> bool:
-        feeds = self._feeds_of(id.feed)
+        feeds = self._state.log.feeds_of(id.feed)
         if id.feed == self._author.feed:  # replication hears of the last run later
             return any(id.seq <= feed.floor for feed in feeds)
         # a database that was set aside has left no floors
@@ -345,9 +335,9 @@ class RoomActions:
 
     # --- changes --------------------------------------------------------------------
 
-    def plan(self, asked: SayAsked, wall_ms: int) -> Steps:
+    def plan(self, asked: SayAsked) -> Steps:
         """What *asked*, one of ``ACTIONS``, consists of: entries, and lines to seal."""
-        self._clock.tick(wall_ms)
+        self._state.tick()
         used = self._rooms.bytes[self._me, ROOM_CHANGE]
         may = MAX_RECORD_BYTES * (0.9 if asked.kind in ("kick", "leave") else 0.5)
         if used > may and asked.kind != "join":
@@ -513,7 +503,7 @@ class RoomActions:
             last, tip = self._author.next_seq - 1, self._author.tip
             yield HeldSpan(signed.epoch, 1, last, tip[:size])
             return
-        for feed in self._feeds_of(signed):
+        for feed in self._state.log.feeds_of(signed):
             if feed.floor and not feed.holds(feed.floor + 1):
                 yield HeldSpan(signed.epoch, 1, feed.floor, b"")
             for one in feed.segments:

@@ -58,6 +58,7 @@ from gossipchat.node.api import (
     ChatNode,
     Line,
     Member,
+    PrivateRoomChanged,
     QueryReply,
     ReadMark,
     Receipt,
@@ -333,7 +334,7 @@ class ClientRequests:
                     known[room] = None
                     watcher(room)
 
-            return self._node.watch_private_rooms(changed)
+            return self._node.watch(PrivateRoomChanged, lambda one: changed(one.room))
 
         return Listing(
             lambda: list(known),
@@ -468,7 +469,7 @@ class ClientRequests:
         return Listing(
             _nothing,
             told,
-            watch=self._node.watch_receipts,
+            watch=partial(self._node.watch, ReceiptChanged),
             key=lambda changed: changed.id,
             most=MAX_WAITING_RECEIPTS,
         )
@@ -529,7 +530,7 @@ class ClientRequests:
             return user.author, user.account
 
         show = partial(user_object, self._node)
-        watch = self._node.watch_users if follow else None
+        watch = partial(self._node.watch, User) if follow else None
         return Listing(self._node.users, show, watch=watch, tell=changed, key=key)
 
     def do_mute(self, room: Place | None = None) -> Answer:

@@ -169,7 +169,7 @@ class Tail(ItemStream):
 
     def _start(self) -> None:
         if self.endless:
-            self._unwatch = self._node.watch_lines(self._came)
+            self._unwatch = self._node.watch(Line, self._came)
         self.over = not (self.endless or self._behind)
         self._wake()
 

@@ -12,6 +12,7 @@ from twisted.python.failure import Failure
 
 from gossipchat.chat.events import Line as Line
 from gossipchat.chat.events import PrivateRoom as PrivateRoom
+from gossipchat.chat.events import PrivateRoomChanged as PrivateRoomChanged
 from gossipchat.chat.events import Receipt as Receipt
 from gossipchat.chat.events import ReceiptChanged as ReceiptChanged
 from gossipchat.chat.events import RoomMember as RoomMember

@@ -6,7 +6,7 @@ import os
 import secrets
 import sys
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -15,9 +15,8 @@ from twisted.internet.task import deferLater
 
 from gossipchat import __version__, types
 from gossipchat.chat import events
-from gossipchat.chat.events import Line, Receipt, SayAsked, SessionOpened, User
+from gossipchat.chat.events import Line, Profile, Receipt, SayAsked
 from gossipchat.chat.messages import EDITABLE, REDACTABLE, SHOWN, folded
-from gossipchat.chat.rules import RoomRules, UserId
 from gossipchat.errors import Refused
 from gossipchat.node.calls import Signal, Stop, Watchers, deferred
 from gossipchat.node.data_dir import keep_json, kept_json
@@ -30,6 +29,9 @@ from gossipchat.store.opening import StoredState
 from gossipchat.store.reader import Conversation, Reader
 from gossipchat.store.search import search
 from gossipchat.types import AuthorKey, EntryId, FeedId, RoomName, any_room_name
+
+Seen = TypeVar("Seen")
+WATCHED = Line, events.User, events.PrivateRoomChanged, events.ReceiptChanged
 
 MAX_PAGE = 10_000
 """The most lines that one question brings; who wants more asks again."""
@@ -94,10 +96,9 @@ class ChatNode(RunningMember):
         self.page_key = secrets.token_urlsafe(16)
         """Opens the page to people who can't be recognized."""
         self.sessions: list[UserSession] = []
-        self._line_watchers: Watchers[Line] = Watchers(self._tell_who_watches)
-        self._receipt_watchers = Watchers[events.ReceiptChanged](self._tell_who_watches)
-        self._user_watchers: Watchers[User] = Watchers()
-        self._room_watchers: Watchers[str] = Watchers()
+        self._watching: dict[type, Watchers[Any]] = {it: Watchers() for it in WATCHED}
+        self._saying: dict[str, Signal[EntryId]] = {}
+        """By the tokens that are on their way; fires when the disk knows them."""
         self._changing: dict[str, Signal[None]] = {}
         """Private rooms whose members are being changed; fires when they are."""
 
@@ -111,30 +112,33 @@ class ChatNode(RunningMember):
         chosen = kept_json(folder / "nick.json", dict[str, str]) or {}
         if chosen.get("in_place_of") == self.nick:  # who changes the setting means it
             self.nick = chosen.get("nick", self.nick)
-        self._tell_who_watches()
         self.driver.feed(events.OwnerRenamed(self.nick))
+        chat = self.peer.chat  # it answers these questions itself, and changes nothing
+        self.users = chat.presence.users
+        self.shown_nick = chat.presence.shown_nick
+        self.exact_place = chat.directory.exact_place
+        self.rules = chat.moderation.rules
+        self.invitations = chat.rules.invitations
+        self.may_read = chat.room_actions.may_read
+        self.private_room = chat.room_actions.view
+        self.room_member = chat.room_actions.find
 
-    def _tell_who_watches(self) -> None:
-        lines, receipts = bool(self._line_watchers), bool(self._receipt_watchers)
-        self.driver.feed(events.Watched(lines, receipts))
+    def watch(self, kind: type[Seen], watcher: Callable[[Seen], None]) -> Stop:
+        """
+        Call *watcher* with each ``Line`` as it becomes visible, in order of ``n``; or
+        with each ``User``, ``PrivateRoomChanged`` or ``ReceiptChanged``.
+        """
+        return self._watching[kind].add(watcher)
 
     def _happened(self, happening: object) -> None:
-        match happening:
-            case Line():
-                if happening.room is not None:
-                    self._line_watchers.tell(happening)
-            case events.UserChanged():
-                self._user_watchers.tell(happening.user)
-            case events.Kicked():
-                for session in self.sessions:
-                    if session.account == happening.account:
-                        session.state = session.without(happening.room)
-            case events.PrivateRoomChanged():
-                self._room_watchers.tell(happening.room)
-            case events.ReceiptChanged():
-                self._receipt_watchers.tell(happening)
-            case _:
-                super()._happened(happening)
+        if (watchers := self._watching.get(type(happening))) is not None:
+            if not isinstance(happening, Line) or happening.room is not None:
+                watchers.tell(happening)
+        elif isinstance(happening, events.Kicked):
+            for session in self.sessions_of(happening.account):
+                session.state = session.state.without(happening.room)
+        else:
+            super()._happened(happening)
 
     def info(self) -> dict[str, Any]:
         """How this node is set up, in the sections of `serf info`; fit for JSON."""
@@ -173,8 +177,9 @@ class ChatNode(RunningMember):
     ) -> Deferred[EntryId]:
         """
         Say *text*: *kind* ``say``, ``emote``, ``notice`` or, in a room, ``topic`` and
-        what changes its ``rules``. Fires with the entry's id once it is on our own
-        disk; fails with ``TooFast`` when *nick* has used up what one user may say.
+        what changes its rules: ``mode`` (``+mo bert``, as on IRC), ``invite``
+        (``bert``), ``kick`` (``bert because``). Fires with the entry's id once it is on
+        our own disk; fails with ``TooFast`` when *nick* has said more than one may.
 
         *token*: the same token again gives the first one's id and says nothing.
         *tags*: see ``Line``.
@@ -236,9 +241,12 @@ class ChatNode(RunningMember):
     def _say_once(self, asked: SayAsked) -> Deferred[EntryId]:
         if (token := asked.token) is None:
             return self.driver.ask(asked)
-        # it may have been said before this node was started again
-        known = self._read(lambda reader: reader.token(self.key, token))
-        return known.addCallback(lambda id: id or self.driver.ask(asked))
+        if (said := self._saying.get(token)) is None:
+            said = self._saying[token] = Signal()
+            known = self._read(lambda reader: reader.token(self.key, token))
+            done = known.addCallback(lambda id: id or self.driver.ask(asked))
+            done.addBoth(lambda outcome: self._saying.pop(token).fire(outcome))
+        return said.wait()
 
     @deferred
     async def receipt(self, target: EntryId) -> Receipt:
@@ -248,18 +256,7 @@ class ChatNode(RunningMember):
         receipt: Receipt = await self.driver.ask(events.ReceiptAsked(object(), *meant))
         return receipt
 
-    def watch_receipts(self, watcher: Callable[[events.ReceiptChanged], None]) -> Stop:
-        """
-        Call *watcher* with what members say of who has what was said here, for the last
-        entry of each batch, until all have it or half a minute is over.
-        """
-        return self._receipt_watchers.add(watcher)
-
     # --- reading ------------------------------------------------------------
-
-    def watch_lines(self, watcher: Callable[[Line], None]) -> Stop:
-        """Call *watcher* with each line as it becomes visible, in order of ``n``."""
-        return self._line_watchers.add(watcher)
 
     def line(self, target: EntryId) -> Deferred[Line | None]:
         """The entry *target*; None: it is not here."""
@@ -393,18 +390,6 @@ class ChatNode(RunningMember):
         said = await self.span(room, None, None, 1, False, ["topic"])
         return max([told, *((line.hlc, line.text) for line in said)])[1]
 
-    def rules(self, room: str) -> RoomRules:
-        """
-        What holds in *room* now, to be read alone: ``say`` changes it, with the kinds
-        ``mode`` (*text*: ``+mo bert``, as MODE of IRC has it), ``invite`` (``bert``)
-        and ``kick`` (``bert because``).
-        """
-        return self.peer.chat.moderation.rules(room)
-
-    def invitations(self, user: UserId) -> list[str]:
-        """The rooms that *user* is invited to."""
-        return self.peer.chat.rules.invitations(user)
-
     @deferred
     async def make_private_room(self, name: str, nick: str | None) -> str:
         """
@@ -421,24 +406,6 @@ class ChatNode(RunningMember):
         """The names of those that *account* may read; None: all of this node."""
         names = sorted(self.peer.chat.private_rooms.named)
         return [one for one in names if account is None or self.may_read(one, account)]
-
-    def private_room(self, room: str, account: str) -> events.PrivateRoom | None:
-        """*room* as *account* sees it; None: they may not read it."""
-        return self.peer.chat.room_actions.view(RoomName(room), account)
-
-    def room_member(self, room: str, account: str, who: str) -> events.RoomMember:
-        """Whom *account* means by *who* in the private *room*. Raises Refused."""
-        return self.peer.chat.room_actions.find(room, account, who)
-
-    def may_read(self, room: str | None, account: str) -> bool:
-        """False of a private room that is not one of *account*."""
-        if room is None or not room.startswith("&"):
-            return True
-        return self.peer.chat.room_actions.may_read(room, account)
-
-    def watch_private_rooms(self, watcher: Callable[[str], None]) -> Stop:
-        """Call *watcher* with the name of each whose members may have changed."""
-        return self._room_watchers.add(watcher)
 
     @deferred
     async def _change_members(self, asked: SayAsked) -> EntryId:
@@ -491,38 +458,23 @@ class ChatNode(RunningMember):
         if account is None:
             is_own = folded(nick) == folded(self.nick)
             account = self.account if is_own else folded(nick)
-        opened = SessionOpened(object(), account, nick, real=real, bot=bot)
-        return UserSession(self, opened)
+        return UserSession(self, Profile(account, nick, real=real, bot=bot))
+
+    def sessions_of(self, account: str) -> list[UserSession]:
+        return [one for one in self.sessions if one.account == account]
 
     def rename(self, nick: str) -> None:
         """
         Call this node's own user *nick*, in all of their sessions, and at the next
         start. Raises as ``login``, or ``StoreError``, and changes nothing then.
         """
-        presence = self.peer.chat.presence
-        nick = presence.check(SessionOpened(object(), self.account, nick)).nick
+        nick = self.peer.chat.presence.check(Profile(self.account, nick)).nick
         chosen = {"nick": nick, "in_place_of": self.settings.nick}
         keep_json(self.settings.data / "nick.json", chosen)
         self.nick = nick
         self.driver.feed(events.OwnerRenamed(nick))
-        if own := [one for one in self.sessions if one.account == self.account]:
+        if own := self.sessions_of(self.account):
             own[0].rename(nick)
-
-    def users(self) -> list[User]:
-        """Who is logged in anywhere, by nick; those of dead nodes for a while."""
-        return self.peer.chat.presence.users()
-
-    def watch_users(self, watcher: Callable[[User], None]) -> Stop:
-        """Call *watcher* with each user that comes, changes, or goes (not ``here``)."""
-        return self._user_watchers.add(watcher)
-
-    def shown_nick(self, author: AuthorKey, nick: str) -> str:
-        """*nick* at *author* as shown: ``nick~abcd`` while an earlier claim has it."""
-        return self.peer.chat.presence.shown_nick(author, nick)
-
-    def exact_place(self, author: AuthorKey, nick: str) -> str | None:
-        """``@NICK@NODE`` for *nick* at *author*, if ``@NICK`` could be several."""
-        return self.peer.chat.directory.exact_place(author, nick)
 
 
 class UserSession:
@@ -531,13 +483,12 @@ class UserSession:
     What raises ``UsageError`` has changed nothing.
     """
 
-    def __init__(self, node: ChatNode, opened: SessionOpened) -> None:
-        self._node = node
-        self._has_ended = False
-        self._put(opened)
-        self.account = self.state.account
+    def __init__(self, node: ChatNode, state: Profile) -> None:
+        self._node, self.state = node, node.peer.chat.presence.check(state)
+        self.account = state.account
         """Which user of this node it is; never shown."""
         node.sessions.append(self)
+        self._tell(self.nick, None)
 
     @property
     def nick(self) -> str:
@@ -546,9 +497,8 @@ class UserSession:
     def rename(self, nick: str) -> None:
         """Go by another nick, in all sessions of this account."""
         self._put(replace(self.state, nick=nick))
-        for other in self._node.sessions:
-            if other.account == self.account:
-                other.state = replace(other.state, nick=self.nick)
+        for other in self._node.sessions_of(self.account):
+            other.state = replace(other.state, nick=self.nick)
 
     def describe(
         self, real: str | None, bot: bool | None, modes: str | None = None
@@ -562,12 +512,11 @@ class UserSession:
         if any_room_name(room) not in self.state.rooms:
             self._node.peer.chat.moderation.check_join(self.state, room, key)
         if not room.startswith("&"):  # presence never names a private room
-            rooms = dict.fromkeys([*self.state.rooms, types.room_name(room)])
-            self._put(replace(self.state, rooms=tuple(rooms)))
+            self._put(replace(self.state, rooms=(*self.state.rooms, RoomName(room))))
 
     def part(self, room: str, reason: str | None = None) -> None:
         """Be there no more; others are told the *reason*."""
-        self._put(self.without(room), reason)
+        self._put(self.state.without(any_room_name(room)), reason)
 
     def away(self, why: str | None) -> None:
         """Be away (others see it when all sessions of the user are), or back again."""
@@ -575,16 +524,15 @@ class UserSession:
 
     def end(self, reason: str | None = None) -> None:
         """Log out; others are told the *reason*. A second call does nothing."""
-        if not self._has_ended:
-            self._has_ended = True
+        if self in self._node.sessions:
             self._node.sessions.remove(self)
-            self._node.driver.feed(events.SessionClosed(self.state.session, reason))
+            self._tell("", reason)
 
-    def without(self, room: str) -> SessionOpened:
-        rooms = tuple(one for one in self.state.rooms if one != any_room_name(room))
-        return replace(self.state, rooms=rooms)
+    def _put(self, state: Profile, reason: str | None = None) -> None:
+        if self in self._node.sessions:
+            self.state = self._node.peer.chat.presence.check(state)
+            self._tell(self.nick, reason)
 
-    def _put(self, state: SessionOpened, reason: str | None = None) -> None:
-        if not self._has_ended:
-            self.state: SessionOpened = self._node.peer.chat.presence.check(state)
-            self._node.driver.feed(replace(self.state, reason=reason))
+    def _tell(self, nick: str, reason: str | None) -> None:
+        its = tuple(one.state for one in self._node.sessions_of(self.account))
+        self._node.driver.feed(events.SessionsChanged(self.account, its, nick, reason))

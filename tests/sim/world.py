@@ -473,7 +473,7 @@ class Node(Program):
         chatting = species.chat(
             author, opening, world.chat_config, stored, chance.randbytes, log=logs
         )
-        chatting._is_new &= not silent
+        chatting._own_feed.introduces &= not silent
         return Peer(members, logs, chatting)
 
     def _ended(self, off: bool) -> None:

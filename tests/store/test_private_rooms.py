@@ -410,7 +410,7 @@ def test_any_order_gives_the_same_members_and_lines(orders: int) -> None:
             rooms.settle()
             for seq, entry in enumerate(run.entries(), run.first):
                 if entry.kind == "sealed":
-                    rows[tip, seq] = rooms.read(run, tip, seq, entry)
+                    rows[tip, seq] = rooms.read(run, seq)
             rooms.written(run)
             while step := rooms.next_reread(WALL):
                 its = [one for one in runs[:held] if one[0].signed == step.feed]

@@ -29,6 +29,7 @@ from gossipchat.node.api import (
     Member,
     NodeName,
     PrivateRoom,
+    PrivateRoomChanged,
     Status,
     User,
     UserId,
@@ -101,7 +102,7 @@ class IrcUser:
             return known
         node = self.network.node
         nick, account = self.session.nick, self.session.account
-        return User(node.key, account, nick, NodeName(node.name), (), None, True)
+        return User(account, nick, author=node.key, node=node.name)
 
     @property
     def is_proven(self) -> bool:
@@ -186,9 +187,9 @@ class Network:
             self._changed(user)
         self._stops = [
             self.node.watch_members(self._member_changed),
-            self.node.watch_users(self._changed),
-            self.node.watch_lines(self._said),
-            self.node.watch_private_rooms(self.private.changed),
+            self.node.watch(User, self._changed),
+            self.node.watch(Line, self._said),
+            self.node.watch(PrivateRoomChanged, lambda c: self.private.changed(c.room)),
         ]
         self.read_markers.start()
 

@@ -42,7 +42,8 @@ class PrivateChannels:
         return [self._user(one) for one in view.members] if view else []
 
     def _user(self, member: RoomMember) -> User:
-        absent = User(*member.id, member.nick, member.node, (), None, False)
+        (author, account), node = member.id, member.node
+        absent = User(account, member.nick, author=author, node=node, reachable=False)
         return self._network.users.get(member.id, absent)
 
     def _source(self, member: RoomMember) -> str:

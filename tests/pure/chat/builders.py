@@ -1,7 +1,8 @@
 """What the chat tests are not about."""
 
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
+from types import SimpleNamespace
 from typing import Any, TypeVar
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -9,20 +10,21 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from gossipchat.chat import events
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.events import Effect, Event, Line, Persist, SayAsked
-from gossipchat.chat.incoming import Holds
 from gossipchat.chat.machine import Chat
 from gossipchat.chat.messages import AuthorIntroduction, spoken_body
 from gossipchat.effects import (
     Declined,
     Moment,
+    Notify,
+    Publish,
     RunsArrived,
     StartTimer,
     TimerFired,
 )
 from gossipchat.log.entry import Entry
-from gossipchat.log.feed import Author, Feed
+from gossipchat.log.feed import Author
 from gossipchat.log.run import Run
-from gossipchat.types import Address, AuthorKey, EntryId, FeedId, RoomName
+from gossipchat.types import Address, AuthorKey, EntryId, FeedId, NodeName, RoomName
 
 ANN = Ed25519PrivateKey.from_private_bytes(b"a" * 32)
 BOB = Ed25519PrivateKey.from_private_bytes(b"b" * 32)
@@ -41,27 +43,6 @@ def at(seconds: float) -> Moment:
     return Moment(seconds, WALL + int(seconds * 1000))
 
 
-class Log:
-    """Holds what it is told to, without gaps or forks."""
-
-    def __init__(
-        self,
-        holds: Holds = lambda id: True,
-        registers_of: Callable[[AuthorKey], tuple[Run, ...]] = lambda author: (),
-    ) -> None:
-        self.holds = holds
-        self.registers_of = registers_of
-
-    def reach(self, feed: FeedId) -> int:
-        return int(self.holds(EntryId(*feed, 1)))
-
-    def feeds_of(self, signed: FeedId) -> list[Feed]:
-        return []
-
-    def named(self, run: Run) -> Run:
-        return run
-
-
 def only(kind: type[Kind], effects: Iterable[object]) -> list[Kind]:
     return [effect for effect in effects if isinstance(effect, kind)]
 
@@ -69,6 +50,11 @@ def only(kind: type[Kind], effects: Iterable[object]) -> list[Kind]:
 def say(text: str, kind: str = "say", room: str = "lobby", **more: Any) -> SayAsked:
     asked: Any = {"ask": text, "nick": "ann", **more}
     return SayAsked(kind=kind, room=room, text=text, **asked)
+
+
+def login(account: str, *rooms: RoomName, **more: Any) -> events.SessionsChanged:
+    more = {"nick": account, "sessions": [events.Profile(account, rooms=rooms)]} | more
+    return events.SessionsChanged(account, **more)
 
 
 def run_of(author: Author, text: str, *after: Run, wall_ms: int = WALL) -> Run:
@@ -82,23 +68,31 @@ class World:
     """A chat and its disk, which answers at once unless it *is_busy*."""
 
     def __init__(
-        self, key: Ed25519PrivateKey = ANN, stored: Any = (), **settings: Any
+        self, key: Any = ANN, stored: Any = (), name: str = "node", **settings: Any
     ) -> None:
-        self.held: set[EntryId] = set()
-        self.effects: list[Effect] = []
+        self.key, self.name = key_of(key), NodeName(name)
+        self.held, self.registers = set[EntryId](), dict[FeedId, Run]()
+        self.effects, self.timers = list[Effect](), dict[Any, float]()
         self.now, self.next_n, self.is_busy = 0.0, 1, False
-        config = ChatConfig(speaker_linger=0, **settings)  # test_presence has that
-        more, log = dict(stored), Log(self.held.__contains__)
-        opening = AuthorIntroduction("node", more.pop("last", None))
+        log = SimpleNamespace(holds=self.held.__contains__, named=lambda run: run)
+        log.reach = lambda feed: int((*feed, 1) in self.held)
+        log.registers_of = lambda of: [r for f, r in self.registers.items() if of in f]
+        config, more = ChatConfig(**{"speaker_linger": 0} | settings), dict(stored)
+        opening = AuthorIntroduction(name, more.pop("last", None))
         found = events.StoredChat(**more)
         self.chat = Chat(Author(key, 7), opening, config, found, os.urandom, log=log)
 
-    def feed(self, event: Event) -> list[Effect]:
-        """Effects of *event*, and of the disk's answers to them."""
-        start = len(self.effects)
-        self.effects += self.chat.handle(event, at(self.now))
-        for batch in [] if self.is_busy else only(Persist, self.effects[start:]):
-            self.write(batch)
+    def feed(self, *happen: Event, after: float = 0) -> list[Effect]:
+        """All that follows when these *happen*, *after* so many seconds."""
+        start, until = len(self.effects), self.now + after
+        while after and self.timers and min(self.timers.values()) <= until:
+            self.wait()
+        self.now = until
+        for event in happen:
+            self.effects += (new := self.chat.handle(event, at(self.now)))
+            self.timers |= {one.key: until + one.delay for one in only(StartTimer, new)}
+            for batch in [] if self.is_busy else only(Persist, new):
+                self.write(batch)
         return self.effects[start:]
 
     def write(self, batch: Persist) -> list[Effect]:
@@ -125,10 +119,16 @@ class World:
         return self.feed(RunsArrived(runs))
 
     def wait(self) -> list[Effect]:
-        """Until the last timer fires."""
-        timer = only(StartTimer, self.effects)[-1]
-        self.now += timer.delay
-        return self.feed(TimerFired(timer.key))
+        """Until the next timer fires."""
+        self.now = self.timers.pop(key := min(self.timers, key=self.timers.__getitem__))
+        return self.feed(TimerFired(key))
+
+    def told(self, kind: type[Kind]) -> list[Kind]:
+        return only(kind, (one.happening for one in only(Notify, self.effects)))
+
+    @property
+    def posted(self) -> list[Run]:
+        return [one.run for one in only(Publish, self.effects)]
 
     def refuses(self, text: str, kind: str = "say", **more: Any) -> str:
         """Why that can't be said; empty: it is taken."""

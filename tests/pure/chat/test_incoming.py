@@ -75,14 +75,6 @@ def test_what_a_later_version_adds_to_a_body_is_skipped() -> None:
     assert screen(ann) == "hi"
 
 
-def test_no_line_is_made_where_nobody_watches() -> None:
-    ann = World()
-    for is_watched, text in ((False, "question"), (True, "answer")):
-        ann.feed(events.Watched(is_watched, receipts=False))
-        ann.bring(RUNS[text])
-    assert [(line.n, line.text) for line in ann.lines] == [(2, "answer")]
-
-
 def test_a_run_that_can_not_be_read_takes_no_other_with_it() -> None:
     ann = World()
     runs: Any = RUNS["question"], None, RUNS["other"]

@@ -43,26 +43,13 @@ def test_what_is_said_while_the_disk_is_busy_is_the_next_batch_up_to_a_bound() -
     assert [line.text for line in second.runs[0].lines] == ["two", "three"]
 
 
-def test_the_same_words_are_two_messages_and_the_same_token_is_one() -> None:
-    """Be it on disk or on its way there; it does not count as haste either."""
-    ann = World(say_burst=2)
-    batch = ann.begin(say("ok", ask=1, token="t"))
-    assert ann.feed(say("ok", ask=2, token="t")) == []
-    ann.write(batch)
-    ann.feed(say("ok", ask=3))
-    ann.feed(say("ok", ask=4, token="t"))
-    assert (answers(ann), len(ann.lines)) == ({1: 2, 2: 2, 3: 3, 4: 2}, 2)
-
-
 def test_a_batch_that_cannot_be_written_is_refused_with_all_that_waits() -> None:
-    """Its ids and its tokens are free again."""
+    """Its ids are free again."""
     ann = World()
-    batch = ann.begin(say("one", ask=1, token="t"))
-    ann.feed(say("one", ask=2, token="t"))
-    ann.feed(say("two", ask=3))
-    assert ann.fail(batch) == [Declined(ask, "full") for ask in (1, 2, 3)]
-    ann.feed(say("one", ask=4, token="t"))
-    assert answers(ann) == {4: 2}
+    batch = ann.begin(say("one"))
+    ann.feed(say("two"))
+    assert ann.fail(batch) == [Declined(ask, "full") for ask in ("one", "two")]
+    assert ann.feed(say("three")) and answers(ann) == {"three": 2}
 
 
 def test_an_author_signs_at_once_when_idle_and_in_batches_when_fast() -> None:

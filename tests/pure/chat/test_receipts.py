@@ -1,149 +1,96 @@
 """Receipts: who has an entry on disk, as the members say."""
 
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
 from gossipchat.chat.events import Effect, ReceiptAsked, ReceiptChanged
-from gossipchat.chat.receipts import AnswerDue, Receipts, ReportsDue, TallyDue
-from gossipchat.effects import Answered, MemberNamed, Notify, StartTimer
-from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName
-from gossipchat.wire.datagrams import DatagramReceived, HasAsked, HasUpTo, SendDatagram
-from tests.pure.chat.builders import HERE, only
+from gossipchat.effects import Answered, MemberForgotten, MemberNamed
+from gossipchat.log.feed import Author
+from gossipchat.types import EntryId, FeedId, NodeName
+from gossipchat.wire.datagrams import DatagramReceived, HasUpTo, SendDatagram
+from tests.pure.chat.builders import HERE, World, key_of, only, run_of, say
 
-KEYS = [AuthorKey(bytes([number]) * 32) for number in range(1, 101)]
-ME, BOB, CARL = KEYS[:3]
-MINE, BOBS = FeedId(ME, 7), FeedId(BOB, 9)
-FIRST = EntryId(*MINE, 5)
-AGAIN = StartTimer(TallyDue(), 2)
+SIGNING = [Ed25519PrivateKey.from_private_bytes(bytes([n]) * 32) for n in range(80)]
+KEYS = list(map(key_of, SIGNING))
+MINE = FeedId(KEYS[0], 7)
 
 
-def receipts(*others: AuthorKey, reach: int = 8, me: AuthorKey = ME) -> Receipts:
-    """Mine, where *others* are members; feeds reach to *reach* here."""
-    made = Receipts(me, NodeName("me"), lambda feed: reach, lambda room: None)
-    for key in others:
-        made.member(member(key))
-    return made
+def among(members: int, me: int = 0) -> World:
+    """Members are called by their numbers."""
+    world = World(SIGNING[me], name=str(me), say_rate=0, seal_interval=0)
+    world.feed(*(member(n) for n in range(members)[:: -1 if me else 1]))
+    return world
 
 
-def member(key: AuthorKey, reachable: bool = True, left: bool = False) -> MemberNamed:
-    return MemberNamed(NodeName(f"n{key[0]}"), key, HERE, reachable, left)
+def member(number: int, **standing: bool) -> MemberNamed:
+    return MemberNamed(NodeName(str(number)), KEYS[number], HERE, **standing)
 
 
-def from_(sender: AuthorKey, datagram: HasAsked | HasUpTo) -> DatagramReceived:
-    return DatagramReceived(sender, HERE, datagram)
+def has(number: int, end: int, feed: FeedId = MINE) -> DatagramReceived:
+    return DatagramReceived(KEYS[number], HERE, HasUpTo(feed, end))
 
 
-def told(effects: list[Effect]) -> str:
-    """What the faces hear, asked or unasked."""
-    changed = only(ReceiptChanged, (one.happening for one in only(Notify, effects)))
-    heard = [one.outcome for one in only(Answered, effects)]
-    heard += [one.receipt for one in changed]
-    return "".join(f"{' '.join(one.have)}/{one.of}" for one in heard if one)
+def sent_to(effects: list[Effect]) -> list[int]:
+    return [KEYS.index(one.to) for one in only(SendDatagram, effects)]
 
 
-def test_authors_are_told_a_moment_later_and_those_that_wait_together() -> None:
-    """A wake-up costs more than what is said; none is told twice in a second."""
-    mine = receipts(BOB, CARL)
-    carls = FeedId(CARL, 3)
-    bob, carl = (SendDatagram(feed.author, HasUpTo(feed, 8)) for feed in (BOBS, carls))
-    assert mine.kept([BOBS], 10.0) == [StartTimer(ReportsDue(), 0.125)]
-    assert mine.kept([BOBS], 10.1) == []
-    assert mine.report(10.25) == [bob]
-    mine.kept([carls], 10.25)
-    mine.kept([BOBS, carls], 10.5)
-    assert mine.report(10.5) == [carl, StartTimer(ReportsDue(), 1.0)]
-    mine.kept([carls], 11.0)
-    assert mine.report(11.5) == [bob, carl]
+def shown(world: World) -> list[str]:
+    """Who has it, and of how many: asked, then unasked."""
+    told = [one.outcome for one in only(Answered, world.effects) if one.ask == "who"]
+    told += [one.receipt for one in world.told(ReceiptChanged)]
+    return [f"{' '.join(one.have)}/{one.of}" for one in told]
 
 
-def test_of_what_was_just_said_nobody_is_asked() -> None:
-    """They tell by themselves; who says much asks about what is two seconds old."""
-    mine = receipts(BOB)
-    mine.published(FIRST, 0.0, None)
-    mine.published(EntryId(*MINE, 6), 1.5, None)
-    assert mine.ask_for_tallies(2.0) == [SendDatagram(BOB, HasAsked(MINE, 5)), AGAIN]
-    mine.heard(from_(BOB, HasUpTo(MINE, 5)))
-    mine.published(EntryId(*MINE, 7), 3.0, None)
-    assert mine.ask_for_tallies(4.0) == [SendDatagram(BOB, HasAsked(MINE, 6)), AGAIN]
+def test_authors_are_told_a_moment_later_and_then_together_once_a_second() -> None:
+    world, authors, told = among(3), [Author(key, 9) for key in SIGNING[1:3]], {}
+    for eighth in range(24):
+        world.bring(*(run_of(one, "hi") for one in authors[: 1 + eighth // 3]))
+        if to := sent_to(world.feed(after=0.125)):
+            told[world.now] = to
+    assert told == {0.125: [1], 0.5: [2], 1.125: [1, 2], 2.125: [1, 2]}
+    assert sent_to(world.feed(after=2)) == [1, 2] and not world.timers
 
 
-def test_an_own_entry_is_counted_as_members_tell() -> None:
-    """Only who has it whole, and everybody once."""
-    mine = receipts(BOB, CARL)
-    assert told(mine.published(FIRST, 0.0, None)) == "me/3"
-    assert told(mine.heard(from_(BOB, HasUpTo(MINE, 4)))) == ""
-    assert told(mine.heard(from_(BOB, HasUpTo(MINE, 9)))) == "me n2/3"
-    assert told(mine.heard(from_(BOB, HasUpTo(MINE, 9)))) == ""
-    assert told(mine.heard(from_(CARL, HasUpTo(BOBS, 9)))) == ""
+def test_who_has_an_own_entry_whole_is_counted_once() -> None:
+    world = among(3)
+    world.feed(say("hi"), has(1, 1), has(2, 9, FeedId(KEYS[1], 7)), *2 * [has(2, 9)])
+    assert shown(world) == ["0/3", "0 2/3"]
 
 
-def test_who_has_not_told_is_asked_until_half_a_minute_is_over() -> None:
-    """Datagrams get lost. Who is known to be dead is not asked."""
-    mine = receipts(BOB, CARL)
-    effects = mine.published(FIRST, 0.0, None)
-    assert effects[-1] == StartTimer(TallyDue(), 2.0)
-    mine.heard(from_(BOB, HasUpTo(MINE, 5)))
-    assert mine.ask_for_tallies(2.0) == [SendDatagram(CARL, HasAsked(MINE, 5)), AGAIN]
-    assert mine.ask_for_tallies(30.0) == []
-    mine.published(FIRST, 40.0, None)
-    for key in (BOB, CARL):
-        mine.member(member(key, reachable=False))
-    assert mine.ask_for_tallies(42.0) == []
+def test_the_living_that_have_not_told_are_asked_for_half_a_minute() -> None:
+    """Datagrams get lost. Of what was just said they will tell by themselves."""
+    world = among(4)
+    world.feed(say("one"), has(1, 2), member(3, reachable=False))
+    world.feed(say("two"), after=1.5)
+    assert sent_to(world.feed(after=0.5)) == [2]
+    assert sent_to(world.feed(after=60)) == 14 * [1, 2] and not world.timers
 
 
 def test_the_dead_are_counted_and_those_who_left_are_not() -> None:
-    """2 of 3 have it, and the third will."""
-    mine = receipts(BOB, CARL)
-    mine.member(member(CARL, reachable=False))
-    assert told(mine.published(FIRST, 0.0, None)) == "me/3"
-    mine.member(member(CARL, reachable=False, left=True))
-    assert told(mine.published(FIRST, 0.0, None)) == "me/2"
-    mine.forget(NodeName("n2"))
-    assert mine.published(FIRST, 0.0, None) == []
-    mine.member(member(CARL))
-    assert told(mine.published(FIRST, 0.0, None)) == "me/2"
-    mine.is_watched = False
-    assert told(mine.published(FIRST, 0.0, None)) == ""
+    world, dead, left = among(3), member(2, reachable=False), member(2, left=True)
+    for change in (dead, left, MemberForgotten(NodeName("1")), member(2)):
+        world.feed(change, say("hi"))
+    assert shown(world) == ["0/3", "0/2", "0/2"]
 
 
-def test_a_receipt_on_demand_asks_all_and_waits_for_the_living() -> None:
-    """Here the author is another."""
-    mine = receipts(BOB, CARL)
-    wanted = EntryId(*BOBS, 8)
-    effects = mine.ask(ReceiptAsked("ask", wanted))
-    asks = [SendDatagram(key, HasAsked(BOBS, 8)) for key in (BOB, CARL)]
-    assert effects == [*asks, StartTimer(AnswerDue("ask", 1), 0.3)]
-    assert mine.heard(from_(BOB, HasUpTo(BOBS, 8))) == []
-    assert told(mine.heard(from_(CARL, HasUpTo(BOBS, 7)))) == "n2 me/3"
-    assert mine.ask_silent(AnswerDue("ask", 1)) == []
-
-
-def test_who_stays_silent_is_asked_thrice() -> None:
-    """Then the answer is given without them."""
-    mine = receipts(BOB, reach=0)
-    mine.ask(ReceiptAsked("ask", FIRST))
-    for tries in (1, 2):
-        effects = mine.ask_silent(AnswerDue("ask", tries))
-        assert effects[0] == SendDatagram(BOB, HasAsked(MINE, 5))
-    assert told(mine.ask_silent(AnswerDue("ask", 3))) == "/2"
-
-
-def test_whoever_asks_is_told() -> None:
-    """Also of a feed that nobody here has heard of: nothing."""
-    mine = receipts(BOB, reach=0)
-    asked = from_(BOB, HasAsked(FeedId(CARL, 1), 3))
-    assert mine.heard(asked) == [SendDatagram(BOB, HasUpTo(FeedId(CARL, 1), 0))]
+def test_on_demand_all_are_asked_and_who_stays_silent_thrice() -> None:
+    world, feed = among(3), FeedId(KEYS[1], 9)
+    asked = ReceiptAsked("who", EntryId(*feed, 1))
+    assert sent_to(world.feed(asked, has(1, 1, feed))) == [1, 2] and not shown(world)
+    assert sent_to(world.feed(after=2)) == [2, 2]
+    world.held.add(asked.id)
+    world.feed(asked, has(1, 1, feed), has(2, 0, feed))
+    assert shown(world) == ["1/3", "1 0/3"] and world.feed(after=2) == []
 
 
 def test_above_64_members_the_same_64_tell_and_are_counted() -> None:
-    """Both sides come to the same by hash(author, member)."""
-    asked = only(SendDatagram, receipts(*KEYS).ask(ReceiptAsked(1, FIRST)))
-    telling = [key for key in KEYS[1:] if receipts(*KEYS[::-1], me=key).kept([MINE], 0)]
-    assert sorted(one.to for one in asked) == telling and len(telling) == 64
+    asked = sent_to(among(80).feed(ReceiptAsked(1, EntryId(*MINE, 1))))
+    telling = [n for n in range(1, 80) if among(80, n).chat.receipts.kept([MINE])]
+    assert sorted(asked) == telling and len(telling) == 64
 
 
 def test_what_is_remembered_is_bounded() -> None:
-    """However much is said, and whoever asks."""
-    mine = receipts(BOB)
-    for number in range(200):
-        mine.published(EntryId(*MINE, number + 1), 0.0, None)
-        mine.ask(ReceiptAsked(number, FIRST))
-    assert len(mine.tallies) == len(mine.questions) == 64
-    assert "too many ask" in str(mine.ask(ReceiptAsked("x", FIRST)))
+    world = among(2)
+    for number in range(70):
+        last = world.feed(say("hi"), ReceiptAsked(number, EntryId(*MINE, 1)))[-1]
+    assert len(world.chat.receipts.tallies) == len(world.chat.receipts.questions) == 64
+    assert "too many ask" in str(last)

@@ -5,12 +5,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gossipchat.chat import rules as modes
-from gossipchat.chat.events import Kicked, Line, SessionOpened, UserChanged
+from gossipchat.chat.events import Kicked, Line, User
 from gossipchat.chat.rules import Person, RoomRules, Rules, UserId, named
-from gossipchat.effects import Notify
 from gossipchat.errors import UsageError
 from gossipchat.types import AuthorKey, EntryId, RoomName
-from tests.pure.chat.builders import LOBBY, World, only, say
+from tests.pure.chat.builders import LOBBY, World, login, say
 
 ROOM = RoomName("#lobby")
 ANN, BEN = (UserId(AuthorKey(bytes([n]) * 32), nick) for n, nick in enumerate("ab", 1))
@@ -76,10 +75,7 @@ def test_masks_mean_what_they_do_on_irc(mask: str, text: str, fits: bool) -> Non
     assert modes.matches(mask, text) is fits
 
 
-def test_a_banned_user_stays_outside_until_an_exception_or_an_invitation() -> None:
-    assert rules("+b:*!*@*.01010101").objection_to_join(ANNA, None, 0) == "b"
-    excepted = rules("+b:*!*@*.01010101", "+e:anna!*@*")
-    assert excepted.objection_to_join(ANNA, None, 0) == ""
+def test_a_banned_user_stays_outside_until_an_invitation() -> None:
     invited = Rules(10, [entry(1, "+b:*!*@* +i"), entry(2, ANN.word("a"), "invite")])
     assert invited.of(ROOM).objection_to_join(ANNA, None, 0) == ""
     invited.add(entry(3, f"{named('anna', ANN)} enough", "kick"))
@@ -91,12 +87,6 @@ def test_doors_open_to_who_has_the_key_and_fits_in() -> None:
     assert closed.objection_to_join(ANNA, "millet", 0) == "k"
     assert closed.objection_to_join(ANNA, "sesame", 2) == "l"
     assert closed.objection_to_join(ANNA, "sesame", 1) == ""
-
-
-def test_in_a_moderated_room_speaks_who_has_a_voice() -> None:
-    assert rules("+m").objection_to_say(ANNA, is_in=True) == "m"
-    assert rules("+m", f"+v:{named('a', ANN)}").objection_to_say(ANNA, True) == ""
-    assert rules("+n").objection_to_say(ANNA, is_in=False) == "n"
 
 
 def test_changes_are_typed_as_on_irc_and_kept_one_by_one() -> None:
@@ -144,45 +134,34 @@ def test_no_more_masks_are_looked_at_than_costs_little() -> None:
 # --- Who may do what, asked before it is said.
 
 
-def room() -> World:
-    """#lobby with ann, who is its operator, and ben."""
+@pytest.mark.parametrize(
+    ("steps", "why"),
+    [
+        ("ben mode +m", "no operator"),
+        ("ben mode +o ben", "no operator"),
+        ("ann mode +t; ben topic news", "no operator"),
+        ("ann mode +m; ben say hello", "(+m)"),
+        ("ann mode +mv ben; ben say hello", ""),
+        ("ann kick ben; ben say hello", "(+n)"),
+        # rules of nobody who is there bind nobody for ever
+        ("ann kick ann; ben mode +m", "take that with +o"),
+        ("ann kick ann; ben mode +o ben; ben mode +m", ""),
+        # who speaks from outside must be let in
+        ("eve say hello; ann mode +b eve; eve say hello", "banned"),
+        ("ann mode +be eve *@node.*; eve say hello", ""),
+    ],
+)
+def test_rules_are_set_by_operators_and_hold_the_others(steps: str, why: str) -> None:
     world = World()
-    for nick in ("ann", "ben"):
-        world.feed(SessionOpened(nick, nick, nick, (LOBBY,)))
-    world.feed(say("+no ann", kind="mode"))
-    return world
-
-
-def test_rules_are_for_operators() -> None:
-    world = room()
-    assert "no operator" in world.refuses("+m", kind="mode", nick="ben")
-    assert "no operator" in world.refuses("+o ben", kind="mode", nick="ben")
-    assert world.refuses("+m", kind="mode") == ""
-    assert "(+m)" in world.refuses("hello", nick="ben")
-    assert world.refuses("+v ben", kind="mode") == ""
-    assert world.refuses("hello", nick="ben") == ""
-
-
-def test_a_room_without_an_operator_can_get_one() -> None:
-    """Rules of nobody who is there bind nobody for ever."""
-    world = room()
-    world.feed(SessionOpened("ann", "ann", "ann"))  # she leaves the room
-    assert "take that with +o" in world.refuses("+m", kind="mode", nick="ben")
-    assert world.refuses("+o ben", kind="mode", nick="ben") == ""
-    assert world.refuses("+m", kind="mode", nick="ben") == ""
+    world.feed(login("ann", LOBBY), login("ben", LOBBY), say("+no ann", "mode"))
+    said = (step.split(" ", 2) for step in steps.split("; "))
+    *before, last = (world.refuses(text, kind, nick=nick) for nick, kind, text in said)
+    assert not any(before) and (why in last if why else not last)
 
 
 def test_who_is_kicked_is_there_no_more() -> None:
-    world = room()
-    told = [one.happening for one in only(Notify, world.feed(say("ben bye", "kick")))]
+    world = World()
+    world.feed(login("ben", LOBBY), say("+o ann", "mode"), say("ben bye", "kick"))
     assert world.lines[-1].text.endswith("/ben bye")
-    assert Kicked("ben", LOBBY) in told
-    (user,) = (one.user for one in only(UserChanged, told))
-    assert (user.nick, user.rooms, user.reason) == ("ben", (), "bye")
-
-
-def test_who_speaks_from_outside_must_be_let_in() -> None:
-    world = room()
-    assert world.refuses("hello", nick="eve") == ""
-    assert world.refuses("+b eve!*@*", kind="mode") == ""
-    assert "banned" in world.refuses("hello again", nick="eve")
+    assert world.told(Kicked) == [Kicked("ben", LOBBY)]
+    assert [(user.rooms, user.reason) for user in world.told(User)[1:]] == [((), "bye")]

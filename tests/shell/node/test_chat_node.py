@@ -1,12 +1,14 @@
 """A node on a peer and a store that are made up: its pages, status, news and end."""
 
 from collections import Counter
+from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest.mock import MagicMock
 
 import pytest
 from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
 
 from gossipchat.effects import MemberForgotten
 from gossipchat.membership.events import Member, MemberChanged, Status
@@ -44,6 +46,7 @@ class Node(ChatNode):
     def ask(self, question: Any, answered: Any) -> None:
         self.looks += 1
         reader = MagicMock(history=lambda *_: [], holes_in=lambda *_: self.holes)
+        reader.token = lambda author, token: {"kept": "its id"}.get(token)
         answered(question(reader))
 
     def page(self, *holes: Hole) -> list[Any]:
@@ -53,6 +56,18 @@ class Node(ChatNode):
     def then_lacks(self, *holes: Hole) -> None:
         self.holes = list(holes)
         self.clock.advance(0.05)
+
+
+def test_the_same_token_is_one_message_unless_that_has_failed() -> None:
+    node, writes = Node(), [Deferred[Any](), Deferred[Any]()]
+    node.driver.ask.side_effect = writes
+    say = partial(node.say, "#lobby", "hello", "say", None)
+    for write, end in zip(writes, (Failure(OSError()), "an id"), strict=True):
+        told = list[object]()
+        for token in ("kept", "new", "new"):
+            say(token).addBoth(told.append)
+        write.callback(end)
+        assert told == ["its id", end, end]
 
 
 def test_a_page_without_holes_costs_one_look() -> None:

@@ -14,7 +14,8 @@ from msgspec.structs import replace
 
 from gossipchat.chat import events as chat
 from gossipchat.chat.incoming import lines_of
-from gossipchat.chat.machine import Chat, HeldLog
+from gossipchat.chat.machine import Chat
+from gossipchat.chat.state import HeldLog
 from gossipchat.effects import (
     Answered,
     Kept,
@@ -163,7 +164,7 @@ class ReceiptsBeforeDisk(Chat):
         effects = super().handle(event, moment)
         if isinstance(event, RunsArrived):
             self._come |= {run.feed: run.last for run in event.runs}
-            effects += self.receipts.kept(self._come, moment.now)
+            effects += self.receipts.kept(self._come)
         return effects
 
     def _on_disk(self, feed: FeedId) -> int:
@@ -195,7 +196,7 @@ class OrdersByWallClock(Chat):
 
     def handle(self, event: chat.Event, moment: Moment) -> list[chat.Effect]:
         if isinstance(event, chat.SayAsked):
-            self.reader._clock.value = 0
+            self._state.clock.value = 0
         return super().handle(event, moment)
 
 

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.events import SessionOpened
+from gossipchat.chat.events import Profile, SessionsChanged
 from gossipchat.log.entry import Entry
 from gossipchat.log.run import check, seal_run
 from gossipchat.peer import Peer
@@ -122,7 +122,8 @@ def cost_of_changes(as_entries: bool) -> tuple[int, int]:
                 world.say(name, f"{number:060}", ask=object())
             else:
                 rooms, away = (RoomName("#lobby"),), f"away {number}"
-                world.nodes[name].feed(SessionOpened(1, name, name, rooms, away))
+                session = Profile(name, name, rooms, away)
+                world.nodes[name].feed(SessionsChanged(name, [session], name))
             world.run(0.5)
 
     change(3)  # so that trees grow

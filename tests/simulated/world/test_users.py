@@ -2,8 +2,9 @@
 
 from collections import Counter
 
-from gossipchat.chat.events import SessionClosed, SessionOpened
+from gossipchat.chat.events import SessionsChanged
 from gossipchat.types import RoomName
+from tests.pure.chat.builders import login
 from tests.sim.world import Node, World
 from tests.simulated.builders import seeds
 
@@ -22,14 +23,14 @@ def test_five_hundred_users_of_one_node_are_listed_by_the_other() -> None:
     assert world.wait(world.all_see_all, 20)
     room = RoomName("#lobby")
     for number in range(USERS):
-        a.feed(SessionOpened(number, f"u{number}", f"user{number}", (room,)))
+        a.feed(login(f"user{number}", room))
     assert listed(a) == USERS
     assert world.wait(lambda: listed(b) == USERS, 5)
     world.crash(b.name)
     b.start()
     assert world.wait(lambda: listed(b) == USERS, 10)
     for number in range(1, USERS):
-        a.feed(SessionClosed(number))
+        a.feed(SessionsChanged(f"user{number}"))
     assert listed(a) == 1
     assert world.wait(lambda: listed(b) == 1, 5)
 
@@ -51,10 +52,10 @@ def test_after_restarts_and_cuts_all_list_who_is_there_and_agree(seed: int) -> N
             node.wall_ahead_ms = chance.randint(-60_000, 60_000)
             world.start(name, others)
         for number in range(users[name]):
-            node.feed(SessionClosed(number))
+            node.feed(SessionsChanged(f"user{number}"))
         users[name] = chance.choice((0, 1, 40))
         for number in range(users[name]):
-            node.feed(SessionOpened(number, f"u{number}", f"user{number}"))
+            node.feed(login(f"user{number}"))
     world.heal()
     world.run(45)
     peers = [node.peer for node in world.living if node.peer]
@@ -68,9 +69,9 @@ def test_users_come_and_go_while_all_disks_are_full() -> None:
     world = World(1)
     a, b = (world.nodes[name] for name in world.start_all(2))
     a.disk.full = b.disk.full = True
-    a.feed(SessionOpened(1, "zoe", "zoe"))
+    a.feed(login("zoe"))
     assert world.wait(lambda: listed(b) == 1, 4)
-    a.feed(SessionClosed(1))
+    a.feed(SessionsChanged("zoe"))
     assert world.wait(lambda: listed(b) == 0, 2)
 
 
@@ -78,10 +79,10 @@ def test_who_is_back_at_once_after_a_crash_keeps_the_nick() -> None:
     world = World(1)
     a, b = (world.nodes[name] for name in world.start_all(2))
     for node in (a, b):
-        node.feed(SessionOpened(1, "zoe", "zoe"))
+        node.feed(login("zoe"))
         world.run(3)
     world.crash(a.name)
     a.start()
-    a.feed(SessionOpened(1, "zoe", "zoe"))
+    a.feed(login("zoe"))
     world.run(10)
     assert b.peer and b.peer.chat.presence.shown_nick(a.key, "zoe") == "zoe"

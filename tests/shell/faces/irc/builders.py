@@ -36,13 +36,13 @@ class SlowNode(FakeNode):
         super().__init__()
         self.clock = Threads()
 
-    def watch_lines(self, watcher: Callable[[Line], None]) -> Stop:
+    def watch(self, kind: type, watcher: Callable[[Any], None]) -> Stop:
         """See ``ChatNode``."""
 
         def later(line: Line) -> None:
             self.clock.callLater(0, watcher, line)
 
-        return super().watch_lines(later)
+        return super().watch(kind, later if kind is Line else watcher)
 
 
 class Server:

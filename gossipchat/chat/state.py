@@ -1,0 +1,141 @@
+"""What all parts of chat share: who we are, the clocks, timers, and what was seen."""
+
+from collections import OrderedDict
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from math import inf
+from typing import NamedTuple, Protocol
+
+from gossipchat.chat.config import ChatConfig
+from gossipchat.chat.directory import Directory
+from gossipchat.chat.events import Effect, Line, OrderKey, StoredChat
+from gossipchat.chat.messages import AuthorIntroduction
+from gossipchat.chat.rules import Rules
+from gossipchat.effects import StartTimer
+from gossipchat.log.clock import WRITTEN_MS, HybridClock
+from gossipchat.log.entry import MAX_AFTER
+from gossipchat.log.feed import Author, Feed
+from gossipchat.log.run import Run
+from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, RoomName
+
+MAX_ROOMS = 10_000
+"""Of so many the newest entries, and the rules, are remembered."""
+
+Then = Callable[..., list[Effect]]
+
+
+class ChatTimer(NamedTuple):
+    """When it is due, *then* is called with what it is *about*."""
+
+    then: Then
+    about: tuple[Hashable, ...] = ()
+
+
+class HeldLog(Protocol):
+    """What chat asks of the log, which replication keeps."""
+
+    def holds(self, entry: EntryId) -> bool:
+        """Whether *entry* is on disk, or on its way there."""
+
+    def reach(self, feed: FeedId) -> int:
+        """Up to which entry *feed* is held (or on its way to disk) without a gap."""
+
+    def named(self, run: Run) -> Run:
+        """*run*, on its way to disk, with the feed that it belongs to by now."""
+
+    def feeds_of(self, signed: FeedId) -> Sequence[Feed]:
+        """What is held of the feed *signed*, and of its branches."""
+
+    def registers_of(self, author: AuthorKey) -> Sequence[Run]:
+        """The last run of each register of *author*."""
+
+
+class ChatState:
+    """*author*: this process's feed, in a fresh epoch; *opening*: its first entry."""
+
+    def __init__(
+        self,
+        author: Author,
+        opening: AuthorIntroduction,
+        config: ChatConfig,
+        stored: StoredChat,
+        log: HeldLog,
+    ) -> None:
+        self.author, self.opening, self.config, self.log = author, opening, config, log
+        self.me, self.name = author.feed.author, NodeName(opening.name)
+        self.now, self.wall_ms = 0.0, 0
+        """The ``Moment`` of the event that is being handled."""
+        self.ahead_ms: int | None = None
+        """As ``ClocksCompared`` has told; None: there was nobody to compare with."""
+        self.clock = HybridClock(stored.highest_hlc, stored.highest_own)
+        self.timers: set[ChatTimer] = set()
+        self.heads = Heads(stored.rooms)
+        self.rules = Rules(MAX_ROOMS, stored.rules)
+        self.directory = Directory(stored)
+        self.directory.introduce(self.me, opening, self.clock.value)
+
+    def later(self, delay: float, then: Then, *about: Hashable) -> list[Effect]:
+        """Have *then* called in *delay* seconds, unless the same call waits already."""
+        if (timer := ChatTimer(then, about)) in self.timers or delay == inf:
+            return []
+        self.timers.add(timer)
+        return [StartTimer(timer, delay)]
+
+    def tick(self) -> int:
+        """A hybrid time that is later than all before."""
+        return self.clock.tick(self.wall_ms)
+
+    @property
+    def reference_ms(self) -> int:
+        """What our wall clock and the neighbours' say together."""
+        return self.wall_ms + (self.ahead_ms or 0)
+
+    def set_clock_right(self) -> None:
+        """
+        Before something is said: what a wrong clock said before counts no more. With
+        nobody to compare with, ours is believed unless it has lost the time altogether.
+        """
+        if self.ahead_ms is not None or self.wall_ms >= WRITTEN_MS:
+            self.clock.set_right(self.reference_ms)
+
+
+class Heads:
+    """
+    Of each room: the entries that no other one known here comes after. An entry names
+    up to four (`after`), so that no node shows it before them, whatever the clocks say.
+    """
+
+    def __init__(self, newest: Mapping[RoomName, OrderKey]) -> None:
+        self._newest = OrderedDict(newest)
+        self._heads = {room: [place] for room, place in newest.items()}
+
+    def has_newer(self, line: Line) -> bool:
+        """Whether *line* sorts before one that is known in its room."""
+        newest = self._newest.get(line.room) if line.room else None
+        return newest is not None and (line.hlc, *line.id) < newest
+
+    def seen_by(self, feed: FeedId, room: RoomName) -> tuple[EntryId, ...]:
+        """What *feed* names as `after` now; its own entries the chain names already."""
+        ids = {place.id for place in self._heads.get(room, ())}
+        return tuple(sorted(id for id in ids if id.feed != feed))
+
+    def add(self, room: RoomName, place: OrderKey, after: Sequence[EntryId]) -> None:
+        """*place* is known here now; it supersedes *after* and its own feed's."""
+        self._newest[room] = max(self._newest.pop(room, place), place)
+        if len(self._newest) > MAX_ROOMS:
+            del self._heads[self._newest.popitem(last=False)[0]]
+        known, heads = self._heads.get(room, []), []
+        if len(known) == MAX_AFTER and place < known[0]:
+            return  # of the past: it is older than all that would be named
+        for head in known:
+            if head.epoch == place.epoch and head.author == place.author:
+                place = head if head.seq > place.seq else place
+            elif not after or head.id not in after:
+                heads.append(head)
+        self._heads[room] = sorted([*heads, place])[-MAX_AFTER:]
+
+    def rename(self, old: FeedId, new: FeedId, first: int) -> None:
+        """What was called *old* from entry *first* on is called *new* now."""
+        for heads in self._heads.values():
+            for at, head in enumerate(heads):
+                if (head.author, head.epoch) == old and head.seq >= first:
+                    heads[at] = head._replace(epoch=new.epoch)
