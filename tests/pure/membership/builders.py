@@ -245,6 +245,14 @@ class Driven:
         return member.incarnation if member is not None else None
 
 
+def idle(*members: str, config: MembershipConfig | None = None) -> Driven:
+    """A node that has told all its news, and whose pings are answered."""
+    node = Driven(quiet(config), answered=True).start(*members)
+    node.advance(12)
+    node.effects.clear()
+    return node
+
+
 def of_kind(effects: Iterable[Effect], kind: type[Effected]) -> list[Effected]:
     return [effect for effect in effects if isinstance(effect, kind)]
 

@@ -1,150 +1,85 @@
-"""
-Hypothesis strategies: every message that may be sent.
-"""
+"""Hypothesis strategies: every message that may be sent."""
 
 from ipaddress import ip_address
+from typing import Any, get_args
 
 from hypothesis import strategies as st
+from msgspec import structs
 
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName
-from gossipchat.wire import frames, serf
-from gossipchat.wire.datagrams import (
-    DialBack,
-    DigestTold,
-    HasAsked,
-    HasUpTo,
-    OwnDatagram,
-)
-from gossipchat.wire.memberlist import (
-    Ack,
-    Alive,
-    Dead,
-    Err,
-    IndirectPing,
-    Nack,
-    NodeState,
-    Ping,
-    PushPull,
-    State,
-    Suspect,
-    UserMessage,
-)
+from gossipchat.wire import datagrams, fields, frames, memberlist, serf
 
-u8 = st.integers(0, 2**8 - 1)
-u16 = st.integers(0, 2**16 - 1)
-u32 = st.integers(0, 2**32 - 1)
-u64 = st.integers(0, 2**64 - 1)
+
+def some(items: st.SearchStrategy[Any]) -> st.SearchStrategy[Any]:
+    return st.lists(items, max_size=4).map(tuple)
+
+
+u8, u16, u32, u63, u64 = (st.integers(0, 2**bits - 1) for bits in (8, 16, 32, 63, 64))
 payloads = st.none() | st.binary(max_size=80)
 texts = st.binary(max_size=20).map(lambda raw: raw.decode("utf-8", "surrogateescape"))
-names = texts.map(NodeName)
-members = names.filter(bool)
+names, tags = texts.map(NodeName), st.dictionaries(texts, texts, max_size=5)
 packed = st.binary(min_size=4, max_size=4) | st.binary(min_size=16, max_size=16)
-hosts = packed.map(lambda raw: str(ip_address(raw)))
-addresses = st.builds(Address, hosts, u16)
-sources = st.none() | st.builds(Address, hosts, st.integers(1, 65535))
-vsns = st.tuples(u8, u8, u8, u8, u8, u8)
-metas = st.binary(max_size=512)
+addresses = st.builds(Address, packed.map(lambda raw: str(ip_address(raw))), u16)
+sources = st.none() | addresses.filter(lambda address: address.port)
+keys, bodies = st.binary(min_size=32, max_size=32), st.binary(min_size=1, max_size=99)
+OF_TYPE: dict[object, st.SearchStrategy[Any]] = {
+    fields.U8: u8,
+    fields.U32: u32,
+    fields.U64: u64,
+    fields.Payload: payloads,
+    fields.Named: names.filter(bool),
+    NodeName: names,
+    Address: addresses,
+    bool: st.booleans(),
+    str: texts,
+    bytes: bodies,
+}
 
-accusations = (u32, members, names)
-pings = st.builds(Ping, u32, names, sources, names)
-acks = st.builds(Ack, u32, payloads)
-errs = st.builds(Err, texts)
-keys = st.binary(min_size=32, max_size=32)
-senders = keys.map(AuthorKey)
-feeds = st.builds(FeedId, senders, st.integers(0, 2**64 - 1))
-seqs = st.integers(1, 2**63 - 1)
-told = (
-    st.builds(DigestTold, keys, st.booleans())
-    | st.builds(DialBack, senders, senders)
-    | st.builds(HasUpTo, feeds, seqs | st.just(0))
-    | st.builds(HasAsked, feeds, seqs)
-)
-users = st.builds(UserMessage, st.binary(min_size=1, max_size=100))
-owns = st.builds(OwnDatagram, senders, told)
+
+def any_of(*kinds: Any, **given: st.SearchStrategy[Any]) -> st.SearchStrategy[Any]:
+    """Messages whose fields are as *given*, or anything that their types allow."""
+
+    def of_kind(kind: Any) -> st.SearchStrategy[Any]:
+        rows = structs.fields(kind)
+        drawn: Any = [given.get(one.name, OF_TYPE.get(one.type)) for one in rows]
+        return st.builds(kind, *drawn)
+
+    return st.one_of(*map(of_kind, kinds))
+
+
+feeds, vsns = st.builds(FeedId, keys, u64), st.tuples(*[u8] * 6)
+told = any_of(datagrams.HasUpTo, datagrams.HasAsked, feed=feeds, end=u63, seq=u63)
+told |= st.builds(datagrams.DigestTold, keys, st.booleans())
+told |= st.builds(datagrams.DialBack, keys, keys)
+metas, states = st.binary(max_size=512), st.sampled_from(memberlist.State)
+either = any_of(memberlist.Ack, memberlist.Err, memberlist.UserMessage)
+either |= any_of(memberlist.Ping, source=sources, source_node=names)
 bare = (
-    pings
-    | st.builds(IndirectPing, u32, addresses, names, st.booleans(), sources, names)
-    | acks
-    | st.builds(Nack, u32)
-    | st.builds(Suspect, *accusations)
-    | st.builds(Dead, *accusations)
-    | st.builds(Alive, u32, members, addresses, metas, vsns)
-    | users
-    | errs
-    | owns
+    either
+    | any_of(memberlist.IndirectPing, source=sources, source_node=names)
+    | any_of(memberlist.Nack, memberlist.Suspect, memberlist.Dead)
+    | any_of(memberlist.Alive, meta=metas, vsn=vsns)
+    | st.builds(datagrams.OwnDatagram, keys, told)
 )
-states = st.sampled_from(State)
-nodes = st.builds(NodeState, members, addresses, metas, u32, states, vsns)
-push_pulls = st.builds(
-    PushPull,
-    st.booleans(),
-    st.lists(nodes, max_size=5).map(tuple),
-    st.binary(max_size=300),
-)
-streamed = pings | acks | errs | users | push_pulls
+nodes = some(any_of(memberlist.NodeState, meta=metas, vsn=vsns, state=states))
+streamed = either | st.builds(memberlist.PushPull, st.booleans(), nodes, metas)
 
-tags = st.dictionaries(texts, texts, max_size=5)
-filters = st.builds(
-    serf.NodeFilter, st.lists(names, max_size=4).map(tuple)
-) | st.builds(serf.TagFilter, texts, texts)
-slots = st.dictionaries(
-    st.integers(0, serf.EVENT_SLOTS - 1),
-    st.builds(
-        serf.EventsAt,
-        st.integers(0, 2**54).map(lambda lap: lap * serf.EVENT_SLOTS),
-        st.lists(st.tuples(texts, payloads), max_size=3).map(tuple),
-    ),
-    max_size=4,
-).map(
-    lambda ring: tuple(
-        serf.EventsAt(at.ltime + slot, at.events) for slot, at in sorted(ring.items())
-    )
+filters = some(st.builds(serf.NodeFilter, some(names)) | any_of(serf.TagFilter))
+slots = some(any_of(serf.EventsAt, events=some(st.tuples(texts, payloads))))
+by_slot = slots.map(lambda used: {at.ltime % serf.EVENT_SLOTS: at for at in used})
+serf_messages = any_of(
+    *get_args(serf.SerfMessage),
+    status_ltimes=st.dictionaries(names, u64, max_size=5),
+    left_members=some(names),
+    events=by_slot.map(lambda ring: tuple(ring[slot] for slot in sorted(ring))),
+    filters=filters,
+    timeout_ns=u63,
+    tags=tags,
+    vsn=vsns,
+    keys=st.none() | some(texts),
 )
-serf_states = st.builds(
-    serf.SerfState,
-    u64,
-    st.dictionaries(names, u64, max_size=5),
-    st.lists(names, max_size=5).map(tuple),
-    u64,
-    slots,
-    u64,
-)
-queries = st.builds(
-    serf.Query,
-    ltime=u64,
-    id=u32,
-    source=addresses,
-    source_node=names,
-    filters=st.lists(filters, max_size=3).map(tuple),
-    flags=u32,
-    relay_factor=u8,
-    timeout_ns=st.integers(0, 2**63 - 1),
-    name=texts,
-    payload=payloads,
-)
-conflict_members = st.builds(serf.ConflictMember, names, addresses, tags, u8, vsns)
-serf_messages = (
-    st.builds(serf.LeaveIntent, u64, members, st.booleans())
-    | st.builds(serf.JoinIntent, u64, members)
-    | serf_states
-    | st.builds(serf.UserEventMessage, u64, texts, payloads, st.booleans())
-    | queries
-    | st.builds(serf.QueryResponse, u64, u32, names, u32, payloads)
-    | conflict_members
-    | st.builds(serf.KeyRequest, st.binary(max_size=32))
-    | st.builds(
-        serf.KeyResponse,
-        st.booleans(),
-        texts,
-        st.none() | st.lists(texts, max_size=4).map(tuple),
-        texts,
-    )
-    | st.builds(serf.Relay, addresses, names, st.binary(min_size=1, max_size=60))
-)
-finite = st.floats(allow_nan=False, allow_infinity=False)
-coordinates = st.builds(
-    serf.Coordinate, st.tuples(*[finite] * 8), finite, finite, finite
-)
+real = st.floats(allow_nan=False, allow_infinity=False)
+coordinates = st.builds(serf.Coordinate, st.tuples(*[real] * 8), real, real, real)
 
 authors = keys.map(AuthorKey)
 
@@ -177,9 +112,7 @@ link_frames = (
     st.builds(frames.Proof, u32, keys, names)
     | st.builds(frames.Have, held, st.booleans())
     | st.builds(frames.Want, held, st.booleans())
-    | st.builds(
-        frames.Runs, st.lists(st.binary(min_size=1, max_size=90), max_size=4).map(tuple)
-    )
+    | st.builds(frames.Runs, some(bodies))
     | st.builds(frames.Graft, many_authors)
     | st.builds(frames.Prune, many_authors)
     | st.builds(frames.Digest, keys, st.booleans())

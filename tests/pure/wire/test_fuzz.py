@@ -7,7 +7,6 @@ replays a run.
 """
 
 import gc
-import json
 import os
 from collections.abc import Callable
 from pathlib import Path
@@ -47,13 +46,13 @@ from gossipchat.wire.serf import (
     encode_serf,
 )
 from gossipchat.wire.streams import StreamReader, encode_stream
+from tests.compat.test_vectors import VECTORS
 
 SEED = int(os.environ.get("GOSSIPCHAT_SEED", "2026"))
 INPUTS = 100_000
 WARM_UP = 1_000
 MAY_GROW_BYTES = 10 << 20
 
-VECTORS = Path(__file__).parents[2] / "compat" / "vectors"
 RING = KeyRing([bytes(range(32))])
 LABEL = b"prod-eu"
 EXTREMES = (
@@ -67,7 +66,7 @@ EXTREMES = (
 def frame_samples() -> list[bytes]:
     key = AuthorKey(bytes(range(32)))
     held = (Holding.of(FeedId(key, 2**64 - 1), ((1, 9), (11, 2**63 - 1)), 3),) * 3
-    frames: tuple[Frame, ...] = (
+    told: tuple[Frame, ...] = (
         Proof(1, key, NodeName("alice")),
         Have(held),
         Want(held, True),
@@ -76,65 +75,32 @@ def frame_samples() -> list[bytes]:
         Digest(key),
         Close("full"),
     )
-    return [encode_frame(frame) for frame in frames]
+    return [encode_frame(frame) for frame in told]
 
 
-def samples() -> dict[str, list[bytes]]:
-    """Captures by where they belong, as they were and without their wrappers."""
-    found: dict[str, list[bytes]] = {
-        "packet": [],
-        "stream": [],
-        "serf": [],
-        "link": frame_samples(),
-    }
-    doors = {"udp": "packet", "ml": "packet", "stream": "stream", "serf": "serf"}
-    for path in sorted(VECTORS.glob("*.json")):
-        door = found[doors[path.stem.partition("-")[0]]]
-        vector = json.loads(path.read_text())
-        door.append(bytes.fromhex(vector["hex"]))
-        if "plain_after_all_layers" in vector:
-            door.append(bytes.fromhex(vector["plain_after_all_layers"]))
-        if "plain" in vector["decoded"]:
-            door.append(bytes.fromhex(vector["decoded"]["plain"].removeprefix("hex:")))
-    return found
+SAMPLES = {"packet": [], "stream": [], "serf": [], "link": frame_samples()}
+"""Captures by where they belong, as they were and without their wrappers."""
+for name, vector in VECTORS.items():
+    bare = bytes.fromhex(vector.get("plain_after_all_layers", ""))
+    plain = vector["decoded"]["plain"] if name.startswith("ml-compress") else b""
+    kind = "packet" if name.startswith(("udp", "ml")) else name.partition("-")[0]
+    SAMPLES[kind] += filter(None, (bytes.fromhex(vector["hex"]), bare, plain))
+MIXED = [raw for samples in SAMPLES.values() for raw in samples]
 
 
-class Mutator:
-    """Gives one input after the other."""
-
-    def __init__(self, chance: Random) -> None:
-        self._chance = chance
-        self._samples = samples()
-        self._mixed = [raw for kind in self._samples.values() for raw in kind]
-
-    def next_input(self, kind: str) -> bytes:
-        """Mostly something that *kind* of door might take."""
-        sort = self._chance.random()
-        if sort < 0.15:
-            return self._chance.randbytes(self._chance.randrange(120))
-        fitting = self._mixed if sort < 0.3 else self._samples[kind]
-        raw = bytearray(self._chance.choice(fitting))
-        for _ in range(self._chance.randrange(6)):
-            self._mutate(raw)
-        return bytes(raw)
-
-    def _mutate(self, raw: bytearray) -> None:
-        start = self._chance.randrange(len(raw) + 1)
-        end = min(len(raw), start + self._chance.randrange(1, 40))
-        match self._chance.randrange(6):
-            case 0:
-                raw[start:end] = self._chance.randbytes(end - start)
-            case 1:
-                del raw[start:end]
-            case 2:
-                raw[start:start] = raw[start:end]
-            case 3:
-                raw[start : start + 1] = self._chance.choice(EXTREMES)
-            case 4:
-                other = self._chance.choice(self._mixed)
-                raw[start:end] = other[start : start + 60]
-            case _:
-                del raw[start:]
+def hostile(chance: Random, kind: str) -> bytes:
+    """Mostly something that *kind* of door might take."""
+    if (sort := chance.random()) < 0.15:
+        return chance.randbytes(chance.randrange(120))
+    raw = chance.choice(MIXED if sort < 0.3 else SAMPLES[kind])
+    for _ in range(chance.randrange(6)):
+        start, size = chance.randrange(len(raw) + 1), chance.randrange(1, 40)
+        piece, rest = raw[start : start + size], raw[start + size :]
+        foreign = chance.choice(MIXED)[start : start + 60]
+        extreme = chance.choice(EXTREMES) + piece[1:]
+        instead = (chance.randbytes(len(piece)), b"", piece * 2, extreme, foreign)
+        raw = raw[:start] + chance.choice([b"", *(one + rest for one in instead)])
+    return raw
 
 
 def pieces(raw: bytes) -> list[bytes]:
@@ -198,16 +164,12 @@ def resident_bytes() -> int:
 @pytest.mark.parametrize("seed", [SEED])
 def test_no_input_stops_us_or_stays_in_memory(seed: int) -> None:
     """DecodeError alone escapes; what is believed can go out again unharmed."""
-    print(f"seed {seed}")
-    chance = Random(seed)
-    mutator = Mutator(chance)
-    refused = 0
-    after_warm_up = 0
+    chance, refused, after_warm_up = Random(seed), 0, 0
     for count in range(INPUTS):
         if count == WARM_UP:
             after_warm_up = resident_bytes()
         kind, door = DOORS[count % len(DOORS)]
-        raw = mutator.next_input(kind)
+        raw = hostile(chance, kind)
         try:
             door(raw)
         except DecodeError:

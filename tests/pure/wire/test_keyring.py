@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gossipchat.errors import ConfigError, DecodeError, Refused, UsageError
+from gossipchat.errors import ConfigError, Refused, UsageError
 from gossipchat.wire.keyring import (
     MAX_KEYS,
     KeyRing,
@@ -18,10 +18,9 @@ from gossipchat.wire.keyring import (
     parse_key,
     parse_keyring_file,
 )
+from tests.pure.wire.builders import refused
 
-OLD = bytes(range(16))
-NEW = bytes(range(32))
-OTHER = bytes(24)
+OLD, NEW, OTHER = bytes(range(16)), bytes(range(32)), bytes(24)
 
 
 def sealed_v0(key: bytes, padded: bytes) -> bytes:
@@ -35,15 +34,17 @@ def test_whatever_is_changed_shuts_it(plain: bytes, data: st.DataObject) -> None
     encrypted = bytearray(ring.encrypt(plain, b"label"))
     place = data.draw(st.integers(1, len(encrypted) - 1))
     encrypted[place] ^= data.draw(st.integers(1, 255))
-    for changed, aad in ((bytes(encrypted), b"label"), (ring.encrypt(plain), b"label")):
-        with pytest.raises(DecodeError):
-            ring.decrypt(changed, aad)
+    for changed in (bytes(encrypted), ring.encrypt(plain)):
+        assert refused(ring.decrypt, changed, b"label")
 
 
-def test_another_key_decrypts_nothing() -> None:
-    """All of the ring are tried, none fits."""
-    with pytest.raises(DecodeError, match="another cluster key"):
-        KeyRing([OLD, OTHER]).decrypt(KeyRing([NEW]).encrypt(b"secret"))
+def test_what_is_not_sealed_with_a_key_of_ours_is_refused_with_its_reason() -> None:
+    decrypt = KeyRing([OLD, OTHER]).decrypt
+    assert refused(decrypt, KeyRing([NEW]).encrypt(b"secret")) == "encryption"
+    assert refused(decrypt, b"") == refused(decrypt, b"\1" * 28) == "encrypted"
+    assert refused(decrypt, b"\2" + bytes(40)) == "encryption version"
+    for padded in (b"", b"x\0", b"x\3\3", b"\x11" * 17, b"\2"):
+        assert refused(decrypt, sealed_v0(OLD, padded)) == "padding"
 
 
 @pytest.mark.parametrize("text", [b"", b"x" * 15, b"x" * 16, b"x" * 31])
@@ -51,20 +52,6 @@ def test_version_0_with_its_padding_is_read(text: bytes) -> None:
     """One to 16 bytes, always at least one."""
     count = 16 - len(text) % 16
     assert KeyRing([NEW]).decrypt(sealed_v0(NEW, text + bytes([count]) * count)) == text
-
-
-@pytest.mark.parametrize("padded", [b"", b"x\0", b"x\3\3", b"\x11" * 17, b"\2"])
-def test_a_padding_that_makes_no_sense_is_refused(padded: bytes) -> None:
-    """None, too long, or not all alike."""
-    with pytest.raises(DecodeError, match="padding"):
-        KeyRing([NEW]).decrypt(sealed_v0(NEW, padded))
-
-
-@pytest.mark.parametrize("encrypted", [b"", b"\1" * 28, b"\2" + bytes(40)])
-def test_what_was_never_sealed_is_refused(encrypted: bytes) -> None:
-    """Too short, or of a version that nobody knows."""
-    with pytest.raises(DecodeError):
-        KeyRing([NEW]).decrypt(encrypted)
 
 
 def test_keys_come_into_use_and_go() -> None:
@@ -81,8 +68,7 @@ def test_keys_come_into_use_and_go() -> None:
     ring.remove(OLD)
     ring.remove(OLD)
     assert ring.keys == (NEW,)
-    with pytest.raises(DecodeError):
-        ring.decrypt(before)
+    assert refused(ring.decrypt, before)
 
 
 def test_a_ring_is_never_left_without_a_key_to_use() -> None:
@@ -133,6 +119,5 @@ def test_a_key_is_read_as_serf_prints_it() -> None:
 def test_any_key_of_the_ring_decrypts_and_nonces_never_repeat() -> None:
     sealed = [KeyRing([key]).encrypt(b"x", b"aad") for key in (OLD, NEW, OTHER) * 99]
     assert len({each[1:13] for each in sealed}) == len(sealed)
-    assert {KeyRing([OLD, NEW, OTHER]).decrypt(each, b"aad") for each in sealed} == {
-        b"x"
-    }
+    ring = KeyRing([OLD, NEW, OTHER])
+    assert {ring.decrypt(each, b"aad") for each in sealed} == {b"x"}

@@ -1,11 +1,12 @@
-"""memberlist's messages, one at a time."""
+"""memberlist's messages, one at a time, and our own datagrams among them."""
 
 import pytest
-from hypothesis import given
 from msgspec.structs import replace
 
 from gossipchat.errors import UsageError
-from gossipchat.types import Address, NodeName
+from gossipchat.types import Address, AuthorKey, NodeName
+from gossipchat.wire.datagrams import DigestTold, OwnDatagram
+from gossipchat.wire.frames import UnknownFrame
 from gossipchat.wire.memberlist import (
     OUR_VSN,
     Ack,
@@ -21,24 +22,24 @@ from gossipchat.wire.memberlist import (
     decode,
     encode,
 )
-from tests.pure.wire import strategies
 from tests.pure.wire.builders import packed, refused
 
 ALICE = NodeName("alice")
 BOB = NodeName("bob")
 HERE = Address("127.0.0.1", 7946)
 ALIVE = Alive(1, ALICE, HERE, b"", OUR_VSN)
+ANNA, HASH = AuthorKey(b"a" * 32), b"d" * 32
+TOLD = OwnDatagram(ANNA, DigestTold(HASH))
+
+
+def own(fields: object, version: int = 2) -> bytes:
+    """An ack of number 0, which nobody waits for."""
+    return packed(2, {"Payload": b"gc" + packed(version, fields, bin=True), "SeqNo": 0})
 
 
 def alive(**changed: object) -> bytes:
     fields = {"Addr": HERE.packed, "Incarnation": 1, "Node": "alice", "Port": 7946}
     return packed(4, {**fields, "Vsn": bytes(OUR_VSN), **changed})
-
-
-@given(strategies.bare)
-def test_what_goes_out_comes_back(message: Message) -> None:
-    """Names of any bytes, nil and empty payloads, IPv4 and IPv6."""
-    assert decode(encode(message)) == message
 
 
 @pytest.mark.parametrize(
@@ -55,10 +56,7 @@ def test_what_goes_out_comes_back(message: Message) -> None:
         (b"\x02\x81\xd9\x05SeqNo\x07", Ack(7)),
         (packed(2, {b"SeqNo": 7, b"Payload": b"x"}, bin=True), Ack(7, b"x")),
         (packed(0, {"Node": "bob", "SeqNo": 1}, bin=True), Ping(1, BOB)),
-        (
-            packed(0, [1, "bob", b"\x7f\0\0\1", 7946, "alice"]),
-            Ping(1, BOB, HERE, ALICE),
-        ),
+        (packed(0, [1, "bob", HERE.packed, 7946, "alice"]), Ping(1, BOB, HERE, ALICE)),
         (packed(0, [1, "bob"]), Ping(1, BOB)),
         (packed(0, {"SourceAddr": b"\x7f\0\0\1"}), Ping(0, NodeName(""))),
         (packed(0, {"SourcePort": 7946}), Ping(0, NodeName(""))),
@@ -69,6 +67,11 @@ def test_what_goes_out_comes_back(message: Message) -> None:
         (alive(Port=0), replace(ALIVE, address=HERE._replace(port=0))),
         (alive(Vsn=list(OUR_VSN)), ALIVE),
         (b"\x08hello", UserMessage(b"hello")),
+        (packed(2, [0, b"\1"]), Ack(0, b"\1")),
+        (packed(2, [1, b"gc\2"]), Ack(1, b"gc\2")),
+        (own([0, ANNA, HASH, False, "of a newer node"]), TOLD),
+        (own([99, ANNA, "anything"]), OwnDatagram(ANNA, UnknownFrame(99))),
+        (own([0, ANNA], 3), OwnDatagram(AuthorKey(bytes(32)), UnknownFrame(-1))),
     ],
 )
 def test_what_a_real_peer_may_send_is_read(raw: bytes, message: Message) -> None:
@@ -93,6 +96,9 @@ REFUSED = {
     "Vsn": [alive(Vsn=bad) for bad in (None, bytes(3), bytes(7), [256] * 6, [1], 6)],
     "Addr": [alive(Addr=bytes(5)), alive(Port=65536), packed(0, [1, "", "abc", 1])],
     "Meta": [alive(Meta=bytes(513))],
+    "frame": [own({}), own([]), own(["0", ANNA])],
+    "datagram": [own([0]), own([0, b"short", HASH]), own([99, ANNA, bytes(2000)])],
+    "DigestTold": [own([0, ANNA]), own([0, ANNA, HASH[1:]]), own([0, ANNA, HASH, 1])],
 }
 
 
@@ -108,6 +114,8 @@ def test_what_could_harm_is_refused_with_its_reason(where: str) -> None:
     [
         UserMessage(b""),
         PushPull(False, ()),
+        OwnDatagram(ANNA, DigestTold(b"short")),
+        OwnDatagram(ANNA, UnknownFrame(7)),
         Ack(-1),
         Ack(2**32),
         Ping(1, NodeName("x" * 513)),
@@ -132,3 +140,4 @@ def test_what_could_harm_a_peer_never_goes_out(message: Message) -> None:
 def test_what_is_empty_is_written_as_go_writes_it() -> None:
     assert b"Meta\xc0" in encode(ALIVE)
     assert encode(Ping(0, NodeName(""))) == packed(0, {"Node": "", "SeqNo": 0})
+    assert encode(TOLD) == own([0, ANNA, HASH, False])

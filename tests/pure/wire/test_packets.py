@@ -43,14 +43,8 @@ def test_what_goes_out_comes_back(
 
 
 def test_what_peers_could_not_read_is_not_made() -> None:
-    for parts in (
-        [],
-        [b""],
-        [ACK, b""],
-        [ACK] * 128,
-        [bytes(65_508)],
-        [ACK * 9999] * 2,
-    ):
+    too_much = [ACK] * 128, [bytes(65_508)], [ACK * 9999] * 2
+    for parts in ([], [b""], [ACK, b""], *too_much):
         with pytest.raises(UsageError):
             Packets(compress=False).pack(parts)
     with pytest.raises(ConfigError):
@@ -61,22 +55,17 @@ def test_clusters_of_other_labels_or_keys_don_t_hear_each_other() -> None:
     ring = KeyRing([KEY])
     clusters = product([None, ring], [b"", b"blue", b"teal", b"blue2"])
     for one, other in permutations(clusters, 2):
-        with pytest.raises(DecodeError) as refusal:
-            Packets(*other).unpack(Packets(*one).pack([ACK]))
-        assert (refusal.value.where == "label") == (one[1] != other[1])
+        where = refused(Packets(*other).unpack, Packets(*one).pack([ACK]))
+        assert (where == "label") == (one[1] != other[1])
     moved = Packets(ring, b"blue").pack([ACK]).replace(b"blue", b"teal")
     assert refused(Packets(ring, b"teal").unpack, moved)
 
 
 SUMMED = Packets().pack([ACK], crc=True)
+SUMMED_TWICE = Packets().pack([SUMMED], crc=True)
 DEEPEST = wrap(join_parts([wrap(join_parts([ACK]))]))
 REFUSED = {
-    "type byte": [
-        b"",
-        b"\7\1\0\0",
-        join_parts([SUMMED]),
-        Packets().pack([SUMMED], True),
-    ],
+    "type byte": [b"", b"\7\1\0\0", join_parts([SUMMED]), SUMMED_TWICE],
     "compound": [b"\7", b"\7\0", b"\7\2\0\1\0"],
     "crc32": [SUMMED[:-1] + b"\2", b"\x0c\0\0\0"],
     "packet": [wrap(DEEPEST)],
@@ -110,14 +99,10 @@ def test_the_budget_is_what_layers_leave_of_1400() -> None:
 
 def test_only_what_shrinks_is_compressed() -> None:
     """And nothing short is tried."""
-    packets = Packets()
-    long = encode(UserMessage(b"again and " * 20))
-    assert len(packets.pack([long])) < len(long)
+    long, short, random = b"again and " * 20, b"a" * 61, bytes(range(256))
+    assert [Packets().pack([one]) for one in (short, random)] == [short, random]
+    assert Packets().pack([long]) == wrap(long)
     assert Packets(compress=False).pack([long]) == long
-    short = encode(UserMessage(b"a" * 60))
-    assert packets.pack([short]) == short
-    chance = encode(UserMessage(bytes(range(256))))
-    assert packets.pack([chance]) == chance
 
 
 def test_a_bad_part_doesn_t_hide_the_good_ones() -> None:
@@ -170,17 +155,10 @@ def test_a_bomb_is_put_out_at_the_limit() -> None:
         expand(lzw_bomb(1), size - 1)
 
 
-def without_repeated_pairs(size: int) -> list[int]:
-    """Bytes of which no two follow each other twice, so that each makes a code."""
-    numbers = [0]
-    for step in range(1, 33, 2):
-        numbers += [(numbers[-1] + step * turn) % 256 for turn in range(1, 257)]
-    return numbers[:size]
-
-
 def test_the_writer_clears_its_table_when_it_is_full() -> None:
     """After 3,838 codes, at the width they have, and even if nothing follows."""
-    plain = without_repeated_pairs(3840)
+    # no two bytes follow each other twice, so that each makes a code
+    plain = [step * turn % 256 for step in range(1, 31, 2) for turn in range(256)]
     full = [CLEAR, *plain[:3838], CLEAR]
     assert compress(bytes(plain[:3838])) == lzw_codes([*full, END])
     assert compress(bytes(plain)) == lzw_codes([*full, *plain[3838:], END])

@@ -64,20 +64,14 @@ def test_nonsense_is_refused_before_it_fills_the_memory() -> None:
     for raw in (
         *(b"", b"\x00", b"\x0a\x80", b"\x01\xc0", b"\x09\xc1", b"\x02\x81\xa5LTime"),
         *(b"\x02" + b"\x91" * 2000, b"\x02\xdf\xff\xff\xff\xff", b"\x02\xdd\xff\0\0\0"),
-        *(
-            packed(3, {"Payload": bytes(70_000)}),
-            packed(2, {"New": [[[]] * 999] * 999}),
-        ),
-        *(
-            packed(2, {"Events": [{"Events": [1]}]}),
-            packed(2, {"StatusLTimes": {1: 1}}),
-        ),
+        packed(3, {"Payload": bytes(70_000)}),
+        packed(2, {"New": [[[]] * 999] * 999}),
+        packed(2, {"Events": [{"Events": [1]}]}),
+        packed(2, {"StatusLTimes": {1: 1}}),
         *(ring(1, 1025), ring(9, 1000), ring(serf.MAX_EVENTS + 1, 0)),
         packed(9, {"DestAddr": {"IP": HERE.packed}}),
-        *(
-            packed(9, {"DestAddr": bad}) + b"\x05\x80"
-            for bad in (None, {"IP": b"\x7f"})
-        ),
+        packed(9, {"DestAddr": None}) + b"\x05\x80",
+        packed(9, {"DestAddr": {"IP": b"\x7f"}}) + b"\x05\x80",
     ):
         assert refused(decode_serf, raw)
 
@@ -103,37 +97,21 @@ def test_the_largest_state_is_read() -> None:
     assert decode_serf(encode_serf(state)) == state
 
 
-@pytest.mark.parametrize(
-    ("raw", "message"),
-    [
-        (packed(1, {"Node": "alice"}), serf.JoinIntent(0, ALICE)),
-        (packed(2, {}), serf.SerfState(0)),
-        (
-            packed(2, {"Events": None, "LeftMembers": None, "LTime": 7}),
-            serf.SerfState(7),
-        ),
-        (packed(2, {"New": [{"deep": [1]}], "LTime": 7}), serf.SerfState(7)),
-        (
-            packed(2, {"Events": [None, {"LTime": 9, "Events": None}]}),
-            serf.SerfState(0, events=(serf.EventsAt(9, ()),)),
-        ),
-    ],
-)
-def test_what_a_real_peer_may_send_is_read(
-    raw: bytes, message: serf.SerfMessage
-) -> None:
+def test_what_a_real_peer_may_send_is_read() -> None:
     """Missing, nil and unknown fields; a ring of another size."""
-    assert decode_serf(raw) == message
+    assert decode_serf(packed(1, {"Node": "alice"})) == serf.JoinIntent(0, ALICE)
+    for fields in ({}, {"Events": None, "LeftMembers": None}, {"New": [{"deep": [1]}]}):
+        assert decode_serf(packed(2, fields)) == serf.SerfState(0)
+    state = decode_serf(packed(2, {"Events": [None, {"LTime": 9, "Events": None}]}))
+    assert state == serf.SerfState(0, events=(serf.EventsAt(9, ()),))
 
 
-@pytest.mark.parametrize(
-    "filter_body", [b"\x02x", b"\x00\xc0", b"\x00\x91\x01", b"\x01"]
-)
-def test_a_filter_that_can_t_be_read_matches_nopacked(filter_body: bytes) -> None:
+@pytest.mark.parametrize("body", [b"\x02x", b"\x00\xc0", b"\x00\x91\x01", b"\x01"])
+def test_a_filter_that_can_t_be_read_matches_nobody(body: bytes) -> None:
     """And is passed on as it came: others may know it."""
-    query = decode_serf(packed(4, {"Addr": bytes(4), "Filters": [filter_body]}))
+    query = decode_serf(packed(4, {"Addr": bytes(4), "Filters": [body]}))
     assert isinstance(query, serf.Query)
-    assert query.filters == (filter_body,)
+    assert query.filters == (body,)
     assert decode_serf(encode_serf(query)) == query
 
 

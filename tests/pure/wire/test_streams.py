@@ -34,28 +34,11 @@ def header(nodes: object, state_bytes: object = 0) -> bytes:
     return packed(6, {"Join": True, "Nodes": nodes, "UserStateLen": state_bytes})
 
 
-@pytest.mark.parametrize(
-    ("label", "stream"),
-    [
-        (b"", b"\xf4\x04blue"),
-        (b"blue", b"\x00"),
-        (b"blue", b"\xf4\x05"),
-        (b"blue", b"\xf4\x04te"),
-        (b"blue", b"\xf4\x04blue\xf4"),
-    ],
-)
-def test_another_cluster_is_told_nothing(label: bytes, stream: bytes) -> None:
+def test_another_cluster_is_told_nothing() -> None:
     """The error says "label", whereupon the stream is closed without a word."""
-    with pytest.raises(DecodeError) as refusal:
-        StreamReader(None, label).feed(stream)
-    assert refusal.value.where == "label"
-
-
-@pytest.mark.parametrize("length", [0, OVERHEAD, MAX_STREAM_BYTES + 1, 2**32 - 1])
-def test_an_encrypted_stream_of_an_absurd_length_is_refused(length: int) -> None:
-    """By its first five bytes."""
-    with pytest.raises(DecodeError):
-        StreamReader(RING).feed(b"\x0a" + length.to_bytes(4))
+    assert refused(StreamReader().feed, b"\xf4\x04blue") == "label"
+    for stream in (b"\x00", b"\xf4\x05", b"\xf4\x04te", b"\xf4\x04blue\xf4"):
+        assert refused(StreamReader(None, b"blue").feed, stream) == "label"
 
 
 def test_encrypted_and_plain_clusters_don_t_hear_each_other() -> None:
@@ -132,6 +115,8 @@ INSIDE = [
 def test_nonsense_is_refused_while_it_comes_or_as_soon_as_it_shows() -> None:
     for stream in NONSENSE:
         assert refused(StreamReader().feed, stream)
+    for length in (0, OVERHEAD, MAX_STREAM_BYTES + 1, 2**32 - 1):
+        assert refused(StreamReader(RING).feed, b"\x0a" + length.to_bytes(4))
     for stream in INSIDE:
         assert refused(whole(stream).finish)
 

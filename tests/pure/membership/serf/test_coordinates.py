@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
+from gossipchat.membership.events import Answered, RttAsked
 from gossipchat.membership.members import MemberRecord
 from gossipchat.membership.serf.coordinates import (
     ORIGIN,
@@ -74,9 +75,8 @@ def test_the_median_of_three_round_trips_counts() -> None:
     calm, shaken = Coordinates(Random(1)), Coordinates(Random(1))
     there = encode_serf(Coordinate((0.01, *EIGHT[1:])))
     one, other = entry(), entry()
-    for rtt in (0.01, 0.01, 0.01):
-        calm.heard(one, there, rtt)
     for rtt in (0.01, 0.01, 9.0):
+        calm.heard(one, there, 0.01)
         shaken.heard(other, there, rtt)
     assert calm.here == shaken.here
 
@@ -97,24 +97,13 @@ def test_places_settle_until_distances_are_round_trips() -> None:
         assert distance(nodes[a].here, nodes[b].here) == pytest.approx(rtt, rel=0.25)
 
 
-@pytest.mark.parametrize(
-    ("payload", "rtt"),
-    [
-        (None, 0.1),
-        (b"", 0.1),
-        (b"\x02nonsense", 0.1),
-        (encode_serf(Coordinate((1e300, *EIGHT[1:]))), 0.1),
-        (encode_serf(Coordinate(error=-1.0)), 0.1),
-        (encode_serf(Coordinate()), 10.1),
-        (encode_serf(Coordinate()), -0.1),
-    ],
-)
-def test_what_is_no_place_or_no_round_trip_moves_nobody(
-    payload: bytes | None, rtt: float
-) -> None:
-    """Quietly, as in Serf."""
+def test_what_is_no_place_or_no_round_trip_moves_nobody() -> None:
     here, member = Coordinates(Random(0)), entry()
-    here.heard(member, payload, rtt)
+    nowhere = Coordinate((1e300, *EIGHT[1:])), Coordinate(error=-1.0)
+    for payload in (None, b"", b"\x02nonsense", *map(encode_serf, nowhere)):
+        here.heard(member, payload, 0.1)
+    for rtt in (10.1, -0.1):
+        here.heard(member, encode_serf(ORIGIN), rtt)
     assert (here.here, member.coordinate) == (ORIGIN, None)
 
 
@@ -133,17 +122,9 @@ def test_no_liar_moves_us_out_of_this_world(
         assert decode_as(Coordinate, here.payload()) == here.here
 
 
-def test_only_the_ack_of_a_direct_ping_counts() -> None:
-    """A helper's brings none, and a member that moves is measured anew."""
-    node = Driven(quiet()).start(BOB)
-    place = encode_serf(Coordinate((0.02, *EIGHT[1:])))
-    while not (pings := sent(node.advance(0.1), Ping)):
-        pass
-    node.now += 0.03
-    node.hear(Ack(pings[0].seq_no, place), source=address_of(BOB))
-    held = node.membership.state.members.get(BOB)
-    assert held is not None
-    assert held.coordinate == decode_as(Coordinate, place)
-    assert len(held.rtts) == 1
-    node.hear(alive(incarnation=2))
-    assert len(held.rtts) == 1
+def test_the_ack_of_a_probe_tells_how_far_away_a_member_is() -> None:
+    node, there = Driven(quiet()).start(BOB), Coordinate((0.02, *EIGHT[1:]))
+    ping = node.next_sent(Ping)
+    node.now += 0.02
+    node.hear(Ack(ping.seq_no, encode_serf(there)), alive(incarnation=2))
+    assert node.feed(RttAsked(1, BOB)) == [Answered(1, pytest.approx(0.02, rel=0.01))]

@@ -1,7 +1,5 @@
 """Serf's join and leave intents, and a graceful leave."""
 
-from dataclasses import replace
-
 import pytest
 
 from gossipchat.effects import LeaveAsked
@@ -24,6 +22,7 @@ from tests.pure.membership.builders import (
     changes,
     counted,
     dead,
+    idle,
     notified,
     quiet,
     sent,
@@ -32,7 +31,6 @@ from tests.pure.membership.builders import (
     serf_sent,
     suspect,
 )
-from tests.pure.membership.serf.asking import idle
 
 JOINS, LEAVES = serf(JoinIntent(6, BOB)), serf(LeaveIntent(5, BOB))
 PRUNED = serf(LeaveIntent(5, BOB, prune=True))
@@ -130,11 +128,8 @@ def test_intents_are_passed_on_byte_for_byte() -> None:
 
 def test_what_is_remembered_of_the_disk_can_leave_too() -> None:
     """An intent about a member that only the disk knows is about a known one."""
-    node = Driven(
-        replace(quiet(), reap_interval=5.0),
-        remembered=(Remembered(BOB, address_of(BOB)),),
-    ).start()
-    node.hear(serf(LeaveIntent(5, BOB)))
+    node = Driven(remembered=(Remembered(BOB, address_of(BOB)),)).start()
+    node.hear(LEAVES)
     assert node.status(BOB) is LEFT
 
 
@@ -171,16 +166,11 @@ def test_the_intent_comes_before_the_goodbye() -> None:
 @pytest.mark.parametrize("seed", range(10))
 def test_the_living_are_told_even_where_the_dead_take_all_of_gossip(seed: int) -> None:
     """The quota counts packets, and the lately dead and their pings get some."""
-    node = Driven(quiet(MembershipConfig.local()), answered=True, seed=seed).start(
-        BOB, EVE
-    )
-    node.hear(dead(EVE, by=BOB))
-    node.effects.clear()
+    node = Driven(quiet(MembershipConfig.local()), answered=True, seed=seed)
+    node.start(BOB, EVE).hear(dead(EVE, by=BOB))
     leave(node)
-    told = sent_to(node.effects)
-    to_bob = [message for to, message in told if to == address_of(BOB)]
-    assert any(isinstance(message, Dead) for message in to_bob)
-    assert any(isinstance(message, UserMessage) for message in to_bob)
+    told = sent(node.effects, object, to=BOB)
+    assert Dead(1, ME, ME) in told and serf(LeaveIntent(1, ME)) in told
 
 
 def test_pings_are_answered_until_the_end() -> None:

@@ -1,6 +1,9 @@
 """Serf's queries: answering, asking, keys; and the other requests."""
 
+from typing import Any
+
 import pytest
+from msgspec.structs import replace
 
 from gossipchat.effects import LeaveAsked
 from gossipchat.membership.events import (
@@ -11,8 +14,6 @@ from gossipchat.membership.events import (
     KeysOutcome,
     KeyTask,
     KeyTaskDone,
-    LeaveDone,
-    NameChanged,
     QueryAnswered,
     QueryAsked,
     QueryCame,
@@ -59,6 +60,7 @@ from tests.pure.membership.builders import (
     changes,
     counted,
     dead,
+    idle,
     key_of,
     myself,
     notified,
@@ -71,29 +73,33 @@ from tests.pure.membership.builders import (
     serf,
     serf_sent,
 )
-from tests.pure.membership.serf.asking import (
-    ALICE,
-    CAROL,
-    asked,
-    idle,
-    outcome,
-    respond,
-)
 
 ASKER = address_of("asker")
+CAROL = NodeName("carol")
+PING = Query(5, 1, ASKER, EVE, (), ACK_FLAG, 0, 2 * 10**9, "_serf_ping", None)
 
 
-def query(
-    ltime: int = 5,
-    number: int = 1,
-    name: str = "_serf_ping",
-    flags: int = ACK_FLAG,
-    filters: tuple[Filter, ...] = (),
-    payload: bytes | None = None,
-) -> Query:
-    return Query(
-        ltime, number, ASKER, EVE, filters, flags, 0, 3_200_000_000, name, payload
-    )
+def query(**changed: Any) -> Query:
+    return replace(PING, **changed)
+
+
+def outcome(node: Driven, ask: object) -> object:
+    (answer,) = [a for a in of_kind(node.effects, Answered) if a.ask == ask]
+    return answer.outcome
+
+
+def asked(node: Driven, request: Request) -> Query:
+    """The query that *request* makes a node tell."""
+    return serf_sent(node.feed(request) + node.advance(0.5), Query)[0]
+
+
+def respond(
+    node: Driven, to: Query, who: str, payload: bytes | None, at: str = ""
+) -> None:
+    """Without a *payload* it is an ack."""
+    flags = ACK_FLAG if payload is None else 0
+    answer = QueryResponse(to.ltime, to.id, NodeName(who), flags, payload)
+    node.hear(serf(answer), source=address_of(at or who))
 
 
 def swap(node: Driven, query_ltime: int) -> None:
@@ -111,10 +117,10 @@ def responses(node: Driven, *asked: Query) -> list[QueryResponse]:
     ("told", "acks", "passed_on"),
     [
         ([query(flags=0)], 0, 1),
-        ([query(), query(), query(number=2)], 2, 2),
+        ([query(), query(), query(id=2)], 2, 2),
         ([query(flags=ACK_FLAG | NO_BROADCAST_FLAG)], 1, 0),
         ([query(ltime=1000), query(ltime=400), query(ltime=2**63)], 1, 1),
-        ([query(number=number) for number in range(200)], 64, 64),
+        ([query(id=number) for number in range(200)], 64, 64),
     ],
 )
 def test_news_is_acked_and_passed_on_once(
@@ -160,10 +166,10 @@ def test_filters_made_to_be_slow_take_no_more_than_their_share() -> None:
     slow = TagFilter("role", "(t?){990}e")
     plain = TagFilter("role", "^test$")
     for number in range(60):
-        responses(node, query(number=number, filters=(slow, slow)))
-    assert responses(node, query(number=98, filters=(plain,))) == []
+        responses(node, query(id=number, filters=(slow, slow)))
+    assert responses(node, query(id=98, filters=(plain,))) == []
     node.now += 1
-    assert len(responses(node, query(number=99, filters=(plain,)))) == 1
+    assert len(responses(node, query(id=99, filters=(plain,)))) == 1
 
 
 def test_whom_we_hold_for_a_name_is_told_in_a_conflict_unless_it_is_ours() -> None:
@@ -203,7 +209,7 @@ def test_nobody_can_move_one_clock_so_far_that_it_heeds_the_others_no_more() -> 
 
 
 @pytest.mark.parametrize(
-    ("request_", "why"),
+    ("wish", "why"),
     [
         (EventAsked(1, "", b""), "needs a name"),
         (EventAsked(1, "deploy", bytes(1400)), "is the most that fits one packet"),
@@ -224,13 +230,11 @@ def test_nobody_can_move_one_clock_so_far_that_it_heeds_the_others_no_more() -> 
         (RttAsked(1, BOB), "no coordinate yet"),
     ],
 )
-def test_what_cannot_be_done_is_declined_in_a_sentence(
-    request_: Request, why: str
-) -> None:
+def test_what_cannot_be_done_is_declined_in_a_sentence(wish: Request, why: str) -> None:
     """Before anything is sent, and with nothing changed."""
     node = idle(BOB)
     before = node.membership.member(ME)
-    effects = node.feed(request_)
+    effects = node.feed(wish)
     (declined,) = of_kind(effects, Declined)
     assert declined.ask == 1
     assert why in declined.why
@@ -260,9 +264,6 @@ def test_no_more_queries_run_than_can_be_looked_after() -> None:
     assert not of_kind(node.feed(QueryAsked(100, "load", b"")), Declined)
 
 
-# --- events ---------------------------------------------------------------------
-
-
 def test_an_event_of_ours_is_told_and_heard_here() -> None:
     """Each with the next Lamport time."""
     node = idle(BOB)
@@ -285,7 +286,7 @@ def test_a_query_of_ours_brings_each_answer_once_and_an_end() -> None:
     assert (query.source, query.source_node) == (MY_ADDRESS, ME)
     assert (query.timeout_ns, query.flags) == (2_000_000_000, ACK_FLAG)
     for _ in range(2):
-        respond(node, query, BOB, None, ack=True)
+        respond(node, query, BOB, None)
         respond(node, query, BOB, b"1.5")
     node.advance(2)
     respond(node, query, EVE, b"late")
@@ -300,12 +301,8 @@ def test_a_query_of_ours_brings_each_answer_once_and_an_end() -> None:
 
 
 def test_filters_and_relays_go_out_with_a_query() -> None:
-    """As asked."""
-    node = idle(BOB)
-    request = QueryAsked(
-        1, "load", b"", names=(BOB,), tags=(("role", "^w"),), relay_factor=2
-    )
-    query = asked(node, request)
+    request = QueryAsked(1, "load", b"", None, (BOB,), (("role", "^w"),), False, 2)
+    query = asked(idle(BOB), request)
     assert query.filters == (NodeFilter((BOB,)), TagFilter("role", "^w"))
     assert (query.relay_factor, query.timeout_ns) == (2, 3.2e9)  # Serf's default
 
@@ -313,46 +310,39 @@ def test_filters_and_relays_go_out_with_a_query() -> None:
 def test_local_programs_answer_once_and_in_time() -> None:
     """Straight to whoever asked; a second answer is dropped."""
     node = idle(BOB)
-    asker = address_of("asker")
-    query = Query(5, 7, asker, EVE, (), 0, 0, 2_000_000_000, "load", b"?")
-    (came,) = notified(node.hear(serf(query)), QueryCame)
+    (came,) = notified(
+        node.hear(serf(query(id=7, name="load", payload=b"?"))), QueryCame
+    )
     assert came == QueryCame((5, 7), "load", b"?", EVE, node.now + 2.0)
     effects = node.feed(QueryAnswered((5, 7), b"1.5"))
     assert serf_sent(effects, QueryResponse) == [QueryResponse(5, 7, ME, 0, b"1.5")]
-    assert [to for to, _ in sent_to(effects)] == [asker]
+    assert [to for to, _ in sent_to(effects)] == [ASKER]
     assert not serf_sent(node.feed(QueryAnswered((5, 7), b"again")), QueryResponse)
-    node.hear(serf(Query(6, 8, asker, EVE, (), 0, 0, 1_000_000_000, "load", b"")))
-    node.advance(1.1)
+    node.hear(serf(query(ltime=6, id=8, name="load")))
+    node.advance(2.1)
     assert not serf_sent(node.feed(QueryAnswered((6, 8), b"late")), QueryResponse)
 
 
 def test_an_answer_goes_through_as_many_relays_as_asked() -> None:
     """To different living members, never to the asker."""
-    node = idle(ALICE, BOB, CAROL, EVE)
-    asker = address_of(EVE)
-    query = Query(5, 7, asker, EVE, (), ACK_FLAG, 3, 2_000_000_000, "load", b"")
-    effects = node.hear(serf(query))
-    relays = {to for to, _ in sent_to(effects)} - {asker}
-    assert relays == {address_of(name) for name in (ALICE, BOB, CAROL)}
-    inner = encode_serf(QueryResponse(5, 7, ME, ACK_FLAG, None))
-    assert serf_sent(effects, Relay) == [Relay(asker, EVE, inner)] * 3
-    query = Query(5, 8, asker, EVE, (), ACK_FLAG, 5, 2_000_000_000, "load", b"")
-    assert not serf_sent(node.hear(serf(query)), Relay)  # too few for so many
+    node = idle(*"abc", EVE)
+    effects = node.hear(serf(query(relay_factor=3)))
+    assert {to for to, _ in sent_to(effects)} == {ASKER, *map(address_of, "abc")}
+    inner = encode_serf(QueryResponse(5, 1, ME, ACK_FLAG, None))
+    assert serf_sent(effects, Relay) == [Relay(ASKER, EVE, inner)] * 3
+    assert responses(node, query(id=2, relay_factor=5))  # too few for so many: none
 
 
 def test_who_is_silent_is_asked_again() -> None:
     """After each quarter of the time, and only those."""
     node = idle(BOB, EVE)
     query = asked(node, ReachabilityAsked("r", timeout=4.0))
-    respond(node, query, BOB, None, ack=True)
+    respond(node, query, BOB, None)
     node.advance(0.4)  # what gossip tells is told by now
     reminded = [to for to, _ in sent_to(node.advance(3.05)) if to != address_of(BOB)]
     assert reminded.count(address_of(EVE)) >= 3
     node.advance(1.0)
     assert outcome(node, "r") == Reachability((BOB, ME), (EVE,))
-
-
-# --- tags -------------------------------------------------------------------------
 
 
 def test_changed_tags_are_told_under_a_new_incarnation() -> None:
@@ -367,12 +357,9 @@ def test_changed_tags_are_told_under_a_new_incarnation() -> None:
     assert decode_tags(told[0].meta) == {"zone": "b"}
     assert of_kind(node.feed(TagsAsked("same", {"zone": "b"})), Answered)
     assert node.incarnation(ME) == before + 1
-
-
-def test_who_has_left_changes_no_tags() -> None:
-    node = idle()
     node.feed(LeaveAsked())
-    assert of_kind(node.feed(TagsAsked("t", {"zone": "b"})), Declined)
+    node.advance(5)
+    assert of_kind(node.feed(TagsAsked("too late", {"zone": "c"})), Declined)
 
 
 def test_a_query_ends_when_all_that_live_have_answered() -> None:
@@ -380,7 +367,7 @@ def test_a_query_ends_when_all_that_live_have_answered() -> None:
     node = idle(BOB, EVE)
     node.hear(dead(EVE))
     query = asked(node, ReachabilityAsked("r"))
-    respond(node, query, BOB, None, ack=True)
+    respond(node, query, BOB, None)
     assert outcome(node, "r") == Reachability((BOB, ME), ())
     assert not of_kind(node.advance(5), Answered)
 
@@ -437,15 +424,16 @@ def test_a_key_is_changed_by_the_shell_and_answered_for(operation: str) -> None:
 
 
 def test_key_tasks_that_wait_for_the_disk_are_bounded() -> None:
-    flood = (serf(query(ltime, name="_serf_list-keys")) for ltime in range(1, 100))
+    flood = (
+        serf(query(ltime=ltime, name="_serf_list-keys")) for ltime in range(1, 100)
+    )
     assert len(of_kind(idle().hear(*flood), KeyTask)) == 64
 
 
 def test_a_list_of_many_keys_is_cut_to_what_serf_takes() -> None:
     """1024 bytes, and it is said."""
     node = idle(BOB)
-    query = asked(idle(BOB), KeysAsked("k", "list"))
-    (task,) = of_kind(node.hear(serf(query)), KeyTask)
+    (task,) = of_kind(node.hear(serf(query(name="_serf_list-keys"))), KeyTask)
     keys = tuple(f"{number:044}" for number in range(64))
     effects = node.feed(KeyTaskDone(task.task, True, "", keys, keys[0]))
     (response,) = serf_sent(effects, QueryResponse)
@@ -457,21 +445,17 @@ def test_a_list_of_many_keys_is_cut_to_what_serf_takes() -> None:
 
 RIVAL = Address("10.9.9.9", 7946)
 SECOND = second_name(ME, key_of(MY_SECRET))
-VOTERS = ("alice", "bob", "carol", "dave", "eve")
+VOTERS = "abcde"
 
 
-def claimed(meta: bytes = b"") -> Driven:
+def claimed(meta: bytes = b"", *silent: Address) -> Driven:
     """A node of long standing whose name somebody else lives under, too."""
     me = LocalNode(ME, MY_ADDRESS, key_of(MY_SECRET), second=(SECOND, ""))
     node = Driven(quiet(), me, answered=True).start(*VOTERS)
     node.advance(15)
-    node.effects.clear()
+    node.silent.update(silent)
     node.hear(alive(ME, 3, meta, address=RIVAL))
     return node
-
-
-def gave_way(node: Driven) -> bool:
-    return bool(notified(node.effects, NameChanged))
 
 
 def polls(node: Driven) -> list[Query]:
@@ -479,82 +463,41 @@ def polls(node: Driven) -> list[Query]:
     return list({query.id: query for query in told}.values())
 
 
-def vote(
-    node: Driven, query: Query, who: str, held: Address, source: Address | None = None
-) -> None:
-    member = ConflictMember(ME, held, {}, 1, OUR_VSN)
-    payload = encode_serf(member)
-    answer = QueryResponse(query.ltime, query.id, NodeName(who), 0, payload)
-    node.hear(serf(answer), source=source or address_of(who))
-
-
 @pytest.mark.parametrize(
-    ("against", "for_us", "lost"),
-    [(3, 2, True), (1, 0, True), (2, 2, False), (2, 3, False), (0, 0, False)],
+    ("against", "for_us", "rival", "lost"),
+    [
+        ("abc", "de", "", True),
+        ("a", "", "", True),
+        ("ab", "cd", "", False),
+        ("ab", "cde", "", False),
+        ("a", "b", EVE, key_of(secret_of(EVE)) < key_of(MY_SECRET)),
+        ("a", "b", BOB, key_of(secret_of(BOB)) < key_of(MY_SECRET)),
+        ("lmn", "a", "", False),  # they came with the rival: members can be made up
+        ("xy", "", "", False),  # strangers
+        ("ABCDE", "", "", False),  # in the voters' names, but from elsewhere
+        ("aaa", "b", "", False),
+    ],
 )
 def test_whom_most_hold_to_be_another_gives_way(
-    against: int, for_us: int, lost: bool
+    against: str, for_us: str, rival: str, lost: bool
 ) -> None:
-    """More than half of the votes. It goes on under its second name."""
-    node = claimed()
+    """Each letter is a vote. On a tie the smaller key keeps the name."""
+    node = claimed(proven(ME, secret_of(rival)) if rival else b"")
     (query,) = polls(node)
     assert (query.name, query.payload) == ("_serf_conflict", b"me")
-    for number, who in enumerate(VOTERS[: against + for_us]):
-        vote(node, query, who, RIVAL if number < against else MY_ADDRESS)
+    node.hear(*map(alive, "lmn"))
+    for who in against + for_us:
+        held = RIVAL if who in against else MY_ADDRESS
+        vote = encode_serf(ConflictMember(ME, held, {}, 1, OUR_VSN))
+        respond(node, query, who.lower(), vote, at=who)
     node.advance(5)
-    assert gave_way(node) is lost
-    assert not notified(node.effects, LeaveDone)
-
-
-@pytest.mark.parametrize("rival", ["eve", "bob"])
-def test_on_a_tie_the_smaller_key_keeps_the_name(rival: str) -> None:
-    """Both find the same."""
-    node = claimed(proven(ME, secret_of(rival)))
-    (query,) = polls(node)
-    vote(node, query, "alice", RIVAL)
-    vote(node, query, "bob", MY_ADDRESS)
-    node.advance(5)
-    assert gave_way(node) is (key_of(secret_of(rival)) < key_of(MY_SECRET))
-
-
-def test_who_came_with_the_rival_has_no_vote() -> None:
-    """Members can be made up."""
-    node = claimed()
-    (query,) = polls(node)
-    crowd = [f"fake{number}" for number in range(9)]
-    node.hear(*(alive(name) for name in crowd))
-    for who in crowd:
-        vote(node, query, who, RIVAL)
-    vote(node, query, "alice", MY_ADDRESS)
-    node.advance(5)
-    assert not gave_way(node)
-
-
-def test_without_somebody_who_lives_there_nobody_is_asked() -> None:
-    """A claim costs nothing."""
-    node = Driven(quiet(), answered=True).start(*VOTERS)
-    node.advance(15)
-    node.silent.add(RIVAL)
-    node.hear(alive(ME, 3, address=RIVAL))
-    assert not polls(node)
-
-
-def test_nobody_votes_for_others() -> None:
-    """Strangers don't count, nor answers from elsewhere, nor a second one."""
-    node = claimed()
-    (query,) = polls(node)
-    for stranger in ("mallory", "oscar"):
-        vote(node, query, stranger, RIVAL)
-    for who in VOTERS:
-        vote(node, query, who, RIVAL, source=address_of("mallory"))
-    for _ in range(3):
-        vote(node, query, "alice", RIVAL)
-    node.advance(5)
-    assert not gave_way(node)
+    assert node.membership.name == (SECOND if lost else ME)
+    assert not node.membership.is_leaving
 
 
 def test_polls_are_rare() -> None:
-    """However often the name is claimed."""
+    """However often the name is claimed; and a claim where nobody lives costs none."""
+    assert not polls(claimed(b"", RIVAL))
     node = claimed()
     for port in range(1, 50):
         node.hear(alive(ME, 3, address=Address("10.9.9.9", port)))

@@ -9,13 +9,11 @@ from gossipchat.membership.serf.state import BLOCK, LEAST_LIMIT, LamportClock
 from gossipchat.wire import serf as wire
 from gossipchat.wire.serf import EventsAt, SerfState, UserEventMessage
 from tests.pure.membership import builders as b
-from tests.pure.membership.serf.asking import idle
+from tests.pure.membership.builders import idle
 
 
-def event(
-    ltime: int, payload: bytes | None = b"x", name: str = "e"
-) -> UserEventMessage:
-    return UserEventMessage(ltime, name, payload, coalesce=True)
+def event(at: int, payload: bytes | None = b"x", name: str = "e") -> UserEventMessage:
+    return UserEventMessage(at, name, payload, coalesce=True)
 
 
 def heard(node: b.Driven, *said: UserEventMessage) -> list[int]:
