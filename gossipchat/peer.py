@@ -35,7 +35,7 @@ from gossipchat.replication.events import FrameReceived, FramesReceived
 from gossipchat.replication.machine import Replication
 from gossipchat.types import AuthorKey, NodeName
 from gossipchat.wire import datagrams
-from gossipchat.wire.datagrams import DatagramReceived, OwnDatagram, SendDatagram
+from gossipchat.wire.datagrams import OwnDatagram, SendDatagram
 from gossipchat.wire.frames import MembershipFrame
 from gossipchat.wire.memberlist import encode
 
@@ -201,8 +201,7 @@ class Peer:
             elif own.sender not in self._nodes:
                 follows.append(Count("dropped.datagram_of_unknown_sender"))
             else:
-                came = DatagramReceived(own.sender, packet.source, own.datagram)
-                follows += self._tell(came, moment, MEANT_FOR[type(own.datagram)])
+                follows += self._tell(own, moment, MEANT_FOR[type(own.datagram)])
         return follows
 
     # --- membership knows names, replication and chat know keys ---------------------

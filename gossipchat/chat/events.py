@@ -19,7 +19,7 @@ from gossipchat.chat.rules import UserId
 from gossipchat.log.entry import Entry
 from gossipchat.log.run import Run
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, Reference, RoomName
-from gossipchat.wire.datagrams import DatagramReceived, SendDatagram
+from gossipchat.wire.datagrams import OwnDatagram, SendDatagram
 
 LATE_MS = 10_000
 """A line that is older, and belongs above shown ones, is marked late."""
@@ -356,7 +356,7 @@ _FromNode = effects.Started | effects.LeaveAsked | effects.TimerFired
 _FromStore = Persisted | PersistFailed | Revealed | RereadDone
 _OfPeers = effects.MemberNamed | effects.MemberForgotten | ClocksCompared
 _OfLogs = effects.RunsArrived | effects.RegisterChanged | effects.Rename
-Event = _FromUsers | _FromNode | _FromStore | _OfPeers | _OfLogs | DatagramReceived
+Event = _FromUsers | _FromNode | _FromStore | _OfPeers | _OfLogs | OwnDatagram
 
 # --- effects ------------------------------------------------------------------
 

@@ -33,7 +33,7 @@ from gossipchat.errors import TooFast, UsageError
 from gossipchat.log.feed import Author
 from gossipchat.log.run import Run
 from gossipchat.types import EntryId, FeedId, NodeName
-from gossipchat.wire.datagrams import DatagramReceived
+from gossipchat.wire.datagrams import OwnDatagram
 
 RECENT_MS = 30_000
 """That older messages have come in is reported to their author only when it asks."""
@@ -124,7 +124,7 @@ class Chat:
                 return self.presence.take(feed, run)
             case events.ReceiptAsked():
                 return self.receipts.ask(event)
-            case DatagramReceived():
+            case OwnDatagram():
                 return self.receipts.heard(event)
             case effects.Started():
                 state.set_clock_right()

@@ -19,7 +19,7 @@ from gossipchat.chat.events import Effect, Receipt
 from gossipchat.chat.state import ChatState
 from gossipchat.effects import Answered, Declined, MemberNamed, Notify
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, RoomName
-from gossipchat.wire.datagrams import DatagramReceived, HasAsked, HasUpTo, SendDatagram
+from gossipchat.wire.datagrams import HasAsked, HasUpTo, OwnDatagram, SendDatagram
 
 FIRST_REPORT = 0.125
 """Seconds until an author is told that its run is here: what is said shall be
@@ -95,7 +95,7 @@ class Receipts:
                 del self._members[key]
                 self._counted.cache_clear()
 
-    def heard(self, received: DatagramReceived) -> list[Effect]:
+    def heard(self, received: OwnDatagram) -> list[Effect]:
         """A member asks, or tells."""
         sender, told = received.sender, received.datagram
         if isinstance(told, HasAsked):

@@ -231,27 +231,8 @@ class ReachabilityAsked(Struct, frozen=True):
     timeout: float | None = None
 
 
-class RttAsked(Struct, frozen=True):
-    """
-    ``Answered(ask, seconds)``: the round trip between two members (*other* None:
-    us), as their coordinates have it. ``Declined`` when one is not known yet.
-    """
-
-    ask: Hashable
-    one: NodeName
-    other: NodeName | None = None
-
-
-Request = (
-    EventAsked
-    | QueryAsked
-    | QueryAnswered
-    | KeysAsked
-    | KeyTaskDone
-    | TagsAsked
-    | ReachabilityAsked
-    | RttAsked
-)
+_Asked = EventAsked | QueryAsked | KeysAsked | TagsAsked | ReachabilityAsked
+Request = _Asked | QueryAnswered | KeyTaskDone
 
 
 # --- effects --------------------------------------------------------------------------

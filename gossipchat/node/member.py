@@ -37,6 +37,7 @@ from gossipchat.membership.events import KeysOutcome, Member, QueryReply, Status
 from gossipchat.membership.machine import Membership
 from gossipchat.membership.members import LocalNode
 from gossipchat.membership.serf.queries import MAX_RESPONSE_BYTES
+from gossipchat.membership.serf.serf import round_trip
 from gossipchat.net.addresses import advertised, resolve, route_to
 from gossipchat.net.connections import ClockRead, wall_ms
 from gossipchat.net.discovery import Discovery
@@ -372,8 +373,7 @@ class RunningMember:
     @public
     def rtt(self, one: str, other: str | None = None) -> Deferred[float]:
         """Seconds from *one* to *other* (None: this member) and back, as estimated."""
-        to = None if other is None else NodeName(other)
-        return self.driver.ask(events.RttAsked(object(), NodeName(one), to))
+        return execute(round_trip, self.peer.membership.state, one, other or self.name)
 
     @public
     def reachability(self) -> Deferred[events.Reachability]:

@@ -12,7 +12,7 @@ from gossipchat import effects as shared
 from gossipchat.log.feed import Segment
 from gossipchat.log.run import Run
 from gossipchat.types import Address, AuthorKey, FeedId
-from gossipchat.wire.datagrams import DatagramReceived, SendDatagram
+from gossipchat.wire.datagrams import OwnDatagram, SendDatagram
 from gossipchat.wire.frames import Frame
 
 Link = int
@@ -136,7 +136,7 @@ class HolesWanted(Struct, frozen=True):
 
 
 _OfLinks = LinkOpened | LinkSilent | LinkEnded | DialFailed | Drained
-_OfOthers = FrameReceived | FramesReceived | DatagramReceived
+_OfOthers = FrameReceived | FramesReceived | OwnDatagram
 _OfDisk = Loaded | RunDamaged | Salvaged | FloorRaised
 _OfChat = shared.Publish | shared.Kept | shared.NotKept | HolesWanted
 _OfMembers = (

@@ -224,9 +224,9 @@ class Replication:
                 return [Count("dials.failed"), *overlay.dial_failed(peer)]
             case shared.WantLink(peer, address):
                 return overlay.wanted(peer, address)
-            case datagrams.DatagramReceived(peer, _, datagrams.DigestTold() as told):
+            case datagrams.OwnDatagram(peer, datagrams.DigestTold() as told):
                 return overlay.digest_told(peer, told, now) if state.has_log else []
-            case datagrams.DatagramReceived(peer, _, datagrams.DialBack() as back):
+            case datagrams.OwnDatagram(peer, datagrams.DialBack() as back):
                 if back.target == state.me:
                     return overlay.dial_back(back.asker)
                 if back.asker == peer:

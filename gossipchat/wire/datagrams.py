@@ -21,7 +21,7 @@ from typing import get_args
 from msgspec import Struct
 
 from gossipchat.errors import DecodeError
-from gossipchat.types import Address, AuthorKey, FeedId
+from gossipchat.types import AuthorKey, FeedId
 from gossipchat.wire import frames
 from gossipchat.wire.frames import Array, Hash, Key, Seq, UnknownFrame
 
@@ -65,7 +65,7 @@ _TYPES = {kind.__struct_config__.tag: kind for kind in get_args(Datagram)}
 
 
 class OwnDatagram(Struct, frozen=True):
-    """One of these in a packet, beside memberlist's messages."""
+    """One of these in a packet, beside memberlist's messages; and the event of it."""
 
     sender: AuthorKey
     """Who says it, or so it claims."""
@@ -76,14 +76,6 @@ class SendDatagram(Struct, frozen=True):
     """Effect: send *datagram* to the member with the key *to*, if it is known."""
 
     to: AuthorKey
-    datagram: Datagram
-
-
-class DatagramReceived(Struct, frozen=True):
-    """Event: a packet from *source* brought *datagram*; *sender* sent it, it claims."""
-
-    sender: AuthorKey
-    source: Address
     datagram: Datagram
 
 

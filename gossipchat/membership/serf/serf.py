@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 
 from gossipchat.effects import Count, Notify
-from gossipchat.errors import DecodeError, UsageError
+from gossipchat.errors import DecodeError, Refused, UsageError
 from gossipchat.membership import events
 from gossipchat.membership.events import Answered, Effect, Status
 from gossipchat.membership.members import SerfStatus
@@ -74,27 +74,23 @@ def carry_out(
             case events.TagsAsked(ask, put, drop):
                 effects = change_tags(state, put, drop)
                 return [*effects, Answered(ask, dict(state.us.tags))]
-            case events.RttAsked(ask, one, other):
-                here = _coordinate(state, one)
-                there = _coordinate(state, other or state.us.name)
-                return [Answered(ask, distance(here, there))]
     except UsageError as mistake:
         return [events.Declined(request.ask, str(mistake))]
     return []
 
 
-def _coordinate(state: MembershipState, name: NodeName) -> wire.Coordinate:
-    entry = state.members.get(name)
-    if entry is None:
-        raise UsageError(f"nobody here is called {name}")
-    if entry is state.us:
-        return state.coordinates.here
-    if entry.coordinate is None:
-        raise UsageError(
-            f"{name} has told no coordinate yet: members tell theirs when they are"
-            " pinged, one each second"
-        )
-    return entry.coordinate
+def round_trip(state: MembershipState, one: str, other: str) -> float:
+    """Seconds between two members, by their coordinates. Raises Refused without."""
+    places = []
+    for name in (one, other):
+        if (entry := state.members.get(NodeName(name))) is None:
+            raise Refused(f"nobody here is called {name}")
+        place = state.coordinates.here if entry is state.us else entry.coordinate
+        if place is None:
+            why = "members tell theirs when they are pinged, one each second"
+            raise Refused(f"{name} has told no coordinate yet: {why}")
+        places.append(place)
+    return distance(*places)
 
 
 # --- user events: each is heard and passed on once, and kept for joiners --------------

@@ -9,8 +9,8 @@ from gossipchat import effects
 from gossipchat.chat import events
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
-from gossipchat.wire.datagrams import DatagramReceived, HasAsked, HasUpTo, SendDatagram
-from tests.pure.chat.builders import BOB, CARL, HERE, WALL, World, only, run_of, say
+from gossipchat.wire.datagrams import HasAsked, HasUpTo, OwnDatagram, SendDatagram
+from tests.pure.chat.builders import BOB, CARL, WALL, World, only, run_of, say
 
 HOUR_MS = 3600 * 1000
 SOON = WALL + 24 * HOUR_MS + 5000
@@ -129,7 +129,7 @@ def test_what_was_right_behind_a_failed_batch_is_marked(lost: str, then: str) ->
 
 def test_no_receipt_is_given_for_what_waits_for_its_question_or_the_disk() -> None:
     ann, feed = World(), RUNS["answer"].feed
-    asked = DatagramReceived(feed.author, HERE, HasAsked(feed, 1))
+    asked = OwnDatagram(feed.author, HasAsked(feed, 1))
     ann.bring(RUNS["answer"])
     told = ann.feed(asked)
     batch = ann.begin(RUNS["question"])

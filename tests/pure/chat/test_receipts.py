@@ -6,7 +6,7 @@ from gossipchat.chat.events import Effect, ReceiptAsked, ReceiptChanged
 from gossipchat.effects import Answered, MemberForgotten, MemberNamed
 from gossipchat.log.feed import Author
 from gossipchat.types import EntryId, FeedId, NodeName
-from gossipchat.wire.datagrams import DatagramReceived, HasUpTo, SendDatagram
+from gossipchat.wire.datagrams import HasUpTo, OwnDatagram, SendDatagram
 from tests.pure.chat.builders import HERE, World, key_of, only, run_of, say
 
 SIGNING = [Ed25519PrivateKey.from_private_bytes(bytes([n]) * 32) for n in range(80)]
@@ -25,8 +25,8 @@ def member(number: int, **standing: bool) -> MemberNamed:
     return MemberNamed(NodeName(str(number)), KEYS[number], HERE, **standing)
 
 
-def has(number: int, end: int, feed: FeedId = MINE) -> DatagramReceived:
-    return DatagramReceived(KEYS[number], HERE, HasUpTo(feed, end))
+def has(number: int, end: int, feed: FeedId = MINE) -> OwnDatagram:
+    return OwnDatagram(KEYS[number], HasUpTo(feed, end))
 
 
 def sent_to(effects: list[Effect]) -> list[int]:

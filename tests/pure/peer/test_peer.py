@@ -19,7 +19,7 @@ from gossipchat.peer import Peer
 from gossipchat.replication.events import FrameReceived, FramesReceived, HolesWanted
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire import datagrams
-from gossipchat.wire.datagrams import DatagramReceived, OwnDatagram, SendDatagram
+from gossipchat.wire.datagrams import OwnDatagram, SendDatagram
 from gossipchat.wire.frames import Digest, Heal, UnknownFrame
 from gossipchat.wire.memberlist import Ack, encode
 
@@ -95,7 +95,7 @@ def test_a_packet_is_divided_among_the_machines() -> None:
     dropped = stage.peer.handle(PacketReceived(HERE, (Ack(1), *own)), NOW)
     assert [type(each) for each in dropped] == [Count, Count]
     assert stage.heard["membership"][-1] == PacketReceived(HERE, (Ack(1),))
-    assert stage.heard["replication"][1:] == [DatagramReceived(BEN, HERE, TOLD)]
+    assert stage.heard["replication"][1:] == [OwnDatagram(BEN, TOLD)]
 
 
 def test_a_key_goes_by_the_name_that_lives() -> None:

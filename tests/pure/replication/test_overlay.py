@@ -9,9 +9,9 @@ from gossipchat.replication.events import Dial, Effect, EndLink, LinkOpened, Lin
 from gossipchat.replication.overlay import IN_QUIET, IN_TALK, MAX_ASKED_BACK
 from gossipchat.types import AuthorKey, NodeName
 from gossipchat.wire.datagrams import (
-    DatagramReceived,
     DialBack,
     DigestTold,
+    OwnDatagram,
     SendDatagram,
 )
 from tests.pure.replication.builders import HERE, ME, Machine, down, key, some_runs
@@ -231,7 +231,7 @@ def test_a_link_that_comes_long_after_replaces_the_old_one(dialled: bool) -> Non
 
 
 def came(machine: Machine, sender: int, back: DialBack | DigestTold) -> list[object]:
-    return [*machine.feed(DatagramReceived(key(sender), HERE, back))]
+    return [*machine.feed(OwnDatagram(key(sender), back))]
 
 
 def test_a_failed_dial_asks_the_member_to_dial_back() -> None:

@@ -3,6 +3,7 @@
 from gossipchat.effects import MemberForgotten, Warned, WarningOver
 from gossipchat.membership import events
 from gossipchat.membership.config import MembershipConfig
+from gossipchat.membership.serf.serf import round_trip
 from gossipchat.types import Address
 from gossipchat.wire.keyring import format_key
 from tests.sim.network import Weather
@@ -145,11 +146,9 @@ def test_coordinates_tell_round_trips(seed: int) -> None:
     known = [node.member(other.name) for node in nodes for other in nodes]
     measured = [member.rtt for member in known if member and member.rtt]
     typical = sum(measured) / len(measured)
-    nodes[0].feed(events.RttAsked("a", nodes[1].name, nodes[2].name))
-    nodes[0].feed(events.RttAsked("b", nodes[3].name))
-    for ask in ("a", "b"):
-        seconds = outcome(world, nodes[0], ask)
-        assert isinstance(seconds, float)
+    assert nodes[0].peer
+    for one, other in ((nodes[1], nodes[2]), (nodes[3], nodes[0])):
+        seconds = round_trip(nodes[0].peer.membership.state, one.name, other.name)
         assert typical / 3 < seconds < typical * 3
 
 

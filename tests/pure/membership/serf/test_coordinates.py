@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from gossipchat.membership.events import Answered, RttAsked
+from gossipchat.errors import Refused
 from gossipchat.membership.members import MemberRecord
 from gossipchat.membership.serf.coordinates import (
     ORIGIN,
@@ -17,6 +17,7 @@ from gossipchat.membership.serf.coordinates import (
     distance,
     is_plausible,
 )
+from gossipchat.membership.serf.serf import round_trip
 from gossipchat.types import NodeName
 from gossipchat.wire.memberlist import Ack, Ping
 from gossipchat.wire.serf import Coordinate, decode_as, encode_serf
@@ -124,7 +125,10 @@ def test_no_liar_moves_us_out_of_this_world(
 
 def test_the_ack_of_a_probe_tells_how_far_away_a_member_is() -> None:
     node, there = Driven(quiet()).start(BOB), Coordinate((0.02, *EIGHT[1:]))
+    for name, why in ((BOB, "no coordinate yet"), ("joe", "nobody here is called joe")):
+        with pytest.raises(Refused, match=why):
+            round_trip(node.membership.state, name, ME)
     ping = node.next_sent(Ping)
     node.now += 0.02
     node.hear(Ack(ping.seq_no, encode_serf(there)), alive(incarnation=2))
-    assert node.feed(RttAsked(1, BOB)) == [Answered(1, pytest.approx(0.02, rel=0.01))]
+    assert round_trip(node.membership.state, BOB, ME) == pytest.approx(0.02, rel=0.01)

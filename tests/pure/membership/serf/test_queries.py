@@ -23,7 +23,6 @@ from gossipchat.membership.events import (
     Reachability,
     ReachabilityAsked,
     Request,
-    RttAsked,
     SendPacket,
     TagsAsked,
     UserEventHeard,
@@ -226,8 +225,6 @@ def test_nobody_can_move_one_clock_so_far_that_it_heeds_the_others_no_more() -> 
         (TagsAsked(1, {TAG: "x"}), "it stays"),
         (TagsAsked(1, {}, (KIND_TAG,)), "it stays"),
         (TagsAsked(1, {"big": "x" * 512}), "512 is the most"),
-        (RttAsked(1, NodeName("nobody")), "nobody here is called nobody"),
-        (RttAsked(1, BOB), "no coordinate yet"),
     ],
 )
 def test_what_cannot_be_done_is_declined_in_a_sentence(wish: Request, why: str) -> None:
