@@ -203,20 +203,11 @@ def _runs(kernel: socket.socket, card: str) -> bool:
     return bool(flags & IFF_RUNNING)
 
 
-def interface_addresses(bound: str) -> list[str]:
-    """One address of each of the ``cards_of`` *bound* that lead to other machines."""
-    found: dict[int, str] = {}
-    for card in cards_of(bound):
-        if not card.name.startswith(INNER_INTERFACES):
-            found.setdefault(card.number, card.host)
-    return list(found.values())
-
-
 def advertised(
     bound: Address,
     wanted: Address | None = None,
     route: Callable[[str], str | None] = route_to,
-    interfaces: Callable[[str], Sequence[str]] = interface_addresses,
+    cards: Callable[[str], Sequence[Card]] = cards_of,
 ) -> Address:
     """
     The address to tell others.
@@ -240,7 +231,11 @@ def advertised(
         own = route(NOWHERE[version])
         if own is not None and not ipaddress.ip_address(own).is_loopback:
             return Address(own, bound.port)
-    if len(hosts := interfaces(bound.host)) == 1:
+    outer: dict[int, str] = {}
+    for card in cards(bound.host):
+        if not card.name.startswith(INNER_INTERFACES):
+            outer.setdefault(card.number, card.host)
+    if len(hosts := list(outer.values())) == 1:
         return Address(hosts[0], bound.port)
     if not hosts:
         raise NoAddress(

@@ -293,7 +293,7 @@ class Link(TcpConnection):
             versions = f"{proof.version} of links, this node {PROOF_VERSION}"
             why = f"speaks version {versions}: bring them to one release"
         self.settle(Failure(PeerError(f"{self.address} {why}")))
-        self.close(Close("key"))
+        self.end("key")
 
     def _too_slow(self) -> None:
         verb = "answer" if self.transport is None else "prove itself"
@@ -389,7 +389,7 @@ class Link(TcpConnection):
         match frame:
             case None:
                 if self.closed.called:
-                    self._finish(None, cut=True)
+                    self._finish(None)
             case Close(reason):  # nobody listens any more to what is on its way
                 self._finish(reason, cut=self.tcp_info()[1] > 0)
             case Clock():
@@ -409,32 +409,28 @@ class Link(TcpConnection):
             is_taken_over = reason in ("replaced", "silent")
             self._finish(reason, Close(reason), cut=is_stuck and is_taken_over)
 
-    def _finish(self, reason: str | None, *last: Close, cut: bool) -> None:
+    def _finish(self, reason: str | None, *last: Close, cut: bool = False) -> None:
+        """
+        *cut* it, or close once all is written and the peer has agreed, within the
+        grace. What the peer still sends is read and forgotten: closing a socket with
+        unread bytes would destroy our *last* frame on its way.
+        """
+
         def tell() -> None:
             if self._links.open.pop(self.number, None):
                 self.net.tell(events.LinkEnded(self.number, reason))
 
-        self.unread.clear()
-        if cut:
-            self.abort()
-        else:
-            self.close(*last)
-        self.net.later(0, tell)  # after the frames of this turn
-
-    def close(self, *last: Close) -> None:
-        """
-        Close once all is written and the peer has agreed, within the grace. What
-        the peer still sends is read and forgotten: closing a socket with unread
-        bytes would destroy our *last* frame on its way.
-        """
         self.is_ended = True
         self.unread.clear()
-        if not self.closed.called:
+        if cut or self.closed.called:
+            self.abort()
+        else:
             self.write(*last)
             self.set_timer(self.net.config.close_grace, self.abort)
             self.transport.resumeProducing()
             self.transport.unregisterProducer()
             self.transport.loseConnection()
+        self.net.later(0, tell)  # after the frames of this turn
 
     # --- clocks -----------------------------------------------------------------
 

@@ -115,10 +115,13 @@ class Invitations(Struct):
         keep_json(path, {**(before or {}), **network})
         try:
             then = self.reread()
-            if "listen" in network and is_loopback(then.listen[0]):
-                raise _overruled("--listen")
-            if set(map(split_host_port, network.get("seed", ()))) - set(then.seeds):
-                raise _overruled("--seed")
+            stays = "listen" in network and is_loopback(then.listen[0])
+            seeds = set(map(split_host_port, network.get("seed", ())))
+            if stays or seeds - set(then.seeds):
+                raise Refused(
+                    f"this node was started with --{'listen' if stays else 'seed'},"
+                    " which comes first: start it again without that, and repeat this"
+                )
             if self.keyring is None:
                 ring = format_keyring_file((key,)).encode()
                 replace_file(path.with_name("keyring.json"), ring, sync=True)
@@ -129,10 +132,3 @@ class Invitations(Struct):
                 raise Refused(f"can't write the key: {problem.strerror}") from None
             raise
         self.restart()
-
-
-def _overruled(option: str) -> Refused:
-    return Refused(
-        f"this node was started with {option}, which comes first: start it again"
-        " without that, and repeat this"
-    )

@@ -88,7 +88,6 @@ class NodeService(Service):
     def startService(self) -> None:
         """Open all that a node needs; ends the process with a sentence if it can't."""
         super().startService()  # type: ignore[no-untyped-call]
-        self._launch.started()
         try:
             self._open()
         except GossipChatError as problem:
@@ -232,10 +231,6 @@ class Launch:
         self._pipe: tuple[int, int] | None = None
         os.register_at_fork(before=self._before_fork, after_in_parent=self._wait)
 
-    def started(self) -> None:
-        """The service starts: who forks from now on is not twistd."""
-        self._parent = None
-
     def failed(self, why: str) -> SystemExit:
         """The start failed; *why* is the last line that its starter reads. Raise it."""
         self.report(why)
@@ -243,6 +238,7 @@ class Launch:
 
     def report(self, failure: str) -> None:
         """Once. Empty: the node is up."""
+        self._parent = None  # who forks from now on is not twistd
         if self._pipe is not None:
             print_bare(self._pipe[1], failure)
             os.close(self._pipe[1])
@@ -292,13 +288,10 @@ def end_on_signals(
 @deferred
 async def unused(reactor: Any, sessions: Sequence[object], seconds: int) -> None:
     """Fires when there have been no *sessions* for so many *seconds*."""
-    used = reactor.seconds()
-    while True:
+    idle = 0
+    while idle < max(1, seconds):
         await deferLater(reactor, 1)
-        if sessions:
-            used = reactor.seconds()
-        elif reactor.seconds() - used >= seconds:
-            return
+        idle = 0 if sessions else idle + 1
 
 
 def notify_systemd(text: str) -> None:

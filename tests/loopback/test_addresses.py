@@ -1,16 +1,24 @@
-"""Names to addresses, and the one to tell others."""
+"""Names to addresses, the one to tell others, and whose a connection is."""
 
+import os
+import socket
 from threading import Event, current_thread
-from typing import Any
 
 import pytest
 
 from gossipchat.errors import NoAddress, UsageError
-from gossipchat.net.addresses import advertised, find_own, resolve
+from gossipchat.net.addresses import (
+    Card,
+    advertised,
+    connection_user,
+    find_own,
+    resolve,
+)
 from gossipchat.types import Address
-from tests.loopback.net import Net
+from tests.loopback.net import V4, V6, Net
 
 ALL = "0.0.0.0"  # noqa: S104
+CARDS = [Card(1, "docker0", "172.17.0.1"), Card(2, "eth0", "169.254.3.4")]
 BY_V4, BY_V6 = {"192.0.2.1": "10.0.0.5"}, {"2001:db8::1": "2001:db8::5"}
 
 
@@ -29,34 +37,28 @@ BY_V4, BY_V6 = {"192.0.2.1": "10.0.0.5"}, {"2001:db8::1": "2001:db8::5"}
 def test_others_are_told_what_is_wanted_or_bound_or_leads_outside(
     bound: str, wanted: Address | None, routes: dict[str, str], told: str
 ) -> None:
-    found = advertised(Address(bound, 7), wanted, routes.get, lambda _: ["169.254.3.4"])
+    found = advertised(Address(bound, 7), wanted, routes.get, lambda _: CARDS)
     assert str(found) == told
 
 
-@pytest.mark.parametrize("own", [[], ["10.0.0.5", "10.1.0.5"]])
-def test_without_a_way_outside_a_person_must_say(own: list[str]) -> None:
+@pytest.mark.parametrize("own", [[], [*CARDS, Card(3, "eth1", "10.1.0.5")]])
+def test_without_a_way_outside_a_person_must_say(own: list[Card]) -> None:
     """A loopback address would be a lie, and one of two a guess."""
     with pytest.raises(NoAddress, match="--advertise HOST:7"):
-        advertised(
-            Address("::", 7), None, {"192.0.2.1": "127.0.0.1"}.get, lambda _: own
-        )
+        advertised(Address("::", 7), None, lambda _: "127.0.0.1", lambda _: own)
 
 
-@pytest.mark.parametrize(
-    ("listen", "advertise", "why"),
-    [
+def test_an_address_that_will_not_do_is_told() -> None:
+    for listen, advertise, why in (
         ("x" * 70 + ".invalid", None, "no address is known for"),
         ("fe80::1%eth0", None, "is link-local"),
         ("localhost", ("fe80::1", 1), "is link-local"),
         ("192.0.2.1", None, "is not an address of this machine"),
+        ("2001:db8::1", None, "is not an address of this machine"),
         (ALL, (ALL, 1), "can't reach"),
-    ],
-)
-def test_an_address_that_will_not_do_is_told(
-    listen: str, advertise: Any, why: str
-) -> None:
-    with pytest.raises(UsageError, match=why):
-        find_own((listen, 1), advertise)
+    ):
+        with pytest.raises(UsageError, match=why):
+            find_own((listen, 1), advertise)
 
 
 def test_names_that_hang_keep_no_other_from_its_answer(net: Net) -> None:
@@ -75,3 +77,17 @@ def test_names_that_hang_keep_no_other_from_its_answer(net: Net) -> None:
     assert found == (("10.0.0.2", 7), ("10.0.0.1", 7))
     enough.set()
     assert all("known for 'slow'" in str(net.outcome(each)) for each in slow)
+
+
+@pytest.mark.parametrize("at", [V4, V6], ids=str)
+def test_a_connection_is_its_users_until_they_hang_up(net: Net, at: Address) -> None:
+    """Then it is not taken for root's; nor for that of who listens, or is far away."""
+    server, here = net.bound(socket.SOCK_STREAM, at)
+    server.listen()
+    with socket.create_connection(here) as client:
+        os.fchown(client.fileno(), user := os.getuid() or 65534, -1)
+        client.shutdown(socket.SHUT_WR)  # as a pipe into netcat does
+        there = client.getsockname()[:2]
+        assert connection_user(there, here) == user
+    for ends in (there, here), (here, (at.host, 1)), (("192.0.2.1", 1), here):
+        assert connection_user(*ends) is None

@@ -4,11 +4,11 @@ import subprocess
 import sys
 
 import pytest
-from twisted.internet.base import ReactorBase
 from twisted.internet.task import Clock
 
 from gossipchat.node.driver import use_steady_clock
 from gossipchat.node.service import unused
+from tests.loopback.net import Net
 
 PROGRAM = """
 import os
@@ -22,17 +22,17 @@ def hang_up(before, reread=None):
 {}
 print("on")
 """
-DAEMON = "if os.fork() == 0: launch.started(); "
+DAEMON = "if os.fork() == 0: "
 
 
 @pytest.mark.parametrize(
     ("does", "status", "says"),
     [
-        ("launch.started(); raise launch.failed('no room')", 1, b"no room"),
+        ("raise launch.failed('no room')", 1, b"no room"),
         (DAEMON + "os.close(2); raise launch.failed('/\\udce9')", 1, b"/\xe9"),
         (DAEMON + "launch.report(''); os._exit(0)", 0, b"on"),
         (DAEMON + "os._exit(9)", 1, b"the node ended while it started"),
-        ("launch.started(); os.fork() or os._exit(0)", 0, b"on"),
+        ("launch.report(''); os.fork() or os._exit(0)", 0, b"on"),
         ("hang_up(SIG_DFL)", 0, b"leaves on"),
         ("hang_up(SIG_IGN); hang_up(SIG_IGN, 'reads')", 0, b"reads on"),  # under nohup
     ],
@@ -44,37 +44,20 @@ def test_what_the_starter_sees(does: str, status: int, says: bytes) -> None:
     assert (done.returncode, done.stdout, done.stderr) == (status, out, err)
 
 
-class Reactor(ReactorBase):
-    """Twisted's calls, by the clock of the day; it waits for nothing else."""
-
-    def __init__(self) -> None:
-        self.day = 1_800_000_000.0
-        super().__init__()
-
-    def installWaker(self) -> None:
-        """Nobody wakes it."""
-
-    def seconds(self) -> float:
-        return self.day
-
-
 def test_a_clock_that_is_set_holds_no_call_up_and_hastens_none() -> None:
     """Whether it was asked for before or after, back or ahead."""
-    reactor, steady, came = Reactor(), [17.0], list[str]()
-    reactor.callLater(5, came.append, "asked before")
+    reactor, steady, came = Net(), Clock(), list[str]()
+    reactor.opened.close()
+    reactor.now = 1.8e9
+    reactor.callLater(5, came.append, "before")
     put_off = reactor.callLater(1, came.append, "put off")
-    use_steady_clock(reactor, lambda: steady[0])
-    reactor.callLater(6, came.append, "asked after")
-    for set_to in (0.0, 3_600_000_000.0):
-        reactor.day = set_to
-        reactor.runUntilCurrent()
-        assert came == []
+    use_steady_clock(reactor, steady.seconds)
+    reactor.callLater(6, came.append, "after")
     put_off.reset(8)
-    for after, one_more in ((5, "asked before"), (6, "asked after"), (8, "put off")):
-        steady[0] = 17.0 + after
-        reactor.runUntilCurrent()
-        assert came.pop() == one_more
-    assert came == []
+    for passes, set_by, calls in (4, 1e9, 0), (1, -2e9, 1), (1, 0, 2), (2, 0, 3):
+        steady.advance(passes)
+        reactor.advance(set_by)
+        assert came == ["before", "after", "put off"][:calls]
 
 
 def test_a_node_is_unused_when_nobody_was_there_for_a_while() -> None:
