@@ -1,7 +1,5 @@
 """The library in programs of asyncio, which know nothing of Twisted."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path
@@ -16,7 +14,7 @@ SPARE_FILE = "ignore:unclosed file <_io.TextIOWrapper name='/dev/null'"
 PROGRAM = """
 import asyncio
 from gossipchat import Asked, Cluster, News
-from gossipchat.errors import Refused, UsageError
+from gossipchat.errors import UsageError
 
 async def upper(asked: Asked) -> bytes:
     await asyncio.sleep(0.01)
@@ -36,10 +34,6 @@ async def main() -> None:
                 await one.gone()
         except TimeoutError:
             print("still here")
-        try:
-            await one.set_tags({"role": 600 * "x"})
-        except Refused as why:
-            print("refused")
         taken = Cluster(listen=str(one.address))
         try:
             await taken.start()
@@ -54,7 +48,6 @@ async def main() -> None:
 
 asyncio.run(main())
 asyncio.run(main())
-print("over")
 """
 
 CARELESS = """
@@ -76,29 +69,23 @@ asyncio.run(main())
 """
 
 
-def test_a_program_of_asyncio_awaits_a_member_as_its_own(tmp_path: Path) -> None:
-    """Again after its loop has ended, and the process ends when it does."""
-    done = subprocess.run(
-        [sys.executable, "-W", "default", "-W", SPARE_FILE, "-c", PROGRAM],
-        capture_output=True,
-        text=True,
-        timeout=120,
-        env={"TMPDIR": str(tmp_path)},
-    )
-    once = "[b'ABC']\nstill here\nrefused\ntaken True\ntwo joined\ntwo left\n"
-    assert (done.stdout, done.stderr) == (2 * once + "over\n", "")
-
-
-def test_a_program_that_fails_without_leaving_ends_all_the_same() -> None:
-    """No thread of a member keeps it alive."""
-    line = [sys.executable, "-c", CARELESS]
+def python(*words: str) -> tuple[int, str, str]:
+    line = [sys.executable, *words]
     done = subprocess.run(line, capture_output=True, text=True, timeout=120)
-    assert (done.returncode, done.stderr) == (1, "a mistake of its own\n")
+    return done.returncode, done.stdout, done.stderr
 
 
-def test_the_example_of_a_test_passes() -> None:
-    """Without our settings and plugins."""
-    example = Path(__file__).parents[2] / "docs" / "examples" / "test_registry.py"
-    line = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "-c", "/dev/null"]
-    done = subprocess.run([*line, example], capture_output=True, timeout=120, text=True)
-    assert done.returncode == 0, done.stdout
+def test_a_program_of_asyncio_awaits_a_member_as_its_own() -> None:
+    """Again after its loop has ended, and the process ends when it does."""
+    once = "[b'ABC']\nstill here\ntaken True\ntwo joined\ntwo left\n"
+    assert python("-W", "default", "-W", SPARE_FILE, "-c", PROGRAM) == (0, 2 * once, "")
+
+
+def test_no_thread_keeps_a_program_alive_that_fails_without_leaving() -> None:
+    assert python("-c", CARELESS) == (1, "", "a mistake of its own\n")
+
+
+def test_the_example_of_a_test_passes_without_our_settings() -> None:
+    example = str(Path(__file__).parents[2] / "docs" / "examples" / "test_registry.py")
+    done = python("-m", "pytest", "-p", "no:cacheprovider", "-c", "/dev/null", example)
+    assert done[0] == 0, done

@@ -245,6 +245,14 @@ async def test_a_wrong_argument_is_named_and_changes_nothing(start: Start) -> No
         (lambda: one.subscribe(asyncio.sleep), "watcher is"),
         (lambda: one.answer("load", b"5"), "answerer is"),
         (lambda: one.broadcast("text"), "payload is"),
+        (lambda: one.subscribe(None), "watcher is"),
+        (lambda: one.set_tags({1: "x"}), "put is"),
+        (lambda: one.set_tags([("a", "b")]), "put is"),
+        (lambda: one.set_tags({}, [7]), "drop is"),
+        (lambda: one.event("deploy", coalesce=1), "coalesce is"),
+        (lambda: one.query("load", timeout=True), "timeout is"),
+        (lambda: one.query("load", timeout=float("nan")), "^query: timeout is nan, "),
+        (lambda: Cluster(keyring=KEY), "keyring is str, but"),  # it may be logged
         (lambda: one.join(7946), "seeds is"),
         (lambda: one.membership.member_named([]), "name is"),
         (lambda: Cluster("a:" + "9" * 5000), "65535"),
@@ -253,5 +261,7 @@ async def test_a_wrong_argument_is_named_and_changes_nothing(start: Start) -> No
     for call, why in calls:
         with pytest.raises(UsageError, match=why):
             call()
+    with pytest.raises(TypeError, match="nonsense"):
+        one.query(nonsense=1)
     assert one.members()[0].tags["role"] == "web"
     assert one.membership.recent_events() == []

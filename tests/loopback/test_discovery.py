@@ -12,14 +12,9 @@ from twisted.internet.defer import Deferred
 from twisted.internet.testing import MemoryReactorClock
 
 from gossipchat.errors import DecodeError
+from gossipchat.net import discovery
 from gossipchat.net.addresses import cards_of
-from gossipchat.net.discovery import (
-    DOMAIN,
-    MAX_NEWCOMERS,
-    Beacon,
-    Discovery,
-    join_group,
-)
+from gossipchat.net.discovery import DOMAIN, MAX_NEWCOMERS, Beacon, Discovery
 from gossipchat.net.transport import UdpPort
 from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.keyring import KeyRing
@@ -42,7 +37,7 @@ class Lan:
         self.beacons_at: list[float] = []
         self._heard: list[bytes] = []
         (card,) = cards_of("127.0.0.1")
-        self.other = UdpPort(self.reactor, join_group(card), self._hear)
+        self.other = UdpPort(self.reactor, discovery.join_group(card), self._hear)
         net: Any = SimpleNamespace(reactor=self.reactor, key=ANNA.key, label=b"")
         net.later, ways = self.reactor.callLater, (self.living.copy, self.joined.append)
         anna = Discovery(net, self.ring, ANNA.address, None, *ways)
@@ -80,46 +75,29 @@ def lan() -> Iterator[Lan]:
     assert made.reactor.getReaders() == made.reactor.getDelayedCalls() == []
 
 
-def test_who_is_alone_asks_ever_more_rarely_and_never_joins_itself(lan: Lan) -> None:
-    lan.run(200)
-    assert lan.beacons_at == [0, 1, 3, 7, 15, 31, 63, 123, 183]
-    assert lan.joined == []
+def test_a_node_asks_while_it_is_alone_ever_more_rarely(lan: Lan) -> None:
+    for lan.living[:], seconds in ([], 200), ([None], 100), ([], 8):
+        lan.run(seconds)
+    assert lan.beacons_at == [0, 1, 3, 7, 15, 31, 63, 123, 183, 303, 304, 306]
+    assert lan.joined == [], "it never joins itself"
 
 
-def test_a_member_of_a_cluster_is_silent_until_it_is_alone_again(lan: Lan) -> None:
-    lan.living[:] = [None]
-    lan.run(100)
-    lan.living[:] = []
-    lan.run(5)
-    assert lan.beacons_at == [0, 101, 102, 104]
-
-
-def test_a_beacon_that_is_played_again_and_again_is_answered_once(lan: Lan) -> None:
+@pytest.mark.parametrize("is_in", [False, True], ids=["new", "brought in meanwhile"])
+def test_a_beacon_that_is_played_again_is_answered_once(lan: Lan, is_in: bool) -> None:
     for _ in range(50):
         lan.send(BEN.encrypted(lan.ring, b""))
+    lan.living += [BEN.key] * is_in
     lan.run(5)
-    assert lan.joined == [BEN.address]
+    assert lan.joined == ([] if is_in else [BEN.address])
 
 
-def test_whom_another_member_has_brought_in_is_left_in_peace(lan: Lan) -> None:
-    lan.send(BEN.encrypted(lan.ring, b""))
-    lan.living[:] = [BEN.key]
-    lan.run(5)
-    assert lan.joined == []
-
-
-def test_other_keys_other_labels_and_nonsense_get_no_answer(lan: Lan) -> None:
+def test_strangers_get_no_answer_and_of_a_flood_only_some(lan: Lan) -> None:
     lan.send(BEN.encrypted(KeyRing([bytes(32)]), b""))
     lan.send(BEN.encrypted(lan.ring, b"other"))
     lan.send(lan.ring.encrypt(b"short", DOMAIN))
     lan.send(lan.ring.encrypt(b"a packet of memberlist" * 9))
     lan.send(b"")
-    lan.run(5)
-    assert lan.joined == []
-
-
-def test_a_flood_of_newcomers_is_bounded(lan: Lan) -> None:
     for port in range(2 * MAX_NEWCOMERS):
         lan.send(Beacon(BEN.key, Address("10.0.0.1", port)).encrypted(lan.ring, b""))
     lan.run(5)
-    assert len(lan.joined) == MAX_NEWCOMERS
+    assert sorted(lan.joined) == [("10.0.0.1", port) for port in range(MAX_NEWCOMERS)]

@@ -19,14 +19,8 @@ from gossipchat.net import links
 from gossipchat.net.config import NetConfig
 from gossipchat.net.connections import ClockRead
 from gossipchat.net.links import exporter, make_context
-from gossipchat.replication.events import (
-    DialFailed,
-    Drained,
-    FrameReceived,
-    LinkEnded,
-    LinkOpened,
-    LinkSilent,
-)
+from gossipchat.replication import events
+from gossipchat.replication.events import DialFailed, Drained, LinkEnded, LinkOpened
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.frames import Clock, Close, Digest, Frame, Proof, Runs
 from tests.loopback.net import KEY, OTHER_KEY, V4, V6, Caller, Net, Node, Raw, encoded
@@ -91,35 +85,24 @@ def test_a_proof_is_what_the_documentation_says_with_the_name_of_now(net: Net) -
     assert bob.told(LinkOpened)[0].is_older, "the caller says version 1"
 
 
-@pytest.mark.parametrize("keys", [([KEY], [OTHER_KEY]), ([KEY], []), ([], [KEY])])
-def test_both_sides_are_told_of_another_cluster_key(net: Net, keys: Any) -> None:
-    alice, bob = Node(net, *keys[0]), Node(net, *keys[1])
-    alice.links.dial(bob.key, bob.address)
-    why = "holds another cluster key, or none: the keys must be equal"
-    assert alice.told(DialFailed) == [DialFailed(bob.key, f"{bob.address} {why}")]
-    assert why in bob.told(PacketRefused)[0].why
-    assert alice.never_told(LinkOpened) and bob.never_told(LinkOpened)
-
-
-def test_only_who_was_meant_proves_an_address(net: Net) -> None:
-    alice, bob = Node(net), Node(net)
-    alice.links.check_key(NOBODY, bob.address)
-    assert alice.told(KeyChecked) == [KeyChecked(NOBODY, bob.address, False)]
-    alice.links.dial(NOBODY, bob.address)
-    assert f"it shows the key {bob.key[:8].hex()}" in alice.told(DialFailed)[0].why
-    assert alice.never_told(LinkOpened) and bob.never_told(LinkOpened)
-    alice.links.check_key(bob.key, bob.address)
-    assert alice.told(KeyChecked, 2)[1] == KeyChecked(bob.key, bob.address, True)
-    assert alice.told(LinkOpened)
-
-
-def test_a_node_links_neither_to_itself_nor_to_its_twin(net: Net) -> None:
-    alice = Node(net)
-    alice.links.dial(alice.key, alice.address)
-    assert alice.events == []  # not from inside the call
-    assert "this node itself" in alice.told(DialFailed)[0].why
-    Caller(alice, tls=make_context(alice.identity)).until_lost()
-    assert "is this node itself" in alice.told(PacketRefused)[0].why
+def test_a_link_is_with_who_was_meant_and_holds_the_cluster_key(net: Net) -> None:
+    alice, bob, carol = Node(net, KEY), Node(net, KEY), Node(net)
+    for one, other, meant, why in (
+        (alice, Node(net, OTHER_KEY), None, "holds another cluster key, or none"),
+        (alice, carol, None, "holds another cluster key, or none"),
+        (carol, alice, None, "holds another cluster key, or none"),
+        (alice, bob, NOBODY, f"was meant: it shows the key {bob.key[:8].hex()}"),
+        (alice, alice, None, "is this node itself"),
+    ):
+        one.events.clear()
+        one.links.dial(key := meant or other.key, other.address)
+        one.links.check_key(key, other.address)
+        assert why in one.told(DialFailed)[0].why
+        assert one.told(KeyChecked) == [KeyChecked(key, other.address, False)]
+        assert one.never_told(LinkOpened) and other.never_told(LinkOpened)
+    bob.links.check_key(alice.key, alice.address)
+    assert bob.told(KeyChecked) == [KeyChecked(alice.key, alice.address, True)]
+    assert bob.told(LinkOpened)
 
 
 def test_a_dial_says_what_it_found_instead_of_a_member(net: Net) -> None:
@@ -184,7 +167,7 @@ def test_a_caller_without_proof_gets_nothing(net: Net, why: str) -> None:
     assert len(bob.events) == bob.counters["links.refused"] == 1
 
 
-@pytest.mark.parametrize("flaw", ["no certificate", "no Ed25519", "TLS 1.2"])
+@pytest.mark.parametrize("flaw", ["no certificate", "no Ed25519", "TLS 1.2", "twin"])
 def test_only_identities_over_tls_1_3_are_let_in(net: Net, flaw: str) -> None:
     bob = Node(net)
     tls: Any = SSL.Context(SSL.TLS_METHOD)
@@ -192,6 +175,8 @@ def test_only_identities_over_tls_1_3_are_let_in(net: Net, flaw: str) -> None:
         tls = make_context(Node(net).identity)
         tls.set_min_proto_version(SSL.TLS1_2_VERSION)
         tls.set_max_proto_version(SSL.TLS1_2_VERSION)
+    elif flaw == "twin":
+        tls = make_context(bob.identity)
     elif flaw == "no Ed25519":
         key = ec.generate_private_key(ec.SECP256R1())
         name, now = x509.Name([]), datetime.now(UTC)
@@ -253,19 +238,6 @@ def test_a_removed_key_ends_the_links_that_it_proved(net: Net) -> None:
     assert bob.told(LinkEnded) == [LinkEnded(there, "key")]
 
 
-def test_a_stop_says_goodbye_on_links_cuts_the_rest_and_tells_nothing(net: Net) -> None:
-    alice, bob = Node(net), Node(net)
-    _, there = alice.link_to(bob)
-    alice.links.dial(NOBODY, net.silent())
-    callers = [Raw(alice, says) for says in (b"", b"\x16", b"\x06")]
-    alice.links.dial(bob.key, bob.address)  # not even connected
-    alice.events.clear()
-    alice.end()
-    net.until(lambda: all(caller.lost for caller in callers))
-    assert bob.told(LinkEnded) == [LinkEnded(there, "leaving")]
-    assert alice.events == []
-
-
 @pytest.mark.parametrize(("reason", "grace"), [("replaced", 0), ("spare", 1)])
 def test_a_link_to_a_sleeping_peer_ends_in_time(
     net: Net, reason: str, grace: float
@@ -285,7 +257,7 @@ def test_a_link_that_repeats_itself_in_vain_is_told_of_at_each_check(net: Net) -
     for *info, told in ((1, 3, 0), (2, 3, 1), (2, 3, 2), (0, 0, 2), (9, 9, 2)):
         kernel_says(bob, link, *info)
         net.advance(links.DELIVERY_CHECK)
-        assert bob.told(LinkSilent, 0) == [LinkSilent(link)] * told
+        assert bob.told(events.LinkSilent, 0) == [events.LinkSilent(link)] * told
 
 
 def test_a_dead_peer_is_noticed_by_the_kernel(net: Net) -> None:
@@ -299,28 +271,20 @@ def test_a_dead_peer_is_noticed_by_the_kernel(net: Net) -> None:
 # --- how fast
 
 
-def test_small_writes_leave_at_once_but_apart_and_large_ones_each_turn(
-    net: Net,
-) -> None:
-    bob, _, link = called(net)
-    room = [bob.links.send(link, [SMALL]) for _ in range(3)]
-    assert room == [True, False, False]
-    assert net.getWriters() == []
-    assert bob.never_told(Drained)
+def test_writes_leave_at_once_but_apart_and_as_they_are_taken(net: Net) -> None:
+    bob, caller, link = called(net)
+    assert [bob.links.send(link, [SMALL]) for _ in range(3)] == [True, False, False]
+    assert net.getWriters() == [] and bob.never_told(Drained)
     net.advance(links.WRITE_INTERVAL)
     assert not bob.links.send(link, [Runs((bytes(links.LARGE_WRITE),))])
     assert bob.told(Drained, 0) == [Drained(link)]
-    assert bob.told(Drained, 2)
-
-
-def test_a_slow_reader_gets_no_more_than_it_takes(net: Net) -> None:
-    bob, caller, link = called(net)
+    assert bob.told(Drained, 2), "after a large one no time need pass"
     caller.transport.pauseProducing()
     assert not bob.links.send(link, [LARGE] * 20)
     net.advance(1)
-    assert bob.never_told(Drained)
+    assert len(bob.told(Drained)) == 2
     caller.transport.resumeProducing()
-    assert bob.told(Drained) == [Drained(link)]
+    assert bob.told(Drained, 3) == [Drained(link)] * 3
 
 
 def test_a_flood_waits_in_the_kernel_and_takes_turns_with_other_links(net: Net) -> None:
@@ -336,17 +300,11 @@ def test_a_flood_waits_in_the_kernel_and_takes_turns_with_other_links(net: Net) 
     assert max(bob.turns) == links.COST_A_TURN
 
 
-@pytest.mark.parametrize(
-    "frame",
-    [
-        Runs((b"run",) * links.COST_A_TURN),
-        Runs((bytes(links.COST_A_TURN * links.BYTES_PER_COST),)),
-    ],
-)
-def test_a_frame_with_much_to_check_takes_a_turn(net: Net, frame: Frame) -> None:
-    bob, _, _ = called(net, encoded(frame) * 5)
-    bob.frames(5)
-    assert bob.turns == [1] * 5
+@pytest.mark.parametrize("runs", [1, links.COST_A_TURN])
+def test_a_frame_with_much_to_check_takes_a_turn(net: Net, runs: int) -> None:
+    run = b"run" if runs > 1 else bytes(links.COST_A_TURN * links.BYTES_PER_COST)
+    bob, _, _ = called(net, encoded(Runs((run,) * runs)) * 5)
+    assert bob.frames(5) and bob.turns == [1] * 5
 
 
 @pytest.mark.parametrize(
@@ -375,7 +333,7 @@ def test_while_much_is_said_all_links_pause_and_new_ones_too(net: Net) -> None:
     bob.events.clear()
     for each in (caller, late):
         each.say(SMALL)
-    assert bob.never_told(FrameReceived)
+    assert bob.never_told(events.FrameReceived)
     net.until(lambda: len(bob.events) == 2, step=links.READ_PAUSE)
 
 
@@ -390,7 +348,7 @@ def test_the_two_sides_take_turns_to_read_each_others_clock(net: Net) -> None:
         assert alice.told(ClockRead, hers) == [ClockRead(bob.key, 3600)] * hers
         assert bob.told(ClockRead, his) == [ClockRead(alice.key, -3600)] * his
         net.advance(NetConfig.clock_interval / 2)
-    assert alice.never_told(FrameReceived)
+    assert alice.never_told(events.FrameReceived)
 
 
 @pytest.mark.parametrize(

@@ -54,18 +54,14 @@ def test_a_port_that_is_taken_for_tcp_or_udp_is_told(net: Net, kind: int) -> Non
         Node(net, at=address)
 
 
-@pytest.mark.parametrize(
-    ("code", "text"),
-    [
-        (errno.EADDRINUSE, "is taken: choose another"),
+def test_each_other_reason_not_to_listen_has_its_remedy() -> None:
+    for code, text in (
         (errno.EACCES, "choose a port above 1023"),
         (errno.EADDRNOTAVAIL, "not an address of this machine: choose one that is"),
         (errno.EMFILE, "192.0.2.1:80: Too many open files; choose another"),
-    ],
-)
-def test_each_reason_not_to_listen_has_its_remedy(code: int, text: str) -> None:
-    told = cannot_listen(Address("192.0.2.1", 80), OSError(code, os.strerror(code)))
-    assert f"{text} with --listen HOST:PORT" in str(told)
+    ):
+        told = cannot_listen(Address("192.0.2.1", 80), OSError(code, os.strerror(code)))
+        assert f"{text} with --listen HOST:PORT" in str(told)
 
 
 @pytest.mark.parametrize("keys", [(), (KEY, OTHER_KEY)], ids=["open", "keyed"])
@@ -92,19 +88,24 @@ def test_a_port_on_all_addresses_speaks_ipv4_and_ipv6(net: Net, at: Address) -> 
         assert ask(one, other, PING, Ack(7)) == Ack(7)
 
 
-def test_a_stop_ends_streams_and_packets_and_frees_the_port(net: Net) -> None:
+def test_a_stop_says_goodbye_on_links_cuts_the_rest_and_tells_nothing(net: Net) -> None:
     alice, bob, silent = Node(net), Node(net), net.silent()
-    for question in PING, PING, push_pull(600):
-        net.iterate()
-        bob.open_stream(events.OpenStream(1, silent, question, 10))
-    alice.send_packet(bob.address, [encode(PING)])
-    bob.end()
-    Node(net, at=bob.address)
-    bob.open_stream(events.OpenStream(1, silent, PING, 10))
-    bob.drain_udp()
+    _, there = alice.link_to(bob)
+    alice.links.dial(Node(net).key, silent)
+    alice.open_stream(ping := events.OpenStream(1, silent, PING, 10))
+    callers = [Raw(alice, says) for says in (b"", b"\x16", b"\x06")]
+    alice.links.dial(bob.key, bob.address)  # not even connected
+    alice.open_stream(events.OpenStream(2, silent, push_pull(600), 10))  # nor encoded
     bob.send_packet(alice.address, [encode(PING)])
-    net.until(lambda: not bob.connections)
-    assert alice.never_told(object) and bob.never_told(object)
+    alice.events.clear()
+    alice.end()
+    Node(net, at=alice.address)
+    alice.open_stream(ping)
+    alice.drain_udp()
+    alice.send_packet(bob.address, [encode(PING)])
+    net.until(lambda: all(caller.lost for caller in callers))
+    assert bob.told(LinkEnded) == [LinkEnded(there, "leaving")]
+    assert (alice.events, alice.counters["packets.unsent"]) == ([], 1)
 
 
 # --- packets
@@ -128,12 +129,6 @@ def test_a_packet_that_breaks_its_reader_does_not_end_the_reading(net: Net) -> N
     for times in (1, 2):
         alice.send_packet(bob.address, [encode(PING)])
         assert "broke its reader" in bob.told(PacketRefused, times)[-1].why
-
-
-def test_a_packet_that_can_not_be_sent_is_counted(net: Net) -> None:
-    alice = Node(net)
-    alice.send_packet(Address("::1", 7946), [encode(PING)])
-    assert alice.counters["packets.unsent"] == 1
 
 
 def test_a_turn_reads_for_a_few_milliseconds_and_a_drain_all(net: Net) -> None:

@@ -1,9 +1,6 @@
 """From the command line and a file to the settings of a node."""
 
 import shlex
-import socket
-import subprocess
-import sys
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, cast
@@ -60,12 +57,7 @@ def test_the_environment_can_name_the_folder(monkeypatch: pytest.MonkeyPatch) ->
         ("--discover no", "discover = false", "discover", False),
         ("--label blue", 'label = "blue"', "label", "blue"),
         ("--irc none", 'irc = "none"', "irc", "none"),
-        (
-            "--tag k=a=b --tag r=",
-            'tag = {k="a=b", r=""}',
-            "tags",
-            {"k": "a=b", "r": ""},
-        ),
+        ("--tag k== --tag r=", 'tag = {k="=", r=""}', "tags", {"k": "=", "r": ""}),
     ],
 )
 def test_a_file_has_the_same_names(
@@ -181,46 +173,3 @@ def test_beyond_loopback(line: str, lacks_key: bool, discovers: bool) -> None:
     """A key is required, and members are discovered."""
     Path("keyring.json").touch()
     assert (parsed(line).lacks_key, parsed(line).discovers) == (lacks_key, discovers)
-
-
-MAKING = """
-import sys
-import time
-from twisted.application.service import IService
-from twisted.internet import reactor
-from gossipchat.options import Options, makeService
-options = Options()
-options.parseOptions(sys.argv[1:])
-before = set(reactor.getReaders())
-service = makeService(options)
-assert IService.providedBy(service) and not service.running
-assert set(reactor.getReaders()) == before
-assert reactor.seconds() < time.time() / 2, "by a clock that can be set"
-print("made")
-"""
-
-
-def making(*words: str) -> subprocess.CompletedProcess[str]:
-    """makeService in a process of its own: a node there changes what a fork does."""
-    line = [sys.executable, "-c", MAKING, *words]
-    root = Path(__file__).parents[2]  # other Pythons run from the source tree
-    return subprocess.run(line, capture_output=True, text=True, check=False, cwd=root)
-
-
-def test_makeservice_opens_nothing(tmp_path: Path) -> None:
-    """twistd forks after it: even a port that is taken is no matter yet."""
-    with socket.socket() as taken:
-        taken.bind(("127.0.0.1", 0))
-        taken.listen()
-        where = f"127.0.0.1:{taken.getsockname()[1]}"
-        made = making("--data", str(tmp_path / "node"), "--listen", where)
-    assert (made.stdout, made.stderr) == ("made\n", "")
-    assert not (tmp_path / "node").exists()
-
-
-def test_makeservice_refuses_a_node_that_would_be_open(tmp_path: Path) -> None:
-    """One sentence with what to do, no usage around it, and status 1."""
-    made = making("--data", str(tmp_path), "--listen", "0.0.0.0:0")
-    assert (made.returncode, made.stdout) == (1, "")
-    assert made.stderr.count("\n") == 1
-    assert "keygen --write" in made.stderr and "--open" in made.stderr

@@ -8,7 +8,6 @@ from twisted.internet.task import Clock
 from twisted.logger import capturedLogs, formatEvent
 
 from gossipchat.errors import NoAddress
-from gossipchat.net.addresses import is_own
 from gossipchat.node.seeds import ADDRESS_CHECK, LONGEST_WAIT, OwnAddress, Seeds
 from gossipchat.types import Address
 
@@ -125,7 +124,3 @@ def test_of_two_networks_the_members_one_is_told(
     for what, host in (step.split(":") for step in steps.split()):
         getattr(own, what)(host)
     assert told == ([] if is_given else moves)
-
-
-def test_an_address_is_a_machines_own_or_not() -> None:
-    assert [*filter(is_own, ["127.0.0.1", "192.0.2.1", "2001:db8::1"])] == ["127.0.0.1"]

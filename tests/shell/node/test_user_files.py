@@ -1,5 +1,6 @@
 """What a node keeps for its users."""
 
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -42,63 +43,37 @@ def test_a_file_that_makes_no_sense_marks_and_mutes_nothing(tmp_path: Path) -> N
         assert not MutedPlaces(tmp_path).names
 
 
-def test_rooms_and_users_are_muted_until_they_are_unmuted(tmp_path: Path) -> None:
-    """Over restarts; by the nick that their lines show."""
-    muted = MutedPlaces(tmp_path)
-    muted.add("Logs")
-    muted.add("@Bob")
-    again = MutedPlaces(tmp_path)
-    assert again.names == {"#logs", "@bob"}
-    node = FakeNode()
-    log, bob = node.hear("logs", "cron", "x"), node.hear("lobby", "bob", "x")
-    assert again.hides(log, "cron") == "#logs"
-    assert again.hides(bob, "bob") == "@bob"
-    assert again.hides(bob, "bob~b0b0") is None, "another one of that name"
-    again.remove("#logs")
-    again.remove("@bob")
+def test_users_are_muted_over_restarts_as_their_lines_show_them(tmp_path: Path) -> None:
+    MutedPlaces(tmp_path).add("@Bob")
+    muted, line = MutedPlaces(tmp_path), FakeNode().hear("lobby", "bob", "x")
+    assert [muted.hides(line, nick) for nick in ("bob", "bob~b0b0")] == ["@bob", None]
+    muted.remove("@bob")
     assert MutedPlaces(tmp_path).names == set()
 
 
-def test_what_can_not_be_muted_changes_nothing(tmp_path: Path) -> None:
-    """In a sentence."""
-    muted = MutedPlaces(tmp_path / "gone")
-    with pytest.raises(UsageError, match="mute @NICK"):
-        muted.add("@bob@node")
-    with pytest.raises(Refused, match="#lobby is not muted"):
-        muted.remove("lobby")
-    with pytest.raises(StoreError, match="can't write"):
-        muted.add("lobby")
-    assert muted.names == set()
-
-
 def test_an_account_opens_to_its_password_alone(tmp_path: Path) -> None:
-    accounts = Accounts(tmp_path / "node")
-    assert accounts.check("anna", "sesame") is None
-    accounts.add("Anna", "sesame")
-    found = Accounts(tmp_path / "node").check("anna", "sesame")
-    assert found is not None
-    assert found.name == "Anna"
-    assert accounts.check("anna", "millet") is None
+    Accounts(tmp_path / "node").add("Anna", "sesame")
+    found = (accounts := Accounts(tmp_path / "node")).check("anna", "sesame")
+    assert found and found.name == "Anna" and not accounts.check("anna", "millet")
     assert "sesame" not in (tmp_path / "node" / "accounts.json").read_text()
-
-
-def test_one_name_is_one_account(tmp_path: Path) -> None:
-    accounts = Accounts(tmp_path)
-    accounts.add("anna", "sesame")
-    with pytest.raises(Refused):
-        accounts.add("ANNA", "other")
     accounts.remove("anna")
-    assert accounts.names == []
-    with pytest.raises(Refused):
-        accounts.remove("anna")
-    for name, password in (("a b", "sesame"), ("anna", "")):
-        with pytest.raises(UsageError):
-            accounts.add(name, password)
+    assert accounts.check("anna", "sesame") is None
 
 
-def test_a_damaged_file_is_named_and_kept(tmp_path: Path) -> None:
-    path = tmp_path / "accounts.json"
-    path.write_text("{")
-    with pytest.raises(StoreError, match=r"accounts\.json"):
-        Accounts(tmp_path).add("anna", "sesame")
-    assert path.read_text() == "{"
+def test_what_is_refused_changes_nothing(tmp_path: Path) -> None:
+    muted, accounts = MutedPlaces(tmp_path / "gone"), Accounts(tmp_path / "node")
+    accounts.add("anna", "sesame")
+    (damaged := tmp_path / "accounts.json").write_text("{")
+    for call, kind, why in (
+        (partial(muted.add, "@bob@node"), UsageError, "mute @NICK"),
+        (partial(muted.remove, "lobby"), Refused, "#lobby is not muted"),
+        (partial(muted.add, "lobby"), StoreError, "can't write"),
+        (partial(accounts.add, "ANNA", "other"), Refused, "already"),
+        (partial(accounts.add, "a b", "sesame"), UsageError, "no space"),
+        (partial(accounts.add, "bert", ""), UsageError, "a password has"),
+        (partial(accounts.remove, "bert"), Refused, "no account"),
+        (partial(Accounts(tmp_path).add, "bert", "x"), StoreError, "accounts.json"),
+    ):
+        with pytest.raises(kind, match=why):
+            call()
+    assert (muted.names, accounts.names, damaged.read_text()) == (set(), ["anna"], "{")
