@@ -19,9 +19,9 @@ This is how a message gets from ``say`` on one node to the screens of another:
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Sequence
+from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 from gossipchat import effects
 from gossipchat.chat import events as chat
@@ -59,13 +59,6 @@ MEANT_FOR: dict[type, str] = {
 
 REACHABLE = {Status.ALIVE: 0, Status.SUSPECT: 1}
 """Whom messages may reach, the likelier first."""
-
-
-class MachineTimer(NamedTuple):
-    """The timer *key* of one of the three."""
-
-    machine: str
-    key: Hashable
 
 
 class Peer:
@@ -112,7 +105,7 @@ class Peer:
                 return self._tell(heard, moment, MEMBERSHIP)
             case FramesReceived():
                 return self._read_frames(event, moment)
-            case effects.TimerFired(MachineTimer(machine, key)):
+            case effects.TimerFired((str(machine), key)):
                 return self._tell(effects.TimerFired(key), moment, machine)
             case effects.Started():
                 begun = self._tell(event, moment, MEMBERSHIP, REPLICATION, CHAT)
@@ -147,7 +140,7 @@ class Peer:
             return self._tell(effect, moment, other)
         match effect:
             case effects.StartTimer(key, delay):
-                return [effects.StartTimer(MachineTimer(machine, key), delay)]
+                return [effects.StartTimer((machine, key), delay)]
             case SendDatagram(to, datagram):
                 member = self._node(to)
                 if member is None:

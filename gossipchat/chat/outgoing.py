@@ -248,8 +248,8 @@ class OwnFeed:
 
 
 def _body(asked: SayAsked, room: str = "", **more: str) -> bytes:
-    nick, text, more["tags"] = asked.nick, asked.text, asked.tags
-    return messages.spoken_body(room, nick, text, asked.token, asked.target, **more)
+    said = room, asked.nick, asked.text, asked.token
+    return messages.spoken_body(*said, target=asked.target, tags=asked.tags, **more)
 
 
 def _plain(asked: SayAsked) -> bytes:

@@ -105,13 +105,13 @@ class Heads:
     """
 
     def __init__(self, newest: Mapping[RoomName, OrderKey]) -> None:
-        self._newest = OrderedDict(newest)
-        self._heads = {room: [place] for room, place in newest.items()}
+        self._heads = OrderedDict((room, [place]) for room, place in newest.items())
+        """Each list is sorted; the room that was spoken in last comes last."""
 
     def has_newer(self, line: Line) -> bool:
         """Whether *line* sorts before one that is known in its room."""
-        newest = self._newest.get(line.room) if line.room else None
-        return newest is not None and (line.hlc, *line.id) < newest
+        heads = self._heads.get(line.room) if line.room else None
+        return heads is not None and (line.hlc, *line.id) < heads[-1]
 
     def seen_by(self, feed: FeedId, room: RoomName) -> tuple[EntryId, ...]:
         """What *feed* names as `after` now; its own entries the chain names already."""
@@ -120,10 +120,10 @@ class Heads:
 
     def add(self, room: RoomName, place: OrderKey, after: Sequence[EntryId]) -> None:
         """*place* is known here now; it supersedes *after* and its own feed's."""
-        self._newest[room] = max(self._newest.pop(room, place), place)
-        if len(self._newest) > MAX_ROOMS:
-            del self._heads[self._newest.popitem(last=False)[0]]
-        known, heads = self._heads.get(room, []), []
+        known, heads = self._heads.setdefault(room, []), []
+        self._heads.move_to_end(room)
+        if len(self._heads) > MAX_ROOMS:
+            self._heads.popitem(last=False)
         if len(known) == MAX_AFTER and place < known[0]:
             return  # of the past: it is older than all that would be named
         for head in known:

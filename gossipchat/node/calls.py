@@ -29,13 +29,10 @@ Stop = Callable[[], None]
 
 
 class Watchers(Generic[T]):
-    """
-    Calls everybody who watches, in the order in which they came. *changed* is called
-    when the first one has come, and when the last one has gone.
-    """
+    """Calls all who watch, as they came; and *emptied* when the last one has gone."""
 
-    def __init__(self, changed: Callable[[], object] = lambda: None) -> None:
-        self._changed = changed
+    def __init__(self, emptied: Callable[[], object] = lambda: None) -> None:
+        self._emptied = emptied
         self._watching: dict[Stop, Callable[[T], None]] = {}
 
     def __len__(self) -> int:
@@ -44,11 +41,9 @@ class Watchers(Generic[T]):
     def add(self, watcher: Callable[[T], None]) -> Stop:
         def stop() -> None:
             if self._watching.pop(stop, None) and not self._watching:
-                self._changed()
+                self._emptied()
 
         self._watching[stop] = watcher
-        if len(self) == 1:
-            self._changed()
         return stop
 
     def tell(self, thing: T) -> None:

@@ -4,12 +4,13 @@ Private rooms: chat, replication's intake and the real tables, with no network.
 Runs are carried from node to node by hand, so that a test says what comes when.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
+import sys
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from contextlib import closing
+from hashlib import sha256
 from itertools import count
 from pathlib import Path
 from random import Random
@@ -26,11 +27,17 @@ from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.encryption import NodeCipher, RoomKey
 from gossipchat.chat.machine import Chat
 from gossipchat.chat.messages import AuthorIntroduction, spoken_body
-from gossipchat.chat.private_rooms import PrivateRooms
+from gossipchat.chat.private_rooms import (
+    MAX_RECORD_BYTES,
+    PrivateRooms,
+    RoomWelcome,
+    SeatNote,
+)
+from gossipchat.chat.room_actions import MAX_KEPT, Body
 from gossipchat.chat.room_members import Act, HeldSpan, RoomChange, change_body
 from gossipchat.effects import Declined
 from gossipchat.errors import Refused
-from gossipchat.log.entry import Entry
+from gossipchat.log.entry import MAX_ENTRY_BYTES, MAX_HLC, Entry
 from gossipchat.log.feed import Author
 from gossipchat.log.run import Run, seal_run
 from gossipchat.replication.config import ReplicationConfig
@@ -40,7 +47,7 @@ from gossipchat.store import opening
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.database import TABLES
 from gossipchat.store.reader import Reader
-from gossipchat.store.repair import check_runs
+from gossipchat.store.repair import check_runs, set_aside
 from gossipchat.store.search import index_words, search
 from gossipchat.store.tables import LogTables, remember
 from gossipchat.types import EntryId, RoomName
@@ -119,17 +126,17 @@ class Home:
         if isinstance(answer, Declined):
             raise Refused(answer.why)
 
-    def forge(self, *bodies: tuple[str, bytes]) -> Run:
+    def forge(self, *bodies: Body) -> Run:
         """What a changed program signs next, dated before all else."""
         return self.author.compose([Entry(1, WALL, (), *body) for body in bodies])
 
-    def change(self, act: Act, to: bytes, **more: Any) -> tuple[str, bytes]:
+    def change(self, act: Act, to: bytes, **more: Any) -> Body:
         room, seat = self.chat.room_actions.member(ROOM, self.nick)
         rank = min(seat.ranks, default=b"")
         change = RoomChange(room.id, self.key, act, 1, to, seat.id, rank)
         return "room-change", change_body(self.author, replace(change, **more))
 
-    def sealed(self, text: str, kind: str = "say") -> list[tuple[str, bytes]]:
+    def sealed(self, text: str, kind: str = "say") -> list[Body]:
         asked = replace(self.asked(kind), account=self.nick)
         id = EntryId(*self.author.feed, self.author.next_seq)
         plain = spoken_body("", self.nick, text, None, kind=kind)
@@ -178,25 +185,27 @@ def sync(*homes: Home) -> None:
             home.get(runs)
 
 
-def family(operator: str = "") -> list[Home]:
-    """Ann's room with Bob and Cat; Dan and Eve are outside."""
+def play(story: str, *homes: Home) -> None:
+    """Steps such as ``ann kick bob``; at ``sync`` all of *homes* get what all have."""
+    for step in filter(None, story.split("; ")):
+        nick, *deed = step.split(" ", 2)
+        if step == "sync":
+            sync(*homes)
+        else:
+            next(home for home in homes if home.nick == nick).do(*deed)
+
+
+def family(story: str = "") -> list[Home]:
+    """Ann's room with Bob and Cat, after that *story*; Dan and Eve were outside."""
     homes = [Home(nick) for nick in ("ann", "bob", "cat", "dan", "eve")]
-    sync(*homes)
-    homes[0].do("found")
-    homes[0].do("invite", "bob")
-    homes[0].do("invite", "cat")
-    if operator:
-        homes[0].do("mode", f"+o {operator}")
-    sync(*homes)
+    play(f"sync; ann found; ann invite bob; ann invite cat; sync; {story}", *homes)
     return homes
 
 
 def test_who_is_invited_sees_by_whom_and_joins_or_not() -> None:
     ann, bob, cat, dan, _ = family()
     assert (bob.view().state, bob.view().invited_by.nick) == ("invited", "ann")
-    bob.do("join")
-    cat.do("leave")
-    sync(ann, bob, cat, dan)
+    play("bob join; cat leave; sync", ann, bob, cat, dan)
     assert (bob.view().state, cat.view().state) == ("joined", "left")
     assert ann.members() == "ann bob"
     assert not dan.chat.private_rooms.named
@@ -205,15 +214,8 @@ def test_who_is_invited_sees_by_whom_and_joins_or_not() -> None:
 
 
 def test_an_invitation_brings_the_rules_and_the_past_only_if_that_is_said() -> None:
-    ann, bob, _, dan, eve = homes = family()
-    ann.do("say", "before")
-    ann.do("mode", "+m")
-    sync(*homes)
-    bob.do("invite", "dan")
-    bob.do("invite", "eve history")
-    sync(*homes)
-    ann.do("say", "after")
-    sync(*homes)
+    *_, dan, eve = homes = family("ann say before; ann mode +m; sync")
+    play("bob invite dan; bob invite eve history; sync; ann say after; sync", *homes)
     assert (dan.texts(), eve.texts()) == (["after"], ["before", "after"])
     dan.start()
     with pytest.raises(Refused, match=r"\+m"):
@@ -221,28 +223,25 @@ def test_an_invitation_brings_the_rules_and_the_past_only_if_that_is_said() -> N
 
 
 @pytest.mark.parametrize(
-    ("who", "kind", "text", "why"),
+    ("step", "why"),
     [
-        (2, "kick", "bob", "no operator"),
-        (2, "mode", "+o cat", "no operator"),
-        (1, "mode", "+o cat", "only its founder"),
-        (1, "kick", "ann", "nobody can remove"),
-        (1, "kick", "bob", "only its founder"),
-        (0, "mode", "-o ann", "always"),
-        (0, "mode", "-i", "always secret"),
-        (0, "invite", "bob", "already"),
-        (3, "say", "hello", "no member"),
-        (3, "invite", "dan", "no member"),
+        *((f"cat {deed}", "no operator") for deed in ("kick bob", "mode +o cat")),
+        *((f"bob {deed}", "only its founder") for deed in ("kick bob", "mode +o cat")),
+        *((f"dan {deed}", "no member") for deed in ("say hello", "invite dan")),
+        ("bob kick ann", "nobody can remove"),
+        ("ann mode -o ann", "always"),
+        ("ann mode -i", "always secret"),
+        ("ann invite bob", "already"),
     ],
 )
-def test_who_may_not_is_told_why(who: int, kind: str, text: str, why: str) -> None:
-    homes = family(operator="bob")
+def test_who_may_not_is_told_why(step: str, why: str) -> None:
+    homes = family("ann mode +o bob; sync")
     with pytest.raises(Refused, match=why):
-        homes[who].do(kind, text)
+        play(step, *homes)
 
 
 def test_a_changed_program_gains_no_right() -> None:
-    ann, bob, cat, dan, _ = family(operator="bob")
+    ann, bob, cat, dan, _ = family("ann mode +o bob; sync")
     room = ann.view().id
     as_ann = RoomChange(room, ann.key, "invite", 1, dan.key, ann.seat)
     as_founder = RoomChange(room, dan.key, "found", 1, dan.key)
@@ -264,14 +263,8 @@ def test_a_line_is_sealed_for_who_is_a_member_when_it_gets_its_number() -> None:
 
 
 def test_who_came_and_went_with_the_older_keys_reads_nothing_later() -> None:
-    ann, bob, _, dan, _ = homes = family()
-    bob.do("say", "one")
-    sync(*homes)
-    ann.do("invite", "dan history")
-    ann.do("kick", "dan")
-    sync(*homes)
-    bob.do("say", "two")
-    sync(*homes)
+    *_, dan, _ = homes = family("bob say one; sync; ann invite dan history")
+    play("ann kick dan; sync; bob say two; sync", *homes)
     assert dan.texts() == ["one"]
 
 
@@ -281,8 +274,7 @@ def test_a_key_that_could_not_be_written_is_not_used() -> None:
     with pytest.raises(Refused, match="full"):
         bob.do("say", "one")
     bob.is_full = False
-    bob.do("say", "two")
-    sync(ann, bob)
+    play("bob say two; sync", ann, bob)
     assert ann.texts() == ["two"]
 
 
@@ -327,28 +319,21 @@ def test_entries_that_make_no_sense_do_no_harm() -> None:
     plain = msgpack.encode({"room": ROOM, "nick": "bob", "text": "in the open"})
     ann.get([bob.forge(("say", plain))])
     ann.start()
-    ann.do("say", "still here")
-    sync(ann, cat)
+    play("ann say still here; sync", ann, cat)
     assert cat.texts() == ["still here"]
 
 
 def betrayed() -> tuple[list[Home], list[Run]]:
     """Bob, an operator, is removed; and all that his changed node makes up."""
-    ann, bob, cat, *_ = homes = family(operator="bob")
-    bob.do("say", "honest one")
+    _, bob, *_ = homes = family("ann mode +o bob; sync; bob say honest one")
     bob.do("say", "honest two")
     second = bob.runs()[-1]
-    cat.do("say", "of cat")
-    sync(*homes)
-    ann.do("kick", "bob")
-    ann.do("say", "without bob")
+    play("cat say of cat; sync; ann kick bob; ann say without bob", *homes)
     before = len(bob.runs())
     (line,) = bob.sealed("forged under an old number")
     content = Entry(1, WALL, (), *line).encode()
     fork = seal_run(bob.signing, second.feed, second.first, second.prev, [content])
-    bob.do("mode", "+b cat")
-    bob.do("invite", "eve history")
-    bob.do("kick", "cat")
+    play("bob mode +b cat; bob invite eve history; bob kick cat", bob)
     kept_back = bob.runs()[before:]
     old = bob.forge(*bob.sealed("forged in the old epoch"))
     bob.start()
@@ -368,9 +353,7 @@ def test_nothing_that_a_removed_member_backdates_counts(forged_first: bool) -> N
         index_words(cat.database, 0)
     ann.get(forged)
     eve.get(forged)
-    eve.do("say", "forged by his guest")
-    sync(ann, cat, eve)
-    cat.do("say", "cat knows")
+    play("eve say forged by his guest; sync; cat say cat knows", ann, cat, eve)
     sync(ann, cat, eve, bob)
     for home in (ann, cat):
         assert home.texts() == [*HONEST, "cat knows"]
@@ -415,49 +398,29 @@ def test_any_order_gives_the_same_members_and_lines(orders: int) -> None:
             while step := rooms.next_reread(WALL):
                 its = [one for one in runs[:held] if one[0].signed == step.feed]
                 links = sorted(((r.first, r.prev, t) for r, t in its), reverse=True)
-                chains = {
-                    span: room_members.chain_of(span, links) for span in step.spans
-                }
-                rows |= {
-                    (t, row.id.seq): row
-                    for r, t in its
-                    for row in step.read(r, t, chains)
-                }
+                chains = {it: room_members.chain_of(it, links) for it in step.spans}
+                for r, t in its:
+                    rows |= {(t, row.id.seq): row for row in step.read(r, t, chains)}
                 rooms.reread(None)
         assert rooms.named[ROOM].members.nodes == {ann.key, cat.key}
         assert sorted(r.text for r in rows.values() if r and r.kind == "say") == HONEST
 
 
 def test_the_founder_confirms_an_invitation_by_making_an_operator() -> None:
-    ann, bob, cat, *_ = homes = family(operator="cat")
-    bob.do("invite", "dan")
-    bob.do("invite", "eve")
-    sync(ann, bob)
-    ann.do("mode", "+o dan")
-    cat.do("kick", "bob")
-    sync(*homes)
+    ann, bob, cat, *_ = homes = family("ann mode +o cat; sync; bob invite dan")
+    play("bob invite eve; sync; ann mode +o dan", ann, bob)
+    play("cat kick bob; sync", *homes)
     assert ann.members() == cat.members() == "ann cat dan"
 
 
 def test_who_is_operator_no_more_removes_nobody_more() -> None:
-    ann, bob, *_ = homes = family()
-    ann.do("mode", "+o bob")
-    ann.do("invite", "dan")
-    sync(*homes)
-    bob.do("kick", "cat")
-    sync(*homes)
-    ann.do("mode", "-o bob")
-    bob.do("kick", "dan")
-    ann.do("mode", "+o bob")
-    sync(*homes)
+    ann, *_ = homes = family("ann mode +o bob; ann invite dan; sync; bob kick cat")
+    play("sync; ann mode -o bob; bob kick dan; ann mode +o bob; sync", *homes)
     assert ann.members() == "ann bob dan"
 
 
 def test_who_has_left_undoes_nothing_and_does_nothing_more() -> None:
-    ann, bob, cat, _, eve = homes = family()
-    bob.do("invite", "dan")
-    bob.do("say", "goodbye")
-    sync(*homes)
+    ann, bob, cat, _, eve = family("bob invite dan; bob say goodbye; sync")
     ann.get([bob.forge(bob.change("leave", bob.seat))])
     cat.get([bob.forge(*bob.sealed("and more"), bob.change("invite", eve.key))])
     sync(ann, cat)
@@ -475,17 +438,13 @@ def test_who_leaves_can_reserve_nothing_for_later() -> None:
 
 
 def test_leaving_undoes_nothing_though_it_is_heard_of_first() -> None:
-    ann, bob, *_ = family()
-    bob.do("invite", "dan")
-    bob.do("say", "goodbye")
-    bob.do("leave")
+    ann, bob, *_ = family("bob invite dan; bob say goodbye; bob leave")
     ann.get(reversed(bob.runs()))
     assert (ann.members(), ann.texts()) == ("ann cat dan", ["goodbye"])
 
 
 def test_who_is_removed_does_not_stay_as_another_account_of_their_node() -> None:
-    ann, bob, *_ = family()
-    bob.do("invite", "granny@bob")
+    ann, bob, *_ = family("bob invite granny@bob")
     sync(ann, bob)
     assert ann.members() == "ann bob cat granny"
     ann.do("kick", "bob")
@@ -502,22 +461,13 @@ def test_nothing_can_be_added_to_an_invitation_later() -> None:
 
 
 def test_who_comes_back_is_invited_anew_and_lacks_what_was_between() -> None:
-    ann, bob, *_ = family()
-    ann.do("kick", "bob")
-    bob.do("say", "too late")
-    ann.do("say", "between")
-    ann.do("invite", "bob")
-    sync(ann, bob)
-    bob.do("say", "back")
-    sync(ann, bob)
+    ann, bob, *_ = family("ann kick bob; bob say too late; ann say between")
+    play("ann invite bob; sync; bob say back; sync", ann, bob)
     assert (ann.texts(), bob.texts()) == (["between", "back"], ["back"])
 
 
 def test_a_name_never_goes_to_another_room() -> None:
-    _, bob, _, _, eve = family()
-    bob.do("leave")
-    eve.do("found")
-    eve.do("invite", "bob")
+    _, bob, _, _, eve = family("bob leave; eve found; eve invite bob")
     sync(bob, eve)
     bob.start()
     with pytest.raises(Refused, match=r"do you mean &family~[0-9a-f]{4}\?"):
@@ -525,16 +475,11 @@ def test_a_name_never_goes_to_another_room() -> None:
 
 
 def test_members_outlive_retention_and_newcomers_learn_them() -> None:
-    ann, bob, cat, *_ = homes = family()
-    ann.do("kick", "cat")
-    sync(*homes)
+    ann, bob, cat, *_ = family("ann kick cat; sync")
     for home in (ann, bob):
         home.trim()
     new = Home("new")
-    sync(ann, bob, new)
-    bob.do("invite", "new")
-    sync(ann, bob, new)
-    new.do("say", "hello")
+    play("sync; bob invite new; sync; new say hello", ann, bob, new)
     sync(ann, new, cat)
     assert new.members() == ann.members() == "ann bob new"
     assert (ann.texts(), cat.texts()) == (["hello"], [])
@@ -550,3 +495,183 @@ def test_a_hundred_members_fit() -> None:
     ann.do("say", "all here")
     bob.get(ann.runs())
     assert bob.texts() == ["all here"]
+
+
+# --- more attacks by changed programs: of strangers, of members, of the removed
+
+
+def bans(host: Home, guest: Home, hlc: int) -> list[Body]:
+    """An invitation with rules and a topic that *host* has made up."""
+    room = host.view().id
+    cipher = NodeCipher(host.author, os.urandom)
+    note, welcome = (
+        cipher.seal(room, [guest.key], msgpack.encode(one))[1]
+        for one in (SeatNote(guest.nick, "", ROOM), RoomWelcome("lie", "+b:*!*@*"))
+    )
+    hashes = (sha256(welcome.box).digest(),)
+    invite = host.change("invite", guest.key, hlc=hlc, note=note, welcomes=hashes)
+    told = RoomKey(room, room_members.change_id(invite[1]), welcome)
+    return [invite, ("room-welcome", msgpack.encode(told))]
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_inviting_a_member_again_sets_no_rules_for_them(is_removed: bool) -> None:
+    ann, bob, cat, *_ = family()
+    if is_removed:
+        ann.do("kick", "bob")
+    else:
+        cat.do("join")
+    cat.get([bob.forge(*bans(bob, cat, 1), *bans(bob, ann, 1))])
+    sync(ann, cat)
+    for home in (ann, cat):
+        assert not home.chat.moderation.rules(ROOM).masks("b")
+        assert home.chat.room_actions.told_topic(ROOM)[1] == ""
+
+
+def test_rules_of_an_invitation_that_is_dated_ahead_can_be_changed() -> None:
+    ann, bob, _, dan, _ = family()
+    dan.get([bob.forge(*bans(bob, dan, MAX_HLC))])
+    sync(ann, dan)
+    with pytest.raises(Refused, match="banned"):
+        dan.do("say", "hello")
+    play("ann mode -b *!*@*; sync; dan say hello", ann, dan)
+
+
+def test_a_member_speaks_on_under_the_invitation_that_they_took() -> None:
+    ann, bob, _, dan, _ = family("cat invite dan; sync; dan join")
+    ann.do("kick", "bob")
+    dan.get([bob.forge(bob.change("invite", dan.key))])
+    play("dan say hello; sync", ann, dan)
+    assert ann.texts() == ["hello"]
+
+
+def test_who_leaves_cannot_push_their_guests_out_by_older_dates() -> None:
+    ann, bob, *_ = family("bob invite dan; sync")
+    real = [one[1:] for one in bob.chat.private_rooms.named[ROOM].records.values()]
+    for _ in range(2):
+        junk = [bob.change("remove", os.urandom(32)) for _ in range(MAX_KEPT // 2)]
+        ann.get([bob.forge(*junk, *real)])
+    ann.start()
+    ann.get([bob.forge(bob.change("leave", bob.seat))])
+    assert ann.members() == "ann cat dan"
+
+
+def test_a_change_that_is_too_long_to_repeat_stops_no_node() -> None:
+    ann, bob, _, dan, _ = family()
+    long = Entry(1, WALL, (), *bob.change("invite", dan.key, rank=bytes(1000)))
+    padding = bytes(1000 + MAX_ENTRY_BYTES - len(long.encode()))
+    ann.get([bob.forge(bob.change("invite", dan.key, rank=padding))])
+    ann.trim()
+    ann.do("say", "still here")
+
+
+def test_the_removed_cannot_keep_their_removal_from_newcomers() -> None:
+    ann, bob, *_ = family("ann kick bob")
+    *_, removal = ann.chat.private_rooms.named[ROOM].records.values()
+    ann.trim()
+    for _ in range(MAX_RECORD_BYTES // 240_000 + 1):  # none is taken from him any more
+        junk = [bob.change("op", os.urandom(32), rank=bytes(30_000)) for _ in range(8)]
+        ann.get([bob.forge(*junk)])
+    ann.get([bob.forge((removal.kind, removal.body))])
+    play("sync; ann invite new; sync", ann, new := Home("new"))
+    assert new.members() == "ann cat new"
+
+
+def test_a_stranger_cannot_make_a_node_write_changes() -> None:
+    """There is a limit to them, and the node needs them for its own rooms."""
+    ann, bob, cat, *_ = family("ann mode +o bob; cat leave")
+    bob.get([*ann.runs(), *cat.runs()])
+    assert not bob.chat.private_rooms.bytes[bob.key, "room-change"]
+    bob.do("join")
+    assert bob.chat.private_rooms.bytes[bob.key, "room-change"]
+
+
+def test_a_stranger_who_takes_the_name_first_gets_no_secret() -> None:
+    _, bob, _ = homes = [Home(nick) for nick in ("ann", "bob", "eve")]
+    for founder in ("eve", "ann"):
+        play(f"sync; {founder} found; {founder} invite bob; sync", *homes)
+    with pytest.raises(Refused, match=r"eve has invited.*&family~[0-9a-f]{4}"):
+        bob.do("say", "a secret")
+    play("bob join; bob say I mean it", bob)
+
+
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_members_outlive_a_database_that_is_set_aside(
+    tmp_path: Path, is_damaged: bool
+) -> None:
+    ann, *_ = family("ann kick cat")
+    ann.trim()
+    if is_damaged:
+        ann.database.execute(
+            "INSERT INTO room_records SELECT randomblob(9), author, epoch, seq, kind, ?"
+            " FROM room_records LIMIT 1",
+            (bytes(64) + ann.change("invite", bytes(32))[1][64:],),
+        )
+    with closing(sqlite3.connect(tmp_path / "db")) as file:
+        ann.database.backup(file)
+    set_aside(tmp_path / "db", WALL)
+    ann.database.close()
+    ann.database = sqlite3.connect(tmp_path / "db", isolation_level=None)
+    ann.tables = LogTables(ann.database, 1, ann.key)
+    ann.start()
+    play("sync; ann invite new; sync", ann, new := Home("new"))
+    assert ann.members() == new.members() == "ann bob new"
+
+
+def steps(work: Callable[[], object]) -> int:
+    """Lines of Python that *work* takes: unlike seconds, the same on every machine."""
+    count, before = 0, sys.gettrace()
+
+    def trace(*_: object) -> Any:
+        nonlocal count
+        count += 1
+        return trace
+
+    sys.settrace(trace)
+    try:
+        work()
+    finally:
+        sys.settrace(before)
+    return count
+
+
+def ranks(ann: Home, bob: Home, number: int) -> list[Body]:
+    return [ann.change(act, ann.seat, hlc=number) for act in ("op", "remove")]
+
+
+def keys_and_spans(ann: Home, bob: Home, number: int) -> list[Body]:
+    seat = ann.change("invite", ann.key)
+    id = room_members.change_id(seat[1])
+    ann.chat.room_actions.not_written()
+    key = replace(msgpack.decode(ann.sealed("")[0][1], type=RoomKey), by=id)
+    spans = (HeldSpan(ann.author.feed.epoch, 1, 1, b"tip"),) * 5
+    removal = ann.change("remove", id, hlc=number, spans=spans)
+    return [seat, ("room-key", msgpack.encode(key)), removal]
+
+
+def leavers(ann: Home, bob: Home, number: int) -> list[Body]:
+    own, other = (ann.change("invite", one.key, hlc=number) for one in (ann, bob))
+    id = room_members.change_id(own[1])
+    return [own, other, ann.change("leave", id, by=id)]
+
+
+@pytest.mark.parametrize("attack", [ranks, keys_and_spans, leavers])
+def test_twice_the_changes_are_no_more_than_twice_the_work(
+    attack: Callable[[Home, Home, int], list[Body]],
+) -> None:
+    """Anybody can invite a node to a room, and fill that with thousands of them."""
+    ann, bob, *_ = family("bob join")
+    work = []
+    for half in (range(70), range(70, 140)):
+        bob.get([ann.forge(*(one for n in half for one in attack(ann, bob, n)))])
+        work.append(steps(bob.start))
+    assert work[1] < 2.1 * work[0]
+
+
+def test_a_long_removal_is_not_gone_through_for_each_key() -> None:
+    ann, bob, *_ = family()
+    seat, key, _ = keys_and_spans(ann, bob, 1)
+    spans = (HeldSpan(ann.author.feed.epoch, 1, 1, b""),) * 2000
+    removal = ann.change("remove", room_members.change_id(seat[1]), spans=spans)
+    bob.get([ann.forge(seat, removal, *[key] * 100)])
+    assert steps(bob.start) < 100 * len(spans)

@@ -48,15 +48,12 @@ def test_a_line_is_shown_once_it_is_on_disk_or_else_handed_back() -> None:
     assert [(x.n, x.id.seq, x.nick) for x in ann.lines] == [(41, 1, "bob")]
 
 
-@pytest.mark.parametrize(("seconds", "is_late"), [(100, True), (5, False)])
-def test_only_an_old_line_above_a_shown_one_is_late(
-    seconds: int, is_late: bool
-) -> None:
+@pytest.mark.parametrize(("seconds", "late"), [(100, True), (5, False)])
+def test_only_an_old_line_above_a_shown_one_is_late(seconds: int, late: bool) -> None:
     ann = World()
-    ann.now = seconds
-    ann.feed(say("now"))
+    ann.feed(say("now"), after=seconds)
     ann.bring(RUNS["question"])
-    assert ann.lines[-1].late is is_late
+    assert ann.lines[-1].late is late
 
 
 @pytest.mark.parametrize("kind", ["say", "x-future", "x-cast", "private", "sealed"])

@@ -17,6 +17,7 @@ from gossipchat.log.feed import Author
 from gossipchat.types import EntryId, Reference
 from tests.pure.chat.builders import ANN, BOB, World, key_of, only, run_of, say
 
+INTERVAL = 0.1
 TARGET = Reference(EntryId(key_of(BOB), 2**64 - 1, 1), 2**64 - 1)
 
 
@@ -65,8 +66,7 @@ def test_an_author_signs_at_once_when_idle_and_in_batches_when_fast() -> None:
 def test_a_burst_is_cut_into_runs_that_keep_their_bounds(size: int) -> None:
     ann = World(seal_burst=1000, say_rate=0)
     first = ann.begin(say("x", ask=0))
-    for ask in range(1, 300):
-        ann.feed(say("x" * size, ask=ask))
+    ann.feed(*(say("x" * size, ask=ask) for ask in range(1, 300)))
     ann.write(first)
     assert answers(ann) == {ask: ask + 2 for ask in range(300)}
 
@@ -162,13 +162,8 @@ def test_only_a_node_that_has_never_spoken_says_who_it_is_at_its_start() -> None
     assert World(stored={"last": (1, 2, bytes(32))}).feed(effects.Started()) == []
 
 
-INTERVAL = 0.1
-
-
 @pytest.mark.parametrize(("authors", "rate"), [(1, 10), (16, 35), (24, 45)])
-def test_busy_authors_sign_with_the_root_of_their_number(
-    authors: int, rate: int
-) -> None:
+def test_authors_sign_with_the_root_of_their_number(authors: int, rate: int) -> None:
     paces, made = [TokenBucket(20, INTERVAL) for _ in range(authors)], 0
     for now in (tick / 100 for tick in range(6000)):
         for pace in (pace for pace in paces if pace.wait(now) == 0):
@@ -180,19 +175,13 @@ def test_busy_authors_sign_with_the_root_of_their_number(
 
 
 def test_who_speaks_as_often_as_it_may_seal_waits_for_none() -> None:
-    """Single messages, 10 a second give or take 30 ms, the burst long spent: after a
-    few of them each is sealed at once."""
-    pace = TokenBucket(20, INTERVAL)
-    for _ in range(20):
-        pace.spend(0.0)
-    chance = Random(1)
-    waited = []
-    for number in range(300):
-        now = number * INTERVAL + chance.uniform(-0.03, 0.03)
+    """Single messages, 10 a second give or take 30 ms, the burst long spent."""
+    pace, chance, waited = TokenBucket(20, INTERVAL), Random(1), []
+    pace.spend(0.0, 20)
+    for now in (n * INTERVAL + chance.uniform(-0.03, 0.03) for n in range(300)):
         waited.append(pace.wait(now))
         pace.spend(now + waited[-1], LONE)
-    assert sum(waited[:20]) > 0
-    assert sum(waited[20:]) == 0
+    assert sum(waited[:20]) > sum(waited[20:]) == 0
 
 
 def test_a_flood_of_others_slows_us_so_much_and_no_more() -> None:

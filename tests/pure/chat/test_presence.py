@@ -15,7 +15,7 @@ from gossipchat.errors import ConfigError, Refused, UsageError
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import REGISTER_ENTRY_BYTES, REGISTERS, Author
 from gossipchat.log.run import Run
-from gossipchat.types import RoomName
+from gossipchat.types import NodeName, RoomName
 from tests.pure.chat.builders import ANN, BOB, CARL, HERE, LOBBY, World, at, login, say
 
 
@@ -192,6 +192,8 @@ def test_who_never_spoke_can_be_written_to_even_when_they_are_gone() -> None:
         bob.feed(step, after=2)
         ann.meets(bob)
         assert not ann.refuses("psst", room="@bar")
+    ann.feed(MemberNamed(NodeName("laptop"), bob.key, HERE))
+    assert not ann.refuses("psst", room="@laptop")
 
 
 def test_five_hundred_users_of_one_node_are_seen_by_another() -> None:

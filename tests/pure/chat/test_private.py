@@ -13,8 +13,8 @@ from gossipchat.chat.messages import AuthorIntroduction, spoken_body
 from gossipchat.errors import Refused, UsageError
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
-from gossipchat.types import AuthorKey, NodeName, RoomName, private_name
-from tests.pure.chat.builders import ANN, BOB, CARL, HERE, World, only, say
+from gossipchat.types import AuthorKey, RoomName, private_name
+from tests.pure.chat.builders import ANN, BOB, CARL, World, only, say
 
 ANNS, BOBS, CARLS = (NodeCipher(Author(one, 1), os.urandom) for one in (ANN, BOB, CARL))
 
@@ -154,10 +154,3 @@ def test_a_new_key_is_told_once_with_what_it_cannot_read() -> None:
     assert (known.lost("one"), known.lost("one")) == (2, None)
     assert "new key" in meant(known, "@bob")
     assert meant(known, "@bob") == meant(known, "@bob@one") == "node 1"
-
-
-def test_names_of_members_reach_the_directory() -> None:
-    ann = World()
-    tell(World(BOB), say("hello"), ann)
-    ann.feed(effects.MemberNamed(NodeName("laptop"), BOBS.me, HERE))
-    assert not ann.refuses("psst", room="@laptop")

@@ -1,5 +1,7 @@
 """Rules of rooms: all nodes make the same of the same entries, whatever came first."""
 
+from random import Random
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -8,10 +10,9 @@ from gossipchat.chat import rules as modes
 from gossipchat.chat.events import Kicked, Line, User
 from gossipchat.chat.rules import Person, RoomRules, Rules, UserId, named
 from gossipchat.errors import UsageError
-from gossipchat.types import AuthorKey, EntryId, RoomName
+from gossipchat.types import AuthorKey, EntryId
 from tests.pure.chat.builders import LOBBY, World, login, say
 
-ROOM = RoomName("#lobby")
 ANN, BEN = (UserId(AuthorKey(bytes([n]) * 32), nick) for n, nick in enumerate("ab", 1))
 ANNA = Person(ANN, "anna!a@laptop.01010101")
 
@@ -19,12 +20,12 @@ ANNA = Person(ANN, "anna!a@laptop.01010101")
 def entry(hlc: int, text: str, kind: str = "mode") -> Line:
     """What somebody said of the rules at the time *hlc*."""
     id = EntryId(AuthorKey(bytes(32)), 1, hlc)
-    return Line(0, id, ROOM, "op", kind, text, hlc * 1000, 0, False, hlc=hlc)
+    return Line(0, id, LOBBY, "op", kind, text, hlc * 1000, 0, False, hlc=hlc)
 
 
 def rules(*texts: str) -> RoomRules:
     """What holds after *texts*, one after the other."""
-    return Rules(10, [entry(n, text) for n, text in enumerate(texts, 1)]).of(ROOM)
+    return Rules(10, [entry(n, text) for n, text in enumerate(texts, 1)]).of(LOBBY)
 
 
 def state(of: RoomRules) -> tuple[object, ...]:
@@ -44,13 +45,11 @@ TEXTS = st.sampled_from(
 
 
 @given(st.lists(TEXTS, max_size=12), st.randoms(use_true_random=False))
-def test_nodes_agree_whatever_came_first(texts: list[str], random: object) -> None:
+def test_nodes_agree_whatever_came_first(texts: list[str], random: Random) -> None:
     """So both sides of a split merge letter by letter."""
     entries = [entry(n, text) for n, text in enumerate(texts, 1)]
-    shuffled = list(entries)
-    random.shuffle(shuffled)  # type: ignore[attr-defined]
-    one, other = Rules(10, entries).of(ROOM), Rules(10, shuffled).of(ROOM)
-    assert state(one) == state(other)
+    shuffled = Rules(10, random.sample(entries, len(entries)))
+    assert state(shuffled.of(LOBBY)) == state(rules(*texts))
 
 
 @given(st.text(max_size=60))
@@ -59,27 +58,20 @@ def test_what_somebody_else_wrote_never_raises(text: str) -> None:
         Rules(10, [entry(1, text, kind)])
 
 
-@pytest.mark.parametrize(
-    ("mask", "text", "fits"),
-    [
-        ("*!*@*", "anna!a@b", True),
-        ("ANNA!*@*", "anna!a@b", True),
-        ("ann?!*@*.91c0f3aa", "anna!~x@laptop.91c0f3aa", True),
-        ("ann!*@*", "anna!a@b", False),
-        ("*a*a*a*a*a*b", "a" * 200, False),
-        ("", "a", False),
-        ("*", "", True),
-    ],
-)
-def test_masks_mean_what_they_do_on_irc(mask: str, text: str, fits: bool) -> None:
-    assert modes.matches(mask, text) is fits
+def test_masks_mean_what_they_do_on_irc() -> None:
+    for mask in ("*!*@*", "ANNA!*@*", "ann?!*@*.01010101"):
+        assert modes.matches(mask, ANNA.mask)
+    assert not any(modes.matches(mask, ANNA.mask) for mask in ("ann!*@*", ""))
+    assert modes.matches("*", "") and not modes.matches("*a*a*a*a*a*b", "a" * 200)
+    typed = "bert", "*@evil", "a!b@c"
+    assert [*map(modes.full_mask, typed)] == ["bert!*@*", "*!*@evil", "a!b@c"]
 
 
 def test_a_banned_user_stays_outside_until_an_invitation() -> None:
     invited = Rules(10, [entry(1, "+b:*!*@* +i"), entry(2, ANN.word("a"), "invite")])
-    assert invited.of(ROOM).objection_to_join(ANNA, None, 0) == ""
+    assert invited.of(LOBBY).objection_to_join(ANNA, None, 0) == ""
     invited.add(entry(3, f"{named('anna', ANN)} enough", "kick"))
-    assert invited.of(ROOM).objection_to_join(ANNA, None, 0) == "b"
+    assert invited.of(LOBBY).objection_to_join(ANNA, None, 0) == "b"
 
 
 def test_doors_open_to_who_has_the_key_and_fits_in() -> None:
@@ -99,12 +91,6 @@ def test_changes_are_typed_as_on_irc_and_kept_one_by_one() -> None:
             modes.asked_changes(mistake)
 
 
-def test_a_mask_is_filled_up_with_stars() -> None:
-    assert modes.full_mask("bert") == "bert!*@*"
-    assert modes.full_mask("*@evil") == "*!*@evil"
-    assert modes.full_mask("a!b@c") == "a!b@c"
-
-
 def test_a_nick_may_hold_any_sign_and_is_kicked_all_the_same() -> None:
     who = named("a=b", BEN)
     assert modes.addressed(f"{who} that is enough") == ("a=b", BEN, "that is enough")
@@ -117,7 +103,7 @@ def test_nodes_agree_where_there_is_more_than_is_remembered() -> None:
     invited = [UserId(ANN.author, f"user{n}") for n in range(modes.MAX_REGISTERS + 50)]
     many = [entry(n, id.word("x"), "invite") for n, id in enumerate(invited, 2)]
     entries = [entry(1, f"+o:{named('a', ANN)} +m"), *many, entry(10**6, "+b:x!*@*")]
-    one, other = Rules(10, entries).of(ROOM), Rules(10, entries[::-1]).of(ROOM)
+    one, other = Rules(10, entries).of(LOBBY), Rules(10, entries[::-1]).of(LOBBY)
     assert [*map(one.is_invited, invited)] == [*map(other.is_invited, invited)]
     assert one.created_ms == other.created_ms == 1000
     for each in (one, other):

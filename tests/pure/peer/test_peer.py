@@ -1,12 +1,9 @@
-"""
-What the three machines say to each other through the peer, and what comes out of it.
-
-The machines are stand-ins: each answers an event as the test says.
-"""
+"""What three stand-ins for the machines say to each other through the peer."""
 
 from collections.abc import Callable
-from types import SimpleNamespace
+from functools import partial
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
@@ -29,34 +26,20 @@ TOLD = datagrams.DigestTold(b"d" * 32)
 BEN_LIVES = Member(NodeName("ben"), HERE, Status.ALIVE, 1, BEN)
 NOW = Moment(0.0, 0)
 
-Answer = Callable[[object], list[object]]
-
 
 class Stage:
     """A peer of stand-ins, and what each of them has heard."""
 
-    def __init__(self, **answers: Answer) -> None:
-        self.heard: dict[str, list[object]] = {}
+    def __init__(self, **answers: Callable[[Any], list[Any]]) -> None:
+        self.heard: Any = {"membership": [], "replication": [], "chat": []}
         self._news: list[object] = []
         answers.setdefault("membership", lambda event: self._news)
-        machines: dict[str, Any] = {
-            name: SimpleNamespace(handle=self._handle(name, answers.get(name)))
-            for name in ("membership", "replication", "chat")
-        }
-        machines["membership"].name = NodeName("me")
-        machines["replication"].me = ME
-        machines["replication"].state = SimpleNamespace()
-        machines["replication"].peer_on = lambda link: BEN
-        self.peer = Peer(**machines)
 
-    def _handle(self, name: str, answer: Answer | None) -> Callable[..., list[object]]:
-        heard = self.heard[name] = []
+        def handle(name: str, event: object, now: object) -> list[object]:
+            self.heard[name].append(event)
+            return answers[name](event) if name in answers else []
 
-        def handle(event: object, now: object) -> list[object]:
-            heard.append(event)
-            return answer(event) if answer else []
-
-        return handle
+        self.peer = Peer(*(Mock(me=ME, handle=partial(handle, n)) for n in self.heard))
 
     def members(self, *changed: Member | NodeName) -> None:
         """Membership tells of each; of a mere name that it is forgotten."""
@@ -128,17 +111,10 @@ def test_what_breaks_a_machine_takes_no_other_frame_with_it() -> None:
     """Two break membership or chat; all else is said, and each break is told."""
     good, bad = Heal(()), Heal(((BEN_LIVES.name, 1),))
     arrived = RunsArrived(())
-
-    def membership(event: Any) -> list[object]:
-        return [Count(f"healed {1 // (event.frame == good)}")]
-
-    def chat(event: object) -> list[object]:
-        raise ZeroDivisionError
-
     stage = Stage(
-        membership=membership,
+        membership=lambda event: [Count(f"healed {1 // (event.frame == good)}")],
         replication=lambda event: [Count("before"), arrived, Count("after")],
-        chat=chat,
+        chat=lambda event: [1 / 0],
     )
     frames = [FrameReceived(1, frame) for frame in (good, bad, good)]
     frames.append(FrameReceived(2, Digest(bytes(32))))
@@ -157,7 +133,7 @@ def test_chat_hears_at_the_start_of_the_dead_that_have_chat() -> None:
     left = replace(dead, name=NodeName("carl"), status=Status.LEFT)
     machines: Any = stage.peer
     machines.membership.members = lambda: [dead, eve, left]
-    machines.chat.directory = SimpleNamespace(has_chat=lambda key: key == BEN)
+    machines.chat.directory.has_chat = lambda key: key == BEN
     stage.peer.handle(Started(), NOW)
     named = MemberNamed(NodeName("ben"), BEN, HERE, reachable=False)
     assert stage.heard["chat"] == [Started(), named]

@@ -18,7 +18,7 @@ def test_each_watcher_hears_until_it_stops_though_one_raises() -> None:
     for stop in 2 * stops:
         stop()
     watchers.tell(3)
-    assert (seen, changed) == ([1, 2], [1, 0])
+    assert (seen, changed) == ([1, 2], [0])
 
 
 def test_a_watcher_that_an_earlier_one_has_stopped_hears_nothing() -> None:
