@@ -4,25 +4,17 @@ alike, so that both can be seen to make the same of it.
 """
 
 import socket
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Self
 
 from gossipchat.types import Address, NodeName, split_host_port
+from gossipchat.wire import memberlist
 from gossipchat.wire.keyring import KeyRing
-from gossipchat.wire.memberlist import (
-    Ack,
-    Message,
-    NodeState,
-    Ping,
-    PushPull,
-    State,
-    Vsn,
-    encode,
-)
+from gossipchat.wire.memberlist import Ack, Message, NodeState, Ping, PushPull, Vsn
 from gossipchat.wire.packets import Packets
 from gossipchat.wire.streams import StreamReader, encode_stream
-from tests.processes.lab import loopback_host
-
-PATIENCE_S = 40.0
-"""Seconds for an answer that must come."""
+from tests.processes.lab import DEADLINE_S, loopback_host
 
 ROOM = 1 << 20
 """
@@ -43,18 +35,28 @@ class Stranger:
         self._socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, ROOM)
         self._socket.bind((loopback_host(), 0))
-        self._socket.settimeout(PATIENCE_S)
         self.address = Address(*self._socket.getsockname())
 
-    def __enter__(self) -> "Stranger":
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *raised: object) -> None:
         self._socket.close()
 
-    def tell(self, where: str, datagram: bytes) -> None:
-        """Send *datagram* to HOST:PORT *where*, as it is."""
-        self._socket.sendto(datagram, split_host_port(where))
+    def tell(self, where: str, said: bytes | Message) -> None:
+        """Send a datagram to HOST:PORT *where*: bytes as they are, a message packed."""
+        if not isinstance(said, bytes):
+            said = self._packets.pack([memberlist.encode(said)])
+        self._socket.sendto(said, split_host_port(where))
+
+    def hear(self, patience: float = DEADLINE_S) -> Iterator[tuple[str, Message]]:
+        """Each sender and message, until nothing has come for *patience* seconds."""
+        self._socket.settimeout(patience)
+        with suppress(TimeoutError):
+            while True:
+                datagram, (host, port) = self._socket.recvfrom(65535)
+                for message in self._packets.unpack(datagram).messages:
+                    yield f"{host}:{port}", message
 
     def acked_by(self, where: str, datagram: bytes) -> set[int]:
         """
@@ -62,20 +64,21 @@ class Stranger:
         plain one that was sent after it.
         """
         self.tell(where, datagram)
-        self.tell(where, self._packets.pack([ping(LAST)]))
+        self.tell(where, Ping(LAST, NodeName("")))
+        acks = (said.seq_no for _, said in self.hear() if type(said) is Ack)
         numbers: set[int] = set()
-        while LAST not in numbers:
-            opened = self._packets.unpack(self._socket.recv(65535))
-            numbers |= {said.seq_no for said in opened.messages if type(said) is Ack}
-        return numbers - {LAST}
+        while (number := next(acks)) != LAST:
+            numbers.add(number)
+        return numbers
 
-    def member(self, name: str, vsn: Vsn) -> NodeState:
+    def member(self, name: str, vsn: Vsn, meta: bytes = b"\xff\x80") -> NodeState:
         """This stranger as a push/pull lists it."""
-        return NodeState(NodeName(name), self.address, b"\xff\x80", 1, State.ALIVE, vsn)
+        alive = memberlist.State.ALIVE
+        return NodeState(NodeName(name), self.address, meta, 1, alive, vsn)
 
     def swap(self, where: str, *nodes: NodeState) -> Message:
         """What *where* answers to a join that lists *nodes*."""
-        with socket.create_connection(split_host_port(where), PATIENCE_S) as stream:
+        with socket.create_connection(split_host_port(where), 60) as stream:
             stream.sendall(encode_stream(PushPull(True, nodes), self._keyring))
             reader = StreamReader(self._keyring, answering=True)
             while not reader.feed(data := stream.recv(65536)):
@@ -84,10 +87,10 @@ class Stranger:
 
     def say(self, where: str, message: Message) -> None:
         """A stream to *where* that wants no answer."""
-        with socket.create_connection(split_host_port(where), PATIENCE_S) as stream:
+        with socket.create_connection(split_host_port(where), 60) as stream:
             stream.sendall(encode_stream(message, self._keyring))
 
 
 def ping(number: int) -> bytes:
     """For whoever hears it; the ack comes back to the socket."""
-    return encode(Ping(number, NodeName("")))
+    return memberlist.encode(Ping(number, NodeName("")))

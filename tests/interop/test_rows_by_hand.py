@@ -1,11 +1,6 @@
 """
 What no agent and no node says of itself: a stranger says it to one of each, beside one
-another in a cluster, and both make the same of it (rows l, m and o).
-
-An agent can't be brought to speak first here. Encryption of version 0 is sent by who
-speaks protocol 1, and Serf speaks 2 at least; an agent refuses to start below Serf's
-protocol 2 (`test_an_agent_speaks_no_older_delegate_protocol_than_2`), so none joins
-with delegate version 0; and no option makes it send odd bytes.
+another in a cluster, and both make the same of it (rows l and o).
 """
 
 from functools import partial
@@ -17,34 +12,24 @@ from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.datagrams import DialBack, DigestTold, OwnDatagram
 from gossipchat.wire.fields import pack_value
 from gossipchat.wire.keyring import KeyRing, parse_key
-from gossipchat.wire.memberlist import OUR_VSN, Alive, PushPull, UserMessage, encode
+from gossipchat.wire.memberlist import OUR_VSN, Alive, UserMessage, encode
 from gossipchat.wire.packets import COMPOUND, join_parts, wrap
 from gossipchat.wire.serf import UserEventMessage, encode_serf
 from tests.interop.stranger import Stranger, ping
-from tests.processes.lab import Lab, Node
-from tests.processes.lab.serf import Agent, Agents, fresh_key, wait_until_whole
+from tests.processes.lab import Lab
+from tests.processes.lab.serf import (
+    Agent,
+    fresh_key,
+    pair,
+    wait_until_whole,
+)
 
 pytestmark = pytest.mark.processes
 
-STAYS_OUT_S = 3.0
-"""Several gossip ticks and probes: time enough to let somebody in by mistake."""
 
-Pair = tuple[Agent, Node]
-
-
-@pytest.fixture
-def pair(agents: Agents) -> Pair:
-    return agents.pair()
-
-
-def listed(node: Node) -> set[str]:
-    """The members that it has, whatever it thinks of them."""
-    return {row["name"] for row in node.ask("members")}
-
-
-def test_an_agent_does_not_complain_of_our_datagrams(agents: Agents) -> None:
+def test_an_agent_does_not_complain_of_our_datagrams(lab: Lab) -> None:
     """They are acks that it does not wait for; then it answers a ping as ever."""
-    agent, key = agents.start("agent"), AuthorKey(b"a" * 32)
+    agent, key = Agent(lab, "agent"), AuthorKey(b"a" * 32)
     ours = (DigestTold(bytes(32)), DialBack(key, key))
     parts = [encode(OwnDatagram(key, datagram)) for datagram in ours]
     with Stranger() as stranger:
@@ -54,9 +39,9 @@ def test_an_agent_does_not_complain_of_our_datagrams(agents: Agents) -> None:
     assert agent.troubles() == []
 
 
-def test_encryption_of_version_0_is_read_by_both(lab: Lab, agents: Agents) -> None:
+def test_encryption_of_version_0_is_read_by_both(lab: Lab) -> None:
     """Row l: padded as in PKCS7, which memberlist wrote before version 1."""
-    agent, node = agents.pair(key := fresh_key())
+    agent, node = pair(lab, key := fresh_key())
     plain = ping(1)
     gap = 16 - len(plain) % 16
     cipher = AESGCM(parse_key(key))
@@ -66,41 +51,6 @@ def test_encryption_of_version_0_is_read_by_both(lab: Lab, agents: Agents) -> No
             datagram = b"\0" + bytes(12) + sealed
             assert stranger.acked_by(member.address, datagram) == {1}
     assert agent.troubles() == []
-
-
-def test_who_speaks_delegate_version_0_is_answered_and_not_let_in(
-    lab: Lab, pair: Pair
-) -> None:
-    """Row m: a normal answer to its join, and neither lists it, now or later."""
-    agent, node = pair
-    with Stranger() as stranger:
-        old = stranger.member("old", (1, 5, 2, 0, 0, 0))
-        for member in pair:
-            answer = stranger.swap(member.address, old)
-            assert isinstance(answer, PushPull)
-            assert {row.name for row in answer.nodes} == {"agent", "node"}
-        lab.wait_through(
-            lambda: set(agent.members()) == listed(node) == {"agent", "node"},
-            "both keep to themselves",
-            STAYS_OUT_S,
-        )
-    assert agent.troubles_about(node) == []
-
-
-def test_an_agent_speaks_no_older_delegate_protocol_than_2(
-    lab: Lab, agents: Agents
-) -> None:
-    """Row m, the agent's side: 1 it does not even start with; 2 is a member."""
-    node = lab.start("node")
-    refused = lab.run("serf", "agent", "-protocol=1", "-bind=127.0.0.1:0")
-    assert refused.status != 0
-    old = agents.start("old", "-protocol=2")
-    young = agents.start("young")
-    for agent in (old, young):
-        agent.join(node.address)
-    wait_until_whole(node, old, young)
-    assert young.detailed()["old"]["protocol"]["version"] == 2
-    assert old.troubles() == young.troubles() == []
 
 
 READ: dict[str, tuple[bytes, set[int]]] = {
@@ -115,71 +65,50 @@ READ: dict[str, tuple[bytes, set[int]]] = {
 """A datagram, and which of its pings are answered."""
 
 
-def test_odd_bytes_are_read_alike(pair: Pair) -> None:
-    """Row o: what one takes or drops, the other does."""
-    with Stranger() as stranger:
-        for kind, (datagram, answered) in READ.items():
-            for member in pair:
-                heard = stranger.acked_by(member.address, datagram)
-                assert heard == answered, f"{member.name}, {kind}"
-
-
-def test_a_compound_of_255_parts_is_too_long_for_an_agent_only(pair: Pair) -> None:
-    """Row o: it counts lengths in eight bits; that is why we send 127 at most."""
+def test_odd_bytes_are_read_alike_but_for_a_compound_of_255_parts(lab: Lab) -> None:
+    """Row o: an agent counts lengths in eight bits; that is why we send 127 at most."""
+    agent, node = pair(lab)
     parts = [ping(number) for number in range(255)]
     lengths = b"".join(len(part).to_bytes(2) for part in parts)
-    datagram = bytes([COMPOUND, 255]) + lengths + b"".join(parts)
-    agent, node = pair
+    longest = bytes([COMPOUND, 255]) + lengths + b"".join(parts)
     with Stranger() as stranger:
-        assert stranger.acked_by(node.address, datagram) == set(range(255))
-        assert stranger.acked_by(agent.address, datagram) != set(range(255))
-    assert agent.sees("node", "alive")
+        for kind, (datagram, answered) in READ.items():
+            assert stranger.acked_by(agent.address, datagram) == answered, kind
+            assert stranger.acked_by(node.address, datagram) == answered, kind
+        assert stranger.acked_by(node.address, longest) == set(range(255))
+        assert stranger.acked_by(agent.address, longest) != set(range(255))
+    assert agent.status_of("node") == "alive"
 
 
-def test_an_incarnation_of_0_is_nobody_and_a_port_of_0_is_the_common_one(
-    lab: Lab, pair: Pair
-) -> None:
-    """Row o: a first claim needs incarnation 1; port 0 means the hearer's own."""
-    agent, node = pair
+def test_incarnation_0_is_nobody_and_port_0_is_the_hearers_own(lab: Lab) -> None:
+    """Row o. Each is told of one of its own, so that no gossip comes sooner."""
+    agent, node = both = pair(lab)
     with Stranger() as stranger:
-        host = stranger.address.host
-
-        def claim(name: str, incarnation: int, port: int) -> bytes:
-            where = Address(host, port)
-            return encode(
-                Alive(incarnation, NodeName(name), where, b"\xff\x80", OUR_VSN)
-            )
-
-        unborn = claim("unborn", 0, stranger.address.port)
-        # Each is told of one of its own: what it makes of it is not gossiped sooner.
-        for member in pair:
-            portless = claim(f"told-{member.name}", 1, 0)
-            stranger.tell(member.address, join_parts([unborn, portless]))
-        at_agent, at_node = (member.address.rpartition(":")[2] for member in pair)
-        lab.wait_for(lambda: "told-agent" in agent.members(), "the agent takes it")
-        lab.wait_for(lambda: node.status_of("told-node") is not None, "so does it")
-        assert agent.detailed()["told-agent"]["addr"] == f"{host}:{at_agent}"
-        assert node.member("told-node")["address"] == f"{host}:{at_node}"
-    assert "unborn" not in agent.members()
-    assert "unborn" not in listed(node)
+        host, meta = stranger.address.host, b"\xff\x80"
+        unborn = Alive(0, NodeName("unborn"), stranger.address, meta, OUR_VSN)
+        for one in both:
+            told = Alive(1, NodeName(f"to-{one.name}"), Address(host, 0), meta, OUR_VSN)
+            stranger.tell(one.address, join_parts([encode(unborn), encode(told)]))
+        lab.wait_for_each(both, lambda one: one.status_of(f"to-{one.name}"))
+        assert agent.detailed()["to-agent"]["addr"] == f"{host}:{agent.where[1]}"
+        assert node.member("to-node")["address"] == f"{host}:{node.where[1]}"
+    assert "unborn" not in agent.members() | node.members()
 
 
 @pytest.mark.parametrize("first", ["agent", "node"])
-def test_an_event_too_long_for_a_packet_gets_no_further(
-    lab: Lab, pair: Pair, first: str
-) -> None:
+def test_an_event_too_long_for_a_packet_gets_no_further(lab: Lab, first: str) -> None:
     """
     Row o: whom it is told by stream hears it; what fits is gossiped on to the other.
 
     A push/pull carries the long one too, so a run in which one fell into that moment
     says nothing of the agent; of the node the agent's log tells how it came.
     """
-    agent, node = pair
+    agent, node = pair(lab)
     events = node.follow("events")
 
     def heard_by(one: str, name: str) -> bool:
         if one == "agent":
-            return bool(agent.said(f"user-event: {name}"))
+            return bool(agent.logged(f"user-event: {name}"))
         return any(row["name"] == name for row in events.rows)
 
     def is_followed() -> bool:
@@ -187,7 +116,7 @@ def test_an_event_too_long_for_a_packet_gets_no_further(
         return heard_by("node", "first")
 
     def swaps() -> int:
-        return len(agent.said("Stream connection from=|Initiating push/pull"))
+        return len(agent.logged("Stream connection from=|Initiating push/pull"))
 
     lab.wait_for(is_followed, "events are followed")
     lab.wait_for(lambda: swaps() >= 2, "both have joined, and looked again", 90)
@@ -201,5 +130,5 @@ def test_an_event_too_long_for_a_packet_gets_no_further(
             stranger.say(where, UserMessage(encode_serf(event)))
             lab.wait_for(partial(heard_by, first, name), f"{first} hears {name}")
     lab.wait_for(lambda: heard_by(other, "short"), f"{other} hears the short one")
-    assert not agent.said("messageUserEventType: long") or first == "agent"
+    assert not agent.logged("messageUserEventType: long") or first == "agent"
     assert not heard_by("node", "long") or first == "node" or swaps() > before

@@ -6,53 +6,46 @@ from itertools import cycle
 import pytest
 
 from tests.processes.lab import Lab, Node
-from tests.processes.lab.serf import Agent, Agents, fresh_key, wait_until_whole
+from tests.processes.lab.serf import (
+    Agent,
+    fresh_key,
+    pair,
+    wait_until_whole,
+)
 from tests.processes.lab.wires import WiredLab
 
 pytestmark = pytest.mark.processes
 
 
-MOST_SUSPICIONS = 5
-"""
-A minute: of one member that was busy for a second, as each node may tell it. Of
-somebody who does not answer well there is another one every few seconds.
-"""
-
-
 @pytest.mark.minute
-def test_an_agents_periodic_push_pull_is_answered(lab: Lab, agents: Agents) -> None:
+@pytest.mark.parametrize("key", [None, fresh_key()], ids=["plain", "encrypted"])
+def test_a_node_is_a_member_among_serf_agents(lab: Lab, key: str | None) -> None:
     """
-    Row a': it asks each half minute, compressed; we are its one partner.
-
-    Its first turn comes after 30 to 60 s, and once in 64 it draws nobody.
+    Alive for longer than any timer of Serf's, then left, without a complaint. Row a':
+    an agent's first push/pull comes after 30 to 60 s; once in 64 it draws nobody.
     """
-    node = lab.start("node")
-    agent = agents.start("agent")
-    agent.join(node.address)
-    wait_until_whole(agent, node)
-    asked = "Initiating push/pull sync with: .*" + node.address
-    joined = len(agent.said(asked))
-    lab.wait_for(
-        lambda: len(agent.said(asked)) > joined, "the agent asks of itself", 150
+    agent, node = pair(lab, key)
+    lab.wait_through(
+        lambda: "node" in agent.names("alive") and node.status_of("agent") != "dead",
+        "both see each other alive",
+        60,
     )
-    came = len(agent.said("Stream connection from="))
-    lab.wait_for(
-        lambda: len(agent.said("Stream connection from=")) > came,
-        "the node asks of itself",
-        150,
-    )
+    asks, asked = f"Initiating push/pull .*{node.address}", "Stream connection from="
+    lab.wait_for(lambda: agent.logged(asks), "the agent asks of itself", 150)
+    came = len(agent.logged(asked))
+    lab.wait_for(lambda: len(agent.logged(asked)) > came, "so does the node", 150)
     wait_until_whole(agent, node)
+    node.leave()
+    agent.wait_to_see("node", "left")
     assert agent.troubles() == []
 
 
 @pytest.mark.minute
 @pytest.mark.parametrize("seconds", [60, pytest.param(600, marks=pytest.mark.soak)])
-def test_five_agents_and_five_nodes_stay_whole(
-    lab: Lab, agents: Agents, seconds: int
-) -> None:
+def test_five_agents_and_five_nodes_stay_whole(lab: Lab, seconds: int) -> None:
     """Encrypted, joined by each other: nobody is buried, no agent complains of us."""
     key = fresh_key()
-    judges = [agents.start(f"agent-{n}", f"-encrypt={key}") for n in range(5)]
+    judges = [Agent(lab, f"agent-{n}", f"-encrypt={key}") for n in range(5)]
     nodes = nodes_among(judges, key, *(f"node-{n}" for n in range(5)))
     everyone = wait_until_whole(*judges, *nodes)
     followers = [node.follow_members() for node in nodes]
@@ -61,12 +54,12 @@ def test_five_agents_and_five_nodes_stay_whole(
         return sum(len(seen.names(status)) for seen in followers)
 
     def nobody_is_buried() -> bool:
-        failed = [line for judge in judges for line in judge.said("MemberFailed")]
-        return not failed and not told("dead")
+        return not told("dead") and not any(x.logged("MemberFailed") for x in judges)
 
     lab.wait_through(nobody_is_buried, "all are alive", seconds)
     lab.note("suspicions", told("suspect"))
-    assert told("suspect") <= MOST_SUSPICIONS * seconds / 60
+    # Each node may tell of one that was busy for a second, once a minute.
+    assert told("suspect") <= 5 * seconds / 60
     for judge in judges:
         assert judge.members() == dict.fromkeys(everyone, "alive")
         assert judge.troubles_about(*nodes) == []
@@ -76,19 +69,12 @@ def nodes_among(judges: list[Agent], key: str, *names: str) -> list[Node]:
     """Each has joined by an agent, and each agent by another one's node."""
     lab, seeds = judges[0].lab, cycle(judges)
     lab.give_key(key, *names)
-    nodes = [lab.begin(name, "--seed", next(seeds).address) for name in names]
+    nodes = [lab.begin(name, seeds=[next(seeds)]) for name in names]
     for node in nodes:
         node.wait_until_up()
     for number, judge in enumerate(judges):
-        judge.join(nodes[number - 1].address)
+        judge.join(nodes[number - 1])
     return nodes
-
-
-BURIED_S = 60.0
-"""memberlist's longest patience with a suspect, and as much again."""
-
-HEALED_S = 30.0
-"""Agents look for the dead each half minute; our nodes seek them within a second."""
 
 
 EXPECTED = (
@@ -111,7 +97,7 @@ def test_agents_and_nodes_that_were_cut_apart_are_one_again(wired: WiredLab) -> 
     """
     lab, key = wired, fresh_key()
     judges = [
-        Agents(lab).start(name, f"-encrypt={key}", address=f"{lab.host_of(name)}:7946")
+        Agent(lab, name, f"-encrypt={key}", address=f"{lab.host_of(name)}:7946")
         for name in ("one", "two")
     ]
     nodes = nodes_among(judges, key, "anna", "ben", "carl", "dora")
@@ -123,15 +109,14 @@ def test_agents_and_nodes_that_were_cut_apart_are_one_again(wired: WiredLab) -> 
         buried = one.names("failed" if isinstance(one, Agent) else "dead")
         return buried == (right if one.name in left else left)
 
-    lab.wait_for_each(judges, has_buried, "agents have buried the others", BURIED_S)
-    lab.wait_for_each(nodes, has_buried, "nodes have buried the others", BURIED_S)
+    lab.wait_for_each(judges, has_buried, "agents have buried the others", 60)
+    lab.wait_for_each(nodes, has_buried, "nodes have buried the others", 60)
     seen = [node.follow_members() for node in nodes]
     buried = [one.names("dead") for one in seen]
-    logged = [len(judge.said()) for judge in judges]
+    logged = [len(judge.logged()) for judge in judges]
     lab.heal()
-    lab.wait_for_each(
-        nodes, lambda node: node.names("alive") == everyone, "nodes see all", HEALED_S
-    )
+    # Agents look for the dead each half minute; our nodes seek them within a second.
+    lab.wait_for_each(nodes, lambda node: node.names("alive") == everyone, "healed", 30)
     wait_until_whole(*judges, *nodes)
     lab.wait_through(
         lambda: all(set(judge.members().values()) == {"alive"} for judge in judges),
@@ -140,9 +125,7 @@ def test_agents_and_nodes_that_were_cut_apart_are_one_again(wired: WiredLab) -> 
     )
     assert [one.names("dead") for one in seen] == buried
     for judge, before in zip(judges, logged, strict=True):
-        since = judge.said()[before:]
+        since = judge.logged()[before:]
         assert not [line for line in since if "MemberFailed" in line]
-        about_us = judge.troubles_about(*nodes)
-        assert not [
-            line for line in about_us if line in since and not re.search(EXPECTED, line)
-        ]
+        for line in {*judge.troubles_about(*nodes)} & {*since}:
+            assert re.search(EXPECTED, line)

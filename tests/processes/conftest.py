@@ -6,7 +6,6 @@ from typing import Any
 import pytest
 
 from tests.processes.lab import Lab
-from tests.processes.lab.serf import Agents, agents_in
 from tests.processes.lab.wires import WiredLab, why_no_wires
 
 
@@ -44,12 +43,6 @@ def assert_clean(lab: Lab) -> None:
     tracebacks = lab.tracebacks()
     lab.close()
     assert not tracebacks, "\n".join(tracebacks)
-
-
-@pytest.fixture
-def agents(lab: Lab) -> Agents:
-    """Debian's serf agents, in the lab's folder."""
-    return agents_in(lab)
 
 
 def noter(request: pytest.FixtureRequest) -> Callable[[str, float], None]:

@@ -7,184 +7,107 @@ import socket
 import threading
 import time
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from itertools import cycle
 from random import Random
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from OpenSSL import SSL
 
-from gossipchat.errors import DecodeError
 from gossipchat.membership.identity import TAG, identity_tag
 from gossipchat.net.links import exporter, make_context, prove, raw_key
-from gossipchat.types import Address, AuthorKey, FeedId, NodeName
-from gossipchat.wire.frames import (
-    MAX_HOLDINGS_IN_FRAME,
-    Frame,
-    Have,
-    Holding,
-    Proof,
-    encode_frame,
-)
+from gossipchat.types import AuthorKey, FeedId, NodeName
+from gossipchat.wire import frames
 from gossipchat.wire.keyring import KeyRing
-from gossipchat.wire.memberlist import (
-    OUR_VSN,
-    Ack,
-    NodeState,
-    Ping,
-    PushPull,
-    State,
-    encode,
-)
-from gossipchat.wire.packets import Packets
+from gossipchat.wire.memberlist import OUR_VSN, Ack, Ping
 from gossipchat.wire.serf import encode_tags
-from gossipchat.wire.streams import encode_stream
-from tests.processes.lab import Lab, Node
+from tests.interop.stranger import Stranger
+from tests.processes.lab import Node
 
 CLAIMED = 8_192
 """Logs that a made-up link says to have, each with as many holes as are remembered:
 12 MB, if nothing bounded what all links hold."""
 HOLES = tuple((10 * low, 10 * low + 2) for low in range(1, 17))
 
-TLS_RECORD = b"\x16"
-"""How a link begins."""
-
 IP_BIND_ADDRESS_NO_PORT = 24
 
-HELD = 400
-"""Connections that outsiders keep open; the older ones are closed."""
+
+@contextlib.contextmanager
+def meanwhile(work: Callable[[threading.Event], None]) -> Iterator[None]:
+    """Do *work* in a thread; its event tells it when to end. What it raises, we do."""
+    over = threading.Event()
+    with ThreadPoolExecutor() as pool:
+        working = pool.submit(work, over)
+        try:
+            yield
+        finally:
+            over.set()
+    working.result()
 
 
-class Crowd:
+class Crowd(Stranger):
     """Members that were never started: one socket answers pings for all of them."""
 
-    def __init__(self, lab: Lab, key: bytes, count: int) -> None:
-        self._ring = KeyRing([key])
-        self._packets = Packets(self._ring)
-        self._udp = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-        self._udp.bind((lab.host, 0))
-        home = Address(*self._udp.getsockname())
-        self._keys = [Ed25519PrivateKey.generate() for _ in range(count)]
-        self._states = tuple(
-            NodeState(name, home, meta_of(name, own), 1, State.ALIVE, OUR_VSN)
-            for name, own in zip(map(name_of, range(count)), self._keys, strict=True)
-        )
-        self._links: list[SSL.Connection] = []
-        self._silent = threading.Event()
-        self._udp.settimeout(0.2)
-        self._answering = threading.Thread(target=self._answer)
-        self._answering.start()
+    def __init__(self, key: bytes, count: int) -> None:
+        super().__init__(KeyRing([key]))
+        self._key, self.states = key, []
+        self._identities = [Ed25519PrivateKey.generate() for _ in range(count)]
+        for number, own in enumerate(self._identities):
+            name = NodeName(f"crowd-{number}")
+            meta = encode_tags({TAG: identity_tag(own, name, b"")})
+            self.states.append(self.member(name, OUR_VSN, meta))
 
-    def join(self, node: Node) -> None:
-        """Tell *node* of all of them, as somebody does who joins."""
-        told = PushPull(join=True, nodes=self._states, user_state=b"")
-        with socket.create_connection(node.where, timeout=60) as stream:
-            stream.sendall(encode_stream(told, self._ring, b"", answer=False))
-            while stream.recv(65536):
-                pass
+    def answer(self, over: threading.Event) -> None:
+        while not over.is_set():
+            for source, message in self.hear(0.2):
+                if over.is_set():
+                    return
+                if isinstance(message, Ping):
+                    self.tell(source, Ack(message.seq_no))
 
-    def link(self, node: Node, number: int) -> bool:
+    def link(self, stream: socket.socket, number: int) -> bool:
         """
-        A link to *node* in the name of one of them, which claims logs that never were.
+        Make *stream* a link of one of them, which claims logs that never were.
         Whether it was let in, and heard to the end.
         """
-        link = SSL.Connection(
-            make_context(self._keys[number]), socket.create_connection(node.where)
-        )
+        link = SSL.Connection(make_context(self._identities[number]), stream)
         link.set_connect_state()
-        try:
+        with contextlib.suppress(SSL.Error):
             link.do_handshake()
-            own = AuthorKey(self._keys[number].public_key().public_bytes_raw())
+            own = AuthorKey(self._identities[number].public_key().public_bytes_raw())
             peer = raw_key(link.get_peer_certificate())
             assert peer is not None
-            mac = prove(self._ring.primary, exporter(link), own, peer, dials=True)
-            send(link, Proof(1, mac, name_of(number)))
-            for vector in claims(number):
-                send(link, vector)
-        except SSL.Error:
-            link.close()
-            return False
-        self._links.append(link)
-        return True
-
-    def fall_silent(self) -> None:
-        """Nobody answers for them any more; their links stay."""
-        self._silent.set()
-        self._answering.join()
-
-    def close(self) -> None:
-        """End it all."""
-        self.fall_silent()
-        self._udp.close()
-        for link in self._links:
-            link.close()
-
-    def _answer(self) -> None:
-        while not self._silent.is_set():
-            with contextlib.suppress(TimeoutError, DecodeError):
-                datagram, source = self._udp.recvfrom(65536)
-                for message in self._packets.unpack(datagram).messages:
-                    if isinstance(message, Ping):
-                        ack = encode(Ack(message.seq_no))
-                        self._udp.sendto(self._packets.pack([ack]), source)
+            mac = prove(self._key, exporter(link), own, peer, dials=True)
+            proof = frames.Proof(1, mac, self.states[number].name)
+            link.sendall(frames.encode_frame(proof))
+            for frame in claims(number):
+                link.sendall(frames.encode_frame(frame))
+            return True
+        return False
 
 
-def name_of(number: int) -> NodeName:
-    """That of one who was made up."""
-    return NodeName(f"crowd-{number}")
-
-
-def meta_of(name: NodeName, key: Ed25519PrivateKey) -> bytes:
-    """What shows it as a node of gossipchat."""
-    return encode_tags({TAG: identity_tag(key, name, b"")})
-
-
-def claims(number: int) -> Iterator[Have]:
+def claims(seed: int) -> Iterator[frames.Have]:
     """As much as one link can say to have."""
-    chance = Random(number)
-    for _ in range(0, CLAIMED, MAX_HOLDINGS_IN_FRAME):
+    chance, most = Random(seed), frames.MAX_HOLDINGS_IN_FRAME
+    for _ in range(0, CLAIMED, most):
         author = AuthorKey(chance.randbytes(32))
-        holdings = tuple(
-            Holding.of(FeedId(author, chance.getrandbits(62)), HOLES)
-            for _ in range(MAX_HOLDINGS_IN_FRAME)
-        )
-        yield Have(holdings)
+        feeds = (FeedId(author, chance.getrandbits(62)) for _ in range(most))
+        yield frames.Have(tuple(frames.Holding.of(feed, HOLES) for feed in feeds))
 
 
-def send(link: SSL.Connection, frame: Frame) -> None:
-    """All of it, however much the other side takes at a time."""
-    data = memoryview(encode_frame(frame))
-    while data:
-        data = data[link.send(bytes(data[:16384])) :]
-
-
-class Outsiders:
-    """
-    Somebody without a key who opens *rate* connections a second, to all *nodes* in
-    turn, and says one byte over each.
-    """
-
-    def __init__(self, nodes: Sequence[Node], rate: int) -> None:
-        self.connections = 0
-        self._nodes, self._rate = nodes, rate
-        self._over = threading.Event()
-        self._calling = threading.Thread(target=self._call)
-        self._calling.start()
-
-    def close(self) -> None:
-        self._over.set()
-        self._calling.join()
-
-    def _call(self) -> None:
-        began, held = time.monotonic(), deque[socket.socket]()
-        while not self._over.wait(0.002):
-            due = int((time.monotonic() - began) * self._rate)
-            for number in range(self.connections, due):
-                held.append(half_open(self._nodes[number % len(self._nodes)]))
-                if len(held) > HELD:
-                    held.popleft().close()
-            self.connections = due
-        for connection in held:
-            connection.close()
+def outsiders(nodes: Sequence[Node], rate: int, over: threading.Event) -> None:
+    """Open *rate* connections a second, to *nodes* in turn; the newest 400 are held."""
+    began, held = time.monotonic(), deque[socket.socket]()
+    for number, node in enumerate(cycle(nodes)):
+        if over.wait(began + number / rate - time.monotonic()):
+            break
+        held.append(half_open(node))
+        if len(held) > 400:
+            held.popleft().close()
+    node.lab.note("outsiders a second", number / (time.monotonic() - began))
+    for connection in held:
+        connection.close()
 
 
 def half_open(node: Node) -> socket.socket:
@@ -197,5 +120,5 @@ def half_open(node: Node) -> socket.socket:
     with contextlib.suppress(BlockingIOError):
         connection.connect(node.where)
     with contextlib.suppress(OSError):  # it may not be up yet
-        connection.send(TLS_RECORD)
+        connection.send(b"\x16")  # a record of TLS
     return connection

@@ -22,16 +22,13 @@ from twisted.internet.defer import Deferred
 from gossipchat.faces.metrics import MetricsFace
 from gossipchat.node.api import NodeStatus
 from tests.fakes import FakeNode
-from tests.processes.lab import Lab, Node
-from tests.processes.lab.waiting import pause
+from tests.processes.lab import Lab, Node, pause
 from tests.processes.lab.wires import OPEN, WiredLab
 from tests.processes.logs.test_disks import fill, small_disk
 
 pytestmark = [
     pytest.mark.processes,
-    pytest.mark.skipif(
-        shutil.which("promtool") is None, reason="no promtool: see .ci/run"
-    ),
+    pytest.mark.skipif(not shutil.which("promtool"), reason="no promtool: see .ci/run"),
 ]
 paced = pytest.mark.parametrize(
     "minute", [0.2, pytest.param(60, marks=pytest.mark.soak)]
@@ -68,9 +65,7 @@ class Recording:
     """What Prometheus would have of *nodes*, and what it should make of that."""
 
     def __init__(self, lab: Lab, nodes: Sequence[Node], minute: float) -> None:
-        self._lab = lab
-        self._nodes = nodes
-        self._minute = minute
+        self._lab, self._nodes, self._minute = lab, nodes, minute
         self._now = -1
         self._series: dict[str, dict[int, float]] = defaultdict(dict)
         self._checks: list[object] = []
@@ -105,38 +100,31 @@ class Recording:
         self.expect(each.format(FIRING), now)
         self.expect(each.format(f"max_over_time({FIRING}[1d])"), self._fired)
 
+    def calm_down(self, minutes: int) -> None:
+        """All get whole, and so many *minutes* later nothing fires."""
+        self._lab.wait_for_each(self._nodes, lambda n: n.status()["whole"], "whole", 90)
+        self._lab.wait_for_all_alive(self._nodes)
+        self.record(minutes)
+        self.fire()
+
     def expect(self, expression: str, labels: set[str]) -> None:
         """*expression* is 1 now for each of *labels*, and has no other result."""
         wanted = [{"labels": one, "value": 1} for one in sorted(labels)]
-        when = f"{self._now}m"
-        self._checks.append(
-            {"expr": expression, "eval_time": when, "exp_samples": wanted}
-        )
+        check = {"expr": expression, "exp_samples": wanted}
+        self._checks.append({"eval_time": f"{self._now}m", **check})
 
     def check(self) -> None:
         """Let promtool judge."""
-        minutes = range(self._now + 1)
-        series = [
-            {
-                "series": one,
-                "values": " ".join(str(at.get(n, "stale")) for n in minutes),
-            }
-            for one, at in self._series.items()
-        ]
-        test = {
-            "interval": "1m",
-            "input_series": series,
-            "promql_expr_test": self._checks,
-        }
+        series = []
+        for name, at in self._series.items():
+            values = (str(at.get(minute, "stale")) for minute in range(self._now + 1))
+            series.append({"series": name, "values": " ".join(values)})
+        recorded = {"interval": "1m", "input_series": series}
+        test = {**recorded, "promql_expr_test": self._checks}
         whole = {"rule_files": [str(DOCS / "alerts.yml")], "tests": [test]}
         (self._lab.home / "recorded.yml").write_text(json.dumps(whole))
         ran = self._lab.run("promtool", "test", "rules", "recorded.yml")
         assert ran.status == 0, ran
-
-
-def until_whole(lab: Lab, nodes: Sequence[Node]) -> None:
-    lab.wait_for_each(nodes, lambda node: node.status()["whole"], "whole", 90)
-    lab.wait_for_all_alive(nodes)
 
 
 @paced
@@ -147,12 +135,8 @@ def test_a_split_fires_two_alerts_a_crash_one_and_probes_see_neither(
     seen = Recording(wired, nodes, minute)
     seen.record(1)
     wired.cut("ab", "cde")
-    wired.wait_for_each(
-        nodes,
-        lambda node: node.names("dead") == set("cde" if node.name in "ab" else "ab"),
-        "each side has lost the other",
-        90,
-    )
+    lost = {node: set("cde" if node.name in "ab" else "ab") for node in nodes}
+    wired.wait_for_each(nodes, lambda one: one.names("dead") == lost[one], "split", 90)
     seen.record(3, lambda: nodes[0].say("anybody?"))
     seen.fire()
     seen.record(3)
@@ -160,9 +144,7 @@ def test_a_split_fires_two_alerts_a_crash_one_and_probes_see_neither(
     for path in ("/livez", "/readyz"):
         assert {get(one, path)[0] for one in nodes} == {200}
     wired.heal()
-    until_whole(wired, nodes)
-    seen.record(2)
-    seen.fire()
+    seen.calm_down(2)
     rest = nodes[:3]
     nodes[3].stop()
     nodes[4].kill()
@@ -176,8 +158,7 @@ def test_a_split_fires_two_alerts_a_crash_one_and_probes_see_neither(
 def test_a_flood_of_nonsense_fires_its_alert_and_one_of_talk_none(
     lab: Lab, minute: float
 ) -> None:
-    unlimited = lab.unhurried()
-    anna, bert, _ = nodes = lab.cluster(*"abc", options=(*METRICS, *unlimited))
+    anna, bert, _ = nodes = lab.cluster(*"abc", options=(*METRICS, *lab.unhurried()))
     seen = Recording(lab, nodes, minute)
 
     def talk() -> None:
@@ -202,18 +183,14 @@ def test_a_flood_of_nonsense_fires_its_alert_and_one_of_talk_none(
     seen.record(1)
     seen.record(1, nonsense)  # a burst is no flood
     seen.record(5, talk)
-    until_whole(lab, nodes)
-    seen.record(4)
-    seen.fire()
+    seen.calm_down(4)
     seen.record(7, lambda: [flood() for flood in (nonsense, talk)])
     seen.fire(Flooded=[bert])
     for panel in json.loads((DOCS / "dashboard.json").read_text())["panels"]:
         query = panel["targets"][0]["expr"].replace("$__rate_interval", "15m")
         query = re.sub(r"\$\w+", ".*", query)
         seen.expect(f"count({query} >= 0) > bool 0", {"{}"})
-    until_whole(lab, nodes)
-    seen.record(4)
-    seen.fire()
+    seen.calm_down(4)
     seen.check()
 
 
@@ -239,9 +216,7 @@ def test_a_full_disk_fires_two_alerts_for_that_node_alone(
         lab.wait_through(lambda: not metric(bert, "store_up"), "it stays down", 6)
         assert bert.said().count("[error] nothing can be kept: the disk") in (1, 2)
         filler.unlink()
-        until_whole(lab, nodes)
-        seen.record(4)
-        seen.fire()
+        seen.calm_down(4)
         assert get(bert, "/readyz")[0] == 200
     seen.check()
 

@@ -1,17 +1,21 @@
 """
 Whatever happens: what was acknowledged is everywhere, once, in one order.
 
-A failing seed is replayed with ``GOSSIPCHAT_CHAOS_SEED=17 pytest -k chaos``.
+A failing seed is replayed with ``GOSSIPCHAT_CHAOS_SEED=17 pytest -k chaos``. It gives
+the same schedule; how the processes' own timing falls into it differs from run to run.
 """
 
 import os
 from collections import Counter
-from random import SystemRandom
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from itertools import pairwise
+from random import Random, SystemRandom
 
 import pytest
 
-from tests.processes.faults.chaos import Chaos
-from tests.processes.lab import Node, Row
+from gossipchat.errors import GossipChatError
+from tests.processes.lab import Node, pause
 from tests.processes.lab.programs import wrong_clock
 from tests.processes.lab.wires import OPEN, WiredLab
 
@@ -19,6 +23,7 @@ pytestmark = pytest.mark.processes
 
 
 SEED = "GOSSIPCHAT_CHAOS_SEED"
+TICKS_A_SECOND = 4
 
 
 @pytest.mark.minute
@@ -33,7 +38,7 @@ def test_chaos_of_half_an_hour_loses_nothing(wired: WiredLab) -> None:
     survive(wired, 1800)
 
 
-def survive(lab: WiredLab, seconds: float) -> None:
+def survive(lab: WiredLab, seconds: int) -> None:
     """Chaos for *seconds*; then every node tells the same history, and all of it."""
     seed = int(os.environ.get(SEED, SystemRandom().randrange(1 << 32)))
     print(f"{SEED}={seed}")
@@ -41,29 +46,77 @@ def survive(lab: WiredLab, seconds: float) -> None:
         lab.before[name] = wrong_clock(lab.home / f"{name}.off", wrong_by)
     names = [f"n{number}" for number in range(10)]
     nodes = lab.cluster(*names, options=(*OPEN, *lab.unhurried()))
-    chaos = Chaos(lab, nodes, seed)
-    chaos.play(seconds)
-    print("\n".join(chaos.diary))
+    said, tried = dict[str, str](), set[str]()
+    for number, node in enumerate(speakers_in_chaos(lab, nodes, Random(seed), seconds)):
+        tried.add(text := f"{number} by {node.name}")
+        with suppress(GossipChatError), node.socket() as client:  # it may be starting
+            id = client.ask("say", room="lobby", text=text)["id"]
+            assert id not in said, "an id was given twice"
+            said[id] = text
+    for node in nodes:
+        node.wait_until_up()
     lab.wait_for_all_alive(nodes)
-    said = dict(chaos.said)
-    assert len(said) == len(chaos.said), "an id was given twice"
 
     def is_there(node: Node) -> bool:
-        return said.keys() <= {row["id"] for row in shown(node)}
+        return said.keys() <= {row["id"] for row in node.arrived("lobby")}
 
     lab.wait_for_each(nodes, is_there, f"all have all {len(said)} lines", 60)
     lab.wait_for(
         lambda: len({repr(one.common_history()) for one in nodes}) == 1, "all agree", 60
     )
     for node in nodes:
-        rows = shown(node)
+        rows = node.arrived("lobby")
         assert {row["id"]: row["text"] for row in rows}.items() >= said.items()
         texts = Counter(row["text"] for row in rows)
-        assert set(texts) <= {*said.values(), *chaos.doubtful}
+        assert set(texts) <= tried
         assert set(texts.values()) == {1}, "a line is shown twice"
         assert len({row["id"] for row in rows}) == len(rows)
 
 
-def shown(node: Node) -> list[Row]:
-    """All that this node has shown, in order of arrival."""
-    return node.ask("tail", "lobby", "--since", "0")
+def speakers_in_chaos(
+    lab: WiredLab, nodes: list[Node], chance: Random, seconds: int
+) -> Iterator[Node]:
+    """Play disasters, with three nodes down at most, and mend all at the end."""
+    dead, frozen, heals = list[Node](), list[Node](), -1
+
+    def strike(how: Callable[[Node], None], down: list[Node]) -> None:
+        node = chance.choice(nodes)
+        if node not in dead + frozen and len(dead + frozen) < 3:
+            print(how.__name__, node.name)
+            how(node)
+            down.append(node)
+
+    def cure(how: Callable[[Node], None], down: list[Node]) -> None:
+        node = down.pop(chance.randrange(len(down)))
+        node.listen = node.address  # to come back there
+        print(how.__name__, node.name)
+        how(node)
+
+    for tick in range(seconds * TICKS_A_SECOND):
+        if tick == heals:
+            print("heal")
+            lab.heal()
+        draw = chance.random()
+        if draw < 0.06:
+            strike(Node.kill, dead)
+        elif draw < 0.12 and dead:
+            cure(Node.begin, dead)
+        elif draw < 0.16:
+            strike(Node.freeze, frozen)
+        elif draw < 0.22 and frozen:
+            cure(Node.thaw, frozen)
+        elif draw < 0.26 and tick >= heals:
+            names = [node.name for node in nodes]
+            chance.shuffle(names)
+            ends = sorted(chance.sample(range(1, len(names)), chance.choice([1, 1, 2])))
+            print("cut", sides := [names[a:b] for a, b in pairwise([0, *ends, None])])
+            lab.cut(*sides)
+            heals = tick + chance.randint(1, 8 * TICKS_A_SECOND)
+        speakers = [chance.choice(nodes) for _ in range(chance.randint(0, 2))]
+        yield from (node for node in speakers if node not in dead + frozen)
+        pause(1 / TICKS_A_SECOND)
+    lab.heal()
+    while frozen:
+        cure(Node.thaw, frozen)
+    while dead:
+        cure(Node.begin, dead)

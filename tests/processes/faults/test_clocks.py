@@ -21,30 +21,20 @@ def test_a_wrong_clock_is_named_and_keeps_nobody_from_talking(lab: Lab) -> None:
     lab.wait_for_each(others, lambda node: node.links() == 1, "both are linked")
     carl = lab.start("carl", seeds=others)
     off = "its clock is 2 hours ahead of most members' clocks: set it"
-    lab.wait_for_each(
-        others,
-        lambda node: node.status()["warnings"] == [{"member": "carl", "what": off}],
-        "the others name carl's clock, and nobody else's",
-    )
-    own = "this machine's clock is 2 hours ahead of most members' clocks: set it"
-    lab.wait_for(
-        lambda: carl.status()["warnings"] == [{"member": "carl", "what": own}],
-        "carl names its own",
-    )
+    warned = [{"member": "carl", "what": off}]
+    lab.wait_for_each(others, lambda node: node.status()["warnings"] == warned)
+    own = [{"member": "carl", "what": off.replace("its", "this machine's")}]
+    lab.wait_for(lambda: carl.status()["warnings"] == own, "carl names its own")
     lab.wait_for_each(others, lambda node: node.said().count(off) == 1, "logged once")
-    carl.say("what time is it?")
+    carl.say("what time?")
     lab.wait_for_each(others, lambda node: bool(node.texts()), "carl is heard")
     lab.before["dora"] = wrong_clock(lab.home / "dora.off", -DAYS)
     dora = lab.start("dora", seeds=others)
-    lab.wait_for(lambda: bool(dora.texts()), "dora is shown what was said before")
+    lab.wait_for(dora.texts, "dora is shown what was said before")
     dora.kill()
     dora.restart()
     dora.say("high time")
-    lab.wait_for_each(
-        others,
-        lambda node: node.texts() == ["what time is it?", "high time"],
-        "the answer comes after the question",
-    )
+    lab.wait_for_each(others, lambda node: node.texts() == ["what time?", "high time"])
 
 
 @pytest.mark.soak
@@ -58,7 +48,7 @@ def test_a_clock_that_is_set_while_a_node_runs_stops_nothing(
     anna, ben = lab.cluster("anna", "ben")
     lab.wait_for(lambda: anna.links() == 1, "both are linked")
     set_clock(off, turn)
-    anna.say("what time is it?")
-    lab.wait_for(lambda: bool(ben.texts()), "anna is heard")
+    anna.say("what time?")
+    lab.wait_for(ben.texts, "anna is heard")
     ben.kill()
-    lab.wait_for(lambda: anna.status_of("ben") == "dead", "anna knows that ben died")
+    anna.wait_to_see("ben", "dead")

@@ -11,12 +11,6 @@ pytestmark = pytest.mark.processes
 
 LINE = "line {} of {}, about as long as what people write in a chat room"
 
-CONTACT_S = 60.0
-"""Until the halves find each other: what membership shows in tests of its own."""
-
-WHOLE_S = 2.0
-"""From the first contact on, beside what the transfer takes."""
-
 MAX_OVERHEAD = 1.1
 """Headers of Ethernet, IP, TCP and TLS, acknowledgements; no run goes twice."""
 
@@ -27,9 +21,6 @@ are four, and at most as many that were dialled from both sides at once."""
 MOST_AGAIN = 0.1
 """Of all runs so many may come twice on a busy machine; on a quiet one those do that
 are at the border of what was asked for together, one in a hundred."""
-
-BYTES_A_SECOND = 1_000_000
-"""What a machine that does other work, too, checks and writes at least."""
 
 
 def test_halves_with_2000_messages_each_are_whole_after_the_heal(
@@ -57,10 +48,9 @@ def four_who_talked(lab: WiredLab) -> list[Node]:
     """
     options = (*OPEN, *lab.unhurried())
     nodes = lab.cluster("anna", "ben", "cleo", "dan", options=options)
-    for _ in range(4):
-        for node in nodes[::2]:
-            id = node.say("about to be cut off")
-            lab.wait_for_each(nodes, lambda node, id=id: id in node.ids(), "heard")  # type: ignore[misc]
+    for count, node in enumerate(nodes[::2] * 4, 1):
+        node.say("about to be cut off")
+        lab.wait_for_texts(nodes, *["about to be cut off"] * count)
     return nodes
 
 
@@ -74,10 +64,7 @@ def heal_with(lab: WiredLab, nodes: list[Node], lines: int, *, links_end: bool) 
     lab.cut(*([node.name for node in side] for side in sides))
     for side in sides:
         side[0].say_lines(LINE.format(number, side[0].name) for number in range(lines))
-    for side in sides:
-        lab.wait_for_each(
-            side, lambda node: node.entries() >= before + lines, "a side is whole", 60
-        )
+    lab.wait_for(lambda: fewest(nodes) >= before + lines, "each side is whole", 120)
     if links_end:
         lab.wait_for_each(nodes, lambda node: node.links() == 1, "no link is left", 120)
     runs = [run for side in sides for run in runs_bytes(side[0], before)]
@@ -87,21 +74,14 @@ def heal_with(lab: WiredLab, nodes: list[Node], lines: int, *, links_end: bool) 
     again = duplicates(nodes)
     lab.heal()
     sent = sum(lab.bytes_sent().values())
-    lab.wait_for(
-        lambda: any(node.entries() > held for node in nodes), "contact", CONTACT_S
-    )
-    all_of_it = before + 2 * lines
-    patience = max(25.0, 5 * (WHOLE_S + missing / BYTES_A_SECOND))
-    lab.wait_for_each(
-        nodes, lambda node: node.entries() >= all_of_it, "all are whole", patience
-    )
+    lab.wait_for(lambda: any(node.entries() > held for node in nodes), "contact", 60)
+    patience = max(25, 10 + missing / 200_000)  # bytes a second, on a busy machine
+    lab.wait_for(lambda: fewest(nodes) >= before + 2 * lines, "all are whole", patience)
     cost = sum(lab.bytes_sent().values()) - sent
     again = duplicates(nodes) - again
     lab.note(f"of {2 * len(runs)} missing runs came twice", again)
     lab.note(f"bytes on the wire, in % of the {missing} missing", 100 * cost / missing)
-    lab.wait_for(
-        lambda: len({tuple(node.ids()) for node in nodes}) == 1, "all tell the same"
-    )
+    lab.wait_for(lambda: len({tuple(node.ids()) for node in nodes}) == 1)
     # Who waits for a run too long, as on a busy machine, asks somebody else as well.
     assert again <= MOST_AGAIN * 2 * len(runs)
     assert 0 < cost <= MAX_OVERHEAD * (missing + again * max(runs)) + NEW_LINKS
@@ -110,11 +90,13 @@ def heal_with(lab: WiredLab, nodes: list[Node], lines: int, *, links_end: bool) 
 def runs_bytes(node: Node, before: int) -> list[int]:
     """What each run of a side weighs."""
     with sqlite3.connect(f"file:{node.data}/gossipchat.db?mode=ro", uri=True) as store:
-        found = store.execute(
-            "SELECT length(encoded) FROM runs WHERE n > ?", (before,)
-        ).fetchall()
-    return [int(size) for (size,) in found]
+        found = store.execute("SELECT length(encoded) FROM runs WHERE n > ?", [before])
+        return [size for (size,) in found]
 
 
 def duplicates(nodes: list[Node]) -> int:
     return sum(node.counted("runs.duplicate") for node in nodes)
+
+
+def fewest(nodes: list[Node]) -> int:
+    return min(map(Node.entries, nodes))

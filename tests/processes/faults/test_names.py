@@ -1,17 +1,18 @@
 """Names and keys: who has them again, and who can't take them."""
 
-import json
 import shutil
 import signal
-import socket
 
 import pytest
 
 from gossipchat.types import NodeName
-from gossipchat.wire.memberlist import Dead, encode
-from gossipchat.wire.packets import Packets
+from gossipchat.wire.memberlist import Dead
+from tests.interop.stranger import Stranger
 from tests.processes.lab import Lab, Node
-from tests.processes.lab.serf import Agents, fresh_key
+from tests.processes.lab.serf import (
+    Agent,
+    fresh_key,
+)
 from tests.processes.use.test_library import Program
 
 pytestmark = pytest.mark.processes
@@ -23,11 +24,10 @@ def test_who_lost_its_folder_has_its_name_again(lab: Lab, moves: bool) -> None:
     """Killed, its folder deleted, started again: no command is needed anywhere."""
     nodes = lab.cluster("anna", "victim", "ben", "carl", "dora")
     victim, others = nodes[1], [nodes[0], *nodes[2:]]
-    where = victim.address
     victim.kill()
     shutil.rmtree(victim.data)
     if not moves:
-        victim.listen = where
+        victim.listen = victim.address
     victim.begin()
     others[0].say("meanwhile")
     victim.wait_until_up()
@@ -36,25 +36,16 @@ def test_who_lost_its_folder_has_its_name_again(lab: Lab, moves: bool) -> None:
     lab.wait_for(lambda: victim.status()["name"] == "victim", "and it knows")
 
 
-def test_a_name_goes_to_a_serf_agent_and_back(lab: Lab, agents: Agents) -> None:
+def test_a_name_goes_to_a_serf_agent_and_back(lab: Lab) -> None:
     """Each time at another address, and killed, not ended."""
     anna, ben, victim = lab.cluster("anna", "ben", "victim")
     victim.kill()
-    agent = agents.start("victim")
-    agent.join(anna.address)
+    agent = Agent(lab, "victim")
+    agent.join(anna)
     lab.wait_for_member([anna, ben], "victim", address=agent.address)
     agent.kill()
-    victim.begin()
-    victim.wait_until_up()
+    victim.start()
     lab.wait_for_member([anna, ben], "victim", address=victim.address)
-
-
-def forge_goodbye(name: str, *told: Node) -> None:
-    """What anybody in the cluster can say."""
-    goodbye = Dead(1000, NodeName(name), NodeName(name))
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as anybody:
-        for node in told:
-            anybody.sendto(Packets().pack([encode(goodbye)]), node.where)
 
 
 def test_who_comes_second_says_so_and_has_the_name_when_it_is_free(lab: Lab) -> None:
@@ -69,12 +60,13 @@ def test_who_comes_second_says_so_and_has_the_name_when_it_is_free(lab: Lab) -> 
     assert other.startswith("anna-")
     lab.wait_for(lambda: ben.member(other), "it is a member all the same")
     second.say("I am here, too")
-    lab.wait_for(
-        lambda: other in [one["node"] for one in second.ask("users")], "listed"
-    )
-    for _ in range(20):
-        forge_goodbye("anna", ben, second)
-        lab.wait_for_member([ben], "anna", address=anna.address)
+    lab.wait_for(lambda: other in [one["node"] for one in second.ask("users")])
+    goodbye = Dead(1000, NodeName("anna"), NodeName("anna"))
+    with Stranger() as forger:
+        for _ in range(20):
+            for node in (ben, second):
+                forger.tell(node.address, goodbye)
+            lab.wait_for_member([ben], "anna", address=anna.address)
     assert second.status()["refused_name"] == "anna"
     anna.kill()
     lab.wait_for_member([ben], "anna", address=second.address)
@@ -103,27 +95,17 @@ def test_who_takes_a_name_reads_nothing_that_was_meant_for_the_one_before(
     lab.wait_for(lambda: anna.asked(*first).status == 0, "bert's key is there")
     lab.wait_for(lambda: "for bert" in read(bert), "bert has read it")
     bert.kill()
-    lab.wait_for(lambda: anna.status_of("bert") == "dead", "bert is gone")
+    anna.wait_to_see("bert", "dead")
     for text in ("secret one", "secret two"):
         anna.say(text, room="@bert")
     shutil.rmtree(bert.data)
-    bert.begin()
-    bert.wait_until_up()
-    lab.wait_for(
-        lambda: "2 messages to the old key" in str(anna.status()["warnings"]),
-        "anna is told",
-    )
-    lab.wait_for(
-        lambda: "new key" in anna.asked("say", "@bert", "is it you?").errors,
-        "the first message is refused with the reason",
-    )
+    bert.start()
+    lab.wait_for(lambda: "2 messages to the old key" in str(anna.status()["warnings"]))
+    # The first message is refused, with the reason.
+    lab.wait_for(lambda: "new key" in anna.asked("say", "@bert", "is it you?").errors)
     anna.say("it is you", room="@bert")
     lab.wait_for(lambda: "it is you" in read(bert), "the new one reads that")
     assert not {"for bert", "secret one", "secret two"} & read(bert)
-
-
-def keys_of(node: Node) -> list[str]:
-    return list(json.loads((node.data / "keyring.json").read_text(encoding="ascii")))
 
 
 def test_a_new_key_that_is_copied_shuts_out_who_stole_the_old(lab: Lab) -> None:
@@ -131,10 +113,10 @@ def test_a_new_key_that_is_copied_shuts_out_who_stole_the_old(lab: Lab) -> None:
     stolen, gossiped, copied = (fresh_key() for _ in range(3))
     lab.give_key(stolen, "anna", "ben", "thief")
     anna, ben, thief = lab.cluster("anna", "ben", "thief")
-
+    ring = thief.data / "keyring.json"
     ran = anna.command_line("keys", "install", gossiped)
     assert "if the old one was stolen, copy a new key ring" in ran.errors
-    lab.wait_for(lambda: gossiped in keys_of(thief), "the thief has been told")
+    lab.wait_for(lambda: gossiped in ring.read_text(), "the thief has been told")
 
     for node in (anna, ben):  # one after the other, while the thief listens
         assert node.stop() == 0
@@ -147,5 +129,5 @@ def test_a_new_key_that_is_copied_shuts_out_who_stole_the_old(lab: Lab) -> None:
     thief.restart()  # it dials all that it remembers
     lab.wait_for(lambda: "another cluster key" in thief.said(), "nobody lets it in")
     assert "thief" not in anna.names("alive") | ben.names("alive")
-    assert copied not in keys_of(thief)
+    assert copied not in ring.read_text()
     assert thief.texts() == []

@@ -4,18 +4,17 @@ What commands printed: of one that has ended, and of one that goes on.
 
 import json
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 Row = dict[str, Any]
 
 
-class Ran:
+class Ran(NamedTuple):
     """A command that has ended."""
 
-    def __init__(self, status: int, output: str, errors: str) -> None:
-        self.status = status
-        self.output = output
-        self.errors = errors
+    status: int
+    output: str
+    errors: str
 
     @property
     def rows(self) -> list[Row]:

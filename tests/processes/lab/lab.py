@@ -15,7 +15,6 @@ import signal
 import socket
 import subprocess
 import tempfile
-import threading
 import time
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
@@ -23,13 +22,14 @@ from random import SystemRandom
 from typing import IO
 
 from tests.processes.lab.answers import Ran
-from tests.processes.lab.node import Node
+from tests.processes.lab.node import Member, Node
 from tests.processes.lab.programs import BIN, command_of, found, running, tail
 from tests.processes.lab.waiting import (
     DEADLINE_S,
     MAX_COMMAND_S,
     POLL_S,
     Found,
+    pause,
     wait_until,
 )
 
@@ -53,13 +53,13 @@ class Lab:
         self._processes: list[subprocess.Popen[bytes]] = []
         self._settings = 0
 
-    def start(self, name: str, *options: str, seeds: Sequence[Node] = ()) -> Node:
+    def start(self, name: str, *options: str, seeds: Sequence[Member] = ()) -> Node:
         """A node named *name*, up, that knows *seeds*."""
         node = self.begin(name, *options, seeds=seeds)
         node.wait_until_up()
         return node
 
-    def begin(self, name: str, *options: str, seeds: Sequence[Node] = ()) -> Node:
+    def begin(self, name: str, *options: str, seeds: Sequence[Member] = ()) -> Node:
         """A node that is being started; its folder is called *name* too."""
         given = [part for seed in seeds for part in ("--seed", seed.address)]
         node = Node(self, name, (*NO_FACES, *given, *options))
@@ -122,13 +122,12 @@ class Lab:
 
     def wait_for_texts(self, nodes: Sequence[Node], *texts: str) -> None:
         """Until all tell one history, which has just these *texts*, in any order."""
+        wanted = sorted(texts)
 
         def agree() -> bool:
             first, *others = (node.common_history() for node in nodes)
             by_id = {row["id"]: row["text"] for row in first}
-            has_all = sorted(by_id.values()) == sorted(texts) and len(first) == len(
-                texts
-            )
+            has_all = len(by_id) == len(first) and sorted(by_id.values()) == wanted
             return has_all and all(other == first for other in others)
 
         self.wait_for(agree, "all have all, once", 100)
@@ -136,24 +135,24 @@ class Lab:
     def wait_for(
         self,
         condition: Callable[[], Found | None],
-        what: str,
+        what: str = "",
         deadline: float = DEADLINE_S,
     ) -> Found:
         """
-        What *condition* gives, as soon as that is true; *what* names it in the
-        figures that the run prints at its end. AssertionError after *deadline*
-        seconds.
+        What *condition* gives, as soon as that is true; AssertionError after *deadline*
+        seconds. If *what* names it, it is among the figures at the end of the run.
         """
         began = time.monotonic()
-        result = wait_until(condition, what, deadline)
-        self.note(what, time.monotonic() - began)
+        result = wait_until(condition, what or "the condition", deadline)
+        if what:
+            self.note(what, time.monotonic() - began)
         return result
 
     def wait_for_each(
         self,
         several: Iterable[Found],
-        condition: Callable[[Found], bool],
-        what: str,
+        condition: Callable[[Found], object],
+        what: str = "",
         deadline: float = DEADLINE_S,
     ) -> None:
         """Until *condition* has been true of each of *several*."""
@@ -170,10 +169,9 @@ class Lab:
     ) -> None:
         """*condition* holds at every look for *seconds*."""
         ends = time.monotonic() + seconds
-        pause = threading.Event()
         while time.monotonic() < ends:
             assert condition(), f"{what}: no longer"
-            pause.wait(POLL_S * 5)
+            pause(POLL_S * 5)
 
     def run(self, *command: str, text: str | None = None) -> Ran:
         """*command* to its end, with *text* as its standard input."""

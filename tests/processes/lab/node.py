@@ -1,11 +1,11 @@
 """
-One real node, and the user who asks it things.
+One real node, the user who asks it things, and what it shares with an agent.
 """
 
 import re
 import signal
-import subprocess
 import time
+from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -23,72 +23,50 @@ UP = re.compile(r"^gossipchat up: (\S+) (\S+) api=(\S+)(.*)$", re.MULTILINE)
 FOREGROUND = ("twistd", "-n", "--pidfile=", "gossipchat")
 
 
-class Node:
-    """One node: its process, its folder, and the user who asks it things."""
+class Member(ABC):
+    """A process that is a member of a cluster: a node, or an agent of Serf."""
 
-    def __init__(self, lab: "Lab", name: str, options: Sequence[str]) -> None:
-        self.lab = lab
-        self.name = name
-        self.options = tuple(options)
-        self.data = lab.home / name
-        self.log = lab.home / f"{name}.log"
-        self.listen = f"{lab.host_of(name)}:0"
-        self._process: subprocess.Popen[bytes] | None = None
-        self._up: re.Match[str] | None = None
+    address: str
+    """HOST:PORT; of a node as it said when it came up."""
+
+    def __init__(self, lab: "Lab", name: str, log: str) -> None:
+        self.lab, self.name, self.log = lab, name, lab.home / log
         self._log_start = 0
 
-    @property
-    def process(self) -> subprocess.Popen[bytes]:
-        assert self._process is not None, f"{self.name} was never started"
-        return self._process
+    @abstractmethod
+    def command(self) -> tuple[str, ...]:
+        """What a user types to start it."""
+
+    @abstractmethod
+    def is_up(self) -> bool: ...
+
+    @abstractmethod
+    def members(self) -> dict[str, str]:
+        """The status of each, as seen from here."""
+
+    def begin(self) -> None:
+        """Start the process; it is up later."""
+        with self.log.open("ab") as log:
+            self._log_start = log.tell()
+            command = (*self.lab.inside(self.name), *self.command())
+            self.process = self.lab.spawn(*command, output=log)
+
+    def wait_until_up(self) -> None:
+        wait_until(self.is_up, f"{self.name} is up", DEADLINE_S)
+
+    def start(self) -> None:
+        self.begin()
+        self.wait_until_up()
 
     @property
     def pid(self) -> int:
         return self.process.pid
 
     @property
-    def address(self) -> str:
-        """HOST:PORT, as the node said when it came up."""
-        assert self._up is not None, f"{self.name} isn't up"
-        return self._up[2]
-
-    @property
     def where(self) -> tuple[str, int]:
-        """The same for sockets."""
+        """Its address, for sockets."""
         host, _, port = self.address.rpartition(":")
         return host, int(port)
-
-    def command(self) -> tuple[str, ...]:
-        """What a user types to start this node."""
-        own = ("--name", self.name, "--data", str(self.data), "--listen", self.listen)
-        return (*FOREGROUND, *own, *self.options)
-
-    def begin(self) -> None:
-        """Start the process; it is up later."""
-        self._up = None
-        self._log_start = self.log.stat().st_size if self.log.exists() else 0
-        with self.log.open("ab") as log:
-            command = (*self.lab.inside(self.name), *self.command())
-            self._process = self.lab.spawn(*command, output=log)
-
-    def restart(self) -> None:
-        """Start again with the same folder, at the same address; wait until up."""
-        self.listen = self.address
-        self.begin()
-        self.wait_until_up()
-
-    def wait_until_up(self) -> None:
-        """Until the line ``gossipchat up:`` is out."""
-
-        wait_until(self.is_up, f"{self.name} is up", DEADLINE_S)
-
-    def is_up(self) -> bool:
-        """Whether that line is out; AssertionError when the process ended without."""
-        ended = self.process.poll()
-        self._up = UP.search(self.said())
-        if self._up is None:
-            assert ended is None, f"{self.name} ended with {ended}: {self.said()}"
-        return self._up is not None
 
     def said(self) -> str:
         """All that this process has printed and logged."""
@@ -123,6 +101,52 @@ class Node:
             lambda: self.process.poll() is not None, f"{self.name} has ended"
         )
         return self.process.returncode
+
+    def logged(self, pattern: str = "") -> list[str]:
+        """The lines of its log, of all its starts, in which *pattern* is found."""
+        text = self.log.read_text(encoding="utf-8", errors="replace")
+        return [line for line in text.splitlines() if re.search(pattern, line)]
+
+    def names(self, status: str) -> set[str]:
+        return {name for name, has in self.members().items() if has == status}
+
+    def status_of(self, name: str) -> str | None:
+        return self.members().get(name)
+
+    def wait_to_see(self, name: str, status: str, deadline: float = DEADLINE_S) -> None:
+        what = f"{self.name} sees {name} {status}"
+        self.lab.wait_for(lambda: self.status_of(name) == status, what, deadline)
+
+
+class Node(Member):
+    """One node: its process, its folder, and the user who asks it things."""
+
+    def __init__(self, lab: "Lab", name: str, options: Sequence[str]) -> None:
+        super().__init__(lab, name, f"{name}.log")
+        self.options = tuple(options)
+        self.data = lab.home / name
+        self.listen = f"{lab.host_of(name)}:0"
+
+    def command(self) -> tuple[str, ...]:
+        own = ("--name", self.name, "--data", str(self.data), "--listen", self.listen)
+        return (*FOREGROUND, *own, *self.options)
+
+    def restart(self) -> None:
+        """Start again with the same folder, at the same address; wait until up."""
+        self.listen = self.address
+        self.start()
+
+    def is_up(self) -> bool:
+        """Whether it has said so; AssertionError when the process ended without."""
+        ended = self.process.poll()
+        if up := UP.search(self.said()):
+            self.address = up[2]
+        assert up or ended is None, f"{self.name} ended with {ended}: {self.said()}"
+        return bool(up)
+
+    def leave(self) -> None:
+        assert self.command_line("leave").status == 0
+        assert self.ended() == 0
 
     def socket(self) -> Client:
         """A connection to api.sock, cheaper than a command for each question."""
@@ -173,9 +197,12 @@ class Node:
     def ids(self, room: str = "lobby") -> list[str]:
         return [row["id"] for row in self.history(room)]
 
-    def names(self, status: str) -> set[str]:
-        """The members that this node lists as *status*."""
-        return {row["name"] for row in self.ask("members") if row["status"] == status}
+    def arrived(self, *room: str) -> list[Row]:
+        """All that was shown here, in order of arrival."""
+        return self.ask("tail", *room, "--since", "0")
+
+    def members(self) -> dict[str, str]:
+        return {row["name"]: row["status"] for row in self.ask("members")}
 
     def status(self) -> Row:
         return self.ask("status")[0]
@@ -192,9 +219,6 @@ class Node:
     def member(self, name: str) -> Row:
         """One member as seen from here; empty when unknown."""
         return next((row for row in self.ask("members") if row["name"] == name), {})
-
-    def status_of(self, name: str) -> str | None:
-        return self.member(name).get("status")
 
     def follow_members(self) -> Follower:
         """Returns when it has listed those that are known, and so misses no change."""

@@ -75,8 +75,7 @@ class WiredLab(Lab):
         node.listen = listen
         node.data.mkdir(mode=0o700)
         (node.data / "keyring.json").write_text(format_keyring_file([key]))
-        node.begin()
-        node.wait_until_up()
+        node.start()
         return node
 
     def connect(self, name: str) -> None:
@@ -134,8 +133,7 @@ class WiredLab(Lab):
         return f"port{self._machines.index(name)}"
 
     def _nft(self, script: str) -> None:
-        inside = ["ip", "netns", "exec", self._bridge, "nft", script]
-        subprocess.run(inside, check=True, capture_output=True)
+        ip("netns", "exec", self._bridge, "nft", script)
 
 
 def unused_name() -> str:

@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-from tests.processes.lab import Lab, Node
+from tests.processes.lab import Lab
 
 pytestmark = pytest.mark.processes
 
@@ -44,14 +44,9 @@ def test_what_a_stream_acknowledged_outlives_kill_9(lab: Lab) -> None:
     rows = [line for line in printed.read_text().splitlines() if line.startswith("{")]
     promised = {json.loads(row)["id"] for row in rows}
     anna.restart()
-
-    def has(node: Node) -> set[str]:
-        return {row["id"] for row in node.ask("tail", "--since", "0")}
-
-    assert promised <= has(anna)
+    assert promised <= {row["id"] for row in anna.arrived()}
     anna.say("end")
-
-    lab.wait_for(lambda: promised <= has(ben), "all promised lines have reached ben")
+    lab.wait_for(lambda: promised <= {row["id"] for row in ben.arrived()})
 
 
 @pytest.mark.daily

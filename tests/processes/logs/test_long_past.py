@@ -19,13 +19,10 @@ def test_who_joins_100000_messages_reads_the_newest_and_chats_at_once(
     lab.wait_for(old.is_up, f"a node with {lines} messages is up")
     assert old.entries() >= lines
     new = lab.start("new", seeds=[old])
-    both = {"old", "new"}
-    lab.wait_for(lambda: new.names("alive") == both, "new lists all")
+    lab.wait_for(lambda: new.names("alive") == {"old", "new"}, "new lists all")
     lab.wait_for(lambda: page(new) == page(old), "new has the newest page")
     oldest = page(new)[0]
-    lab.wait_for(
-        lambda: page(new, oldest) == page(old, oldest), "and the one before it"
-    )
+    lab.wait_for(lambda: page(new, oldest) == page(old, oldest))
     arrived = [row["n"] for row in new.ask("history", "lobby")]
     assert max(arrived) < lines * 0.9, "the newest came last"
     asked, answered = new.say("I am new here"), old.say("welcome")
@@ -54,9 +51,7 @@ def test_a_node_that_keeps_seconds_among_nodes_that_keep_all(lab: Lab) -> None:
     anna = lab.start("anna")
     ben = lab.start("ben", *short, seeds=[anna])
     shown = ben.follow("tail", "lobby")  # it remembers what ben lets go of
-    lab.wait_for(
-        lambda: anna.asked("say", "lobby", "old") and shown.rows, "ben has heard it"
-    )
+    lab.wait_for(lambda: anna.asked("say", "lobby", "old") and shown.rows)
     old = [shown.rows[0]["id"], ben.say("old, too")]
     lab.wait_for(lambda: ben.ids() == [], "ben has let go of it")
     new = ben.say("new")

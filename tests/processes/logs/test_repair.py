@@ -1,6 +1,8 @@
 """A damaged database: moved aside or mended, and fetched again from the others."""
 
 import sqlite3
+from contextlib import closing
+from typing import Any
 
 import pytest
 
@@ -18,29 +20,36 @@ def talk(*nodes: Node) -> list[str]:
     return nodes[0].ids()
 
 
+def sql(node: Node, statement: str, *values: object) -> Any:
+    """The first row of *statement*, done to the database of *node*."""
+    with closing(sqlite3.connect(node.data / "gossipchat.db")) as database, database:
+        return database.execute(statement, values).fetchone()
+
+
+def damage(node: Node, pages: slice, said: list[str]) -> list[str]:
+    """
+    Spoil these *pages* of its database. It moves that aside, tells where, and has all
+    that was *said* again, under new numbers; the ids, in the order of these.
+    """
+    last, path = arrived(node)[-1][0], node.data / "gossipchat.db"
+    node.stop()
+    content = bytearray(path.read_bytes())
+    for start in range(0, len(content), 4096)[pages]:
+        content[start : start + 200] = bytes(200)
+    path.write_bytes(content)
+    node.restart()
+    (aside,) = node.data.glob("gossipchat.db.damaged-*")
+    assert aside.read_bytes() == content
+    node.lab.wait_for(lambda: node.ids() == said, "all is there again")
+    assert any(str(aside) in one["what"] for one in node.status()["warnings"])
+    assert min(arrived(node))[0] > last
+    return [id for _, id in arrived(node)]
+
+
 def test_a_damaged_database_is_moved_aside_and_fetched_anew(lab: Lab) -> None:
-    """
-    Own words, too; nothing is deleted, and the user is told where it is. What comes
-    back arrives here once more: no number is given twice, and each line gets a new one.
-    """
     anna, ben = lab.cluster("anna", "ben")
     said = talk(anna, ben)
-    last, _ = arrived(ben)[-1]
-    ben.stop()
-    path = ben.data / "gossipchat.db"
-    content = bytearray(path.read_bytes())
-    for page in range(2, len(content) // 4096, 2):
-        content[page * 4096 : page * 4096 + 200] = bytes(200)
-    path.write_bytes(content)
-    ben.restart()
-    (aside,) = ben.data.glob("gossipchat.db.damaged-*")
-    assert aside.read_bytes() == content
-    lab.wait_for(lambda: ben.ids() == said, "ben has it all again")
-    once_more = arrived(ben)
-    assert sorted(identity for _, identity in once_more) == sorted(said)
-    assert min(number for number, _ in once_more) > last
-    (status,) = ben.ask("status")
-    assert any(str(aside) in warning["what"] for warning in status["warnings"])
+    assert sorted(damage(ben, slice(2, None, 2), said)) == sorted(said)
     again = ben.say("well again")
     assert again not in said
     lab.wait_for(lambda: again in anna.ids(), "anna hears ben")
@@ -50,22 +59,9 @@ def test_what_nobody_else_holds_is_read_from_the_damaged_database(lab: Lab) -> N
     """An index has rotted: all that was said is there, and goes to whoever comes."""
     ann = lab.start("ann")
     said = [ann.say(f"alone {number}") for number in range(5)]
-    last, _ = arrived(ann)[-1]
-    ann.stop()
-    path = ann.data / "gossipchat.db"
-    database = sqlite3.connect(path)
-    ((root,),) = database.execute(
-        "SELECT rootpage FROM sqlite_schema WHERE name = 'entries_by_order'"
-    )
-    database.close()
-    content = bytearray(path.read_bytes())
-    content[(root - 1) * 4096 : (root - 1) * 4096 + 200] = bytes(200)
-    path.write_bytes(content)
-    ann.restart()
-    assert len(list(ann.data.glob("gossipchat.db.damaged-*"))) == 1
-    lab.wait_for(lambda: ann.ids() == said, "all is there again")
-    assert [identity for _, identity in arrived(ann)] == said
-    assert min(number for number, _ in arrived(ann)) > last
+    index = "SELECT rootpage FROM sqlite_schema WHERE name = 'entries_by_order'"
+    (root,) = sql(ann, index)
+    assert damage(ann, slice(root - 1, root), said) == said
     ben = lab.start("ben", seeds=[ann])
     lab.wait_for(lambda: ben.ids() == said, "and comes to ben")
 
@@ -76,14 +72,9 @@ def test_a_run_that_has_rotted_is_mended_while_the_node_runs(lab: Lab) -> None:
     said = talk(anna, ben)
     before = arrived(ben)
     ben.stop()
-    database = sqlite3.connect(ben.data / "gossipchat.db")
-    n, encoded = database.execute(
-        "SELECT n, encoded FROM runs ORDER BY n DESC LIMIT 1"
-    ).fetchone()
+    n, encoded = sql(ben, "SELECT n, encoded FROM runs ORDER BY n DESC LIMIT 1")
     rotten = encoded[:-1] + bytes([encoded[-1] ^ 4])
-    with database:
-        database.execute("UPDATE runs SET encoded = ? WHERE n = ?", (rotten, n))
-    database.close()
+    sql(ben, "UPDATE runs SET encoded = ? WHERE n = ?", rotten, n)
     ben.restart()
     lab.wait_for(lambda: "were damaged on disk" in ben.said(), "it is found")
     lab.wait_for(lambda: ben.entries() == anna.entries(), "ben has it all again")
@@ -94,4 +85,4 @@ def test_a_run_that_has_rotted_is_mended_while_the_node_runs(lab: Lab) -> None:
 
 def arrived(node: Node) -> list[tuple[int, str]]:
     """What was shown here, in order of arrival."""
-    return [(row["n"], row["id"]) for row in node.ask("tail", "--since", "0")]
+    return [(row["n"], row["id"]) for row in node.arrived()]

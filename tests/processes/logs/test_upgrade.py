@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.processes.lab import Lab, Node
+from tests.processes.lab import Lab
 
 pytestmark = pytest.mark.processes
 
@@ -15,39 +15,22 @@ SETTINGS = "[chat]\nsay_rate = 0\n[membership]\nquorum_window = 15\n"
 
 def test_five_nodes_are_upgraded_one_by_one_while_people_talk(lab: Lab) -> None:
     nodes = lab.cluster("a", "b", "c", "d", "e", options=lab.settings(SETTINGS))
-    said: list[str] = []
+    said, old, tail = [], nodes[-1], ("tail", "--since", "0")
     for node in nodes:
-        said.extend(upgrade(node, [other for other in nodes if other is not node]))
+        lab.before[node.name] = ("env", f"PYTHONPATH={LATER}")
+        node.listen = node.address
+        for step in (node.process.terminate, node.begin, node.wait_until_up):
+            if step == node.begin:
+                assert node.ended() == 0
+            step()
+            for other in (one for one in nodes if one is not node):
+                said.append(other.say(f"waiting for {node.name}"))
+                assert other.names("dead") <= {node.name}
         lab.wait_for_all_alive(nodes)
         node.say("tea or coffee?", "polls")
         said.extend(each.say(f"{node.name} is upgraded") for each in nodes)
-        lab.wait_for_each(
-            nodes, lambda each: sorted(each.ids()) == sorted(said), "all have all", 60
-        )
+        lab.wait_for_each(nodes, lambda n: sorted(n.ids()) == sorted(said), deadline=60)
         if node is nodes[0]:
-            old = nodes[-1]
-            poll, tail = "(poll) tea or coffee?", ("tail", "--since", "0")
-            lab.wait_for(lambda: poll in old.asked(*tail).output, "the poll")  # noqa: B023
+            lab.wait_for(lambda: "(poll) tea or coffee?" in old.asked(*tail).output)
             assert old.texts("polls") == []
     assert len({tuple(node.ids()) for node in nodes}) == 1
-
-
-def upgrade(node: Node, others: list[Node]) -> list[str]:
-    """Start *node* again as the later version; the ids of what *others* said."""
-    lab, said = node.lab, []
-
-    def talk() -> None:
-        for other in others:
-            said.append(other.say(f"waiting for {node.name}"))
-            assert other.names("dead") <= {node.name}
-
-    node.process.terminate()
-    talk()
-    assert node.ended() == 0
-    lab.before[node.name] = ("env", f"PYTHONPATH={LATER}")
-    node.listen = node.address
-    node.begin()
-    talk()
-    node.wait_until_up()
-    talk()
-    return said

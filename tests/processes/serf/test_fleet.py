@@ -6,12 +6,10 @@ from base64 import b64decode
 
 import pytest
 
-from tests.processes.lab import Lab, Node
-from tests.processes.lab.lab import NO_FACES
+from tests.processes.lab import NO_FACES, Lab, Node, loopback_host
 from tests.processes.lab.serf import (
     EXCHANGES_S,
     Agent,
-    Agents,
     fresh_key,
     wait_until_whole,
 )
@@ -19,8 +17,8 @@ from tests.processes.lab.serf import (
 pytestmark = pytest.mark.processes
 
 HANDLERS = (
-    'query:who=read -r word; echo "$word $SERF_SELF_NAME $SERF_TAG_ROLE"',
-    'user:deploy=cat >> "$SERF_SELF_NAME.deployed"',
+    '--event-handler=query:who=read -r it; echo "$it $SERF_SELF_NAME $SERF_TAG_ROLE"',
+    '--event-handler=user:deploy=cat >> "$SERF_SELF_NAME.deployed"',
 )
 ROLES = {"m1": "web", "m2": "web", "m3": "db", "m4": "db", "m5": "cache"}
 
@@ -28,43 +26,33 @@ ROLES = {"m1": "web", "m2": "web", "m3": "db", "m4": "db", "m5": "cache"}
 class Fleet:
     """Machines with one key, each with an agent or a node, or for a moment neither."""
 
-    def __init__(self, lab: Lab, agents: Agents) -> None:
+    def __init__(self, lab: Lab) -> None:
         self.lab = lab
-        self.agents = agents
         self.running: dict[str, Agent | Node] = {}
-        self.addresses: dict[str, str] = {}
+        self.addresses = {name: f"{loopback_host()}:7946" for name in ROLES}
         self.deployed: list[str] = []
         ring = json.dumps([fresh_key()])
         for name in ROLES:
             (lab.home / f"{name}.keys").write_text(ring)
 
     def start_agent(self, name: str) -> None:
-        self.running[name] = agent = self.agents.start(
-            *(name, f"-keyring-file={name}.keys", f"-tag=role={ROLES[name]}"),
-            *(f"-event-handler={one}" for one in HANDLERS),
-            *(f"-join={one.address}" for one in self.running.values()),
-            address=self.addresses.get(name),
-        )
-        self.addresses[name] = agent.address
+        own = f"-keyring-file={name}.keys", f"-tag=role={ROLES[name]}", *HANDLERS
+        seeds = [f"-join={one.address}" for one in self.running.values()]
+        where = self.addresses[name]
+        self.running[name] = Agent(self.lab, name, *own, *seeds, address=where)
 
     def start_node(self, name: str, *more: str) -> None:
-        options = (
-            *(*NO_FACES, *more, f"--keyring={name}.keys", f"--tag=role={ROLES[name]}"),
-            *(f"--event-handler={one}" for one in HANDLERS),
-            f"--seed={next(iter(self.running.values())).address}",
-        )
-        self.running[name] = node = Node(self.lab, name, options)
+        own = f"--keyring={name}.keys", f"--tag=role={ROLES[name]}", *HANDLERS
+        seed = f"--seed={next(iter(self.running.values())).address}"
+        self.running[name] = node = Node(self.lab, name, (*NO_FACES, *more, *own, seed))
         node.listen = self.addresses[name]
-        node.begin()
-        node.wait_until_up()
+        node.start()
 
     def leave(self, name: str) -> None:
         one = self.running.pop(name)
         one.ask("leave")
-        if isinstance(one, Agent):
-            self.lab.wait_for(lambda: not one.running, "the agent has ended")
-        else:
-            assert one.ended() == 0
+        assert one.ended() == 0 or isinstance(one, Agent)
+        self.all_answer()
 
     def all_answer(self) -> None:
         """Whether an agent asks or a node. Serf promises no answer: some ask again."""
@@ -75,8 +63,8 @@ class Fleet:
 
     def all_deploy(self, version: str) -> None:
         """Each handler runs once for it, and for nothing older again."""
-        sender = next(iter(self.running.values()))
-        sender.ask("event", "deploy", version)
+        self.all_answer()
+        next(iter(self.running.values())).ask("event", "deploy", version)
         self.deployed.append(version)
         self.lab.wait_for_each(
             ROLES,
@@ -92,11 +80,8 @@ def answers(asker: Agent | Node, seconds: int) -> dict[str, str]:
         told = json.loads(ran.output)["Responses"]
     else:
         replies = asker.ask("query", "who", "hello", f"--timeout={seconds}")
-        told = {
-            one["from"]: b64decode(one["payload"]).decode()
-            for one in replies
-            if not one["ack"]
-        }
+        said = [one for one in replies if not one["ack"]]
+        told = {one["from"]: b64decode(one["payload"]).decode() for one in said}
     return {name: text.strip() for name, text in told.items() if name}
 
 
@@ -106,24 +91,17 @@ def rows(lab: Lab, name: str) -> list[str]:
 
 
 @pytest.mark.minute
-def test_five_agents_are_replaced_one_by_one_and_one_goes_back(
-    lab: Lab, agents: Agents
-) -> None:
-    fleet = Fleet(lab, agents)
+def test_five_agents_are_replaced_one_by_one_and_one_goes_back(lab: Lab) -> None:
+    fleet = Fleet(lab)
     for name in ROLES:
         fleet.start_agent(name)
-    fleet.all_answer()
     fleet.all_deploy("first")
     for name, role in ROLES.items():
         fleet.leave(name)
-        fleet.all_answer()
         fleet.start_node(name, *["--no-chat"] * (role != "db"))
-        fleet.all_answer()
         fleet.all_deploy(f"after {name}")
     fleet.leave("m3")
-    fleet.all_answer()
     fleet.start_agent("m3")
-    fleet.all_answer()
     fleet.all_deploy("last")
 
 
@@ -133,11 +111,11 @@ echo $told >> "$SERF_SELF_NAME.told"
 """
 
 
-def test_a_handler_is_told_what_an_agent_tells_it(lab: Lab, agents: Agents) -> None:
+def test_a_handler_is_told_what_an_agent_tells_it(lab: Lab) -> None:
     (lab.home / "record").write_text(RECORD)
     same = ("--tag=role=web", "--tag=a-b.ü=x y", "--event-handler=sh record")
-    agent = agents.start("agent", *same)
-    node = lab.start("node", *same, "--seed", agent.address)
+    agent = Agent(lab, "agent", *same)
+    node = lab.start("node", *same, seeds=[agent])
 
     def told(name: str, pattern: str) -> list[str]:
         return [row for row in rows(lab, f"{name}.told") if re.search(pattern, row)]
@@ -156,7 +134,7 @@ def test_a_handler_is_told_what_an_agent_tells_it(lab: Lab, agents: Agents) -> N
     agent.ask("query", "-timeout=1s", "load", "now\n")
     assert len(both("NAME=load")) == 1
     seeds = (f"-join={agent.address}", f"-join={node.address}")
-    third = agents.start("third", "-tag=role=a\tb", *seeds)
+    third = Agent(lab, "third", "-tag=role=a\tb", *seeds)
     assert len(both("member-join.*third")) == 1
     third.ask("tags", "-set", "role=db")
     assert len(both("member-update.*third")) == 1

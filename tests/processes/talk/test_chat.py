@@ -26,7 +26,7 @@ def screen(lab: Lab, friend: Node) -> Iterator[Screen]:
         *NO_FACES,
     )
     opened = Screen(lab, *command)
-    lab.wait_for(lambda: friend.status_of("me") == "alive", "the friend sees me")
+    friend.wait_to_see("me", "alive")
     yield opened
     opened.close()
 
@@ -60,7 +60,7 @@ def test_what_is_typed_arrives_and_leaving_ends_the_node_that_was_started(
     screen.type(":q")
     assert screen.ended() == 0
     lab.wait_for(lambda: not any(map(running, nodes)), "the child has ended")
-    lab.wait_for(lambda: friend.status_of("me") == "left", "the friend sees me left")
+    friend.wait_to_see("me", "left")
     assert (lab.home / "me" / "node.log").exists()
 
 
@@ -80,7 +80,7 @@ def test_the_node_of_a_killed_terminal_ends_when_the_last_one_has_gone(
     assert all(map(running, nodes))
     other.type(":q")
     lab.wait_for(lambda: not any(map(running, nodes)), "the child has ended")
-    lab.wait_for(lambda: friend.status_of("me") == "left", "the friend sees me left")
+    friend.wait_to_see("me", "left")
 
 
 def test_leaving_keeps_a_node_that_was_there(lab: Lab, friend: Node) -> None:

@@ -1,7 +1,6 @@
 """The full-screen terminal in tmux, which has its own mind about how wide emoji are."""
 
 import shutil
-from collections.abc import Iterator
 from contextlib import closing
 
 import pytest
@@ -22,30 +21,24 @@ HOSTILE = (
 )
 
 
-@pytest.fixture(params=[(80, 24), (50, 12), (200, 50)], ids=str)
-def screen(lab: Lab, request: pytest.FixtureRequest) -> Iterator[Tmux]:
-    """Somebody who looks at what was said to trouble screens."""
+@pytest.mark.parametrize("size", [(80, 24), (50, 12), (200, 50)], ids=str)
+def test_bars_and_input_stay_whatever_is_said(lab: Lab, size: tuple[int, int]) -> None:
+    """Nothing scrolls, moves them, or looks like another one's line."""
     node = lab.start("node", "--nick", "nina")
     for text in HOSTILE:
         node.say(text)
-    opened = Tmux(lab, node, request.param)
-    yield opened
-    opened.close()
-
-
-def test_bars_and_input_stay_whatever_is_said(screen: Tmux) -> None:
-    """Nothing scrolls, moves them, or looks like another one's line."""
-    screen.wait_for("you are nina")
-    for text in ("plain", HOSTILE[0][:40], "last"):
-        screen.type(text)
-    screen.wait_for("<nina> last")
-    rows = screen.rows
-    assert rows[0].startswith(" #lobby")
-    assert rows[-2].startswith(" 1 #lobby") and rows[-2].endswith("alone")
-    assert rows[-1].startswith("#lobby>")
-    assert not [row for row in rows if row.startswith("12:03 <anna>")]
-    screen.type("/quit")
-    screen.wait_for("left with 0")
+    with closing(Tmux(lab, node, size)) as screen:
+        screen.wait_for("you are nina")
+        for text in ("plain", HOSTILE[0][:40], "last"):
+            screen.type(text)
+        screen.wait_for("<nina> last")
+        rows = screen.rows
+        assert rows[0].startswith(" #lobby")
+        assert rows[-2].startswith(" 1 #lobby") and rows[-2].endswith("alone")
+        assert rows[-1].startswith("#lobby>")
+        assert not [row for row in rows if row.startswith("12:03 <anna>")]
+        screen.type("/quit")
+        screen.wait_for("left with 0")
 
 
 def test_a_paste_arrives_whole_though_the_node_restarts_under_it(lab: Lab) -> None:

@@ -13,31 +13,19 @@ from tests.processes.lab import Lab, Node
 pytestmark = pytest.mark.processes
 
 
-def leave(node: Node) -> None:
-    assert node.command_line("leave").status == 0
-    assert node.ended() == 0
-
-
-@pytest.mark.parametrize(
-    ("go", "status"), [(leave, "left"), (Node.kill, "dead")], ids=["leaves", "dies"]
-)
+@pytest.mark.parametrize(("go", "status"), [(Node.leave, "left"), (Node.kill, "dead")])
 def test_when_the_first_node_quits_all_others_stay_one_network(
     lab: Lab, go: Callable[[Node], None], status: str
 ) -> None:
     """And a newcomer joins by any of them, and learns what the first one said."""
     first, ben, cleo = lab.cluster("first", "ben", "cleo")
     first.say("from the first")
-    lab.wait_for(
-        lambda: ben.texts() == cleo.texts() == ["from the first"], "the first is heard"
-    )
+    lab.wait_for(lambda: ben.texts() == cleo.texts() == ["from the first"])
     go(first)
     ben.say("and now?")
     lab.wait_for(lambda: "and now?" in cleo.texts(), "the others talk")
-    lab.wait_for(
-        lambda: ben.status_of("first") == cleo.status_of("first") == status,
-        f"both list the first as {status}",
-        60,
-    )
+    for node in (ben, cleo):
+        node.wait_to_see("first", status, 60)
     newcomer = lab.start("newcomer", seeds=[cleo])
     lab.wait_for_all_alive([ben, cleo, newcomer])
     history = ["from the first", "and now?"]
@@ -63,13 +51,9 @@ def test_in_a_chain_whose_middle_is_killed_both_ends_talk_on(lab: Lab) -> None:
     said = {"the last that c saw", "a to e", "e to a"}
     a.say("a to e")
     e.say("e to a")
-    lab.wait_for_each(
-        watching, lambda seen: set(seen.texts) == said, "all four have heard both ends"
-    )
+    lab.wait_for_each(watching, lambda seen: set(seen.texts) == said)
     assert all(len(watcher.texts) == len(said) for watcher in watching)
-    lab.wait_for_each(
-        rest, lambda node: node.status_of("c") == "dead", "all list c as dead", 60
-    )
+    lab.wait_for_each(rest, lambda node: node.status_of("c") == "dead", deadline=60)
     for node in (a, e):  # B and D were told of A and C alone
         node.kill()
     b.say("is anybody there?")
@@ -93,9 +77,7 @@ def test_with_links_to_several_nothing_is_shown_twice_and_nothing_circles(
     said = [f"{node.name} {line}" for line in range(10) for node in nodes]
     for node, text in zip(nodes * 10, said, strict=True):
         node.say(text)
-    lab.wait_for_each(
-        watching, lambda seen: len(seen.rows) >= len(said), "everyone has heard all"
-    )
+    lab.wait_for_each(watching, lambda seen: len(seen.rows) >= len(said))
     looks: list[int] = []
 
     def total(what: str) -> int:

@@ -21,8 +21,9 @@ pytestmark = pytest.mark.processes
 ROOM = "&family"
 
 
-def people(lab: Lab, *names: str, options: Sequence[str] = ()) -> list[Node]:
+def people(lab: Lab, count: int, *options: str) -> list[Node]:
     """A node for each, called as its user; all have heard of all."""
+    names = ("anna", "bert", "cleo", "dan", "eve")[:count]
     first = lab.start(names[0], "--nick", names[0], *options)
     rest = [lab.begin(one, "--nick", one, *options, seeds=[first]) for one in names[1:]]
     for node in rest:
@@ -35,6 +36,12 @@ def people(lab: Lab, *names: str, options: Sequence[str] = ()) -> list[Node]:
     return nodes
 
 
+def found(founder: Node, *invited: Node) -> None:
+    founder.ask("room", "family", "--private")
+    for node in invited:
+        founder.ask("invite-to", ROOM, node.name)
+
+
 def readers(node: Node, room: str = ROOM) -> dict[str, str]:
     """The rank of each member, as *node* has it."""
     ran = node.asked("room", room, "--json")
@@ -42,10 +49,8 @@ def readers(node: Node, room: str = ROOM) -> dict[str, str]:
 
 
 def said(node: Node) -> list[str]:
-    ran = node.asked("history", ROOM, "--json")
-    return [
-        row.get("edited") or row["text"] for row in ran.rows if row["kind"] == "say"
-    ]
+    rows = node.asked("history", ROOM, "--json").rows
+    return [row.get("edited") or row["text"] for row in rows if row["kind"] == "say"]
 
 
 def have(lab: Lab, nodes: Sequence[Node], *texts: str) -> None:
@@ -59,7 +64,7 @@ def carry_the_same(lab: Lab, nodes: Sequence[Node]) -> None:
 def test_three_of_five_have_a_room_through_kills_splits_and_absence(
     wired: WiredLab,
 ) -> None:
-    nodes = people(wired, "anna", "bert", "cleo", "dan", "eve", options=OPEN)
+    nodes = people(wired, 5, *OPEN)
     anna, bert, cleo, *others = nodes
     cleo.stop()
     anna.ask("room", "family", "--private", "--topic", "hushed topic")
@@ -97,12 +102,8 @@ def test_three_of_five_have_a_room_through_kills_splits_and_absence(
 
 
 def test_members_removed_on_both_sides_of_a_split_are_both_out(wired: WiredLab) -> None:
-    anna, bert, cleo, dan = nodes = people(
-        wired, "anna", "bert", "cleo", "dan", options=OPEN
-    )
-    anna.ask("room", "family", "--private")
-    for name in ("bert", "cleo", "dan"):
-        anna.ask("invite-to", ROOM, name)
+    anna, bert, cleo, dan = nodes = people(wired, 4, *OPEN)
+    found(anna, bert, cleo, dan)
     anna.ask("mode", ROOM, "+o", "bert")
     wired.wait_for_each(nodes, lambda n: readers(n).get("bert") == "operator", "ranked")
     wired.cut(["anna", "dan"], ["bert", "cleo"])
@@ -122,9 +123,8 @@ def test_members_removed_on_both_sides_of_a_split_are_both_out(wired: WiredLab) 
 
 
 def test_who_is_still_catching_up_waits_before_removing(lab: Lab) -> None:
-    anna, bert = people(lab, "anna", "bert", options=lab.unhurried())
-    anna.ask("room", "family", "--private")
-    anna.ask("invite-to", ROOM, "bert")
+    anna, bert = people(lab, 2, *lab.unhurried())
+    found(anna, bert)
     lab.wait_for(lambda: readers(bert), "bert is invited")
     anna.stop()
     bert.say_lines(["while she was away"] * 10_000, ROOM)
@@ -132,15 +132,14 @@ def test_who_is_still_catching_up_waits_before_removing(lab: Lab) -> None:
     lab.wait_for(lambda: anna.entries() > 50, "the first lines")
     anna.ask("kick", ROOM, "bert")
     carry_the_same(lab, [anna, bert])
-    kinds = [row["kind"] for row in anna.ask("tail", ROOM, "--since", "0")]
+    kinds = [row["kind"] for row in anna.arrived(ROOM)]
     assert "void" not in kinds
     assert "say" in kinds
 
 
 def test_what_is_typed_after_a_removal_does_not_overtake_it(lab: Lab) -> None:
-    anna, bert = nodes = people(lab, "anna", "bert")
-    anna.ask("room", "family", "--private")
-    anna.ask("invite-to", ROOM, "bert")
+    anna, bert = nodes = people(lab, 2)
+    found(anna, bert)
     typed = ({"do": "kick", "who": "bert", "token": "t"}, {"do": "say", "text": "phew"})
     lines = [{"v": 1, "id": id, "room": ROOM, **one} for id, one in enumerate(typed, 1)]
     with socket.socket(socket.AF_UNIX) as client:
@@ -153,7 +152,7 @@ def test_what_is_typed_after_a_removal_does_not_overtake_it(lab: Lab) -> None:
 
 
 def test_all_of_chat_works_in_a_private_room(lab: Lab) -> None:
-    anna, bert, cleo = people(lab, "anna", "bert", "cleo")
+    anna, bert, cleo = people(lab, 3)
     assert anna.asked("room", "#lobby", "--private").status != 0
     assert anna.ask("room", "ops", "--topic", "on") == [{"room": "#ops", "topic": "on"}]
     anna.ask("room", "family", "--private", "--topic", "Sunday")
@@ -194,7 +193,7 @@ def with_account(node: Node, name: str, *more: str) -> Irc:
 
 
 def test_by_irc_only_the_account_that_was_invited_has_the_room(lab: Lab) -> None:
-    home, shared = people(lab, "anna", "bert", options=("--irc", "tcp:0"))
+    home, shared = people(lab, 2, "--irc", "tcp:0")
     modern = "CAP REQ :draft/chathistory draft/message-redaction message-tags"
     anna = Irc(home, "anna")
     anna.send(
@@ -254,7 +253,7 @@ def test_by_irc_only_the_account_that_was_invited_has_the_room(lab: Lab) -> None
 @pytest.mark.xdist_group("browser")
 @pytest.mark.skipif(shutil.which("tmux") is None, reason="there is no tmux")
 def test_a_page_and_a_terminal_share_private_rooms(lab: Lab) -> None:
-    anna, bert, _ = people(lab, "anna", "bert", "cleo", options=PAGE)
+    anna, bert, _ = people(lab, 3, *PAGE)
     with browsers(anna) as (page,), closing(Tmux(lab, bert, (100, 30))) as screen:
         page.click("button.private")
         page.type("input[name=room]", "family" + Keys.ENTER)
@@ -318,13 +317,8 @@ def test_a_page_and_a_terminal_share_private_rooms(lab: Lab) -> None:
 def test_all_faces_take_back_what_does_not_count_and_offer_to_repeat_it(
     lab: Lab,
 ) -> None:
-    options = (*PAGE, "--irc", "tcp:0")
-    anna, bert, cleo, dan = nodes = people(
-        lab, "anna", "bert", "cleo", "dan", options=options
-    )
-    anna.ask("room", "family", "--private")
-    anna.ask("invite-to", ROOM, "bert")
-    anna.ask("invite-to", ROOM, "cleo")
+    anna, bert, cleo, dan = nodes = people(lab, 4, *PAGE, "--irc", "tcp:0")
+    found(anna, bert, cleo)
     lab.wait_for_each([bert, cleo], lambda node: len(readers(node)) == 3, "invited")
     for node in nodes[1:]:
         node.kill()

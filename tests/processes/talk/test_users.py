@@ -22,22 +22,16 @@ def test_who_talks_is_seen_everywhere_and_comes_back_with_the_node(lab: Lab) -> 
     terminal = Screen(lab, "gossipchat", "chat", "--data", str(ann.data))
     lab.wait_for(lambda: users(bob) == [("ann", "ann")], "the other sees who logs in")
     # a batch a second: who logs in and joins at once is in no room for that long
-    where = "the other sees where they are"
-    lab.wait_for(lambda: bob.ask("users")[0]["rooms"] == ["#lobby"], where)
+    lab.wait_for(lambda: bob.ask("users")[0]["rooms"] == ["#lobby"])
     (row,) = bob.ask("users")
     assert (row["rooms"], row["away"], row["reachable"]) == (["#lobby"], None, True)
     bob.say("hello", "garden")
     terminal.type("/join garden")
     terminal.type("/away tea")
-    lab.wait_for(
-        lambda: bob.ask("users")[0]["away"] == "tea", "the other sees who is away"
-    )
+    lab.wait_for(lambda: bob.ask("users")[0]["away"] == "tea")
     lab.wait_for(lambda: len(users(ann)) == 2, "who speaks is seen")
     counts = {"#garden": 2, "#lobby": 1}
-    lab.wait_for(
-        lambda: {room["room"]: room["users"] for room in ann.ask("rooms")} == counts,
-        "rooms count who is in them",
-    )
+    lab.wait_for(lambda: {x["room"]: x["users"] for x in ann.ask("rooms")} == counts)
     bob.kill()
     lab.wait_for(lambda: users(ann) == [("ann", "ann")], "a dead node's user is gone")
     bob.restart()
@@ -58,11 +52,8 @@ def test_what_a_user_does_is_seen_at_once_here_and_soon_elsewhere(lab: Lab) -> N
     news = bob.follow("users")
     with ann.socket() as zoe, ann.socket() as other:
 
-        def zoes() -> list[Row]:
-            return [row for row in other.stream("users") if row["nick"] == "zoe"]
-
         def seen() -> Row:
-            (row,) = zoes()
+            (row,) = [row for row in other.stream("users") if row["nick"] == "zoe"]
             return row
 
         zoe.ask("login", nick="zoe", real="Zoe Lee", bot=True)
@@ -72,31 +63,19 @@ def test_what_a_user_does_is_seen_at_once_here_and_soon_elsewhere(lab: Lab) -> N
         assert (seen()["rooms"], seen()["away"]) == (["#lobby"], "tea")
         lab.wait_for(lambda: bob.ask("users") == [seen()], "bob sees the same")
         assert (seen()["real"], seen()["bot"]) == ("Zoe Lee", True)
-        for do in ("say", "me", "notice"):
-            lab.wait_for(
-                lambda: bob.asked(do, "@zoe", "psst", "--nick", "b").status == 0,  # noqa: B023
-                "who never spoke can be written to",
-            )
+        lab.wait_for(lambda: bob.asked("say", "@zoe", "psst", "--nick=b").status == 0)
+        for do in ("me", "notice"):
+            bob.ask(do, "@zoe", "psst", "--nick=b")
         zoe.ask("say", room="lobby", text="hello")
         assert seen()["away"] == "tea"
         zoe.ask("part", room="lobby", text="too loud")
-        lab.wait_for(
-            lambda: seen() in bob.ask("users"), "bob sees zoe, away and in no room"
-        )
+        lab.wait_for(lambda: seen() in bob.ask("users"))
         assert (seen()["rooms"], seen()["away"]) == ([], "tea")
         zoe.ask("logout", text="good night")
-        assert zoes() == []
-
-        def private() -> list[Row]:
-            return list(other.stream("history", room="@b"))
-
-        kinds = ["private", "emote", "notice"]
-        lab.wait_for(lambda: [row["kind"] for row in private()] == kinds, "all kinds")
-
-    def last_words() -> list[str]:
-        return [row["reason"] for row in news.rows if row.get("reason")]
-
-    lab.wait_for(lambda: last_words() == ["too loud", "good night"], "bob sees zoe go")
+        assert "zoe" not in {row["nick"] for row in other.stream("users")}
+    kinds, words = ["private", "emote", "notice"], ["too loud", "good night"]
+    lab.wait_for(lambda: [row["kind"] for row in ann.history("@b")] == kinds)
+    lab.wait_for(lambda: [x["reason"] for x in news.rows if x.get("reason")] == words)
     assert "zoe" not in {row["nick"] for row in bob.ask("users")}
 
 
@@ -109,11 +88,9 @@ def test_a_clash_of_nicks_is_shown_alike_by_both(lab: Lab) -> None:
     bob.say("second")
     marked = f"zoe~{bob.status()['id'][:4]}"
     expected = [("zoe", "ann"), (marked, "bob")]
-    lab.wait_for_each(
-        [ann, bob], lambda node: users(node) == expected, "both show the clash alike"
-    )
+    lab.wait_for_each([ann, bob], lambda node: users(node) == expected)
+    lab.wait_for_each([ann, bob], lambda node: len(node.history()) == 2)
     for node in (ann, bob):
-        lab.wait_for(lambda: len(node.history()) == 2, "both have both lines")  # noqa: B023
         text = node.command_line("history", "lobby").output
         assert "<zoe> first" in text
         assert f"<{marked}> second" in text
@@ -122,8 +99,7 @@ def test_a_clash_of_nicks_is_shown_alike_by_both(lab: Lab) -> None:
 
 def test_a_receipt_counts_who_has_a_message(lab: Lab) -> None:
     """3/3 once all have it; 2/3 with one down; 3/3 again after."""
-    nodes = lab.cluster("ann", "bob", "carl")
-    ann, bob, carl = nodes
+    ann, bob, carl = nodes = lab.cluster("ann", "bob", "carl")
     first = ann.say("does everybody read this")
     lab.wait_for_each(nodes, lambda node: len(node.history()) == 1, "all have it")
 
@@ -132,13 +108,11 @@ def test_a_receipt_counts_who_has_a_message(lab: Lab) -> None:
         return sorted(row["have"]), row["of"]
 
     all_have = ["ann", "bob", "carl"], 3
-    for node in nodes:
-        lab.wait_for(lambda: have(node, first) == all_have, "the receipt is 3/3")  # noqa: B023
+    lab.wait_for_each(nodes, lambda node: have(node, first) == all_have, "3/3", 120)
     carl.kill()
     second = bob.say("and this")
     lab.wait_for(lambda: len(ann.history()) == 2, "the others have it")
-    two_have = ["ann", "bob"], 3
-    lab.wait_for(lambda: have(ann, second) == two_have, "the receipt is 2/3")
+    lab.wait_for(lambda: have(ann, second) == (["ann", "bob"], 3), "2/3")
     carl.restart()
     lab.wait_for(lambda: have(ann, second) == all_have, "the receipt is 3/3 again")
 
