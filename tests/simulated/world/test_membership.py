@@ -142,40 +142,24 @@ def test_who_was_killed_has_its_name_again_at_another_address(seed: int) -> None
 
 
 @seeds(3)
-def test_who_comes_second_goes_on_under_another_name(seed: int) -> None:
-    """And has its name as soon as it is free."""
-    world = cluster(seed, size=5)
-    first = world.nodes["n2"]
-    namesake = start_namesake(world, "n2")
-    second = f"n2-{namesake.key.hex()[:4]}"
-    assert world.wait(lambda: world.all_hold(ALIVE, second), 10.0)
-    assert has_name(first)
-    world.run(30)
-    assert has_name(first)
-    assert all(
-        (m := one.member("n2")) and m.key == first.key for one in world.living[:5]
-    )
+@pytest.mark.parametrize(("size", "name"), [(5, "n2"), (1, "n0"), (2, "n0"), (5, "n0")])
+def test_who_comes_second_waits_for_the_name(seed: int, size: int, name: str) -> None:
+    """The second is the one that joins, however young the other one is."""
+    world = cluster(seed, size)
+    first, others = world.nodes[name], world.living
+    namesake = start_namesake(world, name)
+    second = f"{name}-{namesake.key.hex()[:4]}"
+    assert world.wait(lambda: world.all_hold(ALIVE, second), 5 if name == "n0" else 10)
+    assert has_name(first, others if name == "n0" else ())
+    for _ in range(2):
+        world.run(15)
+        assert has_name(first) and first.running.membership.name == name
+    assert all((m := one.member(name)) and m.key == first.key for one in others)
     assert "n0" in {who for _, who, _ in world.told(Warned)}
-    world.crash("n2")
+    world.crash(name)
     assert world.wait(lambda: has_name(namesake), 15.0)
     world.run(20)
-    assert world.nodes["n0"].holds(second) is None
-
-
-@seeds(3)
-@pytest.mark.parametrize("size", [1, 2, 5])
-def test_who_has_just_started_keeps_its_name_from_who_joins_by_it(
-    seed: int, size: int
-) -> None:
-    """The newcomer is the one that joins, however young the other one is."""
-    world = cluster(seed, size)
-    first = world.nodes["n0"]
-    namesake = start_namesake(world, "n0")
-    second = f"n0-{namesake.key.hex()[:4]}"
-    assert world.wait(lambda: world.all_hold(ALIVE, second), 5.0)
-    world.run(15)
-    assert has_name(first)
-    assert str(first.running.membership.name) == "n0"
+    assert world.living[0].holds(second) is None
 
 
 @seeds(3)

@@ -19,9 +19,7 @@ def all_have(world: World, *names: str) -> Callable[[], bool]:
 
     def holds() -> bool:
         said = {id for node in world.nodes.values() for id in node.answers.values()}
-        return all(
-            {id for id, _ in world.nodes[name].history()} >= said for name in names
-        )
+        return all(said <= dict(world.nodes[name].history()).keys() for name in names)
 
     return holds
 
@@ -82,7 +80,7 @@ def test_a_late_joiner_gets_the_history_about_once(seed: int) -> None:
     """It pulls each range from one link; its neighbours don't push what is past."""
     small = ReplicationConfig(cache_bytes=20_000, max_wanted_bytes=40_000)
     world = cluster(seed, size=4, replication_config=small if seed % 2 else None)
-    talk(world, list(world.nodes), 60, pause=0.002)
+    talk(world, world.nodes, 60, pause=0.002)
     world.run(3)
     joiner = world.start("joiner", ["n0"])
     assert world.wait(all_have(world, "joiner"), 10)
@@ -153,7 +151,7 @@ def test_a_flood_slows_its_author_alone(seed: int) -> None:
 def test_a_lying_neighbour_only_delays(seed: int) -> None:
     """What it claims and does not send is asked of another after a while."""
     world = cluster(seed, size=3)
-    talk(world, list(world.nodes), 15)
+    talk(world, world.nodes, 15)
     world.run(2)
     feeds = world.nodes["n0"].disk.feeds().values()
     claims = tuple(
