@@ -78,7 +78,7 @@ class Stranger:
 
     def swap(self, where: str, *nodes: NodeState) -> Message:
         """What *where* answers to a join that lists *nodes*."""
-        with socket.create_connection(split_host_port(where), 60) as stream:
+        with socket.create_connection(split_host_port(where), DEADLINE_S) as stream:
             stream.sendall(encode_stream(PushPull(True, nodes), self._keyring))
             reader = StreamReader(self._keyring, answering=True)
             while not reader.feed(data := stream.recv(65536)):
@@ -87,7 +87,7 @@ class Stranger:
 
     def say(self, where: str, message: Message) -> None:
         """A stream to *where* that wants no answer."""
-        with socket.create_connection(split_host_port(where), 60) as stream:
+        with socket.create_connection(split_host_port(where), DEADLINE_S) as stream:
             stream.sendall(encode_stream(message, self._keyring))
 
 

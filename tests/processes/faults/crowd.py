@@ -20,8 +20,9 @@ from gossipchat.net.links import exporter, make_context, prove, raw_key
 from gossipchat.types import AuthorKey, FeedId, NodeName
 from gossipchat.wire import frames
 from gossipchat.wire.keyring import KeyRing
-from gossipchat.wire.memberlist import OUR_VSN, Ack, Ping
+from gossipchat.wire.memberlist import OUR_VSN, Ack, Ping, PushPull
 from gossipchat.wire.serf import encode_tags
+from gossipchat.wire.streams import encode_stream
 from tests.interop.stranger import Stranger
 from tests.processes.lab import Node
 
@@ -57,6 +58,14 @@ class Crowd(Stranger):
             name = NodeName(f"crowd-{number}")
             meta = encode_tags({TAG: identity_tag(own, name, b"")})
             self.states.append(self.member(name, OUR_VSN, meta))
+
+    def join(self, node: Node) -> None:
+        """Tell *node* of all of them; a busy one need not answer."""
+        told = PushPull(join=True, nodes=tuple(self.states))
+        with socket.create_connection(node.where, timeout=60) as stream:
+            stream.sendall(encode_stream(told, self._keyring))
+            while stream.recv(65536):
+                pass
 
     def answer(self, over: threading.Event) -> None:
         while not over.is_set():

@@ -98,7 +98,7 @@ def test_a_crowd_of_made_up_members_parts_nobody(lab: Lab) -> None:
         attack.enter_context(meanwhile(partial(outsiders, honest, 1500)))
         with meanwhile(crowd.answer):
             for node in honest:
-                crowd.swap(node.address, *crowd.states)
+                crowd.join(node)
             # in any state: who answers one ping late is suspected, and never refutes
             lab.wait_for_each(honest, lambda one: len(one.members()) > 3000, "met", 100)
             links = (socket.create_connection(honest[0].where) for _ in range(20))
