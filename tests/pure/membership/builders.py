@@ -1,12 +1,10 @@
-"""What the membership tests are not about: a node under a clock of its own, and its
-peers."""
+"""What membership's tests are not about: a node under its own clock, and its peers."""
 
-from collections.abc import Iterable
 from dataclasses import replace
 from heapq import heappop, heappush
 from itertools import count
 from random import Random
-from typing import TypeVar, cast
+from typing import Any, TypeVar, cast
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
@@ -20,46 +18,24 @@ from gossipchat.effects import (
     TimerFired,
     Warned,
 )
-from gossipchat.membership.config import MembershipConfig
-from gossipchat.membership.events import (
-    Effect,
-    Event,
-    Member,
-    MemberChanged,
-    OpenStream,
-    PacketReceived,
-    Remembered,
-    SendPacket,
-    Status,
-    StreamReceived,
-)
+from gossipchat.membership import events
+from gossipchat.membership.config import DAY, MembershipConfig
+from gossipchat.membership.events import OpenStream, Status
 from gossipchat.membership.identity import TAG, identity_tag
 from gossipchat.membership.machine import Membership
 from gossipchat.membership.members import LocalNode
 from gossipchat.types import Address, AuthorKey, NodeName
-from gossipchat.wire.memberlist import (
-    OUR_VSN,
-    Ack,
-    Alive,
-    Dead,
-    Message,
-    NodeState,
-    Ping,
-    PushPull,
-    State,
-    Suspect,
-    UserMessage,
-    Vsn,
-    decode,
-)
+from gossipchat.wire import memberlist
+from gossipchat.wire.memberlist import Alive, NodeState, PushPull, UserMessage, Vsn
 from gossipchat.wire.serf import SerfMessage, decode_serf, encode_serf, encode_tags
 
 LAN = MembershipConfig.lan()
-ME = NodeName("me")
+PLAIN = LAN.as_memberlist()
+"""With memberlist's rules alone: what many tests are about."""
+ME, BOB, EVE = map(NodeName, ("me", "bob", "eve"))
+ALIVE, SUSPECT, DEAD, LEFT = Status
 MY_ADDRESS = Address("10.0.0.1", 7946)
 MY_SECRET = Ed25519PrivateKey.from_private_bytes(b"m" * 32)
-BOB = NodeName("bob")
-EVE = NodeName("eve")
 
 Effected = TypeVar("Effected")
 
@@ -94,24 +70,24 @@ def alive(
     name: str = BOB,
     incarnation: int = 1,
     meta: bytes = b"",
-    vsn: Vsn = OUR_VSN,
+    vsn: Vsn = memberlist.OUR_VSN,
     address: Address | None = None,
 ) -> Alive:
     where = address or address_of(name)
     return Alive(incarnation, NodeName(name), where, meta, vsn)
 
 
-def suspect(name: str = BOB, incarnation: int = 1, by: str = EVE) -> Suspect:
-    return Suspect(incarnation, NodeName(name), NodeName(by))
+def suspect(name: str = BOB, incarnation: int = 1, by: str = EVE) -> memberlist.Suspect:
+    return memberlist.Suspect(incarnation, NodeName(name), NodeName(by))
 
 
-def dead(name: str = BOB, incarnation: int = 1, by: str = EVE) -> Dead:
-    return Dead(incarnation, NodeName(name), NodeName(by))
+def dead(name: str = BOB, incarnation: int = 1, by: str = EVE) -> memberlist.Dead:
+    return memberlist.Dead(incarnation, NodeName(name), NodeName(by))
 
 
 def listed(
     name: str,
-    state: State = State.ALIVE,
+    state: memberlist.State = memberlist.State.ALIVE,
     incarnation: int = 1,
     meta: bytes = b"",
     vsn: str = "152255",
@@ -132,16 +108,63 @@ def serf(message: SerfMessage) -> UserMessage:
     return UserMessage(encode_serf(message))
 
 
+class Effects(list[events.Effect]):
+    """What a node has brought about."""
+
+    def of(self, kind: type[Effected]) -> list[Effected]:
+        return [effect for effect in self if isinstance(effect, kind)]
+
+    def notified(self, kind: type[Effected]) -> list[Effected]:
+        """The happenings of that kind."""
+        told = [effect.happening for effect in self.of(Notify)]
+        return [happening for happening in told if isinstance(happening, kind)]
+
+    def changes(self) -> list[tuple[str, Status]]:
+        members = (change.member for change in self.notified(events.MemberChanged))
+        return [(member.name, member.status) for member in members]
+
+    def warnings(self) -> list[str]:
+        return [warned.what for warned in self.notified(Warned)]
+
+    def counted(self) -> list[str]:
+        return [effect.what for effect in self.of(Count)]
+
+    def sent(self, kind: type[Effected], to: str = "") -> list[Effected]:
+        """All messages of that kind in all packets, or in those *to* that member."""
+        told = (one for at, one in self.sent_to() if not to or at == address_of(to))
+        return [message for message in told if isinstance(message, kind)]
+
+    def framed(self, kind: type[Effected]) -> list[Effected]:
+        told = (one.frame for one in self.of(SendOverLinks))
+        return [frame for frame in told if isinstance(frame, kind)]
+
+    def pushed(self) -> list[tuple[OpenStream, PushPull]]:
+        opened = self.of(OpenStream)
+        return [
+            (one, one.message) for one in opened if isinstance(one.message, PushPull)
+        ]
+
+    def sent_to(self) -> list[tuple[Address, memberlist.Message]]:
+        """Each message in each packet, with where it goes."""
+        packets = self.of(events.SendPacket)
+        return [
+            (one.to, memberlist.decode(part)) for one in packets for part in one.parts
+        ]
+
+    def serf_sent(self, kind: type[Effected]) -> list[Effected]:
+        """All of Serf's messages of that kind in all packets."""
+        told = [decode_serf(user.body) for user in self.sent(UserMessage)]
+        return [message for message in told if isinstance(message, kind)]
+
+
 class Driven:
-    """
-    One node whose timers fire as its clock is advanced; it records its effects.
-    """
+    """One node whose timers fire as its clock is advanced; it records its effects."""
 
     def __init__(
         self,
         config: MembershipConfig | None = None,
         me: LocalNode | None = None,
-        remembered: tuple[Remembered, ...] = (),
+        remembered: tuple[events.Remembered, ...] = (),
         budget: int = 1400,
         seed: int = 0,
         answered: bool = False,
@@ -153,14 +176,9 @@ class Driven:
         """What the acks of whoever is pinged there bring along."""
         self.silent: set[Address] = set()
         """Where nobody answers all the same."""
-        self.effects: list[Effect] = []
-        self.membership = Membership(
-            me or myself(),
-            config or plainly_detecting(),
-            Random(seed),
-            budget=budget,
-            remembered=remembered,
-        )
+        self.effects = Effects()
+        own = me or myself(), config or PLAIN, Random(seed)
+        self.membership = Membership(*own, budget=budget, remembered=remembered)
         self._timers: list[tuple[float, int, object]] = []
         self._order = count()
 
@@ -177,48 +195,47 @@ class Driven:
         self.effects.clear()
         return self
 
-    def feed(self, event: Event) -> list[Effect]:
+    def feed(self, event: events.Event) -> Effects:
         """What *event* brings about at once."""
-        effects = self.membership.handle(event, self.now)
-        for effect in effects:
-            if isinstance(effect, Notify) and isinstance(
-                effect.happening, HandlingFailed
-            ):
-                raise effect.happening.problem
-            if isinstance(effect, StartTimer):
-                due = self.now + effect.delay
-                heappush(self._timers, (due, next(self._order), effect.key))
+        effects = Effects(self.membership.handle(event, self.now))
+        for failed in effects.notified(HandlingFailed):
+            raise failed.problem
+        for timer in effects.of(StartTimer):
+            due = self.now + timer.delay
+            heappush(self._timers, (due, next(self._order), timer.key))
         self.effects += effects
-        if self._answered:
-            for to, message in sent_to(effects):
-                if isinstance(message, Ping) and to not in self.silent:
-                    payload = self.payloads.get(to)
-                    self.hear(Ack(message.seq_no, payload), source=to)
+        for to, message in effects.sent_to() if self._answered else ():
+            if isinstance(message, memberlist.Ping) and to not in self.silent:
+                self.hear(
+                    memberlist.Ack(message.seq_no, self.payloads.get(to)), source=to
+                )
         return effects
 
-    def hear(self, *messages: Message, source: Address | None = None) -> list[Effect]:
+    def hear(
+        self, *messages: memberlist.Message, source: Address | None = None
+    ) -> Effects:
         """A packet brings *messages*."""
         where = source or address_of(BOB)
-        return self.feed(PacketReceived(where, messages))
+        return self.feed(events.PacketReceived(where, messages))
 
-    def push(self, *nodes: NodeState, state: bytes = b"") -> list[Effect]:
+    def push(self, *nodes: NodeState, state: bytes = b"") -> Effects:
         """A push/pull brings *nodes*, and Serf's *state*."""
         theirs = PushPull(False, nodes, state)
-        return self.feed(StreamReceived("stream", address_of(BOB), theirs))
+        return self.feed(events.StreamReceived("stream", address_of(BOB), theirs))
 
     def next_sent(self, kind: type[Effected]) -> Effected:
         """Let time pass until such a message is sent."""
-        return next(one for _ in range(999) for one in sent(self.fire_next(), kind))
+        return next(one for _ in range(999) for one in self.fire_next().sent(kind))
 
-    def advance(self, seconds: float) -> list[Effect]:
+    def advance(self, seconds: float) -> Effects:
         """Let time pass and timers fire; what they bring about."""
         before, end = len(self.effects), self.now + seconds
         while self._timers and self._timers[0][0] <= end + 1e-9:
             self.fire_next()
         self.now = end
-        return self.effects[before:]
+        return Effects(self.effects[before:])
 
-    def fire_next(self) -> list[Effect]:
+    def fire_next(self) -> Effects:
         """Let time pass until one timer fires; what that brings about at once."""
         self.now, _, key = heappop(self._timers)
         return self.feed(TimerFired(key))
@@ -231,7 +248,7 @@ class Driven:
             assert self.now - start <= limit, f"{name} is still {self.status(name)}"
         return self.now - start
 
-    def member(self, name: str) -> Member:
+    def member(self, name: str) -> events.Member:
         member = self.membership.member(NodeName(name))
         assert member is not None
         return member
@@ -239,6 +256,10 @@ class Driven:
     def status(self, name: str) -> Status | None:
         member = self.membership.member(NodeName(name))
         return member.status if member is not None else None
+
+    def status_after(self, seconds: float, name: str = BOB) -> Status | None:
+        self.advance(seconds)
+        return self.status(name)
 
     def incarnation(self, name: str) -> int | None:
         member = self.membership.member(NodeName(name))
@@ -253,79 +274,7 @@ def idle(*members: str, config: MembershipConfig | None = None) -> Driven:
     return node
 
 
-def of_kind(effects: Iterable[Effect], kind: type[Effected]) -> list[Effected]:
-    return [effect for effect in effects if isinstance(effect, kind)]
-
-
-def notified(effects: Iterable[Effect], kind: type[Effected]) -> list[Effected]:
-    """The happenings of that kind."""
-    told = [effect.happening for effect in of_kind(effects, Notify)]
-    return [happening for happening in told if isinstance(happening, kind)]
-
-
-def changes(effects: Iterable[Effect]) -> list[tuple[str, Status]]:
-    return [
-        (str(change.member.name), change.member.status)
-        for change in notified(effects, MemberChanged)
-    ]
-
-
-def warnings(effects: Iterable[Effect]) -> list[str]:
-    return [warned.what for warned in notified(effects, Warned)]
-
-
-def counted(effects: Iterable[Effect]) -> list[str]:
-    return [effect.what for effect in of_kind(effects, Count)]
-
-
-def sent(
-    effects: Iterable[Effect], kind: type[Effected], to: str = ""
-) -> list[Effected]:
-    """All messages of that kind in all packets, or in those *to* that member."""
-    told = (one for at, one in sent_to(effects) if not to or at == address_of(to))
-    return [message for message in told if isinstance(message, kind)]
-
-
-def framed(effects: Iterable[Effect], kind: type[Effected]) -> list[Effected]:
-    told = (one.frame for one in of_kind(effects, SendOverLinks))
-    return [frame for frame in told if isinstance(frame, kind)]
-
-
-def pushed(effects: Iterable[Effect]) -> list[tuple[OpenStream, PushPull]]:
-    opened = of_kind(effects, OpenStream)
-    return [(one, one.message) for one in opened if isinstance(one.message, PushPull)]
-
-
-def sent_to(effects: Iterable[Effect]) -> list[tuple[Address, Message]]:
-    """Each message in each packet, with where it goes."""
-    return [
-        (packet.to, decode(part))
-        for packet in of_kind(effects, SendPacket)
-        for part in packet.parts
-    ]
-
-
-def serf_sent(effects: Iterable[Effect], kind: type[Effected]) -> list[Effected]:
-    """All of Serf's messages of that kind in all packets."""
-    told = [decode_serf(user.body) for user in sent(effects, UserMessage)]
-    return [message for message in told if isinstance(message, kind)]
-
-
-def plainly_detecting(config: MembershipConfig | None = None) -> MembershipConfig:
-    """A failure detector with memberlist's rules alone: what many tests are about."""
-    return (config or MembershipConfig.lan()).as_memberlist()
-
-
-def quiet(config: MembershipConfig | None = None) -> MembershipConfig:
+def quiet(config: MembershipConfig | None = None, **changed: Any) -> MembershipConfig:
     """Without the rarer timers, for tests that count what is sent."""
-    day = 86_400.0
-    return replace(
-        config or plainly_detecting(),
-        push_pull_interval=day,
-        reconnect_interval=day,
-        reap_interval=day,
-    )
-
-
-ALIVE, SUSPECT, DEAD, LEFT = Status
-STATES = (State.ALIVE, State.SUSPECT, State.DEAD, State.LEFT)
+    rare = ("push_pull_interval", "reconnect_interval", "reap_interval")
+    return replace(config or PLAIN, **dict.fromkeys(rare, cast(Any, DAY)) | changed)

@@ -1,7 +1,6 @@
 """Gossip: what is told to whom, how often, and in how many bytes."""
 
 from collections import Counter
-from dataclasses import replace
 
 import pytest
 
@@ -9,58 +8,46 @@ from gossipchat.membership.broadcasts import Broadcasts, Queue
 from gossipchat.membership.events import SendPacket
 from gossipchat.types import NodeName
 from gossipchat.wire.memberlist import Alive
-from tests.pure.membership.builders import (
-    BOB,
-    EVE,
-    ME,
-    Driven,
-    address_of,
-    alive,
-    crowd,
-    dead,
-    of_kind,
-    quiet,
-    sent,
-    sent_to,
-    suspect,
-)
+from tests.pure.membership import builders as b
+from tests.pure.membership.builders import BOB, EVE, ME, Driven, alive, dead, suspect
 
-NO_PROBES = replace(quiet(), probe_interval=9000.0)
+NO_PROBES = b.quiet(probe_interval=9000.0)
 
 
 def test_a_node_ticks_only_while_it_has_news_and_a_listener() -> None:
     node = Driven(NO_PROBES).start()
     assert node.advance(10) == []
     node.hear(alive())
-    assert {claim.node for claim in sent(node.advance(1), Alive)} == {ME, BOB}
+    assert {claim.node for claim in node.advance(1).sent(Alive)} == {ME, BOB}
     assert node.advance(10) == []
 
 
 def test_each_tick_tells_three_members_what_was_told_least() -> None:
-    node = Driven(NO_PROBES, budget=1200).start(*crowd(60))
-    one, two, three = packets = of_kind(node.advance(0.2), SendPacket)
+    node = Driven(NO_PROBES, budget=1200).start(*b.crowd(60))
+    one, two, three = packets = node.advance(0.2).of(SendPacket)
     assert len({one.to, two.to, three.to}) == 3 and not {*one.parts} & {*two.parts}
     assert all(each.crc and 1100 < cost(each.parts) <= 1200 for each in packets)
 
 
 @pytest.mark.parametrize(("size", "quota"), [(2, 4), (9, 4), (10, 8), (100, 12)])
 def test_a_claim_is_sent_more_often_in_a_larger_cluster(size: int, quota: int) -> None:
-    node = Driven(NO_PROBES).start(BOB, *crowd(size - 2))
-    assert sent(node.advance(20), Alive).count(alive()) == quota
+    node = Driven(NO_PROBES).start(BOB, *b.crowd(size - 2))
+    assert node.advance(20).sent(Alive).count(alive()) == quota
 
 
 def test_suspects_and_the_lately_dead_get_gossip_too_but_not_who_has_left() -> None:
     node = Driven(NO_PROBES).start(BOB, EVE, "joe")
     node.hear(suspect(BOB), dead(EVE, by=BOB), dead("joe", by="joe"))
     for names in ([BOB, EVE], [BOB]):
-        assert {to for to, _ in sent_to(node.advance(31))} == {*map(address_of, names)}
+        told = {to for to, _ in node.advance(31).sent_to()}
+        assert told == {*map(b.address_of, names)}
         node.hear(suspect(BOB, 2))
 
 
 @pytest.mark.parametrize("size", [5, 40, 200])
 def test_a_choice_of_members_is_fair_and_takes_only_who_fits(size: int) -> None:
     """Small lists are looked through, large ones drawn from."""
-    members = Driven().start(*crowd(size)).membership.state.members
+    members = Driven().start(*b.crowd(size)).membership.state.members
     hits = Counter(one for _ in range(300) for one in set(members.choose_alive(3)))
     assert hits.total() == 900 and max(hits.values()) < 2 * 900 / size + 8
     chosen = members.choose(5, lambda one: one.name in (ME, "n0", "n2"))

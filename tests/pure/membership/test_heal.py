@@ -7,59 +7,20 @@ import pytest
 from gossipchat.effects import LinkMade, SendOverLinks, Started, WantLink
 from gossipchat.membership import events
 from gossipchat.membership.config import MembershipConfig
-from gossipchat.membership.events import (
-    FrameHeard,
-    OpenStream,
-    StreamAnswered,
-    StreamFailed,
-)
+from gossipchat.membership.events import FrameHeard, OpenStream, StreamAnswered
 from gossipchat.membership.heal import GATHERING, NAMED_FOR, REPEAT_AFTER, brief
 from gossipchat.membership.members import MemberRecord
 from gossipchat.types import NodeName
+from gossipchat.wire import memberlist
 from gossipchat.wire.frames import Claims, ClaimsWanted, Heal, Told
-from gossipchat.wire.memberlist import (
-    Ack,
-    Alive,
-    NodeState,
-    Ping,
-    PushPull,
-    State,
-    Suspect,
-    encode,
-)
+from gossipchat.wire.memberlist import Ack, Ping, PushPull, State, Suspect
 from gossipchat.wire.serf import LeaveIntent
-from tests.pure.membership.builders import (
-    ALIVE,
-    BOB,
-    DEAD,
-    EVE,
-    LAN,
-    LEFT,
-    ME,
-    MY_ADDRESS,
-    Driven,
-    address_of,
-    alive,
-    counted,
-    crowd,
-    dead,
-    framed,
-    key_of,
-    listed,
-    of_kind,
-    proven,
-    pushed,
-    quiet,
-    secret_of,
-    sent,
-    sent_to,
-    serf,
-    suspect,
-)
+from tests.pure.membership import builders as b
+from tests.pure.membership.builders import BOB, EVE, ME, Driven, alive, dead, suspect
 
-HEALS = replace(quiet(), reconnect_pings=LAN.reconnect_pings, heal=True)
-BOBS_KEY = key_of(secret_of(BOB))
-PEER = key_of(secret_of("peer"))
+HEALS = b.quiet(reconnect_pings=b.LAN.reconnect_pings, heal=True)
+BOBS_KEY = b.key_of(b.secret_of(BOB))
+PEER = b.key_of(b.secret_of("peer"))
 
 
 def tagged(*names: str) -> Driven:
@@ -69,56 +30,55 @@ def tagged(*names: str) -> Driven:
 def without_bob(*others: str, config: MembershipConfig = HEALS) -> Driven:
     """Bob is dead and silent, the *others* answer."""
     node = Driven(config, answered=True).start().meet(BOB, *others)
-    node.silent.add(address_of(BOB))
+    node.silent.add(b.address_of(BOB))
     node.hear(dead())
     return node
 
 
 def ping_of(name: NodeName, at: str = "") -> Ping:
-    return Ping(7, ME, address_of(at or name), name)
+    return Ping(7, ME, b.address_of(at or name), name)
 
 
 @pytest.mark.parametrize(("others", "least", "most"), [(0, 600, 600), (14, 30, 70)])
 def test_the_living_share_short_pings_to_the_dead(
     others: int, least: int, most: int
 ) -> None:
-    pings = sent(without_bob(*crowd(others)).advance(600), Ping, to=BOB)
+    pings = without_bob(*b.crowd(others)).advance(600).sent(Ping, to=BOB)
     assert least <= len(pings) <= most
-    assert max(len(encode(ping)) for ping in pings) <= 20
+    assert max(len(memberlist.encode(ping)) for ping in pings) <= 20
 
 
 @pytest.mark.parametrize("here", [True, False])
 def test_they_are_pinged_long_after_they_are_listed_no_more(here: bool) -> None:
     node = without_bob(config=replace(HEALS, dead_timeout=60.0, reap_interval=15.0))
-    node.advance(120)
-    assert node.status(BOB) is None and sent(node.advance(10), Ping)
-    pruned = serf(LeaveIntent(3, BOB, prune=True))
+    assert node.status_after(120) is None and node.advance(10).sent(Ping)
+    pruned = b.serf(LeaveIntent(3, BOB, prune=True))
     node.feed(events.ForgetAsked(BOB)) if here else node.hear(pruned)
-    assert not sent(node.advance(10), Ping)
+    assert not node.advance(10).sent(Ping)
 
 
 def test_who_answers_is_asked_by_name_and_then_greeted() -> None:
     """Another node may live there by now. Our incarnation rises once for each cut."""
     node = without_bob()
     for _ in range(2):
-        first = sent(node.advance(2), Ping)[-1]
-        (again,) = sent(node.hear(Ack(first.seq_no)), Ping)
+        first = node.advance(2).sent(Ping)[-1]
+        (again,) = node.hear(Ack(first.seq_no)).sent(Ping)
         assert (first.node, again.node) == ("", BOB)
-        greeting = sent(node.hear(Ack(again.seq_no)), object, to=BOB)
-        assert list(map(type, greeting)) == [Ping, Suspect, Alive]
+        greeting = node.hear(Ack(again.seq_no)).sent(object, to=BOB)
+        assert list(map(type, greeting)) == [Ping, Suspect, memberlist.Alive]
         assert node.incarnation(ME) == 2
-    late = sent(node.advance(2), Ping)[-1]
-    node.hear(alive(BOB, 2, proven(BOB)))
-    (again,) = sent(node.hear(Ack(late.seq_no)), Ping)  # it may not know us
+    late = node.advance(2).sent(Ping)[-1]
+    node.hear(alive(BOB, 2, b.proven(BOB)))
+    (again,) = node.hear(Ack(late.seq_no)).sent(Ping)  # it may not know us
     assert again.source_node == ME and node.hear(Ack(again.seq_no)) == []
 
 
 @pytest.mark.parametrize(("count", "within"), [(5, 5), (40, 80)])
 def test_the_dead_are_pinged_in_turn(count: int, within: int) -> None:
-    node = tagged(*crowd(count))
-    node.hear(*(dead(name, by=ME) for name in crowd(count)))
+    node = tagged(*b.crowd(count))
+    node.hear(*(dead(name, by=ME) for name in b.crowd(count)))
     effects = node.advance(within)
-    assert all(sent(effects, Ping, to=name) for name in crowd(count))
+    assert all(effects.sent(Ping, to=name) for name in b.crowd(count))
 
 
 def test_the_dead_that_ping_from_elsewhere_hear_that_they_are_suspected() -> None:
@@ -127,30 +87,30 @@ def test_the_dead_that_ping_from_elsewhere_hear_that_they_are_suspected() -> Non
     node.hear(alive(EVE), dead(EVE, by=ME))
     for _ in range(2):
         effects = node.hear(*(ping_of(name, at="carl") for name in (BOB, BOB, EVE)))
-        assert sent(effects, Suspect, to="carl") == [suspect(by=ME)]
-        assert not sent(effects, Ping)
+        assert effects.sent(Suspect, to="carl") == [suspect(by=ME)]
+        assert not effects.sent(Ping)
         node.now += REPEAT_AFTER
 
 
 def test_who_is_said_to_have_left_and_pings_us_is_told_to_refute() -> None:
     """An old disk may remember a goodbye of long ago, and tell it to others."""
     node = without_bob()
-    node.hear(serf(LeaveIntent(3, BOB)))
-    assert node.status(BOB) is LEFT
-    assert sent(node.hear(ping_of(BOB)), Suspect, to=BOB) == [suspect(by=ME)]
+    node.hear(b.serf(LeaveIntent(3, BOB)))
+    assert node.status(BOB) is b.LEFT
+    assert node.hear(ping_of(BOB)).sent(Suspect, to=BOB) == [suspect(by=ME)]
 
 
 def test_who_knows_nobody_joins_by_whoever_pings_it() -> None:
-    assert len(pushed(tagged().hear(ping_of(BOB), ping_of(EVE)))) == 1
-    assert not pushed(tagged(EVE).hear(ping_of(BOB)))
+    assert len(tagged().hear(ping_of(BOB), ping_of(EVE)).pushed()) == 1
+    assert not tagged(EVE).hear(ping_of(BOB)).pushed()
 
 
 def test_who_was_where_we_are_now_is_not_contacted() -> None:
     """A node that was killed and came back under another name would ask itself."""
     node = Driven(HEALS).start()
-    node.hear(alive("before", address=MY_ADDRESS), dead("before"))
-    assert node.status("before") is DEAD
-    assert not sent(node.advance(60), Ping)
+    node.hear(alive("before", address=b.MY_ADDRESS), dead("before"))
+    assert node.status("before") is b.DEAD
+    assert not node.advance(60).sent(Ping)
 
 
 @pytest.mark.parametrize(
@@ -161,93 +121,93 @@ def test_the_dead_are_tried_as_serf_does(
     others: int, by: str, least: int, most: int
 ) -> None:
     """By a join every 30 s, with probability dead / living; nobody who has left."""
-    node = without_bob(*crowd(others), config=replace(quiet(), reconnect_interval=30))
+    node = without_bob(*b.crowd(others), config=b.quiet(reconnect_interval=30))
     node.hear(dead(by=by))
-    tries = pushed(node.advance(1500))
+    tries = node.advance(1500).pushed()
     assert least <= len(tries) <= most
-    answer = PushPull(True, (listed(BOB, meta=proven(BOB)),))
+    answer = PushPull(True, (b.listed(BOB, meta=b.proven(BOB)),))
     for dial, told in tries:
         node.feed(StreamAnswered(dial.stream, answer))
-        assert (dial.to, told.join, node.status(BOB)) == (address_of(BOB), True, ALIVE)
+        assert (dial.to, told.join) == (b.address_of(BOB), True)
+        assert node.status(BOB) is b.ALIVE
 
 
 def old(name: str, silent_for: float = 60.0, left: bool = False) -> events.Remembered:
-    return events.Remembered(NodeName(name), address_of(name), None, silent_for, left)
+    return events.Remembered(NodeName(name), b.address_of(name), None, silent_for, left)
 
 
 def test_after_a_start_all_that_are_remembered_are_tried_in_turn() -> None:
     """In random order, one at a time, until one answers."""
     names = ["a", "b", "c"]
-    node = Driven(quiet(), remembered=tuple(old(name) for name in names))
-    tried = of_kind(node.feed(Started()), OpenStream)
+    node = Driven(b.quiet(), remembered=tuple(old(name) for name in names))
+    tried = node.feed(Started()).of(OpenStream)
     for number in (1, 2, 3):
         assert len(tried) == number
-        tried += of_kind(node.feed(StreamFailed(tried[-1].stream, "")), OpenStream)
-    assert sorted(stream.to for stream in tried) == sorted(map(address_of, names))
+        tried += node.feed(events.StreamFailed(tried[-1].stream, "")).of(OpenStream)
+    assert sorted(stream.to for stream in tried) == sorted(map(b.address_of, names))
 
 
 def test_nobody_is_tried_once_somebody_is_there() -> None:
     """The seeds were faster."""
-    node = Driven(quiet(), remembered=(old("a"), old("b")))
-    (first,) = of_kind(node.feed(Started()), OpenStream)
+    node = Driven(b.quiet(), remembered=(old("a"), old("b")))
+    (first,) = node.feed(Started()).of(OpenStream)
     node.hear(alive("c"))
-    assert not of_kind(node.feed(StreamFailed(first.stream, "")), OpenStream)
+    assert not node.feed(events.StreamFailed(first.stream, "")).of(OpenStream)
 
 
 def test_what_the_disk_knew_is_listed_as_dead_until_heard_of() -> None:
     """With its key; and that it left, if it did."""
-    key = key_of(secret_of(BOB))
-    bob = events.Remembered(BOB, address_of(BOB), key, 60.0)
-    node = Driven(quiet(), remembered=(bob, old(EVE, left=True))).start()
-    assert (node.status(BOB), node.status(EVE)) == (DEAD, LEFT)
-    member = node.member(BOB)
-    assert member.key == key
-    assert not node.membership.lives_at(address_of(BOB))
-    node.hear(alive(meta=proven(BOB, secret_of(EVE))))
-    assert node.status(BOB) is DEAD
-    node.hear(alive(meta=proven(BOB)))
-    assert node.status(BOB) is ALIVE
+    bob = events.Remembered(BOB, b.address_of(BOB), BOBS_KEY, 60.0)
+    node = Driven(b.quiet(), remembered=(bob, old(EVE, left=True))).start()
+    assert (node.status(BOB), node.status(EVE)) == (b.DEAD, b.LEFT)
+    assert node.member(BOB).key == BOBS_KEY
+    assert not node.membership.lives_at(b.address_of(BOB))
+    node.hear(alive(meta=b.proven(BOB, b.secret_of(EVE))))
+    assert node.status(BOB) is b.DEAD
+    node.hear(alive(meta=b.proven(BOB)))
+    assert node.status(BOB) is b.ALIVE
 
 
 def test_our_own_name_in_the_disk_is_not_another_member() -> None:
     """Nobody is looked for who is ourselves."""
-    node = Driven(quiet(), remembered=(old("me"),))
-    assert not of_kind(node.feed(Started()), OpenStream)
-    assert node.status("me") is ALIVE
+    node = Driven(b.quiet(), remembered=(old("me"),))
+    assert not node.feed(Started()).of(OpenStream)
+    assert node.status("me") is b.ALIVE
 
 
 def test_no_more_is_taken_from_the_disk_than_fits() -> None:
     """max_members, this node included: those that were alive last."""
     many = tuple(old(f"n{number}", silent_for=number) for number in range(20))
-    node = Driven(replace(quiet(), max_members=5), remembered=many).start()
-    names = [member.name for member in node.membership.members()]
-    assert names == ["me", "n0", "n1", "n2", "n3"]
+    node = Driven(b.quiet(max_members=5), remembered=many).start()
+    assert node.membership.names() == ["me", "n0", "n1", "n2", "n3"]
 
 
 @pytest.mark.parametrize(
     ("theirs", "named"),
     [
-        ([listed(BOB), listed(EVE, State.DEAD, 3)], {BOB: 1, EVE: 3}),
-        ([listed(BOB, incarnation=5)], {BOB: 1, EVE: 1}),
-        ([listed(BOB), listed(EVE, State.DEAD, 2**32 - 1)], {BOB: 1}),
-        ([listed(EVE, State.LEFT)], {EVE: 1}),
-        ([listed(BOB, State.DEAD), listed(EVE)], {}),
+        ([b.listed(BOB), b.listed(EVE, State.DEAD, 3)], {BOB: 1, EVE: 3}),
+        ([b.listed(BOB, incarnation=5)], {BOB: 1, EVE: 1}),
+        ([b.listed(BOB), b.listed(EVE, State.DEAD, 2**32 - 1)], {BOB: 1}),
+        ([b.listed(EVE, State.LEFT)], {EVE: 1}),
+        ([b.listed(BOB, State.DEAD), b.listed(EVE)], {}),
     ],
 )
-def test_who_differs_is_named_to_all(theirs: list[NodeState], named: object) -> None:
+def test_who_differs_is_named_to_all(
+    theirs: list[memberlist.NodeState], named: object
+) -> None:
     """With the incarnation to beat. We list only the living, and ask for a link."""
     node = without_bob(EVE)
-    ((dial, ours),) = pushed(node.hear(ping_of(BOB)))
+    ((dial, ours),) = node.hear(ping_of(BOB)).pushed()
     assert {one.name for one in ours.nodes} == {ME, EVE}
-    assert WantLink(BOBS_KEY, address_of(BOB)) in node.effects
+    assert WantLink(BOBS_KEY, b.address_of(BOB)) in node.effects
     node.advance(GATHERING)
     told = node.feed(StreamAnswered(dial.stream, PushPull(False, tuple(theirs))))
     for effects in (told, node.feed(LinkMade(BOBS_KEY))):
-        assert dict(row for one in framed(effects, Heal) for row in one.named) == named
+        assert dict(row for one in effects.framed(Heal) for row in one.named) == named
 
 
 def brief_of(name: str, incarnation: int) -> Claims:
-    entry = MemberRecord(NodeName(name), address_of(name), proven(name))
+    entry = MemberRecord(NodeName(name), b.address_of(name), b.proven(name))
     entry.incarnation = incarnation
     return Claims((brief(entry),))
 
@@ -255,7 +215,7 @@ def brief_of(name: str, incarnation: int) -> Claims:
 def test_who_is_named_raises_its_incarnation_and_passes_it_on_once() -> None:
     node, heal = tagged(BOB), Heal(((ME, 5),))
     assert SendOverLinks(heal, but=PEER) in node.feed(FrameHeard(PEER, heal))
-    (claims,) = framed(node.advance(GATHERING), Claims)
+    (claims,) = node.advance(GATHERING).framed(Claims)
     assert [(one.name, one.incarnation) for one in claims.briefs] == [(ME, 6)]
     assert node.feed(FrameHeard(PEER, heal)) == []
 
@@ -270,7 +230,7 @@ def test_many_heals_that_name_the_same_go_on_as_one() -> None:
             named = tuple((name, 1) for name in names[first : first + 10])
             node.feed(FrameHeard(PEER, Heal(named)))
         node.advance(NAMED_FOR)
-        heals = framed(node.effects, Heal)
+        heals = node.effects.framed(Heal)
         assert [name for heal in heals for name, _ in heal.named] == names
         assert [len(heal.named) for heal in heals] == [10, 64, 26]
 
@@ -285,7 +245,7 @@ def test_a_heal_drops_the_deaths_that_wait() -> None:
     node = tagged(BOB, "carl")
     node.hear(dead(BOB))
     node.feed(FrameHeard(PEER, Heal(((ME, 1),))))
-    told = [message for _, message in sent_to(node.advance(3))]
+    told = [message for _, message in node.advance(3).sent_to()]
     assert dead(BOB) not in told
 
 
@@ -294,24 +254,25 @@ def test_the_still_dead_are_looked_for() -> None:
     node = tagged(BOB, "carl")
     node.hear(dead(BOB), dead("carl"))
     node.feed(FrameHeard(PEER, Heal(((ME, 1),))))
-    sought = {to for to, m in sent_to(node.advance(0.4)) if isinstance(m, Ping)}
-    assert sought >= {address_of(BOB), address_of("carl")}
+    sought = {to for to, m in node.advance(0.4).sent_to() if isinstance(m, Ping)}
+    assert sought >= {b.address_of(BOB), b.address_of("carl")}
 
 
 def test_claims_of_one_moment_are_flooded_together() -> None:
     """Who knows that a named one has risen says so at once; others follow in 10 ms."""
-    node = tagged(BOB, *crowd(20))
+    node = tagged(BOB, *b.crowd(20))
     node.feed(FrameHeard(PEER, Heal(((BOB, 0),))))
-    for name in crowd(20):
+    for name in b.crowd(20):
         node.feed(FrameHeard(PEER, brief_of(name, 7)))
-    assert framed(node.effects, Claims) == [brief_of(BOB, 1)]
-    rest = Claims(tuple(brief_of(name, 7).briefs[0] for name in crowd(20)))
+    assert node.effects.framed(Claims) == [brief_of(BOB, 1)]
+    rest = Claims(tuple(brief_of(name, 7).briefs[0] for name in b.crowd(20)))
     assert SendOverLinks(rest, but=PEER) in node.advance(GATHERING)
-    assert not framed(node.advance(0.1), Claims)
+    assert not node.advance(0.1).framed(Claims)
 
 
 @pytest.mark.parametrize(
-    ("dead_for", "incarnation", "status"), [(0, 2, ALIVE), (0, 1, DEAD), (90, 1, ALIVE)]
+    ("dead_for", "incarnation", "status"),
+    [(0, 2, b.ALIVE), (0, 1, b.DEAD), (90, 1, b.ALIVE)],
 )
 def test_a_brief_claim_is_enough(
     dead_for: int, incarnation: int, status: object
@@ -325,7 +286,7 @@ def test_a_brief_claim_is_enough(
 
 def test_the_whole_claim_of_a_stranger_is_asked_for_once_and_told() -> None:
     node, heard = tagged(BOB), FrameHeard(PEER, brief_of(EVE, 1))
-    (asked,) = framed(node.feed(heard) + node.feed(heard), ClaimsWanted)
-    (whole,) = framed(tagged(EVE).feed(FrameHeard(PEER, asked)), Told)
+    (asked,) = b.Effects(node.feed(heard) + node.feed(heard)).framed(ClaimsWanted)
+    (whole,) = tagged(EVE).feed(FrameHeard(PEER, asked)).framed(Told)
     effects = node.feed(FrameHeard(PEER, Told((b"\xff\xff", *whole.messages))))
-    assert (node.status(EVE), counted(effects)) == (ALIVE, ["dropped.told"])
+    assert (node.status(EVE), effects.counted()) == (b.ALIVE, ["dropped.told"])

@@ -1,42 +1,18 @@
 """Membership as one machine: its settings, questions and counters; what it ignores."""
 
-from random import Random
-
 import pytest
 
 from gossipchat.effects import LeaveAsked, Stalled, Started, TimerFired
 from gossipchat.errors import UsageError
 from gossipchat.membership import events
-from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.events import SendPacket, StreamFailed
-from gossipchat.membership.machine import Membership
 from gossipchat.membership.members import LocalNode
 from gossipchat.membership.pacing import LastTimes
 from gossipchat.types import NodeName
 from gossipchat.wire.memberlist import Alive, Ping, PushPull
 from gossipchat.wire.serf import JoinIntent
-from tests.pure.membership.builders import (
-    ALIVE,
-    BOB,
-    EVE,
-    LAN,
-    ME,
-    MY_ADDRESS,
-    MY_SECRET,
-    SUSPECT,
-    Driven,
-    address_of,
-    alive,
-    changes,
-    dead,
-    key_of,
-    myself,
-    of_kind,
-    quiet,
-    sent,
-    serf,
-    suspect,
-)
+from tests.pure.membership import builders as b
+from tests.pure.membership.builders import BOB, EVE, ME, Driven, dead, suspect
 
 
 @pytest.mark.parametrize(
@@ -56,13 +32,8 @@ from tests.pure.membership.builders import (
 )
 def test_lan_wan_and_local_are_memberlists(setting: str, values: list[float]) -> None:
     """Mixed clusters must agree on their timing."""
-    assert [getattr(one, setting) for one in (LAN, LAN.wan(), LAN.local())] == values
-
-
-def test_a_start_is_shown() -> None:
-    """A face that follows the members sees this node too."""
-    node = Driven()
-    assert changes(node.feed(Started())) == [("me", ALIVE)]
+    profiles = b.LAN, b.LAN.wan(), b.LAN.local()
+    assert [getattr(one, setting) for one in profiles] == values
 
 
 def test_members_are_listed_by_name_this_node_included() -> None:
@@ -70,9 +41,8 @@ def test_members_are_listed_by_name_this_node_included() -> None:
     node = Driven().start("zoe", "ann")
     node.member(ME).tags["role"] = "changed in a copy"
     assert [member.name for member in node.membership.members()] == ["ann", "me", "zoe"]
-    assert node.membership.member(ME) == events.Member(
-        ME, MY_ADDRESS, ALIVE, 1, key_of(MY_SECRET), {"role": "test"}, None, 100.0
-    )
+    own = ME, b.MY_ADDRESS, b.ALIVE, 1, b.key_of(b.MY_SECRET)
+    assert node.member(ME) == events.Member(*own, {"role": "test"}, changed=100.0)
     assert node.membership.member(NodeName("nobody")) is None
 
 
@@ -80,46 +50,41 @@ def test_suspects_still_live_where_they_are_and_the_dead_do_not() -> None:
     """So do we."""
     node = Driven().start("a", "b", "c")
     node.hear(suspect("a"), dead("b"))
-    assert node.status("a") is SUSPECT
+    assert node.status("a") is b.SUSPECT
     here = node.membership.me.address
-    lives = [node.membership.lives_at(each) for each in map(address_of, "abc")]
+    lives = [node.membership.lives_at(each) for each in map(b.address_of, "abc")]
     assert [node.membership.lives_at(here), *lives] == [True, True, False, True]
 
 
 def test_a_fresh_node_begins_at_one_and_a_restarted_one_above_its_past() -> None:
     """Stored before use, raised at each start."""
-    first = Driven(me=LocalNode(ME, MY_ADDRESS, key_of(MY_SECRET), {}, {}))
-    stored = {
-        counter.what: counter.value
-        for counter in of_kind(first.feed(Started()), events.RememberCounter)
-    }
+    first = Driven(me=LocalNode(ME, b.MY_ADDRESS, b.key_of(b.MY_SECRET), {}, {}))
+    counters = first.feed(Started()).of(events.RememberCounter)
+    stored = {counter.what: counter.value for counter in counters}
+    assert first.effects.changes() == [(ME, b.ALIVE)]
     assert stored == {"incarnation": 1, "clock": 65, "event-clock": 65}
-    again = LocalNode(ME, MY_ADDRESS, key_of(MY_SECRET), {}, stored)
+    again = LocalNode(ME, b.MY_ADDRESS, b.key_of(b.MY_SECRET), {}, stored)
     second = Driven(me=again).start(BOB)
     assert (second.incarnation(ME), second.membership.stats()["member_time"]) == (2, 66)
-    told = [claim for claim in sent(second.advance(1), Alive) if claim.node == ME]
+    told = [claim for claim in second.advance(1).sent(Alive) if claim.node == ME]
     assert {claim.incarnation for claim in told} == {2}
 
 
 def test_counters_are_written_before_what_uses_them() -> None:
     """Effects run in order; and only when they must be."""
-    node = Driven(quiet()).start(BOB)
-    ping = Ping(1, ME, address_of(BOB), BOB)
-    effects = node.hear(ping, suspect(ME, 1), serf(JoinIntent(500, BOB)))
-    in_order = [
-        one for one in effects if isinstance(one, events.RememberCounter | SendPacket)
-    ]
-    assert in_order[:2] == [
-        events.RememberCounter("incarnation", 2),
-        events.RememberCounter("clock", 565),
-    ]
-    assert sent(in_order[2:3], Alive)[0].incarnation == 2
-    assert not of_kind(node.hear(serf(JoinIntent(501, EVE))), events.RememberCounter)
+    node = Driven(b.quiet()).start(BOB)
+    ping = Ping(1, ME, b.address_of(BOB), BOB)
+    effects = node.hear(ping, suspect(ME, 1), b.serf(JoinIntent(500, BOB)))
+    before = effects[: effects.index(effects.of(SendPacket)[0])]
+    assert events.RememberCounter("incarnation", 2) in before
+    assert events.RememberCounter("clock", 565) in before
+    assert effects.sent(Alive)[0].incarnation == 2
+    assert not node.hear(b.serf(JoinIntent(501, EVE))).of(events.RememberCounter)
 
 
 def test_late_and_unknown_events_are_harmless() -> None:
     """[] and no exception."""
-    node = Driven(quiet(), answered=True).start(BOB)
+    node = Driven(b.quiet(), answered=True).start(BOB)
     node.advance(10)
     late = (TimerFired("nobody's"), TimerFired(None), StreamFailed("s", "why"))
     assert [node.feed(event) for event in late] == [[], [], []]
@@ -135,27 +100,17 @@ def test_events_before_the_start_do_no_harm(early: LeaveAsked | Stalled) -> None
     node.feed(Started())
 
 
-def test_packets_too_short_for_a_member_are_refused() -> None:
-    """With a sentence, before anything starts."""
+def test_packets_too_short_and_tags_too_long_are_refused_before_the_start() -> None:
     with pytest.raises(UsageError, match="too short"):
-        Membership(myself(), MembershipConfig.lan(), Random(0), budget=500)
-
-
-def test_tags_that_do_not_fit_are_refused() -> None:
-    """512 bytes in all."""
-    me = LocalNode(ME, MY_ADDRESS, key_of(MY_SECRET), {"a": "x" * 600})
+        Driven(budget=500)
     with pytest.raises(UsageError, match="512"):
-        Membership(me, MembershipConfig.lan(), Random(0))
+        Driven(me=LocalNode(ME, b.MY_ADDRESS, b.key_of(b.MY_SECRET), {"a": "x" * 600}))
 
 
 def test_equal_seeds_give_equal_runs() -> None:
     """Chance comes from the Random alone, under any PYTHONHASHSEED."""
-    runs = []
-    for _ in range(2):
-        node = Driven(seed=5).start(*(f"m{number}" for number in range(20)))
-        node.hear(alive(BOB), source=address_of("x"))
-        runs.append(repr(node.advance(60)))
-    assert runs[0] == runs[1]
+    one, other = (Driven(seed=5).start(*b.crowd(20)).advance(60) for _ in range(2))
+    assert repr(one) == repr(other)
 
 
 def test_only_the_last_things_are_remembered() -> None:

@@ -12,37 +12,17 @@ from gossipchat.membership.members import LocalNode
 from gossipchat.types import Address, NodeName
 from gossipchat.wire.memberlist import OUR_VSN, Ack, NodeState, Ping, PushPull, State
 from gossipchat.wire.serf import encode_tags
-from tests.pure.membership.builders import (
-    ALIVE,
-    BOB,
-    EVE,
-    ME,
-    MY_ADDRESS,
-    MY_SECRET,
-    Driven,
-    address_of,
-    alive,
-    counted,
-    crowd,
-    dead,
-    key_of,
-    notified,
-    of_kind,
-    proven,
-    quiet,
-    secret_of,
-    sent,
-    warnings,
-)
+from tests.pure.membership import builders as b
+from tests.pure.membership.builders import BOB, EVE, ME, Driven, alive, dead
 
 NEW = Address("10.8.8.8", 7946)
-SECRET = secret_of(BOB)
-KEY, EVES_KEY = key_of(SECRET), key_of(secret_of(EVE))
-SECOND = second_name(ME, key_of(MY_SECRET))
+SECRET = b.secret_of(BOB)
+KEY, EVES_KEY = b.key_of(SECRET), b.key_of(b.secret_of(EVE))
+SECOND = second_name(ME, b.key_of(b.MY_SECRET))
 
 
 def known(meta: bytes = b"") -> Driven:
-    node = Driven(quiet(), answered=True).start(EVE)
+    node = Driven(b.quiet(), answered=True).start(EVE)
     node.hear(alive(meta=meta))
     node.effects.clear()
     return node
@@ -56,28 +36,28 @@ def test_who_answers_at_its_address_keeps_its_name() -> None:
     node.hear(claim)
     node.advance(5)
     node.hear(claim)
-    assert node.member(BOB).address == address_of(BOB)
-    assert len(warnings(node.effects)) == 1
+    assert node.member(BOB).address == b.address_of(BOB)
+    assert len(node.effects.warnings()) == 1
 
 
 def test_a_name_that_nobody_answers_to_is_free() -> None:
     """Whatever its incarnation was; helpers are asked as well."""
     node = known()
-    node.silent.add(address_of(BOB))
+    node.silent.add(b.address_of(BOB))
     node.hear(dead(incarnation=7))
     node.hear(alive(incarnation=1, address=NEW))
     node.advance(3)
-    assert (node.status(BOB), node.member(BOB).address) == (ALIVE, NEW)
+    assert (node.status(BOB), node.member(BOB).address) == (b.ALIVE, NEW)
 
 
 def test_a_key_counts_once_it_is_proven_at_that_address() -> None:
     """Anybody can copy a tag, or make one for another's address."""
-    node = known(proven(BOB))
-    claim = alive(incarnation=2, meta=proven(BOB, secret_of(EVE)))
-    (asked,) = of_kind(node.hear(claim), events.CheckKey)
-    assert asked == events.CheckKey(EVES_KEY, address_of(BOB))
+    node = known(b.proven(BOB))
+    claim = alive(incarnation=2, meta=b.proven(BOB, b.secret_of(EVE)))
+    (asked,) = node.hear(claim).of(events.CheckKey)
+    assert asked == events.CheckKey(EVES_KEY, b.address_of(BOB))
     node.feed(events.KeyChecked(asked.key, asked.address, found=False))
-    assert node.member(BOB).key == key_of(secret_of(BOB))
+    assert node.member(BOB).key == b.key_of(b.secret_of(BOB))
     assert not node.hear(claim), "no second handshake at once"
     node.advance(4)
     node.hear(claim)
@@ -87,8 +67,8 @@ def test_a_key_counts_once_it_is_proven_at_that_address() -> None:
 
 def test_who_has_no_key_is_believed_when_the_one_of_before_is_gone() -> None:
     """A Serf agent in its place."""
-    node = known(proven(BOB))
-    (asked,) = of_kind(node.hear(alive(incarnation=2)), events.CheckKey)
+    node = known(b.proven(BOB))
+    (asked,) = node.hear(alive(incarnation=2)).of(events.CheckKey)
     node.feed(events.KeyChecked(asked.key, asked.address, found=True))
     assert node.member(BOB).key is not None
     node.hear(alive(incarnation=2))
@@ -97,24 +77,21 @@ def test_who_has_no_key_is_believed_when_the_one_of_before_is_gone() -> None:
 
 
 def test_checks_of_names_and_keys_are_bounded() -> None:
-    names = crowd(65)
-    node = Driven(quiet()).start().meet(*names)
+    names = b.crowd(65)
+    node = Driven(b.quiet()).start().meet(*names)
     moved = node.hear(*(alive(name, address=NEW) for name in names))
-    assert counted(moved) == ["names.asked"] * 64 + ["dropped.names"]
+    assert moved.counted() == ["names.asked"] * 64 + ["dropped.names"]
     keyless = node.hear(*(alive(name, 2) for name in names))
-    assert len(of_kind(keyless, events.CheckKey)) == 64
+    assert len(keyless.of(events.CheckKey)) == 64
 
 
 def newcomer(*silent: Address, held: State = State.ALIVE) -> Driven:
     """It joins by Bob, who knows another by its name, at ``NEW``."""
-    me = LocalNode(ME, MY_ADDRESS, key_of(MY_SECRET), second=(SECOND, ""))
-    node = Driven(quiet(), me, answered=True).start()
+    me = LocalNode(ME, b.MY_ADDRESS, b.key_of(b.MY_SECRET), second=(SECOND, ""))
+    node = Driven(b.quiet(), me, answered=True).start()
     node.silent.update(silent)
-    (joining,) = of_kind(node.feed(events.JoinAsked(address_of(BOB))), OpenStream)
-    nodes = (
-        NodeState(BOB, address_of(BOB), b"", 1, State.ALIVE, OUR_VSN),
-        NodeState(ME, NEW, b"", 3, held, OUR_VSN),
-    )
+    (joining,) = node.feed(events.JoinAsked(b.address_of(BOB))).of(OpenStream)
+    nodes = b.listed(BOB), NodeState(ME, NEW, b"", 3, held, OUR_VSN)
     node.feed(StreamAnswered(joining.stream, PushPull(True, nodes)))
     return node
 
@@ -122,17 +99,16 @@ def newcomer(*silent: Address, held: State = State.ALIVE) -> Driven:
 def test_a_newcomer_gives_way_and_takes_its_name_when_it_is_free() -> None:
     """It goes on all the time, and says so."""
     node = newcomer()
-    assert notified(node.effects, events.NameChanged) == [
-        events.NameChanged(SECOND, ME, ME)
-    ]
+    (changed,) = node.effects.notified(events.NameChanged)
+    assert changed == events.NameChanged(SECOND, ME, ME)
     assert node.member(ME).address == NEW
-    assert any(SECOND in told for told in warnings(node.effects))
+    assert any(SECOND in told for told in node.effects.warnings())
     node.silent.add(NEW)
     node.hear(dead(ME, 3))
     back = node.advance(10)
-    assert notified(back, events.NameChanged) == [events.NameChanged(ME, SECOND, None)]
-    assert node.member(ME).address == MY_ADDRESS
-    assert not notified(node.effects, events.LeaveDone)
+    assert back.notified(events.NameChanged) == [events.NameChanged(ME, SECOND, None)]
+    assert node.member(ME).address == b.MY_ADDRESS
+    assert not node.effects.notified(events.LeaveDone)
 
 
 def test_a_claim_of_our_name_where_nobody_is_is_outbid() -> None:
@@ -145,14 +121,14 @@ def test_a_claim_of_our_name_where_nobody_is_is_outbid() -> None:
 def test_we_answer_to_our_present_name_alone() -> None:
     """Or others would find the name taken here, too."""
     node = newcomer()
-    assert not sent(node.hear(Ping(5, ME, NEW, BOB)), Ack)
-    assert sent(node.hear(Ping(6, SECOND, NEW, BOB)), Ack)
+    assert not node.hear(Ping(5, ME, NEW, BOB)).sent(Ack)
+    assert node.hear(Ping(6, SECOND, NEW, BOB)).sent(Ack)
 
 
 def test_a_rival_for_our_second_name_takes_nothing_from_us() -> None:
     node = newcomer()
-    node.hear(alive(SECOND, address=address_of(EVE)))
-    assert (node.status(SECOND), node.membership.refused_name) == (ALIVE, ME)
+    node.hear(alive(SECOND, address=b.address_of(EVE)))
+    assert (node.status(SECOND), node.membership.refused_name) == (b.ALIVE, ME)
 
 
 def test_a_newcomer_gives_way_to_one_that_is_wrongly_held_gone() -> None:
@@ -185,7 +161,7 @@ def test_a_tag_is_for_one_name_and_one_cluster_and_is_checked_once() -> None:
     for name, label in [("bo", b"blab"), ("bob", b""), ("eve", b"lab")] * 2:
         assert key_in(meta, NodeName(name), label) is None
     assert key_in.cache_info().misses == 4
-    assert (key_in.cache_info().maxsize or 0) >= quiet().max_members
+    assert (key_in.cache_info().maxsize or 0) >= b.quiet().max_members
 
 
 @given(st.text(max_size=100), st.binary(min_size=96, max_size=96))

@@ -1,6 +1,6 @@
 """Push/pull: when and with whom, what is swapped, and what is made of it."""
 
-from dataclasses import replace
+from functools import partial
 
 import pytest
 
@@ -11,85 +11,42 @@ from gossipchat.membership.events import Effect, StreamAnswered, StreamFailed
 from gossipchat.membership.pacing import MAX_WAITING_BYTES, PORTION, WorkQueue
 from gossipchat.membership.push_pull import CATCH_UP, exchange_routinely
 from gossipchat.types import NodeName
-from gossipchat.wire.memberlist import (
-    Ack,
-    Alive,
-    Err,
-    Message,
-    Ping,
-    PushPull,
-    State,
-    Suspect,
-    UserMessage,
-)
-from gossipchat.wire.serf import (
-    Coordinate,
-    EventsAt,
-    JoinIntent,
-    LeaveIntent,
-    SerfState,
-    UserEventMessage,
-    decode_as,
-    decode_serf,
-    encode_serf,
-    encode_tags,
-)
-from tests.pure.membership.builders import (
-    ALIVE,
-    BOB,
-    EVE,
-    LEFT,
-    ME,
-    SUSPECT,
-    Driven,
-    address_of,
-    alive,
-    changes,
-    counted,
-    crowd,
-    dead,
-    listed,
-    notified,
-    of_kind,
-    proven,
-    pushed,
-    quiet,
-    sent,
-    serf,
-    serf_sent,
-    suspect,
-    warnings,
-)
+from gossipchat.wire import memberlist
+from gossipchat.wire import serf as wire
+from gossipchat.wire.memberlist import Ack, Err, Message, Ping, PushPull, State
+from gossipchat.wire.serf import Coordinate, JoinIntent, SerfState, encode_serf
+from tests.pure.membership import builders as b
+from tests.pure.membership.builders import BOB, EVE, ME, Driven, alive, dead, suspect
 
-SEED = address_of(BOB)
+SEED = b.address_of(BOB)
 
 
-def join(node: Driven, answer: Message | None) -> list[Effect]:
+def join(node: Driven, answer: Message | None) -> b.Effects:
     """What follows at once from the seed's *answer*."""
-    ((dial, told),) = pushed(node.feed(events.JoinAsked(SEED)))
+    ((dial, told),) = node.feed(events.JoinAsked(SEED)).pushed()
     assert (dial.to, dial.timeout, told.join) == (SEED, 10.0, True)
     failed = StreamFailed(dial.stream, "connection refused", True)
     return node.feed(StreamAnswered(dial.stream, answer) if answer else failed)
 
 
-def answer_in(effects: list[Effect]) -> PushPull:
-    (answer,) = of_kind(effects, events.AnswerStream)
+def answer_in(effects: b.Effects) -> PushPull:
+    (answer,) = effects.of(events.AnswerStream)
     assert isinstance(answer.message, PushPull)
     return answer.message
 
 
 def test_a_join_is_told_when_all_its_members_are_known() -> None:
     """Then we say that we are here, and look again while that brings members."""
-    node = Driven(quiet(), answered=True).start()
-    effects = join(node, PushPull(True, tuple(map(listed, crowd(24)))))
-    assert not notified(effects, events.Joined)
-    assert notified(node.advance(0), events.Joined) == [events.Joined(SEED, 24)]
+    node = Driven(b.quiet(), answered=True).start()
+    effects = join(node, PushPull(True, tuple(map(b.listed, b.crowd(24)))))
+    assert not effects.notified(events.Joined)
+    assert node.advance(0).notified(events.Joined) == [events.Joined(SEED, 24)]
     assert len(node.membership.members()) == 25
     for _ in range(2):
-        ((dial, _told),) = pushed(node.advance(1))
-        node.feed(StreamAnswered(dial.stream, PushPull(False, (listed(EVE),))))
-    assert not pushed(node.advance(5))
-    assert serf_sent(node.effects, JoinIntent)[0].node == ME
+        ((dial, _told),) = node.advance(1).pushed()
+        node.feed(StreamAnswered(dial.stream, PushPull(False, (b.listed(EVE),))))
+    assert not node.advance(5).pushed()
+    assert node.effects.serf_sent(JoinIntent)[0].node == ME
 
 
 @pytest.mark.parametrize(
@@ -98,12 +55,12 @@ def test_a_join_is_told_when_all_its_members_are_known() -> None:
         (None, "connection refused"),
         (Err("wrong key"), "it refused us: wrong key"),
         (Ack(1), "it answered with Ack"),
-        (PushPull(True, (listed(BOB, vsn="152244"),)), "its cluster can't be ours"),
+        (PushPull(True, (b.listed(BOB, vsn="152244"),)), "its cluster can't be ours"),
     ],
 )
 def test_a_join_that_fails_says_why(answer: Message | None, says: str) -> None:
-    node = Driven(quiet()).start()
-    (failed,) = notified(join(node, answer), events.JoinFailed)
+    node = Driven(b.quiet()).start()
+    (failed,) = join(node, answer).notified(events.JoinFailed)
     assert says in failed.why and node.status(BOB) is None
 
 
@@ -111,53 +68,43 @@ def test_a_join_that_fails_says_why(answer: Message | None, says: str) -> None:
     ("others", "times"), [(1, 6), (31, 6), (32, 3), (63, 3), (64, 2)]
 )
 def test_exchanges_are_rarer_in_a_large_cluster(others: int, times: int) -> None:
-    node = Driven(answered=True).start(*crowd(others))
-    assert [told.join for _, told in pushed(node.advance(180))] == [False] * times
+    node = Driven(answered=True).start(*b.crowd(others))
+    assert [told.join for _, told in node.advance(180).pushed()] == [False] * times
 
 
 def test_the_answer_of_an_exchange_is_merged_and_told_to_all() -> None:
     node = Driven(answered=True).start(BOB)
-    stream = pushed(node.advance(30))[0][0].stream
+    stream = node.advance(30).pushed()[0][0].stream
     assert node.feed(StreamFailed(stream, "timed out")) == []
-    assert counted(node.feed(StreamAnswered(stream, Err("no")))) == [
-        "exchanges.refused"
-    ]
-    theirs = PushPull(False, (listed(EVE),), b"", refused=2)
-    assert counted(node.feed(StreamAnswered(stream, theirs))) == ["dropped.node-state"]
-    assert alive(EVE) in sent(node.advance(1), Alive)
+    refused = node.feed(StreamAnswered(stream, Err("no")))
+    assert refused.counted() == ["exchanges.refused"]
+    theirs = PushPull(False, (b.listed(EVE),), b"", refused=2)
+    assert node.feed(StreamAnswered(stream, theirs)).counted() == ["dropped.node-state"]
+    assert alive(EVE) in node.advance(1).sent(memberlist.Alive)
 
 
-def test_a_stream_may_ping() -> None:
-    """Answered when it means us or anyone; otherwise closed without a word."""
-    node = Driven().start()
-    for name, answers in ((ME, 1), (NodeName(""), 1), (BOB, 0)):
-        effects = node.feed(events.StreamReceived("s", SEED, Ping(5, name)))
-        acks = of_kind(effects, events.AnswerStream)
-        assert acks == [events.AnswerStream("s", Ack(5))] * answers
-
-
-def test_a_stream_may_bring_a_user_message() -> None:
-    """Serf accepts it, though it never sends one."""
-    node = Driven().start(BOB)
-    node.feed(events.StreamReceived("s", SEED, serf(LeaveIntent(3, BOB))))
-    assert node.membership.state.serf.clock.value == 4
-
-
-def test_a_stream_may_bring_nothing_else() -> None:
-    """Late or unknown: nothing happens."""
-    node = Driven().start(BOB)
+def test_a_stream_may_bring_a_ping_for_us_or_a_user_message_and_nothing_else() -> None:
+    node, by_stream = Driven().start(BOB), partial(events.StreamReceived, "s", SEED)
+    for name in (ME, NodeName("")):
+        assert node.feed(by_stream(Ping(5, name))) == [events.AnswerStream("s", Ack(5))]
+    assert not node.feed(by_stream(Ping(5, BOB))).of(events.AnswerStream)
+    node.feed(by_stream(b.serf(wire.LeaveIntent(3, BOB))))
+    assert serf_state(node).ltime == 4
     for message in (Ack(1), Err("what?"), alive(EVE)):
-        assert node.feed(events.StreamReceived("s", SEED, message)) == []
+        assert node.feed(by_stream(message)) == []
         assert node.feed(StreamAnswered("unknown", message)) == []
-    assert node.feed(StreamFailed("unknown", "why")) == []
 
 
 @pytest.mark.parametrize("joins", [True, False])
 def test_the_answer_is_what_swim_listed_before(joins: bool) -> None:
-    old = events.Remembered(NodeName("old"), address_of("old"))
-    node, theirs = Driven(remembered=(old,)).start(BOB), PushPull(joins, (listed(EVE),))
+    old = events.Remembered(NodeName("old"), b.address_of("old"))
+    node, theirs = (
+        Driven(remembered=(old,)).start(BOB),
+        PushPull(joins, (b.listed(EVE),)),
+    )
     answer = answer_in(node.feed(events.StreamReceived("s", SEED, theirs)))
-    assert answer.nodes == (listed(ME, meta=encode_tags({"role": "test"})), listed(BOB))
+    us = b.listed(ME, meta=wire.encode_tags({"role": "test"}))
+    assert answer.nodes == (us, b.listed(BOB))
     assert answer.join is joins
     assert set(serf_state(node).status_ltimes) == {ME, BOB, EVE}
 
@@ -167,12 +114,14 @@ def test_a_listed_goodbye_is_believed_and_a_death_is_our_suspicion(
     state: State,
 ) -> None:
     """Nothing is, of strangers and of who had a name before. Our own is refuted."""
-    node = Driven(quiet()).start(BOB).meet(EVE)
-    node.push(*(listed(name, state, 7) for name in (BOB, EVE, "joe")))
-    assert changes(node.effects) == [(BOB, LEFT if state is State.LEFT else SUSPECT)]
-    assert {claim.by for claim in sent(node.advance(0.5), Suspect)} <= {ME}
-    node.push(listed(ME, state, 7, proven(ME)))
-    assert (node.status(ME), node.incarnation(ME)) == (ALIVE, 8)
+    node = Driven(b.quiet()).start(BOB).meet(EVE)
+    node.push(*(b.listed(name, state, 7) for name in (BOB, EVE, "joe")))
+    assert node.effects.changes() == [
+        (BOB, b.LEFT if state is State.LEFT else b.SUSPECT)
+    ]
+    assert {claim.by for claim in node.advance(0.5).sent(memberlist.Suspect)} <= {ME}
+    node.push(b.listed(ME, state, 7, b.proven(ME)))
+    assert (node.status(ME), node.incarnation(ME)) == (b.ALIVE, 8)
 
 
 @pytest.mark.parametrize(
@@ -192,26 +141,26 @@ def test_one_member_outside_the_versions_of_the_living_fails_all(
     """As in memberlist, the other side sees a normal answer. People are told once."""
     node = Driven().start()
     for _ in range(2):
-        answer_in(node.push(listed(BOB), listed(EVE, state, vsn=vsn)))
-    assert (node.status(BOB) is None) == len(warnings(node.effects)) == faulty
+        answer_in(node.push(b.listed(BOB), b.listed(EVE, state, vsn=vsn)))
+    assert (node.status(BOB) is None) == len(node.effects.warnings()) == faulty
 
 
 def test_news_is_taken_in_a_few_at_a_time_and_one_exchange_after_the_other() -> None:
     """Who is known already takes no portion."""
-    node = Driven().start(*crowd(50))
-    turns = [node.push(*map(listed, crowd(50 + 2 * PORTION))), node.push(listed(EVE))]
-    turns += [node.fire_next(), node.fire_next()]
-    assert [len(changes(effects)) for effects in turns] == [PORTION, 0, PORTION, 1]
+    node = Driven().start(*b.crowd(50))
+    turns = [node.push(*map(b.listed, b.crowd(50 + 2 * PORTION)))]
+    turns += [node.push(b.listed(EVE)), node.fire_next(), node.fire_next()]
+    assert [len(effects.changes()) for effects in turns] == [PORTION, 0, PORTION, 1]
 
 
 def test_what_waits_is_bounded() -> None:
     node, vast = Driven().start(), bytes(MAX_WAITING_BYTES)
-    node.push(*map(listed, crowd(2 * PORTION)))
-    assert counted(node.push(listed(EVE), state=vast)) == ["dropped.exchanges"]
-    (failed,) = notified(join(node, PushPull(True, (), vast)), events.JoinFailed)
+    node.push(*map(b.listed, b.crowd(2 * PORTION)))
+    assert node.push(b.listed(EVE), state=vast).counted() == ["dropped.exchanges"]
+    (failed,) = join(node, PushPull(True, (), vast)).notified(events.JoinFailed)
     assert "too much" in failed.why
     node.advance(0)
-    assert changes(node.push(listed(EVE), state=vast)) == [(EVE, ALIVE)]
+    assert node.push(b.listed(EVE), state=vast).changes() == [(EVE, b.ALIVE)]
 
 
 def test_a_step_that_raises_ends_neither_the_work_nor_the_node() -> None:
@@ -232,7 +181,7 @@ def test_a_step_that_raises_ends_neither_the_work_nor_the_node() -> None:
 
 
 def serf_state(node: Driven) -> SerfState:
-    state = decode_serf(answer_in(node.push()).user_state)
+    state = wire.decode_serf(answer_in(node.push()).user_state)
     assert isinstance(state, SerfState)
     return state
 
@@ -240,7 +189,7 @@ def serf_state(node: Driven) -> SerfState:
 def test_intents_and_clocks_are_swapped() -> None:
     """Who is about to leave is left out: others would take its time for a join's."""
     node = Driven().start(BOB, EVE)
-    node.hear(serf(JoinIntent(7, EVE)), serf(LeaveIntent(9, BOB)))
+    node.hear(b.serf(JoinIntent(7, EVE)), b.serf(wire.LeaveIntent(9, BOB)))
     assert serf_state(node) == SerfState(10, {ME: 0, EVE: 7}, (), 1, (), 1)
     node.hear(dead(by=BOB), dead(EVE, by=EVE))  # Eve has left, too, without an intent
     assert serf_state(node) == SerfState(
@@ -250,31 +199,33 @@ def test_intents_and_clocks_are_swapped() -> None:
 
 def test_their_state_becomes_ours_and_is_not_gossiped() -> None:
     """Events come in the order of their times, which is not that of Serf's ring."""
-    node = Driven(quiet(), answered=True).start(BOB, EVE)
-    said = tuple(EventsAt(at, (("e", b"x"),)) for at in (512, 513, 3, 4))
+    node = Driven(b.quiet(), answered=True).start(BOB, EVE)
+    said = tuple(wire.EventsAt(at, (("e", b"x"),)) for at in (512, 513, 3, 4))
     theirs = SerfState(50, {BOB: 5}, (BOB,), 514, said, 70)
-    effects = node.push(listed(BOB, State.LEFT), state=encode_serf(theirs))
-    heard = notified(effects, events.UserEventHeard)
+    effects = node.push(b.listed(BOB, State.LEFT), state=encode_serf(theirs))
+    heard = effects.notified(events.UserEventHeard)
     assert [event.ltime for event in heard] == [3, 4, 512, 513]
-    assert not sent(node.advance(3), UserMessage)
+    assert not node.advance(3).sent(memberlist.UserMessage)
     assert serf_state(node) == SerfState(
         50, {ME: 0, BOB: 6, EVE: 0}, (BOB,), 514, said, 70
     )
 
 
 def test_absurd_times_are_not_taken_over() -> None:
-    node, end = Driven(quiet()).start(BOB), 2**64 - 1
-    theirs = SerfState(end, {BOB: end}, (), end, (EventsAt(end, (("e", b""),)),), end)
-    assert not notified(node.push(state=encode_serf(theirs)), events.UserEventHeard)
+    node, end = Driven(b.quiet()).start(BOB), 2**64 - 1
+    theirs = SerfState(
+        end, {BOB: end}, (), end, (wire.EventsAt(end, (("e", b""),)),), end
+    )
+    assert not node.push(state=encode_serf(theirs)).notified(events.UserEventHeard)
     assert serf_state(node) == SerfState(1, {ME: 0, BOB: 0}, (), 1, (), 1)
 
 
 def test_a_leave_implied_about_us_is_refuted() -> None:
     """Or others would show us as leaving for ever."""
-    node = Driven(quiet()).start(BOB)
+    node = Driven(b.quiet()).start(BOB)
     theirs = SerfState(ltime=9, status_ltimes={ME: 5}, left_members=(ME,))
     node.push(state=encode_serf(theirs))
-    told = serf_sent(node.advance(2), JoinIntent)
+    told = node.advance(2).serf_sent(JoinIntent)
     assert {(join.node, join.ltime > 6) for join in told} == {(ME, True)}
 
 
@@ -282,17 +233,17 @@ def test_a_leave_implied_about_us_is_refuted() -> None:
 def test_an_unreadable_user_state_costs_only_itself(junk: bytes) -> None:
     """The members were merged before."""
     node = Driven().start()
-    effects = node.push(listed(BOB), state=junk)
-    assert counted(effects) == ["dropped.user-state"]
-    assert node.status(BOB) is ALIVE
+    effects = node.push(b.listed(BOB), state=junk)
+    assert effects.counted() == ["dropped.user-state"]
+    assert node.status(BOB) is b.ALIVE
 
 
 # --- Digests.
 
 
 def digest_of(node: Driven, asker: NodeName = BOB) -> bytes:
-    (ack,) = sent(node.hear(Ping(7, ME, source_node=asker)), Ack)
-    return (decode_as(Coordinate, ack.payload) or Coordinate()).digest
+    (ack,) = node.hear(Ping(7, ME, source_node=asker)).sent(Ack)
+    return (wire.decode_as(Coordinate, ack.payload) or Coordinate()).digest
 
 
 def hearing(config: MembershipConfig, *digests: bytes) -> Driven:
@@ -300,12 +251,12 @@ def hearing(config: MembershipConfig, *digests: bytes) -> Driven:
     node = Driven(config, answered=True).start().meet(BOB, EVE)
     for name, digest in zip((BOB, EVE), digests, strict=True):
         told = digest_of(node) if digest == b"ours" else digest
-        node.payloads[address_of(name)] = encode_serf(Coordinate(digest=told))
+        node.payloads[b.address_of(name)] = encode_serf(Coordinate(digest=told))
     return node
 
 
-OFTEN = replace(quiet(), push_pull_interval=4.0)
-CATCHING_UP = replace(quiet(), catch_up=True)
+OFTEN = b.quiet(push_pull_interval=4.0)
+CATCHING_UP = b.quiet(catch_up=True)
 
 
 @pytest.mark.parametrize(
@@ -322,18 +273,18 @@ CATCHING_UP = replace(quiet(), catch_up=True)
 def test_digests_say_whether_exchanges_are_needed(
     config: MembershipConfig, bobs: bytes, eves: bytes, made: int
 ) -> None:
-    assert len(pushed(hearing(config, bobs, eves).advance(120))) == made
+    assert len(hearing(config, bobs, eves).advance(120).pushed()) == made
 
 
 def test_old_digests_count_for_nothing() -> None:
     """Neither of some periods ago, nor of before our own has changed."""
     node = hearing(OFTEN, b"ours", b"ours")
-    assert not pushed(node.advance(8))
-    assert pushed(exchange_routinely(node.membership.state, node.now + 5))
+    assert not node.advance(8).pushed()
+    assert b.Effects(exchange_routinely(node.membership.state, node.now + 5)).pushed()
     node = hearing(CATCHING_UP, b"new.", b"new.")
     for incarnation in range(1, 12):
         node.hear(alive("joe", incarnation))
-        assert not pushed(node.advance(1))
+        assert not node.advance(1).pushed()
 
 
 @pytest.mark.parametrize(
@@ -342,7 +293,7 @@ def test_old_digests_count_for_nothing() -> None:
         (alive("joe"), True),
         (alive(EVE, 2), True),
         (dead(EVE, by=BOB), True),
-        (serf(UserEventMessage(3, "deploy", b"", coalesce=True)), True),
+        (b.serf(wire.UserEventMessage(3, "deploy", b"", coalesce=True)), True),
         (suspect(EVE, by=BOB), False),
     ],
 )

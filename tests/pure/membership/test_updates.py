@@ -1,6 +1,5 @@
 """Claims as a node hears them: what it believes, tells, keeps on disk, and refutes."""
 
-from dataclasses import replace
 from random import Random
 from typing import Any
 
@@ -18,37 +17,8 @@ from gossipchat.membership.refutation import LAST_INCARNATION
 from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.memberlist import Alive, Dead, Message, Ping, State, Suspect
 from gossipchat.wire.serf import JoinIntent, LeaveIntent, encode_tags
-from tests.pure.membership.builders import (
-    ALIVE,
-    BOB,
-    DEAD,
-    EVE,
-    LEFT,
-    ME,
-    MY_ADDRESS,
-    MY_SECRET,
-    STATES,
-    SUSPECT,
-    Driven,
-    address_of,
-    alive,
-    changes,
-    counted,
-    crowd,
-    dead,
-    key_of,
-    notified,
-    of_kind,
-    proven,
-    quiet,
-    secret_of,
-    sent,
-    sent_to,
-    serf,
-    suspect,
-    versions,
-    warnings,
-)
+from tests.pure.membership import builders as b
+from tests.pure.membership.builders import BOB, EVE, ME, Driven, alive, dead, suspect
 
 
 def claim(state: State, incarnation: int) -> Alive | Suspect | Dead:
@@ -57,29 +27,29 @@ def claim(state: State, incarnation: int) -> Alive | Suspect | Dead:
     return (*told, goodbye)[state]
 
 
-@pytest.mark.parametrize("held", STATES)
-@pytest.mark.parametrize("told", STATES)
+@pytest.mark.parametrize("held", State)
+@pytest.mark.parametrize("told", State)
 def test_the_greater_claim_wins(held: State, told: State) -> None:
     """By (incarnation, state); but none leaps, and no suspicion wakes the dead."""
     for incarnation in (4, 5, 6, 5 + MAX_LEAP, 6 + MAX_LEAP):
         node = Driven().start()
         node.hear(alive(BOB, 5), claim(held, 5))
-        leaps = "dropped.leap" in counted(node.hear(claim(told, incarnation)))
+        leaps = "dropped.leap" in node.hear(claim(told, incarnation)).counted()
         assert leaps == (incarnation > 5 + MAX_LEAP)
         ignored = leaps or (told is State.SUSPECT and held >= State.DEAD)
         number, state = (5, held) if ignored else max((5, held), (incarnation, told))
         assert (node.incarnation(BOB), node.status(BOB)) == (number, Status[state.name])
 
 
-@pytest.mark.parametrize("held", STATES)
+@pytest.mark.parametrize("held", State)
 @pytest.mark.parametrize("incarnation", [1, 5, 6])
-@pytest.mark.parametrize("host", ["10.9.9.9", f"::ffff:{address_of(BOB).host}"])
+@pytest.mark.parametrize("host", ["10.9.9.9", f"::ffff:{b.address_of(BOB).host}"])
 def test_no_claim_alone_moves_a_name(held: State, incarnation: int, host: str) -> None:
     """Its last address is asked; the v4-mapped form of an address is another one."""
     node = Driven().start()
     node.hear(alive(BOB, 5), claim(held, 5))
     effects = node.hear(alive(BOB, incarnation, address=Address(host, 7946)))
-    assert counted(effects) == ["names.asked"]
+    assert effects.counted() == ["names.asked"]
     assert not node.membership.lives_at(Address(host, 7946))
 
 
@@ -94,7 +64,7 @@ def test_a_new_member_begins_at_one_and_has_room_to_refute(
     assert node.incarnation(BOB) == (first if taken else None)
 
 
-@given(st.lists(st.tuples(st.sampled_from(STATES), st.integers(1, 5))), st.randoms())
+@given(st.lists(st.tuples(st.sampled_from(State), st.integers(1, 5))), st.randoms())
 def test_claims_may_come_in_any_order_when_each_comes_twice(
     said: list[tuple[State, int]], chance: Random
 ) -> None:
@@ -110,8 +80,8 @@ def test_claims_may_come_in_any_order_when_each_comes_twice(
     ("meta", "key", "dropped"),
     [
         (encode_tags({"role": "web"}), None, []),
-        (proven(BOB), key_of(secret_of(BOB)), []),
-        (proven(EVE), None, ["dropped.identity"]),
+        (b.proven(BOB), b.key_of(b.secret_of(BOB)), []),
+        (b.proven(EVE), None, ["dropped.identity"]),
         (b"\xff\x93", None, ["dropped.tags"]),
     ],
 )
@@ -119,39 +89,39 @@ def test_a_new_member_is_shown_kept_and_told(
     meta: bytes, key: AuthorKey | None, dropped: list[str]
 ) -> None:
     """Whatever is wrong with its tags. Port 0 means the one that all use."""
-    node = Driven(quiet()).start()
-    effects = node.hear(alive(meta=meta, address=address_of(BOB)._replace(port=0)))
-    assert (changes(effects), counted(effects)) == ([(BOB, ALIVE)], dropped)
-    assert len(warnings(effects)) == dropped.count("dropped.identity")
-    assert events.RememberMember(BOB, address_of(BOB), key) in effects
-    assert alive(meta=meta) in sent(node.advance(1), Alive)
+    node = Driven(b.quiet()).start()
+    effects = node.hear(alive(meta=meta, address=b.address_of(BOB)._replace(port=0)))
+    assert (effects.changes(), effects.counted()) == ([(BOB, b.ALIVE)], dropped)
+    assert len(effects.warnings()) == dropped.count("dropped.identity")
+    assert events.RememberMember(BOB, b.address_of(BOB), key) in effects
+    assert alive(meta=meta) in node.advance(1).sent(Alive)
 
 
 def test_people_and_the_disk_are_told_what_concerns_them() -> None:
     node = Driven().start(BOB)
     for heard, shown, stored in [
         (alive(BOB, 2), [], 0),
-        (suspect(BOB, 2), [(SUSPECT, "suspected by eve")], 0),
-        (alive(BOB, 3), [(ALIVE, "refuted")], 0),
-        (dead(BOB, 3), [(DEAD, "declared by eve")], 1),
-        (dead(BOB, 3, by=BOB), [(LEFT, "")], 1),
-        (alive(BOB, 4), [(ALIVE, "returned")], 1),
-        (alive(BOB, 5, encode_tags({"a": "b"})), [(ALIVE, "updated")], 0),
+        (suspect(BOB, 2), [(b.SUSPECT, "suspected by eve")], 0),
+        (alive(BOB, 3), [(b.ALIVE, "refuted")], 0),
+        (dead(BOB, 3), [(b.DEAD, "declared by eve")], 1),
+        (dead(BOB, 3, by=BOB), [(b.LEFT, "")], 1),
+        (alive(BOB, 4), [(b.ALIVE, "returned")], 1),
+        (alive(BOB, 5, encode_tags({"a": "b"})), [(b.ALIVE, "updated")], 0),
     ]:
         effects = node.hear(heard)  # type: ignore[arg-type]
-        told = notified(effects, events.MemberChanged)
+        told = effects.notified(events.MemberChanged)
         assert [(one.member.status, one.why) for one in told] == shown
-        assert len(of_kind(effects, events.RememberMember)) == stored
+        assert len(effects.of(events.RememberMember)) == stored
     assert node.member(BOB).tags == {"a": "b"}
 
 
 def test_news_travels_once() -> None:
     """Messages are gossiped on only when they changed something."""
-    node = Driven(quiet()).start(BOB, EVE)
+    node = Driven(b.quiet()).start(BOB, EVE)
     node.advance(5.2)  # the news of bob and eve is out
     node.hear(alive(incarnation=1), suspect(EVE, 0, BOB), dead("nobody", 5))
     effects = node.advance(0.35)
-    assert not sent(effects, Alive) + sent(effects, Dead)
+    assert not effects.sent(Alive) + effects.sent(Dead)
 
 
 WELCOME = ["152255", "152254", "155255", "222555"]
@@ -161,19 +131,19 @@ UNFIT = ["052255", "102255", "322255", "156255", "166255", "152000", "152244", "
 @pytest.mark.parametrize("digits", WELCOME + UNFIT)
 def test_whose_versions_would_fail_every_push_pull_is_left_out(digits: str) -> None:
     node, unfit = Driven().start(), digits in UNFIT
-    effects = node.hear(*[alive(vsn=versions(digits))] * 2)
-    assert node.status(BOB) is (None if unfit else ALIVE)
-    assert len(warnings(effects)) == unfit
+    effects = node.hear(*[alive(vsn=b.versions(digits))] * 2)
+    assert node.status(BOB) is (None if unfit else b.ALIVE)
+    assert len(effects.warnings()) == unfit
 
 
 def test_the_list_is_bounded_and_the_longest_dead_give_way() -> None:
     """They are looked for once a second, or each made-up name would cost a search."""
-    node = Driven(replace(quiet(), max_members=4), answered=True).start("a", "b", "c")
+    node = Driven(b.quiet(max_members=4), answered=True).start("a", "b", "c")
     for name in "cb":
-        assert counted(node.hear(alive("d"))) == ["dropped.members-full"]
+        assert node.hear(alive("d")).counted() == ["dropped.members-full"]
         node.hear(dead(name))
         node.advance(0.5)
-    forgotten = notified(node.hear(*map(alive, "def")), MemberForgotten)
+    forgotten = node.hear(*map(alive, "def")).notified(MemberForgotten)
     assert [one.name for one in forgotten] == ["c", "b"]
     assert node.membership.names() == ["a", "d", "e", "me"]
 
@@ -181,57 +151,55 @@ def test_the_list_is_bounded_and_the_longest_dead_give_way() -> None:
 def test_forgetting_frees_the_name() -> None:
     """``forget NAME``: then any key will do."""
     node = Driven().start()
-    node.hear(alive(meta=proven(BOB)), dead())
+    node.hear(alive(meta=b.proven(BOB)), dead())
     effects = node.feed(events.ForgetAsked(BOB))
-    assert of_kind(effects, events.ForgetMember) == [events.ForgetMember(BOB)]
-    assert notified(effects, MemberForgotten) == [MemberForgotten(BOB)]
+    assert effects.of(events.ForgetMember) == [events.ForgetMember(BOB)]
+    assert effects.notified(MemberForgotten) == [MemberForgotten(BOB)]
     assert events.ForgetMember(EVE) in node.feed(events.ForgetAsked(EVE))  # on disk?
-    node.hear(alive(meta=proven(BOB, secret_of(EVE))))
-    assert node.status(BOB) is ALIVE
+    node.hear(alive(meta=b.proven(BOB, b.secret_of(EVE))))
+    assert node.status(BOB) is b.ALIVE
 
 
 def test_the_living_are_not_forgotten() -> None:
     """A slip of the finger must not cost a member its place."""
     node = Driven().start(BOB)
-    effects = node.feed(events.ForgetAsked(BOB)) + node.feed(events.ForgetAsked(ME))
-    assert of_kind(effects, events.ForgetMember) == []
-    assert len(warnings(effects)) == 2
-    assert node.status(BOB) is ALIVE
+    effects = node.feed(events.ForgetAsked(BOB))
+    effects += node.feed(events.ForgetAsked(ME))
+    assert effects.of(events.ForgetMember) == []
+    assert len(effects.warnings()) == 2
+    assert node.status(BOB) is b.ALIVE
 
 
 @pytest.mark.parametrize(("how", "seconds"), [("dead", 100), ("left", 200)])
 def test_after_their_time_the_gone_are_forgotten(how: str, seconds: float) -> None:
     """dead_timeout and left_timeout: a day each, unless set."""
     assert MembershipConfig().dead_timeout == MembershipConfig().left_timeout == DAY
-    config = replace(quiet(), dead_timeout=100.0, left_timeout=200.0, reap_interval=5.0)
-    node = Driven(config).start()
-    node.hear(alive())
+    config = b.quiet(dead_timeout=100.0, left_timeout=200.0, reap_interval=5.0)
+    node = Driven(config).start(BOB)
     node.hear(dead(by=BOB if how == "left" else EVE))
-    node.advance(seconds - 1)
-    assert node.status(BOB) is (LEFT if how == "left" else DEAD)
+    assert node.status_after(seconds - 1) is (b.LEFT if how == "left" else b.DEAD)
     effects = node.advance(7)
-    assert notified(effects, MemberForgotten) == [MemberForgotten(BOB)]
+    assert effects.notified(MemberForgotten) == [MemberForgotten(BOB)]
     assert node.status(BOB) is None
 
 
 def test_the_disk_hears_now_and_then_who_lives() -> None:
     """remember_interval; or it would take a long life for a long silence."""
-    config = replace(quiet(), reap_interval=15.0, remember_interval=100.0)
+    config = b.quiet(reap_interval=15.0, remember_interval=100.0)
     node = Driven(config, answered=True).start(BOB)
-    told = of_kind(node.advance(1000), events.RememberMember)
+    told = node.advance(1000).of(events.RememberMember)
     assert 8 <= len(told) <= 10
     node.hear(dead())
-    node.effects.clear()
-    assert not of_kind(node.advance(1000), events.RememberMember)
+    assert not node.advance(1000).of(events.RememberMember)
 
 
-names, numbers = st.sampled_from(crowd(12)), st.integers(1, 5)
+names, numbers = st.sampled_from(b.crowd(12)), st.integers(1, 5)
 things = (
     st.builds(alive, names, numbers)
     | st.builds(dead, names, numbers, st.sampled_from(["eve", "n1"]))
     | st.builds(suspect, names, numbers)
-    | st.builds(LeaveIntent, numbers, names, st.booleans()).map(serf)
-    | st.builds(JoinIntent, numbers, names).map(serf)
+    | st.builds(LeaveIntent, numbers, names, st.booleans()).map(b.serf)
+    | st.builds(JoinIntent, numbers, names).map(b.serf)
     | st.builds(events.ForgetAsked, names)
     | st.sampled_from([0.3, 2.0, 40.0])
 )
@@ -241,7 +209,7 @@ things = (
 def test_no_living_member_is_ever_forgotten(happened: list[Any]) -> None:
     """Whatever is full, pruned or reaped. What is counted and cached stays true."""
     config = MembershipConfig(max_members=6, dead_timeout=60.0, left_timeout=60.0)
-    known = tuple(events.Remembered(name, address_of(name)) for name in crowd(3))
+    known = tuple(events.Remembered(name, b.address_of(name)) for name in b.crowd(3))
     node = Driven(config, remembered=known, answered=True).start()
     state = node.membership.state
     for what in happened:
@@ -263,7 +231,7 @@ MY_META = encode_tags({"role": "test"})
 
 
 def me_alive(incarnation: int, meta: bytes = MY_META) -> Alive:
-    return alive(ME, incarnation, meta, address=MY_ADDRESS)
+    return alive(ME, incarnation, meta, address=b.MY_ADDRESS)
 
 
 @pytest.mark.parametrize(
@@ -274,7 +242,7 @@ def me_alive(incarnation: int, meta: bytes = MY_META) -> Alive:
         (dead(ME, 1, by=ME), 2),
         (me_alive(1, b""), 2),
         (me_alive(2), 3),
-        (alive(ME, 1, MY_META, versions("152254"), MY_ADDRESS), 2),
+        (alive(ME, 1, MY_META, b.versions("152254"), b.MY_ADDRESS), 2),
         (me_alive(1), 1),
         (me_alive(0, b""), 1),
         (dead(ME, 0), 1),
@@ -283,21 +251,21 @@ def me_alive(incarnation: int, meta: bytes = MY_META) -> Alive:
 )
 def test_what_is_wrong_and_not_over_is_refuted(word: Message, incarnation: int) -> None:
     """Stored first, then told in the ack of the ping that came with it."""
-    node = Driven(quiet()).start()
+    node = Driven(b.quiet()).start()
     effects = node.hear(Ping(7, ME), word)
-    assert sent(effects, Alive) == [me_alive(incarnation)]
+    assert effects.sent(Alive) == [me_alive(incarnation)]
     stored = effects[0] == events.RememberCounter("incarnation", incarnation)
     assert stored == node.membership.health_score == (incarnation > 1)
 
 
 def test_who_has_missed_our_refutation_is_told_directly() -> None:
     """Once gossip has ended, twice a second at most, and only a living member."""
-    node = Driven(quiet(), answered=True).start(EVE, "gone")
-    assert not sent(node.hear(suspect(ME), suspect(ME), dead("gone")), Alive)
+    node = Driven(b.quiet(), answered=True).start(EVE, "gone")
+    assert not node.hear(suspect(ME), suspect(ME), dead("gone")).sent(Alive)
     for pause, times in ((10, 1), (0.4, 0), (0.11, 1)):
         node.advance(pause)
         effects = node.hear(*(dead(ME, by=by) for by in (EVE, EVE, ME, "gone", "who")))
-        assert sent_to(effects) == [(address_of(EVE), me_alive(2))] * times
+        assert effects.sent_to() == [(b.address_of(EVE), me_alive(2))] * times
 
 
 def test_who_wears_our_incarnations_out_stops_nobody() -> None:
@@ -306,29 +274,28 @@ def test_who_wears_our_incarnations_out_stops_nobody() -> None:
     told = 0
     while (incarnation := node.incarnation(ME) or 0) < LAST_INCARNATION:
         claim = suspect(ME, min(incarnation + MAX_LEAP, LAST_INCARNATION))
-        told += len(warnings(node.hear(claim)))
+        told += len(node.hear(claim).warnings())
     node.hear(suspect(ME, LAST_INCARNATION), dead(ME, LAST_INCARNATION))
     assert told == 1
-    assert sent(node.advance(5), Ping)
+    assert node.advance(5).sent(Ping)
     counters = {"incarnation": LAST_INCARNATION}
-    again = LocalNode(ME, MY_ADDRESS, key_of(MY_SECRET), {}, counters)
+    again = LocalNode(ME, b.MY_ADDRESS, b.key_of(b.MY_SECRET), {}, counters)
     assert Driven(me=again).start().incarnation(ME) == 1
 
 
 def test_who_comes_to_another_address_tells_it_under_a_new_incarnation() -> None:
     """And asks for answers there; what is held of us elsewhere is outbid."""
-    node = Driven(quiet()).start(BOB)
-    there = address_of("elsewhere")
+    node = Driven(b.quiet()).start(BOB)
+    there = b.address_of("elsewhere")
     effects = node.feed(events.AddressChanged(there))
     assert events.RememberCounter("incarnation", 2) in effects
-    assert [change.why for change in notified(effects, events.MemberChanged)] == [
-        "moved"
-    ]
-    claims = [one for one in sent(node.advance(1), Alive) if one.node == ME]
+    (change,) = effects.notified(events.MemberChanged)
+    assert change.why == "moved"
+    claims = [one for one in node.advance(1).sent(Alive) if one.node == ME]
     assert {(claim.address, claim.incarnation) for claim in claims} == {(there, 2)}
-    old = me_alive(7, proven(ME, MY_SECRET))
+    old = me_alive(7, b.proven(ME, b.MY_SECRET))
     node.hear(old)
-    assert not warnings(node.advance(1))
+    assert not node.advance(1).warnings()
     assert node.incarnation(ME) == 8
     assert node.feed(events.AddressChanged(there)) == []
 
@@ -344,8 +311,8 @@ def held_dead(pause: float, times: int) -> Driven:
 
 def test_who_is_held_dead_again_and_again_is_told_which_address_to_look_at() -> None:
     """Now and then is no reason: a process may freeze, and a network may fail."""
-    assert not warnings(held_dead(15, 2).effects + held_dead(90, 5).effects)
+    assert not b.Effects(held_dead(15, 2).effects + held_dead(90, 5).effects).warnings()
     node = held_dead(15, times=3)
-    (what,) = warnings(node.effects)
-    assert str(MY_ADDRESS) in what and "--advertise" in what
-    assert notified(node.advance(180), WarningOver) == [WarningOver(ME, "address")]
+    (what,) = node.effects.warnings()
+    assert str(b.MY_ADDRESS) in what and "--advertise" in what
+    assert node.advance(180).notified(WarningOver) == [WarningOver(ME, "address")]

@@ -16,35 +16,12 @@ import pytest
 
 from gossipchat.errors import DecodeError
 from gossipchat.types import AuthorKey, FeedId, NodeName
-from gossipchat.wire.frames import (
-    Close,
-    Digest,
-    Frame,
-    Graft,
-    Have,
-    Holding,
-    Proof,
-    Runs,
-    Want,
-    encode_frame,
-    take_frame,
-)
+from gossipchat.wire import frames, memberlist
+from gossipchat.wire import serf as wire
 from gossipchat.wire.keyring import KeyRing
-from gossipchat.wire.memberlist import (
-    Message,
-    PushPull,
-    UserMessage,
-    encode,
-)
+from gossipchat.wire.memberlist import UserMessage
 from gossipchat.wire.packets import Packets, expand
-from gossipchat.wire.serf import (
-    Coordinate,
-    SerfState,
-    decode_as,
-    decode_serf,
-    decode_tags,
-    encode_serf,
-)
+from gossipchat.wire.serf import decode_serf
 from gossipchat.wire.streams import StreamReader, encode_stream
 from tests.compat.test_vectors import VECTORS
 
@@ -65,17 +42,19 @@ EXTREMES = (
 
 def frame_samples() -> list[bytes]:
     key = AuthorKey(bytes(range(32)))
-    held = (Holding.of(FeedId(key, 2**64 - 1), ((1, 9), (11, 2**63 - 1)), 3),) * 3
-    told: tuple[Frame, ...] = (
-        Proof(1, key, NodeName("alice")),
-        Have(held),
-        Want(held, True),
-        Runs((b"run" * 50, b"r")),
-        Graft((key,)),
-        Digest(key),
-        Close("full"),
+    held = (
+        frames.Holding.of(FeedId(key, 2**64 - 1), ((1, 9), (11, 2**63 - 1)), 3),
+    ) * 3
+    told: tuple[frames.Frame, ...] = (
+        frames.Proof(1, key, NodeName("alice")),
+        frames.Have(held),
+        frames.Want(held, True),
+        frames.Runs((b"run" * 50, b"r")),
+        frames.Graft((key,)),
+        frames.Digest(key),
+        frames.Close("full"),
     )
-    return [encode_frame(frame) for frame in told]
+    return [frames.encode_frame(frame) for frame in told]
 
 
 SAMPLES = {"packet": [], "stream": [], "serf": [], "link": frame_samples()}
@@ -108,18 +87,20 @@ def pieces(raw: bytes) -> list[bytes]:
     return [raw[start : start + step] for start in range(0, len(raw), step)]
 
 
-def pass_on(*messages: Message) -> None:
+def pass_on(*messages: memberlist.Message) -> None:
     """What is read must also go out again."""
     for message in messages:
-        if isinstance(message, PushPull):
+        if isinstance(message, memberlist.PushPull):
             encode_stream(message, compress=False)
             decode_serf(message.user_state)
         elif isinstance(message, UserMessage):
             told = decode_serf(message.body)
-            if not isinstance(told, SerfState):  # of others, which is never sent on
-                encode_serf(told)
+            if not isinstance(
+                told, wire.SerfState
+            ):  # of others, which is never sent on
+                wire.encode_serf(told)
         else:
-            encode(message)
+            memberlist.encode(message)
 
 
 def stream(reader: StreamReader, raw: bytes) -> None:
@@ -136,7 +117,7 @@ def link(raw: bytes) -> None:
     buffer = bytearray()
     for piece in pieces(raw):
         buffer += piece
-        while take_frame(buffer):
+        while frames.take_frame(buffer):
             pass
 
 
@@ -150,8 +131,8 @@ DOORS: list[tuple[str, Callable[[bytes], object]]] = [
     ("stream", sealed_stream),
     ("link", link),
     ("serf", lambda raw: pass_on(UserMessage(raw.removeprefix(b"\x08")))),
-    ("serf", lambda raw: decode_tags(b"\xff" + raw[1:])),
-    ("serf", lambda raw: decode_as(Coordinate, raw)),
+    ("serf", lambda raw: wire.decode_tags(b"\xff" + raw[1:])),
+    ("serf", lambda raw: wire.decode_as(wire.Coordinate, raw)),
 ]
 
 

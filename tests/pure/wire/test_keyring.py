@@ -1,6 +1,4 @@
-"""
-Keys, sealing, and the file that Serf keeps keys in.
-"""
+"""Keys, sealing, and the file that Serf keeps keys in."""
 
 import json
 
@@ -10,14 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gossipchat.errors import ConfigError, Refused, UsageError
-from gossipchat.wire.keyring import (
-    MAX_KEYS,
-    KeyRing,
-    format_key,
-    format_keyring_file,
-    parse_key,
-    parse_keyring_file,
-)
+from gossipchat.wire import keyring
+from gossipchat.wire.keyring import KeyRing, format_key, parse_key, parse_keyring_file
 from tests.pure.wire.builders import refused
 
 OLD, NEW, OTHER = bytes(range(16)), bytes(range(32)), bytes(24)
@@ -85,7 +77,7 @@ def test_a_ring_is_never_left_without_a_key_to_use() -> None:
 
 def test_a_ring_has_bounds() -> None:
     """Each key costs a try for each packet that none opens."""
-    ring = KeyRing([bytes([number]) * 16 for number in range(MAX_KEYS)])
+    ring = KeyRing([bytes([number]) * 16 for number in range(keyring.MAX_KEYS)])
     with pytest.raises(Refused, match="remove one first"):
         ring.install(NEW)
     for keys in ([], [b"short"]):
@@ -95,7 +87,7 @@ def test_a_ring_has_bounds() -> None:
 
 def test_a_keyring_file_goes_out_and_comes_back() -> None:
     """Serf's format: a JSON list of base64, the primary first."""
-    text = format_keyring_file([NEW, OLD])
+    text = keyring.format_keyring_file([NEW, OLD])
     assert json.loads(text) == [format_key(NEW), format_key(OLD)]
     assert parse_keyring_file(text) == (NEW, OLD)
 

@@ -5,29 +5,16 @@ from msgspec.structs import replace
 
 from gossipchat.errors import UsageError
 from gossipchat.types import Address, AuthorKey, NodeName
+from gossipchat.wire import memberlist
 from gossipchat.wire.datagrams import DigestTold, OwnDatagram
 from gossipchat.wire.frames import UnknownFrame
-from gossipchat.wire.memberlist import (
-    OUR_VSN,
-    Ack,
-    Alive,
-    Dead,
-    IndirectPing,
-    Message,
-    Nack,
-    Ping,
-    PushPull,
-    Suspect,
-    UserMessage,
-    decode,
-    encode,
-)
+from gossipchat.wire.memberlist import OUR_VSN, Ack, Message, Ping, Suspect, encode
 from tests.pure.wire.builders import packed, refused
 
 ALICE = NodeName("alice")
 BOB = NodeName("bob")
 HERE = Address("127.0.0.1", 7946)
-ALIVE = Alive(1, ALICE, HERE, b"", OUR_VSN)
+ALIVE = memberlist.Alive(1, ALICE, HERE, b"", OUR_VSN)
 ANNA, HASH = AuthorKey(b"a" * 32), b"d" * 32
 TOLD = OwnDatagram(ANNA, DigestTold(HASH))
 
@@ -60,13 +47,16 @@ def alive(**changed: object) -> bytes:
         (packed(0, [1, "bob"]), Ping(1, BOB)),
         (packed(0, {"SourceAddr": b"\x7f\0\0\1"}), Ping(0, NodeName(""))),
         (packed(0, {"SourcePort": 7946}), Ping(0, NodeName(""))),
-        (packed(11, {"SeqNo": 2**32 - 1}), Nack(2**32 - 1)),
+        (packed(11, {"SeqNo": 2**32 - 1}), memberlist.Nack(2**32 - 1)),
         (packed(3, [4, "bob", "alice"]), Suspect(4, BOB, ALICE)),
-        (packed(5, {"Incarnation": 4, "Node": "bob"}), Dead(4, BOB, NodeName(""))),
+        (
+            packed(5, {"Incarnation": 4, "Node": "bob"}),
+            memberlist.Dead(4, BOB, NodeName("")),
+        ),
         (alive(), ALIVE),
         (alive(Port=0), replace(ALIVE, address=HERE._replace(port=0))),
         (alive(Vsn=list(OUR_VSN)), ALIVE),
-        (b"\x08hello", UserMessage(b"hello")),
+        (b"\x08hello", memberlist.UserMessage(b"hello")),
         (packed(2, [0, b"\1"]), Ack(0, b"\1")),
         (packed(2, [1, b"gc\2"]), Ack(1, b"gc\2")),
         (own([0, ANNA, HASH, False, "of a newer node"]), TOLD),
@@ -76,7 +66,7 @@ def alive(**changed: object) -> bytes:
 )
 def test_what_a_real_peer_may_send_is_read(raw: bytes, message: Message) -> None:
     """Missing, nil, unknown, signed, bin, str8, arrays: all that memberlist takes."""
-    assert decode(raw) == message
+    assert memberlist.decode(raw) == message
 
 
 REFUSED = {
@@ -106,14 +96,14 @@ REFUSED = {
 def test_what_could_harm_is_refused_with_its_reason(where: str) -> None:
     """Above all a Vsn of other than six bytes, which stops a memberlist agent."""
     for raw in REFUSED[where]:
-        assert refused(decode, raw) == where
+        assert refused(memberlist.decode, raw) == where
 
 
 @pytest.mark.parametrize(
     "message",
     [
-        UserMessage(b""),
-        PushPull(False, ()),
+        memberlist.UserMessage(b""),
+        memberlist.PushPull(False, ()),
         OwnDatagram(ANNA, DigestTold(b"short")),
         OwnDatagram(ANNA, UnknownFrame(7)),
         Ack(-1),
@@ -122,7 +112,7 @@ def test_what_could_harm_is_refused_with_its_reason(where: str) -> None:
         Ping(1, NodeName("\ud800")),
         Ping(1, BOB, Address("localhost", 1)),
         Ping(1, BOB, Address("127.0.0.1", 65536)),
-        IndirectPing(1, Address("", 1), BOB, True),
+        memberlist.IndirectPing(1, Address("", 1), BOB, True),
         Suspect(1, NodeName(""), BOB),
         replace(ALIVE, node=NodeName("")),
         replace(ALIVE, incarnation=-1),

@@ -1,6 +1,4 @@
-"""
-Datagrams: all wrappers together, what may be in them at most, and each by itself.
-"""
+"""Datagrams: all wrappers together, what may be in them at most, and each by itself."""
 
 from itertools import permutations, product
 from random import Random

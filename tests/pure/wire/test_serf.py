@@ -1,6 +1,4 @@
-"""
-Serf's messages, its state, tags and coordinates.
-"""
+"""Serf's messages, its state, tags and coordinates."""
 
 import tracemalloc
 
@@ -164,6 +162,8 @@ def test_tags_have_at_most_512_bytes() -> None:
     assert len(encode_tags({"t": "x" * 505})) == 512
     with pytest.raises(UsageError, match="513 bytes"):
         encode_tags({"t": "x" * 506})
+    with pytest.raises(UsageError, match="UTF-8"):
+        encode_tags({"t": "\ud800"})
 
 
 @given(strategies.coordinates)

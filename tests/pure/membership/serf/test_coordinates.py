@@ -11,38 +11,27 @@ from msgspec.structs import replace
 
 from gossipchat.errors import Refused
 from gossipchat.membership.members import MemberRecord
-from gossipchat.membership.serf.coordinates import (
-    ORIGIN,
-    Coordinates,
-    distance,
-    is_plausible,
-)
+from gossipchat.membership.serf import coordinates
+from gossipchat.membership.serf.coordinates import ORIGIN, Coordinates, distance
 from gossipchat.membership.serf.serf import round_trip
 from gossipchat.types import NodeName
 from gossipchat.wire.memberlist import Ack, Ping
 from gossipchat.wire.serf import Coordinate, decode_as, encode_serf
-from tests.pure.membership.builders import (
-    BOB,
-    ME,
-    Driven,
-    address_of,
-    alive,
-    quiet,
-    sent,
-)
+from tests.pure.membership import builders as b
+from tests.pure.membership.builders import BOB, ME, Driven, alive
 
 EIGHT = (0.0,) * 8
 
 
 def entry(name: str = BOB) -> MemberRecord:
-    return MemberRecord(NodeName(name), address_of(name))
+    return MemberRecord(NodeName(name), b.address_of(name))
 
 
 def test_a_node_begins_at_the_origin() -> None:
     """Vec 0, Error 1.5, Adjustment 0, Height 1e-5; the ack of a ping brings it."""
     assert Coordinate(EIGHT, 1.5, 0.0, 1e-5) == ORIGIN
-    node = Driven(quiet()).start(BOB)
-    (ack,) = sent(node.hear(Ping(5, ME, address_of(BOB), BOB)), Ack)
+    node = Driven(b.quiet()).start(BOB)
+    (ack,) = node.hear(Ping(5, ME, b.address_of(BOB), BOB)).sent(Ack)
     assert decode_as(Coordinate, ack.payload or b"") == ORIGIN
 
 
@@ -86,16 +75,16 @@ def test_places_settle_until_distances_are_round_trips() -> None:
     """Five sites on a plane, each pinging the others in turn."""
     sites = [(0, 0), (30, 0), (0, 40), (50, 60), (80, 10)]
     real = {
-        (a, b): 0.002 + dist(sites[a], sites[b]) / 1000
-        for a, b in permutations(range(len(sites)), 2)
+        (a, z): 0.002 + dist(sites[a], sites[z]) / 1000
+        for a, z in permutations(range(len(sites)), 2)
     }
     nodes = [Coordinates(Random(seed)) for seed in range(len(sites))]
     peers = {pair: entry(str(pair)) for pair in real}
     for _ in range(300):
-        for (a, b), rtt in real.items():
-            nodes[a].heard(peers[a, b], nodes[b].payload(), rtt)
-    for (a, b), rtt in real.items():
-        assert distance(nodes[a].here, nodes[b].here) == pytest.approx(rtt, rel=0.25)
+        for (a, z), rtt in real.items():
+            nodes[a].heard(peers[a, z], nodes[z].payload(), rtt)
+    for (a, z), rtt in real.items():
+        assert distance(nodes[a].here, nodes[z].here) == pytest.approx(rtt, rel=0.25)
 
 
 def test_what_is_no_place_or_no_round_trip_moves_nobody() -> None:
@@ -119,12 +108,12 @@ def test_no_liar_moves_us_out_of_this_world(
     here, member = Coordinates(Random(0)), entry()
     for there, rtt in lies:
         here.heard(member, encode_serf(there), rtt)
-        assert is_plausible(here.here)
+        assert coordinates.is_plausible(here.here)
         assert decode_as(Coordinate, here.payload()) == here.here
 
 
 def test_the_ack_of_a_probe_tells_how_far_away_a_member_is() -> None:
-    node, there = Driven(quiet()).start(BOB), Coordinate((0.02, *EIGHT[1:]))
+    node, there = Driven(b.quiet()).start(BOB), Coordinate((0.02, *EIGHT[1:]))
     for name, why in ((BOB, "no coordinate yet"), ("joe", "nobody here is called joe")):
         with pytest.raises(Refused, match=why):
             round_trip(node.membership.state, name, ME)

@@ -9,25 +9,25 @@ from gossipchat.membership.serf.state import BLOCK, LEAST_LIMIT, LamportClock
 from gossipchat.wire import serf as wire
 from gossipchat.wire.serf import EventsAt, SerfState, UserEventMessage
 from tests.pure.membership import builders as b
-from tests.pure.membership.builders import idle
+from tests.pure.membership.builders import BOB, Driven
 
 
 def event(at: int, payload: bytes | None = b"x", name: str = "e") -> UserEventMessage:
     return UserEventMessage(at, name, payload, coalesce=True)
 
 
-def heard(node: b.Driven, *said: UserEventMessage) -> list[int]:
+def heard(node: Driven, *said: UserEventMessage) -> list[int]:
     effects = node.hear(*map(b.serf, said))
-    return [each.ltime for each in b.notified(effects, UserEventHeard)]
+    return [each.ltime for each in effects.notified(UserEventHeard)]
 
 
-def kept(node: b.Driven) -> SerfState:
+def kept(node: Driven) -> SerfState:
     state = wire.decode_as(SerfState, local_state(node.membership.state))
     assert state is not None
     return state
 
 
-def swap(node: b.Driven, theirs: SerfState) -> None:
+def swap(node: Driven, theirs: SerfState) -> None:
     node.push(state=wire.encode_serf(theirs))
 
 
@@ -44,18 +44,18 @@ def swap(node: b.Driven, theirs: SerfState) -> None:
 def test_what_is_news_is_heard_passed_on_and_kept(
     said: list[UserEventMessage], news: list[int], ring: list[int]
 ) -> None:
-    node = idle(b.BOB)
+    node = b.idle(BOB)
     assert heard(node, *said) == news
-    passed_on = set(b.serf_sent(node.advance(5), UserEventMessage))
+    passed_on = set(node.advance(5).serf_sent(UserEventMessage))
     assert passed_on == {each for each in said if each.ltime in news}
     assert [at.ltime for at in kept(node).events] == ring
     assert kept(node).event_ltime == max(news) + 1
-    stored = {c.what: c.value for c in b.of_kind(node.effects, RememberCounter)}
+    stored = {c.what: c.value for c in node.effects.of(RememberCounter)}
     assert stored["event-heard"] == max(news)
 
 
 def test_what_a_push_pull_brings_or_no_packet_takes_is_kept_but_not_passed_on() -> None:
-    node = idle(b.BOB)
+    node = b.idle(BOB)
     swap(node, SerfState(1, events=(EventsAt(5, (("e", b"x"),)),)))
     assert heard(node, event(5), event(6, bytes(1400))) == [6]
     assert len(kept(node).events) == 2
@@ -64,17 +64,17 @@ def test_what_a_push_pull_brings_or_no_packet_takes_is_kept_but_not_passed_on() 
 
 def test_the_ring_is_bounded_in_bytes() -> None:
     """For each time, and in all; and room comes back when slots are reused."""
-    node, big = idle(), bytes(9_000)
+    node, big = b.idle(), bytes(9_000)
     assert heard(node, *(event(1, big, name) for name in "abcde")) == [1, 1, 1]
     node.membership.state.serf.events.limit = 100_000
     assert heard(node, *(event(ltime, big) for ltime in range(2, 15)))[-1] == 9
-    assert set(b.counted(node.effects)) == {"dropped.events-full"}
+    assert set(node.effects.counted()) == {"dropped.events-full"}
     assert heard(node, event(513, big)) == [513]
 
 
 def test_after_a_flood_of_events_our_state_can_still_be_read() -> None:
     """A newcomer that can't read it would never hear an event or a query."""
-    node = idle()
+    node = b.idle()
     for number in range(17):
         said = tuple(EventsAt(at, ((f"e{number}", None),)) for at in range(1, 513))
         swap(node, SerfState(1, events=said))
@@ -90,7 +90,7 @@ def test_what_was_said_before_a_node_came_or_started_is_not_heard(
     last_life: int | None, theirs: tuple[EventsAt, ...], first: int
 ) -> None:
     """A newcomer's past ends with the newest event: a clock leaps at a restart."""
-    node = b.Driven(b.quiet(), b.myself(last_life)).start()
+    node = Driven(b.quiet(), b.myself(last_life)).start()
     assert not heard(node, event(1))
     for clock in (100, 200):
         swap(node, SerfState(1, event_ltime=clock, events=theirs))
@@ -98,7 +98,7 @@ def test_what_was_said_before_a_node_came_or_started_is_not_heard(
 
 
 def test_the_latest_time_that_is_taken_goes_on_with_the_time_of_day() -> None:
-    node = b.Driven(b.quiet(), replace(b.myself(), started_ms=LEAST_LIMIT)).start()
+    node = Driven(b.quiet(), replace(b.myself(), started_ms=LEAST_LIMIT)).start()
     assert not heard(node, event(LEAST_LIMIT + 1000))
     node.advance(5)
     assert heard(node, event(LEAST_LIMIT + 1000))
@@ -107,6 +107,6 @@ def test_the_latest_time_that_is_taken_goes_on_with_the_time_of_day() -> None:
 def test_the_disk_is_told_long_before_a_time_is_used_and_then_seldom() -> None:
     clock, stored = LamportClock("clock", 1), []
     for seen in range(10 * BLOCK):
-        stored += b.of_kind(clock.witness(seen), RememberCounter)
+        stored += b.Effects(clock.witness(seen)).of(RememberCounter)
         assert seen + 1 == clock.value <= stored[-1].value - BLOCK // 2
     assert len(stored) <= 21
