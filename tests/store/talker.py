@@ -1,14 +1,13 @@
 """
-A process that writes a run for each line of its input, to be killed in the middle.
+A process that writes a run for each line of its input, to be traced.
 
-    python -m tests.store.talker PATH own|others ENTRIES
+    python -m tests.store.talker PATH own|others
 
 First it says ``open``. Then each line is a batch that the store has acknowledged: the
 epoch, the last seq, the arrival number of the first entry; or ``refused`` and why.
 """
 
 import os
-import secrets
 import sys
 from pathlib import Path
 
@@ -16,12 +15,12 @@ from gossipchat.errors import StoreError
 from tests.store.builders import opened, pen, said
 
 
-def main(path: str, whose: str, entries: str) -> None:
-    author = pen(epoch=secrets.randbits(64))
+def main(path: str, whose: str) -> None:
+    author = pen()
     with opened(Path(path)) as kept:
         tell("open")
         for _ in sys.stdin:
-            run = author.compose([said(f"{author.next_seq}")] * int(entries))
+            run = author.compose([said(f"{author.next_seq}")])
             try:
                 first_n = kept.put(run, own=whose == "own").first_n
                 tell(f"{run.feed.epoch} {run.last} {first_n}")

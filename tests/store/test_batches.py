@@ -10,23 +10,12 @@ from threading import Event
 
 import pytest
 
-from gossipchat.chat.events import Persist, Persisted, Revealed
+from gossipchat.chat.events import Persisted, Revealed
 from gossipchat.errors import StoreError
 from gossipchat.store.store import MAX_WAITING, MAX_WAL_BYTES, Store
 from gossipchat.types import EntryId
-from tests.store.builders import (
-    BOB,
-    DUE,
-    LOBBY,
-    PATIENCE_S,
-    Kept,
-    altered,
-    batch,
-    opened,
-    pen,
-    said,
-    until,
-)
+from tests.store import builders
+from tests.store.builders import BOB, DUE, LOBBY, Kept, altered, batch, pen, said
 
 
 def test_runs_are_numbered_as_they_come_and_stored_once(kept: Kept) -> None:
@@ -63,14 +52,6 @@ def test_what_was_said_before_must_be_on_disk(kept: Kept) -> None:
     assert kept.texts() == ["1", "again"]
 
 
-def at_once(kept: Kept, *batches: Persist) -> list[Persisted | StoreError]:
-    answers: SimpleQueue[Persisted | StoreError] = SimpleQueue()
-    with writer_held(kept):
-        for made in batches:
-            kept.store.persist(made, answers.put)
-    return [answers.get(timeout=PATIENCE_S) for _ in batches]
-
-
 @contextmanager
 def writer_held(kept: Kept) -> Iterator[None]:
     """Meanwhile the writing thread waits; then it has all that was asked at once."""
@@ -78,10 +59,10 @@ def writer_held(kept: Kept) -> Iterator[None]:
 
     def hold(outcome: StoreError | None) -> None:
         entered.set()
-        leave.wait(PATIENCE_S)
+        leave.wait(builders.PATIENCE_S)
 
     kept.store.remember((), hold)
-    assert entered.wait(PATIENCE_S)
+    assert entered.wait(builders.PATIENCE_S)
     yield
     leave.set()
 
@@ -92,7 +73,7 @@ def test_what_arrives_meanwhile_is_one_commit(kept: Kept) -> None:
     with writer_held(kept):
         for one in made:
             kept.store.persist(one, lambda _: seen.put(len(kept.lines())))
-    assert [seen.get(timeout=PATIENCE_S) for _ in made] == [5] * 5
+    assert [seen.get(timeout=builders.PATIENCE_S) for _ in made] == [5] * 5
 
 
 def test_a_disk_that_hangs_is_not_given_more_and_more_facts(kept: Kept) -> None:
@@ -110,7 +91,11 @@ def test_a_disk_that_hangs_is_not_given_more_and_more_facts(kept: Kept) -> None:
 def test_a_bad_batch_is_refused_alone(kept: Kept, bad: dict[str, object]) -> None:
     """They were in one commit; each is tried again."""
     one, two = (batch(kept.ann.compose([said()]), own=True) for _ in range(2))
-    outcomes = at_once(kept, one, altered(pen(BOB).compose([said()]), **bad), two)
+    outcomes: list[object] = []
+    with writer_held(kept):
+        for made in (one, altered(pen(BOB).compose([said()]), **bad), two):
+            kept.store.persist(made, outcomes.append)
+    kept.remember()
     assert isinstance(outcomes.pop(1), StoreError)
     assert outcomes == [Persisted(1, 1), Persisted(1, 2)]
     assert kept.store.ok
@@ -141,25 +126,22 @@ def test_closing_answers_all_in_order_and_what_comes_later_too(kept: Kept) -> No
 
 
 @pytest.mark.parametrize("gone", ["chat.db", "chat.db-wal"])
-def test_nothing_is_acknowledged_into_a_deleted_file(tmp_path: Path, gone: str) -> None:
+def test_nothing_is_acknowledged_into_a_deleted_file(kept: Kept, gone: str) -> None:
     """The system would go on writing, and let go of it all when the node ends."""
-    with opened(tmp_path / "chat.db") as kept:
-        ann = pen()
-        kept.say(said("before"), by=ann)
-        (tmp_path / gone).rename(tmp_path / "elsewhere")
-        with pytest.raises(StoreError, match="deleted or moved"):
-            kept.say(said("after"), by=ann)
-        assert "deleted or moved" in kept.store.failure
-        (tmp_path / "elsewhere").rename(tmp_path / gone)
-        kept.say(said("put back"), by=pen(BOB))
-        assert kept.store.ok
+    moved = kept.path.with_name(gone).rename(kept.path.with_name("elsewhere"))
+    with pytest.raises(StoreError, match="deleted or moved"):
+        kept.say("after")
+    assert "deleted or moved" in kept.store.failure
+    moved.rename(kept.path.with_name(gone))
+    kept.say("put back")
+    assert kept.store.ok
 
 
 def test_the_log_is_folded_in_while_writing_goes_on(kept: Kept) -> None:
     """Or a node that talks for a week would fill the disk with its log."""
     for _ in range(240):
         kept.say(*["x" * 8000] * 16)
-    until(lambda: kept.path.stat().st_size > 120 * 16 * 8000)
+    builders.until(lambda: kept.path.stat().st_size > 120 * 16 * 8000)
     assert Path(f"{kept.path}-wal").stat().st_size < MAX_WAL_BYTES * 1.2
 
 
@@ -173,18 +155,15 @@ def test_a_thread_that_breaks_is_told_of(tmp_path: Path) -> None:
             store.remember((), lambda outcome: 1 // 0)  # type: ignore[arg-type]
         else:
             store.ask(lambda reader: None, lambda outcome: 1 // 0)  # type: ignore[arg-type]
-        assert isinstance(problems.get(timeout=PATIENCE_S), ZeroDivisionError)
+        assert isinstance(problems.get(timeout=builders.PATIENCE_S), ZeroDivisionError)
         assert not store.ok
         store.close()
 
 
 def test_what_is_dated_ahead_is_shown_once_under_a_new_number(kept: Kept) -> None:
     """Until then it counts for nothing, not for rooms nor the clock; but it travels."""
-    now, later = (
-        said("now", hlc=1),
-        said("later", room="#far", target=EntryId(*pen().feed, 1)),
-    )
-    run = kept.ann.compose([now, later])
+    later = said("later", room="#far", target=EntryId(*pen().feed, 1))
+    run = kept.ann.compose([said("now", hlc=1), later])
     kept.persist(altered(run, due_ms=DUE))
     found, id = kept.restart(), EntryId(*run.feed, 2)
     assert (found.next_due_ms, [*found.rooms], found.highest_hlc) == (DUE, [LOBBY], 1)

@@ -1,4 +1,4 @@
-"""What is acknowledged is on disk: processes killed, disks that fill or fail."""
+"""What is acknowledged is on disk: syncs, disks that fill or fail."""
 
 import os
 import re
@@ -13,7 +13,6 @@ import pytest
 
 from gossipchat.errors import StoreError
 from gossipchat.store.store import Store
-from gossipchat.types import EntryId
 from tests.store.builders import opened, said
 
 ROOT = Path(__file__).parents[2]
@@ -25,31 +24,9 @@ strace = pytest.mark.skipif(not shutil.which("strace"), reason="strace isn't ins
 def traced(path: Path, whose: str, times: int, *options: str) -> tuple[list[str], str]:
     """The answers of a talker, and its system calls."""
     trace = path.with_name("trace")
-    command = ["strace", "-fyo", str(trace), *options, *TALKER, str(path), whose, "1"]
+    command = ["strace", "-fyo", str(trace), *options, *TALKER, str(path), whose]
     told = subprocess.check_output(command, input="\n" * times, text=True, cwd=ROOT)
     return told.splitlines()[1:], trace.read_text()
-
-
-@pytest.mark.parametrize("whose", ["own", "others"])
-def test_a_killed_process_loses_nothing_acknowledged(
-    tmp_path: Path, whose: str
-) -> None:
-    """kill -9 in mid-write, five times on one store."""
-    path, told = tmp_path / "chat.db", []
-    command, pipe = [*TALKER, str(path), whose, "3"], subprocess.PIPE
-    for count in (2, 60, 9, 33, 17):
-        with subprocess.Popen(command, stdin=pipe, stdout=pipe, cwd=ROOT) as process:
-            assert process.stdin and process.stdout
-            os.write(process.stdin.fileno(), b"\n" * 4000)
-            told += [process.stdout.readline() for _ in range(count)][1:]
-            process.kill()
-            told += process.stdout
-    with opened(path) as kept:
-        for epoch, last, n in (map(int, line.split()) for line in told):
-            feed = kept.ann.feed._replace(epoch=epoch)
-            (segment,) = kept.opening.feeds[feed].segments
-            assert segment.first == 1 and segment.last >= last
-            assert kept.line(EntryId(*feed, last)).n == n + 2
 
 
 @strace

@@ -11,25 +11,23 @@ from gossipchat.replication.events import Load, Loaded
 from gossipchat.store.repair import check_runs
 from gossipchat.types import EntryId, FeedId, Reference
 from tests.pure.replication.builders import Machine
-from tests.store.builders import BOB, DUE, Kept, altered, pen, said, stored
+from tests.store.builders import BOB, DUE, Kept, altered, pen, said
 
 AUTHOR, TWIN = pen(), pen()
 FEED, OLD = AUTHOR.feed, EntryId(*AUTHOR.feed, 2)
 TRUNK, _ = (by.compose([said("both", hlc=1)]) for by in (AUTHOR, TWIN))
-OURS, THEIRS = (
-    AUTHOR.compose([said("ours", hlc=2)]),
-    TWIN.compose([said("theirs", hlc=3)]),
-)
+OURS = AUTHOR.compose([said("ours", hlc=2)])
+THEIRS = TWIN.compose([said("theirs", hlc=3)])
 MORE = AUTHOR.compose([said("more", hlc=4)])
 
 
 def branch(run: Run) -> FeedId:
-    return branch_of(run.signed, run.first, stored(run).tip)
+    return branch_of(run.signed, run.first, run.tip)
 
 
 def fork(kept: Kept, run: Run, **changes: object) -> None:
     """Let *run*, and what follows it, be a branch."""
-    wish = Rename(FEED, branch(run), run.first, run.prev, stored(run).tip)
+    wish = Rename(FEED, branch(run), run.first, run.prev, run.tip)
     kept.store.rename(replace(wish, **changes))
     kept.remember()  # until the writer has done it
 
@@ -101,7 +99,7 @@ def test_a_fork_at_a_rotten_run_shows_each_line_once(
     kept.put(TRUNK, OURS, MORE)
     rotten = OURS.encoded.replace(b"ours", b"hers").hex()
     found = kept.restart(f"UPDATE runs SET encoded = x'{rotten}' WHERE first = 2")
-    (machine := Machine(feeds=found.feeds)).open(1)
+    machine = Machine(1, feeds=found.feeds.values())
     for checks in (is_found, True):
         for damaged in next(check_runs(kept.reader, 9)) if checks else ():
             machine.feed(damaged)

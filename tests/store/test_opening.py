@@ -15,17 +15,7 @@ from gossipchat.store.opening import JUMP
 from gossipchat.store.reader import MAX_ROOMS
 from gossipchat.store.tables import MAX_MEMBERS, REMEMBERED_MS
 from gossipchat.types import Address, NodeName
-from tests.store.builders import (
-    ANN,
-    BOB,
-    LOBBY,
-    WALL,
-    Kept,
-    altered,
-    opened,
-    pen,
-    said,
-)
+from tests.store.builders import ANN, BOB, LOBBY, WALL, Kept, altered, opened, pen, said
 
 DAY = 24 * 3600 * 1000
 

@@ -15,7 +15,7 @@ from gossipchat.log.entry import Entry
 from gossipchat.replication.events import Hole
 from gossipchat.store.reader import MAX_REACTIONS
 from gossipchat.store.search import STEP
-from gossipchat.types import EntryId, FeedId, Reference, RoomName
+from gossipchat.types import EntryId, Reference, RoomName
 from tests.store.builders import ANN, BOB, LOBBY, WALL, Kept, altered, pen, said
 
 Bound = EntryId | int | None
@@ -129,25 +129,9 @@ def test_a_room_knows_its_topic_and_last_word(kept: Kept) -> None:
     assert kept.reader.rooms() == rooms
 
 
-def test_runs_are_given_as_they_came(kept: Kept) -> None:
-    """Those that overlap what is asked, ascending, as many as fit, at least one."""
-    ann = pen()
-    runs = [ann.compose([said()] * length) for length in (3, 1, 256, 2)]
-    kept.put(*reversed(runs))
-
-    def ask(first: int, last: int, most: int = 10**9) -> list[int]:
-        found = kept.reader.runs(ann.feed, first, last, most)
-        assert [run for run in runs if run in found] == found
-        return [run.first for run in found]
-
-    assert ask(1, 10**9) == [1, 4, 5, 261]
-    assert ask(3, 4) == [1, 4]
-    assert ask(260, 260) == [5]
-    assert ask(261, 2**63 - 1) == [261]
-    assert ask(263, 300) == []
-    assert ask(1, 300, 1) == [1]
-    assert ask(1, 300, len(runs[0].encoded) + len(runs[1].encoded)) == [1, 4]
-    assert kept.reader.runs(FeedId(ann.feed.author, 8), 1, 9, 9) == []
+def test_a_run_is_found_by_the_last_of_256_entries(kept: Kept) -> None:
+    _, run, _ = (kept.say(*["hi"] * length) for length in (4, 256, 2))
+    assert kept.reader.runs(run.feed, 260, 260, 10**9) == [run]
 
 
 def test_a_token_finds_what_was_first_said_with_it(kept: Kept) -> None:

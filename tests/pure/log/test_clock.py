@@ -18,7 +18,7 @@ steps = st.lists(st.tuples(st.booleans(), walls, times), max_size=30)
 def test_the_clock_only_goes_forward(
     start: int, steps: list[tuple[bool, int, int]]
 ) -> None:
-    """Each own time is above all before it, and below 2**64."""
+    """Each own time is above all that was said or read before it, and below 2**64."""
     clock = HybridClock(start)
     last = clock.value
     for is_tick, wall, heard in steps:
@@ -26,17 +26,9 @@ def test_the_clock_only_goes_forward(
             assert last < clock.tick(wall) <= MAX_HLC
         else:
             clock.witness(heard)
+            assert clock.value >= heard or milliseconds(heard) > MAX_WALL_MS
         assert clock.value >= last
         last = clock.value
-
-
-@given(times, st.integers(0, MAX_WALL_MS))
-def test_an_answer_comes_after_its_question(heard: int, wall: int) -> None:
-    """Whatever the clocks say; a time beyond the year 9999 alone is no time."""
-    clock = HybridClock()
-    clock.witness(heard)
-    said = clock.tick(wall)
-    assert said > heard or milliseconds(heard) > MAX_WALL_MS
 
 
 @given(st.integers(1, MAX_WALL_MS))

@@ -1,8 +1,4 @@
-"""
-What a node holds of a feed: runs chain, or they are forks.
-"""
-
-from __future__ import annotations
+"""What a node holds of a feed, and how its author writes it."""
 
 import pytest
 from hypothesis import given
@@ -12,11 +8,16 @@ from gossipchat.errors import UsageError
 from gossipchat.log.entry import GENESIS, Entry
 from gossipchat.log.feed import Feed, Segment
 from gossipchat.log.run import MAX_RUN_ENTRIES, Run
-from tests.pure.log.builders import OTHER_KEY, author, entry, runs_of
+from tests.pure.replication.builders import author, say
 
 
 def holding(*runs: Run) -> Feed:
-    return Feed(author().feed, map(Segment.of, runs))
+    return Feed(author(1).feed, map(Segment.of, runs))
+
+
+def runs_of(lengths: list[int]) -> list[Run]:
+    by = author(1)
+    return [say(by, length) for length in lengths]
 
 
 RUNS = runs_of([2, 2, 1, 3, 1])
@@ -39,39 +40,11 @@ def test_another_chain_behind_before_into_or_around_is_a_fork(
     assert holding(RUNS[1]).contradicts(runs_of(lengths)[-1])
 
 
-# --- The author: numbers and hashes go on, or go back.
-
-
-def test_what_was_not_written_is_taken_back_with_all_behind_it() -> None:
-    """The disk was full: the whole pending tail is refused."""
-    by = author()
-    by.compose([entry()])
-    before = (by.next_seq, by.tip)
-    lost = by.compose([entry("lost")])
-    for run in (
-        author(OTHER_KEY).compose([entry()]),
-        lost,
-        by.compose([entry("lost, too")]),
-    ):
+@pytest.mark.parametrize("times", [[], [1] * (MAX_RUN_ENTRIES + 1), [1, -1], [2**64]])
+def test_what_is_refused_or_taken_back_leaves_no_trace(times: list[int]) -> None:
+    say(by := author(1), 2)
+    for run in (say(author(2)), say(by), say(by)):
         by.take_back(run)
-    assert (by.next_seq, by.tip) == before
-    again = by.compose([entry("again")])
-    assert (again.first, again.prev) == before
-
-
-@pytest.mark.parametrize(
-    "entries",
-    [
-        [],
-        [entry()] * (MAX_RUN_ENTRIES + 1),
-        [entry(), Entry(-1, 0, (), "say", b"")],
-    ],
-    ids=["none", "too many", "a bad one"],
-)
-def test_a_refused_run_moves_nothing(entries: list[Entry]) -> None:
-    by = author()
-    by.compose([entry()])
-    before = (by.next_seq, by.tip)
     with pytest.raises(UsageError):
-        by.compose(entries)
-    assert (by.next_seq, by.tip) == before
+        by.compose([Entry(hlc, 0, (), "say", b"") for hlc in times])
+    assert say(by, 2) == RUNS[1]

@@ -1,225 +1,164 @@
-"""
-Runs: sealed by their author, whole or not at all.
-"""
-
-from __future__ import annotations
+"""Entries have one encoding; runs are sealed by their author, whole or not at all."""
 
 from contextlib import suppress
 from hashlib import sha256
 from struct import pack
 
 import pytest
-from cryptography.hazmat.primitives.asymmetric.ed25519 import (
-    Ed25519PrivateKey,
-    Ed25519PublicKey,
-)
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from hypothesis import given
 from hypothesis import strategies as st
+from msgpack import packb
+from msgspec.structs import replace
 
 from gossipchat.errors import DecodeError, UsageError
-from gossipchat.log.entry import GENESIS, MAX_ENTRY_BYTES, Entry
-from gossipchat.log.run import (
-    MAX_RUN_ENTRIES,
-    Run,
-    check,
-    is_signed,
-    seal_run,
+from gossipchat.log.entry import GENESIS, MAX_ENTRY_BYTES, MAX_SEQ, MAX_WALL_MS, Entry
+from gossipchat.log.feed import Author
+from gossipchat.log.run import MAX_RUN_ENTRIES, Run, check, is_signed, seal_run
+from gossipchat.types import AuthorKey, EntryId, FeedId
+
+KEY = Ed25519PrivateKey.from_private_bytes(bytes(range(32)))
+ANN, EPOCH = FEED = Author(KEY, 0xFEDCBA9876543210).feed
+ENTRY, FIELDS = Entry(5, 6, (), "say", b"hi"), [1, 5, 6, [], "say", b"hi"]
+CONTENT, PREV = packb(FIELDS), b"p" * 32
+
+
+def test_an_entry_is_encoded_as_the_document_says() -> None:
+    """docs/wire.md: these very bytes, for ever."""
+    after = (EntryId(ANN, 2**64 - 1, MAX_SEQ),)
+    said = Entry(0x0102030405060708, 0x0102030405, after, "say", b"hi")
+    assert said.encode() == bytes.fromhex(
+        f"96 01 cf0102030405060708 cf0000000102030405 91 93 c420{ANN.hex()}"
+        " cfffffffffffffffff cf7fffffffffffffff a3736179 c4026869"
+    )
+    for entry in (said, Entry(2**64 - 1, MAX_WALL_MS, (), "a-9z" * 8, b"")):
+        assert Entry.decode(entry.encode()) == entry
+
+
+@pytest.mark.parametrize(
+    ("place", "values"),
+    [
+        (0, [2, True]),
+        (1, [-1, True, 1.0]),
+        (2, [-1, MAX_WALL_MS + 1]),
+        (3, [None, {}, [[ANN, 0]], [[ANN, -1, 1]]]),
+        (3, [[[author, 0, 1]] for author in (ANN[:31], ANN.hex())]),
+        (3, [[[ANN, 0, seq]] for seq in (0, 2**63, True)]),
+        (3, [[[ANN, 0, n] for n in seqs] for seqs in (range(1, 6), (2, 1), (1, 1))]),
+        (4, ["", "Say", "säy", "say\n", "s" * 33, b"say"]),
+        (5, ["hi", bytes(MAX_ENTRY_BYTES)]),
+        (6, ["a field too many"]),
+    ],
 )
-from gossipchat.types import FeedId
-from tests.pure.log.builders import (
-    EPOCH,
-    KEY,
-    OTHER_KEY,
-    author,
-    entries,
-    entry,
-    runs_of,
-)
-
-HEADER = 147
-FEED = author().feed
-CONTENT = entry().encode()
+def test_a_field_out_of_bounds_is_refused(place: int, values: list[object]) -> None:
+    assert Entry.decode(CONTENT) == ENTRY
+    for value in values:
+        with pytest.raises(DecodeError):
+            Entry.decode(packb([*FIELDS[:place], value, *FIELDS[place + 1 :]]))
 
 
-def encoded(
-    *,
-    version: int = 1,
-    first: int = 1,
-    count: int | None = None,
-    prev: bytes = GENESIS,
-    contents: tuple[bytes, ...] = (CONTENT,),
-) -> bytes:
-    """A run as it is on the wire, its seal left blank."""
-    header = pack(">B32sQQ", version, FEED.author, FEED.epoch, first)
-    count = len(contents) if count is None else count
-    parts = [header, pack(">H", count), prev, bytes(64)]
-    parts += [pack(">I", len(content)) + content for content in contents]
-    return b"".join(parts)
+def test_only_the_canonical_encoding_is_accepted() -> None:
+    """Two encodings of one entry would be two hashes of it."""
+    wordy = b"\xdc\0\6" + CONTENT[1:], b"\x96\1\xcc\5" + CONTENT[3:], CONTENT + b"\0"
+    short = b"", b"\x96", packb(FIELDS[:5]), b"\xdd\xff\xff\xff\xff"
+    for content in (*wordy, *short, b"\x81" * 5000, b"\x91" * 5000, b"\xd6\xff0000"):
+        with pytest.raises(DecodeError):
+            Entry.decode(content)
 
 
-def test_the_encoding_is_what_the_document_says() -> None:
-    """docs/protocol.md, "Formats": version, author, epoch, first, count, prev, seal."""
-    run = seal_run(KEY, FEED, 1, GENESIS, [CONTENT])
-    assert run.encoded == encoded()[:83] + run.seal + encoded()[147:]
-    place = b"gossipchat entry 1\0" + FEED.author + pack(">QQ", EPOCH, 1) + GENESIS
-    assert check(run) == sha256(place + sha256(CONTENT).digest()).digest()
+def test_the_longest_content_has_32_kib() -> None:
+    longest = replace(ENTRY, body=bytes(MAX_ENTRY_BYTES - 12))
+    assert len(longest.encode()) == MAX_ENTRY_BYTES
+    assert Entry.decode(longest.encode()) == longest
+    with pytest.raises(UsageError, match="too long"):
+        replace(ENTRY, body=longest.body + b"x").encode()
 
 
-def test_the_seal_is_what_the_document_says() -> None:
-    """docs/protocol.md, "Formats": signed are domain, author, epoch, both ends, tip."""
-    run = runs_of([2, 3])[1]
-    signed = b"gossipchat seal 1\0" + FEED.author
-    signed += pack(">QQQ", EPOCH, 3, 5) + run.tip
-    Ed25519PublicKey.from_public_bytes(FEED.author).verify(run.seal, signed)
+def encoded(first: int, prev: bytes, *contents: bytes, seal: bytes = b"") -> bytes:
+    header = pack(">B32sQQH32s64s", 1, *FEED, first, len(contents), prev, seal)
+    return header + b"".join(pack(">I", len(one)) + one for one in contents)
 
 
-@given(st.lists(st.lists(entries, min_size=1, max_size=4), min_size=1, max_size=3))
-def test_what_is_sealed_parses_to_itself_and_is_good(said: list[list[Entry]]) -> None:
-    by = author()
-    for batch in said:
-        run = by.compose(batch)
-        parsed = Run.parse(run.encoded)
-        assert parsed == run
-        assert (parsed.feed, parsed.first, parsed.prev) == (
-            by.feed,
-            run.first,
-            run.prev,
-        )
-        assert [Entry.decode(content) for content in parsed.contents] == batch
-        assert check(parsed) == parsed.tip == by.tip
+RUN = seal_run(KEY, FEED, 3, PREV, [CONTENT] * 2)
 
 
-@given(st.binary(max_size=400))
-def test_any_bytes_parse_or_are_refused(noise: bytes) -> None:
-    for received in (noise, encoded()[:-3] + noise, b"\1" + noise):
+def test_a_run_is_encoded_chained_and_sealed_as_the_document_says() -> None:
+    assert RUN.encoded == encoded(3, PREV, CONTENT, CONTENT, seal=RUN.seal)
+    assert (RUN.feed, RUN.first, RUN.last, RUN.entries()) == (FEED, 3, 4, (ENTRY,) * 2)
+    tip = PREV
+    for seq in (3, 4):
+        place = b"gossipchat entry 1\0" + ANN + pack(">QQ", EPOCH, seq) + tip
+        tip = sha256(place + sha256(CONTENT).digest()).digest()
+    assert check(RUN) == tip
+    signed = b"gossipchat seal 1\0" + ANN + pack(">QQQ", EPOCH, 3, 4) + tip
+    KEY.public_key().verify(RUN.seal, signed)
+
+
+@given(st.binary(max_size=400), st.binary(max_size=80))
+def test_any_bytes_are_read_as_they_are_or_refused(noise: bytes, key: bytes) -> None:
+    assert not is_signed(key, noise, b"said")
+    with suppress(DecodeError):
+        assert Entry.decode(noise).encode() == noise
+    for received in (noise, RUN.encoded[:-3] + noise, b"\1" + noise):
         with suppress(DecodeError):
             assert Run.parse(received).encoded == received
 
 
-@given(st.data())
-def test_a_run_with_any_bit_changed_is_refused(data: st.DataObject) -> None:
-    """The seal holds everything: header, lengths and contents."""
-    genuine = runs_of([1, 2])[1].encoded
-    bit = data.draw(st.integers(0, len(genuine) * 8 - 1))
-    forged = bytearray(genuine)
-    forged[bit // 8] ^= 1 << bit % 8
-    with pytest.raises(DecodeError):
-        check(Run.parse(bytes(forged)))
+def test_a_run_with_any_bit_changed_or_of_another_length_is_refused() -> None:
+    whole, size = int.from_bytes(RUN.encoded), len(RUN.encoded)
+    flipped = [(whole ^ 1 << bit).to_bytes(size) for bit in range(8 * size)]
+    cut = [RUN.encoded[:end] for end in range(size)]
+    for forged in (*flipped, *cut, RUN.encoded + b"\0"):
+        with pytest.raises(DecodeError):
+            check(Run.parse(forged))
 
 
 @pytest.mark.parametrize(
-    "received",
+    ("first", "prev", "sizes"),
     [
-        b"",
-        encoded()[: HEADER - 1],
-        encoded(version=0),
-        encoded(version=2),
-        encoded(contents=()),
-        encoded(count=2),
-        encoded() + b"\0",
-        encoded()[:-1],
-        encoded(contents=(b"",)),
-        encoded(contents=(bytes(MAX_ENTRY_BYTES + 1),)),
-        encoded(contents=(b"x",) * (MAX_RUN_ENTRIES + 1)),
-        encoded(contents=(bytes(MAX_ENTRY_BYTES),) * 8),
-        encoded(first=0),
-        encoded(first=2),
-        encoded(first=1, prev=b"p" * 32),
-        encoded(first=2**63, prev=b"p" * 32),
-        encoded(first=2**64 - 1, prev=b"p" * 32),
-        encoded(first=2**63 - 1, prev=b"p" * 32, contents=(CONTENT, CONTENT)),
+        *[(1, GENESIS, sizes) for sizes in ([], [0], [MAX_ENTRY_BYTES + 1])],
+        (1, GENESIS, [1] * (MAX_RUN_ENTRIES + 1)),
+        (1, GENESIS, [MAX_ENTRY_BYTES] * 8),
+        (2, GENESIS, [1]),
+        *[(first, PREV, [1, 1]) for first in (0, 1, MAX_SEQ, 2**63, 2**64 - 1)],
     ],
-    ids=range(18),
 )
-def test_a_run_out_of_bounds_is_refused(received: bytes) -> None:
+def test_a_run_out_of_bounds_is_neither_read_nor_sealed(
+    first: int, prev: bytes, sizes: list[int]
+) -> None:
     with pytest.raises(DecodeError):
-        Run.parse(received)
+        Run.parse(encoded(first, prev, *map(bytes, sizes)))
+    with pytest.raises(UsageError):
+        seal_run(KEY, FEED, first, prev, [*map(bytes, sizes)])
 
 
-@pytest.mark.parametrize(
-    "received",
-    [
-        encoded(),
-        encoded(contents=(b"x",) * MAX_RUN_ENTRIES),
-        encoded(contents=(bytes(MAX_ENTRY_BYTES),) * 7),
-        encoded(first=2**63 - 1, prev=b"p" * 32),
-    ],
-    ids=range(4),
-)
-def test_a_run_at_its_bounds_is_read(received: bytes) -> None:
-    assert Run.parse(received).encoded == received
+@pytest.mark.parametrize("sizes", [[1] * MAX_RUN_ENTRIES, [MAX_ENTRY_BYTES] * 7])
+def test_a_run_at_its_bounds_is_read_but_must_hold_entries(sizes: list[int]) -> None:
+    run = seal_run(KEY, FEED, 2**63 - len(sizes), PREV, [*map(bytes, sizes)])
+    with pytest.raises(DecodeError, match="entry"):
+        check(run)
 
 
 def test_nobody_else_can_seal() -> None:
-    """A run under my name needs my key."""
-    with pytest.raises(DecodeError, match="seal"):
-        check(seal_run(OTHER_KEY, FEED, 1, GENESIS, [CONTENT]))
-
-
-def test_nobody_can_cut_a_run_shorter() -> None:
-    """
-    The seal holds where a run begins: else a neighbour could hand out its second
-    half as a run, and nobody who took that could ever take the whole.
-    """
-    run = runs_of([3])[0]
-    cut = encoded(first=2, prev=runs_of([1])[0].tip, contents=run.contents[1:])
-    with pytest.raises(DecodeError, match="seal"):
-        check(Run.parse(cut[:83] + run.seal + cut[147:]))
-
-
-def test_what_is_no_entry_is_refused_though_sealed() -> None:
-    with pytest.raises(DecodeError, match="entry"):
-        check(seal_run(KEY, FEED, 1, GENESIS, [CONTENT + b"\0"]))
-
-
-def test_a_key_that_is_no_point_is_refused() -> None:
-    """Any 32 bytes may come as an author."""
-    feed = FeedId(type(FEED.author)(b"\xff" * 32), 1)
-    with pytest.raises(DecodeError):
-        check(seal_run(KEY, feed, 1, GENESIS, [CONTENT]))
-
-
-@pytest.mark.parametrize(
-    ("first", "prev", "contents"),
-    [
-        (1, GENESIS, []),
-        (1, GENESIS, [CONTENT] * (MAX_RUN_ENTRIES + 1)),
-        (1, GENESIS, [bytes(MAX_ENTRY_BYTES)] * 8),
-        (2, GENESIS, [CONTENT]),
-        (1, b"p" * 32, [CONTENT]),
-        (2, b"p", [CONTENT]),
-        (2**63 - 1, b"p" * 32, [CONTENT] * 2),
-    ],
-)
-def test_what_nobody_would_read_is_not_sealed(
-    first: int, prev: bytes, contents: list[bytes]
-) -> None:
-    with pytest.raises(UsageError):
-        seal_run(KEY, FEED, first, prev, contents)
-
-
-SIGNING_KEY = Ed25519PrivateKey.from_private_bytes(bytes(range(32)))
-PUBLIC = SIGNING_KEY.public_key().public_bytes_raw()
-GROUP_ORDER = 2**252 + 27742317777372353535851937790883648493
-
-NEUTRAL = b"\1" + bytes(31)
-"""The curve's neutral element: as a key, anybody's signature is good for it."""
-
-
-@given(st.binary(max_size=80), st.binary(max_size=80))
-def test_any_bytes_are_checked(key: bytes, signature: bytes) -> None:
-    """Whatever their length: they come from the network."""
-    assert not is_signed(key, signature, b"said")
+    """Nor hand out half of a run: who took that could never take the whole."""
+    middle = seal_run(KEY, FEED, 3, PREV, [CONTENT]).tip
+    for forged in (
+        seal_run(Ed25519PrivateKey.generate(), FEED, 1, GENESIS, [CONTENT]),
+        seal_run(KEY, FeedId(AuthorKey(b"\xff" * 32), 1), 1, GENESIS, [CONTENT]),
+        Run.parse(encoded(4, middle, CONTENT, seal=RUN.seal)),
+    ):
+        with pytest.raises(DecodeError, match="seal"):
+            check(forged)
 
 
 def test_a_signature_has_one_form() -> None:
     """With the group's order added to it, it would be another one for the same."""
-    genuine = SIGNING_KEY.sign(b"said")
-    scalar = int.from_bytes(genuine[32:], "little") + GROUP_ORDER
-    again = genuine[:32] + scalar.to_bytes(32, "little")
-    assert not is_signed(PUBLIC, again, b"said")
+    genuine, order = KEY.sign(b"said"), 2**252 + 27742317777372353535851937790883648493
+    scalar = int.from_bytes(genuine[32:], "little") + order
+    assert not is_signed(ANN, genuine[:32] + scalar.to_bytes(32, "little"), b"said")
 
 
 def test_a_key_that_anybody_could_sign_for_is_none() -> None:
     """Of small order: one commitment and a zero would do for every message."""
-    assert not is_signed(NEUTRAL, NEUTRAL + bytes(32), b"said")
+    neutral = b"\1" + bytes(31)
+    assert not is_signed(neutral, neutral + bytes(32), b"said")

@@ -4,7 +4,7 @@ Authors, runs and machines that tests of replication are made of.
 
 from collections.abc import Hashable, Iterable
 from random import Random
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
@@ -18,7 +18,7 @@ from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import Effect, Event, SendFrames
 from gossipchat.replication.machine import Replication
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName
-from gossipchat.wire.frames import Frame, Have, Holding, Runs
+from gossipchat.wire.frames import Frame, Have, Holding, Runs, Want
 
 Kind = TypeVar("Kind")
 
@@ -42,12 +42,12 @@ def author(number: int, epoch: int = 1) -> Author:
     return Author(signer, epoch)
 
 
+FEED = author(1).feed
+
+
 def say(writer: Author, entries: int = 1, size: int = 20) -> Run:
     """The next run of *writer*."""
-    body = bytes(size)
-    return writer.compose(
-        [Entry(number, 0, (), "say", body) for number in range(entries)]
-    )
+    return writer.compose([Entry(n, 0, (), "say", bytes(size)) for n in range(entries)])
 
 
 def some_runs(number: int, count: int, entries: int = 1, size: int = 20) -> list[Run]:
@@ -56,39 +56,19 @@ def some_runs(number: int, count: int, entries: int = 1, size: int = 20) -> list
     return [say(writer, entries, size) for _ in range(count)]
 
 
-def member(number: int, reachable: bool = True) -> MemberNamed:
-    """The member that has the key *number* lives, or (not *reachable*) does not."""
-    return MemberNamed(NodeName(f"n{number}"), key(number), HERE, reachable)
-
-
-def down(number: int) -> MemberNamed:
-    return member(number, reachable=False)
-
-
 class Machine:
     """A Replication, and all that it has wanted so far."""
 
-    def __init__(
-        self,
-        config: ReplicationConfig | None = None,
-        feeds: dict[FeedId, Feed] | None = None,
-    ) -> None:
-        self.now = 1000.0
-        self.core = Replication(
-            ME, config or ReplicationConfig(), Random(1), feeds or {}
-        )
+    def __init__(self, *links: int, feeds: Iterable[Feed] = (), **limits: Any) -> None:
+        """Its *links* are open and silent."""
+        self.now, held = 1000.0, {feed.id: feed for feed in feeds}
+        self.core = Replication(ME, ReplicationConfig(**limits), Random(1), held)
         self.effects: list[Effect] = []
         self._timers: list[tuple[float, Hashable]] = []
         self.feed(Started())
-
-    @classmethod
-    def linked(cls, *links: int, config: ReplicationConfig | None = None) -> "Machine":
-        """One whose links are open and silent."""
-        machine = cls(config)
         for link in links:
-            machine.open(link)
-        machine.effects.clear()
-        return machine
+            self.open(link)
+        self.effects.clear()
 
     def feed(self, event: Event) -> list[Effect]:
         """What follows from *event*."""
@@ -107,12 +87,11 @@ class Machine:
         self.feed(happened.LinkOpened(link, key(link), dialled))
         self.feed(happened.Drained(link))
 
-    def up(self, *numbers: int) -> list[Effect]:
-        """These members are alive."""
-        effects: list[Effect] = []
-        for number in numbers:
-            effects += self.feed(member(number))
-        return effects
+    def up(self, *members: int | AuthorKey, lives: bool = True) -> list[Effect]:
+        """These members, by key or its number, are alive; or no more."""
+        keys = [key(who) if isinstance(who, int) else who for who in members]
+        named = [MemberNamed(NodeName("n"), who, HERE, lives) for who in keys]
+        return [effect for event in named for effect in self.feed(event)]
 
     def hear(self, link: int, frame: Frame) -> list[Effect]:
         """*frame* comes over *link*."""
@@ -120,6 +99,11 @@ class Machine:
 
     def hear_runs(self, link: int, *runs: Run) -> list[Effect]:
         return self.hear(link, Runs(tuple(run.encoded for run in runs)))
+
+    def pushed(self, link: int) -> list[Run]:
+        """All runs that went over *link*."""
+        frames = [frame for frame in self.sent(link) if isinstance(frame, Runs)]
+        return [Run.parse(run) for frame in frames for run in frame.runs]
 
     def drain(self, link: int) -> list[Effect]:
         return self.feed(happened.Drained(link))
@@ -146,17 +130,8 @@ class Machine:
 
     def sent(self, link: int) -> list[Frame]:
         """All frames that went over *link*."""
-        return frames_to(link, self.effects)
-
-
-def frames_to(link: int, effects: Iterable[Effect]) -> list[Frame]:
-    """The frames in *effects* that go over *link*."""
-    return [
-        frame
-        for effect in effects
-        if isinstance(effect, SendFrames) and effect.link == link
-        for frame in effect.frames
-    ]
+        batches = [one.frames for one in self.all(SendFrames) if one.link == link]
+        return [frame for frames in batches for frame in frames]
 
 
 def bare(frame: Frame) -> Frame:
@@ -167,10 +142,9 @@ def bare(frame: Frame) -> Frame:
     return replace(frame, holdings=holdings)
 
 
-def runs_in(frames: Iterable[Frame]) -> list[bytes]:
-    """The runs in *frames*."""
-    return [run for frame in frames if isinstance(frame, Runs) for run in frame.runs]
+def have(first: int, last: int, fresh: bool = False, feed: FeedId = FEED) -> Have:
+    return Have((Holding.of(feed, ((first, last),)),), fresh)
 
 
-def holding(feed: FeedId, *bounds: tuple[int, int]) -> Holding:
-    return Holding.of(feed, bounds)
+def want(first: int, last: int, urgent: bool = False, feed: FeedId = FEED) -> Want:
+    return Want(have(first, last, feed=feed).holdings, urgent)

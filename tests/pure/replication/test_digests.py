@@ -1,7 +1,5 @@
 """How two nodes find out where they differ, and what that costs."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest
@@ -22,11 +20,8 @@ OTHER = Digest(bytes(16), asks=True)
 
 def holder(lengths: dict[FeedId, int]) -> Machine:
     """A machine that has started with feeds of these lengths."""
-    feeds = {
-        feed: Feed(feed, [Segment(1, last, bytes(32), bytes([last]) * 32)])
-        for feed, last in lengths.items()
-    }
-    return Machine(feeds=feeds)
+    whole = {n: [Segment(1, n, bytes(32), bytes([n]) * 32)] for n in lengths.values()}
+    return Machine(feeds=[Feed(feed, whole[last]) for feed, last in lengths.items()])
 
 
 def meet(one: Machine, other: Machine) -> list[Frame]:
@@ -92,7 +87,7 @@ def test_a_newcomer_is_told_everything_in_parts() -> None:
 
 def test_what_a_link_has_lost_is_found_at_the_next_tick_and_then_all_is_quiet() -> None:
     """Even though the two still differ."""
-    one, other = Machine.linked(9), Machine()
+    one, other = Machine(9), Machine()
     meet(one, other)
     one.hear_runs(9, *some_runs(1, 2))
     one.drain(1)
@@ -128,7 +123,7 @@ def test_a_difference_that_stays_is_told_in_full_now_and_then() -> None:
 
 def test_what_is_on_its_way_to_the_peer_is_not_listed() -> None:
     """Or it would be asked for as well."""
-    machine = Machine.linked(1, 2)
+    machine = Machine(1, 2)
     first, second = some_runs(1, 1) + some_runs(2, 1)
     machine.hear_runs(2, first)
     machine.hear_runs(2, second)  # waits, for the link is busy

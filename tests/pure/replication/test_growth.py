@@ -2,41 +2,20 @@
 
 import gc
 from collections.abc import Callable
+from typing import Any
 
 import pytest
 
-from gossipchat.effects import MemberNamed
 from gossipchat.log.feed import REGISTERS
 from gossipchat.log.ranges import span
-from gossipchat.replication.config import ReplicationConfig
-from gossipchat.types import Address, AuthorKey, FeedId, NodeName
-from gossipchat.wire.frames import (
-    Digest,
-    Frame,
-    Graft,
-    Have,
-    Holding,
-    Prune,
-    Runs,
-    Want,
-)
-from tests.pure.replication.builders import (
-    Machine,
-    author,
-    feed_of,
-    holding,
-    say,
-    some_runs,
-)
+from gossipchat.types import AuthorKey, FeedId
+from gossipchat.wire import frames
+from gossipchat.wire.frames import Frame, Have, Holding, Runs, Want
+from tests.pure.replication import builders as b
+from tests.pure.replication.builders import Machine, author, have, say, some_runs
 
-SMALL = ReplicationConfig(
-    max_authors=4,
-    max_vouched=3,
-    max_feeds=8,
-    max_link_ranges=32,
-    max_register_bytes=2048,
-    max_unkept_bytes=2000,
-)
+SMALL: dict[str, Any] = {"max_authors": 4, "max_vouched": 3, "max_feeds": 8}
+SMALL |= {"max_link_ranges": 32, "max_register_bytes": 2048, "max_unkept_bytes": 2000}
 RUNS = some_runs(1, 3)
 FLOOD = 400
 """Above the small bounds, and below those that are fixed: they are 4,096 at most."""
@@ -61,45 +40,34 @@ def stranger(number: int) -> AuthorKey:
     return AuthorKey(number.to_bytes(32))
 
 
-def nowhere(number: int) -> Holding:
-    return Holding.of(FeedId(stranger(number), number), ())
-
-
 def some(number: int) -> Holding:
     return Holding.of(FeedId(stranger(number), number), ((1, 3),), 0, b"", number + 1)
 
 
-def run(number: int) -> bytes:
-    return say(author(1 + number % 200, epoch=number)).encoded
-
-
 FLOODS: dict[str, Callable[[int], Frame]] = {
-    "wants of nothing": lambda n: Want((nowhere(n),)),
+    "wants of nothing": lambda n: Want((Holding(stranger(n), n, 0, ()),)),
     "wants": lambda n: Want((some(n),)),
     "haves": lambda n: Have((some(n),)),
     "announcements": lambda n: Have((some(n),), fresh=True),
-    "gaps": lambda n: Have((holding(RUNS[0].feed, (2 * n, 2 * n)),)),
-    "grafts": lambda n: Graft((stranger(n),)),
-    "prunes": lambda n: Prune((stranger(n),)),
-    "runs": lambda n: Runs((run(n),)),
+    "gaps": lambda n: have(2 * n, 2 * n),
+    "grafts": lambda n: frames.Graft((stranger(n),)),
+    "prunes": lambda n: frames.Prune((stranger(n),)),
+    "runs": lambda n: Runs((say(author(1 + n % 200, epoch=n)).encoded,)),
     "registers": lambda n: Runs((say(author(n % 199, REGISTERS[n % 64])).encoded,)),
-    "haves of registers": lambda n: Have(
-        (holding(FeedId(stranger(n), REGISTERS[0]), (1, n)),)
-    ),
-    "digests": lambda n: Digest(n.to_bytes(16), True),
+    "haves of registers": lambda n: have(1, n, feed=FeedId(stranger(n), 2**62)),
+    "digests": lambda n: frames.Digest(n.to_bytes(16), True),
 }
 
 
 @pytest.mark.parametrize("kind", FLOODS)
 def test_what_a_peer_says_is_remembered_up_to_a_bound(kind: str) -> None:
     """It is linked, says it again and again, always of others, and reads nothing."""
-    machine = Machine.linked(1, 2, config=SMALL)
+    machine = Machine(1, 2, **SMALL)
     machine.hear_runs(2, *RUNS)
     grown = []
     for flood in range(3):
         for number in range(flood * FLOOD + 1, (flood + 1) * FLOOD + 1):
             machine.hear(1, FLOODS[kind](number))
-        machine.effects.clear()
         grown.append(things_in(machine.core))
     assert grown[2] <= grown[1] + 20, grown
 
@@ -109,35 +77,30 @@ def test_many_links_are_remembered_no_more_than_few(kind: str) -> None:
     """All of them together have one bound: links are cheap for who invents members."""
     grown = []
     for links in (4, 16):
-        machine = Machine.linked(*range(1, links + 1), config=SMALL)
+        machine = Machine(*range(1, links + 1), **SMALL)
         idle = things_in(machine.core)
         for link in range(1, links + 1):
             for number in range(FLOOD):
                 machine.hear(link, FLOODS[kind](number))
-        machine.effects.clear()
         grown.append(things_in(machine.core) - idle)
     assert grown[1] <= grown[0] + 300, grown
 
 
 def test_of_what_a_link_claims_the_invented_is_forgotten_first() -> None:
     """What it has of members and of authors who have spoken here may be needed."""
-    machine = Machine.linked(1, config=SMALL)
+    machine = Machine(1, **SMALL)
     machine.up(2)
-    machine.hear(1, Have((holding(feed_of(2), (1, 9)),)))
+    machine.hear(1, have(1, 9, feed=b.feed_of(2)))
     for number in range(FLOOD):
         machine.hear(1, FLOODS["haves"](number))
-    near = machine.core.state.links.get(1)
-    assert near
-    assert near.knows(feed_of(2)) == span(1, 9)
-    assert near.ranges <= SMALL.max_link_ranges
+    near = machine.core.state.links[1]
+    assert near.knows(b.feed_of(2)) == span(1, 9)
+    assert near.ranges <= SMALL["max_link_ranges"]
 
 
 def test_members_that_come_and_go_are_remembered_up_to_a_bound() -> None:
     """Whoever has the cluster key can make up as many as they like."""
-    machine, here = Machine(SMALL), Address("127.0.0.1", 7946)
-    for number in range(FLOOD):
-        who = stranger(number)
-        machine.feed(MemberNamed(NodeName(f"{number}"), who, here))
-        machine.feed(MemberNamed(NodeName(f"{number}"), who, here, reachable=False))
-    machine.effects.clear()
+    machine = Machine(**SMALL)
+    for number in range(2 * FLOOD):
+        machine.up(stranger(number // 2), lives=number % 2 == 0)
     assert things_in(machine.core) < FLOOD

@@ -9,34 +9,26 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gossipchat.effects import Count, Kept, MemberNamed, Notify, NotKept, Rename
+from gossipchat.effects import Count, Kept, Notify, NotKept, Rename
 from gossipchat.log.feed import MAX_BRANCHES, Feed, Segment, branch_of
 from gossipchat.log.run import Run
 from gossipchat.replication import events
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import FloorRaised, ForkSeen, Load, Loaded
 from gossipchat.replication.machine import Replication
-from gossipchat.types import EntryId, FeedId, NodeName
-from gossipchat.wire.frames import Digest, Have, Holding, Runs, Want
-from tests.pure.replication.builders import (
-    HERE,
-    Machine,
-    author,
-    holding,
-    key,
-    runs_in,
-    say,
-    some_runs,
-)
+from gossipchat.types import EntryId, FeedId
+from gossipchat.wire.frames import Digest, Have, Holding, Runs
+from tests.pure.replication import builders as b
+from tests.pure.replication.builders import Machine, have, key, say, some_runs, want
 
 RUNS = some_runs(1, 5)
 FEED = RUNS[0].feed
-AUTHORS = [say(author(number)) for number in range(1, 6)]
-EPOCHS = [say(author(1, epoch)) for epoch in range(5)]
+AUTHORS = [say(b.author(number)) for number in range(1, 6)]
+EPOCHS = [say(b.author(1, epoch)) for epoch in range(5)]
 
 
 def given_runs(runs: Iterable[Run], **settings: Any) -> Machine:
-    machine = Machine.linked(1, config=ReplicationConfig(**settings))
+    machine = Machine(1, **settings)
     machine.hear_runs(1, *runs)
     return machine
 
@@ -55,10 +47,8 @@ def test_the_digest_is_over_what_is_held_however_that_came(
     machine.feed(NotKept(tuple(runs)))
     for run in runs[:cut]:
         feeds.setdefault(run.feed, Feed(run.feed)).add(Segment.of(run))
-    assert (digest(machine), machine.core.entries) == (
-        digest(Machine(feeds=feeds)),
-        cut,
-    )
+    assert digest(machine) == digest(Machine(feeds=feeds.values()))
+    assert machine.core.entries == cut
     assert (digest(machine) == of_all) == (cut == 9)
 
 
@@ -85,7 +75,7 @@ def test_authors_epochs_and_feeds_are_bounded(
 
 def test_members_have_room_that_strangers_can_not_take() -> None:
     machine = given_runs(AUTHORS, max_vouched=2)
-    machine.feed(MemberNamed(NodeName("n"), AUTHORS[4].feed.author, HERE))
+    machine.up(AUTHORS[4].feed.author)
     machine.hear_runs(1, *AUTHORS)
     assert [machine.core.reach(run.feed) for run in AUTHORS] == [1, 1, 0, 0, 1]
 
@@ -94,11 +84,11 @@ def test_a_floor_is_told_and_what_is_below_it_is_neither_served_nor_missed() -> 
     machine = given_runs(RUNS)
     machine.feed(FloorRaised(FEED, 3, RUNS[2].tip))
     assert machine.flush() == [(1, Have((Holding.of(FEED, ((4, 5),), 3),)))]
-    machine.hear(1, Have((holding(FEED, (1, 5)),)))
+    machine.hear(1, have(1, 5))
     machine.hear_runs(1, *RUNS[:3])
     assert (machine.flush(), machine.core.entries, machine.core.behind()) == ([], 2, {})
     assert machine.core.holds(EntryId(*FEED, 1))
-    machine.hear(1, Want((holding(FEED, (1, 5)),)))
+    machine.hear(1, want(1, 5))
     rest = Runs((RUNS[3].encoded, RUNS[4].encoded))
     assert machine.flush() == [(1, Have((Holding.of(FEED, (), 3),))), (1, rest)]
     assert digest(machine) == digest(given_runs(RUNS)) != digest(given_runs(RUNS[3:]))
@@ -106,13 +96,13 @@ def test_a_floor_is_told_and_what_is_below_it_is_neither_served_nor_missed() -> 
 
 def test_nobody_is_asked_for_what_is_below_its_floor() -> None:
     machine = given_runs([])
-    machine.hear(1, Have((holding(FEED, (1, 4)), Holding.of(FEED, ((4, 4),), 3))))
-    assert machine.sent(1) == [Want((holding(FEED, (4, 4)),))]
+    machine.hear(1, Have((*have(1, 4).holdings, Holding.of(FEED, ((4, 4),), 3))))
+    assert machine.sent(1) == [want(4, 4)]
 
 
 def tails(trunk: int, *lengths: int) -> list[list[Run]]:
     """The runs of a trunk, and of branches of it of these lengths."""
-    pen = author(1)
+    pen = b.author(1)
     written = [[say(pen) for _ in range(trunk)]]
     for size, length in enumerate(lengths):
         twin = copy(pen)
@@ -152,16 +142,16 @@ def test_a_run_inside_a_segment_is_compared_with_what_the_disk_has(forks: bool) 
     assert machine.core.entries == 8 + 2 * forks
 
 
-def test_another_branch_may_begin_below_what_is_held_and_reach_into_it() -> None:
-    machine = given_runs([RUNS[2], RUNS[4], say(author(1), 6)])
-    assert Notify(ForkSeen(FEED, 3)) in machine.effects
+def test_a_fork_is_told_once_though_it_begins_below_what_is_held() -> None:
+    machine = given_runs([RUNS[2], RUNS[4], *[say(b.author(1), 6)] * 2])
+    assert machine.all(Notify).count(Notify(ForkSeen(FEED, 3))) == 1
     assert machine.core.entries == 8
 
 
 def test_equal_lengths_are_told_apart_by_the_hash_at_their_end() -> None:
     trunk, ours, theirs = tails(2, 2, 2)
     machine = given_runs(trunk + ours)
-    for tail, wanted in ((ours, []), (theirs, [Want((holding(FEED, (6, 6)),))])):
+    for tail, wanted in ((ours, []), (theirs, [want(6, 6)])):
         machine.hear(1, Have((Holding.of(FEED, ((1, 6),), 0, tail[-1].tip[:8]),)))
         assert machine.sent(1) == wanted
 
@@ -169,28 +159,28 @@ def test_equal_lengths_are_told_apart_by_the_hash_at_their_end() -> None:
 def test_an_author_with_too_many_branches_is_kept_but_not_relayed() -> None:
     """Whoever still speaks of it is sent the first run of each branch."""
     _, *branches = tails(0, *[1] * (MAX_BRANCHES + 3))
-    machine = Machine.linked(1, 2)
+    machine = Machine(1, 2)
     for branch in branches:
         machine.hear_runs(1, *branch)
         machine.drain(2)
         assert bool(machine.core.silenced) == (machine.core.entries > 2 * MAX_BRANCHES)
     assert machine.core.silenced == [FEED.author], "a person is to know"
     assert machine.core.entries == 2 * (MAX_BRANCHES + 1)
-    relayed = runs_in(machine.sent(2))
+    relayed = machine.pushed(2)
     assert len(relayed) == MAX_BRANCHES
     machine.open(3)
     machine.hear(3, Digest(bytes(16)))
     machine.drain(3)
-    assert runs_in(machine.sent(3)) == []
+    assert machine.pushed(3) == []
     assert not any(isinstance(frame, Have) for frame in machine.sent(3))
-    machine.hear(3, Have((holding(FEED, (1, 2)),), fresh=True))
+    machine.hear(3, have(1, 2, fresh=True))
     machine.drain(3)
-    assert len(runs_in(machine.sent(3))) == MAX_BRANCHES + 1
+    assert len(machine.pushed(3)) == MAX_BRANCHES + 1
 
 
 def test_an_own_feed_that_another_writes_is_left() -> None:
     """Not even the first entry of the twin must have met one of ours."""
-    pen = author(1)
+    pen = b.author(1)
     core = Replication(FEED.author, ReplicationConfig(), Random(1), {}, pen)
     core.handle(events.LinkOpened(1, key(2), dialled=True), 0.0)
     heard = events.FrameReceived(1, Runs((tails(1)[0][0].encoded,)))

@@ -3,87 +3,53 @@
 from collections.abc import Callable
 from functools import partial, reduce
 from itertools import starmap
+from typing import Any
 
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from gossipchat.effects import (
-    Kept,
-    NotKept,
-    Publish,
-    RunsArrived,
-    StartTimer,
-    TimerFired,
-)
+from gossipchat import effects
+from gossipchat.effects import Kept, NotKept, StartTimer, TimerFired
 from gossipchat.log.ranges import Ranges, span
 from gossipchat.log.run import Run
 from gossipchat.replication import events as happened
-from gossipchat.replication.config import PART, ReplicationConfig
+from gossipchat.replication.config import PART
 from gossipchat.replication.events import Event, Load, SendFrames
 from gossipchat.types import FeedId
-from gossipchat.wire.frames import (
-    Digest,
-    Frame,
-    Graft,
-    Have,
-    Holding,
-    Prune,
-    Runs,
-    Want,
-    encode_frame,
-)
-from tests.pure.replication.builders import (
-    Machine,
-    down,
-    feed_of,
-    key,
-    say,
-    some_runs,
-)
-from tests.pure.replication.builders import author as author_of
+from gossipchat.wire import frames
+from gossipchat.wire.frames import Frame, Graft, Have, Holding, Prune, Runs, Want
+from tests.pure.replication import builders as b
+from tests.pure.replication.builders import Machine, author, key, say, some_runs
 
-POOL = [
-    run
-    for number in (1, 2, 3)
-    for run in some_runs(number, 12, entries=1 + number, size=50)
+POOL = [run for n in (1, 2, 3) for run in some_runs(n, 12, entries=1 + n, size=50)]
+FORKS = [say(author(number), entries=3, size=9) for number in (1, 2, 3)]
+FEEDS: list[FeedId] = [
+    *(run.feed for run in FORKS),
+    b.feed_of(9),
+    b.feed_of(9, 2**64 - 1),
 ]
-FORKS = [say(author_of(number), entries=3, size=9) for number in (1, 2, 3)]
-FEEDS: list[FeedId] = [*(run.feed for run in FORKS), feed_of(9), feed_of(9, 2**64 - 1)]
 LINKS = st.integers(1, 4)
 
 bounds = st.tuples(st.integers(1, 50), st.integers(1, 60) | st.just(2**63 - 1))
-holdings = st.lists(
-    st.builds(
-        Holding.of,
-        st.sampled_from(FEEDS),
-        st.lists(bounds, max_size=12).map(
-            lambda pairs: reduce(Ranges.union, starmap(span, pairs), Ranges())
-        ),
-        st.integers(0, 9),
-    ),
-    max_size=5,
-).map(tuple)
+spans = st.lists(bounds, max_size=12).map(partial(starmap, span))
+ranges = spans.map(lambda some: reduce(Ranges.union, some, Ranges()))
+held = st.builds(Holding.of, st.sampled_from(FEEDS), ranges, st.integers(0, 9))
+holdings = st.lists(held, max_size=5).map(tuple)
 ALL = POOL + FORKS
 encoded = st.integers(0, len(ALL) - 1).map(lambda place: ALL[place].encoded)
 spoilt = st.binary(max_size=200) | encoded.map(lambda run: run[:-1] + b"?")
-frames = st.one_of(
+anything = st.one_of(
     st.builds(Have, holdings, st.booleans()),
     st.builds(Want, holdings, st.booleans()),
     st.sampled_from([kind((f.author,)) for kind in (Graft, Prune) for f in FEEDS]),
-    st.builds(Digest, st.binary(min_size=32, max_size=32), st.booleans()),
+    st.builds(frames.Digest, st.binary(min_size=32, max_size=32), st.booleans()),
     st.builds(Runs, st.lists(encoded, max_size=20).map(tuple)),
     st.builds(Runs, st.lists(encoded | spoilt, max_size=5).map(tuple)),
 )
 
-CONFIG = ReplicationConfig(
-    cache_bytes=500,
-    batch_bytes=600,
-    max_wanted_feeds=2,
-    max_unkept_bytes=2000,
-    max_authors=3,
-    max_feeds=4,
-)
+LIMITS: dict[str, Any] = {"cache_bytes": 500, "batch_bytes": 600, "max_wanted_feeds": 2}
+LIMITS |= {"max_unkept_bytes": 2000, "max_authors": 3, "max_feeds": 4}
 
 
 class Hostile(RuleBasedStateMachine):
@@ -91,7 +57,7 @@ class Hostile(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.machine = Machine(CONFIG)
+        self.machine = Machine(**LIMITS)
         self.number = 10
         self.links: dict[int, int] = {}
         """Link numbers by the peer's."""
@@ -106,9 +72,12 @@ class Hostile(RuleBasedStateMachine):
                 case SendFrames(link, sent):
                     assert self.under_way.get(link, 0) == 0, "a second batch"
                     self.under_way[link] = 1
-                    assert all(map(encode_frame, sent))  # refuses what is too long
-                    assert _size(sent) <= CONFIG.batch_bytes + 500 + PART * 60
-                case RunsArrived(runs):
+                    assert all(
+                        map(frames.encode_frame, sent)
+                    )  # refuses what is too long
+                    size = sum(len(run.encoded) for run in self.machine.pushed(link))
+                    assert size <= LIMITS["batch_bytes"] + 500 + PART * 60
+                case effects.RunsArrived(runs):
                     for run in runs:
                         assert run.encoded not in self.taken, "taken twice"
                         self.taken[run.encoded] = None
@@ -136,7 +105,7 @@ class Hostile(RuleBasedStateMachine):
     def end(self, peer: int, reason: str | None) -> None:
         self.feed(happened.LinkEnded(self.links.get(peer, 0), reason))
 
-    @rule(peer=LINKS, frame=frames)
+    @rule(peer=LINKS, frame=anything)
     def hear(self, peer: int, frame: Frame) -> None:
         self.feed(happened.FrameReceived(self.links.get(peer, 0), frame))
 
@@ -160,17 +129,14 @@ class Hostile(RuleBasedStateMachine):
 
     @rule(peer=LINKS, up=st.booleans())
     def member(self, peer: int, up: bool) -> None:
-        if up:
-            self.machine.up(peer)
-        else:
-            self.feed(down(peer))
+        self.machine.up(peer, lives=up)
 
     @rule(place=st.integers(0, 11))
     def publish(self, place: int) -> None:
         run = POOL[place]
         if run.encoded not in self.taken:
             self.taken[run.encoded] = None
-            self.feed(Publish(run))
+            self.feed(effects.Publish(run))
 
     @invariant()
     def answers_questions(self) -> None:
@@ -180,18 +146,9 @@ class Hostile(RuleBasedStateMachine):
         assert 0 <= self.machine.core.entries <= sum(run.count for run in ALL)
 
 
-def _size(sent: tuple[Frame, ...]) -> int:
-    return sum(
-        len(run) for frame in sent if isinstance(frame, Runs) for run in frame.runs
-    )
-
-
 def _loaded(load: Load, ok: bool) -> Event:
-    found = [
-        run
-        for run in POOL
-        if run.feed == load.feed and run.last >= load.first and run.first <= load.last
-    ]
+    runs = [run for run in POOL if run.feed == load.feed]
+    found = [run for run in runs if run.last >= load.first and run.first <= load.last]
     where = (load.link, load.feed, load.first, load.last)
     return happened.Loaded(*where, tuple(found[:2] if ok else ()))
 

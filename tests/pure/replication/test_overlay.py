@@ -2,19 +2,14 @@
 
 import pytest
 
-from gossipchat.effects import LeaveAsked, LinkLost, MemberNamed, Notify
+from gossipchat.effects import LeaveAsked, LinkLost, Notify
 from gossipchat.replication import events as happened
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import Dial, Effect, EndLink, LinkOpened, LinkSilent
 from gossipchat.replication.overlay import IN_QUIET, IN_TALK, MAX_ASKED_BACK
-from gossipchat.types import AuthorKey, NodeName
-from gossipchat.wire.datagrams import (
-    DialBack,
-    DigestTold,
-    OwnDatagram,
-    SendDatagram,
-)
-from tests.pure.replication.builders import HERE, ME, Machine, down, key, some_runs
+from gossipchat.types import AuthorKey
+from gossipchat.wire.datagrams import DialBack, DigestTold, OwnDatagram, SendDatagram
+from tests.pure.replication.builders import HERE, ME, Machine, key, some_runs
 
 SETTLED = ReplicationConfig().settled_after
 
@@ -94,7 +89,7 @@ def test_another_takes_the_place_of_a_dead_successor() -> None:
     machine = among(110, *range(10, 90), 120)
     machine.wait(5)
     machine.feed(happened.DialFailed(key(110), "refused"))
-    assert dials(machine.feed(down(110)))[0] == 120
+    assert dials(machine.up(110, lives=False))[0] == 120
     assert 110 not in dials(machine.wait(60))
 
 
@@ -117,26 +112,25 @@ def test_who_leaves_ends_all_links_and_makes_no_more() -> None:
 
 def test_a_silent_link_is_dialled_anew_and_cut_if_its_buffers_are_full() -> None:
     """Also of who is held dead: a cut is seen to be over as soon as it is."""
-    machine = Machine.linked(110, 120)
+    machine = Machine(110, 120)
     machine.up(110, 120)
     machine.wait(60)
     machine.hear_runs(120, *some_runs(1, 1))
     assert {EndLink(110, "silent"), Dial(key(110), HERE)} < {
         *machine.feed(LinkSilent(110))
     }
-    machine.feed(down(120))
+    machine.up(120, lives=False)
     assert machine.feed(LinkSilent(120)) == [Dial(key(120), HERE)]
     assert EndLink(120, "replaced") in machine.feed(LinkOpened(1, key(120), True))
 
 
-def test_strangers_are_welcome_until_it_is_full() -> None:
-    """A link may be faster than the news of its member."""
-    machine = Machine()
-    for link in range(1, 12):
-        machine.feed(happened.LinkOpened(link, key(link), False))
-    assert machine.all(EndLink) == [EndLink(11, "full")]
-    machine.feed(happened.LinkOpened(12, key(12), True))  # that one we sought
-    assert key(12) in machine.core.links()
+@pytest.mark.parametrize("members", [(), range(101, 250)])
+def test_who_was_never_heard_gets_the_places_of_a_small_cluster(members: range) -> None:
+    """Strangers may be members soon; members may be made up by who has the key."""
+    machine = among(*members)
+    for number in range(101, 113):
+        machine.open(number, dialled=number == 112)
+    assert machine.all(EndLink) == [EndLink(111, "full")]
 
 
 def test_a_link_to_ourselves_ends_at_once() -> None:
@@ -146,23 +140,13 @@ def test_a_link_to_ourselves_ends_at_once() -> None:
     assert machine.all(EndLink) == [EndLink(1, "self")]
 
 
-def test_members_that_were_never_heard_get_the_places_of_a_small_cluster() -> None:
-    """Whoever has the cluster key makes up as many as there are places."""
-    machine = Machine()
-    made_up = range(101, 250)
-    machine.up(1, *made_up)
-    for number in made_up:
-        machine.feed(LinkOpened(number, key(number), dialled=False))
-    assert len(machine.core.links()) == ReplicationConfig().inbound_for(1)
-
-
 def test_who_has_spoken_here_first_takes_the_place_of_a_later_one() -> None:
     """Members that are made up can say something as well, but only later."""
-    machine = Machine.linked(1)
+    machine = Machine(1)
     known, *made_up = (some_runs(number, 1)[0] for number in range(1, 50))
     machine.hear_runs(1, known, *made_up)
     for run in (known, *made_up):
-        machine.feed(MemberNamed(NodeName("n"), run.feed.author, HERE))
+        machine.up(run.feed.author)
     for link, run in enumerate(made_up, 2):
         machine.feed(LinkOpened(link, run.feed.author, dialled=False))
     held = len(machine.core.links())
@@ -173,61 +157,26 @@ def test_who_has_spoken_here_first_takes_the_place_of_a_later_one() -> None:
 
 
 def test_a_member_takes_the_place_of_one_that_nobody_knows() -> None:
-    """Places for links that others dial are for the cluster."""
-    machine = Machine()
-    members, strangers = range(1, 30), range(120, 220)
-    machine.up(*members)
-    for number in strangers:
-        machine.feed(LinkOpened(number, key(number), dialled=False))
-    held = len(machine.core.links())
-    assert held < len(strangers)
-    for number in members:
-        machine.feed(LinkOpened(number, key(number), dialled=False))
-    linked = machine.core.links()
-    assert len(linked) == held
-    assert set(linked) < {key(number) for number in members}
+    machine = among(*range(1, 30))
+    for number in (*range(120, 220), *range(1, 30)):
+        machine.open(number, dialled=False)
+    assert machine.core.links() == tuple(map(key, range(1, 11)))
 
 
-def stays(peer: AuthorKey, dialled: dict[int, bool], apart: float = 0.0) -> int:
-    """Which of the links to *peer* stays, that open in the order of *dialled*."""
-    machine = Machine()
-    for link, by_us in dialled.items():
-        machine.feed(LinkOpened(link, peer, by_us))
-        machine.now += apart
-    (kept,) = filter(machine.core.peer_on, dialled)
-    return kept
-
-
-@pytest.mark.parametrize(
-    ("first_dialled", "second_dialled", "same_order"),
-    [
-        (True, False, True),
-        (True, False, False),
-        (False, True, True),
-        (False, True, False),
-        (True, True, True),  # a side dials again only when its first dial is over
-        (False, False, True),
-    ],
-)
+@pytest.mark.parametrize("peer", [key(3), key(200)])
+@pytest.mark.parametrize("apart", [0, SETTLED])
+@pytest.mark.parametrize("by_smaller", [(a, b) for a in (0, 1) for b in (0, 1)])
 def test_both_sides_keep_the_same_of_two_links(
-    first_dialled: bool, second_dialled: bool, same_order: bool
+    peer: AuthorKey, apart: float, by_smaller: tuple[int, int]
 ) -> None:
-    """The one the smaller key dialled; of two that one side dialled the newer."""
-    dialled = {1: first_dialled, 2: second_dialled}  # by the smaller key
-    kept = []
-    for peer, mine in ((key(200), True), (key(3), False)):
-        order = (1, 2) if same_order or mine else (2, 1)
-        kept.append(stays(peer, {link: dialled[link] == mine for link in order}))
-    assert kept[0] == kept[1]
-    if first_dialled != second_dialled:
-        assert dialled[kept[0]]
-
-
-@pytest.mark.parametrize("dialled", [True, False])
-def test_a_link_that_comes_long_after_replaces_the_old_one(dialled: bool) -> None:
-    """Its peer has lost that, or is two: a copy of it must not be shut out for good."""
-    for peer in (key(200), key(3)):
-        assert stays(peer, {1: not dialled, 2: dialled}, SETTLED) == 2
+    """The newer one, unless the smaller key has dialled just before the larger."""
+    machine = Machine()
+    for link, dialled in enumerate(by_smaller, 1):
+        machine.feed(LinkOpened(link, peer, dialled == (peer > ME)))
+        machine.now += apart
+    loser = 2 if by_smaller == (1, 0) and not apart else 1
+    assert machine.all(EndLink) == [EndLink(loser, "replaced")]
+    assert machine.core.peer_on(3 - loser) == peer
 
 
 def came(machine: Machine, sender: int, back: DialBack | DigestTold) -> list[object]:
@@ -236,21 +185,16 @@ def came(machine: Machine, sender: int, back: DialBack | DigestTold) -> list[obj
 
 def test_a_failed_dial_asks_the_member_to_dial_back() -> None:
     """Itself, and through a neighbour."""
-    machine = Machine.linked(1)
+    machine = Machine(1)
     machine.up(200)
-    machine.effects.clear()
     machine.feed(happened.DialFailed(key(200), "timed out"))
     back = DialBack(ME, key(200))
-    assert machine.all(SendDatagram) == [
-        SendDatagram(key(200), back),
-        SendDatagram(key(1), back),
-    ]
+    assert machine.all(SendDatagram) == [SendDatagram(key(n), back) for n in (200, 1)]
 
 
 def test_who_is_asked_dials_once_and_asks_nobody_back() -> None:
     """Or two that can't reach each other would keep each other busy."""
-    machine = Machine()
-    machine.up(3)
+    machine = among(3)
     back = DialBack(key(3), ME)
     assert came(machine, 5, back) == [Dial(key(3), HERE)]
     assert came(machine, 5, back) == []
@@ -261,8 +205,7 @@ def test_who_is_asked_dials_once_and_asks_nobody_back() -> None:
 
 def test_strangers_make_nobody_dial() -> None:
     """Only members are dialled, and only the asker's own word is passed on."""
-    machine = Machine()
-    machine.up(3)
+    machine = among(3)
     assert came(machine, 3, DialBack(key(9), ME)) == []
     back = DialBack(key(3), key(4))
     assert came(machine, 3, back) == [SendDatagram(key(4), back)]
@@ -271,8 +214,7 @@ def test_strangers_make_nobody_dial() -> None:
 
 def test_of_many_who_ask_to_be_dialled_some_are() -> None:
     """They may all have been made up by one, at addresses of others."""
-    machine = Machine()
-    machine.up(*range(1, 100), *range(101, 200))
+    machine = among(*range(1, 100), *range(101, 200))
     machine.effects.clear()
     for number in (*range(1, 100), *range(101, 200)):
         came(machine, number, DialBack(key(number), ME))

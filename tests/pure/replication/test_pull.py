@@ -8,16 +8,9 @@ from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import Hole, HolesWanted, LinkEnded, RunDamaged
 from gossipchat.replication.machine import WantsDue
 from gossipchat.replication.pull import MAX_ASKED
-from gossipchat.types import FeedId
-from gossipchat.wire.frames import Have, Want
-from tests.pure.replication.builders import (
-    Machine,
-    author,
-    feed_of,
-    holding,
-    say,
-    some_runs,
-)
+from gossipchat.wire.frames import Want
+from tests.pure.replication import builders as b
+from tests.pure.replication.builders import Machine, author, have, say, some_runs, want
 
 RUNS = some_runs(1, 10, entries=10)
 FEED = RUNS[0].feed
@@ -25,19 +18,10 @@ FEED = RUNS[0].feed
 
 def offered(last: int, links: int = 2, **settings: Any) -> Machine:
     """A machine whose links, numbered from 1, have all told of FEED up to *last*."""
-    config = ReplicationConfig(**{"newest_first": 10**9, **settings})
-    machine = Machine.linked(*range(1, links + 1), config=config)
+    machine = Machine(*range(1, links + 1), **{"newest_first": 10**9, **settings})
     for link in range(1, links + 1):
-        offer(machine, link, last)
+        machine.hear(link, have(1, last))
     return machine
-
-
-def offer(machine: Machine, link: int, last: int, feed: FeedId = FEED) -> None:
-    machine.hear(link, Have((holding(feed, (1, last)),)))
-
-
-def want(first: int, last: int, urgent: bool = False, feed: FeedId = FEED) -> Want:
-    return Want((holding(feed, (first, last)),), urgent)
 
 
 def asked(machine: Machine) -> list[tuple[int, Want]]:
@@ -55,7 +39,7 @@ def after(machine: Machine, seconds: float) -> list[tuple[int, Want]]:
 
 def test_a_missing_range_is_asked_of_one_link_at_a_time() -> None:
     machine = offered(10)
-    offer(machine, 2, 15)
+    machine.hear(2, have(1, 15))
     assert asked(machine) == [(1, want(1, 10)), (2, want(11, 15))]
     assert machine.core.behind() == {FEED.author: 15}
     machine.feed(LinkEnded(1, None))
@@ -85,8 +69,8 @@ def test_a_forked_feed_is_read_in_order_from_one_link() -> None:
     machine.hear_runs(1, RUNS[0], say(author(1), 2))
     machine.flush()
     branch = branch_of(FEED, 1, RUNS[0].tip)
-    offer(machine, 1, 100, branch)
-    offer(machine, 2, 200, branch)
+    machine.hear(1, have(1, 100, feed=branch))
+    machine.hear(2, have(1, 200, feed=branch))
     assert asked(machine) == [(1, want(11, 100, feed=branch))]
 
 
@@ -123,7 +107,7 @@ def test_what_does_not_come_is_asked_of_another_and_of_the_last_one_again() -> N
 def test_a_link_that_brings_other_things_is_given_more_time() -> None:
     machine = offered(10)
     others = some_runs(2, 10)
-    offer(machine, 1, 99, others[0].feed)
+    machine.hear(1, have(1, 99, feed=others[0].feed))
     for run in others:
         machine.hear_runs(1, run)
         assert after(machine, 3) == ([(2, want(1, 10))] if run.last == 10 else [])
@@ -147,26 +131,26 @@ def test_while_the_disk_is_full_it_asks_ever_less_often() -> None:
 
 
 def test_a_slow_disk_slows_the_asking() -> None:
-    machine = Machine.linked(1, config=ReplicationConfig(max_unkept_bytes=1000))
+    machine = Machine(1, max_unkept_bytes=1000)
     waiting = some_runs(2, 2, size=200)
     machine.hear_runs(1, *waiting)
-    offer(machine, 1, 10)
+    machine.hear(1, have(1, 10))
     assert asked(machine) == []
     machine.feed(Kept(tuple(waiting)))
     assert asked(machine) == [(1, want(1, 10))]
 
 
 def test_what_the_disk_has_lost_is_asked_for_at_once() -> None:
-    machine = Machine.linked(1)
+    machine = Machine(1)
     machine.hear_runs(1, *RUNS)
     machine.feed(RunDamaged(FEED, Segment.of(RUNS[1])))
     assert asked(machine) == [(1, want(11, 20))]
 
 
 def test_absurd_claims_are_asked_for_within_bounds() -> None:
-    machine = Machine.linked(1)
+    machine = Machine(1)
     for epoch in range(1000):
-        offer(machine, 1, 2**62, feed_of(1, epoch))
+        machine.hear(1, have(1, 2**62, feed=b.feed_of(1, epoch)))
     holdings = [one for _, frame in asked(machine) for one in frame.holdings]
     assert len(holdings) <= ReplicationConfig().max_wanted_feeds
     assert sum(high - low for one in holdings for low, high in one.ranges) < 5000

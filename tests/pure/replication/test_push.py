@@ -7,8 +7,8 @@ from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import LinkEnded, LinkOpened
 from gossipchat.replication.machine import DigestDue
 from gossipchat.replication.push import HOP, HOPS, AnnounceDue, GraftDue
-from gossipchat.wire.frames import Frame, Graft, Have, Prune, Runs, Want
-from tests.pure.replication.builders import Machine, holding, key, some_runs
+from gossipchat.wire.frames import Frame, Graft, Prune, Runs, Want
+from tests.pure.replication.builders import Machine, have, key, some_runs, want
 
 CONFIG = ReplicationConfig()
 RUNS = some_runs(1, 40)
@@ -22,7 +22,7 @@ Sent = list[tuple[int, Frame]]
 
 def grown() -> Machine:
     """Link 1 brings what Anna says; links 2 and 3 repeated it and were pruned."""
-    machine = Machine.linked(1, 2, 3)
+    machine = Machine(1, 2, 3)
     for link in (1, 2, 3):
         machine.hear_runs(link, RUNS[0])
     assert asks(machine) == [(2, PRUNE), (3, PRUNE)]
@@ -33,14 +33,6 @@ def asks(machine: Machine) -> Sent:
     """What neighbours were asked to do since the last call."""
     sent = machine.flush()
     return [(to, one) for to, one in sent if isinstance(one, Want | Prune | Graft)]
-
-
-def announced(last: int) -> Have:
-    return Have((holding(FEED, (1, last)),), fresh=True)
-
-
-def want(first: int, last: int) -> Want:
-    return Want((holding(FEED, (first, last)),))
 
 
 def wait(machine: Machine, seconds: float) -> Sent:
@@ -67,8 +59,8 @@ def test_who_was_faster_though_pruned_takes_over() -> None:
 
 
 def test_history_prunes_nobody() -> None:
-    machine = Machine.linked(1, 2)
-    machine.hear(1, Have((holding(FEED, (1, 1)),)))
+    machine = Machine(1, 2)
+    machine.hear(1, have(1, 1))
     machine.hear_runs(2, RUNS[0])
     machine.hear_runs(1, RUNS[0])
     assert asks(machine) == [(1, want(1, 1))]
@@ -98,7 +90,7 @@ def test_an_authors_own_link_wins_unless_it_is_slow(later: float, pruned: int) -
 
 def lazy(dialled: bool = True) -> Machine:
     """Link 1 brings what Anna says, and link 2 has pruned us."""
-    machine = Machine.linked(1)
+    machine = Machine(1)
     machine.open(2, dialled)
     machine.hear_runs(1, RUNS[0])
     machine.hear(2, PRUNE)
@@ -123,16 +115,16 @@ def test_a_lazy_link_is_told_soon_after_a_silence_and_then_with_pauses(
 ) -> None:
     machine = lazy(dialled)
     machine.hear_runs(1, RUNS[1])
-    assert ticks(machine) == (CONFIG.announce_delay, [(2, announced(2))])
+    assert ticks(machine) == (CONFIG.announce_delay, [(2, have(1, 2, True))])
     machine.hear_runs(1, RUNS[2])
     machine.hear_runs(1, RUNS[3])
-    assert ticks(machine) == (pauses * CONFIG.announce_pause, [(2, announced(4))])
+    assert ticks(machine) == (pauses * CONFIG.announce_pause, [(2, have(1, 4, True))])
 
 
 def test_who_has_told_us_is_not_told() -> None:
     machine = lazy()
     machine.hear_runs(1, RUNS[1])
-    machine.hear(2, announced(2))
+    machine.hear(2, have(1, 2, True))
     assert ticks(machine)[1] == []
 
 
@@ -154,7 +146,7 @@ def test_what_was_announced_and_does_not_come_is_grafted_and_pushed_on(
     machine = grown()
     machine.up(2)
     machine.feed(RoundTrip(key(2), round_trip))
-    assert StartTimer(GraftDue(), HOP) in machine.hear(2, announced(2))
+    assert StartTimer(GraftDue(), HOP) in machine.hear(2, have(1, 2, True))
     assert wait(machine, patience - 0.01) == []
     assert wait(machine, 0.01) == [(2, want(2, 2)), (2, GRAFT)]
     machine.hear_runs(2, RUNS[1])
@@ -163,7 +155,7 @@ def test_what_was_announced_and_does_not_come_is_grafted_and_pushed_on(
 
 def test_what_comes_in_time_is_not_grafted() -> None:
     machine = grown()
-    machine.hear(2, announced(2))
+    machine.hear(2, have(1, 2, True))
     machine.hear_runs(1, RUNS[1])
     machine.now += PATIENCE
     assert machine.feed(TimerFired(GraftDue())) == []
@@ -172,16 +164,14 @@ def test_what_comes_in_time_is_not_grafted() -> None:
 def test_a_graft_in_vain_goes_to_the_next_that_announced_it() -> None:
     machine = grown()
     for link in (2, 3):
-        machine.hear(link, announced(2))
+        machine.hear(link, have(1, 2, True))
     for link in (2, 3):
         assert wait(machine, PATIENCE) == [(link, want(2, 2)), (link, GRAFT)]
 
 
-def test_a_slow_parent_is_waited_for_while_it_brings_anything_but_not_for_ever() -> (
-    None
-):
+def test_a_slow_parent_is_waited_for_but_not_for_ever() -> None:
     machine = grown()
-    machine.hear(2, announced(40))
+    machine.hear(2, have(1, 40, True))
     for run in RUNS[1:30]:
         assert wait(machine, CONFIG.graft_longest / 30) == []
         machine.hear_runs(1, run)
@@ -190,7 +180,7 @@ def test_a_slow_parent_is_waited_for_while_it_brings_anything_but_not_for_ever()
 
 def test_a_parent_is_not_blamed_for_our_own_sleep() -> None:
     machine = grown()
-    machine.hear(2, announced(2))
+    machine.hear(2, have(1, 2, True))
     machine.now += 5
     machine.feed(Stalled(5))
     assert wait(machine, HOP) == []
@@ -199,20 +189,20 @@ def test_a_parent_is_not_blamed_for_our_own_sleep() -> None:
 def test_a_parent_that_only_announces_is_asked_at_once() -> None:
     """It has not heard yet that it is the parent."""
     machine = grown()
-    machine.hear(1, announced(2))
+    machine.hear(1, have(1, 2, True))
     assert asks(machine) == [(1, want(2, 2))]
 
 
 def test_announced_history_is_pulled() -> None:
     machine = grown()
-    machine.hear(2, announced(5000))
+    machine.hear(2, have(1, 5000, True))
     assert [type(frame) for _, frame in asks(machine)] == [Want]
 
 
 def test_what_somebody_was_asked_for_is_not_grafted_as_well() -> None:
     machine = grown()
-    machine.hear(2, announced(3))
-    machine.hear(3, Have((holding(FEED, (1, 3)),)))
+    machine.hear(2, have(1, 3, True))
+    machine.hear(3, have(1, 3))
     assert wait(machine, PATIENCE) == [(3, want(2, 3))]
     machine.feed(LinkEnded(3, None))
     assert asks(machine) == [(2, want(2, 3))]

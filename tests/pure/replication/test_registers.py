@@ -3,13 +3,11 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gossipchat.effects import MemberNamed, NotKept, RegisterChanged, RunsArrived
+from gossipchat.effects import NotKept, RegisterChanged, RunsArrived
 from gossipchat.log.feed import REGISTERS
 from gossipchat.log.run import Run
-from gossipchat.replication.config import ReplicationConfig
-from gossipchat.types import NodeName
-from gossipchat.wire.frames import Digest, Have, Runs, Want
-from tests.pure.replication.builders import HERE, Machine, author, holding, say
+from gossipchat.wire.frames import Digest, Runs, Want
+from tests.pure.replication.builders import Machine, author, have, say, want
 
 
 def register(number: int, first: int, entries: int = 1, size: int = 20) -> Run:
@@ -23,21 +21,21 @@ FEED = VERSIONS[0].feed
 @given(st.permutations(VERSIONS))
 def test_the_last_run_counts_in_any_order_and_is_no_message(came: list[Run]) -> None:
     last = max(VERSIONS[2:], key=lambda run: run.tip)
-    machine = Machine.linked(1, config=ReplicationConfig(cache_bytes=1))
+    machine = Machine(1, cache_bytes=1)
     machine.hear_runs(1, *came)
     assert machine.core.registers_of(FEED.author) == [last]
     assert machine.all(RegisterChanged)[-1].run == last
     assert (machine.all(RunsArrived), machine.core.entries) == ([], 0)
-    machine.hear(1, Want((holding(FEED, (2, 2)),)))
+    machine.hear(1, want(2, 2, feed=FEED))
     assert machine.sent(1) == [Runs((last.encoded,))]
 
 
 def test_a_register_is_asked_of_one_link_though_the_disk_is_full() -> None:
-    machine = Machine.linked(1, 2)
+    machine = Machine(1, 2)
     machine.feed(NotKept(()))
     for link in (1, 2):
-        machine.hear(link, Have((holding(FEED, (1, 90)),)))
-    assert machine.flush() == [(1, Want((holding(FEED, (90, 90)),), urgent=True))]
+        machine.hear(link, have(1, 90, feed=FEED))
+    assert machine.flush() == [(1, want(90, 90, True, feed=FEED))]
     assert (machine.core.behind(), machine.core.holes()) == ({}, [])
     for asked in ([2], []):  # they may have dropped it, and history must not wait
         machine.wait(6)
@@ -45,8 +43,8 @@ def test_a_register_is_asked_of_one_link_though_the_disk_is_full() -> None:
 
 
 def test_strangers_make_way_for_members_and_nobody_for_strangers() -> None:
-    machine = Machine.linked(1, config=ReplicationConfig(max_register_bytes=512))
-    machine.feed(MemberNamed(NodeName("n"), FEED.author, HERE))
+    machine = Machine(1, max_register_bytes=512)
+    machine.up(FEED.author)
     for run, is_taken in [
         (register(2, 2, size=3000), False),
         (register(2, 2, size=600), False),
@@ -61,23 +59,23 @@ def test_strangers_make_way_for_members_and_nobody_for_strangers() -> None:
 
 
 def test_the_dead_make_way_and_then_who_has_most() -> None:
-    machine = Machine.linked(1, config=ReplicationConfig(max_register_bytes=5 * 256))
+    machine = Machine(1, max_register_bytes=5 * 256)
     dead, large = register(1, 2), register(2, 2, entries=4)
 
     def gone_for(run: Run) -> list[object]:
         machine.flush()
-        machine.feed(MemberNamed(NodeName("n"), run.feed.author, HERE))
+        machine.up(run.feed.author)
         machine.hear_runs(1, run)
         return [one.feed for one in machine.all(RegisterChanged) if not one.run]
 
     assert gone_for(dead) == gone_for(large) == []
-    machine.feed(MemberNamed(NodeName("n"), dead.feed.author, HERE, reachable=False))
+    machine.up(dead.feed.author, lives=False)
     assert gone_for(register(3, 2)) == [dead.feed]
     assert gone_for(register(3, 5, entries=2)) == [large.feed]
     assert gone_for(large) == machine.all(RegisterChanged) == []
     machine.wait(1)
     machine.flush()
-    machine.feed(MemberNamed(NodeName("n"), dead.feed.author, HERE))
+    machine.up(dead.feed.author)
     machine.wait(1)
     assert Digest in map(type, machine.sent(1)), "who is back is asked for"
 
@@ -86,10 +84,10 @@ def test_the_dead_make_way_and_then_who_has_most() -> None:
 def test_chat_is_told_what_is_held_and_that_stays_within_the_bound(
     steps: list[tuple[int, int, int, bool]],
 ) -> None:
-    machine = Machine.linked(1, config=ReplicationConfig(max_register_bytes=6 * 256))
+    machine = Machine(1, max_register_bytes=6 * 256)
     for seq, (who, epoch, more, lives) in enumerate(steps, 2):
         run = say(author(who).of_register(REGISTERS[epoch], seq), 1 + more)
-        machine.feed(MemberNamed(NodeName("n"), run.feed.author, HERE, lives))
+        machine.up(run.feed.author, lives=lives)
         machine.hear_runs(1, run)
     told = {one.feed: one.run for one in machine.all(RegisterChanged)}
     held = {run for feed in told for run in machine.core.registers_of(feed.author)}
