@@ -219,8 +219,6 @@ class StoredRun(Struct, frozen=True):
     """A run with a line for each of its entries, in order."""
 
     run: Run
-    tip: bytes
-    """The hash of its last entry, 32 bytes."""
     lines: tuple[Line, ...]
     records: tuple[RoomRecord, ...] = ()
 

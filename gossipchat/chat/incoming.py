@@ -186,7 +186,7 @@ def read(state: ChatState, rooms: PrivateRooms, came: ArrivedRun) -> StoredRun:
         if came.missing and came.missing.intersection(causes(run, seq)):
             line = replace(line, gap=True)
         lines.append(line)
-    return StoredRun(run, run.tip, tuple(lines), came.records)
+    return StoredRun(run, tuple(lines), came.records)
 
 
 def place(state: ChatState, stored: StoredRun) -> None:

@@ -124,7 +124,7 @@ class OwnFeed:
             entries.append(Entry(state.tick(), state.wall_ms, after, kind, body))
             lines.append(_line(EntryId(*feed, seq), entries[-1], asked))
         run = self._author.compose(entries)
-        return StoredRun(run, self._author.tip, tuple(lines), records_in(run)), refused
+        return StoredRun(run, tuple(lines), records_in(run)), refused
 
     def written(self, run: Run) -> list[Answered]:
         """*run* is on disk: `say` is answered, with the id of each message."""

@@ -17,7 +17,7 @@ from gossipchat.chat.incoming import read_line
 from gossipchat.chat.messages import spoken_body
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
-from gossipchat.log.run import Run, check
+from gossipchat.log.run import Run
 from gossipchat.replication.events import FloorRaised
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.database import mark, value
@@ -68,7 +68,7 @@ def stored(run: Run) -> StoredRun:
         read_line(run.feed, seq, Entry.decode(content), None)
         for seq, content in enumerate(run.contents, run.first)
     ]
-    return StoredRun(run, check(run), tuple(rows))
+    return StoredRun(run, tuple(rows))
 
 
 def batch(*runs: Run, own: bool = False) -> Persist:

@@ -12,7 +12,7 @@ from gossipchat.log.entry import Entry
 from gossipchat.log.run import Run
 from gossipchat.replication.events import FloorRaised
 from gossipchat.store.retention import DAY_MS, MAX_DAYS, Retention, fair_share
-from tests.store.builders import ANN, BOB, WALL, Kept, pen, said, stored
+from tests.store.builders import ANN, BOB, WALL, Kept, pen, said
 
 DAY = 24 * 3600
 LONG = " " + "x" * 4000
@@ -32,7 +32,7 @@ def test_a_long_past_that_comes_at_once_is_kept_and_no_flood(kept: Kept) -> None
 
 def test_what_is_too_old_goes_with_its_words_and_the_floor_stays(kept: Kept) -> None:
     """The floor is told with the hash that the rest chains to."""
-    feed, tip = kept.ann.feed, stored(diary(kept, 300)[-3]).tip
+    feed, tip = kept.ann.feed, diary(kept, 300)[-3].tip
     kept.index_words()
     assert kept.trim(max_age=1.5 * DAY)[-1] == FloorRaised(feed, 596, tip)
     assert kept.texts() == kept.found("day") == ["day 1", "day 1", "day 0", "day 0"]

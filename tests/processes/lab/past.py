@@ -99,4 +99,4 @@ def written(author: Author, numbers: range, room: RoomName, began_ms: int) -> St
         )
         for seq, (text, wall) in enumerate(zip(texts, walls, strict=True), first)
     )
-    return StoredRun(run, author.tip, lines)
+    return StoredRun(run, lines)

@@ -10,7 +10,6 @@ from gossipchat.chat import events as chat
 from gossipchat.chat.events import Persist, StoredRun
 from gossipchat.chat.incoming import read_line
 from gossipchat.log.entry import Entry
-from gossipchat.log.run import check
 from gossipchat.replication.events import ForkSeen
 from gossipchat.types import Reference
 from tests.sim.disasters import ROUGH
@@ -110,7 +109,7 @@ def reactions(node: Node, folder: Path) -> dict[str, list[str]]:
                     read_line(feed, seq, Entry.decode(content), None)
                     for seq, content in enumerate(run.contents, run.first)
                 )
-                store.persist(Persist(1, (StoredRun(run, check(run), rows),), False, 0))
+                store.persist(Persist(1, (StoredRun(run, rows),), False, 0))
         lines = store.ask(lambda reader: reader.history(None, None, 1000, False))
     return {
         line.text: [emoji for emoji, _ in line.reactions]

@@ -76,7 +76,7 @@ def test_what_a_newer_program_says_is_kept_and_passed_on() -> None:
     newer = Author(Ed25519PrivateKey.from_private_bytes(bytes(32)), 7)
     run = newer.compose([Entry(1 << 16, 1, (), "poll", b"\xc1 no map at all")])
     row = read_line(run.feed, 1, run.entries()[0], None)
-    batch = chat.Persist(1, (chat.StoredRun(run, newer.tip, (row,)),), False, 0)
+    batch = chat.Persist(1, (chat.StoredRun(run, (row,)),), False, 0)
     world.crash("n0")
     world.nodes["n0"].disk.commit(batch)
     world.start("n0", ["n1"])
