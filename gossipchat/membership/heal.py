@@ -11,18 +11,16 @@ find that out one by one. Here they are told all at once:
 2. **Comparison.** One push/pull with it shows who is alive to one side only.
 3. **Naming.** Those are named in a ``Heal``, which floods over the links of both sides.
    Each one named raises its incarnation.
-4. **Claims.** The new incarnations flood over the links too, as ``Claims``: hundreds in
-   one frame, where a packet of gossip has five.
+4. **Claims.** The new incarnations flood over the links too, in ``Told``: a hundred
+   to a frame, where a packet of gossip has five.
 
 Both floods end as gossip does: a node passes on only what is news to it. So it does not
 matter how many members make contact in the same moment.
 """
 
 from collections.abc import Iterable
-from hashlib import blake2b
 from heapq import nlargest
-
-from msgspec.structs import replace
+from itertools import islice
 
 from gossipchat.effects import Count, SendOverLinks, WantLink
 from gossipchat.errors import DecodeError
@@ -37,7 +35,7 @@ from gossipchat.membership.state import MembershipState, after, on_ack
 from gossipchat.membership.updates import apply_alive
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire import frames, memberlist
-from gossipchat.wire.frames import Brief, Claims, ClaimsWanted, Heal, Told
+from gossipchat.wire.frames import Heal, Told
 from gossipchat.wire.memberlist import NO_NAME, Ping, PushPull, State, encode
 
 NEWLY_DEAD = 16
@@ -56,8 +54,10 @@ SMALL_CLUSTER = 8
 GATHERING = 0.01
 """Seconds from one frame of news to the next: with a frame for each claim, n members at
 k links would send n * n * k."""
+MOST_INTRODUCED = 1024
+"""Members of which a new link hears, in some 200 kB; a push/pull brings the rest."""
 AT_ONCE = 256
-"""Members that one frame tells of, or one search looks at: some milliseconds' work."""
+"""Members that one search looks at: some milliseconds' work."""
 
 
 # --- 1. contact -----------------------------------------------------------------------
@@ -296,7 +296,8 @@ def link_made(state: MembershipState, peer: AuthorKey, now: float) -> list[Effec
     if now >= state.healing.began + HEALING:
         return []
     named = [entry for entry in state.members if now < entry.named_at + NAMED_FOR]
-    return [SendOverLinks(frame, (peer,)) for frame in _frames(named, state.members)]
+    news = _frames(named, islice(state.members, MOST_INTRODUCED))
+    return [SendOverLinks(frame, (peer,)) for frame in news]
 
 
 def _flood(state: MembershipState, now: float) -> list[Effect]:
@@ -315,23 +316,14 @@ def _flood(state: MembershipState, now: float) -> list[Effect]:
 
 def _frames(
     named: Iterable[MemberRecord], claiming: Iterable[MemberRecord]
-) -> list[Heal | Claims]:
+) -> list[Heal | Told]:
     rows = [(entry.name, entry.named_above) for entry in named]
-    briefs = [brief(entry) for entry in claiming if entry.state is State.ALIVE]
+    claims = [encode(one.as_alive()) for one in claiming if one.state is State.ALIVE]
     heals = map(Heal, batched(rows, frames.MAX_NAMED))
-    return [*heals, *map(Claims, batched(briefs, AT_ONCE))]
+    return [*heals, *map(Told, batched(claims, frames.MAX_TOLD))]
 
 
-# --- 4. Claims, in brief: a name, an incarnation and a hash over what else an alive
-# message says. Who holds the same address, tags and versions needs no more.
-
-
-def brief(entry: MemberRecord) -> Brief:
-    """What *entry* claims, in brief."""
-    address = entry.address.packed + entry.address.port.to_bytes(2)
-    whole = b"".join((address, bytes(entry.vsn), entry.meta))
-    digest = blake2b(whole, digest_size=frames.DIGEST_BYTES).digest()
-    return Brief(entry.name, entry.incarnation, digest)
+# --- 4. claims ------------------------------------------------------------------------
 
 
 def pass_claims_on(
@@ -345,43 +337,10 @@ def pass_claims_on(
     return [] if healing.gathering else _flood(state, now)
 
 
-def hear_claims(
-    state: MembershipState, peer: AuthorKey, claims: Claims, now: float
-) -> list[Effect]:
-    """Believe what is news, and ask for the whole of what we can't complete."""
-    effects: list[Effect] = []
-    wanted: list[NodeName] = []
-    for told in claims.briefs:
-        entry = state.members.get(told.name)
-        newer = entry is None or told.incarnation > entry.incarnation
-        # who is only remembered comes back at the incarnation that it had
-        if entry is state.us or (entry is not None and entry.listed and not newer):
-            continue
-        if entry is not None and brief(entry).digest == told.digest:
-            claim = replace(entry.as_alive(), incarnation=told.incarnation)
-            effects += apply_alive(state, claim, now)
-        elif newer and state.healing.wanted.allows((told.name, told.incarnation, peer)):
-            wanted.append(told.name)
-    if wanted:
-        effects.append(SendOverLinks(ClaimsWanted(tuple(wanted)), (peer,)))
-    return effects
-
-
-def tell_whole_claims(
-    state: MembershipState, peer: AuthorKey, wanted: ClaimsWanted
-) -> list[Effect]:
-    """Send *peer* the full alive messages that it has asked for."""
-    entries = state.members.named(wanted.names)
-    bodies = [encode(one.as_alive()) for one in entries if one.state is State.ALIVE]
-    return [
-        SendOverLinks(Told(some), (peer,)) for some in batched(bodies, frames.MAX_TOLD)
-    ]
-
-
-def hear_whole_claims(
+def hear_told(
     state: MembershipState, peer: AuthorKey, told: Told, now: float
 ) -> list[Effect]:
-    """*peer* says in full what it knows: who lives, or that a death is proven."""
+    """*peer* says what it knows: who lives, or that a death is proven."""
     effects: list[Effect] = []
     for body in told.messages:
         try:

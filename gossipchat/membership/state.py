@@ -183,11 +183,9 @@ class Healing(Struct):
     names_to_tell: dict[NodeName, AuthorKey | None] = part(default_factory=dict)
     """Who is in the next ``Heal``, and from which link we have that."""
     claims_to_tell: dict[NodeName, AuthorKey | None] = part(default_factory=dict)
-    """Who is in the next ``Claims``, and from which link we have that."""
+    """Who is in the next ``Told``, and from which link we have that."""
     gathering: bool = False
     """Whether a timer runs that will send both."""
-    wanted: LastTimes = part(default_factory=LastTimes)
-    """Which whole claims we have asked for, and whom."""
 
 
 class Names(Struct):

@@ -41,11 +41,9 @@ MAX_BUCKETS = 256
 BUCKET_HASH_BYTES = 16
 
 NONCE_BYTES = 8
-DIGEST_BYTES = 8
 
 MAX_NAMED = 64
 """Members that one Heal names."""
-MAX_BRIEFS = 1024
 MAX_TOLD = 128
 
 LENGTH_BYTES = 4
@@ -201,28 +199,6 @@ class Heal(Array, frozen=True, tag=32):
     named: Annotated[tuple[tuple[_Name, _U32], ...], Meta(max_length=MAX_NAMED)]
 
 
-class Brief(Array, frozen=True):
-    """*name* lives, by its own word of *incarnation*."""
-
-    name: _Name
-    incarnation: _U32
-    digest: _Eight
-    """8 bytes of a hash over its address, tags and versions: who holds the same ones
-    needs no more."""
-
-
-class Claims(Array, frozen=True, tag=33):
-    """What is new of members, in brief."""
-
-    briefs: Annotated[tuple[Brief, ...], Meta(max_length=MAX_BRIEFS)]
-
-
-class ClaimsWanted(Array, frozen=True, tag=34):
-    """Tell me of these in full."""
-
-    names: Annotated[tuple[_Name, ...], Meta(max_length=MAX_BRIEFS)]
-
-
 class Told(Array, frozen=True, tag=35):
     """memberlist messages (alive, dead), each as in a datagram."""
 
@@ -250,7 +226,7 @@ class UnknownFrame(Struct, frozen=True):
     kind: int
 
 
-MembershipFrame = Heal | Claims | ClaimsWanted | Told | Verify | Verified
+MembershipFrame = Heal | Told | Verify | Verified
 _LogFrame = Have | Want | Runs | Graft | Prune | Digest
 Frame = Proof | Close | Clock | _LogFrame | MembershipFrame | UnknownFrame
 _TYPES = {kind.__struct_config__.tag: kind for kind in get_args(Frame)}

@@ -8,12 +8,11 @@ from gossipchat.effects import LinkMade, SendOverLinks, Started, WantLink
 from gossipchat.membership import events
 from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.events import FrameHeard, OpenStream, StreamAnswered
-from gossipchat.membership.heal import GATHERING, NAMED_FOR, REPEAT_AFTER, brief
-from gossipchat.membership.members import MemberRecord
+from gossipchat.membership.heal import GATHERING, NAMED_FOR, REPEAT_AFTER
 from gossipchat.types import NodeName
 from gossipchat.wire import memberlist
-from gossipchat.wire.frames import Claims, ClaimsWanted, Heal, Told
-from gossipchat.wire.memberlist import Ack, Ping, PushPull, State, Suspect
+from gossipchat.wire.frames import Heal, Told
+from gossipchat.wire.memberlist import Ack, Ping, PushPull, State, Suspect, encode
 from gossipchat.wire.serf import LeaveIntent
 from tests.pure.membership import builders as b
 from tests.pure.membership.builders import BOB, EVE, ME, Driven, alive, dead, suspect
@@ -45,7 +44,7 @@ def test_the_living_share_short_pings_to_the_dead(
 ) -> None:
     pings = without_bob(*b.crowd(others)).advance(600).sent(Ping, to=BOB)
     assert least <= len(pings) <= most
-    assert max(len(memberlist.encode(ping)) for ping in pings) <= 20
+    assert max(len(encode(ping)) for ping in pings) <= 20
 
 
 @pytest.mark.parametrize("here", [True, False])
@@ -206,17 +205,17 @@ def test_who_differs_is_named_to_all(
         assert dict(row for one in effects.framed(Heal) for row in one.named) == named
 
 
-def brief_of(name: str, incarnation: int) -> Claims:
-    entry = MemberRecord(NodeName(name), b.address_of(name), b.proven(name))
-    entry.incarnation = incarnation
-    return Claims((brief(entry),))
+def told(incarnation: int, *names: str) -> Told:
+    return Told(
+        tuple(encode(alive(name, incarnation, b.proven(name))) for name in names)
+    )
 
 
 def test_who_is_named_raises_its_incarnation_and_passes_it_on_once() -> None:
     node, heal = tagged(BOB), Heal(((ME, 5),))
     assert SendOverLinks(heal, but=PEER) in node.feed(FrameHeard(PEER, heal))
-    (claims,) = node.advance(GATHERING).framed(Claims)
-    assert [(one.name, one.incarnation) for one in claims.briefs] == [(ME, 6)]
+    (claims,) = node.advance(GATHERING).framed(Told)
+    assert (len(claims.messages), node.incarnation(ME)) == (1, 6)
     assert node.feed(FrameHeard(PEER, heal)) == []
 
 
@@ -263,30 +262,27 @@ def test_claims_of_one_moment_are_flooded_together() -> None:
     node = tagged(BOB, *b.crowd(20))
     node.feed(FrameHeard(PEER, Heal(((BOB, 0),))))
     for name in b.crowd(20):
-        node.feed(FrameHeard(PEER, brief_of(name, 7)))
-    assert node.effects.framed(Claims) == [brief_of(BOB, 1)]
-    rest = Claims(tuple(brief_of(name, 7).briefs[0] for name in b.crowd(20)))
-    assert SendOverLinks(rest, but=PEER) in node.advance(GATHERING)
-    assert not node.advance(0.1).framed(Claims)
+        node.feed(FrameHeard(PEER, told(7, name)))
+    assert node.effects.framed(Told) == [told(1, BOB)]
+    assert SendOverLinks(told(7, *b.crowd(20)), but=PEER) in node.advance(GATHERING)
+    assert not node.advance(0.1).framed(Told)
 
 
 @pytest.mark.parametrize(
     ("dead_for", "incarnation", "status"),
     [(0, 2, b.ALIVE), (0, 1, b.DEAD), (90, 1, b.ALIVE)],
 )
-def test_a_brief_claim_is_enough(
+def test_a_claim_over_a_link_counts(
     dead_for: int, incarnation: int, status: object
 ) -> None:
     """At any incarnation, once SWIM has forgotten the member."""
     node = without_bob()
     node.advance(dead_for)
-    node.feed(FrameHeard(PEER, brief_of(BOB, incarnation)))
+    node.feed(FrameHeard(PEER, told(incarnation, BOB)))
     assert node.status(BOB) is status
 
 
-def test_the_whole_claim_of_a_stranger_is_asked_for_once_and_told() -> None:
-    node, heard = tagged(BOB), FrameHeard(PEER, brief_of(EVE, 1))
-    (asked,) = b.Effects(node.feed(heard) + node.feed(heard)).framed(ClaimsWanted)
-    (whole,) = tagged(EVE).feed(FrameHeard(PEER, asked)).framed(Told)
+def test_rubbish_among_claims_is_skipped() -> None:
+    node, whole = tagged(BOB), told(1, EVE)
     effects = node.feed(FrameHeard(PEER, Told((b"\xff\xff", *whole.messages))))
     assert (node.status(EVE), effects.counted()) == (b.ALIVE, ["dropped.told"])

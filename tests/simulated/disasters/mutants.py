@@ -299,7 +299,7 @@ class EndsWithoutAWord(Cables):
             self._in_order(end, 0.0, lambda: self._lose(end.other, None))
 
 
-ASLEEP = MembershipConfig(probe_interval=600, proof_of_death=False)
+ASLEEP = MembershipConfig(probe_interval=1e6, proof_of_death=False)
 
 MUTANTS = {
     "never refutes": Mutant(Species(membership=NeverRefutes), caught=23),
