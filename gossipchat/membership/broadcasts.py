@@ -6,7 +6,7 @@ the byte: a packet is never longer than asked.
 """
 
 from bisect import bisect_left, insort
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from math import ceil, log10
 from typing import NamedTuple
 
@@ -66,10 +66,12 @@ class Queue:
         if about in self._by_name:
             self._remove(self._by_name[about])
 
-    def drop_where(self, unwanted: Callable[[bytes], bool]) -> None:
-        """Tell no more of what is *unwanted*."""
-        for item in [one for one in self._waiting if unwanted(one.body)]:
-            self._remove(item)
+    def drop_suspicions(self) -> None:
+        """Tell no more of suspicions, and of deaths that others declared."""
+        for item in list(self._waiting):
+            told = decode(item.body)
+            if type(told) is Suspect or (type(told) is Dead and told.node != told.by):
+                self._remove(item)
 
     def tells(self, about: NodeName) -> bool:
         """Whether a message about that member has still to be sent."""
@@ -155,10 +157,6 @@ class Broadcasts:
         queue.put(body, about)
         return [Queued()]
 
-    def drop_suspicions(self) -> None:
-        """Tell nobody any more of suspicions, and of deaths that others declared."""
-        self.claims.drop_where(_is_against_another)
-
     def fill(self, *first: bytes) -> tuple[bytes, ...]:
         """The parts of one packet: *first*, and as much of the queues as still fits."""
         parts = [*first]
@@ -171,8 +169,3 @@ class Broadcasts:
     def _room(self, parts: Sequence[bytes]) -> int:
         used = COMPOUND_BYTES + LENGTH_BYTES * len(parts) + sum(map(len, parts))
         return self._budget - used
-
-
-def _is_against_another(body: bytes) -> bool:
-    told = decode(body)
-    return type(told) is Suspect or (type(told) is Dead and told.node != told.by)

@@ -47,17 +47,6 @@ class Member(Struct, frozen=True):
     """It is dead, and its process is proven to have ended: others are only silent."""
 
 
-class Remembered(Struct, frozen=True):
-    """What the disk kept of a member, handed to ``Membership`` when it is made."""
-
-    name: NodeName
-    address: Address
-    key: AuthorKey | None = None
-    silent_for: float = 0.0
-    """Seconds since it was last alive, as far as is known."""
-    left: bool = False
-
-
 # --- events ---------------------------------------------------------------------------
 
 
@@ -277,7 +266,7 @@ class RememberMember(Struct, frozen=True):
 
     name: NodeName
     address: Address
-    key: AuthorKey | None
+    key: AuthorKey | None = None
     wall_ms: int = 0
     """When it was last alive; the driver fills it in."""
     left: bool = False

@@ -207,7 +207,7 @@ def _cut_is_over(state: MembershipState, now: float) -> list[Effect]:
     if now < state.healing.began + REPEAT_AFTER:
         return []
     state.healing.began = now
-    state.broadcasts.drop_suspicions()
+    state.broadcasts.claims.drop_suspicions()
     suspects = state.members.choose(MOST_ASKED, lambda one: one.state is State.SUSPECT)
     pings = [ping_suspect(state, entry) for entry in suspects]
     restart_suspicions(state, now)

@@ -27,7 +27,7 @@ from gossipchat.membership import (
     updates,
 )
 from gossipchat.membership.config import MembershipConfig
-from gossipchat.membership.events import Effect, Event, Member, Remembered, Status
+from gossipchat.membership.events import Effect, Event, Member, Status
 from gossipchat.membership.members import LocalNode, MemberRecord, SerfStatus
 from gossipchat.membership.pacing import WorkDue
 from gossipchat.membership.push_pull import ExchangeStream, Purpose
@@ -42,7 +42,7 @@ from gossipchat.membership.state import (
     ProbeRound,
     after,
 )
-from gossipchat.types import Address, AuthorKey, Durations, NodeName
+from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire import frames, memberlist
 from gossipchat.wire.memberlist import Ack, Message, Ping, PushPull
 
@@ -69,7 +69,7 @@ class Membership:
         chance: Random,
         label: bytes = b"",
         budget: int = 1400,
-        remembered: Sequence[Remembered] = (),
+        remembered: Sequence[events.RememberMember] = (),
     ) -> None:
         if budget < MIN_BUDGET:
             raise UsageError(f"packets of {budget} bytes are too short for members")
@@ -77,7 +77,7 @@ class Membership:
         """Who this node was when it started."""
         self.state = MembershipState(me, config, chance, label, budget)
         """All that it knows and has under way. For others to look at only."""
-        self._remembered = remembered
+        self._remembered = [one for one in remembered if one.name != me.name]
 
     @property
     def name(self) -> NodeName:
@@ -93,16 +93,6 @@ class Membership:
     def is_leaving(self) -> bool:
         """Whether this node has begun to say goodbye."""
         return self.state.leave_phase is not LeavePhase.STAYING
-
-    @property
-    def health_score(self) -> int:
-        """Lifeguard's local health: 0 is fit, more means that this node is slow."""
-        return self.state.health
-
-    @property
-    def probe_durations(self) -> Durations:
-        """From ping to ack, since the start."""
-        return self.state.probing.durations
 
     def members(self) -> list[Member]:
         """All that are known or remembered, this node included, sorted by name."""
@@ -338,7 +328,8 @@ class Membership:
         state, config, chance = self.state, self.state.config, self.state.chance
         for old in self._remembered[: config.max_members - 1]:  # dead until heard of
             entry = MemberRecord(old.name, old.address, key=old.key)
-            entry.changed = entry.stored = now - old.silent_for
+            silent_for = max(0, self.me.started_ms - old.wall_ms) / 1000
+            entry.changed = entry.stored = now - silent_for
             entry.serf_status = SerfStatus.LEFT if old.left else SerfStatus.FAILED
             state.members.remember(entry)
         state.us.changed = now

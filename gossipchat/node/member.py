@@ -625,17 +625,8 @@ def make_peer(
     second = identity.second_name(name, key)
     spare = second, identity.identity_tag(own, second, label)
     me = LocalNode(name, address, key, tags, stored.counters, spare, now_ms)
-    remembered = [
-        events.Remembered(
-            m.name, m.address, m.key, max(0, now_ms - m.wall_ms) / 1000, m.left
-        )
-        for m in stored.members
-        if m.name != name
-    ]
     config = settings.of_table("membership")
-    membership = Membership(
-        me, config, chance, label=label, budget=budget, remembered=remembered
-    )
+    membership = Membership(me, config, chance, label, budget, stored.members)
     config = settings.of_table("replication")
     if settings.no_chat:
         links = Replication(key, config, chance, {}, has_log=False)

@@ -33,14 +33,15 @@ def _rows(status: NodeStatus, node: RunningMember) -> Iterator[tuple[str, str, V
     yield "start_time_seconds", "Since 1970.", node.started_ms / 1000
     yield "cluster_members", "Members, with this one.", ("status", members)
     doubt = "How much this node doubts itself; 0 is healthy."
-    yield "cluster_health_score", doubt, membership.health_score
+    yield "cluster_health_score", doubt, membership.state.health
     is_alone = members["alive"] + members["suspect"] <= 1
     yield "alone", "1 while no other member is known to live.", is_alone
     changes = "status", {one: counts[f"members.{one}"] for one in members}
     yield "member_status_changes_total", "How often a member got this status.", changes
     yield "probes_total", "Probes begun.", counts["probes"]
     yield "probe_failures_total", "Probes without any answer.", counts["probes.failed"]
-    yield "probe_duration_seconds", "From ping to ack.", membership.probe_durations
+    probes = membership.state.probing.durations
+    yield "probe_duration_seconds", "From ping to ack.", probes
     for name, what in ("packets", "UDP packets."), ("packet_bytes", "Bytes over UDP."):
         ways = {way: traffic[f"{name}.{way}"] for way in ("sent", "received")}
         yield f"{name}_total", what, ("direction", ways)

@@ -12,8 +12,6 @@ from functools import partial
 from itertools import chain, islice
 from random import Random
 
-from msgspec import Struct
-
 from gossipchat import effects as shared
 from gossipchat.effects import Count, RunsArrived, guarded
 from gossipchat.errors import DecodeError
@@ -25,8 +23,8 @@ from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import Effect, Event, Hole, Link, Load, SendFrames
 from gossipchat.replication.holdings import Holdings, Sealed
 from gossipchat.replication.intake import FROM_DISK, Intake
-from gossipchat.replication.overlay import LookDue, Overlay, RedialDue
-from gossipchat.replication.state import Neighbour, ReplicationState
+from gossipchat.replication.overlay import Overlay, RedialDue
+from gossipchat.replication.state import Due, Neighbour, ReplicationState
 from gossipchat.types import AuthorKey, EntryId, FeedId
 from gossipchat.wire import datagrams, frames
 
@@ -35,18 +33,6 @@ LOOK_INTERVAL = 1.0
 
 MAX_HOLES = 512
 """That are looked for at a time: a few milliseconds of work."""
-
-
-class DigestDue(Struct, frozen=True):
-    """Timer: let links compare what they have."""
-
-
-class AntiEntropyDue(Struct, frozen=True):
-    """Timer: compare with somebody who is not linked."""
-
-
-class WantsDue(Struct, frozen=True):
-    """Timer: see whether what was asked for comes."""
 
 
 class Replication:
@@ -176,7 +162,7 @@ class Replication:
             if not near.busy and near.is_owed():
                 sends += self._next_batch(near, now)
             if near.requests or near.offers or near.register_offers:
-                sends += self.state.start_timer(WantsDue(), LOOK_INTERVAL)
+                sends += self.state.start_timer(Due.WANTS, LOOK_INTERVAL)
         return sends + effects
 
     def _react(self, event: Event, now: float) -> list[Effect]:
@@ -261,7 +247,7 @@ class Replication:
             case events.HolesWanted(holes):
                 pull.ask_out_of_turn(state, holes, now)
             case shared.Started():
-                return self._repeat(DigestDue()) + self._repeat(AntiEntropyDue())
+                return self._repeat(Due.DIGEST) + self._repeat(Due.ANTI_ENTROPY)
             case shared.Stalled():
                 for near in state.neighbours:
                     near.wait_anew(now)
@@ -310,34 +296,34 @@ class Replication:
         state.timers.discard(key)
         effects: list[Effect] = []
         match key:
-            case push.AnnounceDue():
+            case Due.ANNOUNCE:
                 return push.announce(state, now)
-            case push.GraftDue():
+            case Due.GRAFT:
                 for near in state.neighbours:
                     for feed in list(near.awaited):
                         effects += push.expect(state, near, feed, now)
-            case WantsDue():
+            case Due.WANTS:
                 pull.expire_requests(state, now)
                 return overlay.end_stalled(now)
-            case DigestDue():
+            case Due.DIGEST:
                 for near in state.neighbours:
                     near.digests.tick()
                     near.graft(near.peer)  # its own link may be the fastest by now
                     self._bound(near)
                 effects = overlay.end_stalled(now) + self._repeat(key)
                 effects += overlay.end_spare(now)
-            case AntiEntropyDue():
+            case Due.ANTI_ENTROPY:
                 return self._repeat(key) + overlay.tell_digest()
             case RedialDue(peer, serial):
                 return overlay.redial_due(peer, serial)
-            case LookDue():
+            case Due.DIAL:
                 for near in state.neighbours:
                     near.digests.in_doubt |= state.holdings.lacks_registers
                     near.digests.tick()  # new members may have brought news
                 return overlay.fill()
         return effects
 
-    def _repeat(self, key: DigestDue | AntiEntropyDue) -> list[Effect]:
+    def _repeat(self, key: Due) -> list[Effect]:
         interval = self.state.config.digest_interval
         return self.state.start_timer(key, interval, spread=0.2)
 

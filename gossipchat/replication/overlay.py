@@ -12,7 +12,7 @@ from gossipchat.effects import Count, LinkLost, LinkMade, Notify, StartTimer
 from gossipchat.replication import pull, push
 from gossipchat.replication.digests import DigestExchange
 from gossipchat.replication.events import Dial, Effect, EndLink, LinkOpened
-from gossipchat.replication.state import Neighbour, Outbox, ReplicationState
+from gossipchat.replication.state import Due, Neighbour, Outbox, ReplicationState
 from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.datagrams import DialBack, DigestTold, SendDatagram
 
@@ -36,10 +36,6 @@ class RedialDue(Struct, frozen=True):
 
     peer: AuthorKey
     serial: int
-
-
-class LookDue(Struct, frozen=True):
-    """Timer: members and links have been gathered, choose one more."""
 
 
 class Candidate(Struct):
@@ -110,7 +106,7 @@ class Overlay:
         # dials fail it is rather we who are cut off: that must end first.
         tried = max(len({*self._linked, *self._dialling}), len(self._backing_off))
         target = self._config.links_for(len(self.members) + 1)
-        seeks = tried < target and LookDue() not in self._state.timers
+        seeks = tried < target and Due.DIAL not in self._state.timers
         if seeks and (free := [peer for peer in self.members if peer not in busy]):
             effects += [self._dial(self._chance.choice(free)), *self._gather()]
         return effects
@@ -168,7 +164,7 @@ class Overlay:
         return [StartTimer(RedialDue(peer, self._serial), wait)]
 
     def _gather(self) -> list[Effect]:
-        return self._state.start_timer(LookDue(), self._config.gather, spread=0.5)
+        return self._state.start_timer(Due.DIAL, self._config.gather, spread=0.5)
 
     def _is_mesh(self) -> bool:
         return len(self.members) < self._config.mesh_members

@@ -13,13 +13,11 @@ pruned, so there is always one eager link.
 
 from itertools import islice
 
-from msgspec import Struct
-
 from gossipchat.log.ranges import NONE
 from gossipchat.replication.config import PART, SOON
 from gossipchat.replication.events import Effect
 from gossipchat.replication.holdings import Sealed
-from gossipchat.replication.state import Neighbour, Parent, ReplicationState
+from gossipchat.replication.state import Due, Neighbour, Parent, ReplicationState
 from gossipchat.types import AuthorKey, FeedId
 from gossipchat.wire.frames import Graft, Prune
 
@@ -31,14 +29,6 @@ HOPS = 3
 
 MAX_AWAITED = 1024
 """Entries of one feed that are waited for: more are history, and are pulled."""
-
-
-class AnnounceDue(Struct, frozen=True):
-    """Timer: tell lazy links what was said since the last tick."""
-
-
-class GraftDue(Struct, frozen=True):
-    """Timer: see whether what was announced has come."""
 
 
 def pass_on(
@@ -90,7 +80,7 @@ def announce(state: ReplicationState, now: float) -> list[Effect]:
 
 def _next_tick(state: ReplicationState, now: float) -> list[Effect]:
     rest = state.announced_at + state.config.announce_pause - now
-    return state.start_timer(AnnounceDue(), max(state.config.announce_delay, rest))
+    return state.start_timer(Due.ANNOUNCE, max(state.config.announce_delay, rest))
 
 
 # --- what was announced, and does not come --------------------------------------------
@@ -120,7 +110,7 @@ def expect(
         due = min(max(since, parent.at) + patience, since + state.config.graft_longest)
         if now + SOON < due:
             near.awaited[feed] = up_to, since
-            return state.start_timer(GraftDue(), HOP)
+            return state.start_timer(Due.GRAFT, HOP)
     asked = [other for other in state.neighbours if feed in other.requests]
     # if its history is being fetched, that is why something lacks
     if is_broken := all(other.requests[feed].fresh for other in asked):

@@ -11,6 +11,7 @@ its link takes more, so one that reads nothing costs no more than one that keeps
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterator
+from enum import Enum
 from itertools import islice
 from random import Random
 from typing import NamedTuple
@@ -33,6 +34,17 @@ TURNS_IN_BATCH = 4
 
 LOOKED_AT = 64
 """Feeds that are tried in one round; as many as an honest peer asks for at a time."""
+
+
+class Due(Enum):
+    """What a timer is for; of each, one runs at most."""
+
+    ANNOUNCE = "tell lazy links what was said since the last tick"
+    GRAFT = "see whether what was announced has come"
+    WANTS = "see whether what was asked for comes"
+    DIGEST = "let links compare what they have"
+    ANTI_ENTROPY = "compare with somebody who is not linked"
+    DIAL = "members and links have been gathered: choose one more"
 
 
 class Parent(NamedTuple):
@@ -77,9 +89,7 @@ class ReplicationState(Struct):
         for near in self.neighbours:
             near.tell_of(feed)
 
-    def start_timer(
-        self, key: Hashable, delay: float, spread: float = 0
-    ) -> list[Effect]:
+    def start_timer(self, key: Due, delay: float, spread: float = 0) -> list[Effect]:
         """Start the timer *key*, unless it runs; give or take *spread* of *delay*."""
         if key in self.timers:
             return []

@@ -29,7 +29,6 @@ from gossipchat.log.run import Run
 from gossipchat.membership.events import (
     ForgetMember,
     RememberCounter,
-    Remembered,
     RememberMember,
 )
 from gossipchat.replication.events import FloorRaised, RunDamaged
@@ -193,16 +192,9 @@ class Disk:
             case RememberCounter(what, value):
                 self.counters[what] = value
 
-    def remembered(self, but: NodeName, wall_ms: int) -> list[Remembered]:
-        """Members, those last alive first, for the peer of *but* that starts now."""
-        told = sorted(self.members.values(), key=lambda one: (-one.wall_ms, one.name))
-        return [
-            Remembered(
-                m.name, m.address, m.key, max(0, wall_ms - m.wall_ms) / 1000, m.left
-            )
-            for m in told
-            if m.name != but
-        ]
+    def remembered(self) -> list[RememberMember]:
+        """Members, those last alive first."""
+        return sorted(self.members.values(), key=lambda one: (-one.wall_ms, one.name))
 
     def lose_any(self, chance: Random) -> RunDamaged:
         """One run turns out to be damaged; it keeps its place, and its lines."""

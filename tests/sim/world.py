@@ -436,8 +436,9 @@ class Node(Program):
         tags = {TAG: identity_tag(self.signing, self.name, world.label), **self.tags}
         second = second_name(self.name, self.key)
         proof = identity_tag(self.signing, second, world.label)
+        spare, wall_ms = (second, proof), self.moment.wall_ms
         me = LocalNode(
-            self.name, self.address, self.key, tags, disk.counters, (second, proof)
+            self.name, self.address, self.key, tags, disk.counters, spare, wall_ms
         )
         begin_membership = partial(
             species.membership,
@@ -446,7 +447,7 @@ class Node(Program):
             chance,
             world.label,
             self.packets.budget,
-            disk.remembered(self.name, self.moment.wall_ms),
+            disk.remembered(),
         )
         if world.members_only:
             return MembersOnly(begin_membership())
@@ -762,7 +763,7 @@ def introduce(nodes: Sequence[Node], now: float) -> None:
             if other is not state.members.us:
                 copy = replace(other, changed=now, stored=now, listed=False)
                 state.members.list_anew(copy)
-        state.broadcasts.claims.drop_where(lambda _: True)
+        state.broadcasts.claims.drop(state.us.name)
     for state in states:
         digest = newest_digest(state)
         for entry in state.members:

@@ -164,7 +164,7 @@ class Driven:
         self,
         config: MembershipConfig | None = None,
         me: LocalNode | None = None,
-        remembered: tuple[events.Remembered, ...] = (),
+        remembered: tuple[events.RememberMember, ...] = (),
         budget: int = 1400,
         seed: int = 0,
         answered: bool = False,

@@ -131,8 +131,8 @@ def test_the_dead_are_tried_as_serf_does(
         assert node.status(BOB) is b.ALIVE
 
 
-def old(name: str, silent_for: float = 60.0, left: bool = False) -> events.Remembered:
-    return events.Remembered(NodeName(name), b.address_of(name), None, silent_for, left)
+def old(name: str, left: bool = False) -> events.RememberMember:
+    return events.RememberMember(NodeName(name), b.address_of(name), left=left)
 
 
 def test_after_a_start_all_that_are_remembered_are_tried_in_turn() -> None:
@@ -156,7 +156,7 @@ def test_nobody_is_tried_once_somebody_is_there() -> None:
 
 def test_what_the_disk_knew_is_listed_as_dead_until_heard_of() -> None:
     """With its key; and that it left, if it did."""
-    bob = events.Remembered(BOB, b.address_of(BOB), BOBS_KEY, 60.0)
+    bob = events.RememberMember(BOB, b.address_of(BOB), BOBS_KEY)
     node = Driven(b.quiet(), remembered=(bob, old(EVE, left=True))).start()
     assert (node.status(BOB), node.status(EVE)) == (b.DEAD, b.LEFT)
     assert node.member(BOB).key == BOBS_KEY
@@ -176,7 +176,7 @@ def test_our_own_name_in_the_disk_is_not_another_member() -> None:
 
 def test_no_more_is_taken_from_the_disk_than_fits() -> None:
     """max_members, this node included: those that were alive last."""
-    many = tuple(old(f"n{number}", silent_for=number) for number in range(20))
+    many = tuple(old(f"n{number}") for number in range(20))
     node = Driven(b.quiet(max_members=5), remembered=many).start()
     assert node.membership.names() == ["me", "n0", "n1", "n2", "n3"]
 

@@ -93,7 +93,7 @@ def test_missing_nacks_are_our_own_fault(helpers: int, nacks: int, score: int) -
     node.advance(0.6)
     node.hear(*[Nack(ping.seq_no)] * nacks)
     node.advance(0.45)
-    assert (node.status(ping.node), node.membership.health_score) == (b.SUSPECT, score)
+    assert (node.status(ping.node), node.membership.state.health) == (b.SUSPECT, score)
 
 
 def test_a_doubtful_node_gives_more_time_and_the_next_round_waits() -> None:

@@ -97,7 +97,7 @@ def test_a_stream_may_bring_a_ping_for_us_or_a_user_message_and_nothing_else() -
 
 @pytest.mark.parametrize("joins", [True, False])
 def test_the_answer_is_what_swim_listed_before(joins: bool) -> None:
-    old = events.Remembered(NodeName("old"), b.address_of("old"))
+    old = events.RememberMember(NodeName("old"), b.address_of("old"))
     node, theirs = (
         Driven(remembered=(old,)).start(BOB),
         PushPull(joins, (b.listed(EVE),)),

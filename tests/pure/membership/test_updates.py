@@ -209,7 +209,9 @@ things = (
 def test_no_living_member_is_ever_forgotten(happened: list[Any]) -> None:
     """Whatever is full, pruned or reaped. What is counted and cached stays true."""
     config = MembershipConfig(max_members=6, dead_timeout=60.0, left_timeout=60.0)
-    known = tuple(events.Remembered(name, b.address_of(name)) for name in b.crowd(3))
+    known = tuple(
+        events.RememberMember(name, b.address_of(name)) for name in b.crowd(3)
+    )
     node = Driven(config, remembered=known, answered=True).start()
     state = node.membership.state
     for what in happened:
@@ -255,7 +257,7 @@ def test_what_is_wrong_and_not_over_is_refuted(word: Message, incarnation: int) 
     effects = node.hear(Ping(7, ME), word)
     assert effects.sent(Alive) == [me_alive(incarnation)]
     stored = effects[0] == events.RememberCounter("incarnation", incarnation)
-    assert stored == node.membership.health_score == (incarnation > 1)
+    assert stored == node.membership.state.health == (incarnation > 1)
 
 
 def test_who_has_missed_our_refutation_is_told_directly() -> None:

@@ -10,7 +10,7 @@ from gossipchat.effects import TimerFired
 from gossipchat.log.feed import Feed, Segment
 from gossipchat.replication.digests import IN_FULL
 from gossipchat.replication.events import LinkOpened
-from gossipchat.replication.machine import DigestDue
+from gossipchat.replication.state import Due
 from gossipchat.types import AuthorKey, FeedId
 from gossipchat.wire.frames import Digest, Frame, Have, Want, encode_frame
 from tests.pure.replication.builders import Machine, feed_of, key, some_runs
@@ -92,11 +92,11 @@ def test_what_a_link_has_lost_is_found_at_the_next_tick_and_then_all_is_quiet() 
     one.hear_runs(9, *some_runs(1, 2))
     one.drain(1)
     one.effects.clear()
-    one.feed(TimerFired(DigestDue()))
+    one.feed(TimerFired(Due.DIGEST))
     talk(one, other)
     assert sum(other.core.behind().values()) == 2
     for machine in (one, other):
-        machine.feed(TimerFired(DigestDue()))
+        machine.feed(TimerFired(Due.DIGEST))
     assert talk(one, other) == []
 
 
@@ -116,7 +116,7 @@ def test_a_difference_that_stays_is_told_in_full_now_and_then() -> None:
         assert is_told_in_full() == (number % IN_FULL == 0)
     machine.drain(1)
     machine.effects.clear()
-    machine.feed(TimerFired(DigestDue()))
+    machine.feed(TimerFired(Due.DIGEST))
     assert [type(frame) for frame in machine.sent(1)] == [Digest]
     assert is_told_in_full()
 

@@ -8,8 +8,7 @@ from gossipchat.effects import Count, Kept, NotKept, RunsArrived, TimerFired
 from gossipchat.log.feed import Feed, Segment
 from gossipchat.replication import events
 from gossipchat.replication.events import EndLink, FrameReceived, Load, Loaded
-from gossipchat.replication.machine import WantsDue
-from gossipchat.replication.push import GraftDue
+from gossipchat.replication.state import Due
 from gossipchat.wire.frames import Close, Frame, Have, Prune, Runs, UnknownFrame
 from tests.pure.replication.builders import Machine, have, key, some_runs, want
 
@@ -128,7 +127,7 @@ def test_an_announcement_of_what_comes_along_is_not_waited_for() -> None:
     machine = Machine(1, 2)
     machine.hear_runs(1, RUNS[0])
     hear(machine, (2, have(1, 2, fresh=True)), (1, Runs((RUNS[1].encoded,))))
-    assert GraftDue() not in [one.key for one in machine.all(effects.StartTimer)]
+    assert Due.GRAFT not in [one.key for one in machine.all(effects.StartTimer)]
 
 
 def test_what_is_late_or_means_nothing_here_is_passed_over() -> None:
@@ -136,7 +135,7 @@ def test_what_is_late_or_means_nothing_here_is_passed_over() -> None:
     late: tuple[Any, ...] = (
         *(events.Drained(9), events.LinkEnded(9, None), events.DialFailed(key(9), "")),
         *(FrameReceived(9, have(1, 1)), Loaded(9, FEED, 1, 2, ())),
-        *(TimerFired("somebody else's"), TimerFired(WantsDue()), effects.Stalled(3)),
+        *(TimerFired("somebody else's"), TimerFired(Due.WANTS), effects.Stalled(3)),
         *(Kept((OTHER,)), NotKept((OTHER,))),
         *(FrameReceived(1, frame) for frame in odd),
     )

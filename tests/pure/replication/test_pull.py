@@ -6,8 +6,8 @@ from gossipchat.effects import Kept, NotKept, Stalled, TimerFired
 from gossipchat.log.feed import Segment, branch_of
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import Hole, HolesWanted, LinkEnded, RunDamaged
-from gossipchat.replication.machine import WantsDue
 from gossipchat.replication.pull import MAX_ASKED
+from gossipchat.replication.state import Due
 from gossipchat.wire.frames import Want
 from tests.pure.replication import builders as b
 from tests.pure.replication.builders import Machine, author, have, say, some_runs, want
@@ -33,7 +33,7 @@ def after(machine: Machine, seconds: float) -> list[tuple[int, Want]]:
     """Who is asked for what so much later."""
     machine.flush()
     machine.now += seconds
-    machine.feed(TimerFired(WantsDue()))
+    machine.feed(TimerFired(Due.WANTS))
     return asked(machine)
 
 

@@ -5,8 +5,8 @@ import pytest
 from gossipchat.effects import RoundTrip, Stalled, StartTimer, TimerFired
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import LinkEnded, LinkOpened
-from gossipchat.replication.machine import DigestDue
-from gossipchat.replication.push import HOP, HOPS, AnnounceDue, GraftDue
+from gossipchat.replication.push import HOP, HOPS
+from gossipchat.replication.state import Due
 from gossipchat.wire.frames import Frame, Graft, Prune, Runs, Want
 from tests.pure.replication.builders import Machine, have, key, some_runs, want
 
@@ -37,7 +37,7 @@ def asks(machine: Machine) -> Sent:
 
 def wait(machine: Machine, seconds: float) -> Sent:
     machine.now += seconds
-    machine.feed(TimerFired(GraftDue()))
+    machine.feed(TimerFired(Due.GRAFT))
     return asks(machine)
 
 
@@ -81,7 +81,7 @@ def test_an_authors_own_link_wins_unless_it_is_slow(later: float, pruned: int) -
     machine.now += later
     machine.hear_runs(9, RUNS[0])
     assert asks(machine) == [(pruned, PRUNE)]
-    machine.feed(TimerFired(DigestDue()))
+    machine.feed(TimerFired(Due.DIGEST))
     assert asks(machine) == ([(9, GRAFT)] if pruned == 9 else [])
 
 
@@ -102,7 +102,7 @@ def ticks(machine: Machine) -> tuple[float, Sent]:
     """Let all ticks pass: how long that took, and what was sent."""
     took = 0.0
     for effect in machine.effects:  # grows meanwhile
-        if isinstance(effect, StartTimer) and effect.key == AnnounceDue():
+        if isinstance(effect, StartTimer) and effect.key == Due.ANNOUNCE:
             took += effect.delay
             machine.now += effect.delay
             machine.feed(TimerFired(effect.key))
@@ -146,7 +146,7 @@ def test_what_was_announced_and_does_not_come_is_grafted_and_pushed_on(
     machine = grown()
     machine.up(2)
     machine.feed(RoundTrip(key(2), round_trip))
-    assert StartTimer(GraftDue(), HOP) in machine.hear(2, have(1, 2, True))
+    assert StartTimer(Due.GRAFT, HOP) in machine.hear(2, have(1, 2, True))
     assert wait(machine, patience - 0.01) == []
     assert wait(machine, 0.01) == [(2, want(2, 2)), (2, GRAFT)]
     machine.hear_runs(2, RUNS[1])
@@ -158,7 +158,7 @@ def test_what_comes_in_time_is_not_grafted() -> None:
     machine.hear(2, have(1, 2, True))
     machine.hear_runs(1, RUNS[1])
     machine.now += PATIENCE
-    assert machine.feed(TimerFired(GraftDue())) == []
+    assert machine.feed(TimerFired(Due.GRAFT)) == []
 
 
 def test_a_graft_in_vain_goes_to_the_next_that_announced_it() -> None:

@@ -4,7 +4,7 @@ import pytest
 
 from gossipchat.effects import LeaveAsked
 from gossipchat.membership.config import MembershipConfig
-from gossipchat.membership.events import ForgetAsked, LeaveDone, Remembered, Status
+from gossipchat.membership.events import ForgetAsked, LeaveDone, RememberMember, Status
 from gossipchat.types import NodeName
 from gossipchat.wire.memberlist import Ack, Alive, Dead, Message, Ping, UserMessage
 from gossipchat.wire.serf import JoinIntent, LeaveIntent
@@ -109,7 +109,7 @@ def test_intents_are_passed_on_byte_for_byte() -> None:
 
 def test_what_is_remembered_of_the_disk_can_leave_too() -> None:
     """An intent about a member that only the disk knows is about a known one."""
-    node = Driven(remembered=(Remembered(BOB, b.address_of(BOB)),)).start()
+    node = Driven(remembered=(RememberMember(BOB, b.address_of(BOB)),)).start()
     node.hear(LEAVES)
     assert node.status(BOB) is b.LEFT
 
