@@ -137,6 +137,7 @@ class ChatNode(RunningMember):
         elif isinstance(happening, events.Kicked):
             for session in self.sessions_of(happening.account):
                 session.state = session.state.without(happening.room)
+            self.tell_sessions(happening.account)  # an older word may be on its way
         else:
             super()._happened(happening)
 
@@ -463,6 +464,11 @@ class ChatNode(RunningMember):
     def sessions_of(self, account: str) -> list[UserSession]:
         return [one for one in self.sessions if one.account == account]
 
+    def tell_sessions(self, who: str, nick: str = "", why: str | None = None) -> None:
+        """Tell chat how the account *who* is logged in by now."""
+        its = tuple(one.state for one in self.sessions_of(who))
+        self.driver.feed(events.SessionsChanged(who, its, nick, why))
+
     def rename(self, nick: str) -> None:
         """
         Call this node's own user *nick*, in all of their sessions, and at the next
@@ -488,7 +494,7 @@ class UserSession:
         self.account = state.account
         """Which user of this node it is; never shown."""
         node.sessions.append(self)
-        self._tell(self.nick, None)
+        node.tell_sessions(self.account, self.nick)
 
     @property
     def nick(self) -> str:
@@ -526,13 +532,9 @@ class UserSession:
         """Log out; others are told the *reason*. A second call does nothing."""
         if self in self._node.sessions:
             self._node.sessions.remove(self)
-            self._tell("", reason)
+            self._node.tell_sessions(self.account, why=reason)
 
     def _put(self, state: Profile, reason: str | None = None) -> None:
         if self in self._node.sessions:
             self.state = self._node.peer.chat.presence.check(state)
-            self._tell(self.nick, reason)
-
-    def _tell(self, nick: str, reason: str | None) -> None:
-        its = tuple(one.state for one in self._node.sessions_of(self.account))
-        self._node.driver.feed(events.SessionsChanged(self.account, its, nick, reason))
+            self._node.tell_sessions(self.account, self.nick, reason)

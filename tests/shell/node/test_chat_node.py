@@ -10,6 +10,7 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
+from gossipchat.chat.events import Kicked
 from gossipchat.effects import MemberForgotten
 from gossipchat.membership.events import Member, MemberChanged, Status
 from gossipchat.node.chat_node import PAGE_STALLED, PAGE_TIMEOUT, ChatNode
@@ -18,6 +19,7 @@ from gossipchat.node.settings import NodeSettings
 from gossipchat.node.status import LOOK_EVERY, LOOK_SOON, NodeStatus
 from gossipchat.replication.events import Hole, HolesWanted
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName
+from tests.pure.chat.builders import LOBBY
 from tests.shell.node.builders import Reactor, logging_failures, outcome
 
 FEED, OTHER = FeedId(AuthorKey(b"a" * 32), 7), FeedId(AuthorKey(b"b" * 32), 7)
@@ -68,6 +70,15 @@ def test_the_same_token_is_one_message_unless_that_has_failed() -> None:
             say(token).addBoth(told.append)
         write.callback(end)
         assert told == ["its id", end, end]
+
+
+def test_a_session_that_ends_during_a_kick_does_not_undo_it() -> None:
+    """Faces see the line first; what they tell then has the room still."""
+    node = Node()
+    node.login("bob", None).join(LOBBY)
+    node.login("bob", None).end()
+    node._happened(Kicked("bob", LOBBY))
+    assert [one.rooms for one in node.fed[-1].sessions] == [()]
 
 
 def test_a_page_without_holes_costs_one_look() -> None:
