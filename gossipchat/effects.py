@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, TypeVar
 from msgspec import Struct
 
 from gossipchat.log.run import Run
-from gossipchat.types import Address, AuthorKey, EntryId, FeedId, NodeName
+from gossipchat.types import Address, AuthorKey, FeedId, NodeName
 from gossipchat.wire.frames import MembershipFrame
 
 Follows = TypeVar("Follows")
@@ -225,10 +225,18 @@ class Publish(Struct, frozen=True):
     run: Run
 
 
-class EntryWanted(Struct, frozen=True):
-    """Lines can't be read without the entry *id*: ask for it before all else."""
+class Hole(NamedTuple):
+    """Entries *first* to *last* of *feed* are lacking here, and others have them."""
 
-    id: EntryId
+    feed: FeedId
+    first: int
+    last: int
+
+
+class HolesWanted(Struct, frozen=True):
+    """Somebody waits to read what stands at the newer end of each of *holes*."""
+
+    holes: tuple[Hole, ...]
 
 
 class Kept(Struct, frozen=True):

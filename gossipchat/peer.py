@@ -47,7 +47,7 @@ Effect = membership.Effect | replication.Effect | chat.Effect
 
 MEMBERSHIP, REPLICATION, CHAT = "membership", "replication", "chat"
 
-_OF_CHAT = effects.Publish, effects.Kept, effects.NotKept
+_OF_CHAT = effects.Publish, effects.Kept, effects.NotKept, effects.HolesWanted
 _OF_MEMBERSHIP = effects.WantLink, effects.SendOverLinks, effects.RoundTrip
 MEANT_FOR: dict[type, str] = {
     **dict.fromkeys([*_OF_CHAT, *_OF_MEMBERSHIP], REPLICATION),
@@ -147,9 +147,6 @@ class Peer:
                     return [Count("datagrams.unaddressed")]
                 own = OwnDatagram(self.replication.me, datagram)
                 return [SendPacket(member.address, (encode(own),))]
-            case effects.EntryWanted(id):
-                hole = replication.Hole(id.feed, id.seq, id.seq)
-                return self._tell(replication.HolesWanted((hole,)), moment, REPLICATION)
             case effects.Rename():
                 return [effect, *self._tell(effect, moment, CHAT)]
             case Notify(effects.LinkMade() | effects.LinkLost() as changed):

@@ -1,15 +1,21 @@
 """
 What things are called: members, addresses, authors, feeds, entries, rooms.
+At the end, two helpers that keep collections small.
 """
 
 import ipaddress
 import re
 import unicodedata
 from bisect import bisect_left
+from collections.abc import Hashable, Iterable, Iterator
 from functools import lru_cache
-from typing import NamedTuple, NewType
+from itertools import islice
+from typing import NamedTuple, NewType, TypeVar
 
 from gossipchat.errors import DecodeError, UsageError
+
+Key = TypeVar("Key", bound=Hashable)
+Value = TypeVar("Value")
 
 NodeName = NewType("NodeName", str)
 """A member's name, unique in the cluster. May hold any bytes (surrogateescape)."""
@@ -264,3 +270,24 @@ class Durations(NamedTuple):
         counts = list(self.counts)
         counts[bisect_left(DURATION_BOUNDS, seconds)] += 1
         return Durations(tuple(counts), self.seconds + seconds)
+
+
+def batched(many: Iterable[Value], size: int) -> Iterator[tuple[Value, ...]]:
+    """*many* in tuples of *size* at most, as ``itertools.batched`` of Python 3.12."""
+    left = iter(many)
+    while batch := tuple(islice(left, size)):
+        yield batch
+
+
+class BoundedDict(dict[Key, Value]):
+    """A dict of at most *most* things; for a new one the oldest gives way."""
+
+    def __init__(self, most: int = 1024) -> None:
+        self._most = most
+
+    def put(self, key: Key, value: Value) -> None:
+        """Keep *value* under *key*, as the newest."""
+        self.pop(key, None)
+        while len(self) >= self._most:
+            del self[next(iter(self))]
+        self[key] = value

@@ -4,8 +4,6 @@ Who can be written to privately: which node ``@bob`` means.
 Whoever was logged in or has spoken somewhere can be, whether or not they are there now.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from gossipchat.chat.events import StoredChat

@@ -423,5 +423,5 @@ _ToUsers = effects.Answered | effects.Declined | Deliver
 _ToNode = effects.StartTimer | effects.Notify | effects.Count
 _ToStore = Persist | Reveal | Reread | Settled | RememberRoom
 _ToPeers = effects.Publish | SendDatagram
-_ToLogs = effects.Kept | effects.NotKept | effects.EntryWanted
+_ToLogs = effects.Kept | effects.NotKept | effects.HolesWanted
 Effect = _ToUsers | _ToNode | _ToStore | _ToPeers | _ToLogs

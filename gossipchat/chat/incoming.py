@@ -6,8 +6,6 @@ A line that comes before the one it answers waits for it, two seconds at most
 keeps, and knows whether it is late, or dated so far ahead that it can't be shown yet.
 """
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Sequence

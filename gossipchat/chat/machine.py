@@ -8,8 +8,6 @@ to ``presence``, how far messages got to ``receipts``, who can read a private ro
 ``private_rooms``. What these share is in ``state``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from math import inf
 
@@ -32,7 +30,7 @@ from gossipchat.effects import Declined, Moment, Notify
 from gossipchat.errors import TooFast, UsageError
 from gossipchat.log.feed import Author
 from gossipchat.log.run import Run
-from gossipchat.types import EntryId, FeedId, NodeName
+from gossipchat.types import FeedId, NodeName
 from gossipchat.wire.datagrams import OwnDatagram
 
 RECENT_MS = 30_000
@@ -262,13 +260,7 @@ class Chat:
 
     def _written(self, batch: Persist, done: events.Persisted) -> list[Effect]:
         """*batch* is on disk: what is new is shown, and what is our own travels."""
-        shown: list[Effect] = [Deliver(tuple(self._placed(batch, done)))]
-        for stored in map(self._named, batch.runs):
-            for line in stored.lines:
-                if line.due_ms is not None:
-                    self._next_due_ms = min(self._next_due_ms, line.due_ms)
-                elif line.kind in KINDS:
-                    shown += self._obey(line, stored.run.feed)
+        shown = self._place(batch, done)
         if batch.own:
             (stored,) = batch.runs
             publish = effects.Publish(stored.run)
@@ -285,26 +277,31 @@ class Chat:
         kept = effects.Kept(tuple(stored.run for stored in batch.runs))
         return [kept, *shown, *self._reveal_later(), *reports]
 
-    def _placed(self, batch: Persist, done: events.Persisted) -> Iterator[Line]:
-        """Put what is written in its place in the rooms; the lines to be shown."""
-        next_n = done.first_n
+    def _place(self, batch: Persist, done: events.Persisted) -> list[Effect]:
+        """Put what is written in its place in the rooms, show it, and obey it."""
+        next_n, lines, obeyed = done.first_n, [], []
         is_doubtful = not batch.own and batch.number <= self._doubtful
         for place, stored in enumerate(map(self._named, batch.runs)):
             incoming.place(self._state, stored)
-            self.private_rooms.written(stored.run)
-            if place not in done.again:
-                for line in incoming.lines_of(stored, next_n, batch.arrived_ms):
-                    yield self._with_gap(stored.run, line) if is_doubtful else line
-            next_n += stored.run.count
+            self.private_rooms.written(run := stored.run)
+            for line in incoming.lines_of(stored, next_n, batch.arrived_ms):
+                if place not in done.again:
+                    lines.append(self._with_gap(run, line) if is_doubtful else line)
+                if line.kind in KINDS:
+                    obeyed += self._obey(line)
+            due = (line.due_ms for line in stored.lines if line.due_ms is not None)
+            self._next_due_ms = min([self._next_due_ms, *due])
+            next_n += run.count
+        return [Deliver(tuple(lines)), *obeyed]
 
     def _with_gap(self, run: Run, line: Line) -> Line:
         """*line*, marked if what it answers was in a batch that failed."""
         is_whole = all(map(self._log.holds, incoming.causes(run, line.id.seq)))
         return line if is_whole else replace(line, gap=True)
 
-    def _obey(self, line: Line, feed: FeedId) -> list[Effect]:
-        """*line* of *feed* is about the rules of a room; who is kicked here leaves."""
-        self.rules.add(replace(line, id=EntryId(*feed, line.id.seq)))
+    def _obey(self, line: Line) -> list[Effect]:
+        """*line* is about the rules of a room; who is kicked here leaves."""
+        self.rules.add(line)
         _, user, why = addressed(line.text)
         if line.kind == "kick" and line.room and user and user.author == self._state.me:
             return self.presence.kick(user.account, line.room, why, line.wall_ms)

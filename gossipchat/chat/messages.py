@@ -13,7 +13,7 @@ from msgspec import DecodeError, Meta, Struct, msgpack
 
 from gossipchat.errors import UsageError
 from gossipchat.log.entry import MAX_SEQ
-from gossipchat.types import Reference, is_blank, is_invisible, written_out
+from gossipchat.types import is_blank, is_invisible, written_out
 
 SPOKEN = ("say", "emote", "notice", "topic")
 """The kinds that a user can say in a room."""
@@ -107,19 +107,6 @@ def decoded(packed: bytes, kind: type[Value]) -> Value | None:
         return msgpack.decode(packed, type=kind)
     except (DecodeError, ValueError, RecursionError):
         return None
-
-
-def spoken_body(
-    room: str,
-    nick: str,
-    text: str,
-    token: str | None,
-    target: Reference | None = None,
-    **more: str,
-) -> bytes:
-    """A ``Said`` as bytes; *more*: its tags, kind and peer."""
-    id, hlc = target or (None, None)
-    return msgpack.encode(Said(nick, text, token, target=id, of=hlc, room=room, **more))
 
 
 def read_opening(body: bytes) -> AuthorIntroduction | None:

@@ -4,8 +4,6 @@ Who may do what in a room, asked where it is done, before it is said.
 The rules themselves, and what they mean, are in ``rules``.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 from msgspec.structs import replace
 

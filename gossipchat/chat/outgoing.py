@@ -8,10 +8,8 @@ is said meanwhile is the next. Only when it is on disk does it leave the node, a
 all that waits is refused with it.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Iterable
 from math import exp, inf
 from typing import NamedTuple
@@ -19,6 +17,7 @@ from typing import NamedTuple
 from msgspec import msgpack
 from msgspec.structs import replace
 
+from gossipchat import types
 from gossipchat.chat import messages
 from gossipchat.chat.events import Line, SayAsked, StoredRun
 from gossipchat.chat.messages import CAST, PRIVATE, ROOM_CHANGE, ROOM_KEY, ROOM_LINE
@@ -49,7 +48,6 @@ LONE = 0.8
 """What the signature of a single message takes from the bucket: who speaks as often as
 it may sign gains a little with each, so it is not fast, and does not wait for ever."""
 
-
 MOST_SHARES = 6.0
 """A flood of others' runs may slow our own so many times, but not stop them."""
 
@@ -78,7 +76,7 @@ class OwnFeed:
         self._writing: list[Utterance] = []
         """What the run holds that is on its way to the disk."""
         self._clock_before = 0
-        self._users: OrderedDict[str, TokenBucket] = OrderedDict()
+        self._users = types.BoundedDict[str, TokenBucket](MAX_REMEMBERED)
         """How fast each local user speaks; who spoke longest ago is forgotten first."""
 
     def take(self, asked: SayAsked) -> None:
@@ -189,10 +187,8 @@ class OwnFeed:
     def _check_pace(self, nick: str, now: float) -> None:
         """What is too fast is refused, not queued: every node stores every message."""
         rate, burst = self._config.say_rate, self._config.say_burst
-        bucket = self._users.pop(nick.casefold(), None) or TokenBucket(burst, 1 / rate)
-        self._users[nick.casefold()] = bucket
-        if len(self._users) > MAX_REMEMBERED:
-            self._users.popitem(last=False)
+        bucket = self._users.get(nick.casefold()) or TokenBucket(burst, 1 / rate)
+        self._users.put(nick.casefold(), bucket)
         if wait := bucket.wait(now):
             why = f"{rate:g} messages a second are taken, and {burst} after a pause"
             why = f"{nick} speaks too fast: {why}; try again in {wait:.1f} s"
@@ -247,9 +243,10 @@ class OwnFeed:
         return Utterance(CAST, body, SayAsked(asked.ask, CAST, "", topic, asked.text))
 
 
-def _body(asked: SayAsked, room: str = "", **more: str) -> bytes:
-    said = room, asked.nick, asked.text, asked.token
-    return messages.spoken_body(*said, target=asked.target, tags=asked.tags, **more)
+def _body(asked: SayAsked, room: str = "", kind: str = "say", peer: str = "") -> bytes:
+    id, hlc = asked.target or (None, None)
+    said = asked.nick, asked.text, asked.token, asked.tags, id, hlc, room
+    return msgpack.encode(messages.Said(*said, kind, peer))
 
 
 def _plain(asked: SayAsked) -> bytes:

@@ -13,6 +13,7 @@ is here for a while, too, but makes way for anybody who logs in.
 from collections import Counter
 from collections.abc import Iterable
 from contextlib import suppress
+from math import inf
 
 from msgspec import Struct, field, msgpack
 from msgspec.structs import asdict, replace
@@ -51,11 +52,8 @@ class NodePresence(Struct):
     """What is known of a node that users are at."""
 
     name: NodeName
-    reachable: bool = True
-    since: float = 0.0
-    """When it became unreachable."""
-    hidden: bool = False
-    """It has been so for longer than the grace, or has left."""
+    until: float = inf
+    """When its users are listed no more; infinite as long as it is reachable."""
     registers: dict[int, dict[str, Profile]] = field(default_factory=dict)
     """What it has told last, by epoch and account."""
     profiles: dict[str, Profile] = field(default_factory=dict)
@@ -113,23 +111,21 @@ class Roster:
         # who was at a node of this name, with another key, is there no more
         effects = [] if known and known.name == name else self.forget(name)
         # who is dead when we first hear of it may be so for days: it gets no grace
-        node = self._nodes.setdefault(key, NodePresence(name, False, hidden=True))
-        if node.reachable and not member.reachable:
-            node.since, grace = state.now, state.config.user_grace
-            effects += state.later(grace, self._end_grace, key, node.since)
-        node.name, node.reachable = name, member.reachable
-        node.hidden = not member.reachable and (node.hidden or member.left)
+        node = self._nodes.setdefault(key, NodePresence(name, -inf))
+        grace = 0.0 if member.left else state.config.user_grace
+        node.name = name
+        node.until = inf if member.reachable else min(node.until, state.now + grace)
         for run in () if known else state.log.registers_of(key):
             effects += self._read(run.feed, run)
-        return effects + self._show({(key, account): None for account in node.profiles})
+        return effects + self._show_node(key)
 
-    def _end_grace(self, author: AuthorKey, since: float) -> list[Effect]:
-        """Users of *author* are listed no more, if it is unreachable *since* then."""
-        node = self._nodes.get(author)
-        if node is None or node.reachable or node.since != since:
+    def _show_node(self, author: AuthorKey) -> list[Effect]:
+        """Look at all users of *author*: now, and when their grace is over."""
+        if (node := self._nodes.get(author)) is None:
             return []
-        node.hidden = True
-        return self._show({(author, account): None for account in node.profiles})
+        left = node.until - self._state.now
+        again = self._state.later(left, self._show_node, author) if left > 0 else []
+        return again + self._show({(author, one): None for one in node.profiles})
 
     def forget(self, name: NodeName) -> list[Effect]:
         """The member *name* is remembered no more: its users go, and their claims."""
@@ -198,12 +194,12 @@ class Roster:
     def _user(self, author: AuthorKey, account: str) -> User | None:
         node = self._nodes[author]
         told = node.profiles.get(account)
-        if told is None or node.hidden:
+        if told is None or self._state.now >= node.until:
             return None
         shown = asdict(told) | {"claimed": 0, "reason": None}
         if self._holders[folded(told.nick)] != (author, account) or "~" in told.nick:
             shown["nick"] = marked(told.nick, author)
-        return User(**shown, author=author, node=node.name, reachable=node.reachable)
+        return User(**shown, author=author, node=node.name, reachable=node.until == inf)
 
 
 class Presence(Roster):
@@ -226,7 +222,7 @@ class Presence(Roster):
         """Registers of which others hold what this process has not written."""
         self._contested: set[int] = set()
         """Registers that ever were stale."""
-        self._published_at = float("-inf")
+        self._published_at = -inf
         self._has_left = False
 
     def account_of(self, nick: str) -> str | None:

@@ -9,8 +9,6 @@ author's removal has come, the store reads that part of the feed again (``Reread
 users of this node do.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -27,7 +25,7 @@ from gossipchat.chat.encryption import LineCipher, NodeCipher, RoomKey, key_seq
 from gossipchat.chat.events import Line, RememberRoom, Reread, RoomRecord
 from gossipchat.chat.messages import ROOM_CHANGE, ROOM_KEY, ROOM_WELCOME, Said, decoded
 from gossipchat.chat.room_members import Chains, MemberList, RoomChange, Seat
-from gossipchat.effects import EntryWanted, Notify
+from gossipchat.effects import Hole, HolesWanted, Notify
 from gossipchat.errors import UsageError
 from gossipchat.log.run import Run
 from gossipchat.types import AuthorKey, EntryId, FeedId, RoomName, new_private_room
@@ -70,7 +68,7 @@ class RoomWelcome(Struct, frozen=True, omit_defaults=True):
     topic: str = ""
     rules: str = ""
     """As the text of a ``mode``."""
-    people: dict[bytes, SeatNote] = field(default_factory=dict)
+    people: dict[bytes, SeatNote] = {}
     keys: tuple[messages.Bytes32, ...] = ()
 
 
@@ -82,23 +80,21 @@ class KnownRoom(Struct, eq=False):
     """What it is called on this node, for ever; None: nobody here was invited."""
     is_ours: bool = False
     """Whether an invitation names this node. If not, nothing is worked out."""
-    changes: dict[bytes, RoomChange] = field(default_factory=dict)
-    records: dict[bytes, RoomRecord] = field(default_factory=dict)
+    changes: dict[bytes, RoomChange] = {}
+    records: dict[bytes, RoomRecord] = {}
     """The entry in which each of those came last."""
-    keys: dict[tuple[bytes, AuthorKey], dict[RoomRecord, RoomKey]] = field(
-        default_factory=dict
-    )
+    keys: dict[tuple[bytes, AuthorKey], dict[RoomRecord, RoomKey]] = {}
     """By the invitation that they name, and their author."""
-    welcomes: dict[RoomRecord, RoomKey] = field(default_factory=dict)
+    welcomes: dict[RoomRecord, RoomKey] = {}
     """Those for this node that were not opened yet."""
     members: MemberList = field(default_factory=lambda: MemberList({}))
-    secrets: dict[bytes, bytes] = field(default_factory=dict)
+    secrets: dict[bytes, bytes] = {}
     """Older keys that welcomes have brought, by their SHA-256."""
-    notes: dict[bytes, SeatNote | None] = field(default_factory=dict)
+    notes: dict[bytes, SeatNote | None] = {}
     """What was found out about each seat."""
-    people: dict[bytes, SeatNote] = field(default_factory=dict)
+    people: dict[bytes, SeatNote] = {}
     """As welcomes have told of them."""
-    told: dict[bytes, dict[EntryId, RoomWelcome]] = field(default_factory=dict)
+    told: dict[bytes, dict[EntryId, RoomWelcome]] = {}
     """The welcomes that have brought topic and rules, by their invitation."""
 
     def keys_of(self, seat: Seat) -> dict[RoomRecord, RoomKey]:
@@ -356,7 +352,7 @@ class PrivateRooms:
                     found.append(ReadableKey(room.name, cipher, seat))
         return found
 
-    def want_keys(self, run: Run, reach: int) -> list[EntryWanted]:
+    def want_keys(self, run: Run, reach: int) -> list[HolesWanted]:
         """Ask for keys that *run* needs; its feed is here up to the entry *reach*."""
         if reach >= run.first or not self.named:
             return []  # as nearly always
@@ -367,7 +363,7 @@ class PrivateRooms:
             lacks = 0 < seq < run.first and EntryId(*run.signed, seq) not in self._keys
             if lacks and seq not in wanted and len(wanted) < MAX_KEYS_WANTED:
                 wanted = self._wanted[run.feed] = [*wanted, seq]
-        return [EntryWanted(EntryId(*run.feed, seq)) for seq in wanted[before:]]
+        return [HolesWanted((Hole(run.feed, seq, seq),)) for seq in wanted[before:]]
 
     # --- lines that are on disk are read again --------------------------------------
 

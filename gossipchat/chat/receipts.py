@@ -7,8 +7,6 @@ who has an entry. A datagram's sender is its own claim (``wire.datagrams``): rec
 inform people, and nothing is decided by them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable
 from functools import lru_cache
 from hashlib import sha256
@@ -18,7 +16,7 @@ from gossipchat.chat import events
 from gossipchat.chat.events import Effect, Receipt
 from gossipchat.chat.state import ChatState
 from gossipchat.effects import Answered, Declined, MemberNamed, Notify
-from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, RoomName
+from gossipchat.types import AuthorKey, BoundedDict, EntryId, FeedId, NodeName, RoomName
 from gossipchat.wire.datagrams import HasAsked, HasUpTo, OwnDatagram, SendDatagram
 
 FIRST_REPORT = 0.125
@@ -73,7 +71,7 @@ class Receipts:
         self._members = {state.me: (state.name, True)}
         """Who has not left: their name, and whether they are reachable."""
         self._counted = lru_cache(maxsize=256)(self._choose_counted)
-        self.tallies: dict[EntryId, Tally] = {}
+        self.tallies = BoundedDict[EntryId, Tally](MAX_TALLIES)
         self.questions: dict[Hashable, Tally] = {}
         self._unreported: dict[AuthorKey, FeedId] = {}
         """The feed that each author is to be told of."""
@@ -139,9 +137,8 @@ class Receipts:
         """*id* travels: the last of its batch in the private *room*, or in none."""
         if len(self._members) == 1:
             return []
-        tally = self.tallies[id] = Tally(id, room, {self._me: True}, self._state.now)
-        if len(self.tallies) > MAX_TALLIES:
-            del self.tallies[next(iter(self.tallies))]
+        tally = Tally(id, room, {self._me: True}, self._state.now)
+        self.tallies.put(id, tally)
         told = Notify(events.ReceiptChanged(id, self._receipt(tally)))
         return [told, *self._state.later(ASK_EVERY, self._follow_up)]
 

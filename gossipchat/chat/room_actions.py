@@ -6,13 +6,10 @@ number: then it is looked who is a member, who may do it, and whether the last k
 to exactly these members.
 """
 
-from __future__ import annotations
-
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from hashlib import sha256
 from itertools import islice
-from typing import TypeVar
 
 from msgspec import msgpack
 from msgspec.structs import replace
@@ -30,8 +27,6 @@ from gossipchat.chat.rules import RoomRules, UserId, addressed, read_changes
 from gossipchat.chat.state import ChatState
 from gossipchat.errors import NotAdmitted, Refused
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, RoomName
-
-Item = TypeVar("Item")
 
 ACTIONS = ("found", "join", "leave", "invite", "kick", "mode")
 """Kinds of ``SayAsked`` that may be more, or less, than a line."""
@@ -400,9 +395,9 @@ class RoomActions:
         if topic := asked.topic.encode()[:16384].decode(errors="ignore"):
             yield RoomWelcome(topic=topic)
         rules = self.rules(RoomName(asked.room)).as_changes()
-        for changes in _parts(rules[:MAX_TOLD_RULES], 8):
+        for changes in types.batched(rules[:MAX_TOLD_RULES], 8):
             yield RoomWelcome(rules=" ".join(map(str, changes)))
-        for seats in _parts(room.members.members, 12):
+        for seats in types.batched(room.members.members, 12):
             notes = {seat.id: self._rooms.note_of(room, seat) for seat in seats}
             people = {id: replace(one, name="") for id, one in notes.items() if one}
             yield RoomWelcome(people=people)
@@ -412,8 +407,8 @@ class RoomActions:
             for record, told in room.keys_of(seat).items()
             if (secret := self._rooms.secret_of(room, record.id, told))
         ]
-        for keys in _parts(secrets, 800):
-            yield RoomWelcome(keys=tuple(keys))
+        for keys in types.batched(secrets, 800):
+            yield RoomWelcome(keys=keys)
 
     def _kick(self, room: KnownRoom, by: Seat, asked: SayAsked) -> Steps:
         if not by.is_operator:
@@ -509,7 +504,3 @@ class RoomActions:
             for one in feed.segments:
                 first = 1 if one.first == feed.floor + 1 else one.first
                 yield HeldSpan(signed.epoch, first, one.last, one.tip[:size])
-
-
-def _parts(items: Sequence[Item], size: int) -> Iterator[Sequence[Item]]:
-    return (items[first : first + size] for first in range(0, len(items), size))

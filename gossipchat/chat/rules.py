@@ -20,14 +20,13 @@ rights when they take another nick.
 from __future__ import annotations
 
 import re
-from collections import OrderedDict
 from collections.abc import Iterable
 from heapq import nsmallest
 from typing import TYPE_CHECKING, NamedTuple
 
 from gossipchat.errors import UsageError
 from gossipchat.log.clock import milliseconds
-from gossipchat.types import AuthorKey, EntryId, NodeName, RoomName
+from gossipchat.types import AuthorKey, BoundedDict, EntryId, NodeName, RoomName
 
 if TYPE_CHECKING:
     from gossipchat.chat.events import Line
@@ -330,8 +329,7 @@ class Rules:
     """The rules of all rooms, made from the entries that are on disk here."""
 
     def __init__(self, most_rooms: int, known: Iterable[Line] = ()) -> None:
-        self._most_rooms = most_rooms
-        self._rooms: OrderedDict[RoomName, RoomRules] = OrderedDict()
+        self._rooms = BoundedDict[RoomName, RoomRules](most_rooms)
         for entry in known:
             self.add(entry)
 
@@ -361,10 +359,8 @@ class Rules:
             changes[f"invite {id}"] = "" if entry.kind == "invite" else None
         if not changes or entry.room is None:
             return
-        rules = self._rooms.setdefault(entry.room, RoomRules())
-        self._rooms.move_to_end(entry.room)
-        if len(self._rooms) > self._most_rooms:
-            self._rooms.popitem(last=False)
+        rules = self._rooms.get(entry.room) or RoomRules()
+        self._rooms.put(entry.room, rules)
         place = entry.hlc, entry.id
         for name, value in changes.items():
             rules.write(name, Register(place, value, entry.nick, entry.wall_ms))

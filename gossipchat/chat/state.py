@@ -1,6 +1,5 @@
 """What all parts of chat share: who we are, the clocks, timers, and what was seen."""
 
-from collections import OrderedDict
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from math import inf
 from typing import NamedTuple, Protocol
@@ -15,7 +14,7 @@ from gossipchat.log.clock import WRITTEN_MS, HybridClock
 from gossipchat.log.entry import MAX_AFTER
 from gossipchat.log.feed import Author, Feed
 from gossipchat.log.run import Run
-from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, RoomName
+from gossipchat.types import AuthorKey, BoundedDict, EntryId, FeedId, NodeName, RoomName
 
 MAX_ROOMS = 10_000
 """Of so many the newest entries, and the rules, are remembered."""
@@ -105,8 +104,9 @@ class Heads:
     """
 
     def __init__(self, newest: Mapping[RoomName, OrderKey]) -> None:
-        self._heads = OrderedDict((room, [place]) for room, place in newest.items())
+        self._heads = BoundedDict[RoomName, list[OrderKey]](MAX_ROOMS)
         """Each list is sorted; the room that was spoken in last comes last."""
+        self._heads.update((room, [place]) for room, place in newest.items())
 
     def has_newer(self, line: Line) -> bool:
         """Whether *line* sorts before one that is known in its room."""
@@ -120,10 +120,8 @@ class Heads:
 
     def add(self, room: RoomName, place: OrderKey, after: Sequence[EntryId]) -> None:
         """*place* is known here now; it supersedes *after* and its own feed's."""
-        known, heads = self._heads.setdefault(room, []), []
-        self._heads.move_to_end(room)
-        if len(self._heads) > MAX_ROOMS:
-            self._heads.popitem(last=False)
+        known, heads = self._heads.get(room, []), []
+        self._heads.put(room, known)
         if len(known) == MAX_AFTER and place < known[0]:
             return  # of the past: it is older than all that would be named
         for head in known:

@@ -193,7 +193,7 @@ class KeysAsked(Struct, frozen=True):
 class KeyTaskDone(Struct, frozen=True):
     """The driver has carried out ``KeyTask(task, …)``, or could not: *message*."""
 
-    task: int
+    task: Hashable
     ok: bool
     message: str = ""
     keys: tuple[str, ...] = ()
@@ -319,7 +319,7 @@ class KeyTask(Struct, frozen=True):
     disk, and answer with ``KeyTaskDone(task, …)``.
     """
 
-    task: int
+    task: Hashable
     operation: str
     key: bytes | None
 

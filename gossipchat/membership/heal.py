@@ -27,13 +27,12 @@ from gossipchat.errors import DecodeError
 from gossipchat.membership.death import MOST_ASKED, hear_proven, restart_suspicions
 from gossipchat.membership.events import Effect, SendPacket, Status
 from gossipchat.membership.members import MemberRecord
-from gossipchat.membership.pacing import batched
 from gossipchat.membership.probe import ping_suspect
 from gossipchat.membership.push_pull import Purpose, exchange, merge, versions_fault
 from gossipchat.membership.refutation import raise_incarnation
 from gossipchat.membership.state import MembershipState, after, on_ack
 from gossipchat.membership.updates import apply_alive
-from gossipchat.types import Address, AuthorKey, NodeName
+from gossipchat.types import Address, AuthorKey, NodeName, batched
 from gossipchat.wire import frames, memberlist
 from gossipchat.wire.frames import Heal, Told
 from gossipchat.wire.memberlist import NO_NAME, Ping, PushPull, State, encode

@@ -3,17 +3,13 @@
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from functools import partial
-from itertools import islice
 from math import inf
-from typing import TypeVar
 
 from msgspec import Struct, field
 
 from gossipchat.effects import StartTimer, guarded
 from gossipchat.membership.events import Effect
-
-Key = TypeVar("Key", bound=Hashable)
-Value = TypeVar("Value")
+from gossipchat.types import BoundedDict
 
 NEVER = -inf
 """The time of what has not happened yet."""
@@ -24,27 +20,6 @@ MAX_WAITING_BYTES = 32 << 20
 
 Step = Callable[[float], list[Effect]]
 """A small piece of work, at the time that it is given."""
-
-
-def batched(many: Iterable[Value], size: int) -> Iterator[tuple[Value, ...]]:
-    """*many* in tuples of *size* at most, as ``itertools.batched`` of Python 3.12."""
-    left = iter(many)
-    while batch := tuple(islice(left, size)):
-        yield batch
-
-
-class BoundedDict(dict[Key, Value]):
-    """A dict of at most *most* things; for a new one the oldest gives way."""
-
-    def __init__(self, most: int = 1024) -> None:
-        self._most = most
-
-    def put(self, key: Key, value: Value) -> None:
-        """Keep *value* under *key*, as the newest."""
-        self.pop(key, None)
-        while len(self) >= self._most:
-            del self[next(iter(self))]
-        self[key] = value
 
 
 class LastTimes(BoundedDict[Hashable, float]):

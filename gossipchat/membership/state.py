@@ -21,10 +21,10 @@ from gossipchat.membership.broadcasts import Broadcasts
 from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.events import Effect
 from gossipchat.membership.members import LocalNode, MemberRecord, Members
-from gossipchat.membership.pacing import NEVER, BoundedDict, LastTimes, WorkQueue
+from gossipchat.membership.pacing import NEVER, LastTimes, WorkQueue
 from gossipchat.membership.serf.coordinates import Coordinates
 from gossipchat.membership.serf.state import SerfLayer
-from gossipchat.types import Address, AuthorKey, Durations, NodeName
+from gossipchat.types import Address, AuthorKey, BoundedDict, Durations, NodeName
 from gossipchat.wire.memberlist import Alive, Dead, Ping, Suspect
 
 Args = TypeVarTuple("Args")
@@ -294,7 +294,7 @@ class MembershipState:
         self.broadcasts = Broadcasts(self.config, self.members, budget)
         self.pings = BoundedDict(4096)
         self.coordinates = Coordinates(self.chance)
-        self.serf = SerfLayer.of(self.me, self.config)
+        self.serf = SerfLayer(self.me, self.config)
 
     @property
     def said_goodbye(self) -> bool:

@@ -3,8 +3,6 @@ How a node is called, and calls back: checked arguments, answers that Twisted an
 asyncio can await, watchers, and calls that are put off.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Coroutine, Generator, Mapping, Sequence
 from functools import partial, wraps

@@ -17,6 +17,7 @@ from gossipchat import __version__, types
 from gossipchat.chat import events
 from gossipchat.chat.events import Line, Profile, Receipt, SayAsked
 from gossipchat.chat.messages import EDITABLE, REDACTABLE, SHOWN, folded
+from gossipchat.effects import Hole, HolesWanted
 from gossipchat.errors import Refused
 from gossipchat.node.calls import Signal, Stop, Watchers, deferred
 from gossipchat.node.data_dir import keep_json, kept_json
@@ -24,7 +25,6 @@ from gossipchat.node.invitations import Invitations
 from gossipchat.node.log_events import LogOutput
 from gossipchat.node.member import RunningMember
 from gossipchat.node.user_files import Accounts, MutedPlaces, ReadMarks
-from gossipchat.replication.events import Hole, HolesWanted
 from gossipchat.store.opening import StoredState
 from gossipchat.store.reader import Conversation, Reader
 from gossipchat.store.search import search

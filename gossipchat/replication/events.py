@@ -4,8 +4,6 @@ What goes into replication and what comes out of it.
 What it says to membership and chat, and hears of them, is in ``gossipchat.effects``.
 """
 
-from typing import NamedTuple
-
 from msgspec import Struct
 
 from gossipchat import effects as shared
@@ -121,24 +119,10 @@ class FloorRaised(Struct, frozen=True):
     tip: bytes
 
 
-class Hole(NamedTuple):
-    """Entries *first* to *last* of *feed* are lacking here, and others have them."""
-
-    feed: FeedId
-    first: int
-    last: int
-
-
-class HolesWanted(Struct, frozen=True):
-    """Somebody waits to read what stands at the newer end of each of *holes*."""
-
-    holes: tuple[Hole, ...]
-
-
 _OfLinks = LinkOpened | LinkSilent | LinkEnded | DialFailed | Drained
 _OfOthers = FrameReceived | FramesReceived | OwnDatagram
 _OfDisk = Loaded | RunDamaged | Salvaged | FloorRaised
-_OfChat = shared.Publish | shared.Kept | shared.NotKept | HolesWanted
+_OfChat = shared.Publish | shared.Kept | shared.NotKept | shared.HolesWanted
 _OfMembers = (
     shared.MemberNamed | shared.RoundTrip | shared.WantLink | shared.SendOverLinks
 )

@@ -13,14 +13,14 @@ from itertools import chain, islice
 from random import Random
 
 from gossipchat import effects as shared
-from gossipchat.effects import Count, RunsArrived, guarded
+from gossipchat.effects import Count, Hole, RunsArrived, guarded
 from gossipchat.errors import DecodeError
 from gossipchat.log.feed import REGISTERS, Author, Feed, Segment
 from gossipchat.log.ranges import NONE, Ranges, span
 from gossipchat.log.run import Run
 from gossipchat.replication import events, pull, push
 from gossipchat.replication.config import ReplicationConfig
-from gossipchat.replication.events import Effect, Event, Hole, Link, Load, SendFrames
+from gossipchat.replication.events import Effect, Event, Link, Load, SendFrames
 from gossipchat.replication.holdings import Holdings, Sealed
 from gossipchat.replication.intake import FROM_DISK, Intake
 from gossipchat.replication.overlay import Overlay, RedialDue
@@ -244,7 +244,7 @@ class Replication:
                         effects += Intake(state, FROM_DISK, now).read(encoded)
                     except DecodeError:  # that says nothing of the others
                         effects.append(Count("dropped.run"))
-            case events.HolesWanted(holes):
+            case shared.HolesWanted(holes):
                 pull.ask_out_of_turn(state, holes, now)
             case shared.Started():
                 return self._repeat(Due.DIGEST) + self._repeat(Due.ANTI_ENTROPY)

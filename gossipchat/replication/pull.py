@@ -9,11 +9,11 @@ not come in time, or whose link ends, is asked of another.
 from collections.abc import Iterable
 from itertools import islice
 
+from gossipchat.effects import Hole
 from gossipchat.log.feed import MAX_SEGMENTS, REGISTERS
 from gossipchat.log.ranges import NONE, Ranges, span
 from gossipchat.log.run import Run
 from gossipchat.replication.config import MAX_PAIRS, PART
-from gossipchat.replication.events import Hole
 from gossipchat.replication.holdings import Sealed
 from gossipchat.replication.state import Neighbour, ReplicationState, Request
 from gossipchat.types import FeedId

@@ -20,11 +20,11 @@ from msgspec.structs import replace
 
 from gossipchat.chat.events import Line
 from gossipchat.chat.messages import EDITABLE, REDACTABLE, SHOWN
+from gossipchat.effects import Hole
 from gossipchat.errors import UsageError
 from gossipchat.log.clock import AHEAD_MS, COUNTER_BITS
 from gossipchat.log.entry import MAX_SEQ
 from gossipchat.log.run import MAX_RUN_ENTRIES, Run
-from gossipchat.replication.events import Hole
 from gossipchat.store import database as sqlite
 from gossipchat.store.database import column, reference_column, unsigned, value
 from gossipchat.types import AuthorKey, EntryId, FeedId, Reference, RoomName

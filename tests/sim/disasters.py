@@ -19,12 +19,13 @@ from random import Random
 from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from msgspec.msgpack import encode
 
-from gossipchat.chat.messages import spoken_body
+from gossipchat.chat.messages import Said
 from gossipchat.log.entry import GENESIS, Entry
 from gossipchat.log.run import seal_run
 from gossipchat.replication.events import LinkOpened
-from gossipchat.types import AuthorKey, EntryId, FeedId, RoomName
+from gossipchat.types import AuthorKey, EntryId, FeedId
 from gossipchat.wire.frames import Runs
 from tests.sim.disk import COMMIT, Disk, FragileDisk
 from tests.sim.network import Weather
@@ -461,6 +462,6 @@ class Forger:
 
     def run(self, feed: FeedId, text: str) -> bytes:
         """A run of *feed* with one line, under the forger's own seal."""
-        body = spoken_body(RoomName("lobby"), "anybody", text, None, None)
+        body = encode(Said("anybody", text, room="lobby"))
         entry = Entry(EPOCH_MS << 16, EPOCH_MS, (), "say", body)
         return seal_run(self._signing, feed, 1, GENESIS, [entry.encode()]).encoded

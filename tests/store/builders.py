@@ -10,11 +10,12 @@ from threading import Event
 from typing import Any, TypeVar, cast
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from gossipchat.chat.events import Line, Persist, Persisted, Reveal, Revealed, StoredRun
 from gossipchat.chat.incoming import read_line
-from gossipchat.chat.messages import spoken_body
+from gossipchat.chat.messages import Said
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
 from gossipchat.log.run import Run
@@ -58,7 +59,8 @@ def said(
 ) -> Entry:
     if isinstance(target, EntryId):
         target = Reference(target)
-    body = spoken_body(RoomName(room), nick, text, token, target)
+    id, of = target or (None, None)
+    body = encode(Said(nick, text, token, "", id, of, room))
     return Entry(wall_ms << 16 if hlc is None else hlc, wall_ms, (), kind, body)
 
 

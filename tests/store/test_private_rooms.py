@@ -26,7 +26,7 @@ from gossipchat.chat import events, room_members
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.encryption import NodeCipher, RoomKey
 from gossipchat.chat.machine import Chat
-from gossipchat.chat.messages import AuthorIntroduction, spoken_body
+from gossipchat.chat.messages import AuthorIntroduction, Said
 from gossipchat.chat.private_rooms import (
     MAX_RECORD_BYTES,
     PrivateRooms,
@@ -139,7 +139,7 @@ class Home:
     def sealed(self, text: str, kind: str = "say") -> list[Body]:
         asked = replace(self.asked(kind), account=self.nick)
         id = EntryId(*self.author.feed, self.author.next_seq)
-        plain = spoken_body("", self.nick, text, None, kind=kind)
+        plain = msgpack.encode(Said(self.nick, text, kind=kind))
         return self.chat.room_actions.seal(asked, plain, id)
 
     @property
@@ -287,7 +287,8 @@ def test_lines_wait_for_their_key_which_is_asked_for_first(is_killed: bool) -> N
     key, *lines = bob.runs()[before:]
     ann.get(lines)
     assert ann.texts() == []
-    assert ann.effects.count(effects.EntryWanted(EntryId(*key.feed, key.first))) == 1
+    hole = effects.Hole(key.feed, key.first, key.first)
+    assert ann.effects.count(effects.HolesWanted((hole,))) == 1
     ann.rereads = not is_killed
     ann.get([key])
     if is_killed:

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 
 from gossipchat.chat.events import Line
 from gossipchat.chat.messages import SPOKEN
+from gossipchat.effects import Hole
 from gossipchat.errors import StoreError, UsageError
 from gossipchat.log.entry import Entry
-from gossipchat.replication.events import Hole
 from gossipchat.store.reader import MAX_REACTIONS
 from gossipchat.store.search import STEP
 from gossipchat.types import EntryId, Reference, RoomName

@@ -338,10 +338,9 @@ def _begin_key_task(state: MembershipState, query: Query) -> list[Effect]:
     request = wire.decode_as(wire.KeyRequest, query.payload)
     if len(ours.key_tasks) >= MAX_KEY_TASKS or not (request or operation == "list"):
         return [Count("dropped.key-request")]
-    ours.last_key_task += 1
-    ours.key_tasks[ours.last_key_task] = query
+    ours.key_tasks[query.ltime, query.id] = query
     key = request.key if request and operation != "list" else None
-    return [events.KeyTask(ours.last_key_task, operation, key)]
+    return [events.KeyTask((query.ltime, query.id), operation, key)]
 
 
 def key_task_done(state: MembershipState, done: events.KeyTaskDone) -> list[Effect]:

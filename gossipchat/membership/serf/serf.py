@@ -11,13 +11,13 @@ from gossipchat.errors import DecodeError, Refused, UsageError
 from gossipchat.membership import events
 from gossipchat.membership.events import Answered, Effect, Status
 from gossipchat.membership.members import SerfStatus
-from gossipchat.membership.pacing import Step, batched
+from gossipchat.membership.pacing import Step
 from gossipchat.membership.refutation import change_tags
 from gossipchat.membership.serf import queries
 from gossipchat.membership.serf.coordinates import distance
 from gossipchat.membership.serf.intents import hear_intent
 from gossipchat.membership.state import MembershipState
-from gossipchat.types import Address, NodeName
+from gossipchat.types import Address, NodeName, batched
 from gossipchat.wire import serf as wire
 from gossipchat.wire.memberlist import MAX_NODES
 from gossipchat.wire.serf import JoinIntent, LeaveIntent, UserEventMessage, user_message

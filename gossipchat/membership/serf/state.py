@@ -5,14 +5,13 @@ queries under way. ``SerfLayer``, at the end, holds all of it.
 
 from collections import Counter
 from dataclasses import dataclass, field
-from typing import Generic, Self, TypeVar
+from typing import Generic, TypeVar
 
 from gossipchat.membership import events
 from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.events import Effect, RememberCounter
 from gossipchat.membership.members import LocalNode
-from gossipchat.membership.pacing import BoundedDict
-from gossipchat.types import Address, NodeName
+from gossipchat.types import Address, BoundedDict, NodeName
 from gossipchat.wire.memberlist import Alive
 from gossipchat.wire.serf import EVENT_SLOTS, Intent, Query
 
@@ -26,6 +25,8 @@ MAX_SLOT_BYTES = 32_768
 MAX_SLOT_QUERIES = 64
 
 Item = TypeVar("Item")
+Content = tuple[str, bytes | None]
+"""An event's name and payload."""
 QueryId = tuple[int, int]
 """A query's Lamport time, and its random number."""
 
@@ -141,42 +142,28 @@ class RunningQuery:
     responded: set[NodeName] = field(default_factory=set)
 
 
-@dataclass
 class SerfLayer:
-    """Serf's part of ``MembershipState``."""
+    """Serf's part of ``MembershipState``, from where the last life of *me* ended."""
 
-    clock: LamportClock
-    """Of intents."""
-    event_clock: LamportClock
-    query_clock: LamportClock
-    intents: BoundedDict[NodeName, tuple[Intent, float]]
-    """The newest one of each unknown member, and until when it waits for that."""
-    events: LamportRing[tuple[str, bytes | None]]
-    queries: LamportRing[int]
-    open: BoundedDict[QueryId, tuple[Query, float]]
-    """Queries that mean us, and until when local programs may answer them."""
-    running: dict[QueryId, RunningQuery] = field(default_factory=dict)
-    key_tasks: dict[int, Query] = field(default_factory=dict)
-    """Queries that wait until the node has changed or listed its keys."""
-    last_key_task: int = 0
-    filter_budget: int = 0
-    """Microseconds that are left for tag filters in the second ``filter_second``."""
-    filter_second: float = float("-inf")
-    last_poll: float = float("-inf")
-
-    @classmethod
-    def of(cls, me: LocalNode, config: MembershipConfig) -> Self:
-        """Going on from where the last life of *me* ended."""
+    def __init__(self, me: LocalNode, config: MembershipConfig) -> None:
         last, limits = me.counters.get, (MAX_SLOT_BYTES, config.max_event_bytes)
-        return cls(
-            clock=LamportClock("clock", last("clock", 0) + 1),
-            event_clock=LamportClock("event-clock", last("event-clock", 0) + 1),
-            query_clock=LamportClock("", last("query-heard", 0) + 1),
-            intents=BoundedDict(config.max_intents),
-            events=LamportRing("event-heard", last("event-heard"), *limits),
-            queries=LamportRing("query-heard", last("query-heard"), MAX_SLOT_QUERIES),
-            open=BoundedDict(512),
-        )
+        self.clock = LamportClock("clock", last("clock", 0) + 1)
+        """Of intents."""
+        self.intents = BoundedDict[NodeName, tuple[Intent, float]](config.max_intents)
+        """The newest one of each unknown member, and until when it waits for that."""
+        self.event_clock = LamportClock("event-clock", last("event-clock", 0) + 1)
+        self.events = LamportRing[Content]("event-heard", last("event-heard"), *limits)
+        heard = last("query-heard")
+        self.query_clock = LamportClock("", (heard or 0) + 1)
+        self.queries = LamportRing[int]("query-heard", heard, MAX_SLOT_QUERIES)
+        self.open = BoundedDict[QueryId, tuple[Query, float]](512)
+        """Queries that mean us, and until when local programs may answer them."""
+        self.running: dict[QueryId, RunningQuery] = {}
+        self.key_tasks: dict[object, Query] = {}
+        """Queries that wait until the node has changed or listed its keys, by id."""
+        self.filter_budget = 0
+        """Microseconds left for tag filters in the second ``filter_second``."""
+        self.filter_second = self.last_poll = float("-inf")
 
     def set_wall_time(self, wall_ms: float) -> None:
         """

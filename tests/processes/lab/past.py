@@ -9,9 +9,10 @@ from pathlib import Path
 from queue import SimpleQueue
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from msgspec.msgpack import encode
 
 from gossipchat.chat.events import Line, Persist, Persisted, StoredRun
-from gossipchat.chat.messages import spoken_body
+from gossipchat.chat.messages import Said
 from gossipchat.errors import StoreError
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
@@ -80,7 +81,7 @@ def written(author: Author, numbers: range, room: RoomName, began_ms: int) -> St
     walls = [began_ms + number * SECOND_MS for number in numbers]
     run = author.compose(
         [
-            Entry(wall << 16, wall, (), "say", spoken_body(room, nick, text, None))
+            Entry(wall << 16, wall, (), "say", encode(Said(nick, text, room=room)))
             for text, wall in zip(texts, walls, strict=True)
         ]
     )

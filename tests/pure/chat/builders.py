@@ -6,12 +6,13 @@ from types import SimpleNamespace
 from typing import Any, TypeVar
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from msgspec.msgpack import encode
 
 from gossipchat.chat import events
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.events import Effect, Event, Line, Persist, SayAsked
 from gossipchat.chat.machine import Chat
-from gossipchat.chat.messages import AuthorIntroduction, spoken_body
+from gossipchat.chat.messages import AuthorIntroduction, Said
 from gossipchat.effects import (
     Declined,
     Moment,
@@ -60,7 +61,8 @@ def login(account: str, *rooms: RoomName, **more: Any) -> events.SessionsChanged
 def run_of(author: Author, text: str, *after: Run, wall_ms: int = WALL) -> Run:
     """What *author* says next, having seen *after*."""
     seen = tuple(EntryId(*run.feed, run.last) for run in after)
-    hlc, body = (wall_ms << 16) + author.next_seq, spoken_body(LOBBY, "bob", text, None)
+    hlc = (wall_ms << 16) + author.next_seq
+    body = encode(Said("bob", text, room=LOBBY))
     return author.compose([Entry(hlc, wall_ms, seen, "say", body)])
 
 

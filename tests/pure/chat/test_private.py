@@ -3,13 +3,14 @@
 import os
 
 import pytest
+from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from gossipchat import effects
 from gossipchat.chat import events
 from gossipchat.chat.directory import MAX_AUTHORS, MAX_NICKS_OF_ONE, Directory
 from gossipchat.chat.encryption import NodeCipher
-from gossipchat.chat.messages import AuthorIntroduction, spoken_body
+from gossipchat.chat.messages import AuthorIntroduction, Said
 from gossipchat.errors import Refused, UsageError
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
@@ -42,7 +43,7 @@ def test_only_the_two_see_it_each_under_the_other_s_name(kind: str) -> None:
 
 @pytest.mark.parametrize("kind", ["x-odd", "hide", "kick"])
 def test_what_is_in_it_is_cleaned_and_nobody_is_operator_there(kind: str) -> None:
-    plain = spoken_body("", "a\nb", "text", None, kind=kind, peer="c d")
+    plain = encode(Said("a\nb", "text", kind=kind, peer="c d"))
     bob, entry = World(BOB), Entry(1, 1, (), "private", ANNS.encrypt(BOBS.me, plain))
     bob.bring(Author(ANN, 1).compose([entry]))
     assert [(x.nick, x.to, x.kind) for x in bob.lines] == [("ab", "cd", "private")]

@@ -13,7 +13,7 @@ from gossipchat.effects import Count, MemberNamed, Moment, Notify, RunsArrived, 
 from gossipchat.membership import events
 from gossipchat.membership.events import Member, PacketReceived, SendPacket, Status
 from gossipchat.peer import Peer
-from gossipchat.replication.events import FrameReceived, FramesReceived, HolesWanted
+from gossipchat.replication.events import FrameReceived, FramesReceived
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire import datagrams
 from gossipchat.wire.datagrams import OwnDatagram, SendDatagram
@@ -65,7 +65,7 @@ def test_a_datagram_goes_to_where_the_key_is_now(changed: Any, is_sent: bool) ->
     stage = Stage(replication=lambda event: [SendDatagram(BEN, TOLD)])
     stage.members(*changed)
     packet = SendPacket(THERE, (encode(OwnDatagram(ME, TOLD)),))
-    (effect,) = stage.peer.handle(HolesWanted(()), NOW)
+    (effect,) = stage.peer.handle(FrameReceived(1, UnknownFrame(99)), NOW)
     assert effect == (packet if is_sent else Count("datagrams.unaddressed"))
 
 

@@ -2,10 +2,10 @@
 
 from typing import Any
 
-from gossipchat.effects import Kept, NotKept, Stalled, TimerFired
+from gossipchat.effects import Hole, HolesWanted, Kept, NotKept, Stalled, TimerFired
 from gossipchat.log.feed import Segment, branch_of
 from gossipchat.replication.config import ReplicationConfig
-from gossipchat.replication.events import Hole, HolesWanted, LinkEnded, RunDamaged
+from gossipchat.replication.events import LinkEnded, RunDamaged
 from gossipchat.replication.pull import MAX_ASKED
 from gossipchat.replication.state import Due
 from gossipchat.wire.frames import Want

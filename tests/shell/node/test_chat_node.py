@@ -11,13 +11,12 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from gossipchat.chat.events import Kicked
-from gossipchat.effects import MemberForgotten
+from gossipchat.effects import Hole, HolesWanted, MemberForgotten
 from gossipchat.membership.events import Member, MemberChanged, Status
 from gossipchat.node.chat_node import PAGE_STALLED, PAGE_TIMEOUT, ChatNode
 from gossipchat.node.member import FEEDS_AT_ONCE, Change
 from gossipchat.node.settings import NodeSettings
 from gossipchat.node.status import LOOK_EVERY, LOOK_SOON, NodeStatus
-from gossipchat.replication.events import Hole, HolesWanted
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName
 from tests.pure.chat.builders import LOBBY
 from tests.shell.node.builders import Reactor, logging_failures, outcome

@@ -4,9 +4,8 @@ from collections.abc import Callable
 
 import pytest
 
-from gossipchat.effects import LinkLost
+from gossipchat.effects import HolesWanted, LinkLost
 from gossipchat.replication.config import ReplicationConfig
-from gossipchat.replication.events import HolesWanted
 from gossipchat.types import EntryId
 from gossipchat.wire.frames import Frame, Have, Holding, Runs
 from tests.sim.network import Weather
