@@ -214,6 +214,8 @@ class ChatNode(RunningMember):
             how = "take the id of a line shown here"
             raise Refused(f"{target} is not here (yet): {how}")
         if line.redacted:
+            if token and (id := await self._read(lambda it: it.token(self.key, token))):
+                return id
             raise Refused(f"{target} has been taken back")
         if line.kind not in {"react": SHOWN, "edit": EDITABLE}.get(kind, REDACTABLE):
             do = "react to" if kind == "react" else kind

@@ -15,7 +15,7 @@ def test_edits_redactions_and_reactions_are_seen_and_found_by_all(lab: Lab) -> N
     anna, ben = lab.cluster("anna", "ben")
     one, two = anna.say("helo"), anna.say("oops")
     anna.ask("edit", one, "hello")
-    anna.ask("redact", two)
+    assert anna.ask("redact", two, "--token=t") == anna.ask("redact", two, "--token=t")
     lab.wait_for(lambda: "helo" in ben.texts(), "ben has the line")
     ben.ask("react", one, "\N{THUMBS UP SIGN}", "--nick", "benny")
 
