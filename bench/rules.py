@@ -83,11 +83,15 @@ def main() -> None:
     parser.add_argument(
         "--only", nargs="+", choices=WHAT, default=list(WHAT), help="what is played"
     )
+    parser.add_argument(
+        "--rules", nargs="+", choices=RULES, default=list(RULES), help="left out"
+    )
     asked.add_sweep(parser)
     options = asked.read(parser)
+    variants = ["all rules", *options.rules]
     runs = [
         Run(variant, what, options.size, options.first_seed + seed, options.alone)
-        for variant in VARIANTS
+        for variant in variants
         for what in options.only
         for seed in range(options.seeds)
     ]
@@ -96,7 +100,7 @@ def main() -> None:
     head = ["median / most, s; wrong verdicts", *(WHAT[what] for what in options.only)]
     rows = [
         [variant, *(_cell(_runs(played, variant, what)) for what in options.only)]
-        for variant in VARIANTS
+        for variant in variants
     ]
     text = table(head, rows)
     name = f"rules-{options.size}" + ("-alone" if options.alone else "")
@@ -105,15 +109,13 @@ def main() -> None:
     bars = {
         words: [
             max(min(60.0, one.took) for one in _runs(played, variant, what))
-            for variant in VARIANTS
+            for variant in variants
         ]
         for what, words in TIMED.items()
         if what in options.only
     }
     if bars:
-        draw_bars(
-            name, "The slowest run, rule by rule", list(VARIANTS), bars, "seconds"
-        )
+        draw_bars(name, "The slowest run, rule by rule", variants, bars, "seconds")
     print(text, end="")
 
 
