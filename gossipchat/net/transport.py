@@ -185,9 +185,11 @@ class UdpPort(abstract.FileDescriptor):
                 return
             self._received(datagram, source)
 
-    def close(self) -> None:
+    def close(self, reason: object = None) -> None:
         self._reactor.removeReader(self)
         self.socket.close()
+
+    connectionLost = close  # noqa: N815
 
     def fileno(self) -> int:
         return self.socket.fileno()

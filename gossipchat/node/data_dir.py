@@ -25,7 +25,7 @@ from gossipchat.errors import StoreError, UsageError
 from gossipchat.membership import events
 from gossipchat.node.calls import Deadline, deferred
 from gossipchat.node.settings import NO_FOLDER
-from gossipchat.types import NodeName
+from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire import keyring
 
 log = Logger()
@@ -160,10 +160,10 @@ class KeyKeeper(Struct):
 
 
 class DelayedFile(Deadline):
-    """Keeps *value*, as it is then, in *path* ``within`` a time; a fault is logged."""
+    """Keeps what *get* gives then in *path*, ``within`` a time; a fault is logged."""
 
-    def __init__(self, reactor: IReactorTime, path: Path, value: object) -> None:
-        super().__init__(reactor, partial(self._write, path, value))
+    def __init__(self, clock: IReactorTime, path: Path, get: Callable[[], Any]) -> None:
+        super().__init__(clock, lambda: self._write(path, get()))
         self._is_failing = False
 
     def flush(self) -> None:
@@ -180,10 +180,17 @@ class DelayedFile(Deadline):
             self._is_failing = True
 
 
-class _Kept(Struct):
-    """What is in members.json. Its loss costs a search."""
+class _Known(Struct):
+    name: bytes  # it may be no proper text
+    host: str
+    port: int
+    key: AuthorKey | None
+    wall_ms: int
+    left: bool
 
-    members: dict[NodeName, events.RememberMember] = {}
+
+class _Kept(Struct):
+    members: list[_Known] = []
     counters: dict[str, int] = {}
 
 
@@ -192,27 +199,33 @@ class MemberFile(DelayedFile):
 
     def __init__(self, reactor: IReactorTime, folder: Path) -> None:
         path, self._has_folder = folder / "members.json", folder != NO_FOLDER
-        if not (kept := kept_json(path, _Kept)) and path.exists():
+        if not (kept := kept_json(path, _Kept)) and os.path.exists(path):
             log.warn("{path} can't be read, and begins anew", path=str(path))
-        self._kept = kept or _Kept()
-        super().__init__(reactor, path, self._kept)
+        kept = kept or _Kept()
+        known = {one.name.decode(errors="surrogateescape"): one for one in kept.members}
+        self._known, self._counters = known, kept.counters
+        super().__init__(reactor, path, lambda: _Kept([*known.values()], kept.counters))
 
     def open(self) -> tuple[tuple[events.RememberMember, ...], dict[str, int]]:
-        """Members, the last one seen first, and counters."""
-        members = sorted(self._kept.members.values(), key=lambda one: -one.wall_ms)
-        return tuple(members), dict(self._kept.counters)
+        """Members, the last one seen first, and counters. Their loss costs a search."""
+        members = []
+        for name, one in sorted(self._known.items(), key=lambda it: -it[1].wall_ms):
+            rest = Address(one.host, one.port), one.key, one.wall_ms, one.left
+            members.append(events.RememberMember(NodeName(name), *rest))
+        return tuple(members), dict(self._counters)
 
     def remember(self, changes: Iterable[object]) -> None:
         """As the store's."""
         for change in changes if self._has_folder else ():
             self.within(WRITE_DELAY)
             match change:
-                case events.RememberMember(name):
-                    self._kept.members[name] = change
+                case events.RememberMember(name, address, key, wall_ms, left):
+                    raw = name.encode(errors="surrogateescape")
+                    self._known[name] = _Known(raw, *address, key, wall_ms, left)
                 case events.ForgetMember(name):
-                    self._kept.members.pop(name, None)
+                    self._known.pop(name, None)
                 case events.RememberCounter(what, value):
-                    self._kept.counters[what] = value
+                    self._counters[what] = value
                     self.flush()
 
 

@@ -50,6 +50,7 @@ class Seeds(Struct):
     silent: set[str] = field(default_factory=set)
     """The seeds, but for this node itself, until it has met any other member."""
     _asked: dict[Address, Signal[str | None]] = field(default_factory=dict)
+    _found: dict[str, Sequence[Address]] = field(default_factory=dict)
     _has_joined: bool = False
     _is_stopped: bool = False
 
@@ -63,6 +64,9 @@ class Seeds(Struct):
 
     def answered(self, address: Address, why_not: str | None) -> None:
         self._has_joined |= why_not is None
+        for seed, addresses in self._found.items():
+            if address in addresses:
+                self._note(seed, why_not, addresses)
         if asked := self._asked.pop(address, None):
             asked.fire(why_not)
 
@@ -70,24 +74,18 @@ class Seeds(Struct):
         """Try one seed until this is cancelled."""
         seed = str(Address(host, port))
         self.silent.add(seed)
-
-        def note(why_not: str | None, addresses: Sequence[Address]) -> None:
-            if why_not is None or any(map(self.lives_at, addresses)):
-                self.troubles.pop(seed, None)
-                self.silent.discard(seed)
-            else:
-                self.troubles[seed] = f"no contact with the seed {seed}: {why_not}"
-
         for wait in self._waits():
             try:
-                found = await self.resolve(host, port)
+                found = self._found[seed] = await self.resolve(host, port)
             except GossipChatError as why:
                 if str(why) not in self.troubles.get(seed, ""):
                     log.warn("can't join by {a}: {why}; trying again", a=seed, why=why)
-                note(str(why), found := ())
+                self._note(seed, str(why), found := ())
             for address in found:
-                answer = succeed(None) if self.lives_at(address) else self.join(address)
-                answer.addCallback(note, found)
+                if self.lives_at(address):
+                    self._note(seed, None, found)
+                else:
+                    self.join(address)
             await deferLater(self.reactor, wait)
 
     async def try_remembered(self, where: Sequence[Address]) -> None:
@@ -106,6 +104,13 @@ class Seeds(Struct):
             self.answered(address, GONE)
         waits = [asked.wait() for asked in self._asked.values()]
         return DeferredList(waits, consumeErrors=True).addTimeout(grace, self.reactor)
+
+    def _note(self, seed: str, why_not: str | None, at: Sequence[Address]) -> None:
+        if why_not is None or any(map(self.lives_at, at)):
+            self.troubles.pop(seed, None)
+            self.silent.discard(seed)
+        else:
+            self.troubles[seed] = f"no contact with the seed {seed}: {why_not}"
 
     def _waits(self) -> Iterator[float]:
         wait = FIRST_WAIT

@@ -90,7 +90,7 @@ class ReadMarks(DelayedFile):
             account: {room: n if n <= newest else 0 for room, n in marks.items()}
             for account, marks in kept.items()
         }
-        super().__init__(reactor, path, self._marks)
+        super().__init__(reactor, path, self._marks.copy)
         self._watchers: Watchers[ReadMark] = Watchers()
         self.watch = self._watchers.add
         """Calls a watcher with each mark that moves."""

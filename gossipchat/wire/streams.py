@@ -25,7 +25,7 @@ from gossipchat.wire.packets import COMPRESS
 
 MAX_STREAM_BYTES, MAX_EXPANDED_BYTES = 20 << 20, 40 << 20
 """One message as it arrives, and when it is expanded, as in memberlist."""
-MAX_NODE_BYTES = 4_096
+MIN_NODE_BYTES, MAX_NODE_BYTES = 16, 4_096
 """One member in a push/pull as it arrives: a name and tags have 512 bytes each.
 Larger ones are refused alone."""
 MAX_STREAM_COMPRESSED = 16_384
@@ -192,6 +192,8 @@ def _wait_for_parts(body: bytes | bytearray, ends: deque[int]) -> Iterator[None]
         (length,) = _USER_HEADER.read(go.unpack_value(bytes(body[1 : ends[-1]])))
     elif body[0] == PUSH_PULL:
         nodes, length, _ = _HEADER.read(go.unpack_value(bytes(body[1 : ends[-1]])))
+        while len(body) < nodes * MIN_NODE_BYTES:  # or few bytes could make much work
+            yield None
         yield from _wait_for_values(body, ends, nodes, MAX_EXPANDED_BYTES)
     ends.append(ends[-1] + length)
     while len(body) < ends[-1]:

@@ -108,6 +108,12 @@ def test_a_stop_says_goodbye_on_links_cuts_the_rest_and_tells_nothing(net: Net) 
     assert (alice.events, alice.counters["packets.unsent"]) == ([], 1)
 
 
+def test_a_reactor_that_ends_first_frees_the_port(net: Net) -> None:
+    address = Node(net).address
+    net.disconnectAll()
+    Node(net, at=address)
+
+
 # --- packets
 
 

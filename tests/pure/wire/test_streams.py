@@ -121,6 +121,13 @@ def test_nonsense_is_refused_while_it_comes_or_as_soon_as_it_shows() -> None:
         assert refused(whole(stream).finish)
 
 
+def test_more_members_than_their_bytes_could_hold_are_not_looked_at() -> None:
+    """Compressed they are 450 bytes, and would hold up the reactor for 40 ms."""
+    crowd = header(65_536) + bytes(65_536)
+    assert not StreamReader().feed(crowd)
+    assert refused(whole(wrap(crowd)).finish)
+
+
 def test_a_bomb_is_put_out_at_forty_megabytes() -> None:
     with pytest.raises(DecodeError, match="more than 41943040"):
         whole(packed(9, {"Buf": lzw_bomb(6)})).finish()

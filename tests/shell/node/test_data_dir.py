@@ -148,6 +148,14 @@ def test_members_are_kept_in_a_moment_and_counters_at_once(tmp_path: Path) -> No
     assert (reopen().open()[0], clock.getDelayedCalls()) == ((CLEO,), [])
 
 
+def test_the_file_of_members_keeps_its_shape(tmp_path: Path) -> None:
+    """Else an upgraded node finds nobody, and obeys old events again."""
+    cleo = '"name":"Y2xlbw==","host":"2001:db8::1","port":1,"key":null,"wall_ms":9'
+    text = '{"members":[{' + cleo + ',"left":true}],"counters":{"clock":7}}'
+    (tmp_path / "members.json").write_text(text)
+    assert MemberFile(Clock(), tmp_path).open() == ((CLEO,), {"clock": 7})
+
+
 @pytest.mark.parametrize("folder", [NO_FOLDER, Path("/nowhere")])
 def test_members_that_can_not_be_kept_stop_nobody(folder: Path) -> None:
     file = MemberFile(clock := Clock(), folder)

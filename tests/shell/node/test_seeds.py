@@ -82,6 +82,14 @@ def test_a_silent_seed_is_a_warning_until_it_is_a_member(it_joins_us: bool) -> N
     assert not search.told and not search.seeds.silent
 
 
+def test_a_join_by_hand_ends_the_warning_at_once() -> None:
+    search = Search([A])
+    search.seeds.answered(A, "nothing listens there")
+    search.seeds.join(A)
+    search.seeds.answered(A, None)
+    assert not search.told
+
+
 def test_one_address_of_several_is_enough() -> None:
     search = Search([A, B])
     search.living.add(B)
