@@ -13,8 +13,7 @@ is one of this thread's on a processor, so that other programs don't count.
     news        a gossip compound whose every claim is new and is queued to be told
     gossip      one tick of ours: three packets filled from the queue
 
-Plain, encrypted, and plain without the compression (LZW) that memberlist has on by
-default for what is long enough.
+Each plain and encrypted.
 
     python bench/hot_path.py --seed 1
 """
@@ -48,7 +47,7 @@ from gossipchat.wire.serf import encode_tags
 
 MEMBERS = 64
 REPEATS = 5
-PLAIN, ENCRYPTED, UNCOMPRESSED = MODES = ("plain", "encrypted", "uncompressed")
+PLAIN, ENCRYPTED = MODES = ("plain", "encrypted")
 NAME = NodeName("node-0")
 ADDRESS = Address("10.77.0.1", 7946)
 
@@ -74,7 +73,7 @@ class Bench:
     def __init__(self, seed: int, mode: str) -> None:
         self.chance = Random(seed)
         keys = KeyRing([self.chance.randbytes(32)]) if mode == ENCRYPTED else None
-        self.wire = Packets(keys, compress=mode != UNCOMPRESSED)
+        self.wire = Packets(keys)
         self.now = 100.0
         self.numbers = count(1)
         self.metas = [self._meta(number) for number in range(MEMBERS)]

@@ -14,10 +14,10 @@ from gossipchat.types import Address
 from gossipchat.wire.memberlist import Err, Message, PushPull
 from gossipchat.wire.streams import StreamReader, encode_stream
 
-HEAVY_MEMBERS = 16
-"""A thread encodes a push/pull of so many: 3 KiB, which take 1.5 ms to compress."""
-LARGE_MEMBERS, LARGE_BYTES = 512, 65_536
-"""From here on the work takes 0.1 s and more."""
+LARGE_MEMBERS = 512
+"""A thread encodes a push/pull of so many, which may take 5 ms."""
+LARGE_BYTES = 65_536
+"""From here on decoding may take 0.1 s and more."""
 
 
 class MessageStream(TcpConnection):
@@ -145,8 +145,8 @@ class MessageStream(TcpConnection):
             return b"" if unsent is None else encode_stream(unsent, *how)
 
         self._unsent = message
-        members = len(message.nodes) if isinstance(message, PushPull) else 0
-        return self._run(work, members >= HEAVY_MEMBERS, members >= LARGE_MEMBERS)
+        large = isinstance(message, PushPull) and len(message.nodes) >= LARGE_MEMBERS
+        return self._run(work, heavy=large, large=large)
 
     def _decode(self) -> Message | Failure | None:
         try:

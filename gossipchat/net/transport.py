@@ -47,7 +47,7 @@ class Transport(NetContext, ServerFactory):
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        self.packets = Packets(self.keyring, self.label, compress=False)
+        self.packets = Packets(self.keyring, self.label)
         self.links = Links(self)
         self._ports = ExitStack()
 
@@ -189,7 +189,7 @@ class UdpPort(abstract.FileDescriptor):
         self._reactor.removeReader(self)
         self.socket.close()
 
-    connectionLost = close  # noqa: N815
+    connectionLost = close
 
     def fileno(self) -> int:
         return self.socket.fileno()

@@ -4,6 +4,7 @@ A datagram: memberlist's messages in their wrappers, each only where it is neede
 Outermost first (docs/wire.md has their bytes): the label, which says in clear which
 cluster is meant; encryption, which authenticates the label, too; a checksum;
 compression; a compound of several messages. The last two may hold each other.
+We read compression, but never write it: it costs Python more than it saves.
 """
 
 import struct
@@ -26,8 +27,6 @@ MAX_NESTING = 4
 """Compounds and compressions around a message. Real packets have two."""
 MAX_MESSAGES = 512
 """Messages in one datagram: two full compounds. Real ones hold some thirty."""
-MIN_PACKET_COMPRESSED = 64
-"""Shorter packets are not worth trying: the wrapper alone has 13 bytes."""
 MAX_PARTS = 127
 """In a compound that we send. The format has room for 255, but memberlist up to 0.2.3
 counts the bytes of the lengths in eight bits and reads nonsense from 128 parts on."""
@@ -53,13 +52,10 @@ class Packets:
         keyring: shared with whoever changes it; None: nothing is encrypted, and
             nothing encrypted can be read.
         label: of the cluster, up to 255 bytes; datagrams without it are refused.
-        compress: whether to try on what we send; what comes in is always expanded.
     """
 
-    def __init__(
-        self, keyring: KeyRing | None = None, label: bytes = b"", compress: bool = True
-    ) -> None:
-        self._keyring, self._label, self._compress = keyring, label, compress
+    def __init__(self, keyring: KeyRing | None = None, label: bytes = b"") -> None:
+        self._keyring, self._label = keyring, label
         self._header = label_header(label)
         self.budget = PACKET_BYTES - len(self._header) - (OVERHEAD if keyring else 0)
         """Bytes for the parts of a packet; a compound takes 2 of them, and 2 a part."""
@@ -75,8 +71,6 @@ class Packets:
         packet = parts[0] if len(parts) == 1 else join_parts(parts)
         if not packet:
             raise UsageError("an empty message can't be sent")
-        if self._compress and len(packet) >= MIN_PACKET_COMPRESSED:
-            packet = min(packet, wrap(packet), key=len)
         if crc:
             packet = bytes([HAS_CRC]) + crc32(packet).to_bytes(4) + packet
         if self._keyring:
@@ -170,58 +164,17 @@ def _split_parts(packet: bytes) -> list[bytes]:
     return parts
 
 
-def wrap(plain: bytes) -> bytes:
-    """*plain* as a compressed message; can come out longer."""
-    return bytes([COMPRESS]) + go.pack_value(COMPRESSED.write((0, compress(plain))))
-
-
 # LZW as memberlist uses it is GIF's kind, low bits first, bytes as literals. Codes
 # 0-255 are the bytes, 256 clears the table, 257 ends, from 258 on they stand for
 # sequences. They start 9 bits wide and grow to 12. Both sides count codes since the
 # last clear; each time the count reaches a power of two, codes get a bit wider.
-# The loops are written out: this is the slowest code on the wire.
+# The loop is written out: this is the slowest code on the wire.
 # Source: Welch, A Technique for High-Performance Data Compression (1984).
 
 CLEAR, END, LAST_CODE = 256, 257, 4095
 FIRST_WIDTH, MAX_WIDTH = 9, 12
-FLUSH_BITS = 512
-"""Bits that gather in one integer before they become bytes."""
 _LITERALS = (*(bytes([byte]) for byte in range(256)), b"", b"")
 """The table after a clear; CLEAR and END themselves stand for nothing."""
-
-
-def compress(plain: bytes) -> bytes:
-    """*plain* packed, byte for byte as Go's writer packs it; some 0.2 ms a kilobyte."""
-    packed = bytearray()
-    bits, held = CLEAR, FIRST_WIDTH
-    sequences: dict[int, int] = {}
-    width, last = FIRST_WIDTH, END
-    pending, *rest = *plain, END  # pending: the code of what is read, but not written
-    for byte in rest:  # with END no sequence goes on
-        longer = pending << 9 | byte
-        if longer in sequences:
-            pending = sequences[longer]
-            continue
-        bits |= pending << held
-        held += width
-        pending = byte
-        last += 1
-        if last == LAST_CODE:
-            bits |= CLEAR << held
-            held += width
-            sequences.clear()
-            width, last = FIRST_WIDTH, END
-            continue
-        sequences[longer] = last
-        if last >> width:
-            width += 1
-        if held > FLUSH_BITS:
-            packed += (bits & (1 << FLUSH_BITS) - 1).to_bytes(FLUSH_BITS // 8, "little")
-            bits >>= FLUSH_BITS
-            held -= FLUSH_BITS
-    bits |= END << held
-    held += width
-    return bytes(packed + bits.to_bytes((held + 7) // 8, "little"))
 
 
 def expand(packed: bytes, limit: int) -> bytes:

@@ -28,9 +28,6 @@ MAX_STREAM_BYTES, MAX_EXPANDED_BYTES = 20 << 20, 40 << 20
 MIN_NODE_BYTES, MAX_NODE_BYTES = 16, 4_096
 """One member in a push/pull as it arrives: a name and tags have 512 bytes each.
 Larger ones are refused alone."""
-MAX_STREAM_COMPRESSED = 16_384
-"""Longer streams go out uncompressed, which all peers read: LZW in Python needs
-0.2 ms a kilobyte, and pings must be answered meanwhile."""
 HEAVY_PLAIN_BYTES, HEAVY_PACKED_BYTES = 16_384, 512
 """Longer streams are decoded off the reactor thread: a plain one takes 3 ms, and of a
 compressed or encrypted one LZW can make 100 KB, which take 20."""
@@ -54,13 +51,11 @@ def encode_stream(
     keyring: KeyRing | None = None,
     label: bytes = b"",
     answer: bool = False,
-    compress: bool = True,
 ) -> bytes:
     """
     All that is sent of one stream; *answer*: we were dialled, so no label goes first.
 
-    As real peers do, we *compress* even where that makes it longer. Raises UsageError
-    for what is no message for streams, or longer than a peer would read.
+    Raises UsageError for what is no message for streams, or too long for a peer.
     """
     match message:
         case PushPull(join, nodes, state):
@@ -72,8 +67,6 @@ def encode_stream(
             body = memberlist.encode(message)
         case _:
             raise UsageError(f"this {type(message).__name__} can't be sent by stream")
-    if compress and len(body) <= MAX_STREAM_COMPRESSED:
-        body = packets.wrap(body)
     if len(body) + OVERHEAD > MAX_STREAM_BYTES:
         raise UsageError(f"{len(body)} bytes are too many for a stream")
     if keyring:

@@ -17,8 +17,9 @@ from gossipchat.types import Address, NodeName
 from gossipchat.wire import serf
 from gossipchat.wire.keyring import KeyRing
 from gossipchat.wire.memberlist import PushPull, UserMessage, decode, encode
-from gossipchat.wire.packets import Packets, expand, join_parts, wrap
+from gossipchat.wire.packets import Packets, expand, join_parts
 from gossipchat.wire.streams import StreamReader, encode_stream
+from tests.pure.wire.builders import wrap
 
 
 def with_bytes(fields: dict[str, Any]) -> dict[str, Any]:
@@ -92,7 +93,7 @@ def test_compressed_bytes_are_those_that_go_makes(name: str) -> None:
 @each("ml-hascrc")
 def test_a_checksum_is_made_alike(name: str) -> None:
     (alive,) = Packets().unpack(RAW[name]).messages
-    assert Packets(compress=False).pack([encode(alive)], crc=True) == RAW[name]
+    assert Packets().pack([encode(alive)], crc=True) == RAW[name]
 
 
 @each("ml-")
@@ -149,7 +150,9 @@ def test_a_datagram_holds_what_was_in_it_and_goes_out_alike(name: str) -> None:
             serf.decode_serf(one.body) if type(one) is UserMessage else one, said
         )
     if "v0" not in name:  # which is read, but never made
-        assert packets.pack([*map(encode, messages)], crc="crc" in name) == RAW[name]
+        plain = Packets().pack([*map(encode, messages)])
+        shorter = min(plain, wrap(plain), key=len)  # as Go chooses
+        assert packets.pack([shorter], crc="crc" in name) == RAW[name]
 
 
 @each("stream-")
@@ -173,9 +176,11 @@ def test_a_stream_holds_what_was_in_it_and_goes_out_alike(name: str, step: int) 
     if of_newer_go:  # it writes a length of 300 as a signed integer, we as older Go
         plain = VECTORS[name].get("plain_after_all_layers", raw.hex())
         older = bytes.fromhex(plain).replace(b"StateLen\xd1", b"StateLen\xcd")
-        assert encode_stream(message, compress=False) == older
+        assert encode_stream(message) == older
     else:
-        assert encode_stream(message, ring, label, answer, "plain" not in name) == raw
+        plain = encode_stream(message)
+        inner = ring.decrypt(raw[5:], raw[:5]) if ring else raw
+        assert inner == (plain if "plain" in name else wrap(plain))
 
 
 def test_all_sixty_are_tested() -> None:

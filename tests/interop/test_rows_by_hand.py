@@ -13,7 +13,7 @@ from gossipchat.wire.datagrams import DialBack, DigestTold, OwnDatagram
 from gossipchat.wire.fields import pack_value
 from gossipchat.wire.keyring import KeyRing, parse_key
 from gossipchat.wire.memberlist import OUR_VSN, Alive, UserMessage, encode
-from gossipchat.wire.packets import COMPOUND, join_parts, wrap
+from gossipchat.wire.packets import COMPOUND, join_parts
 from gossipchat.wire.serf import UserEventMessage, encode_serf
 from tests.interop.stranger import Stranger, ping
 from tests.processes.lab import Lab
@@ -23,6 +23,7 @@ from tests.processes.lab.serf import (
     pair,
     wait_until_whole,
 )
+from tests.pure.wire.builders import wrap
 
 pytestmark = pytest.mark.processes
 

@@ -108,7 +108,7 @@ class World:
         self.members_only = False
         """Nodes that start have no links, logs and chat, as with other protocols."""
         self.keys, self.label = keys, label
-        self.packets = Packets(None, label, compress=False)  # as nodes send them
+        self.packets = Packets(None, label)
         self.nodes: dict[str, Node] = {}
         self.happenings: list[tuple[float, str, object]] = []
         self.watch: Witness | None = None
@@ -422,7 +422,7 @@ class Node(Program):
         world = self.world
         if self.key_file:
             self.keyring = KeyRing(self.key_file)
-            self.packets = Packets(self.keyring, world.label, compress=False)
+            self.packets = Packets(self.keyring, world.label)
         peer = self._new_peer(silent)
         self.host.run(self)
         self.peer, self.left = peer, False
@@ -661,7 +661,7 @@ class Node(Program):
         self.feed(membership.StreamFailed(opened.stream, why, refused))
 
     def _packed(self, message: Message, answer: bool) -> bytes:
-        return encode_stream(message, self.keyring, self.world.label, answer, False)
+        return encode_stream(message, self.keyring, self.world.label, answer)
 
     def _unpacked(self, packed: bytes, answer: bool) -> Message:
         reader = StreamReader(self.keyring, self.world.label, answer)

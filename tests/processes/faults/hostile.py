@@ -20,6 +20,7 @@ from gossipchat.wire.memberlist import OUR_VSN, Message, NodeState, State, UserM
 from gossipchat.wire.packets import Packets
 from gossipchat.wire.serf import decode_serf
 from gossipchat.wire.streams import StreamReader, encode_stream
+from tests.pure.wire.builders import wrap
 
 MAX_BYTES = 1400
 TLS_HELLO = bytes.fromhex("160301020001000001fc0303")
@@ -29,6 +30,7 @@ def datagrams(chance: Random, victim: NodeName, home: Address) -> Iterator[bytes
     """An endless supply for the node *victim*, which is at *home*."""
     single, packets = [*map(wire.encode, honest_messages(victim, home))], Packets()
     compound = [packets.pack(single[n : n + 4]) for n in range(0, len(single), 4)]
+    compound += [*map(wrap, compound)]
     return spoiled(chance, single + compound, lambda it: packets.unpack(it).messages)
 
 
@@ -47,7 +49,7 @@ def streams(chance: Random, victim: NodeName, home: Address) -> Iterator[bytes]:
     messages = swap, wire.Ping(1, victim), UserMessage(b"\x00\x80")
     honest = [encode_stream(message, None, b"", answer=False) for message in messages]
     odd = [TLS_HELLO, b"\x09", b"\x0a\xff\xff\xff\xff", b"\xf4\x07unknown"]
-    return spoiled(chance, honest + odd, read)
+    return spoiled(chance, [*honest, *map(wrap, honest), *odd], read)
 
 
 def spoiled(

@@ -31,6 +31,22 @@ def lzw_bomb(rounds: int) -> bytes:
     return lzw_codes(one_round * rounds + [END])
 
 
+def compress(plain: bytes) -> bytes:
+    """LZW from the textbook: as Go's until the table is full, which Go would clear."""
+    table, codes, read = {bytes([n]): n for n in range(256)}, [CLEAR], b""
+    for byte in plain:
+        if (read := read + bytes([byte])) not in table:
+            if len(table) < 4094:
+                table[read] = len(table) + 2
+            codes.append(table[read[:-1]])
+            read = read[-1:]
+    return lzw_codes([*codes, table.get(read, CLEAR), END])
+
+
+def wrap(plain: bytes) -> bytes:
+    return packed(9, {"Algo": 0, "Buf": compress(plain)})
+
+
 def packed(kind: int, fields: object, *, bin: bool = False) -> bytes:
     return bytes([kind]) + bytes(msgpack.packb(fields, use_bin_type=bin))
 

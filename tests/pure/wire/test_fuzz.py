@@ -91,7 +91,7 @@ def pass_on(*messages: memberlist.Message) -> None:
     """What is read must also go out again."""
     for message in messages:
         if isinstance(message, memberlist.PushPull):
-            encode_stream(message, compress=False)
+            encode_stream(message)
             decode_serf(message.user_state)
         elif isinstance(message, UserMessage):
             told = decode_serf(message.body)

@@ -10,17 +10,16 @@ from hypothesis import strategies as st
 from gossipchat.errors import ConfigError, DecodeError, UsageError
 from gossipchat.wire.keyring import KeyRing
 from gossipchat.wire.memberlist import Ack, Message, Nack, UserMessage, encode
-from gossipchat.wire.packets import (
-    CLEAR,
-    END,
-    Packets,
+from gossipchat.wire.packets import CLEAR, END, Packets, expand, join_parts
+from tests.pure.wire import strategies
+from tests.pure.wire.builders import (
     compress,
-    expand,
-    join_parts,
+    lzw_bomb,
+    lzw_codes,
+    packed,
+    refused,
     wrap,
 )
-from tests.pure.wire import strategies
-from tests.pure.wire.builders import lzw_bomb, lzw_codes, packed, refused
 
 KEY = bytes(16)
 ACK = encode(Ack(1))
@@ -36,7 +35,8 @@ def test_what_goes_out_comes_back(
 ) -> None:
     keyed, compressed, crc = layers
     ring = KeyRing([KEY]) if keyed else None
-    datagram = Packets(ring, label, compressed).pack([*map(encode, messages)], crc)
+    parts = [wrap(encode(one)) if compressed else encode(one) for one in messages]
+    datagram = Packets(ring, label).pack(parts, crc)
     assert Packets(ring, label).unpack(datagram) == (tuple(messages), ())
 
 
@@ -44,7 +44,7 @@ def test_what_peers_could_not_read_is_not_made() -> None:
     too_much = [ACK] * 128, [bytes(65_508)], [ACK * 9999] * 2
     for parts in ([], [b""], [ACK, b""], *too_much):
         with pytest.raises(UsageError):
-            Packets(compress=False).pack(parts)
+            Packets().pack(parts)
     with pytest.raises(ConfigError):
         Packets(label=bytes(256))
 
@@ -90,17 +90,9 @@ def test_the_budget_is_what_layers_leave_of_1400() -> None:
     assert Packets().budget == 1400
     assert Packets(KeyRing([KEY])).budget == 1371
     assert Packets(KeyRing([KEY]), b"blue").budget == 1365
-    packets = Packets(KeyRing([KEY]), b"blue", compress=False)
+    packets = Packets(KeyRing([KEY]), b"blue")
     part = bytes((packets.budget - 2) // 2 - 2)
     assert len(packets.pack([part, part])) in (1399, 1400)
-
-
-def test_only_what_shrinks_is_compressed() -> None:
-    """And nothing short is tried."""
-    long, short, random = b"again and " * 20, b"a" * 61, bytes(range(256))
-    assert [Packets().pack([one]) for one in (short, random)] == [short, random]
-    assert Packets().pack([long]) == wrap(long)
-    assert Packets(compress=False).pack([long]) == long
 
 
 def test_a_bad_part_doesn_t_hide_the_good_ones() -> None:
@@ -151,13 +143,3 @@ def test_a_bomb_is_put_out_at_the_limit() -> None:
     assert expand(lzw_bomb(1), size) == bytes(size)
     with pytest.raises(DecodeError, match=f"more than {size - 1}"):
         expand(lzw_bomb(1), size - 1)
-
-
-def test_the_writer_clears_its_table_when_it_is_full() -> None:
-    """After 3,838 codes, at the width they have, and even if nothing follows."""
-    # no two bytes follow each other twice, so that each makes a code
-    plain = [step * turn % 256 for step in range(1, 31, 2) for turn in range(256)]
-    full = [CLEAR, *plain[:3838], CLEAR]
-    assert compress(bytes(plain[:3838])) == lzw_codes([*full, END])
-    assert compress(bytes(plain)) == lzw_codes([*full, *plain[3838:], END])
-    assert compress(bytes(plain[:3837])) == lzw_codes([CLEAR, *plain[:3837], END])

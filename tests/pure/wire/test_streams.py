@@ -12,10 +12,9 @@ from gossipchat.types import Address, NodeName
 from gossipchat.wire import memberlist
 from gossipchat.wire.keyring import OVERHEAD, KeyRing
 from gossipchat.wire.memberlist import OUR_VSN, Ack, Message, PushPull, UserMessage
-from gossipchat.wire.packets import wrap
 from gossipchat.wire.streams import MAX_STREAM_BYTES, StreamReader, encode_stream
 from tests.pure.wire import strategies
-from tests.pure.wire.builders import lzw_bomb, packed, refused
+from tests.pure.wire.builders import lzw_bomb, packed, refused, wrap
 
 RING = KeyRing([bytes(16)])
 HERE, ALIVE = Address("127.0.0.1", 1), memberlist.State.ALIVE
@@ -56,7 +55,9 @@ def test_what_goes_out_comes_back_in_any_pieces(
     """Encrypted or not, compressed or not; whole with its last byte, not before."""
     ring = chance.choice([RING, None])
     answer, compress = chance.choices([False, True], k=2)
-    stream = encode_stream(message, ring, label, answer, compress)
+    stream = encode_stream(message, ring, label, answer)
+    if compress and answer and not ring:
+        stream = wrap(stream)
     reader = StreamReader(ring, label, answering=answer)
     while stream:
         with pytest.raises(UsageError):
@@ -75,9 +76,8 @@ def test_an_answer_has_no_label_in_front_but_the_label_counts() -> None:
     assert refused(whole, b"\xf4\x04blue" + answer, RING, b"blue")
 
 
-def test_long_streams_go_out_uncompressed_and_are_read_off_the_reactor() -> None:
+def test_long_streams_are_read_off_the_reactor() -> None:
     short, long = PushPull(True, (NODE,) * 3), PushPull(True, (NODE,) * 300)
-    assert [encode_stream(each)[0] for each in (short, long)] == [9, 6]
     for ring in (None, RING):
         assert not whole(encode_stream(short, ring), ring).heavy
         assert whole(encode_stream(long, ring), ring).heavy
