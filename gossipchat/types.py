@@ -12,7 +12,7 @@ from functools import lru_cache
 from itertools import islice
 from typing import NamedTuple, NewType, TypeVar
 
-from gossipchat.errors import DecodeError, UsageError
+from gossipchat.errors import UsageError
 
 Key = TypeVar("Key", bound=Hashable)
 Value = TypeVar("Value")
@@ -53,28 +53,15 @@ class Address(NamedTuple):
     host: str
     port: int
 
+    @property
+    @lru_cache(4096)  # noqa: B019
+    def packed(self) -> bytes:
+        """4 bytes for IPv4, 16 for IPv6; a v4-mapped address stays 16 bytes."""
+        return ipaddress.ip_address(self.host).packed
+
     def __str__(self) -> str:
         host = f"[{self.host}]" if ":" in self.host else self.host
         return f"{host}:{self.port}"
-
-    @property
-    def packed(self) -> bytes:
-        """4 bytes for IPv4, 16 for IPv6; a v4-mapped address stays 16 bytes."""
-        return _packed(self.host)
-
-    @classmethod
-    def from_packed(cls, packed: bytes, port: int) -> "Address":
-        """Raises DecodeError unless *packed* has 4 or 16 bytes and *port* is 16 bit."""
-        if len(packed) not in (4, 16):
-            raise DecodeError("Addr", packed, "4 or 16 bytes")
-        if not 0 <= port <= 65535:
-            raise DecodeError("Port", port, "0..65535")
-        return cls(str(ipaddress.ip_address(packed)), port)
-
-
-@lru_cache(maxsize=4096)
-def _packed(host: str) -> bytes:
-    return ipaddress.ip_address(host).packed
 
 
 def split_host_port(text: str) -> tuple[str, int]:
@@ -167,6 +154,7 @@ def written_out(name: str) -> str:
     )
 
 
+@lru_cache(4096)  # the same few come with every line
 def room_name(text: str) -> RoomName:
     """
     The canonical room: ``lobby``, ``#Lobby`` and ``#lobby`` are one, ``#lobby``.
@@ -176,12 +164,6 @@ def room_name(text: str) -> RoomName:
     """
     if text.startswith("&"):
         raise UsageError(f"{written_out(text)} is a private room, not an open one")
-    if len(text) > 4 * MAX_ROOM_CHARACTERS:
-        return _folded_room(text)  # nothing long is remembered
-    return _known_room(text)
-
-
-def _folded_room(text: str) -> RoomName:
     bare = unicodedata.normalize("NFC", text.removeprefix("#"))
     bare = unicodedata.normalize("NFC", bare.casefold())
     if not 1 <= len(bare) <= MAX_ROOM_CHARACTERS:
@@ -192,9 +174,6 @@ def _folded_room(text: str) -> RoomName:
             " inside a name"
         )
     return RoomName("#" + bare)
-
-
-_known_room = lru_cache(4096)(_folded_room)  # the same few come with every line
 
 
 def any_room_name(text: str) -> RoomName:

@@ -218,7 +218,7 @@ def status_object(node: ChatNode, status: NodeStatus) -> Object:
         "whole": status.whole,
         "cut": list(status.cut),
         "silent_seeds": list(status.silent_seeds),
-        "links": status.links,
+        "links": len(status.linked),
         "linked": list(status.linked),
         "entries": status.entries,
         "behind": {key.hex(): missing for key, missing in status.behind.items()},

@@ -22,9 +22,6 @@ NOWHERE = {4: "192.0.2.1", 6: "2001:db8::1"}
 INNER_INTERFACES = ("docker", "br-", "podman", "virbr", "lxcbr", "lxdbr")
 """How the names of those begin that lead to this machine's own guests only."""
 
-LookUp = Callable[[str, int], Sequence[str]]
-"""The addresses of a host, as text; raises OSError or UnicodeError. It may block."""
-
 
 def ip_address(host: str) -> str | None:
     """
@@ -51,14 +48,8 @@ def udp_socket(host: str) -> socket.socket:
     return socket.socket(family, socket.SOCK_DGRAM)
 
 
-def getaddrinfo(host: str, port: int) -> list[str]:
-    """What the system knows of *host*, in its order."""
-    found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    return [str(where[0]) for *_, where in found]
-
-
 def resolve(
-    reactor: IReactorFromThreads, host: str, port: int, look_up: LookUp = getaddrinfo
+    reactor: IReactorFromThreads, host: str, port: int
 ) -> Deferred[tuple[Address, ...]]:
     """
     Like ``resolve_now``, without holding up the reactor.
@@ -73,7 +64,7 @@ def resolve(
     fires: Deferred[tuple[Address, ...]] = Deferred()
 
     def work() -> None:
-        found = execute(resolve_now, host, port, look_up)
+        found = execute(resolve_now, host, port)
         reactor.callFromThread(found.chainDeferred, fires)
 
     try:
@@ -83,9 +74,7 @@ def resolve(
     return fires
 
 
-def resolve_now(
-    host: str, port: int, look_up: LookUp = getaddrinfo
-) -> tuple[Address, ...]:
+def resolve_now(host: str, port: int) -> tuple[Address, ...]:
     """
     The addresses of *host*, in the system's order, without repeats. Blocks, unless it
     is an IP literal. Raises UsageError when it has none that others could reach.
@@ -97,8 +86,11 @@ def resolve_now(
             " which members can't tell each other; take another address of that"
             " machine, or give it one of fd00::/8"
         )
+    if literal:
+        return (Address(literal, port),)
     with suppress(Exception):  # whatever is wrong with the name, it leads nowhere
-        found = [literal] if literal else map(ip_address, look_up(host, port))
+        known = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        found = (ip_address(str(where[0])) for *_, where in known)
         if hosts := [one for one in found if one and not _is_link_local(one)]:
             return tuple(Address(one, port) for one in dict.fromkeys(hosts))
     raise NoAddress(

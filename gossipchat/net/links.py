@@ -96,7 +96,6 @@ class Links:
         def settled(why: Failure | None) -> None:
             del self._dials[peer]
             if why is not None:
-                self.net.counters["dials.failed"] += 1
                 self.net.tell(events.DialFailed(peer, str(why.value)))
 
         if peer not in self._dials:
@@ -158,7 +157,6 @@ class Links:
             if unacked and not link.is_ended:
                 self._watch(link)
                 if retransmits >= MAX_RETRANSMITS:
-                    self.net.counters["links.silent"] += 1
                     self.net.tell(events.LinkSilent(link.number))
 
 
@@ -311,7 +309,6 @@ class Link(TcpConnection):
         self.transport.registerProducer(self, True)
         links.open[self.number] = self
         links.reads.pace(self)
-        net.counters["links.opened"] += 1
         told = proof.has_log, proof.version < PROOF_VERSION
         net.tell(events.LinkOpened(self.number, self.peer, self.dialled, *told))
         links.heard(self)
@@ -524,7 +521,6 @@ class ReadScheduler:
         self._rate *= exp(min(0.0, self._rated_at - now))
         self._rated_at, self._has_turn = now, False
         if came := self._read_frames():
-            net.counters["frames.received"] += len(came)
             net.tell(came[0] if len(came) == 1 else events.FramesReceived(tuple(came)))
         if self._waiting:
             self._has_turn = True

@@ -77,7 +77,6 @@ class MessageStream(TcpConnection):
         sent.addCallback(lambda _: self.transport.loseConnection())
 
     def _asked(self, message: Message) -> None:
-        self.net.counters["streams.received"] += 1
         self.net.tell(events.StreamReceived(self, self.address, message))
         self.answer(None)
 

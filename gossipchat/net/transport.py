@@ -120,9 +120,7 @@ class Transport(NetContext, ServerFactory):
         except DecodeError as problem:
             self.refuse("packets.dropped", source, problem)
         except Exception as bug:  # the reactor would drop a reader that raises
-            self.refuse(
-                "packets.dropped", source, f"a packet broke its reader: {bug!r}"
-            )
+            self.refuse("packets.dropped", source, f"it broke its reader: {bug!r}")
         else:
             for refused in opened.refused:
                 self.refuse("packets.dropped", source, refused)

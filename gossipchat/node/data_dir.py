@@ -107,7 +107,8 @@ def read_keyring(path: Path, is_ours: bool) -> keyring.KeyRing:
     try:
         if is_ours:
             _keep_private(path)
-        return keyring.KeyRing(keyring.parse_keyring_file(path.read_text("utf-8")))
+        listed = msgspec.json.decode(path.read_bytes(), type=list[str])
+        return keyring.KeyRing(list(map(keyring.parse_key, listed)))
     except OSError as why:
         raise StoreError(f"can't read the key ring {path}: {why.strerror}") from None
     except (UsageError, ValueError):

@@ -54,7 +54,7 @@ def _rows(status: NodeStatus, node: RunningMember) -> Iterator[tuple[str, str, V
     kinds = ("packets", "streams", "frames")
     dropped["undecodable"] = sum(traffic[f"{kind}.dropped"] for kind in kinds)
     yield "dropped_total", "What came and was not used.", ("reason", dropped)
-    yield "links", "Members that there is a connection to.", status.links
+    yield "links", "Members that there is a connection to.", len(status.linked)
     yield "heals_total", "Heals after a split.", counts["heals"]
     yield "warnings", "Warnings in `gossipchat status`.", len(status.warnings)
     stalls = "How long the process stood still, in pauses above 0.2 s."

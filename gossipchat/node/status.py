@@ -63,11 +63,6 @@ class NodeStatus(Struct, frozen=True):
     """Its seeds, for as long as this node has met no other member since its start."""
 
     @property
-    def links(self) -> int:
-        """How many members there is a link to."""
-        return len(self.linked)
-
-    @property
     def whole(self) -> bool:
         """Whether it has found its cluster, all there live, and nothing is missing."""
         return self.store_ok and not (self.cut or self.behind or self.silent_seeds)

@@ -10,6 +10,7 @@ order, unknown fields (ignored), missing or nil ones (zero), and structs as arra
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cache, lru_cache
+from ipaddress import ip_address
 from itertools import count
 from typing import Annotated, Any, NoReturn, cast, get_args
 
@@ -198,10 +199,10 @@ def or_nil(go: GoType, nil: object = None) -> GoType:
 BYTE, PORT = uint(255), uint(65_535)
 BOOL, BYTES = plain("true or false", bool, False), plain("bytes", bytes, b"")
 TEXT, NAME = string(0, MAX_SHORT_BYTES), string(0, MAX_NAME_BYTES)
-_address = lru_cache(4096)(Address.from_packed)  # ten times what the rest costs
+_host = lru_cache(4096)(lambda packed: str(ip_address(packed)))  # it is slow
 ADDRESS = GoType(
     "an IP address and a port",
-    lambda pair: _address(BYTES.read(pair[0]), PORT.read(pair[1])),
+    lambda pair: Address(_host(BYTES.read(pair[0])), PORT.read(pair[1])),
     lambda address: (address.packed, PORT.write(address.port)),
 )
 """Port 0 stays 0: the receiver's own is meant."""

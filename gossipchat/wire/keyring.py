@@ -45,7 +45,7 @@ class KeyRing:
     One or more keys. The first, the *primary*, encrypts; each may decrypt.
 
     *nonces* gives 12 bytes that never come twice; only simulations pass their own.
-    Raises ConfigError for no key, one of a wrong length, and more than MAX_KEYS.
+    Raises UsageError for no key, one of a wrong length, and more than MAX_KEYS.
     """
 
     def __init__(
@@ -56,10 +56,7 @@ class KeyRing:
         self._nonces = nonces
         self._ciphers: dict[bytes, AESGCM] = {}  # replaced as a whole, never changed
         for key in keys:
-            try:
-                self.install(key)
-            except UsageError as problem:
-                raise ConfigError("keys", "…", str(problem)) from None
+            self.install(key)
 
     @property
     def keys(self) -> tuple[bytes, ...]:
@@ -136,27 +133,6 @@ def parse_key(text: str) -> bytes:
 
 def format_key(key: bytes) -> str:
     return b64encode(key).decode()
-
-
-def parse_keyring_file(text: str) -> tuple[bytes, ...]:
-    """
-    The keys in a Serf keyring file, a JSON list of base64 strings, primary first.
-
-    Raises ConfigError with what is wrong; the keys themselves are not printed.
-    """
-    try:
-        listed = json.loads(text)
-    except (ValueError, RecursionError):
-        listed = None
-    if not isinstance(listed, list) or not listed:
-        raise ConfigError("keyring file", "…", 'needs a JSON list like ["base64…"]')
-    keys = []
-    for place, item in enumerate(listed, 1):
-        try:
-            keys.append(parse_key(item if isinstance(item, str) else ""))
-        except UsageError as problem:
-            raise ConfigError(f"keyring file, key {place}", "…", str(problem)) from None
-    return tuple(keys)
 
 
 def format_keyring_file(keys: Sequence[bytes]) -> str:

@@ -61,19 +61,23 @@ def test_an_address_that_will_not_do_is_told() -> None:
             find_own((listen, 1), advertise)
 
 
-def test_names_that_hang_keep_no_other_from_its_answer(net: Net) -> None:
+def test_names_that_hang_keep_no_other_from_its_answer(
+    net: Net, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Addresses come in order, once, and in one spelling; a literal at once."""
     enough = Event()
 
-    def look_up(host: str, port: int) -> list[str]:
+    def look_up(host: str, port: int, type: int) -> list[object]:
         if host == "quick" and current_thread().daemon:
-            return ["10.0.0.2", "10.0.0.1", "fe80::1%eth0", "::ffff:10.0.0.2"]
+            hosts = "10.0.0.2", "10.0.0.1", "fe80::1%eth0", "::ffff:10.0.0.2"
+            return [(type, (one, port)) for one in hosts]
         enough.wait(60)
         raise RuntimeError if port else OSError
 
-    slow = [resolve(net, "slow", port, look_up) for port in range(20)]
-    assert resolve(net, "::1", 7, look_up).result == (("::1", 7),)
-    found = net.outcome(resolve(net, "quick", 7, look_up))
+    monkeypatch.setattr(socket, "getaddrinfo", look_up)
+    slow = [resolve(net, "slow", port) for port in range(20)]
+    assert resolve(net, "::1", 7).result == (("::1", 7),)
+    found = net.outcome(resolve(net, "quick", 7))
     assert found == (("10.0.0.2", 7), ("10.0.0.1", 7))
     enough.set()
     assert all("known for 'slow'" in str(net.outcome(each)) for each in slow)

@@ -7,9 +7,9 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gossipchat.errors import ConfigError, Refused, UsageError
+from gossipchat.errors import Refused, UsageError
 from gossipchat.wire import keyring
-from gossipchat.wire.keyring import KeyRing, format_key, parse_key, parse_keyring_file
+from gossipchat.wire.keyring import KeyRing, format_key, parse_key
 from tests.pure.wire.builders import refused
 
 OLD, NEW, OTHER = bytes(range(16)), bytes(range(32)), bytes(24)
@@ -81,24 +81,14 @@ def test_a_ring_has_bounds() -> None:
     with pytest.raises(Refused, match="remove one first"):
         ring.install(NEW)
     for keys in ([], [b"short"]):
-        with pytest.raises(ConfigError):
+        with pytest.raises(UsageError):
             KeyRing(keys)
 
 
-def test_a_keyring_file_goes_out_and_comes_back() -> None:
+def test_a_keyring_file_is_written_as_serf_does() -> None:
     """Serf's format: a JSON list of base64, the primary first."""
     text = keyring.format_keyring_file([NEW, OLD])
     assert json.loads(text) == [format_key(NEW), format_key(OLD)]
-    assert parse_keyring_file(text) == (NEW, OLD)
-
-
-@pytest.mark.parametrize(
-    "text", ["", "[]", "{}", "[1]", '["AAAA"]', '["not base64"]', "[" * 100_000]
-)
-def test_a_broken_keyring_file_is_explained_and_not_printed(text: str) -> None:
-    """A person reads it, and others may look over their shoulder."""
-    with pytest.raises(ConfigError, match="keyring file"):
-        parse_keyring_file(text)
 
 
 def test_a_key_is_read_as_serf_prints_it() -> None:

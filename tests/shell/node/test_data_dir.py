@@ -68,6 +68,13 @@ def test_a_key_ring_elsewhere_or_behind_a_link_is_left_open(tmp_path: Path) -> N
     assert modes(tmp_path) == {0o666}
 
 
+def test_a_broken_key_ring_is_explained_and_not_printed(tmp_path: Path) -> None:
+    for text in "", "[]", "{}", "[1]", '["AAAA"]', '["not base64"]', "[" * 100_000:
+        (tmp_path / "ring").write_text(text)
+        with pytest.raises(StoreError, match=r"ring is no key ring: want .* one\)$"):
+            read_keyring(tmp_path / "ring", is_ours=False)
+
+
 @pytest.mark.parametrize("link", [os.symlink, os.link])
 def test_no_secret_is_written_into_what_was_there(tmp_path: Path, link: Any) -> None:
     theirs, secret = tmp_path / "theirs", tmp_path / "secret"
