@@ -8,7 +8,12 @@ from dataclasses import replace
 
 from gossipchat.membership.config import MembershipConfig
 from tests.sim.arena import OurTeam, Team
-from tests.sim.baselines import MemberlistTeam, PlainTeam, lifeguard_teams
+from tests.sim.baselines import (
+    MemberlistTeam,
+    PlainTeam,
+    as_memberlist,
+    lifeguard_teams,
+)
 
 LIFEGUARDS_ALPHA = 5
 """The suspicion multiplier of Lifeguard's paper; memberlist's is 4 today."""
@@ -25,7 +30,7 @@ RULES: dict[str, Callable[[MembershipConfig], MembershipConfig]] = {
     "the dead are not contacted": lambda lan: replace(lan, reconnect_pings=0.0),
     "no one-phase heal": lambda lan: replace(lan, heal=False),
     "no catching up": lambda lan: replace(lan, catch_up=False),
-    "none (memberlist's)": lambda lan: lan.as_memberlist(),
+    "none (memberlist's)": as_memberlist,
 }
 """Our membership with one of its rules left out, and with none of them."""
 

@@ -21,6 +21,8 @@ COMPOUND_BYTES = 2
 """A compound's own cost: its type and its count."""
 LENGTH_BYTES = 2
 """Each part's cost in a compound beside itself."""
+MAX_QUEUE = 4096
+"""Messages waiting in each queue; those sent most often go first."""
 
 
 class Broadcast(NamedTuple):
@@ -123,10 +125,10 @@ class Broadcasts:
         self._budget = budget
         self.longest = self._room([b""])
         """Bytes of the longest message that one packet takes."""
-        self.claims = Queue(max(config.max_queue, config.max_members))
-        self.intents = Queue(config.max_queue)
-        self.queries = Queue(config.max_queue)
-        self.events = Queue(config.max_queue)
+        self.claims = Queue(max(MAX_QUEUE, config.max_members))
+        self.intents = Queue(MAX_QUEUE)
+        self.queries = Queue(MAX_QUEUE)
+        self.events = Queue(MAX_QUEUE)
         self.claimed = 0
         """How many claims were ever told here: one for each change of a member."""
         self._in_order = (self.claims, self.intents, self.queries, self.events)

@@ -1,6 +1,6 @@
 """How eager, patient and frugal we are: memberlist's, Serf's and our figures."""
 
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
 from gossipchat.errors import ConfigError
 
@@ -29,9 +29,6 @@ class MembershipConfig:
 
     tcp_timeout: float = field(default=10.0, metadata={"least": 0.1})
     """Seconds that a push/pull may take."""
-
-    max_awareness: int = 8
-    """Periods that a probe may take while this node is slow itself. 1: one."""
 
     suspicion_mult: int = field(default=4, metadata={"least": 1})
     """A suspect has this * max(1, log10 n) * ``probe_interval`` to refute, at least."""
@@ -91,9 +88,6 @@ class MembershipConfig:
     reconnect_pings: float = 1.25
     """Pings a period to the dead, by all together: finds the other side of a cut."""
 
-    reconnect_memory: float = 30 * DAY
-    """Seconds for which the dead are looked for, even when no longer listed."""
-
     heal: bool = True
     """After a cut all say at once that they live, instead of refuting one by one."""
 
@@ -112,20 +106,8 @@ class MembershipConfig:
     left_timeout: float = field(default=DAY, metadata={"least": 1})
     """Seconds for which a member that left is listed."""
 
-    guest_timeout: float = 300.0
-    """Seconds for which a guest is listed that is gone: it can't come back."""
-
     remember_interval: float = DAY / 4
     """Seconds between notes on disk that a member lives."""
-
-    recent_intent_timeout: float = 300.0
-    """Seconds for which a join or leave waits for its member to be known."""
-
-    prune_wait: float = 6.0
-    """Seconds that a member gets to leave when it is told to."""
-
-    leave_timeout: float = 1.8
-    """Seconds for each of the two steps of leaving, at most."""
 
     leave_linger: float = 0.4
     """Seconds that we still answer after our goodbye, so that nobody suspects us."""
@@ -133,17 +115,11 @@ class MembershipConfig:
     max_members: int = field(default=10_000, metadata={"least": 2})
     """Members known, a kilobyte each; new ones take the place of the longest dead."""
 
-    max_queue: int = 4096
-    """Messages waiting in each queue; those sent most often go first."""
-
     max_intents: int = 1024
     """Joins and leaves of unknown members that are kept."""
 
     max_relays: int = 512
     """Pings under way for others; further requests are dropped."""
-
-    max_event_bytes: int = 4 << 20
-    """Recent user events that are kept to be passed on."""
 
     def __post_init__(self) -> None:
         if self.probe_timeout >= self.probe_interval:
@@ -177,22 +153,6 @@ class MembershipConfig:
             gossip_to_the_dead=60.0,
             leave_linger=1.0,
             push_pull_interval=60.0,
-        )
-
-    def as_memberlist(self) -> "MembershipConfig":
-        """The same without any rule that memberlist does not have."""
-        return replace(
-            self,
-            even_probing=False,
-            path_timeout_most=0.0,
-            suspect_after=0.0,
-            quorum_size=0,
-            tell_deaths_at_once=False,
-            reconnect_pings=0.0,
-            heal=False,
-            check_deaths=False,
-            catch_up=False,
-            proof_of_death=False,
         )
 
     @classmethod

@@ -57,6 +57,8 @@ MOST_INTRODUCED = 1024
 """Members of which a new link hears, in some 200 kB; a push/pull brings the rest."""
 AT_ONCE = 256
 """Members that one search looks at: some milliseconds' work."""
+RECONNECT_MEMORY = 30 * 86_400.0
+"""Seconds for which the dead are looked for, even when no longer listed."""
 
 
 # --- 1. contact -----------------------------------------------------------------------
@@ -75,7 +77,7 @@ def ping_a_dead_member(state: MembershipState, now: float) -> list[Effect]:
     dead = [(one.changed, one.name, one.address) for one in dead_members(state)]
     for name, (address, since) in state.forgotten.items():
         unknown = state.members.get(name) is None and address != state.us.address
-        if unknown and now - since <= config.reconnect_memory:
+        if unknown and now - since <= RECONNECT_MEMORY:
             dead.append((since, name, address))
     if not dead:
         return []

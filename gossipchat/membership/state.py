@@ -29,6 +29,8 @@ from gossipchat.wire.memberlist import Alive, Dead, Ping, Suspect
 
 Args = TypeVarTuple("Args")
 Rule = Callable[["MembershipState", *Args, float], list[Effect]]
+MAX_AWARENESS = 8
+"""Periods that a probe may take while this node is slow itself."""
 
 
 class Later(Struct, frozen=True):
@@ -318,7 +320,7 @@ class MembershipState:
 
     def doubt_ourselves(self, by: int) -> None:
         """Change ``health``. A slow node hears acks late, and would blame others."""
-        self.health = max(0, min(self.health + by, self.config.max_awareness - 1))
+        self.health = max(0, min(self.health + by, MAX_AWARENESS - 1))
 
     def warn_once(self, member: NodeName, what: str, kind: str = "") -> list[Effect]:
         """Tell people *what* is wrong with *member*, unless they were told already."""

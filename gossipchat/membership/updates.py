@@ -29,6 +29,8 @@ CLAIM_KEPT_FOR = 30.0
 """Seconds for which a claim that a member is at another address stays usable."""
 WHY = {None: "joined", Status.SUSPECT: "refuted", Status.ALIVE: "updated"}
 """What people are told of a member that is alive, by what it was before."""
+GUEST_TIMEOUT = 300.0
+"""Seconds for which a guest is listed that is gone: it can't come back."""
 
 
 def supersedes(incarnation: int, state: State, held: MemberRecord) -> bool:
@@ -235,7 +237,7 @@ def reap(state: MembershipState, now: float) -> list[Effect]:
         if entry.lives:
             if now - entry.stored >= config.remember_interval:
                 effects.append(_store(entry, now))
-        elif now - entry.changed > (min(kept, config.guest_timeout) if guest else kept):
+        elif now - entry.changed > (min(kept, GUEST_TIMEOUT) if guest else kept):
             if not left and not guest:  # it may live beyond a cut
                 state.forgotten.put(entry.name, (entry.address, entry.changed))
             effects += _forget(state, entry.name)

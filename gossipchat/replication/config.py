@@ -29,21 +29,8 @@ class ReplicationConfig:
     min_links: int = field(default=3, metadata={"least": 1})
     """Links that a node seeks in larger clusters; log2 n if that is more."""
 
-    spare_links: int = 2
-    """Links above that which it keeps, so that they don't come and go."""
-
-    mesh_patience: float = 1.0
-    """Seconds that the larger key waits to be dialled, so that no link is made
-    twice."""
-
     gather: float = 0.1
     """Seconds for which new members are collected before any is dialled."""
-
-    redial_first: float = 0.2
-    """Seconds to wait after a dial failed; doubled each time."""
-
-    redial_longest: float = 10.0
-    """Seconds that this wait may grow to."""
 
     settled_after: float = 5.0
     """A link that broke within these seconds counts as a failed dial."""
@@ -63,13 +50,6 @@ class ReplicationConfig:
     max_wanted_bytes: int = 2 * MIB
     """Asked of one link at a time: 20 MiB/s at 100 ms of round trip."""
 
-    want_patience: float = 5.0
-    """Seconds that a link may bring nothing of what was asked; then others are
-    asked."""
-
-    want_longest: float = 30.0
-    """The same for one log, of a link that brings other things."""
-
     announce_delay: float = 0.02
     """Seconds until lazy links hear of what was said after a silence."""
 
@@ -81,12 +61,6 @@ class ReplicationConfig:
 
     max_unkept_bytes: int = 32 * MIB
     """Waiting for the disk; above it what comes is dropped, and fetched later."""
-
-    stall_after: float = 10.0
-    """Seconds after which an open link that moves nothing is replaced."""
-
-    digest_interval: float = 15.0
-    """Seconds between digests to a link that may lack something."""
 
     max_authors: int = field(default=4096, metadata={"least": 1})
     """Authors whose entries are taken."""

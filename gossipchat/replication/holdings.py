@@ -17,7 +17,7 @@ from gossipchat.log.ranges import NONE, Ranges, span
 from gossipchat.log.run import Run
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.digests import Buckets
-from gossipchat.types import AuthorKey, FeedId
+from gossipchat.types import AuthorKey, BoundedDict, FeedId
 from gossipchat.wire.frames import Holding
 
 _SEGMENT = struct.Struct(">QQ32s")
@@ -49,14 +49,15 @@ class Holdings:
         """How many, without those of registers."""
         self.authors = Counter(feed.author for feed in feeds)
         """How many feeds each has, whoever was first heard of first."""
-        self.members: dict[AuthorKey, None] = {}
+        self.members = BoundedDict[AuthorKey, None](config.max_authors)
         """Authors that were seen as members, the last ``max_authors`` of them."""
         self.turned_away = False
         """Something was not taken because its author, or its feed, is one too many."""
         self.roots: dict[AuthorKey, dict[FeedId, Root]] = {}
         """The branches of authors that have any, and where each begins."""
         self._forked: set[FeedId] = set()
-        self._hints: dict[FeedId, FeedId] = {}
+        self.hints = BoundedDict[FeedId, FeedId](config.max_feeds)
+        """What others say is a branch, and of which feed; who holds it knows."""
         self._register_room = config.max_register_bytes
         self._registers: dict[FeedId, int] = {}
         """How much of that room each takes; ours take none."""
@@ -75,7 +76,7 @@ class Holdings:
 
     def __getitem__(self, feed: FeedId) -> Feed:
         """What is held of *feed*, which may be nothing; to be read only."""
-        return self.feeds.get(feed) or Feed(feed, signed=self._hints.get(feed))
+        return self.feeds.get(feed) or Feed(feed, signed=self.hints.get(feed))
 
     def holding(self, feed: FeedId, ranges: Ranges) -> Holding:
         """How others are told that *ranges* of *feed* are held."""
@@ -97,7 +98,7 @@ class Holdings:
         if feed.epoch in REGISTERS:
             return span(missing.highest, missing.highest)
         if held is None:  # of a branch the first run shows where it belongs
-            return missing.first_numbers(1) if feed in self._hints else missing
+            return missing.first_numbers(1) if feed in self.hints else missing
         if self.branches(held.signed) and self.is_silenced(feed.author):
             return NONE
         # where a feed parts it ends: what others claim beyond is of a branch
@@ -130,9 +131,7 @@ class Holdings:
         """*member* lives: authors of whom others tell don't crowd it out."""
         self._living.add(member)
         self._absent.pop(member, None)
-        self.members[member] = self.members.pop(member, None)
-        if len(self.members) > self._config.max_authors:
-            del self.members[next(iter(self.members))]
+        self.members.put(member, None)
 
     def member_down(self, member: AuthorKey) -> None:
         self._living.discard(member)
@@ -251,12 +250,6 @@ class Holdings:
     def is_silenced(self, author: AuthorKey) -> bool:
         """Whether *author* has more branches than anybody relays."""
         return len(self.roots.get(author, ())) > MAX_BRANCHES
-
-    def hint(self, feed: FeedId, signed: FeedId) -> None:
-        """Somebody says that *feed* is a branch of *signed*; who holds it knows."""
-        self._hints[feed] = signed
-        if len(self._hints) > self._config.max_feeds:
-            del self._hints[next(iter(self._hints))]
 
     def begin_branch(self, name: FeedId, signed: FeedId, root: Root) -> None:
         self._open(name, signed)

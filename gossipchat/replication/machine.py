@@ -34,6 +34,9 @@ LOOK_INTERVAL = 1.0
 MAX_HOLES = 512
 """That are looked for at a time: a few milliseconds of work."""
 
+DIGEST_INTERVAL = 15.0
+"""Seconds between digests to a link that may lack something."""
+
 
 class Replication:
     """
@@ -324,8 +327,7 @@ class Replication:
         return effects
 
     def _repeat(self, key: Due) -> list[Effect]:
-        interval = self.state.config.digest_interval
-        return self.state.start_timer(key, interval, spread=0.2)
+        return self.state.start_timer(key, DIGEST_INTERVAL, spread=0.2)
 
     def _bound(self, near: Neighbour) -> None:
         """All links share one bound: they cost nothing to who makes up members."""

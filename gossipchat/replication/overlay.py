@@ -30,6 +30,17 @@ IN_QUIET, IN_TALK = 2, 8
 """Digests in a row that differ and get who told them a link. While something is said
 hardly two nodes hold the same: fewer would open links that nobody needs."""
 
+SPARE_LINKS = 2
+"""Links above that which it keeps, so that they don't come and go."""
+MESH_PATIENCE = 1.0
+"""Seconds that the larger key waits to be dialled, so that no link is made twice."""
+REDIAL_FIRST = 0.2
+"""Seconds to wait after a dial failed; doubled each time."""
+REDIAL_LONGEST = 10.0
+"""Seconds that this wait may grow to."""
+STALL_AFTER = 10.0
+"""Seconds after which an open link that moves nothing is replaced."""
+
 
 class RedialDue(Struct, frozen=True):
     """Timer: *peer* may be dialled again, unless something newer happened."""
@@ -97,7 +108,7 @@ class Overlay:
                     effects.append(self._dial(peer))
                 else:
                     self.members[peer].waited_for = True
-                    effects += self._back_off(peer, self._config.mesh_patience)
+                    effects += self._back_off(peer, MESH_PATIENCE)
             return effects
         if (successor := self._successor()) not in busy:
             effects.append(self._dial(successor))
@@ -156,8 +167,8 @@ class Overlay:
     def _back_off(self, peer: AuthorKey, wait: float | None = None) -> list[Effect]:
         """Leave *peer* alone for about *wait* seconds; None: longer each time."""
         if wait is None:
-            wait = self._config.redial_first * 2 ** min(self.members[peer].failures, 16)
-            wait = min(wait, self._config.redial_longest)
+            wait = REDIAL_FIRST * 2 ** min(self.members[peer].failures, 16)
+            wait = min(wait, REDIAL_LONGEST)
             self.members[peer].failures += 1
         self._backing_off[peer] = self._serial = self._serial + 1
         wait *= self._chance.uniform(0.75, 1.25)
@@ -249,7 +260,7 @@ class Overlay:
         if reason == "leaving" or peer not in self.members:
             return effects + self.member_down(peer)
         if reason in UNWELCOME:
-            effects += self._back_off(peer, self._config.redial_longest)
+            effects += self._back_off(peer, REDIAL_LONGEST)
         elif now - near.since < self._config.settled_after:
             effects += self._back_off(peer)
         else:
@@ -273,7 +284,7 @@ class Overlay:
         """End links over which nothing has moved for too long, though it should."""
         effects: list[Effect] = []
         for near in [one for one in self._state.neighbours if one.busy or one.requests]:
-            if now - near.moved >= self._config.stall_after:
+            if now - near.moved >= STALL_AFTER:
                 effects += [*self.end(near, "stalled", now), Count("links.stalled")]
         return effects
 
@@ -282,7 +293,7 @@ class Overlay:
         End one link if members that came and went left us too many, while nothing is
         fetched. Only one that we sought: of others we don't know what they are for.
         """
-        most = self._config.links_for(len(self.members) + 1) + self._config.spare_links
+        most = self._config.links_for(len(self.members) + 1) + SPARE_LINKS
         if self._is_mesh() or len(self._linked) <= most:
             return []
         sought = self._linked | {self._successor(): False}

@@ -25,6 +25,11 @@ MAX_ENTRIES = 16384
 MAX_ASKED = MAX_SEGMENTS // 2
 """Links of which one feed is asked at a time: each one's part begins a segment."""
 
+WANT_PATIENCE = 5.0
+"""Seconds that a link may bring nothing of what was asked; then others are asked."""
+WANT_LONGEST = 30.0
+"""The same for one log, of a link that brings other things."""
+
 # --- saying what one has --------------------------------------------------------------
 
 
@@ -51,7 +56,7 @@ def receive_have(state: ReplicationState, near: Neighbour, holding: Holding) -> 
     ours = state.holdings
     feed, ranges = holding.feed, Ranges(holding.ranges[:MAX_PAIRS])
     if holding.signed is not None and holding.signed != feed.epoch:
-        ours.hint(feed, FeedId(feed.author, holding.signed))
+        ours.hints.put(feed, FeedId(feed.author, holding.signed))
     if ours.is_silenced(feed.author):
         if feed.author not in near.warned:  # the first run of each branch proves it
             near.warned.add(feed.author)
@@ -233,11 +238,10 @@ def expire_requests(state: ReplicationState, now: float) -> None:
     another claims the same, nor for a register, which it may have dropped; else it is
     asked again.
     """
-    config = state.config
     for near in state.neighbours:
         for feed, request in list(near.requests.items()):
             waited, quiet = now - request.since, now - max(request.since, near.answered)
-            if quiet < config.want_patience and waited < config.want_longest:
+            if quiet < WANT_PATIENCE and waited < WANT_LONGEST:
                 continue
             del near.requests[feed]
             claims = [one.knows(feed) for one in state.neighbours if one is not near]
@@ -265,6 +269,5 @@ def runs_not_kept(state: ReplicationState, runs: Iterable[Run], now: float) -> N
             if run.feed in near.has:
                 near.offer(run.feed)
     if now >= state.paused_until:
-        longer = min(2 * state.pause, state.config.want_longest)
-        state.pause = max(state.config.want_patience, longer)
+        state.pause = max(WANT_PATIENCE, min(2 * state.pause, WANT_LONGEST))
         state.paused_until = now + state.pause

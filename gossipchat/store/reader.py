@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import chain, islice
+from itertools import chain
 from math import inf
 from pathlib import Path
 from typing import NamedTuple
@@ -27,7 +27,7 @@ from gossipchat.log.entry import MAX_SEQ
 from gossipchat.log.run import MAX_RUN_ENTRIES, Run
 from gossipchat.store import database as sqlite
 from gossipchat.store.database import column, reference_column, unsigned, value
-from gossipchat.types import AuthorKey, EntryId, FeedId, Reference, RoomName
+from gossipchat.types import AuthorKey, EntryId, FeedId, Reference, RoomName, batched
 
 MAX_ROOMS = 10_000
 """Rooms that are listed, or known at the start: a hostile member can make hundreds of
@@ -366,8 +366,7 @@ class Reader:
         """What counts about those of *lines* that anything is about: of most, none."""
         about: dict[EntryId, list[Line]] = {}
         targets = {name: line for line in lines for name in self._names(line)}
-        names = iter(targets)
-        while some := list(islice(names, MAX_AT_ONCE)):
+        for some in batched(targets, MAX_AT_ONCE):
             places = ", ".join("?" * len(some))
             query = f"SELECT DISTINCT target FROM entries WHERE target IN ({places})"
             for (target,) in self.database.execute(query, some).fetchall():

@@ -9,7 +9,6 @@ asked of other nodes. ``StoreConfig`` has the limits.
 from __future__ import annotations
 
 import sqlite3
-from collections import OrderedDict
 from collections.abc import Iterable
 from heapq import heappop, heappush
 from itertools import pairwise
@@ -21,7 +20,7 @@ from gossipchat.log.clock import milliseconds
 from gossipchat.replication.events import FloorRaised
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.database import unsigned
-from gossipchat.types import AuthorKey, FeedId
+from gossipchat.types import AuthorKey, BoundedDict, FeedId
 
 STEP = 256
 """Runs removed in one transaction."""
@@ -74,7 +73,7 @@ class Retention:
 
     def __init__(self, database: sqlite3.Connection) -> None:
         self._execute = database.execute
-        self.said: OrderedDict[tuple[AuthorKey | None, int], int] = OrderedDict()
+        self.said = BoundedDict[tuple[AuthorKey | None, int], int](MAX_DAYS)
         """Bytes since the start, by author and day. None: we, who have no quota."""
         self.uncommitted: list[tuple[tuple[AuthorKey | None, int], int]] = []
         self._floors: dict[int, FloorRaised] = {}
@@ -88,9 +87,7 @@ class Retention:
     def commit(self) -> None:
         """What was added is on disk."""
         for day, size in self.uncommitted:
-            self.said[day] = self.said.pop(day, 0) + size
-            if len(self.said) > MAX_DAYS:
-                self.said.popitem(last=False)
+            self.said.put(day, self.said.get(day, 0) + size)
         self.uncommitted.clear()
 
     def trim(self, config: StoreConfig, wall_ms: int) -> tuple[FloorRaised, ...]:

@@ -16,6 +16,7 @@ from math import ceil, inf, log, log2, log10
 from random import Random
 from typing import NamedTuple
 
+from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.events import Status
 from tests.sim.arena import Arena
 from tests.sim.network import Call, Host, Program, Reply
@@ -522,3 +523,20 @@ class Agent(Model):
                 if status is not held.status or incarnation != held.incarnation:
                     self._hear(Claim(status, name, incarnation, self.name))
             self._wake_gossip()
+
+
+def as_memberlist(config: MembershipConfig) -> MembershipConfig:
+    """*config* without any rule that memberlist does not have."""
+    return replace(
+        config,
+        even_probing=False,
+        path_timeout_most=0.0,
+        suspect_after=0.0,
+        quorum_size=0,
+        tell_deaths_at_once=False,
+        reconnect_pings=0.0,
+        heal=False,
+        check_deaths=False,
+        catch_up=False,
+        proof_of_death=False,
+    )

@@ -5,7 +5,7 @@ SWIM sees a member vanish; the intent says that it was meant. Intents carry Lamp
 times, so that the newer one wins in whatever order they come.
 
 A node that leaves tells its intent first, so that it shows as meant, then memberlist's
-"dead" by its own word: each as often as any other message, or for ``leave_timeout``
+"dead" by its own word: each as often as any other message, or for ``LEAVE_TIMEOUT``
 seconds. Pings are answered meanwhile, or a suspicion would overtake the news.
 """
 
@@ -19,6 +19,13 @@ from gossipchat.types import NodeName
 from gossipchat.wire import serf as wire
 from gossipchat.wire.memberlist import UserMessage
 from gossipchat.wire.serf import Intent, JoinIntent, LeaveIntent, user_message
+
+RECENT_INTENT_TIMEOUT = 300.0
+"""Seconds for which a join or leave waits for its member to be known."""
+PRUNE_WAIT = 6.0
+"""Seconds that a member gets to leave when it is told to."""
+LEAVE_TIMEOUT = 1.8
+"""Seconds for each of the two steps of leaving, at most."""
 
 
 def tell_join(state: MembershipState) -> list[Effect]:
@@ -84,7 +91,7 @@ def _keep_for_later(state: MembershipState, intent: Intent, now: float) -> bool:
         return False
     full = intent.node not in kept and len(kept) >= state.config.max_intents
     crowded = full and state.serf.recent_intent(next(iter(kept)), now)
-    kept.put(intent.node, (intent, now + state.config.recent_intent_timeout))
+    kept.put(intent.node, (intent, now + RECENT_INTENT_TIMEOUT))
     return not crowded
 
 
@@ -100,7 +107,7 @@ def _leave(
         return effects
     if not entry.lives:
         return effects + remove_member(state, entry.name)
-    prune_later = after(state.config.prune_wait, _prune, entry.name, entry.status_ltime)
+    prune_later = after(PRUNE_WAIT, _prune, entry.name, entry.status_ltime)
     return [*effects, prune_later]
 
 
@@ -135,7 +142,7 @@ def _end_phase(state: MembershipState, phase: LeavePhase, now: float) -> list[Ef
     """Go on to the next one, unless that was done. A timer ends each at the latest."""
     if phase is not state.leave_phase:
         return []
-    us, few, wait = state.us, state.config.gossip_nodes, state.config.leave_timeout
+    us, few, wait = state.us, state.config.gossip_nodes, LEAVE_TIMEOUT
     if phase is LeavePhase.STAYING:
         us.serf_status = SerfStatus.LEAVING
         told = _tell(state, LeaveIntent(state.serf.clock.value, us.name))

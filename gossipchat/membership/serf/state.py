@@ -29,6 +29,8 @@ Content = tuple[str, bytes | None]
 """An event's name and payload."""
 QueryId = tuple[int, int]
 """A query's Lamport time, and its random number."""
+MAX_EVENT_BYTES = 4 << 20
+"""Recent user events that are kept to be passed on."""
 
 
 @dataclass
@@ -146,7 +148,7 @@ class SerfLayer:
     """Serf's part of ``MembershipState``, from where the last life of *me* ended."""
 
     def __init__(self, me: LocalNode, config: MembershipConfig) -> None:
-        last, limits = me.counters.get, (MAX_SLOT_BYTES, config.max_event_bytes)
+        last, limits = me.counters.get, (MAX_SLOT_BYTES, MAX_EVENT_BYTES)
         self.clock = LamportClock("clock", last("clock", 0) + 1)
         """Of intents."""
         self.intents = BoundedDict[NodeName, tuple[Intent, float]](config.max_intents)

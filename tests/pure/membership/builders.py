@@ -28,9 +28,10 @@ from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire import memberlist
 from gossipchat.wire.memberlist import Alive, NodeState, PushPull, UserMessage, Vsn
 from gossipchat.wire.serf import SerfMessage, decode_serf, encode_serf, encode_tags
+from tests.sim.baselines import as_memberlist
 
 LAN = MembershipConfig.lan()
-PLAIN = LAN.as_memberlist()
+PLAIN = as_memberlist(LAN)
 """With memberlist's rules alone: what many tests are about."""
 ME, BOB, EVE = map(NodeName, ("me", "bob", "eve"))
 ALIVE, SUSPECT, DEAD, LEFT = Status
