@@ -85,11 +85,6 @@ class Membership:
         return self.state.us.name
 
     @property
-    def refused_name(self) -> NodeName | None:
-        """Its own name, while another member has that."""
-        return self.state.names.wanted
-
-    @property
     def is_leaving(self) -> bool:
         """Whether this node has begun to say goodbye."""
         return self.state.leave_phase is not LeavePhase.STAYING

@@ -320,9 +320,10 @@ class ChatNode(RunningMember):
         carry text, or all. What the page lacks is fetched from others meanwhile.
         """
         (name, peer), limit = self._place(room), min(limit, MAX_PAGE)
+        before, kinds = None if after else before, None if all_kinds else SHOWN
 
         def look(reader: Reader) -> tuple[list[Line], list[Hole]]:
-            lines = reader.history(name, before, limit, all_kinds, peer, after)
+            lines = reader.span(name, after, before, limit, bool(after), kinds, peer)
             return lines, reader.holes_in(lines, before, limit, holes, after)
 
         began = changed = self._reactor.seconds()

@@ -252,7 +252,9 @@ class RunningMember:
         from gossipchat.node.upkeep import Upkeep
 
         upkeep = Upkeep(self._reactor, self.store, self.driver.feed, self._troubles.own)
-        upkeep.note_opened(stored)
+        if stored.trouble:  # the database had to begin anew
+            self._troubles.own["aside"] = stored.trouble
+            log.error("{what}", what=stored.trouble)
         self._plan(upkeep.check, stored.last_n)
         self._plan(upkeep.trim, self.settings.of_table("store"))
         if stored.salvage_from is not None:
@@ -483,7 +485,7 @@ class RunningMember:
             behind=dict(behind),
             store_ok=store_ok,
             store_bytes=store_bytes,
-            refused_name=membership.refused_name,
+            refused_name=membership.state.names.wanted,
             is_leaving=membership.is_leaving,
             silent_seeds=tuple(sorted(self._seeds.silent)),
         )

@@ -15,7 +15,6 @@ from gossipchat.node.calls import from_thread
 from gossipchat.peer import Event
 from gossipchat.replication.events import Salvaged
 from gossipchat.store.config import StoreConfig
-from gossipchat.store.opening import StoredState
 from gossipchat.store.repair import check_runs, salvage
 from gossipchat.store.store import Store
 from gossipchat.types import EntryId
@@ -47,12 +46,6 @@ class Upkeep(Struct):
     feed: Callable[[Event], None]
     troubles: dict[str, str]
     """What a person should know is put here, by kind, for as long as it goes on."""
-
-    def note_opened(self, found: StoredState) -> None:
-        """Tell people if the database had to begin anew."""
-        if found.trouble:
-            self.troubles["aside"] = found.trouble
-            log.error("{what}", what=found.trouble)
 
     async def check(self, last_n: int) -> None:
         """

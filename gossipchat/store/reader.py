@@ -2,7 +2,7 @@
 What can be asked of the database: pages of a room, single lines, rooms, runs.
 
 ``Store.ask`` runs a question on the reading thread. A page is read in two steps: one
-query finds the entries in their place (``history``, ``lines``); then ``current`` adds
+query finds the entries in their place (``span``, ``lines``); then ``current`` adds
 what others have changed since: edits, redactions and reactions, and targets that got
 another id by a fork.
 """
@@ -95,25 +95,6 @@ class Reader:
         lines = self.current(found)
         return lines[::-1] if since is None else lines
 
-    def history(
-        self,
-        room: RoomName | None,
-        before: EntryId | None,
-        limit: int,
-        all_kinds: bool,
-        peer: AuthorKey | None = None,
-        after: EntryId | None = None,
-    ) -> list[Line]:
-        """
-        A page in the one order (hlc, author, epoch, seq), oldest first: the last
-        *limit* before *before*, the first after *after*, or the newest. Kinds that
-        carry text, or all.
-
-        Raises UsageError when that line is not held here.
-        """
-        before, kinds = None if after else before, None if all_kinds else SHOWN
-        return self.span(room, after, before, limit, bool(after), kinds, peer)
-
     def span(
         self,
         place: RoomName | Conversation | None,
@@ -181,7 +162,7 @@ class Reader:
     ) -> list[Hole]:
         """
         Those of *holes* in which lines may stand that belong on *page*, which is what
-        ``history`` found for *before*, *limit* and *after*: by their times.
+        ``span`` found for *before*, *limit* and *after*: by their times.
         """
 
         def time(id: EntryId, unknown: float) -> float:

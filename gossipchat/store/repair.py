@@ -11,8 +11,6 @@ link over which it comes. So after a start all runs are compared with their sign
 (``check_runs``), and one that differs is fetched again; its lines stay as they are.
 """
 
-from __future__ import annotations
-
 import errno
 import sqlite3
 from bisect import bisect_left

@@ -11,8 +11,6 @@ once ``say`` is answered, a power cut can't take it away. What others said can c
 again. Between jobs the writer fills the index of words.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import time

@@ -173,4 +173,4 @@ def test_what_is_dated_ahead_is_shown_once_under_a_new_number(kept: Kept) -> Non
     assert kept.reveal(DUE) == Revealed((kept.line(id),), None)
     assert kept.reveal(DUE) == Revealed((), None)
     assert [(line.n, line.text) for line in kept.lines()] == [(1, "now"), (3, "later")]
-    assert kept.reader.history(None, id, 10, False) == kept.lines()[:1]
+    assert kept.reader.span(None, None, id, 10, False, ["say"]) == kept.lines()[:1]

@@ -161,7 +161,7 @@ class Home:
             self.feed(Salvaged((run.encoded,)))
 
     def texts(self, kind: str = "say", room: str = ROOM) -> list[str]:
-        lines = self.reader.history(RoomName(room), None, 5000, True)
+        lines = self.reader.span(RoomName(room), None, None, 5000, False, None)
         return [line.text for line in lines if line.kind == kind]
 
     def shown(self) -> list[str]:

@@ -81,13 +81,13 @@ def test_pages_of_history_are_slices_of_the_order(kept: Kept, talk: list[Line]) 
     """Each ends where the next begins, however many entries have one time."""
     lines = [line for line in talk if line.room == LOBBY]
     lines.sort(key=lambda line: (int(line.text), line.id))
-    for all_kinds in (True, False):
-        wanted = [line for line in lines if all_kinds or line.kind in SPOKEN]
-        page = partial(kept.reader.history, LOBBY, limit=7, all_kinds=all_kinds)
-        assert page(None) == wanted[-7:]
+    for kinds in (None, SPOKEN):
+        wanted = [line for line in lines if not kinds or line.kind in kinds]
+        page = partial(kept.reader.span, LOBBY, limit=7, oldest=False, kinds=kinds)
+        assert page(None, None) == wanted[-7:]
         for at, line in enumerate(wanted):
-            assert page(line.id) == wanted[:at][-7:]
-            assert page(None, after=line.id) == wanted[at + 1 :][:7]
+            assert page(None, line.id) == wanted[:at][-7:]
+            assert page(line.id, None, oldest=True) == wanted[at + 1 :][:7]
 
 
 def test_a_page_lacks_the_holes_that_reach_into_its_time(kept: Kept) -> None:
@@ -102,7 +102,7 @@ def test_a_page_lacks_the_holes_that_reach_into_its_time(kept: Kept) -> None:
 
 def test_a_question_that_fails_is_answered(kept: Kept) -> None:
     with pytest.raises(UsageError, match="not here"):
-        kept.ask(lambda reader: reader.history(LOBBY, ANNS, 5, True))
+        kept.ask(lambda reader: reader.span(LOBBY, None, ANNS, 5, False, None))
     with pytest.raises(StoreError, match="division"):
         kept.ask(lambda reader: 1 // 0)
     with pytest.raises(StoreError, match="can't be written"):
@@ -204,7 +204,7 @@ def test_what_was_corrected_or_taken_back_is_read_nowhere(kept: Kept, end: str) 
     """Not in its edits either, with or without the line on their page; it stays so."""
 
     def shown() -> list[tuple[str, str | None, bool]]:
-        lines = kept.reader.history(LOBBY, None, 9, True)
+        lines = kept.reader.span(LOBBY, None, None, 9, False, None)
         assert lines[1:] == kept.reader.lines(LOBBY, 1, 9)
         return [(x.text, x.edited, x.redacted) for x in lines if x.kind != end]
 

@@ -92,7 +92,7 @@ def test_damage_that_is_met_in_use_moves_the_file_aside_at_the_next_start(
         with pytest.raises(StoreDamaged, match="start this node"):
             look(kept)
             kept.found("line")
-            kept.ask(lambda reader: reader.history(LOBBY, None, 999, True))
+            kept.ask(lambda reader: reader.span(LOBBY, None, None, 999, False, None))
         kept.restart()
     assert left_in(kept.opening.salvage_from) == runs
 

@@ -128,7 +128,7 @@ def test_we_answer_to_our_present_name_alone() -> None:
 def test_a_rival_for_our_second_name_takes_nothing_from_us() -> None:
     node = newcomer()
     node.hear(alive(SECOND, address=b.address_of(EVE)))
-    assert (node.status(SECOND), node.membership.refused_name) == (b.ALIVE, ME)
+    assert (node.status(SECOND), node.membership.state.names.wanted) == (b.ALIVE, ME)
 
 
 def test_a_newcomer_gives_way_to_one_that_is_wrongly_held_gone() -> None:

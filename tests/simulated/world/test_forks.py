@@ -110,7 +110,9 @@ def reactions(node: Node, folder: Path) -> dict[str, list[str]]:
                     for seq, content in enumerate(run.contents, run.first)
                 )
                 store.persist(Persist(1, (StoredRun(run, rows),), False, 0))
-        lines = store.ask(lambda reader: reader.history(None, None, 1000, False))
+        lines = store.ask(
+            lambda reader: reader.span(None, None, None, 1000, False, ["say"])
+        )
     return {
         line.text: [emoji for emoji, _ in line.reactions]
         for line in lines
