@@ -321,6 +321,7 @@ class FakeNode(ChatNode):
             arrived_ms=self.wall_ms,
             late=late,
             hlc=self._next_n if hlc is None else hlc,
+            peer=author if room[0] == "@" and author != self.key else None,
         )
         self._seqs[author] = seq
         self._next_n += 1
@@ -556,7 +557,8 @@ class FakeSession(UserSession):
         self._set(real=real, bot=self._user.bot if bot is None else bot)
 
     def join(self, room: str, key: str | None = None) -> None:
-        self._set(rooms=tuple(sorted({*self._user.rooms, room_name(room)})))
+        if not room.startswith("&"):
+            self._set(rooms=tuple(sorted({*self._user.rooms, room_name(room)})))
 
     def part(self, room: str, reason: str | None = None) -> None:
         self._set(reason, rooms=tuple(sorted({*self._user.rooms} - {room_name(room)})))

@@ -58,6 +58,9 @@ MAX_NEWS_MS = 30_000
 EARLY_SECONDS = 10.0
 """So long may the news of who is in a room come after a line, or a kick."""
 
+JUST_COME_MS = 2_000
+"""So long after a login the news of the user's first rooms may still be held back."""
+
 CUT_SECONDS = 30.0
 """So long may a node be away before people are told; its users leave then, too."""
 
@@ -491,13 +494,20 @@ class Network:
         age_ms = self.wall_ms() - line.wall_ms
         if is_in or place in self._early or line.late or abs(age_ms) > MAX_NEWS_MS:
             return
-        if room.startswith("&") or not self.node.rules(room).has("n"):
+        if not (self.node.rules(room).has("n") or self._has_just_come(user, line)):
             return  # there, one may speak from outside
         listeners = list(self._listeners.get(room, ()))
         self._early[place] = set(listeners)
         for client in [client for one in listeners for client in one.clients]:
             client.send(self.joining(client, source, user, room))
         self.later(EARLY_SECONDS, partial(self._take_back_join, source, room))
+
+    def _has_just_come(self, user: User | None, line: Line) -> bool:
+        """Whether the rooms of who said *line* may not be known yet."""
+        if user is not None:
+            return abs(line.wall_ms - user.since_ms) < JUST_COME_MS
+        there = self.members.get(str(line.room), ())  # one may have a new nick
+        return all(id.author != line.id.author for id in there)
 
     def _take_back_join(self, source: str, room: str) -> None:
         """*source* has spoken in *room*, but no news followed that they came in."""
@@ -631,7 +641,9 @@ class Network:
         speech = speech_of(self, line, str(line.room))
         if speech is None:
             return
-        if line.id.author != self.node.key and line.kind in SPOKEN:
+        if str(line.room).startswith("&"):
+            self.private.meet(line)
+        elif line.id.author != self.node.key and line.kind in SPOKEN:
             self._meet(line, speech.replies[0].source)
         always = speech.replies[0].command in ("TOPIC", "MODE")
         for user in list(self._listeners.get(str(line.room), ())):

@@ -62,18 +62,35 @@ class PrivateChannels:
             Reply(self._source(view.invited_by), "INVITE", [user.shown.nick, view.name])
         )
 
-    def entered(self, user: IrcUser, room: str) -> None:
-        """*user* has been told who is in *room*."""
-        view = self.view(user, room)
-        if view is not None:
-            user.told[room] = view
-            self._notice(
-                user,
-                room,
-                "🔒 Only those in NAMES can read this room, and who runs their nodes."
-                " PART closes the window; KICK yourself to be a member no more.",
-            )
-            self._offer(user, replace(view, not_invited=(), not_removed=()), view)
+    def entered(self, user: IrcUser, view: PrivateRoom) -> None:
+        """*user* has been told who is in a room; that may have changed since."""
+        user.told[view.name] = view
+        self._notice(
+            user,
+            view.name,
+            "🔒 Only those in NAMES can read this room, and who runs their nodes."
+            " PART closes the window; KICK yourself to be a member no more.",
+        )
+        self._offer(user, replace(view, not_invited=(), not_removed=()), view)
+        if view != self.view(user, view.name):
+            self.changed(view.name)
+
+    def meet(self, line: Line) -> None:
+        """A member who was seen to QUIT joins again before their *line* is shown."""
+        nick = self._network.node.shown_nick(line.id.author, line.nick)
+        for user in list(self._network.own.values()):
+            if not (user.quit and line.room in user.told):
+                continue
+            back = [
+                (room, one)
+                for room, view in user.told.items()
+                for one in view.members
+                if one.id in user.quit
+                and (one.id.author, one.nick) == (line.id.author, nick)
+            ]
+            for room, one in back:
+                user.quit.discard(one.id)
+                self._join(user, room, one)
 
     def _notice(self, user: IrcUser, room: str, text: str) -> None:
         user.tell(Reply(self._network.server, "NOTICE", [room, text]))
@@ -114,6 +131,8 @@ class PrivateChannels:
                 self._join(user, new.name, one)
             elif was.operator != one.operator:
                 self._rank(user, new.name, one)
+            if was and one.joined and not was.joined and one.id != user.id:
+                self._notice(user, new.name, f"{one.nick} has taken the invitation")
         for one in before.values():
             user.tell(self._gone(new.name, one, kick))
 

@@ -107,11 +107,14 @@ async def _join(call: Call, name: str, key: str | None) -> None:
     missed = {one: network.replay.missed(one.client, room) for one in calls}
     for one in calls:
         one.add(network.joining(one.client, source, user.shown, room))
+    named = None
     for one in calls:
         await show_room(one, room)
+        if room.startswith("&"):
+            named = named or network.private.view(user, room)
         await network.replay.push(one, room, missed[one])
-    if room.startswith("&"):
-        network.private.entered(user, room)
+    if named is not None:
+        network.private.entered(user, named)
 
 
 async def _may_enter_private(call: Call, room: str) -> bool:

@@ -18,9 +18,9 @@ from gossipchat.faces.irc.client import (
 from gossipchat.faces.irc.config import IrcSettings
 from gossipchat.faces.irc.connection import MAX_CLIENTS, IrcConnection
 from gossipchat.faces.irc.history import PUSHED
-from gossipchat.node.api import Status
+from gossipchat.node.api import PrivateRoom, RoomMember, Status, User, user_id
 from gossipchat.node.user_files import Accounts
-from gossipchat.types import EntryId
+from gossipchat.types import EntryId, RoomName
 from tests.fakes import FakeNode
 from tests.shell.faces.irc.builders import Person, Server, commands
 
@@ -43,7 +43,8 @@ def test_clients_and_other_faces_hear_each_other(server: Server) -> None:
     ]
     assert [line.text for line in server.node.kept if line.kind == "emote"] == ["waves"]
     server.hear("clara", "from another node")
-    (said,) = anna.heard()
+    joined, said = anna.heard()
+    assert joined.endswith(" JOIN #lobby")
     assert said.startswith(":clara")
     assert said.endswith("PRIVMSG #lobby :from another node")
 
@@ -132,6 +133,7 @@ def test_a_nick_belongs_to_one_client_only(server: Server) -> None:
 
 
 def test_long_texts_and_line_ends_become_several_lines(server: Server) -> None:
+    server.node.meet("clara", "clara", "lobby")
     anna = server.client("anna")
     modern = server.client("bert", "draft/multiline", "batch")
     for person in (anna, modern):
@@ -296,3 +298,57 @@ def test_who_waits_for_long_is_not_taken_for_silent(server: Server) -> None:
     for _ in range(3):
         server.pass_time(PING_AFTER)
     assert [line.text for line in server.node.kept][-3:] == ["a", "b", "c"]
+
+
+@pytest.mark.parametrize("is_listed", [False, True])
+def test_who_has_just_come_joins_before_speaking(
+    server: Server, is_listed: bool
+) -> None:
+    """Also where one may speak from outside, as who is here for long does."""
+    anna, node = server.client("anna"), server.node
+    anna.say("JOIN #lobby")
+    if is_listed:
+        node.put_user(replace(node.meet("bert", "bert"), since_ms=node.wall_ms))
+    server.hear("bert", "faster than the news")
+    node.meet("bert", "bert", "lobby")
+    node.meet("cleo", "cleo")
+    server.hear("cleo", "from outside")
+    assert commands(anna.heard()) == ["JOIN", "PRIVMSG", "PRIVMSG"]
+
+
+def family(server: Server, *users: User, joined: bool = True) -> None:
+    """*users* are the members of &family now."""
+    members = tuple(
+        RoomMember(user_id(one), one.nick, one.node, False, False, joined or not place)
+        for place, one in enumerate(users)
+    )
+    room = PrivateRoom(RoomName("&family"), b"", "joined", members[0], members)
+    vars(server.node)["private_room"] = lambda *_: room
+    server.network.private.changed(room.name)
+    server.pass_time(2)
+
+
+def test_no_join_is_missed_in_a_private_room(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    anna = server.client("anna")
+    (own,) = server.node.users()
+    bert = server.node.meet("bert", "bert", "lobby")
+    anna.say("JOIN #lobby")
+    family(server, own)
+    pushed: Deferred[None] = Deferred()
+    monkeypatch.setattr(server.network.replay, "push", lambda *_: pushed)
+    assert "366" in commands(anna.say("JOIN &family"))
+    family(server, own, bert, joined=False)  # while what she has missed is read
+    pushed.callback(None)
+    server.pass_time(2)
+    assert commands(anna.heard()) == ["NOTICE", "JOIN"]
+
+    family(server, own, bert)
+    assert anna.heard() == [":irc.test NOTICE &family :bert has taken the invitation"]
+
+    server.node.put_user(replace(bert, here=False))
+    server.node.hear("&family", "bert", "by a command, without logging in")
+    assert commands(anna.say()) == ["QUIT", "JOIN", "PRIVMSG"]
+    server.node.put_user(bert)
+    assert "&family" not in repr(anna.say())
