@@ -73,7 +73,7 @@ from gossipchat.node.api import (
     any_room_name,
     new_private_room,
 )
-from gossipchat.types import log_level
+from gossipchat.types import log_level, place_name
 
 Answer = Object | Deferred[Object]
 InRoom = TypeVar("InRoom", Line, Unread)
@@ -102,6 +102,9 @@ for commands alone until it stands here."""
 FOR_OWN_PAGES = FOR_PAGES | {"invite", "accept"}
 """What a page can ask whose user the kernel knows to be the node's own. An invitation
 holds the cluster's key, which is good for longer than the link by which others come."""
+
+MAX_ALSO = 8
+"""Rooms that ``history`` reads beside the first."""
 
 MAX_WAITING_EVENTS = 1024
 MAX_WAITING_REPLIES = 16_384
@@ -386,16 +389,27 @@ class ClientRequests:
         limit: Limit = 50,
         all: Flag = False,
         shown: Flag = False,
+        also: Texts = (),
     ) -> ItemStream:
-        """A page in the one order that all nodes show."""
+        """A page in the one order that all nodes show; *also*: of more rooms in one."""
         if before is not None and after is not None:
             raise UsageError("say before or after, not both")
-        self._check_reader(room)
+        if len(also) > MAX_ALSO:
+            raise UsageError(f"also takes {MAX_ALSO} rooms at most")
+        places = [room, *map(place_name, also)]
+        for place in places:
+            self._check_reader(place)
 
-        def fetch() -> Deferred[list[Line]]:
-            return self._node.history(room, before, limit, all, after)
+        async def fetch() -> list[Line]:
+            lines: list[Line] = []
+            for place in places:
+                lines += await self._node.history(place, before, limit, all, after)
+            if also:
+                once = {(line.hlc, line.id): line for line in lines}
+                lines = [once[key] for key in sorted(once)]
+            return lines[:limit] if after else lines[-limit:]
 
-        return Listing(fetch, self._line(shown))
+        return Listing(lambda: Deferred.fromCoroutine(fetch()), self._line(shown))
 
     def do_search(
         self,

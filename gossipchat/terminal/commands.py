@@ -90,18 +90,18 @@ class Talk:
         self._private = PrivateRoomsView()
         self._users = UsersView(author, nick)
         self._view = self._new_view()
-
-        def changed(user: Object) -> list[str]:
-            return self._users.changed(user, self._view.room)
-
+        self._away = ""
         self._since = since
         self._tail = requests.follow("tail", self._said, follow=True, since=since)
         requests.follow("members", self._members.changed, follow=True)
         self._view.open(LOBBY)
         self._log_in()
-        requests.follow("users", changed, follow=True)
+        requests.follow("users", self._user_changed, follow=True)
         requests.follow("receipts", self._got_further)
         requests.follow("private_rooms", self._readers_changed, follow=True)
+
+    def _user_changed(self, user: Object) -> list[str]:
+        return self._users.changed(user, self._view.room)
 
     def _readers_changed(self, room: Object) -> list[str]:
         return self._private.changed(room)
@@ -117,6 +117,8 @@ class Talk:
         self._requests.ask("login", problem)
         for room in self._rooms_joined():
             self._requests.ask("join", problem, room=room)
+        if self._away:
+            self.away(self._away)
 
     def _rooms_joined(self) -> list[str]:
         """Where others see the user."""
@@ -339,6 +341,7 @@ class Talk:
         return self._requests.ask("nick", "you keep your nick", renamed, nick=nick)
 
     def away(self, why: str) -> list[str]:
+        self._away = why
         self._requests.ask("away", "others can't see that", text=why or None)
         return ["-- you are away" if why else "-- you are back"]
 

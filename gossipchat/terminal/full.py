@@ -129,6 +129,10 @@ class FullTalk(Talk):
         self.open_rooms.load_anew()
         return super()._muted(answer)
 
+    def _user_changed(self, user: Object) -> list[str]:
+        self.open_rooms.user_changed(self._users.known(user), user)
+        return super()._user_changed(user)
+
     def _readers_changed(self, room: Object) -> list[str]:
         self._known.setdefault(room["room"], {"topic": ""})
         self.open_rooms.readers_changed(room)
@@ -170,8 +174,8 @@ class FullTalk(Talk):
 
     def _note(self, lines: Iterable[str]) -> None:
         for line in lines:
-            hour = f"{datetime.now():%H:%M} " if line.startswith("-- ") else ""
-            self.open_rooms.current.note(hour + line, isinstance(line, Problem))
+            text = f"{datetime.now():%H:%M} {line}" if line.startswith("-- ") else line
+            self.open_rooms.current.note(text, isinstance(line, Problem))
 
     # --- speaking ---------------------------------------------------------------
 

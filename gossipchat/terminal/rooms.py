@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_left, bisect_right
+from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
@@ -19,10 +20,12 @@ from gossipchat.faces.socket.readable import plain
 from gossipchat.terminal.view import (
     EDITED,
     REACTED,
+    NewsNote,
     PendingRequest,
     PendingRequests,
     UsersView,
     place_of_line,
+    place_of_user,
     receipt_text,
     user_of,
 )
@@ -39,6 +42,9 @@ WITH_KEYS = 10
 MAX_ROOMS = 200
 """Open at once. What is said in others is there when the user goes there."""
 
+MAX_FORMER = 8
+"""Earlier nicks in one conversation: the node reads no more rooms at once."""
+
 MAX_UNCONFIRMED = 1000
 """Own lines of which it is followed how far they get."""
 
@@ -47,16 +53,6 @@ SAID_LATER = 1 << 64
 
 ABOUT_OTHERS = ("edit", "redact", "react", "hide")
 """Kinds that change a line, and are seen there."""
-
-NEWS = {
-    "is here": "are here",
-    "is back": "are back",
-    "is gone": "are gone",
-    "has left": "have left",
-    "can't be reached": "can't be reached",
-}
-"""What is told of members and users, of one and of several: when a network splits, half
-of them go at once."""
 
 Key = tuple[int, str, int, int, int]
 """
@@ -115,6 +111,14 @@ class OpenRoom(Struct, eq=False):
     unread: int = 0
     calls: int = 0
     """Those of the unread that are private or name the user."""
+    counted: int = 0
+    """The arrival number up to which the node has counted the unread."""
+    counted_here: deque[int] = field(default_factory=lambda: deque(maxlen=PAGE_LINES))
+    """Arrival numbers of the last unread lines: they may overtake the node's count."""
+    peer: str | None = None
+    """Of a conversation: the other node."""
+    former: tuple[str, ...] = ()
+    """Its names before the other one took new nicks; the node has lines under each."""
     newest: int = 0
     """The greatest arrival number of its lines that are known."""
     mark: int = 0
@@ -158,8 +162,11 @@ class OpenRoom(Struct, eq=False):
     def note(self, text: str, problem: bool = False) -> None:
         """Show *text* behind all that was said until now."""
         at = bisect_left(self.entries, (SAID_LATER, "", 0, 0, 0), key=_key_of)
+        news = text if isinstance(text, NewsNote) else None
+        while news and at and news.is_overtaken_by(self.entries[at - 1].line):
+            at -= 1
         last = self.entries[at - 1] if at else RoomEntry(NOWHERE)
-        if both := _as_one(last.note, text):
+        if news and (both := news.together_with(last.note)):
             last.note, last.drawn = both, None
             return
         key = (*last.key[:4], last.key[4] + 1)
@@ -168,16 +175,6 @@ class OpenRoom(Struct, eq=False):
 
 def _urgency(room: OpenRoom) -> tuple[bool, bool, int]:
     return room.name[0] == "@", room.calls > 0, -room.number
-
-
-def _as_one(last: str, text: str) -> str | None:
-    """``14:02 -- anna, bert are gone``: both notes, if they say the same of others."""
-    for one, several in NEWS.items():
-        before = last.removesuffix(f" {one}").removesuffix(f" {several}")
-        hour, _, who = text.removesuffix(f" {one}").partition(" -- ")
-        if before != last and text.endswith(f" {one}") and last.startswith(hour):
-            return f"{before}, {who} {several}"
-    return None
 
 
 class OpenRooms:
@@ -264,6 +261,28 @@ class OpenRooms:
         if told["state"] == "invited":
             self._ask_for_topics()
 
+    def user_changed(self, was: Object | None, user: Object) -> None:
+        """A conversation follows a new nick; the old one is free for others."""
+        name = place_of_user(user)
+        if before := self._once_called(_marked_as(name)) or self._once_called(name):
+            taken = name, _marked_as(name)
+            before.former = tuple(one for one in before.former if one not in taken)
+        room = self.all.get(place_of_user(was)) if was else None
+        if room is None or room.peer != user["id"] or room.name == name:
+            return
+        if twin := self.all.pop(name, None):  # a line was faster than the news
+            self._requests.drop(twin.page)
+            room.unread, room.calls = room.unread + twin.unread, room.calls + twin.calls
+            room.newest = max(room.newest, twin.newest)
+            self.current = room if twin is self.current else self.current
+        room.name, room.former = name, (*room.former, room.name)[-MAX_FORMER:]
+        self.all = {one.name: one for one in self.all.values()}
+        if room.is_loaded or room is self.current:
+            self._load(room)
+
+    def _once_called(self, name: str) -> OpenRoom | None:
+        return next((one for one in self.all.values() if name in one.former), None)
+
     def numbered(self, number: int) -> OpenRoom | None:
         """The room with that number."""
         return next((one for one in self.all.values() if one.number == number), None)
@@ -301,7 +320,8 @@ class OpenRooms:
         if room.newest > room.mark:
             room.mark = room.newest
             problem = "what you read is not kept"
-            self._requests.ask("read", problem, room=_marked_as(room), n=room.mark)
+            for name in (room.name, *room.former):
+                self._requests.ask("read", problem, room=_marked_as(name), n=room.mark)
 
     def called(self, line: Object) -> list[str]:
         """*line*, said before this terminal was started, may name the user."""
@@ -319,11 +339,17 @@ class OpenRooms:
         named = sum(number > n for number in self._called.get(name, ()))
         calls = unread if name[0] == "@" else min(named, unread)
         if room is None:
+            if self._once_called(name):
+                return []
             if not (unread and (n or calls)) or len(self.all) >= MAX_ROOMS:
                 return []
             room = self._added(name)
-        if "unread" in mark:
-            room.newest = max(room.newest, mark["newest"])
+        if "unread" in mark and not room.former:  # the node counts each nick apart
+            room.counted = mark["newest"]
+            room.newest = max(room.newest, room.counted)
+            unread += sum(
+                one > max(room.counted, room.mark) for one in room.counted_here
+            )
             room.unread, room.calls = unread, max(calls, min(room.calls, unread))
             room.read_until = n if unread and n else room.read_until
         elif n >= room.newest:
@@ -339,6 +365,8 @@ class OpenRooms:
         if not name or line.get("muted", name) != name:
             return []
         room = self.all.get(name)
+        if room is None and (renamed := self._once_called(name)):
+            room = renamed if renamed.peer == line.get("peer") else None
         if line["kind"] == "void":
             if room is not None and (shown := room.find(key_of(line))):
                 room.remove(shown)
@@ -347,7 +375,7 @@ class OpenRooms:
             if "muted" in line or not self._opens_itself(line):
                 return []
             room = self._added(name)
-        room.newest = max(room.newest, line["n"])
+        room.newest, room.peer = max(room.newest, line["n"]), line.get("peer")
         if line["kind"] in ABOUT_OTHERS:
             self._look_again(room, line.get("target"))
             return []
@@ -428,8 +456,10 @@ class OpenRooms:
             return
         if not room.unread and room.read_until is None:
             room.read_until = line["n"] - 1
-        room.unread += 1
-        room.calls += calls
+        if line["n"] > room.counted:
+            room.unread += 1
+            room.counted_here.append(line["n"])
+        room.calls = min(room.calls + calls, room.unread)
 
     def names_me(self, line: Object) -> bool:
         """Whether somebody else says the user's nick."""
@@ -491,7 +521,8 @@ class OpenRooms:
         self._remove(entry)
 
     def _remove(self, entry: RoomEntry) -> None:
-        if room := self.all.get(place_of_line(entry.line)):
+        name = place_of_line(entry.line)
+        if room := self.all.get(name) or self._once_called(name):
             room.remove(entry)
 
     def reached(self, receipt: Object) -> list[str]:
@@ -632,6 +663,7 @@ class OpenRooms:
             if line.get("muted", room.name) == room.name:
                 is_all_muted = False
                 room.newest = max(room.newest, line["n"])
+                room.peer = room.peer or line.get("peer")
                 self._insert(room, line)
             return []
 
@@ -643,7 +675,9 @@ class OpenRooms:
                 came(len(ids))
             return []
 
-        fields = {"room": room.name, "limit": limit, "shown": True, **side}
+        fields: Object = {"room": room.name, "limit": limit, "shown": True, **side}
+        if room.former:
+            fields["also"] = room.former
         problem = f"what was said in {plain(room.name)} is missing"
         return self._requests.fetch("history", problem, item, end, **fields)
 
@@ -663,9 +697,9 @@ class OpenRooms:
             room.has_newer = True
 
 
-def _marked_as(room: OpenRoom) -> str:
+def _marked_as(name: str) -> str:
     """The name by which the node keeps what was read: ``@bob`` for ``@bob@desk``."""
-    return "@" + room.name.split("@")[1] if room.name[0] == "@" else room.name
+    return "@" + name.split("@")[1] if name[0] == "@" else name
 
 
 def key_of(line: Object) -> Key:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from datetime import datetime, timedelta
 from typing import Protocol
 
 from msgspec import Struct
@@ -47,6 +48,18 @@ MAX_RECEIPTS = 200
 
 EDITED = ("say", "emote", "notice", "private")
 REACTED = (*EDITED, "topic")
+
+OF_SEVERAL = {
+    "is here": "are here",
+    "is back": "are back",
+    "is gone": "are gone",
+    "has left": "have left",
+    "can't be reached": "can't be reached",
+}
+"""News that are told of several at once: when a network splits, half of all go."""
+
+OVERTAKEN_BY = timedelta(seconds=5)
+"""So much sooner may a line come than the news that its user is here."""
 
 ALIVE, SUSPECT, DEAD, LEFT = "alive", "suspect", "dead", "left"
 
@@ -216,7 +229,11 @@ class UsersView:
         meant = self._called(nick) if "~" in nick or "@" in nick else []
         if len(meant) != 1:
             return f"@{nick}"
-        return str(meant[0].get("place") or f"@{_speaker(meant[0])[1]}".casefold())
+        return place_of_user(meant[0])
+
+    def known(self, user: Object) -> Object | None:
+        """*user* as they were told last."""
+        return self._users.get((user["id"], user["account"]))
 
     def about(self, nick: str) -> list[str]:
         """Where those called *nick* are, and how."""
@@ -255,7 +272,12 @@ class UsersView:
             return []
         news = _news(was, user, room)
         who = f"{written_out(user['nick'])} (at {written_out(user['node'])})"
-        return [f"{clock(user['time'])} -- {who} {news}"] if news else []
+        return [NewsNote(user, (who,), news)] if news else []
+
+
+def place_of_user(user: Object) -> str:
+    """The conversation with *user*."""
+    return str(user.get("place") or f"@{_speaker(user)[1]}".casefold())
 
 
 def _speaker(user: Object) -> tuple[str, str]:
@@ -265,6 +287,8 @@ def _speaker(user: Object) -> tuple[str, str]:
 
 def _news(was: Object | None, user: Object, room: str) -> str | None:
     was_here = was is not None and room in was["rooms"]
+    if was and was["nick"] != user["nick"] and room == place_of_user(user):
+        return f"was called {written_out(was['nick'])}"
     if not user.get("here", True):
         gone = "has left" if user["reachable"] else "is gone with that node"
         return gone + last_words(user) if was_here else None
@@ -349,7 +373,7 @@ class MembersView:
         here = "is back" if told else "is here"
         gone = "can't be reached" if member.get("how") == "silent" else "is gone"
         news = {DEAD: gone, LEFT: "has left"}.get(status, here)
-        return [f"{clock(member['time'])} -- {written_out(name)} {news}"]
+        return [NewsNote(member, (written_out(name),), news)]
 
 
 class PrivateRoomsView:
@@ -427,6 +451,40 @@ def receipt_text(receipt: Object) -> str:
     of, members = receipt["of"], receipt["members"]
     some = f" of {members}" if members > of else ""
     return f"{len(receipt['have'])}/{of}{some}"
+
+
+class NewsNote(str):
+    """``14:02 -- anna, bert are gone``; *about* is the last such member or user."""
+
+    about: Object
+    who: tuple[str, ...]
+    what: str
+
+    def __new__(cls, about: Object, who: tuple[str, ...], what: str) -> NewsNote:
+        words = OF_SEVERAL[what] if len(who) > 1 else what
+        text = f"{clock(about['time'])} -- {', '.join(who)} {words}"
+        news = super().__new__(cls, text)
+        news.about, news.who, news.what = about, who, what
+        return news
+
+    def together_with(self, last: str) -> NewsNote | None:
+        """Both in one line, if *last* says the same of others, in the same minute."""
+        if not isinstance(last, NewsNote) or self.what not in OF_SEVERAL:
+            return None
+        if last._kind != self._kind or self.who[0] in last.who:
+            return None
+        return NewsNote(self.about, last.who + self.who, self.what)
+
+    @property
+    def _kind(self) -> tuple[str, str, bool]:
+        return clock(self.about["time"]), self.what, "nick" in self.about
+
+    def is_overtaken_by(self, line: Object) -> bool:
+        """Whether it tells that somebody has come who has said *line* just now."""
+        if not (line and self.what == "is here" and "nick" in self.about):
+            return False
+        told, said = (datetime.fromisoformat(one["time"]) for one in (self.about, line))
+        return user_of(line) == _speaker(self.about) and abs(told - said) < OVERTAKEN_BY
 
 
 class Problem(str):

@@ -271,3 +271,22 @@ test("times are local, and a day has its year if that is another", () => {
   assert.equal(words.day(then, then), "Sunday 6 July");
   assert.equal(words.day(then, NOON), "Sunday 6 July 2025");
 });
+
+test("a conversation follows the new nick of whom it is with, and of nobody else", () => {
+  const { chat } = chatting();
+  const call = (id, nick, account = "bert") => chat.userChanged({ id, account, nick });
+  const say = (n, room) => chat.said(line(n, { room, peer: OTHER }));
+  const waiting = () => chat.waiting.map(({ name, unread }) => `${name} ${unread}`);
+  say(1, "@bert");
+  for (const nick of ["bert", "eve"]) call("e".repeat(64), nick);
+  assert.deepEqual(waiting(), ["@bert 1"]);
+  call(OTHER, "bert");
+  say(2, "@bertie"); // faster than the news
+  assert.deepEqual(call(OTHER, "Bertie"), { from: "@bert", to: "@bertie" });
+  say(3, "@bert");
+  chat.marked({ room: "@bert", n: 0, unread: 2, newest: 3 });
+  assert.deepEqual(waiting(), ["@bertie 3"]);
+  call(OTHER, "bert", "another");
+  say(4, "@bert");
+  assert.deepEqual(waiting(), ["@bertie 3", "@bert 1"]);
+});

@@ -1,6 +1,7 @@
 """The full-screen terminal, as somebody sees it who knows irssi or weechat."""
 
 import pytest
+from msgspec.structs import replace
 
 from gossipchat.membership.events import Status
 from gossipchat.terminal.rooms import MAX_LINES, PAGE_LINES
@@ -261,6 +262,7 @@ def test_nothing_that_is_said_moves_the_bars(size: tuple[int, int]) -> None:
 def test_it_goes_on_when_the_node_was_started_again() -> None:
     """What was said meanwhile on both sides is there, once."""
     seat = Seat(talked("before"))
+    seat.type("/away lunch")
     seat.type("/query bob")
     seat.press("meta 1", "meta 2")
     seat.client.is_down = True
@@ -280,6 +282,7 @@ def test_it_goes_on_when_the_node_was_started_again() -> None:
     assert [line.text for line in seat.node.kept][-1] == "typed meanwhile"
     rooms = {room for user in seat.node.users() for room in user.rooms}
     assert rooms == {"#lobby"}, "a conversation is no room that one can be in"
+    assert [user.away for user in seat.node.users()] == ["lunch"]
 
 
 def test_ctrl_c_leaves_the_second_time() -> None:
@@ -350,3 +353,80 @@ def test_a_flood_that_is_muted_hides_nothing_of_what_was_before() -> None:
     seat = Seat(node)
     seat.type("/mute @mallory")
     assert seat.said == ["<bob> before", "-- muted: @mallory"]
+
+
+def test_what_came_while_the_node_was_down_is_counted_once() -> None:
+    seat = Seat()
+    seat.node.hear("ops", "bob", "before")
+    seat.look()
+    seat.client.is_down = True
+    seat.look()
+    seat.node.hear("ops", "bob", "alice: meanwhile")
+    seat.client.is_down = False
+    seat.reconnect()
+    assert seat.bar == "1 #lobby 2 #ops 2! alone"
+    seat.node.hear("ops", "bob", "faster than the node's count")
+    seat.look()
+    seat.talk.open_rooms.marked({"room": "#ops", "n": 0, "unread": 2, "newest": 2})
+    seat.press("end")
+    assert seat.bar == "1 #lobby 2 #ops 3! alone"
+
+
+def test_notes_that_only_end_alike_stay_apart() -> None:
+    seat = Seat()
+    seat.node.meet("bob", "bob", "lobby")
+    seat.look()
+    for why in ("until mum is back", None):
+        seat.node.meet("bob", "bob", "lobby", away=why)
+        seat.look()
+    assert [row.partition("(at bob) ")[2] for row in seat.said if "bob" in row] == [
+        *("is here", "is away: until mum is back", "is back")
+    ]
+
+
+def test_who_comes_and_speaks_at_once_comes_first() -> None:
+    seat = Seat()
+    seat.node.wall_ms -= 60_000
+    seat.node.hear("lobby", "bob", "earlier")
+    seat.node.wall_ms += 60_000
+    seat.node.hear("lobby", "bob", "hello")
+    seat.look()
+    seat.node.meet("bob", "bob", "lobby")
+    seat.look()
+    first, note, last = (row for row in seat.said if "bob" in row)
+    assert (first, last) == ("<bob> earlier", "<bob> hello")
+    assert note.endswith("bob (at bob) is here")
+
+
+@pytest.mark.parametrize("is_line_first", [False, True])
+def test_a_conversation_follows_a_new_nick(is_line_first: bool) -> None:
+    seat = Seat()
+    bob = seat.node.meet("bob", "bob")
+    seat.node.hear("@bob", "bob", "one")
+    seat.look()
+    if not is_line_first:
+        seat.node.put_user(replace(bob, nick="Rob"))
+    seat.node.hear("@rob", "bob", "two")
+    seat.look()
+    seat.node.put_user(replace(bob, nick="Rob"))
+    seat.look()
+    seat.node.hear("@bob", "bob", "slow")
+    seat.look()
+    assert seat.bar == "1 #lobby 2 @rob 3! alone"
+    seat.press("meta 2")
+    assert seat.said[-3:] == ["<bob> one", "<bob> two", "<bob> slow"]
+    assert Seat(seat.node).bar == "1 #lobby alone", "it is read under both nicks"
+    seat.node.meet("bob", "bob2")
+    seat.node.hear("@bob", "bob2", "I am another")
+    seat.look()
+    assert seat.bar == "1 #lobby 2 @rob 3 @bob 1! alone"
+
+
+def test_nobody_takes_a_conversation_along_that_was_with_another() -> None:
+    seat = Seat()
+    seat.node.hear("@bob", "bob", "one")
+    mallory = seat.node.meet("bob", "mallory")
+    seat.look()
+    seat.node.put_user(replace(mallory, nick="rob"))
+    seat.look()
+    assert seat.bar == "1 #lobby 2 @bob 1! alone"

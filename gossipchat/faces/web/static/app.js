@@ -90,7 +90,7 @@ class App {
       });
     follow("tail", { follow: true, since: chat.newest }, (line) => this.said(line));
     follow("members", { follow: true }, (member) => this.memberChanged(member));
-    follow("users", { follow: true }, (user) => chat.userChanged(user));
+    follow("users", { follow: true }, (user) => this.userChanged(user));
     follow("status", { follow: true }, (status) => (this.cluster.status = status));
     follow("private_rooms", { follow: true }, (readers) => this.readersChanged(readers));
     follow("receipts", {}, (receipt) => chat.got(receipt));
@@ -118,6 +118,23 @@ class App {
     // After a split the topic that comes last need not be the one that counts.
     if (line.kind === "topic") this.listRoomsSoon();
     if (called && !isLooking()) notify(this, line, called.name);
+  }
+
+  /** A conversation follows a new nick, with what is being written there. */
+  userChanged(user) {
+    const { from, to } = this.chat.userChanged(user) ?? {};
+    if (!to) return;
+    const draft = this.memory.recall(`draft ${from}`);
+    if (draft) this.speaker.putBack(to, draft);
+    this.memory.keep(`draft ${from}`, null);
+    if (this.room !== from && this.room !== to) return;
+    const isTyping = document.activeElement === this.box;
+    this.speaker.edit(null);
+    this.room = to;
+    this.drawNow();
+    if (isTyping) this.box.focus();
+    this.memory.keep("room", to);
+    this.history.fetch(this.chat.room(to), "all");
   }
 
   readersChanged(readers) {
@@ -244,8 +261,11 @@ class App {
   seeEnd(room) {
     if (!this.hasMarks || !isLooking() || this.room !== room.name) return;
     if (room.unread) this.draw();
-    const name = room.name.replace(/^(@[^@]+)@.*/, "$1"); // marks are kept by nick
-    if (this.chat.seen(room)) this.ask("read", { room: name, n: room.read });
+    if (!this.chat.seen(room)) return;
+    for (const place of [room.name, ...room.former]) {
+      const name = place.replace(/^(@[^@]+)@.*/, "$1"); // marks are kept by nick
+      this.ask("read", { room: name, n: room.read });
+    }
   }
 
   /** What comes from now on is new to who looks at something else. */

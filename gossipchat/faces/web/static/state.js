@@ -16,6 +16,7 @@ const FOLLOWED_LINES = 140;
 
 const MOST_ROOMS = 10000;
 const MOST_RECEIPTS = 200;
+const MOST_FORMER = 8;
 
 const LATE_MS = 60000;
 /** What comes late within so long of somebody's return is put down to that. */
@@ -69,6 +70,9 @@ class Room {
   /** Whether nothing older, or newer, exists than what is held. */
   place = null;
   /** What the user reads (`Log` knows it); null: the end of the room. */
+  peer = null;
+  former = [];
+  /** Of a conversation: the other node, and its names before that user took new nicks. */
 
   constructor(name) {
     this.name = name;
@@ -105,6 +109,7 @@ class Room {
    * a beginning. *isLast*: nothing lies beyond it.
    */
   addPage(page, side, isLast) {
+    this.peer ??= page.at(-1)?.peer;
     const ids = new Set(page.map(({ id }) => id));
     const others = this.lines.filter(({ id }) => !ids.has(id));
     this.lines = [...page.filter(this.shows), ...others];
@@ -160,7 +165,13 @@ export class Chat {
   isMine = (line) => line.author === this.me.id && line.nick === this.me.nick;
 
   /** The room that *line* stands in: two people of one nick have two conversations. */
-  placeOf = (line) => line.place ?? line.room;
+  placeOf = (line) => {
+    const name = line.place ?? line.room;
+    const renamed = line.peer && !this.rooms.has(name) && this.onceCalled(name);
+    return renamed && renamed.peer === line.peer ? renamed.name : name;
+  };
+
+  onceCalled = (name) => [...this.rooms.values()].find(({ former }) => former.includes(name));
 
   /**
    * The room that *text* means; a person may be `@NICK~abcd` or `@NICK@NODE`. Whom a bare
@@ -197,6 +208,7 @@ export class Chat {
     const name = this.placeOf(line);
     if (!name) return {};
     const room = this.room(name);
+    room.peer = line.peer;
     const isHeld = (id) => room.lines.some((one) => one.id === id);
     if (line.kind === "void") {
       // not by its id, which a fork may have changed
@@ -263,11 +275,13 @@ export class Chat {
    * a mark moves.
    */
   marked({ room: name, n, unread, newest }, found = []) {
+    if (isPrivate(name) && this.onceCalled(name)) return;
     const room = this.room(name);
     room.read = n;
     const isCall = (line) => line.room === name && line.n > n && this.namesMe(line);
     const hot = isPrivate(name) ? unread : found.filter(isCall).length;
-    if (unread === undefined) {
+    // the node counts each nick apart
+    if (unread === undefined || room.former.length) {
       if (n >= room.newest) Object.assign(room, { unread: 0, hot: 0 });
     } else if (room.newest > newest) {
       room.unread = Math.max(room.unread, unread); // more came since the node counted
@@ -306,6 +320,7 @@ export class Chat {
   /** Whether *user* is who looks at this page; `nick~abcd` is shown for a nick taken. */
   isMe = ({ id, nick }) => id === this.me.id && unmarked(nick) === this.me.nick;
 
+  /** If a conversation has another name now, it says `from` and `to` which. */
   userChanged(user) {
     const key = `${user.id} ${user.account}`;
     const before = this.users.get(key);
@@ -318,6 +333,26 @@ export class Chat {
         if (other.short === short) other.place ??= place(`${short}@${other.node}`);
     if (user.here === false) this.users.delete(key);
     else this.users.set(key, { ...user, short });
+    if (before?.short === short) return null;
+    const to = user.place ?? short;
+    const had = this.onceCalled(short) ?? this.onceCalled(to); // it is this user's now
+    if (had) had.former = had.former.filter((name) => name !== short && name !== to);
+    const room = before && this.rooms.get(before.place ?? before.short);
+    return room?.peer === user.id ? this.rename(room, to) : null;
+  }
+
+  /** The conversation *old* goes on as *to*, where a line may have come already. */
+  rename(old, to) {
+    const room = this.room(to);
+    this.rooms.delete(old.name);
+    room.clear();
+    room.peer = old.peer;
+    room.former = [...old.former, old.name].slice(-MOST_FORMER);
+    room.newest = Math.max(room.newest, old.newest);
+    room.read = old.read;
+    room.hot = room.unread += old.unread;
+    for (const one of this.outbox) if (one.room === old.name) one.room = to;
+    return { from: old.name, to };
   }
 
   /** The rooms, by name: all, and those that the user is in. */
