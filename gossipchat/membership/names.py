@@ -93,7 +93,6 @@ def key_checked(
     if claim is None or found:
         return []
     state.names.failed_handshakes.put((key, address), now)
-    state.names.waiting.put(claim.node, (claim, now))
     return [Count("dropped.key")]
 
 
@@ -116,7 +115,6 @@ def check_name(
     patience = PATIENCE if entry and entry.state is State.ALIVE else SILENT_PATIENCE
     is_taken = names.taken.within((name, claim.address), patience, now)
     if wanted is NameWanted.BY_ANOTHER and is_taken:
-        names.waiting.put(name, (claim, now))
         return []
     check = NameCheck(name, at, claim.incarnation, now, wanted=wanted, claim=claim)
     if at == state.us.address:  # where we are, nobody else is
@@ -153,7 +151,6 @@ def name_answered(state: MembershipState, check: NameCheck, now: float) -> list[
     state.names.taken.put((claim.node, claim.address), now)
     match check.wanted:
         case NameWanted.BY_ANOTHER:
-            state.names.waiting.put(claim.node, (claim, now))
             what = f"{claim.address} claims this name, which lives at {check.address}"
             told = state.warn_once(claim.node, f"{what}: it stays there")
             return [Count("dropped.conflict"), *told]

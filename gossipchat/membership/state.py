@@ -199,7 +199,7 @@ class Names(Struct):
     waiting: BoundedDict[NodeName, tuple[Alive, float]] = part(
         default_factory=BoundedDict
     )
-    """Refused claims and their times; each waits for its name's owner to fail."""
+    """Claims of another address, and when they came: tried when that member fails."""
     handshakes: dict[tuple[AuthorKey, Address], Alive] = part(default_factory=dict)
     """These claims wait until TLS shows whether the key is at the address."""
     failed_handshakes: LastTimes = part(default_factory=LastTimes)

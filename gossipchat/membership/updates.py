@@ -78,6 +78,7 @@ def apply_alive(
         what = "its tag gc is not signed for this name and cluster: ignored"
         effects += [Count("dropped.identity"), *state.warn_once(name, what)]
     if entry and not checked and (entry.address, entry.key) != (claim.address, key):
+        state.names.waiting.put(name, (claim, now))
         return [*effects, events.NameClaimed(claim)]
     return effects + _adopt(state, entry, claim, now)
 
@@ -203,8 +204,8 @@ def left_by_intent(entry: MemberRecord, now: float) -> list[Effect]:
 
 def retry_waiting_claim(state: MembershipState, now: float) -> list[Effect]:
     """
-    Once a period: reconsider a claim that was put off because its member had just
-    answered at the old address. If we alone know it there, nothing else would.
+    Once a period: reconsider a claim that was put off, because its member answered at
+    the old address, or not at the new one. If only we refused it, nothing else would.
     """
     for entry in state.members.named(state.names.waiting):
         if entry.state is not State.ALIVE:
@@ -222,6 +223,7 @@ def _look_elsewhere(
     claim, heard = state.names.waiting.pop(entry.name, (None, 0.0))
     if claim is None or now - heard > CLAIM_KEPT_FOR or claim.address == entry.address:
         return []
+    state.names.waiting.put(entry.name, (claim, heard))  # this try may fail, too
     return [events.NameClaimed(claim)]
 
 

@@ -65,6 +65,17 @@ def test_a_key_counts_once_it_is_proven_at_that_address() -> None:
     assert node.member(BOB).key == EVES_KEY
 
 
+def test_a_new_address_that_is_not_reached_is_tried_for_half_a_minute() -> None:
+    """Nobody may tell of it again; and it may be forged."""
+    node = known(b.proven(BOB))
+    node.hear(dead(), alive(incarnation=2, meta=b.proven(BOB), address=NEW))
+    tried = []
+    for second in range(60):
+        node.feed(events.KeyChecked(KEY, NEW, found=False))
+        tried += [second] * len(node.advance(1).of(events.CheckKey))
+    assert len(tried) >= 6 and 25 <= tried[-1] <= 30
+
+
 def test_who_has_no_key_is_believed_when_the_one_of_before_is_gone() -> None:
     """A Serf agent in its place."""
     node = known(b.proven(BOB))

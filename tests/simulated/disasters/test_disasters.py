@@ -55,6 +55,7 @@ FOUND_LATELY = (
     1798180196847,  # an old disk told of its goodbye, and one member believed it
     1798180190524,  # doubted itself, and took two long probes to see that it was alone
     1798194230791,  # remembered only a dead member, and by chance nobody pinged it
+    1798201709631,  # had moved, and who could not reach it at first forgot where to
 )
 """Those of the present script."""
 
