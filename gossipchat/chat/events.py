@@ -23,6 +23,8 @@ from gossipchat.wire.datagrams import OwnDatagram, SendDatagram
 
 LATE_MS = 10_000
 """A line that is older, and belongs above shown ones, is marked late."""
+LAST_LINES = 16
+"""Of each room, among which a start finds what the next line answers."""
 MAX_JOINED = 128
 """Rooms that one user can be in."""
 
@@ -226,8 +228,8 @@ class StoredRun(Struct, frozen=True):
 class StoredChat(Struct, frozen=True, kw_only=True):
     """What chat needs to know of the disk at the start."""
 
-    rooms: Mapping[RoomName, OrderKey] = field(default_factory=dict)
-    """The newest entry of each; the room that was spoken in last comes last."""
+    rooms: Mapping[RoomName, list[OrderKey]] = field(default_factory=dict)
+    """The ``LAST_LINES`` of each, newest first; the room spoken in last comes last."""
     highest_hlc: int = 0
     """Of all entries that others have said and that are shown here; 0: there are none.
     Of own ones, too, unless the newest is dated more than a day ahead."""

@@ -103,10 +103,12 @@ class Heads:
     up to four (`after`), so that no node shows it before them, whatever the clocks say.
     """
 
-    def __init__(self, newest: Mapping[RoomName, OrderKey]) -> None:
+    def __init__(self, newest: Mapping[RoomName, list[OrderKey]]) -> None:
         self._heads = BoundedDict[RoomName, list[OrderKey]](MAX_ROOMS)
         """Each list is sorted; the room that was spoken in last comes last."""
-        self._heads.update((room, [place]) for room, place in newest.items())
+        for room in newest:
+            for place in newest[room]:
+                self.add(room, place, ())
 
     def has_newer(self, line: Line) -> bool:
         """Whether *line* sorts before one that is known in its room."""

@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from gossipchat.chat.directory import MAX_USERS
-from gossipchat.chat.events import OrderKey, RememberRoom, StoredChat
+from gossipchat.chat.events import LAST_LINES, OrderKey, RememberRoom, StoredChat
 from gossipchat.chat.messages import read_opening
 from gossipchat.log.clock import AHEAD_MS, SKEW_MS
 from gossipchat.log.entry import MAX_HLC
@@ -58,7 +58,7 @@ def read_state(
     )
     return StoredState(
         feeds={feed.id: feed for feed in _feeds(database)},
-        rooms={name: place for place, name in sorted(_newest_in_rooms(database))},
+        rooms={name: last for last, name in sorted(_newest_in_rooms(database))},
         members=tuple(facts(database, RememberMember)),
         counters={one.what: one.value for one in facts(database, RememberCounter)},
         highest_hlc=0 if highest is None else unsigned(highest),
@@ -104,17 +104,18 @@ def _segments(database: sqlite3.Connection, feed: int) -> Iterator[Segment]:
 
 def _newest_in_rooms(
     database: sqlite3.Connection,
-) -> Iterator[tuple[OrderKey, RoomName]]:
+) -> Iterator[tuple[list[OrderKey], RoomName]]:
     for room, name in database.execute(
         "SELECT id, name FROM rooms ORDER BY"
         f" (SELECT max(n) FROM entries WHERE room = rooms.id) DESC LIMIT {MAX_ROOMS}"
     ):
-        for hlc, author, epoch, seq in database.execute(
+        rows = database.execute(
             "SELECT hlc, author, epoch, seq FROM entries JOIN feeds ON id = feed"
-            f" WHERE room = ? {NEWEST_FIRST} LIMIT 1",
+            f" WHERE room = ? {NEWEST_FIRST} LIMIT {LAST_LINES}",
             (room,),
-        ):
-            yield OrderKey(unsigned(hlc), author, unsigned(epoch), seq), name
+        )
+        if last := [OrderKey(unsigned(t), by, unsigned(e), n) for t, by, e, n in rows]:
+            yield last, name
 
 
 def _highest_hlc(

@@ -11,6 +11,7 @@ from random import Random
 from msgspec.structs import replace
 
 from gossipchat.chat.events import (
+    LAST_LINES,
     Line,
     OrderKey,
     Persist,
@@ -58,7 +59,7 @@ class Disk:
         self.lines: list[Line] = []
         self.members: dict[NodeName, RememberMember] = {}
         self.counters: dict[str, int] = {}
-        self.newest: dict[RoomName, OrderKey] = {}
+        self.newest: dict[RoomName, list[OrderKey]] = {}
         self.highest_hlc = 0
         self.early: dict[EntryId, Line] = {}
         self._next_n = 1
@@ -176,8 +177,8 @@ class Disk:
     def _place(self, id: EntryId, line: Line) -> None:
         self.highest_hlc = max(self.highest_hlc, line.hlc)
         if line.room is not None:
-            place = OrderKey(line.hlc, *id)
-            self.newest[line.room] = max(self.newest.get(line.room, place), place)
+            places = [*self.newest.get(line.room, ()), OrderKey(line.hlc, *id)]
+            self.newest[line.room] = sorted(places, reverse=True)[:LAST_LINES]
             self._nicks.setdefault(id.author, {})[line.nick] = None
 
     def remember(self, fact: Fact) -> None:

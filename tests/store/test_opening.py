@@ -47,7 +47,8 @@ def test_reopening_finds_the_newest_of_each_room(kept: Kept) -> None:
     kept.say(said(hlc=2**63), said(room="#old", hlc=0), by=bob)
     rooms = kept.restart().rooms
     assert list(rooms) == ["#old", LOBBY, "#new"]
-    assert rooms[LOBBY] == (2**63, *max((*ann.feed, 2), (*bob.feed, 1)))
+    assert rooms[LOBBY][0] == (2**63, *max((*ann.feed, 2), (*bob.feed, 1)))
+    assert rooms[LOBBY][2:] == [(9, *ann.feed, 1)]
 
 
 @pytest.mark.parametrize(

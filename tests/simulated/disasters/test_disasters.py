@@ -56,6 +56,7 @@ FOUND_LATELY = (
     1798180190524,  # doubted itself, and took two long probes to see that it was alone
     1798194230791,  # remembered only a dead member, and by chance nobody pinged it
     1798201709631,  # had moved, and who could not reach it at first forgot where to
+    1798202610558,  # after a restart an answer named one of two concurrent lines only
 )
 """Those of the present script."""
 
