@@ -28,10 +28,13 @@ from gossipchat.errors import UsageError
 from gossipchat.log.clock import AHEAD_MS, SKEW_MS, milliseconds
 from gossipchat.log.entry import Entry
 from gossipchat.log.run import Run
-from gossipchat.types import EntryId, FeedId, place_name, room_name
+from gossipchat.types import BoundedDict, EntryId, FeedId, place_name, room_name
 
 MAX_HELD_BYTES = 4 << 20
 """Of all runs that wait: far below what may wait for the disk."""
+
+MAX_LOST = 16
+"""Runs of one feed that are remembered as not written: the lowest."""
 
 FOLLOWED_AHEAD_MS = AHEAD_MS - SKEW_MS
 """How far ahead a line may be dated to move our clock; to be shown, ``AHEAD_MS``."""
@@ -74,9 +77,9 @@ class CausalBuffer:
         self._feeds: dict[FeedId, list[ArrivedRun]] = {}
         """The same, and those that have come and were not looked at yet."""
         self._wanted: dict[EntryId, list[ArrivedRun]] = {}
-        self._lost: dict[FeedId, EntryId] = {}
-        """Of each feed the entry that the disk has failed at last. It comes again, so
-        what follows it waits however old it looks."""
+        self._lost = BoundedDict[FeedId, list[EntryId]](self._most)
+        """Of each feed the ends of runs that the disk has failed at. They come again,
+        in any order, so what follows one waits however old it looks."""
 
     @property
     def deadline(self) -> float:
@@ -92,10 +95,10 @@ class CausalBuffer:
         for one in came:  # what lies further back is not here yet
             self._feeds.setdefault(one.run.feed, []).append(one)
         for one in came:
-            lost = self._lost.pop(one.run.feed, None)
-            if lost and not self._holds(lost):
+            failed = self._lost.pop(one.run.feed, ())
+            if lost := [id for id in failed if not self._holds(id)]:
                 self._lost[one.run.feed] = lost
-                one.live |= lost.seq < one.run.first
+                one.live |= lost[0].seq < one.run.first
             self._want(one, partial(self._lacks, one))
             waits = one.live or any(map(self._holds_back, one.missing))
             if one.missing and waits and self._wait > 0:
@@ -108,8 +111,9 @@ class CausalBuffer:
 
     def not_written(self, runs: tuple[Run, ...]) -> None:
         """*runs* went on and could not be written: those that answer them wait on."""
-        self._lost |= {run.feed: EntryId(*run.feed, run.last) for run in runs}
-        self._lost = dict(list(self._lost.items())[-self._most :])
+        for run in runs:
+            lost = {*self._lost.get(run.feed, ()), EntryId(*run.feed, run.last)}
+            self._lost.put(run.feed, sorted(lost)[:MAX_LOST])
         for one in self._held:
             self._want(one, partial(_is_in, runs))
 

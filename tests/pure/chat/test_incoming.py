@@ -124,6 +124,17 @@ def test_what_was_right_behind_a_failed_batch_is_marked(lost: str, then: str) ->
     assert screen(ann) == then + "*"
 
 
+def test_old_lines_that_the_disk_failed_at_come_again_in_their_order() -> None:
+    ann, bob = World(), Author(BOB, 9)
+    first, second = run_of(bob, "first"), run_of(bob, "second")
+    ann.bring(Author(BOB, 8).compose([Entry(WALL + 60_000 << 16, WALL, (), "x", b"")]))
+    for batch in (ann.begin(first), ann.begin(second)):
+        ann.fail(batch)
+    ann.bring(second)
+    ann.bring(first)
+    assert [line.text for line in ann.lines[1:]] == ["first", "second"]
+
+
 def test_no_receipt_is_given_for_what_waits_for_its_question_or_the_disk() -> None:
     ann, feed = World(), RUNS["answer"].feed
     asked = OwnDatagram(feed.author, HasAsked(feed, 1))

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from gossipchat import effects
 from gossipchat.chat import events
-from gossipchat.chat.events import Persist
+from gossipchat.chat.events import OrderKey, Persist
 from gossipchat.chat.messages import IN_ROOMS, REFERRING
 from gossipchat.chat.outgoing import LONE, MOST_SHARES, TokenBucket
 from gossipchat.effects import Answered, Declined
@@ -143,6 +143,15 @@ def test_the_first_thing_said_in_a_room_names_what_was_seen_there() -> None:
     published = only(effects.Publish, ann.feed(say("yes")) + ann.feed(say("and more")))
     named = [one.run.entries()[-1].after for one in published]
     assert named == [((key_of(BOB), 9, 1),), ()]
+
+
+def test_after_a_start_it_names_the_last_line_of_each_who_spoke_lately() -> None:
+    """They may not have known of each other."""
+    places = (9, 2), (8, 1), (9, 1)
+    last = [OrderKey(9 - age, key_of(BOB), *at) for age, at in enumerate(places)]
+    ann = World(stored={"rooms": {"#lobby": last}})
+    (published,) = only(effects.Publish, ann.feed(say("yes")))
+    assert published.run.entries()[-1].after == (last[1].id, last[0].id)
 
 
 def test_each_user_may_say_twenty_at_once_and_then_five_a_second() -> None:

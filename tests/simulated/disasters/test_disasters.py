@@ -57,6 +57,7 @@ FOUND_LATELY = (
     1798194230791,  # remembered only a dead member, and by chance nobody pinged it
     1798201709631,  # had moved, and who could not reach it at first forgot where to
     1798202610558,  # after a restart an answer named one of two concurrent lines only
+    1798202610808,  # a disk failed at two lines, and the second came again first
 )
 """Those of the present script."""
 
