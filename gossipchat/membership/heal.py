@@ -292,13 +292,19 @@ def hear_heal(
 
 
 def link_made(state: MembershipState, peer: AuthorKey, now: float) -> list[Effect]:
-    """A new link may lead to the other side: it hears who was named, and who lives."""
+    """
+    A link shows that *peer* lives: if it is dead to us, it is pinged. During a
+    heal it may lead to the other side: it hears who was named, and who lives.
+    """
     state.links.add(peer)
+    its = [one for one in state.members if one.key == peer]
+    dead = [one for one in its if one.status is Status.DEAD][-1:]
+    pings: list[Effect] = [_ping_dead(state, one.name, one.address) for one in dead]
     if now >= state.healing.began + HEALING:
-        return []
+        return pings
     named = [entry for entry in state.members if now < entry.named_at + NAMED_FOR]
     news = _frames(named, islice(state.members, MOST_INTRODUCED))
-    return [SendOverLinks(frame, (peer,)) for frame in news]
+    return pings + [SendOverLinks(frame, (peer,)) for frame in news]
 
 
 def _flood(state: MembershipState, now: float) -> list[Effect]:

@@ -99,6 +99,11 @@ def test_who_is_said_to_have_left_and_pings_us_is_told_to_refute() -> None:
     assert node.hear(ping_of(BOB)).sent(Suspect, to=BOB) == [suspect(by=ME)]
 
 
+def test_who_is_dead_and_makes_a_link_is_pinged_at_once() -> None:
+    (ping,) = without_bob().feed(LinkMade(BOBS_KEY)).sent(Ping)
+    assert ping.node == BOB and not without_bob().feed(LinkMade(PEER))
+
+
 def test_who_knows_nobody_joins_by_whoever_pings_it() -> None:
     assert len(tagged().hear(ping_of(BOB), ping_of(EVE)).pushed()) == 1
     assert not tagged(EVE).hear(ping_of(BOB)).pushed()

@@ -58,6 +58,7 @@ FOUND_LATELY = (
     1798201709631,  # had moved, and who could not reach it at first forgot where to
     1798202610558,  # after a restart an answer named one of two concurrent lines only
     1798202610808,  # a disk failed at two lines, and the second came again first
+    1798203638009,  # stayed dead to one member for seconds, though they had a link
 )
 """Those of the present script."""
 
