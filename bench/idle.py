@@ -27,7 +27,7 @@ from dataclasses import asdict
 
 from lab import asked, sweep
 from lab.chances import percentile
-from lab.members import KINSHIP, NODE
+from lab.members import AGENT, NODE
 from lab.paper import table, write
 from lab.pictures import draw_bars, draw_growth
 from lab.real_idle import (
@@ -170,7 +170,7 @@ def company(kinds: Sequence[str], apart: bool) -> str:
     others = [kind for kind in kinds if kind != NODE]
     if not others:
         return "alone"
-    return "apart" if apart or others == [KINSHIP] else "mixed"
+    return "apart" if apart or AGENT not in others else "mixed"
 
 
 if __name__ == "__main__":

@@ -2,27 +2,29 @@
 What a node costs before anybody talks: processor time until it is up, memory when it is
 idle, and which import takes how much of both.
 
-    bench/start.py [--runs 7] [--beside OTHER/.venv/bin] [--together 32]
+    bench/start.py [--runs 7] [--with CHECKOUT] [--together 32 | --past 1000000]
 
 The seconds until all of ``--together`` list all count only on a quiet machine.
 """
 
-import argparse
 import json
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from statistics import median
 
+from lab import asked, members
+from lab.members import programs_of
 from lab.paper import table, write
 
 from gossipchat.faces.socket.client import connect
 
-BIN = Path(sys.executable).parent
+ROOT = Path(__file__).parents[1]
 NO_FACES = ("--web", "none", "--irc", "none")
 NODE = ("gossipchat", "node")
 KINDS = (
@@ -68,31 +70,54 @@ main()
 """
 """A node that prints, when it is up, the MB and ms of each package's own modules."""
 
+WRITE_PAST = """
+import pathlib, sys
+from tests.processes.lab.past import write_past
+write_past(pathlib.Path(sys.argv[1]), int(sys.argv[2]))
+"""
+"""Run in a version's checkout, so that each writes a database of its own format."""
+
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--runs", type=int, default=7, help="of each kind")
-    parser.add_argument("--beside", type=Path, help="bin/ of another version")
-    parser.add_argument("--together", type=int, help="only: so many start at once")
+    parser = asked.parser(__doc__)
+    parser.add_argument("--runs", type=asked.count(), default=7, help="of each kind")
+    version = asked.kind_or_version(())
+    parser.add_argument("--with", dest="other", type=version, help="another checkout")
+    only = parser.add_mutually_exclusive_group()
+    only.add_argument("--together", type=asked.count(), help="so many start at once")
+    only.add_argument("--past", type=asked.count(), help="one has so many messages")
     options = parser.parse_args()
-    versions = {"": BIN} | ({"other: ": options.beside} if options.beside else {})
-    found: dict[str, list[Sequence[float]]] = {}
-    for _ in range(options.runs):  # in turns, so that all meet the same load
-        for version, programs in versions.items():
+    versions = [members.NODE, *filter(None, [options.other])]
+    plays: dict[str, Callable[[], Sequence[float]]] = {}
+    with ExitStack() as stack:
+        for version in versions:
+            programs = programs_of(version)
             if options.together:
-                run = together(programs, options.together)
-                found.setdefault(f"{version}{options.together} nodes", []).append(run)
-                continue
-            for kind in KINDS:
-                if not (version and "--no-chat" in kind):  # old ones lack it
-                    what = f"{version}`{' '.join(kind)}`"
-                    found.setdefault(what, []).append(alone(programs, kind))
+                what = f"{version}: {options.together} nodes"
+                plays[what] = partial(together, programs, options.together)
+            elif options.past:
+                folder = stack.enter_context(past_of(version, options.past))
+                what = f"{version}: {options.past:,} messages"
+                plays[what] = partial(with_a_past, programs, folder)
+            else:
+                for kind in KINDS:
+                    if version == members.NODE or "--no-chat" not in kind:  # it is new
+                        what = f"{version}: `{' '.join(kind)}`"
+                        plays[what] = partial(alone, programs, kind)
+        found: dict[str, list[Sequence[float]]] = {what: [] for what in plays}
+        for _ in range(options.runs):  # in turns, so that all meet the same load
+            for what, play in plays.items():
+                found[what].append(play())
     if options.together:
-        text = medians(["at once", "all list all, s", "processor, s", "MB"], found)
+        name, head = "start-together", ["all list all, s", "processor, s", "MB"]
+    elif options.past:
+        name, head = "start-past", ["first page shown, ms", "MB"]
     else:
-        text = medians(["a node", "idle, MB", "processor until up, ms"], found)
+        name, head = "start", ["idle, MB", "processor until up, ms"]
+    text = medians(["median", *head], found)
+    if name == "start":
         text += "\n" + medians(["by import", "MB", "ms"], by_import(options.runs))
-    write("start-together" if options.together else "start", {"runs": found}, text)
+    write(name, {"runs": found}, text)
     print(text, end="")
 
 
@@ -125,6 +150,31 @@ def together(programs: Path, size: int) -> tuple[float, float, float]:
         return took, sum(map(processor_s, nodes)), median(map(resident_mb, nodes))
 
 
+@contextmanager
+def past_of(version: str, lines: int) -> Iterator[Path]:
+    """A data directory in which that version has written so many *lines*."""
+    with tempfile.TemporaryDirectory() as folder:
+        command = (
+            programs_of(version) / "python",
+            "-c",
+            WRITE_PAST,
+            folder,
+            f"{lines}",
+        )
+        subprocess.check_call(command, cwd=ROOT if version == members.NODE else version)
+        yield Path(folder)
+
+
+def with_a_past(programs: Path, data: Path) -> tuple[float, float]:
+    """Ms from its start until the node of *data* has shown a page, and MB by then."""
+    began = time.monotonic()
+    with started(programs, *NODE, "--listen", f"{HOST}:0", data=data) as (pid, folder):
+        wait_until_up(folder)
+        with connect(data) as node:
+            assert list(node.stream("history", room="lobby"))
+        return (time.monotonic() - began) * 1e3, resident_mb(pid)
+
+
 def by_import(runs: int) -> dict[str, list[Sequence[float]]]:
     """MB and ms of each package that counts, in each run; the largest first."""
     found: dict[str, list[Sequence[float]]] = {}
@@ -140,10 +190,12 @@ def by_import(runs: int) -> dict[str, list[Sequence[float]]]:
 
 
 @contextmanager
-def started(programs: Path, program: str, *words: str) -> Iterator[tuple[int, Path]]:
-    """The process and the folder of a node."""
+def started(
+    programs: Path, program: str, *words: str, data: Path | None = None
+) -> Iterator[tuple[int, Path]]:
+    """The process of a node, and the folder of its log: its *data* too, by default."""
     with tempfile.TemporaryDirectory() as folder, Path(folder, "log").open("w") as log:
-        command = (str(programs.absolute() / program), *words, "--data", folder)
+        command = (programs / program, *words, "--data", data or folder)
         with subprocess.Popen(
             command, stdout=log, cwd=folder, start_new_session=True
         ) as process:

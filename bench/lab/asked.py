@@ -18,7 +18,7 @@ from typing import TypeVar
 
 from lab.distance import Distance
 from lab.loopback import on_loopback
-from lab.members import AGENT, KINDS, KINSHIP, NODE
+from lab.members import AGENT, KINDS, KINSHIP, NODE, is_node, programs_of
 
 One = TypeVar("One")
 
@@ -54,6 +54,18 @@ def one_of(known: Iterable[str]) -> Callable[[str], str]:
         return text
 
     return read_word
+
+
+def kind_or_version(named: Sequence[str]) -> Callable[[str], str]:
+    """One of the kinds that are *named*, or the checkout of another version."""
+
+    def read_kind(text: str) -> str:
+        if text in named or (is_node(text) and programs_of(text).is_dir()):
+            return text
+        wanted = " or ".join([*named, "a checkout of gossipchat with its .venv"])
+        raise ArgumentTypeError(f"{text!r} is not {wanted}")
+
+    return read_kind
 
 
 def several(read_one: Callable[[str], One]) -> Callable[[str], list[One]]:
@@ -142,11 +154,13 @@ def add_loopback(options: ArgumentParser) -> None:
 
 
 def add_beside(options: ArgumentParser, *others: str, only: bool = False) -> None:
-    """``--with`` one of *others*, and again; *only*: ``--only`` this kind, too."""
+    """``--with`` one of *others* or another version; *only*: ``--only`` a kind, too."""
+    others = others or (AGENT, KINSHIP)
     options.add_argument(
         "--with",
         dest="beside",
-        choices=others or (AGENT, KINSHIP),
+        type=kind_or_version(others),
+        metavar="|".join([*others, "CHECKOUT"]),
         action="append",
         default=[],
         help="real members that go through the same",

@@ -13,7 +13,7 @@ from lab.distance import HERE, Distance
 from lab.fabric import Fabric
 from lab.leftovers import new_home
 from lab.loopback import network_at
-from lab.members import AGENT, NODE, Member
+from lab.members import KINSHIP, Member
 from lab.walls import Walls
 
 PATIENCE_S = 120.0
@@ -237,4 +237,4 @@ def verdicts(
 
 def can_say(kind: str) -> bool:
     """Whether members of *kind* are also used for messages here."""
-    return kind in (NODE, AGENT)
+    return kind != KINSHIP

@@ -1,5 +1,8 @@
 """
-The three kinds of members that run side by side: how each is started and listened to.
+The kinds of members that run side by side: how each is started and listened to.
+
+Beside the three that have a name, another version of gossipchat is a kind: the path of
+its checkout, in which ``make run`` has made a ``.venv``.
 """
 
 import json
@@ -16,6 +19,16 @@ BIN = Path(sys.executable).parent
 PORT = 7946
 RPC = 7373
 """Of agents."""
+
+
+def is_node(kind: str) -> bool:
+    """Whether that is gossipchat, of this version or another."""
+    return kind not in (AGENT, KINSHIP)
+
+
+def programs_of(kind: str) -> Path:
+    """The folder with the commands of that version of gossipchat."""
+    return BIN if kind == NODE else Path(kind, ".venv", "bin").absolute()
 
 
 class Member:
@@ -65,9 +78,11 @@ class Member:
 
     def start(self, seed: str) -> None:
         """Start the process; it joins by *seed*, if that is not empty."""
-        command = {NODE: self._node, AGENT: self._agent, KINSHIP: self._kinship}
+        command = {AGENT: self._agent, KINSHIP: self._kinship}.get(
+            self.kind, self._node
+        )
         output = subprocess.PIPE if self.kind == KINSHIP else None
-        line = command[self.kind](seed)
+        line = command(seed)
         with (self.home / f"{self.name}.log").open("ab") as log:
             self._process = self.machine.start(line, log, self.home, output)
 
@@ -78,7 +93,7 @@ class Member:
             log = (self.home / f"{self.name}.log").read_text(errors="replace")
             raise RuntimeError(f"{self.name} has ended: {log[-2000:]}")
         try:
-            if self.kind == NODE:
+            if is_node(self.kind):
                 return NodeChannel(self.data, self.listens)
             if self.kind == AGENT:
                 return AgentChannel(self.machine.connect(RPC), self.listens)
@@ -98,7 +113,7 @@ class Member:
             self._write_keyring()
         else:
             plain.append("--open")
-        return [str(BIN / "gossipchat"), "node", *own, *plain, *join]
+        return [str(programs_of(self.kind) / "gossipchat"), "node", *own, *plain, *join]
 
     def _write_keyring(self) -> None:
         self.data.mkdir(mode=0o700, exist_ok=True)

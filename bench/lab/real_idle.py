@@ -2,7 +2,7 @@
 What idle members cost as processes: processor, memory, and what their cards count.
 
 Nodes and agents may be half and half in one cluster; kinship's members, whose protocol
-nobody else speaks, are always in one of their own.
+nobody else speaks, are always in one of their own, and so are those of another version.
 """
 
 import json
@@ -22,7 +22,7 @@ from lab.distance import Distance
 from lab.fabric import Counted
 from lab.leftovers import new_home
 from lab.loopback import network_at
-from lab.members import AGENT, BIN, KINSHIP, NODE, Member
+from lab.members import AGENT, KINSHIP, NODE, Member, programs_of
 from lab.paper import table
 from lab.progress import Progress
 
@@ -55,7 +55,7 @@ class IdleMember(Member):
             rows = json.loads(said)["members"] if said else []
             return sum(row["status"] == "alive" for row in rows)
         where = ("status", "--json", "--data", str(self.data))
-        said = self.machine.ask(str(BIN / "gossipchat"), *where)
+        said = self.machine.ask(str(programs_of(self.kind) / "gossipchat"), *where)
         return int(json.loads(said)["members"]["alive"]) if said else 0
 
     def _told_alive(self) -> int:
@@ -133,7 +133,7 @@ def run(
 
 def clusters_of(kinds: Sequence[str], apart: bool) -> list[list[str]]:
     """Which of *kinds* are in one cluster."""
-    together = [] if apart else [kind for kind in kinds if kind != KINSHIP]
+    together = [] if apart else [kind for kind in kinds if kind in (NODE, AGENT)]
     return [
         *filter(None, [together]),
         *([kind] for kind in kinds if kind not in together),

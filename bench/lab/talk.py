@@ -14,7 +14,7 @@ from gossipchat.faces.socket.client import connect
 from lab.cluster import Cluster, Line
 from lab.fabric import Counted
 from lab.host import stolen_since, ticks
-from lab.members import NODE, Member
+from lab.members import Member, is_node
 
 TEXT_BYTES = 64
 NUMBER_DIGITS = 10
@@ -211,7 +211,7 @@ class Talking:
 
     def _counts(self) -> tuple[int, int]:
         """Runs taken and runs that were there already, of all nodes."""
-        if self._cluster.kind != NODE:
+        if not is_node(self._cluster.kind):
             return 0, 0
         counts = [self._status(member)["counts"] for member in self._cluster.members]
         return (
@@ -220,7 +220,7 @@ class Talking:
         )
 
     def _entries(self) -> int | None:
-        if self._cluster.kind != NODE:
+        if not is_node(self._cluster.kind):
             return None
         return int(self._status(self._cluster.members[0])["entries"])
 

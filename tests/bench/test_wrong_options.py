@@ -37,6 +37,8 @@ WRONG = {
     "broadcast --real --delay 1 --jitter 2": "--jitter: at most as much as --delay",
     "idle --keyed": "--apart and --keyed are of real members: say --real as well",
     "idle --with serf": "--with and --only are of real members: say --real as well",
+    "idle --real --with consul": "'consul' is not serf or kinship or a checkout of ",
+    "start --with serf": "'serf' is not a checkout of gossipchat with its .venv",
     "idle --delay slow": "argument --delay: 'slow' is not a number",
 }
 
