@@ -278,10 +278,11 @@ def _reached(
 
 def ping_old_suspect(state: MembershipState, now: float) -> list[Effect]:
     """Once a period: ping a suspect of long, whose refutation we may have missed."""
-    since = now - 2 * state.config.quorum_window
-    for entry in state.members.suspects.values():
+    since, suspects = now - 2 * state.config.quorum_window, state.members.suspects
+    for entry in suspects.values():
         is_old = entry.changed <= since and entry.name not in state.quorum_checks
         if is_old and _has_quorum(state, entry):
+            suspects[entry.name] = suspects.pop(entry.name)  # its next turn comes last
             return [ping_suspect(state, entry)]
     return []
 
@@ -345,7 +346,8 @@ def ask_the_living(
     if state.asked_this_second > MOST_ASKED:
         return []
     state.members.probe_soon(entry.name)
-    return [ping_suspect(state, entry)]
+    suspicion = Suspect(incarnation, entry.name, state.us.name)
+    return [entry.packet(state.ping(entry.name), suspicion)]
 
 
 def _begin_death_check(
@@ -472,7 +474,7 @@ def hear_verify(
     if entry is None or entry.incarnation != asked.incarnation:
         return _answer(asker, gone=False)
     if not _can_be_checked(state, entry):
-        return _answer(asker, gone=entry.state is State.DEAD)
+        return _answer(asker, gone=entry.ended)
     effects = _begin_process_check(state, entry, now)
     check = state.process_checks.get(entry.name)
     if check is None or check.gone:

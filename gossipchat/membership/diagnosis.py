@@ -75,9 +75,11 @@ def readable(state: MembershipState, source: Address) -> list[Effect]:
 
 def held_dead(state: MembershipState, now: float) -> list[Effect]:
     """We have refuted our death. If that recurs, others hear us but don't reach us."""
-    times = state.symptoms.held_dead = (*state.symptoms.held_dead, now)[-SIGNS:]
-    if len(times) < SIGNS or now - times[0] > HELD_DEAD_WITHIN:
+    symptoms = state.symptoms
+    times = symptoms.held_dead = (*symptoms.held_dead, now)[-SIGNS:]
+    if symptoms.unreached or len(times) < SIGNS or now - times[0] > HELD_DEAD_WITHIN:
         return []
+    symptoms.unreached = True
     what = (
         f"others hold it dead again and again: can they reach {state.us.address}, by"
         " UDP and TCP? If that is not its address for them, start it with --advertise"
@@ -88,9 +90,10 @@ def held_dead(state: MembershipState, now: float) -> list[Effect]:
 
 def trust_address_again(state: MembershipState, now: float) -> list[Effect]:
     """End that warning if nobody has held us dead for a while."""
-    if now - max(state.symptoms.held_dead, default=now) <= HELD_DEAD_WITHIN:
+    symptoms = state.symptoms
+    if not symptoms.unreached or now - symptoms.held_dead[-1] <= HELD_DEAD_WITHIN:
         return []
-    state.symptoms.held_dead = ()
+    symptoms.unreached = False
     return [Notify(WarningOver(state.us.name, "address"))]
 
 

@@ -161,7 +161,6 @@ def pinged_by(
 
 def returned(state: MembershipState, name: NodeName, now: float) -> list[Effect]:
     """*name* has refuted its death by itself: one of the living compares with it."""
-    state.healing.returned.put(name, now)
     entry = state.members.get(name)
     is_due = state.config.heal and now >= state.healing.compared + REPEAT_AFTER
     if not (is_due and entry and entry.key and _is_ours(state, entry)):

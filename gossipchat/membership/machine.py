@@ -280,18 +280,25 @@ class Membership:
                 return self._follow(stream, now)
             case Check():
                 return death.tcp_failed(state, stream, refused=False)
-            case ExchangeStream(purpose, address):
-                if purpose is Purpose.JOIN:
-                    return push_pull.join_answered(state, address, answer, now)
-                if not isinstance(answer, PushPull):
-                    return [Count("exchanges.refused")]
-                if purpose is Purpose.HEAL:
-                    return heal.compared(state, answer, now)
-                if purpose is Purpose.SECOND_LOOK:
-                    then = partial(push_pull.look_again, state, state.members.count)
-                    return push_pull.merge(state, answer, now, then)
-                return push_pull.merge(state, answer, now)
+            case ExchangeStream(Purpose.JOIN, address):
+                return push_pull.join_answered(state, address, answer, now)
+            case ExchangeStream(purpose):
+                effects = self._exchanged(purpose, answer, now)
+                if purpose is Purpose.RECONNECT:
+                    effects += heal.try_next_remembered(state)
+                return effects
         return []
+
+    def _exchanged(self, purpose: Purpose, answer: Message, now: float) -> list[Effect]:
+        state = self.state
+        if not isinstance(answer, PushPull):
+            return [Count("exchanges.refused")]
+        if purpose is Purpose.HEAL:
+            return heal.compared(state, answer, now)
+        if purpose is Purpose.SECOND_LOOK:
+            then = partial(push_pull.look_again, state, state.members.count)
+            return push_pull.merge(state, answer, now, then)
+        return push_pull.merge(state, answer, now)
 
     def _stream_failed(self, event: events.StreamFailed, now: float) -> list[Effect]:
         state = self.state

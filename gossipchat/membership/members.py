@@ -84,7 +84,7 @@ class MemberRecord(Struct, eq=False):
     listed: bool = False
     """Whether SWIM's table has it; otherwise it is only remembered, as dead."""
     met: float = NEVER
-    """When it was first heard of, in this life of ours."""
+    """When it was first heard of; ``NEVER``: before this process started."""
     stored: float = 0.0
     """When ``RememberMember`` was last said of it."""
     ended: bool = False
@@ -196,7 +196,7 @@ class Members:
         self._long_dead: list[MemberRecord] = []
         self._sorted_dead = NEVER
         self.suspects: dict[NodeName, MemberRecord] = {}
-        """All who are suspected, the one of longest first."""
+        """All who are suspected."""
         us.listed = True
 
     def __len__(self) -> int:

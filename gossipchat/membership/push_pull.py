@@ -180,7 +180,7 @@ def _merge_node(state: MembershipState, node: NodeState, now: float) -> list[Eff
     other = entry if entry is not state.us else None
     if other and other.lives and key_in(node.meta, name, state.label) != other.key:
         return []  # it is said of who had the name before
-    if node.state is State.LEFT:
+    if node.state is State.LEFT or (entry is state.us and node.state is State.DEAD):
         return apply_dead(state, memberlist.Dead(incarnation, name, name), now)
     if other and other.state is State.ALIVE and state.config.check_deaths:
         return ask_the_living(state, other, incarnation, now)

@@ -65,8 +65,7 @@ def refute_suspicion(
     if state.said_goodbye:
         return []
     if claim.incarnation >= us.incarnation:
-        # whom a push/pull lists as dead is a suspect by our own word, as in memberlist
-        dead = isinstance(claim, Dead) or teller is us
+        dead = isinstance(claim, Dead)
         return _refute(state, claim) + (diagnosis.held_dead(state, now) if dead else [])
     on_its_way = state.broadcasts.claims.tells(us.name)
     if on_its_way or teller is None or teller is us or not teller.lives:

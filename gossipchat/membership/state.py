@@ -224,6 +224,8 @@ class Symptoms(Struct):
     """People were told that these members seal with an unknown key."""
     held_dead: tuple[float, ...] = ()
     """When we last had to refute our own death."""
+    unreached: bool = False
+    """Whether people were told that others don't seem to reach our address."""
     alone: bool = False
     """Whether people were told that no other member is alive."""
 

@@ -93,8 +93,11 @@ def _adopt(
     moved = entry.address != claim.address
     is_new = moved or entry.key != key or not entry.lives
     is_shown = is_new or was is Status.SUSPECT or entry.tags != tags
+    if was is Status.DEAD and entry.incarnation:  # not just one that the disk knew
+        state.healing.returned.put(entry.name, now)
     if not entry.lives:
         entry.serf_status = SerfStatus.ALIVE
+        state.forgotten.pop(entry.name, None)
     if was is None and (intent := state.serf.recent_intent(entry.name, now)):
         entry.status_ltime = intent.ltime
         if isinstance(intent, LeaveIntent):

@@ -226,6 +226,15 @@ def test_four_check_each_suspicion_and_the_others_ask_only_when_it_is_old() -> N
     assert len(other.advance(4).sent(Ping, to=BOB)) >= 3
 
 
+def test_old_suspects_are_pinged_in_turn() -> None:
+    names = b.crowd(3)
+    node = Driven(replace(QUORUM, probe_interval=1, max_quorums=0), answered=True)
+    node.start().meet(*b.crowd(100)).hear(*map(suspect, names))
+    node.advance(4)
+    told = node.advance(6)
+    assert all(suspect(name, by=ME) in told.sent(Suspect, to=name) for name in names)
+
+
 def test_quorum_checks_are_bounded() -> None:
     node = Checking(ME, config=replace(QUORUM, max_quorums=2))
     effects = node.hear(*(suspect(name, by=ME) for name in OTHERS))
@@ -294,14 +303,25 @@ def test_the_word_of_the_dead_counts_for_nothing() -> None:
     assert node.status(BOB) is b.DEAD
 
 
-@pytest.mark.parametrize(("incarnation", "asked"), [(1, MOST_ASKED), (0, 0)])
+def test_the_word_of_those_who_were_only_remembered_counts() -> None:
+    """Our own restart was no cut."""
+    eve = events.RememberMember(EVE, b.address_of(EVE))
+    node = Driven(ASKS_FIRST, remembered=(eve,)).start(BOB, EVE)
+    node.hear(dead(BOB))
+    assert node.status(BOB) is b.DEAD
+
+
+@pytest.mark.parametrize(
+    ("incarnation", "asked"), [(7, MOST_ASKED), (1, MOST_ASKED), (0, 0)]
+)
 def test_who_is_dead_in_a_push_pull_is_only_asked(incarnation: int, asked: int) -> None:
-    """Some in a second, each once; nobody who has refuted that already."""
+    """To refute just that. Some in a second, each once; nobody who has done so."""
     node = Driven(ASKS_FIRST).start(*b.crowd(30))
     for name in sorted(b.crowd(30) * 2):
         node.push(b.listed(name, memberlist.State.DEAD, incarnation))
     told = node.effects.sent(Suspect)
     assert len(told) == len(set(told)) == asked and not node.effects.changes()
+    assert all(one.incarnation == incarnation for one in told)
 
 
 # --- The proof.
@@ -400,6 +420,14 @@ def test_who_is_asked_checks_that_incarnation(incarnation: int, gone: bool) -> N
         node.feed(StreamFailed(dial.stream, "refused", refused=True))
     assert node.status_after(0.2) is b.ALIVE
     assert SendOverLinks(Verified(NONCE, gone), (KEYS[EVE],)) in node.effects
+
+
+def test_a_death_that_was_only_heard_of_proves_nothing() -> None:
+    node, asked = linked(*OTHERS), FrameHeard(KEYS[EVE], Verify(NONCE, BOB, 1))
+    node.hear(dead())
+    assert node.feed(asked).framed(Verified) == [Verified(NONCE, gone=False)]
+    node.feed(FrameHeard(KEYS["ann"], ENDED))
+    assert node.feed(asked).framed(Verified) == [Verified(NONCE, gone=True)]
 
 
 def test_a_proven_death_is_believed_and_told_on() -> None:

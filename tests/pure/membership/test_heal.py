@@ -56,6 +56,14 @@ def test_they_are_pinged_long_after_they_are_listed_no_more(here: bool) -> None:
     assert not node.advance(10).sent(Ping)
 
 
+def test_who_came_back_and_has_left_since_is_not_looked_for() -> None:
+    soon = replace(HEALS, dead_timeout=60.0, left_timeout=60.0, reap_interval=15.0)
+    node = without_bob(config=soon)
+    node.advance(120)
+    node.hear(alive(BOB, 2, b.proven(BOB)), dead(BOB, 2, by=BOB))
+    assert node.status_after(120) is None and not node.advance(10).sent(Ping)
+
+
 def test_who_answers_is_asked_by_name_and_then_greeted() -> None:
     """Another node may live there by now. Our incarnation rises once for each cut."""
     node = without_bob()
@@ -140,14 +148,23 @@ def old(name: str, left: bool = False) -> events.RememberMember:
     return events.RememberMember(NodeName(name), b.address_of(name), left=left)
 
 
-def test_after_a_start_all_that_are_remembered_are_tried_in_turn() -> None:
-    """In random order, one at a time, until one answers."""
+@pytest.mark.parametrize("answer", [None, memberlist.Err("no"), PushPull(True, ())])
+def test_after_a_start_all_that_are_remembered_are_tried_in_turn(
+    answer: memberlist.Message | None,
+) -> None:
+    """In random order, one at a time, until one tells of somebody alive."""
     names = ["a", "b", "c"]
     node = Driven(b.quiet(), remembered=tuple(old(name) for name in names))
     tried = node.feed(Started()).of(OpenStream)
     for number in (1, 2, 3):
         assert len(tried) == number
-        tried += node.feed(events.StreamFailed(tried[-1].stream, "")).of(OpenStream)
+        stream = tried[-1].stream
+        end = (
+            StreamAnswered(stream, answer)
+            if answer
+            else events.StreamFailed(stream, "")
+        )
+        tried += node.feed(end).of(OpenStream)
     assert sorted(stream.to for stream in tried) == sorted(map(b.address_of, names))
 
 

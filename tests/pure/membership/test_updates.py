@@ -302,19 +302,22 @@ def test_who_comes_to_another_address_tells_it_under_a_new_incarnation() -> None
     assert node.feed(events.AddressChanged(there)) == []
 
 
-def held_dead(pause: float, times: int) -> Driven:
+def held_dead(pause: float, times: int, held: State = State.DEAD) -> Driven:
     """Told so by push/pulls, with *pause* seconds between them, and refuting it."""
     node = Driven(answered=True).start(BOB)
     for _ in range(times):
         node.advance(pause)
-        node.hear(suspect(ME, node.incarnation(ME) or 0, by=ME))
+        node.push(b.listed(ME, held, node.incarnation(ME) or 0))
     return node
 
 
 def test_who_is_held_dead_again_and_again_is_told_which_address_to_look_at() -> None:
     """Now and then is no reason: a process may freeze, and a network may fail."""
-    assert not b.Effects(held_dead(15, 2).effects + held_dead(90, 5).effects).warnings()
-    node = held_dead(15, times=3)
+    for node in held_dead(15, 2), held_dead(90, 5), held_dead(15, 5, State.SUSPECT):
+        assert not node.effects.warnings() and not node.advance(180).notified(
+            WarningOver
+        )
+    node = held_dead(15, times=5)
     (what,) = node.effects.warnings()
     assert str(b.MY_ADDRESS) in what and "--advertise" in what
     assert node.advance(180).notified(WarningOver) == [WarningOver(ME, "address")]
