@@ -16,4 +16,5 @@ A *proof* shows that a process has ended. A *helper* relays SWIM's ping-req.
 A member *with an identity* is a gossipchat node; an *agent* is Serf's own. A *link* is
 a TLS connection between two such nodes, of which replication keeps a few. A *cut* is a
 network partition. The *ring* is the alive members in the order of their names' hashes.
+A member *lives* while it is alive or suspected.
 """

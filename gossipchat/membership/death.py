@@ -37,7 +37,7 @@ from gossipchat.membership.state import (
 )
 from gossipchat.membership.updates import apply_dead, apply_suspect
 from gossipchat.types import AuthorKey, NodeName
-from gossipchat.wire.frames import NONCE_BYTES, Told, Verified, Verify
+from gossipchat.wire.frames import NONCE_BYTES, Claims, Verified, Verify
 from gossipchat.wire.memberlist import Dead, State, Suspect, encode
 
 
@@ -121,9 +121,11 @@ def check_answered(state: MembershipState, check: Check) -> list[Effect]:
 
 def tcp_failed(state: MembershipState, check: Check, refused: bool) -> list[Effect]:
     """The TCP ping of *check* got no ack; *refused*: nothing listens there."""
-    check.silent_by_tcp = True
+    if isinstance(check, QuorumCheck):
+        check.silent_by_tcp = True
     if not isinstance(check, ProcessCheck):
         return []
+    check.refused = refused
     return _ask_others(state, check) if refused else _no_proof(state, check)
 
 
@@ -199,7 +201,7 @@ def _is_dead(state: MembershipState, check: QuorumCheck) -> bool:
     """
     The suspect is dead when it has answered neither pings, nor helpers, nor TCP, while
     other members have answered us; and when another member suspects it, too, or its
-    time to refute is over. With no other member left, silence is enough.
+    time to refute is over. If we suspect all other members too, silence is enough.
     """
     tried = check.pings >= TRIES and (check.silent_by_tcp or not state.config.tcp_pings)
     if check.answered or not tried:
@@ -246,23 +248,24 @@ def _tell_quorum(
     shows that we are not cut off; where they are too few, other members stand in.
 
     While none at all answers, they become suspects too, so that a node that is cut off
-    notices within seconds. It spreads no suspicions then: they would reach the others
-    when the cut ends, and all would be busy checking and refuting them.
+    notices within seconds. It does not spread these suspicions: they would reach the
+    others when the cut ends, and all would be busy checking and refuting them.
     """
     members, effects = state.members, list[Effect]()
-    for one in members.named(() if check.reached else check.pinged):
-        if check.pinged[one.name] > TRIES and one.state is State.ALIVE:
+    for one in members.named(check.pinged):
+        is_silent = check.pinged[one.name] > TRIES and one.state is State.ALIVE
+        if is_silent and not check.reached:
             effects += apply_suspect(state, state.suspicion_of(one), now)
             state.broadcasts.claims.drop(one.name)
             state.cut_off = True
-    told = [one for one in members.named(check.suspected_by) if one.key]
-    told += _quorum_of(state, entry)
-    others = {one.name: one for one in told if one is not state.us}
+    checking = [one for one in members.named(check.suspected_by) if one.key]
+    checking += _quorum_of(state, entry)
+    others = {one.name: one for one in checking if one is not state.us}
     if len(others.keys() | check.reached) < MUST_REACH:
         others |= {one.name: one for one in members.choose_alive(MUST_REACH)}
     suspicion = () if state.cut_off else (state.suspicion_of(entry),)
     for name, one in others.items():
-        if not check.reached.get(name):
+        if name not in check.informed:
             check.pinged[name] += 1
             ping = state.ping(name, on_ack(_reached, check, name, bool(suspicion)))
             effects.append(one.packet(ping, *suspicion))
@@ -272,7 +275,10 @@ def _tell_quorum(
 def _reached(
     state: MembershipState, check: QuorumCheck, name: NodeName, told: bool, now: float
 ) -> list[Effect]:
-    check.reached[name], state.cut_off = told, False
+    state.cut_off = False
+    check.reached.add(name)
+    if told:
+        check.informed.add(name)
     return []
 
 
@@ -314,7 +320,7 @@ def hear_dead(state: MembershipState, claim: Dead, now: float) -> list[Effect]:
         return []
     effects: list[Effect] = []
     if entry.state is State.ALIVE:
-        effects += ask_the_living(state, entry, claim.incarnation, now)
+        effects += ping_accused(state, entry, claim.incarnation, now)
         teller = state.members.get(claim.by)
         just_back = state.healing.returned.within(claim.by, DISTRUST_FOR, now)
         if teller and (just_back or not teller.lives):  # it was cut off itself
@@ -333,10 +339,10 @@ def hear_dead(state: MembershipState, claim: Dead, now: float) -> list[Effect]:
     return effects + _begin_death_check(state, entry, claim, now)
 
 
-def ask_the_living(
+def ping_accused(
     state: MembershipState, entry: MemberRecord, incarnation: int, now: float
 ) -> list[Effect]:
-    """Ping *entry*, which is alive to us, and let it refute what is said of it."""
+    """*entry* is alive to us, and said to be dead at *incarnation*: let it refute."""
     is_over = incarnation < entry.incarnation
     if is_over or not state.lately.allows(("asked", entry.name), 1.0, now):
         return []
@@ -393,7 +399,7 @@ def _ping_or_believe(
 # can be asked. A firewall that rejects between two members must kill neither.
 
 PINGS_TAKE = 0.15
-"""Seconds in which a living process answers one of the two pings."""
+"""Seconds for an ack or a refusal. Members farther away are left to the quorum."""
 OTHERS_TAKE = 0.5
 """Seconds from the hint until those who were asked must have answered."""
 WITNESSES = 4
@@ -417,7 +423,7 @@ def process_may_be_gone(
     if check is None or check.nonce:
         return effects
     check.nonce = state.chance.randbytes(NONCE_BYTES)
-    return _ask_others(state, check) if check.silent_by_tcp else effects
+    return _ask_others(state, check) if check.refused else effects
 
 
 def _can_be_checked(state: MembershipState, entry: MemberRecord) -> bool:
@@ -432,22 +438,32 @@ def _begin_process_check(
     if len(state.process_checks) >= MOST_PROCESS_CHECKS:
         return [Count("proof.full")]
     check = state.process_checks[entry.name] = ProcessCheck.of(entry, now)
-    pinged = _prove(state, check, now)
+    pinged = _ping_twice(state, check, now)
     return [Count("proof.tests"), *pinged, probe.ping_by_tcp(state, check, OTHERS_TAKE)]
 
 
-def _prove(state: MembershipState, check: ProcessCheck, now: float) -> list[Effect]:
-    """In turn: the two pings, our own finding, and the end of the wait for others."""
+def _ping_twice(
+    state: MembershipState, check: ProcessCheck, now: float
+) -> list[Effect]:
+    """If no ack has come then and we were refused, we have found the process gone."""
     if state.process_checks.get(check.name) is not check:
         return []
     if check.pings < 2:
-        return [probe.ping_directly(state, check), after(PINGS_TAKE / 2, _prove, check)]
-    if check.gone or not check.silent_by_tcp:
-        return _conclude(state, check, NEEDED, now) or _no_proof(state, check)
+        again = after(PINGS_TAKE / 2, _ping_twice, check)
+        return [probe.ping_directly(state, check), again]
+    if not check.refused:
+        return _no_proof(state, check)
     answers = _answer(check.askers, gone=True)
     check.gone, check.askers = True, {}
-    again = after(OTHERS_TAKE - PINGS_TAKE, _prove, check)
-    return [*answers, *_conclude(state, check, len(check.asked), now), again]
+    waited = after(OTHERS_TAKE - PINGS_TAKE, _end_wait, check)
+    return [*answers, *_conclude(state, check, len(check.asked), now), waited]
+
+
+def _end_wait(state: MembershipState, check: ProcessCheck, now: float) -> list[Effect]:
+    """Not all whom we asked have answered in time: ``NEEDED`` will do."""
+    if state.process_checks.get(check.name) is not check:
+        return []
+    return _conclude(state, check, NEEDED, now) or _no_proof(state, check)
 
 
 def _ask_others(state: MembershipState, check: ProcessCheck) -> list[Effect]:
@@ -511,12 +527,12 @@ def _conclude(
     if not (entry and entry.lives and (entry.address, entry.incarnation) == checked):
         return []
     claim = state.death_of(entry)
-    told = SendOverLinks(Told((encode(claim),)))
+    told = SendOverLinks(Claims((encode(claim),)))
     return [Count("proof.dead"), *apply_dead(state, claim, now, proven=True), told]
 
 
 def _no_proof(state: MembershipState, check: ProcessCheck) -> list[Effect]:
-    """End *check*. If the member was silent, it is probed next."""
+    """End *check*. If the member was silent, it is probed soon."""
     if state.process_checks.get(check.name) is not check:
         return []
     del state.process_checks[check.name]
@@ -534,8 +550,8 @@ def hear_proven(
     """
     entry = state.members.get(claim.node)
     if entry is not None and entry.key in state.links and entry.lives:
-        return ask_the_living(state, entry, claim.incarnation, now)
+        return ping_accused(state, entry, claim.incarnation, now)
     effects = apply_dead(state, claim, now, proven=True)
     if effects and entry and entry.ended and entry.incarnation == claim.incarnation:
-        effects.append(SendOverLinks(Told((encode(claim),)), but=peer))
+        effects.append(SendOverLinks(Claims((encode(claim),)), but=peer))
     return effects

@@ -14,9 +14,9 @@ def begin_to_tell(state: MembershipState, urgent: bool, now: float) -> list[Effe
     """
     Something new is queued: begin to tick, not in step with others.
 
-    What is *urgent*, a death or its denial, is told at once, between the ticks: most of
-    a cluster hears it within a few round trips, and the ticks reach the rest. In
-    memberlist each hop waits for a tick.
+    What is *urgent*, that another member has died or refuted a suspicion, is told at
+    once, between the ticks: most of a cluster hears it within a few round trips, and
+    the ticks reach the rest. In memberlist each hop waits for a tick.
     """
     if urgent and state.config.tell_deaths_at_once:
         return _tell_a_few(state, now)

@@ -11,7 +11,7 @@ find that out one by one. Here they are told all at once:
 2. **Comparison.** One push/pull with it shows who is alive to one side only.
 3. **Naming.** Those are named in a ``Heal``, which floods over the links of both sides.
    Each one named raises its incarnation.
-4. **Claims.** The new incarnations flood over the links too, in ``Told``: a hundred
+4. **Claims.** The new incarnations flood over the links too, in ``Claims``: a hundred
    to a frame, where a packet of gossip has five.
 
 Both floods end as gossip does: a node passes on only what is news to it. So it does not
@@ -34,7 +34,7 @@ from gossipchat.membership.state import MembershipState, after, on_ack
 from gossipchat.membership.updates import apply_alive
 from gossipchat.types import Address, AuthorKey, NodeName, batched
 from gossipchat.wire import frames, memberlist
-from gossipchat.wire.frames import Heal, Told
+from gossipchat.wire.frames import Claims, Heal
 from gossipchat.wire.memberlist import NO_NAME, Ping, PushPull, State, encode
 
 NEWLY_DEAD = 16
@@ -75,7 +75,7 @@ def ping_a_dead_member(state: MembershipState, now: float) -> list[Effect]:
     if int(healing.turns) == turn:
         return []
     dead = [(one.changed, one.name, one.address) for one in dead_members(state)]
-    for name, (address, since) in state.forgotten.items():
+    for name, (address, since) in state.last_addresses.items():
         unknown = state.members.get(name) is None and address != state.us.address
         if unknown and now - since <= RECONNECT_MEMORY:
             dead.append((since, name, address))
@@ -160,12 +160,12 @@ def pinged_by(
 
 
 def returned(state: MembershipState, name: NodeName, now: float) -> list[Effect]:
-    """*name* has refuted its death by itself: one of the living compares with it."""
+    """*name* is alive again, after a restart or a cut: one member compares with it."""
     entry = state.members.get(name)
     is_due = state.config.heal and now >= state.healing.compared + REPEAT_AFTER
     if not (is_due and entry and entry.key and _is_ours(state, entry)):
         return []
-    effects = [*_cut_is_over(state, now), WantLink(entry.key, entry.address)]
+    effects = [*_cut_may_be_over(state, now), WantLink(entry.key, entry.address)]
     return effects + _compare(state, entry.address, Purpose.HEAL, now)
 
 
@@ -183,7 +183,7 @@ def _contact(
         return []
     if not state.config.heal:
         return [exchange(state, address, Purpose.RECONNECT)]
-    effects: list[Effect] = [Count("heals.contacts"), *_cut_is_over(state, now)]
+    effects: list[Effect] = [Count("heals.contacts"), *_cut_may_be_over(state, now)]
     if entry is None or healing.raised <= entry.changed:  # once for each cut
         healing.raised = now
         effects += raise_incarnation(state)
@@ -199,10 +199,10 @@ def _contact(
     return effects + _compare(state, address, Purpose.HEAL, now)
 
 
-def _cut_is_over(state: MembershipState, now: float) -> list[Effect]:
+def _cut_may_be_over(state: MembershipState, now: float) -> list[Effect]:
     """
-    Suspicions and deaths that wait to be gossiped are dropped. All suspects have their
-    whole time to refute again, and up to ``MOST_ASKED`` of them are pinged.
+    Suspicions and deaths that wait to be gossiped are dropped, and SWIM's timers begin
+    anew. Running checks go on: their pings get through now. Some suspects are pinged.
     """
     if now < state.healing.began + REPEAT_AFTER:
         return []
@@ -273,20 +273,20 @@ def hear_heal(
         entry = state.members.get(name)
         if entry is None or entry.is_leap(above):
             continue
-        if above > entry.named_above or now >= entry.named_at + NAMED_FOR:
-            entry.named_above, entry.named_at = above, now
+        if above > entry.must_beat or now >= entry.named_at + NAMED_FOR:
+            entry.must_beat, entry.named_at = above, now
             news[name] = above
     if not news or not state.config.heal:
         return []
     healing.compared = now  # one member's comparison serves all
-    effects: list[Effect] = [Count("heals", len(news)), *_cut_is_over(state, now)]
+    effects: list[Effect] = [Count("heals", len(news)), *_cut_may_be_over(state, now)]
     healing.names_to_tell |= dict.fromkeys(news, peer)
     for entry in state.members.named(news):
-        if entry.incarnation > entry.named_above:  # already raised: repeat its claim
+        if entry.incarnation > entry.must_beat:  # already raised: repeat its claim
             healing.claims_to_tell[entry.name] = None
         elif entry is state.us:
             healing.raised = now
-            effects += raise_incarnation(state, entry.named_above)
+            effects += raise_incarnation(state, entry.must_beat)
     return effects if healing.gathering else effects + _flood(state, now)
 
 
@@ -322,11 +322,11 @@ def _flood(state: MembershipState, now: float) -> list[Effect]:
 
 def _frames(
     named: Iterable[MemberRecord], claiming: Iterable[MemberRecord]
-) -> list[Heal | Told]:
-    rows = [(entry.name, entry.named_above) for entry in named]
+) -> list[Heal | Claims]:
+    rows = [(entry.name, entry.must_beat) for entry in named]
     claims = [encode(one.as_alive()) for one in claiming if one.state is State.ALIVE]
     heals = map(Heal, batched(rows, frames.MAX_NAMED))
-    return [*heals, *map(Told, batched(claims, frames.MAX_TOLD))]
+    return [*heals, *map(Claims, batched(claims, frames.MAX_CLAIMS))]
 
 
 # --- 4. claims ------------------------------------------------------------------------
@@ -343,12 +343,12 @@ def pass_claims_on(
     return [] if healing.gathering else _flood(state, now)
 
 
-def hear_told(
-    state: MembershipState, peer: AuthorKey, told: Told, now: float
+def hear_claims(
+    state: MembershipState, peer: AuthorKey, frame: Claims, now: float
 ) -> list[Effect]:
     """*peer* says what it knows: who lives, or that a death is proven."""
     effects: list[Effect] = []
-    for body in told.messages:
+    for body in frame.messages:
         try:
             match memberlist.decode(body):
                 case memberlist.Alive() as alive:
@@ -356,5 +356,5 @@ def hear_told(
                 case memberlist.Dead() as dead:
                     effects += hear_proven(state, peer, dead, now)
         except DecodeError:
-            effects.append(Count("dropped.told"))
+            effects.append(Count("dropped.claim"))
     return effects

@@ -162,7 +162,7 @@ class Membership:
         """Gossip what is *told*, and send it over links, but not back to its source."""
         source, urgent = None, any(queued.urgent for queued in told)
         match event:
-            case events.FrameHeard(peer, frames.Told()):
+            case events.FrameHeard(peer, frames.Claims()):
                 source = peer
         about = [queued.about for queued in told if queued.about is not None]
         flooded = heal.pass_claims_on(self.state, about, source, now)
@@ -318,8 +318,8 @@ class Membership:
         match frame:
             case frames.Heal():
                 return heal.hear_heal(state, peer, frame.named, now)
-            case frames.Told():
-                return heal.hear_told(state, peer, frame, now)
+            case frames.Claims():
+                return heal.hear_claims(state, peer, frame, now)
             case frames.Verify():
                 return death.hear_verify(state, peer, frame, now)
             case frames.Verified():

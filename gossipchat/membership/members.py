@@ -81,7 +81,7 @@ class MemberRecord(Struct, eq=False):
     serf_status: SerfStatus = SerfStatus.FAILED
     status_ltime: int = 0
     """Lamport time of the newest intent about it."""
-    listed: bool = False
+    in_table: bool = False
     """Whether SWIM's table has it; otherwise it is only remembered, as dead."""
     met: float = NEVER
     """When it was first heard of; ``NEVER``: before this process started."""
@@ -89,7 +89,7 @@ class MemberRecord(Struct, eq=False):
     """When ``RememberMember`` was last said of it."""
     ended: bool = False
     """Its death is proven (see ``death``)."""
-    named_above: int = 0
+    must_beat: int = 0
     """The incarnation that a ``Heal`` last told it to beat (see ``heal``)."""
     named_at: float = NEVER
     """When that was."""
@@ -156,7 +156,7 @@ class MemberRecord(Struct, eq=False):
         """Whether *node*, from a push/pull, is alive and says nothing new."""
         old = node.state is State.ALIVE and node.incarnation <= self.incarnation
         same = self.address == node.address and self.vsn == node.vsn
-        return old and same and self.listed
+        return old and same and self.in_table
 
     @classmethod
     def of(cls, me: LocalNode) -> MemberRecord:
@@ -179,9 +179,9 @@ class Members:
     """
     All members by name, this node included, and whose turn it is to be probed.
 
-    *Listed* members are SWIM's: counted, probed, exchanged. The others are dead
+    Those in SWIM's *table* are counted, probed and exchanged. The others are dead
     for so long that SWIM has forgotten them, and are remembered for Serf's day.
-    After that only their addresses are kept (``MembershipState.forgotten``).
+    After that only their addresses are kept (``MembershipState.last_addresses``).
     """
 
     def __init__(self, us: MemberRecord, chance: Random) -> None:
@@ -197,14 +197,14 @@ class Members:
         self._sorted_dead = NEVER
         self.suspects: dict[NodeName, MemberRecord] = {}
         """All who are suspected."""
-        us.listed = True
+        us.in_table = True
 
     def __len__(self) -> int:
-        """How many are listed: the n of all formulas."""
+        """How many are in the table: the n of all formulas."""
         return len(self._in_turn)
 
     def __iter__(self) -> Iterator[MemberRecord]:
-        """All, listed or remembered, in the order they came."""
+        """All, in the table or remembered, in the order they came."""
         return iter(self._all.values())
 
     def __repr__(self) -> str:
@@ -212,7 +212,7 @@ class Members:
 
     @property
     def count(self) -> int:
-        """All, listed or remembered."""
+        """All, in the table or remembered."""
         return len(self._all)
 
     @property
@@ -225,7 +225,7 @@ class Members:
         return (entry for entry in self._all.values() if entry is not self.us)
 
     def get(self, name: NodeName) -> MemberRecord | None:
-        """Listed or remembered."""
+        """In the table or remembered."""
         return self._all.get(name)
 
     def named(self, names: Iterable[NodeName]) -> list[MemberRecord]:
@@ -241,7 +241,7 @@ class Members:
         self._alive.sort(key=_place)
 
     def remember(self, entry: MemberRecord) -> None:
-        """Keep a dead member without listing it, unless its name is known already."""
+        """Keep a dead member outside the table, unless its name is known already."""
         self._all.setdefault(entry.name, entry)
 
     def change(
@@ -251,9 +251,9 @@ class Members:
         if state is not entry.state and (entry.lives or state is State.ALIVE):
             entry.changed = now
         entry.incarnation, entry.state, entry.suspicion = incarnation, state, None
-        self.list_anew(entry)
+        self.put_in_table(entry)
 
-    def list_anew(self, entry: MemberRecord) -> None:
+    def put_in_table(self, entry: MemberRecord) -> None:
         """
         Count and probe *entry* from now on. A new one gets a random turn, and nobody
         who had a turn in this pass gets a second one for its sake.
@@ -264,17 +264,17 @@ class Members:
             insort(self._alive, entry, key=_place)
         elif entry.state is State.SUSPECT:
             self.suspects[entry.name] = entry
-        if not entry.listed:
-            entry.listed, spot = True, self._chance.randrange(len(self._in_turn) + 1)
+        if not entry.in_table:
+            entry.in_table, spot = True, self._chance.randrange(len(self._in_turn) + 1)
             self._in_turn.insert(spot, entry)
             self._next += spot < self._next
 
     def forget(self, name: NodeName) -> None:
         """Keep nothing of *name*."""
         entry = self._all.pop(name, None)
-        if entry is not None and entry.listed:
+        if entry is not None and entry.in_table:
             self._take_from_living(entry)
-            entry.listed, spot = False, self._in_turn.index(entry)
+            entry.in_table, spot = False, self._in_turn.index(entry)
             del self._in_turn[spot]
             self._next -= spot < self._next
 
@@ -300,7 +300,7 @@ class Members:
         return None
 
     def probe_soon(self, name: NodeName) -> None:
-        """Let *name* have the next turn, beside the one it has in this pass."""
+        """Give *name* an extra turn: ``next_to_probe`` takes these first."""
         if len(self._soon) < FEW:
             self._soon[name] = None
 
@@ -309,7 +309,7 @@ class Members:
         The next living member in turn; None when there is none but us.
 
         Each pass visits each member once, in a new random order (SWIM, section 4.3).
-        At its end, members that had *died_by* then are unlisted.
+        At its end, members that had *died_by* then leave the table.
         """
         for name in list(self._soon):
             del self._soon[name]
@@ -318,8 +318,8 @@ class Members:
         for _ in range(2 * len(self._in_turn) + 1):
             if self._next >= len(self._in_turn):
                 for one in self._in_turn:
-                    one.listed = one.lives or one is self.us or one.changed > died_by
-                self._in_turn = [one for one in self._in_turn if one.listed]
+                    one.in_table = one.lives or one is self.us or one.changed > died_by
+                self._in_turn = [one for one in self._in_turn if one.in_table]
                 self._chance.shuffle(self._in_turn)
                 self._next = 0
             entry = self._in_turn[self._next]
@@ -346,7 +346,7 @@ class Members:
         return list(islice(fit, count))
 
     def choose(self, wanted: int, fits: Fits) -> list[MemberRecord]:
-        """Up to *wanted* random listed members that *fit*, this node never."""
+        """Up to *wanted* random members of the table that *fit*, this node never."""
         return self._choose(self._in_turn, wanted, fits)
 
     def choose_alive(

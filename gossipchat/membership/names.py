@@ -216,7 +216,7 @@ def _give_way(state: MembershipState, rival: Alive, now: float) -> list[Effect]:
         Notify(Warned(wanted, what, KIND)),
         *raise_incarnation(state),
         *apply_alive(state, rival, now),
-        _look_again(state),
+        _look_later(state),
     ]
 
 
@@ -228,7 +228,7 @@ def _look_if_free(state: MembershipState, now: float) -> list[Effect]:
     entry = state.members.get(wanted)
     if entry is None:
         return _take_back(state, now)
-    again = _look_again(state)
+    again = _look_later(state)
     if entry.lives:
         return [again]
     claim = entry.as_alive()
@@ -265,5 +265,5 @@ def _rename(
     return [Notify(changed), us.show(None, "renamed")]
 
 
-def _look_again(state: MembershipState) -> Effect:
+def _look_later(state: MembershipState) -> Effect:
     return after(RETRY * (1 + state.chance.random()), _look_if_free)

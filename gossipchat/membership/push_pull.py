@@ -15,7 +15,7 @@ from msgspec import Struct
 
 from gossipchat.effects import Count, Notify
 from gossipchat.membership import events
-from gossipchat.membership.death import ask_the_living
+from gossipchat.membership.death import ping_accused
 from gossipchat.membership.events import Effect
 from gossipchat.membership.identity import key_in
 from gossipchat.membership.members import MemberRecord
@@ -29,7 +29,7 @@ from gossipchat.types import Address, NodeName
 from gossipchat.wire import memberlist
 from gossipchat.wire.memberlist import Alive, Message, NodeState, PushPull, State
 
-FEW = 32
+SCALE_ABOVE = 32
 """Up to so many members, everybody exchanges at the interval; above, less often."""
 CATCH_UP = 6
 """In an interval, so many exchanges at most are made for being the odd one out."""
@@ -78,7 +78,7 @@ def _all_we_know(state: MembershipState, join: bool, alive_only: bool) -> PushPu
     nodes = tuple(
         NodeState(one.name, one.address, one.meta, one.incarnation, one.state, one.vsn)
         for one in state.members
-        if one.listed and (one.state is State.ALIVE or not alive_only)
+        if one.in_table and (one.state is State.ALIVE or not alive_only)
     )
     return PushPull(join, nodes, local_state(state))
 
@@ -183,7 +183,7 @@ def _merge_node(state: MembershipState, node: NodeState, now: float) -> list[Eff
     if node.state is State.LEFT or (entry is state.us and node.state is State.DEAD):
         return apply_dead(state, memberlist.Dead(incarnation, name, name), now)
     if other and other.state is State.ALIVE and state.config.check_deaths:
-        return ask_the_living(state, other, incarnation, now)
+        return ping_accused(state, other, incarnation, now)
     suspicion = memberlist.Suspect(incarnation, name, state.us.name)
     return apply_suspect(state, suspicion, now)
 
@@ -196,7 +196,9 @@ def versions_fault(state: MembershipState, theirs: PushPull) -> str | None:
     living or not, must be inside. One member outside fails the whole exchange, as it
     does in memberlist, which would refuse the same of us.
     """
-    nodes: list[MemberRecord | NodeState] = [one for one in state.members if one.listed]
+    nodes: list[MemberRecord | NodeState] = [
+        one for one in state.members if one.in_table
+    ]
     nodes += theirs.nodes
     kinds = {(one.vsn, one.state): one.name for one in nodes}
     living = [vsn for vsn, held in kinds if held is State.ALIVE]
@@ -266,7 +268,7 @@ def _told_digest_since(entry: MemberRecord, since: float) -> bool:
 
 def _interval(state: MembershipState) -> float:
     """Longer in bigger clusters, or the bytes of all push/pulls would grow with n²."""
-    scale = max(0, ceil(log2(len(state.members) / FEW))) + 1
+    scale = max(0, ceil(log2(len(state.members) / SCALE_ABOVE))) + 1
     return state.config.push_pull_interval * scale
 
 

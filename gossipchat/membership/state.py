@@ -62,7 +62,6 @@ class Check(Struct, eq=False):
     began: float
     pings: int = 0
     answered: bool = False
-    silent_by_tcp: bool = False
 
     @classmethod
     def of(cls, entry: MemberRecord, now: float, **more: Any) -> Self:
@@ -88,14 +87,17 @@ class QuorumCheck(Check, kw_only=True):
     suspected_by: dict[NodeName, None]
     overdue: bool
     """Whether the suspect's time is over, so that nobody else need suspect it."""
+    silent_by_tcp: bool = False
     undecided: bool = False
     """Whether the check has had its time without a result, and only pings on slowly."""
     helpers: set[NodeName] = part(default_factory=set)
     """These were asked to ping the suspect for us."""
     pinged: Counter[NodeName] = part(default_factory=Counter)
     """How often we have pinged other members, to see that we are not cut off."""
-    reached: dict[NodeName, bool] = part(default_factory=dict)
-    """Which of those have answered, and whether that ping carried our suspicion."""
+    reached: set[NodeName] = part(default_factory=set)
+    """Those of them that have answered."""
+    informed: set[NodeName] = part(default_factory=set)
+    """Those that have answered a ping with our suspicion."""
 
 
 class DeathCheck(Check, kw_only=True):
@@ -111,8 +113,10 @@ class ProcessCheck(Check):
 
     nonce: bytes = b""
     """It marks our question to others, and is empty if we only check for another."""
+    refused: bool = False
+    """Whether our connection was refused."""
     gone: bool = False
-    """Whether our connection was refused, and both pings had their time."""
+    """Whether both pings have had their time, too."""
     askers: dict[AuthorKey, bytes] = part(default_factory=dict)
     """These want to know what we find, each under its nonce."""
     asked: dict[AuthorKey, bool] = part(default_factory=dict)
@@ -185,7 +189,7 @@ class Healing(Struct):
     names_to_tell: dict[NodeName, AuthorKey | None] = part(default_factory=dict)
     """Who is in the next ``Heal``, and from which link we have that."""
     claims_to_tell: dict[NodeName, AuthorKey | None] = part(default_factory=dict)
-    """Who is in the next ``Told``, and from which link we have that."""
+    """Who is in the next ``Claims``, and from which link we have that."""
     gathering: bool = False
     """Whether a timer runs that will send both."""
 
@@ -256,7 +260,7 @@ class MembershipState:
 
     us: MemberRecord = field(init=False)
     members: Members = field(init=False)
-    forgotten: BoundedDict[NodeName, tuple[Address, float]] = field(init=False)
+    last_addresses: BoundedDict[NodeName, tuple[Address, float]] = field(init=False)
     """Where those were who are too long dead to be members, and when they died."""
     untried: list[Address] = field(default_factory=list)
     """Members were at these addresses before our start; we have yet to try them."""
@@ -271,7 +275,7 @@ class MembershipState:
     health: int = 0
     """Lifeguard's local health: the higher, the longer we wait before we suspect."""
     cut_off: bool = False
-    """Whether nobody answers us, so that we keep our suspicions to ourselves."""
+    """Whether nobody answers us, so that quorum checks spread no suspicions."""
     quorum_checks: dict[NodeName, QuorumCheck] = field(default_factory=dict)
     death_checks: dict[NodeName, DeathCheck] = field(default_factory=dict)
     process_checks: dict[NodeName, ProcessCheck] = field(default_factory=dict)
@@ -294,7 +298,7 @@ class MembershipState:
     def __post_init__(self, budget: int) -> None:
         self.us = MemberRecord.of(self.me)
         self.members = Members(self.us, self.chance)
-        self.forgotten = BoundedDict(self.config.max_members)
+        self.last_addresses = BoundedDict(self.config.max_members)
         self.broadcasts = Broadcasts(self.config, self.members, budget)
         self.pings = BoundedDict(4096)
         self.coordinates = Coordinates(self.chance)

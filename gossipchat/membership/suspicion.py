@@ -17,7 +17,7 @@ class Suspicion(Struct):
     """The time of one suspect, which gets shorter with each confirmation."""
 
     members: int
-    """How many were listed when it was suspected."""
+    """How many members were counted when it was suspected."""
     began: float
     suspected_by: dict[NodeName, None]
     """The first to suspect it, and then those whose confirmation has counted."""

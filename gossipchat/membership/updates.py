@@ -59,7 +59,7 @@ def apply_alive(
         return [Count("dropped.vsn"), *state.warn_once(name, f"is left out: {fault}")]
     # of a member that SWIM has forgotten, or at a new address, any incarnation is news
     leaps, is_news = claim.incarnation > MAX_FIRST_INCARNATION, claim.incarnation > 0
-    if entry is not None and entry.listed:
+    if entry is not None and entry.in_table:
         leaps = entry.is_leap(claim.incarnation)
         if claim.address == entry.address:
             is_news = supersedes(claim.incarnation, State.ALIVE, entry)
@@ -97,7 +97,7 @@ def _adopt(
         state.healing.returned.put(entry.name, now)
     if not entry.lives:
         entry.serf_status = SerfStatus.ALIVE
-        state.forgotten.pop(entry.name, None)
+        state.last_addresses.pop(entry.name, None)
     if was is None and (intent := state.serf.recent_intent(entry.name, now)):
         entry.status_ltime = intent.ltime
         if isinstance(intent, LeaveIntent):
@@ -138,7 +138,7 @@ def apply_suspect(state: MembershipState, claim: Suspect, now: float) -> list[Ef
     entry = state.members.get(claim.node)
     if entry is state.us:
         return refute_suspicion(state, claim, now)
-    if entry is None or not entry.listed:
+    if entry is None or not entry.in_table:
         return []
     if entry.is_leap(claim.incarnation):
         return [Count("dropped.leap")]
@@ -169,7 +169,7 @@ def apply_dead(
     entry = state.members.get(claim.node)
     if entry is state.us:
         return refute_suspicion(state, claim, now)
-    if entry is None or not entry.listed:
+    if entry is None or not entry.in_table:
         return []
     if entry.is_leap(claim.incarnation):
         return [Count("dropped.leap")]
@@ -244,14 +244,14 @@ def reap(state: MembershipState, now: float) -> list[Effect]:
                 effects.append(_store(entry, now))
         elif now - entry.changed > (min(kept, GUEST_TIMEOUT) if guest else kept):
             if not left and not guest:  # it may live beyond a cut
-                state.forgotten.put(entry.name, (entry.address, entry.changed))
+                state.last_addresses.put(entry.name, (entry.address, entry.changed))
             effects += _forget(state, entry.name)
     return [*effects, after(config.reap_interval, reap)]
 
 
 def remove_member(state: MembershipState, name: NodeName) -> list[Effect]:
     """Somebody wants *name* gone for good: from the disk as well."""
-    state.forgotten.pop(name, None)
+    state.last_addresses.pop(name, None)
     return [*_forget(state, name), events.ForgetMember(name)]
 
 

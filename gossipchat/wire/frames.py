@@ -44,7 +44,7 @@ NONCE_BYTES = 8
 
 MAX_NAMED = 64
 """Members that one Heal names."""
-MAX_TOLD = 128
+MAX_CLAIMS = 128
 
 LENGTH_BYTES = 4
 MAX_RANGES = 64
@@ -199,10 +199,10 @@ class Heal(Array, frozen=True, tag=32):
     named: Annotated[tuple[tuple[_Name, _U32], ...], Meta(max_length=MAX_NAMED)]
 
 
-class Told(Array, frozen=True, tag=35):
+class Claims(Array, frozen=True, tag=35):
     """memberlist messages (alive, dead), each as in a datagram."""
 
-    messages: Annotated[tuple[_Message, ...], Meta(max_length=MAX_TOLD)]
+    messages: Annotated[tuple[_Message, ...], Meta(max_length=MAX_CLAIMS)]
 
 
 class Verify(Array, frozen=True, tag=36):
@@ -226,7 +226,7 @@ class UnknownFrame(Struct, frozen=True):
     kind: int
 
 
-MembershipFrame = Heal | Told | Verify | Verified
+MembershipFrame = Heal | Claims | Verify | Verified
 _LogFrame = Have | Want | Runs | Graft | Prune | Digest
 Frame = Proof | Close | Clock | _LogFrame | MembershipFrame | UnknownFrame
 _TYPES = {kind.__struct_config__.tag: kind for kind in get_args(Frame)}

@@ -761,8 +761,8 @@ def introduce(nodes: Sequence[Node], now: float) -> None:
     for state in states:
         for other in records:
             if other is not state.members.us:
-                copy = replace(other, changed=now, stored=now, listed=False)
-                state.members.list_anew(copy)
+                copy = replace(other, changed=now, stored=now, in_table=False)
+                state.members.put_in_table(copy)
         state.broadcasts.claims.drop(state.us.name)
     for state in states:
         digest = newest_digest(state)

@@ -60,8 +60,8 @@ def hear_intent(
     entry = state.members.get(intent.node)
     if entry is None:
         prunes = isinstance(intent, LeaveIntent) and intent.prune
-        if prunes and intent.node in state.forgotten:  # we still looked for it
-            del state.forgotten[intent.node]
+        if prunes and intent.node in state.last_addresses:  # we still looked for it
+            del state.last_addresses[intent.node]
             effects.append(ForgetMember(intent.node))
         if not _keep_for_later(state, intent, now):
             return effects

@@ -148,7 +148,7 @@ def local_state(state: MembershipState) -> bytes:
     told = [
         entry
         for entry in state.members
-        if (entry.status_ltime or entry.listed)
+        if (entry.status_ltime or entry.in_table)
         and entry.serf_status is not SerfStatus.LEAVING
     ][:MAX_NODES]
     recent, room = [], wire.MAX_EVENTS  # with more, receivers would refuse all of this

@@ -12,7 +12,7 @@ from gossipchat.membership.death import MOST_ASKED, MOST_DEATH_CHECKS, MOST_HEAR
 from gossipchat.membership.events import FrameHeard, OpenStream, StreamFailed
 from gossipchat.membership.members import LocalNode
 from gossipchat.wire import memberlist
-from gossipchat.wire.frames import Told, Verified, Verify
+from gossipchat.wire.frames import Claims, Verified, Verify
 from gossipchat.wire.memberlist import Ack, Dead, IndirectPing, Ping, Suspect, encode
 from tests.pure.membership import builders as b
 from tests.pure.membership.builders import BOB, EVE, ME, Driven, alive, dead, suspect
@@ -329,7 +329,7 @@ def test_who_is_dead_in_a_push_pull_is_only_asked(incarnation: int, asked: int) 
 PROOF = b.quiet(proof_of_death=True, tell_deaths_at_once=True)
 KEYS = {name: b.key_of(b.secret_of(name)) for name in (BOB, *OTHERS)}
 NONCE = b"12345678"
-ENDED = Told((encode(dead()),))
+ENDED = Claims((encode(dead()),))
 
 
 def linked(*others: str) -> Driven:
@@ -362,7 +362,7 @@ def test_a_process_that_others_find_gone_too_is_dead(
     node = linked(*OTHERS[: len(found)])
     lose_bob(node, found)
     assert node.advance_until(BOB, b.DEAD, limit=1) == pytest.approx(dead_after)
-    assert SendOverLinks(Told((encode(dead(by=ME)),))) in node.effects
+    assert SendOverLinks(Claims((encode(dead(by=ME)),))) in node.effects
     assert dead(by=ME) in node.effects.sent(Dead) and node.member(BOB).ended
 
 
@@ -435,8 +435,8 @@ def test_a_proven_death_is_believed_and_told_on() -> None:
     node = linked(*OTHERS)
     node.feed(FrameHeard(KEYS[EVE], ENDED))
     node.feed(LinkLost(KEYS[BOB]))
-    node.feed(FrameHeard(KEYS[EVE], Told((encode(dead(BOB, 2**31)),))))
-    assert node.status(BOB) is b.ALIVE and not node.effects.framed(Told)
+    node.feed(FrameHeard(KEYS[EVE], Claims((encode(dead(BOB, 2**31)),))))
+    assert node.status(BOB) is b.ALIVE and not node.effects.framed(Claims)
     effects = node.feed(FrameHeard(KEYS[EVE], ENDED))
     assert node.status(BOB) is b.DEAD and SendOverLinks(ENDED, but=KEYS[EVE]) in effects
 

@@ -11,7 +11,7 @@ from gossipchat.membership.events import FrameHeard, OpenStream, StreamAnswered
 from gossipchat.membership.heal import GATHERING, NAMED_FOR, REPEAT_AFTER
 from gossipchat.types import NodeName
 from gossipchat.wire import memberlist
-from gossipchat.wire.frames import Heal, Told
+from gossipchat.wire.frames import Claims, Heal
 from gossipchat.wire.memberlist import Ack, Ping, PushPull, State, Suspect, encode
 from gossipchat.wire.serf import LeaveIntent
 from tests.pure.membership import builders as b
@@ -227,8 +227,8 @@ def test_who_differs_is_named_to_all(
         assert dict(row for one in effects.framed(Heal) for row in one.named) == named
 
 
-def told(incarnation: int, *names: str) -> Told:
-    return Told(
+def told(incarnation: int, *names: str) -> Claims:
+    return Claims(
         tuple(encode(alive(name, incarnation, b.proven(name))) for name in names)
     )
 
@@ -236,7 +236,7 @@ def told(incarnation: int, *names: str) -> Told:
 def test_who_is_named_raises_its_incarnation_and_passes_it_on_once() -> None:
     node, heal = tagged(BOB), Heal(((ME, 5),))
     assert SendOverLinks(heal, but=PEER) in node.feed(FrameHeard(PEER, heal))
-    (claims,) = node.advance(GATHERING).framed(Told)
+    (claims,) = node.advance(GATHERING).framed(Claims)
     assert (len(claims.messages), node.incarnation(ME)) == (1, 6)
     assert node.feed(FrameHeard(PEER, heal)) == []
 
@@ -285,9 +285,9 @@ def test_claims_of_one_moment_are_flooded_together() -> None:
     node.feed(FrameHeard(PEER, Heal(((BOB, 0),))))
     for name in b.crowd(20):
         node.feed(FrameHeard(PEER, told(7, name)))
-    assert node.effects.framed(Told) == [told(1, BOB)]
+    assert node.effects.framed(Claims) == [told(1, BOB)]
     assert SendOverLinks(told(7, *b.crowd(20)), but=PEER) in node.advance(GATHERING)
-    assert not node.advance(0.1).framed(Told)
+    assert not node.advance(0.1).framed(Claims)
 
 
 @pytest.mark.parametrize(
@@ -306,5 +306,5 @@ def test_a_claim_over_a_link_counts(
 
 def test_rubbish_among_claims_is_skipped() -> None:
     node, whole = tagged(BOB), told(1, EVE)
-    effects = node.feed(FrameHeard(PEER, Told((b"\xff\xff", *whole.messages))))
-    assert (node.status(EVE), effects.counted()) == (b.ALIVE, ["dropped.told"])
+    effects = node.feed(FrameHeard(PEER, Claims((b"\xff\xff", *whole.messages))))
+    assert (node.status(EVE), effects.counted()) == (b.ALIVE, ["dropped.claim"])
