@@ -384,6 +384,8 @@ class OpenRooms:
         if room.is_loaded and not room.has_newer:
             self._insert(room, line, is_news=True)
             self._forget(room, keep_newest=room.bottom is None)
+        else:  # it comes with a page
+            self._replace_written(RoomEntry(key_of(line), line), is_news=True)
         is_news = line["kind"] in EDITED and "muted" not in line
         if is_news and user_of(line) != self.me:
             self._count_unread(room, line)
@@ -425,17 +427,22 @@ class OpenRooms:
         key = key_of(line)
         known = room.find(key)
         entry = RoomEntry(key, line, reached=known.reached if known else "")
-        own = self._unconfirmed.get(key[2:4])
-        if own is not None and line["author"] == self.me[0]:
-            entry.reached = own.reached
-            self._remove(own)
-            self._follow(key[2:4], entry)
-        elif is_news and user_of(line) == self.me:
-            self._follow(key[2:4], entry)
+        self._replace_written(entry, is_news)
         is_above = bool(room.entries) and room.entries[-1].key > key
         room.put(entry)
         if is_news and known is None and line["late"] and is_above:
             self._tell_late(room)
+
+    def _replace_written(self, entry: RoomEntry, is_news: bool) -> None:
+        """If *entry* is an own line, what was shown while it was written goes."""
+        place = entry.key[2:4]
+        own = self._unconfirmed.get(place)
+        if own is not None and entry.line["author"] == self.me[0]:
+            entry.reached = own.reached
+            self._remove(own)
+            self._follow(place, entry)
+        elif is_news and user_of(entry.line) == self.me:
+            self._follow(place, entry)
 
     def _tell_late(self, room: OpenRoom) -> None:
         """Say that something came above what was last."""

@@ -35,6 +35,17 @@ def test_what_is_typed_is_said_and_shown_once() -> None:
     assert seat.input == "#lobby>"
 
 
+def test_what_is_said_to_a_conversation_not_yet_looked_into_is_shown_once() -> None:
+    seat = Seat()
+    seat.node.hear("@bob", "bob", "there?")
+    seat.look()
+    seat.type("/msg bob yes")
+    everybody = {"have": ["alice", "bob"], "of": 2, "members": 2}
+    seat.talk.open_rooms.reached({"id": str(seat.node.kept[-1].id), **everybody})
+    seat.press("meta 2")
+    assert [row for row in seat.said if "yes" in row] == ["<alice> yes"]
+
+
 def test_a_line_that_nobody_else_can_have_gets_no_tick() -> None:
     seat = Seat()
     seat.type("anybody?")
