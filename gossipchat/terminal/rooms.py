@@ -468,6 +468,10 @@ class OpenRooms:
             room.counted_here.append(line["n"])
         room.calls = min(room.calls + calls, room.unread)
 
+    def is_own(self, line: Object) -> bool:
+        """Whether the user said *line*, perhaps under an earlier nick."""
+        return user_of(line) in (self.me, *self._users.former)
+
     def names_me(self, line: Object) -> bool:
         """Whether somebody else says the user's nick."""
         nick = re.escape(self.me[1])

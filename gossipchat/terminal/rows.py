@@ -23,7 +23,6 @@ from gossipchat.faces.socket.readable import (
     wrapped,
 )
 from gossipchat.terminal.rooms import Drawn, Key, OpenRoom, OpenRooms, RoomEntry, Row
-from gossipchat.terminal.view import user_of
 from gossipchat.types import written_out
 
 HOUR = 5
@@ -75,7 +74,7 @@ class RoomWindow:
                 before = drawn.day
             if line and not is_new_marked and line["n"] > (room.read_until or 0):
                 is_new_marked = True
-                if user_of(line) != rooms.me:
+                if not rooms.is_own(line):
                     self._add(entry, NEW, [rule("new", columns)])
             is_wanted = entry.key == room.wanted
             self._add(entry, 0, marked(drawn.rows) if is_wanted else drawn.rows)
@@ -165,7 +164,7 @@ def _drawn(entry: RoomEntry, rooms: OpenRooms, columns: int, today: str) -> Draw
 
 
 def _nick_style(entry: RoomEntry, rooms: OpenRooms, nick: str) -> str:
-    if user_of(entry.line) == rooms.me or not entry.line["id"]:
+    if rooms.is_own(entry.line) or not entry.line["id"]:
         return "own"
     if rooms.names_me(entry.line):
         return "call"

@@ -28,6 +28,9 @@ from gossipchat.faces.socket.readable import (
 )
 from gossipchat.types import written_out
 
+MAX_OWN_NICKS = 8
+"""Earlier nicks of the user whose lines are still known to be their own."""
+
 Shows = Callable[[Object], list[str]]
 """Takes an item or an answer, and gives the lines to be shown for it."""
 
@@ -198,6 +201,8 @@ class UsersView:
 
     def __init__(self, author: str, nick: str) -> None:
         self.me = author, nick
+        self.former: deque[tuple[str, str]] = deque(maxlen=MAX_OWN_NICKS)
+        """What ``me`` was before the user took new nicks."""
         self._users: dict[tuple[str, str], Object] = {}
 
     def forget(self) -> None:
@@ -266,7 +271,8 @@ class UsersView:
                 other.setdefault("place", f"@{nick}@{other['node']}".casefold())
         if user.get("here", True):
             self._users[key] = user
-            if was is not None and _speaker(was) == self.me:
+            if was is not None and _speaker(was) == self.me != _speaker(user):
+                self.former.append(self.me)
                 self.me = _speaker(user)
         if "time" not in user or _speaker(user) == self.me:
             return []

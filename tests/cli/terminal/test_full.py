@@ -441,3 +441,14 @@ def test_nobody_takes_a_conversation_along_that_was_with_another() -> None:
     seat.node.put_user(replace(mallory, nick="rob"))
     seat.look()
     assert seat.bar == "1 #lobby 2 @bob 1! alone"
+
+
+def test_what_one_said_under_an_earlier_nick_is_not_new() -> None:
+    seat = Seat(talked("hello"))
+    seat.type("/join ops")
+    seat.type("/join lobby")
+    seat.type("mine")
+    (alice,) = seat.node.users()
+    seat.node.put_user(replace(alice, nick="alicia"))
+    seat.look()
+    assert seat.said[-2:] == ["<bob> hello", "<alice> mine"]
