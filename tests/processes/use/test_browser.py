@@ -112,6 +112,16 @@ def test_what_strangers_write_is_text_wherever_it_is_shown(lab: Lab) -> None:
         assert not page.mistakes()
 
 
+def test_query_opens_a_conversation_as_in_the_terminal(lab: Lab) -> None:
+    anna = lab.start("anna", *PAGE)
+    with browsers(anna) as (page,), anna.socket() as client:
+        client.ask("login", nick="ben")
+        page.say("/query ben")
+        page.wait(lambda: "ben" in page.driver.title, "the conversation")
+        page.say("psst")
+        lab.wait_for(lambda: anna.ask("history", "@ben"), "it is said to ben")
+
+
 def test_a_draft_and_what_was_read_outlive_a_reload(lab: Lab) -> None:
     """The text that was not sent, the room, and the line between old and new."""
     anna = lab.start("anna", *PAGE)

@@ -6,6 +6,12 @@ import { allow } from "./browser.js";
 import { Dialog } from "./parts.js";
 import { html } from "./preact.js";
 
+function talkWith(app, rest) {
+  const [, nick, text] = rest.match(/^@?(\S+)\s*([^]*)$/u);
+  app.go(`@${nick}`);
+  if (text) app.speaker.say("say", text);
+}
+
 /** `needs`: what must follow; `takes`: what may; `run` gets the `App` and what follows. */
 export const COMMANDS = {
   "/join": {
@@ -18,15 +24,8 @@ export const COMMANDS = {
     what: "a new private room: its members alone can read it",
     run: async (app, room) => app.founded(await app.ask("room", { room, private: true })),
   },
-  "/msg": {
-    needs: "NICK TEXT",
-    what: "tell one person alone",
-    run(app, rest) {
-      const [, nick, text] = rest.match(/^@?(\S+)\s*([^]*)$/u);
-      app.go(`@${nick}`);
-      if (text) app.speaker.say("say", text);
-    },
-  },
+  "/msg": { needs: "NICK TEXT", what: "tell one person alone", run: talkWith },
+  "/query": { needs: "NICK [TEXT]", what: "talk with one person alone", run: talkWith },
   "/me": {
     needs: "TEXT",
     what: "say what you do",
