@@ -252,7 +252,7 @@ class RoomActions:
     def _guest(self, who: str) -> tuple[str, UserId]:
         """Whom a private message to *who* would reach, be they here or not."""
         nick, id, _ = addressed(who)
-        if id is not None and len(id.author) == 32:
+        if id is not None and len(id.author) == 32 and len(id.account) <= 256:
             return clean_nick(nick.partition("~")[0]), id
         place = self._directory.spelled_out(types.private_name(who))
         node, nick = self._directory.find(place), place[1:].partition("@")[0]

@@ -101,6 +101,12 @@ def test_a_mistake_is_refused_with_a_sentence(asked: events.Event, reason: str) 
     assert isinstance(refused, Declined) and reason in refused.why
 
 
+def test_no_invitation_outgrows_an_entry() -> None:
+    ann, who = World(max_text_bytes=16384), f"x={key_of(BOB).hex()}/" + "%" * 16000
+    ann.feed(say("", "found", "&club"))
+    assert "is nobody" in ann.refuses(who, "invite", room="&club")
+
+
 @pytest.mark.parametrize(
     "asked",
     [
