@@ -65,7 +65,7 @@ class Invitations(Struct):
 
     def open(self) -> None:
         """Listen to the network from now on, with a key: starts the node again."""
-        self._restart_with({}, urandom(32))
+        self._restart_with({"label": self.settings.label}, urandom(32))
 
     def accept(self, line: str) -> None:
         """Join the cluster that *line* invites to: starts the node again."""
@@ -80,8 +80,7 @@ class Invitations(Struct):
                 split_host_port(address)
             padded = secret + "=" * (-len(secret) % 4)
             key = KeyRing([b64decode(padded, b"-_", validate=True)]).primary
-            if label:
-                network["label"] = unquote(label, errors="strict")
+            network["label"] = unquote(label, errors="strict")
         except (ValueError, UsageError):
             raise UsageError(
                 "that is no invitation: paste the whole line that `gossipchat invite`"
@@ -115,13 +114,17 @@ class Invitations(Struct):
         keep_json(path, {**(before or {}), **network})
         try:
             then = self.reread()
-            stays = "listen" in network and is_loopback(then.listen[0])
             seeds = set(map(split_host_port, network.get("seed", ())))
-            if stays or seeds - set(then.seeds):
-                raise Refused(
-                    f"this node was started with --{'listen' if stays else 'seed'},"
-                    " which comes first: start it again without that, and repeat this"
-                )
+            for option, is_overruled in (
+                ("listen", "listen" in network and is_loopback(then.listen[0])),
+                ("seed", not seeds.issubset(then.seeds)),
+                ("label", then.label != network["label"]),
+            ):
+                if is_overruled:
+                    raise Refused(
+                        f"this node was started with --{option}, which comes first:"
+                        " start it again without that, and repeat this"
+                    )
             if self.keyring is None:
                 ring = format_keyring_file((key,)).encode()
                 replace_file(path.with_name("keyring.json"), ring, sync=True)

@@ -34,9 +34,9 @@ def test_who_accepts_has_all_at_the_next_start(
 ) -> None:
     """However the line was wrapped. Who invites comes first, then two others."""
     hosts = "127.0.0.1 10.0.0.1 10.0.0.2 10.0.0.3 fd00::1"
-    line = node(tmp_path, KEY[:size], hosts, listen="[::]:1", label=label).make(
-        "fd00::1"
-    )
+    host = node(tmp_path, KEY[:size], hosts, listen="[::]:1", label=label)
+    line = host.make("fd00::1")
+    (tmp_path / "network.json").write_text('{"label": "of before", "later": [1]}')
     node(tmp_path).accept(f" {line[:30]}\n  {line[30:]}\n")
     assert (tmp_path / "restarted").exists()
     settings = node(tmp_path).settings
@@ -57,6 +57,7 @@ def test_what_is_refused_changes_nothing(tmp_path: Path) -> None:
         (partial(node(tmp_path, b"x" * 16).accept, LINE), "another cluster"),
         (node(tmp_path, listen="127.0.0.1:7000").open, "started with --listen"),
         (partial(node(tmp_path, seed="a:1").accept, LINE), "started with --seed"),
+        (partial(node(tmp_path, label="x").accept, LINE), "started with --label"),
     ):
         with pytest.raises(Refused, match=why):
             call()
