@@ -109,9 +109,9 @@ class ChatNode(RunningMember):
         self.muted = MutedPlaces(folder)
         self.read_marks = ReadMarks(self._reactor, folder, stored.last_n)
         self._closers.append(self.read_marks.flush)
-        chosen = kept_json(folder / "nick.json", dict[str, str]) or {}
+        chosen = kept_json(folder / "nick.json", dict) or {}
         if chosen.get("in_place_of") == self.nick:  # who changes the setting means it
-            self.nick = chosen.get("nick", self.nick)
+            self.nick = str(chosen.get("nick", self.nick))
         self.driver.feed(events.OwnerRenamed(self.nick))
         chat = self.peer.chat  # it answers these questions itself, and changes nothing
         self.users = chat.presence.users

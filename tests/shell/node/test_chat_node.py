@@ -169,8 +169,9 @@ def test_programs_are_told_news_once_and_no_suspicion(steps: str, news: str) -> 
 def test_a_chosen_nick_stays_until_the_settings_name_another(tmp_path: Path) -> None:
     Node(tmp_path, "anna").rename("ann")
     assert [Node(tmp_path, nick).nick for nick in ("anna", "bert")] == ["ann", "bert"]
-    (tmp_path / "nick.json").write_text('{"in_place_of": "anna"}')
-    assert Node(tmp_path, "anna").nick == "anna"
+    for more, nick in ("", "anna"), (', "nick": "an", "of a later version": 1', "an"):
+        (tmp_path / "nick.json").write_text('{"in_place_of": "anna"' + more + "}")
+        assert Node(tmp_path, "anna").nick == nick
 
 
 def test_all_is_closed_though_something_fails() -> None:
