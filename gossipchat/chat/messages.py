@@ -86,8 +86,8 @@ class Said(Struct, frozen=True, omit_defaults=True):
 class CastBody(Struct, frozen=True):
     """The body of ``x-cast``."""
 
-    topic: str
-    payload: bytes
+    topic: str = ""
+    payload: bytes = b""
 
 
 class AuthorIntroduction(Struct, frozen=True):

@@ -66,10 +66,11 @@ def test_an_entry_that_makes_no_sense_is_kept_and_shows_nothing(kind: str) -> No
     assert [(line.room, line.text) for line in ann.lines] == [(None, "")] * 8
 
 
-def test_what_a_later_version_adds_to_a_body_is_skipped() -> None:
-    ann, body = World(), msgpack.encode({"room": "#a", "text": "hi", "mood": [{1: 2}]})
-    ann.bring(Author(BOB, 1).compose([Entry(1, WALL, (), "say", body)]))
-    assert screen(ann) == "hi"
+@pytest.mark.parametrize(("kind", "text"), [("say", "hi"), ("x-cast", "aGk=")])
+def test_a_later_version_may_add_keys_and_omit_empty_ones(kind: str, text: str) -> None:
+    body = msgpack.encode({"text": "hi", "payload": b"hi", "mood": [{1: 2}]})
+    (ann := World()).bring(Author(BOB, 1).compose([Entry(1, WALL, (), kind, body)]))
+    assert screen(ann) == text
 
 
 def test_a_run_that_can_not_be_read_takes_no_other_with_it() -> None:
