@@ -219,9 +219,10 @@ class Link(TcpConnection):
         # TCP's keep-alive stays off: ``_ask_time`` says something now and then, and one
         # lost probe of the kernel's would end the link.
         self._socket: socket.socket = self.transport.transport.getHandle()
+        dead_ms = int(self.net.config.dead_peer_timeout * 1000)
         for name, value in (
             ("TCP_NODELAY", 1),
-            ("TCP_USER_TIMEOUT", int(self.net.config.dead_peer_timeout) * 1000),
+            ("TCP_USER_TIMEOUT", min(dead_ms, 2**31 - 1)),
             ("TCP_NOTSENT_LOWAT", UNSENT_BYTES),
         ):
             with suppress(AttributeError, OSError):  # not every system has them all

@@ -139,7 +139,7 @@ class Transport(NetContext, ServerFactory):
             opened.callback(port.stopListening)
             udp = opened.enter_context(_dual_stack(udp_socket(host)))
             udp.bind(bound := Address(host, port.getHost().port))
-            _ask_for_buffer(udp, self.config.receive_buffer_bytes)
+            _ask_for_buffer(udp, min(self.config.receive_buffer_bytes, 2**31 - 1))
             self._udp = UdpPort(self.reactor, udp, self._received)
             opened.callback(self._udp.close)
             self._ports = opened.pop_all()

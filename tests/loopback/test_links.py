@@ -261,7 +261,9 @@ def test_a_link_that_repeats_itself_in_vain_is_told_of_at_each_check(net: Net) -
 
 
 def test_a_dead_peer_is_noticed_by_the_kernel(net: Net) -> None:
-    bob, _, link = called(net)
+    """Settings that are more than the kernel counts mean the most that it does."""
+    bob = Node(net)
+    _, link = Node(net, dead_peer_timeout=1e9, receive_buffer_bytes=2**32).link_to(bob)
     option = bob.links.open[link]._socket.getsockopt
     assert option(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 10_000
     assert option(socket.SOL_SOCKET, socket.SO_KEEPALIVE) == 0
