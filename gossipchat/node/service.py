@@ -98,7 +98,7 @@ class NodeService(Service):
         node, settings = self.node, self.node.settings
         settings.require_key()
         host, port = settings.listen
-        was_invited = host == EVERYWHERE and (settings.data / NETWORK).exists()
+        was_invited = host == EVERYWHERE and os.path.exists(settings.data / NETWORK)
         if was_invited and settings.advertise is None:
             # Often a laptop, whose user wants to read and write on a train, too.
             node.open(Address(host, port), None, may_be_offline=True)

@@ -152,7 +152,10 @@ class NodeSettings:
     def keyring_file(self) -> Path | None:
         """Where the cluster's keys are: the one given, DIR/keyring.json, or nowhere."""
         beside = self.data / "keyring.json"
-        return self.keyring or (beside if beside.exists() else None)
+        try:
+            return self.keyring or (beside if beside.exists() else None)
+        except OSError:  # as in another user's folder: who opens it will say so
+            return beside
 
     @property
     def discovers(self) -> bool:
