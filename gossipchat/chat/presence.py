@@ -460,7 +460,7 @@ def _checked_account(name: str) -> str:
 
 def _checked_note(what: str, text: str) -> str:
     """*text* in one line. Raises UsageError when it is too long."""
-    if (size := len(text.encode())) > MAX_NOTE_BYTES:
+    if (size := len(text.encode(errors="replace"))) > MAX_NOTE_BYTES:
         raise UsageError(f"{what}: {size} bytes are too much, {MAX_NOTE_BYTES} fit")
     return _cut(text)
 
@@ -468,4 +468,4 @@ def _checked_note(what: str, text: str) -> str:
 def _cut(text: str) -> str:
     """*text* in one line, of which nobody is told more than fits."""
     line = " ".join(text.replace("\0", " ").splitlines())
-    return line.encode()[:MAX_NOTE_BYTES].decode(errors="ignore")
+    return line.encode(errors="replace")[:MAX_NOTE_BYTES].decode(errors="ignore")

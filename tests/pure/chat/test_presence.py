@@ -177,11 +177,11 @@ def test_who_only_spoke_makes_way_for_who_logs_in(account: str) -> None:
 def test_what_is_said_on_leaving_comes_with_that_change_alone() -> None:
     ann, bob = Place(), Place(BOB, "b")
     there, parted = login("ann", LOBBY), login("ann", reason="too loud")
-    for step in (there, parted, there, SessionsChanged("ann", reason="good night")):
+    for step in (there, parted, there, SessionsChanged("ann", reason="bye\ud800")):
         ann.feed(step, after=2)
         bob.meets(ann)
     assert ann.told(User) == bob.told(User)
-    assert [x.reason for x in bob.told(User)] == [None, "too loud", None, "good night"]
+    assert [x.reason for x in bob.told(User)] == [None, "too loud", None, "bye?"]
 
 
 def test_who_never_spoke_can_be_written_to_even_when_they_are_gone() -> None:
