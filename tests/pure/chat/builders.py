@@ -78,6 +78,7 @@ class World:
         self.now, self.next_n, self.is_busy = 0.0, 1, False
         log = SimpleNamespace(holds=self.held.__contains__, named=lambda run: run)
         log.reach = lambda feed: int((*feed, 1) in self.held)
+        log.feeds_of = lambda signed: ()
         log.registers_of = lambda of: [r for f, r in self.registers.items() if of in f]
         config, more = ChatConfig(**{"speaker_linger": 0} | settings), dict(stored)
         opening = AuthorIntroduction(name, more.pop("last", None))
