@@ -32,7 +32,6 @@ from twisted.internet.asyncioreactor import AsyncioSelectorReactor
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.posixbase import PosixReactorBase
-from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 from twisted.python.threadpool import ThreadPool
@@ -319,11 +318,10 @@ class Cluster:
         The same in Prometheus' text format, as a node's ``--metrics`` has it. All names
         begin with ``gossipchat_``, so it can follow what the program itself serves.
         """
-        membership, pool = self.membership, self._reactor.getThreadPool()
+        us = self.membership
         # the first import takes a tenth of a second
-        module = "gossipchat.node.metrics"
-        loaded = deferToThreadPool(self._reactor, pool, import_module, module)
-        return loaded.addCallback(lambda _: membership.metrics())
+        loaded = us.transport.in_thread(import_module, "gossipchat.node.metrics")
+        return loaded.addCallback(lambda _: us.metrics())
 
     @public
     def subscribe(self, watcher: Callable[[Change], None]) -> Stop:

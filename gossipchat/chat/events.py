@@ -422,7 +422,7 @@ class Reveal(Struct, frozen=True):
 
 
 _ToUsers = effects.Answered | effects.Declined | Deliver
-_ToNode = effects.StartTimer | effects.Notify | effects.Count
+_ToNode = effects.StartTimer | effects.Notify
 _ToStore = Persist | Reveal | Reread | Settled | RememberRoom
 _ToPeers = effects.Publish | SendDatagram
 _ToLogs = effects.Kept | effects.NotKept | effects.HolesWanted

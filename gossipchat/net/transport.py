@@ -124,9 +124,8 @@ class Transport(NetContext, ServerFactory):
         else:
             for refused in opened.refused:
                 self.refuse("packets.dropped", source, refused)
-            if opened.messages:
-                self.heard_member(source)
-                self.tell(PacketReceived(source, opened.messages))
+            self.heard_member(source)
+            self.tell(PacketReceived(source, opened.messages))
 
     def _bind(self, address: Address) -> Address:
         host, number = address
@@ -167,8 +166,7 @@ class UdpPort(abstract.FileDescriptor):
     ) -> None:
         super().__init__(reactor)
         self.socket = bound
-        self._reactor = reactor
-        self._received = received
+        self._reactor, self._received = reactor, received
         bound.setblocking(False)
         reactor.addReader(self)
 

@@ -565,9 +565,8 @@ class RunningMember:
                 return self._happened(event)
             case LinkOpened(peer=key) if name := self.peer.name_of(key):
                 older = Warned(name, RUNS_OLDER, "version")
-                self._happened(
-                    older if event.is_older else WarningOver(name, "version")
-                )
+                over = WarningOver(name, "version")
+                self._happened(older if event.is_older else over)
             case events.PacketRefused():
                 self.driver.counts["dropped.undecodable"] += 1
                 self._happened(event)

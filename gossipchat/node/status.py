@@ -149,9 +149,7 @@ class ClockWarnings(Struct):
         median = min(clocks[(len(clocks) - 1) // 2], clocks[len(clocks) // 2], key=abs)
         off = {self.name_of(key): ahead - median for key, ahead in self._ahead.items()}
         off[self.me] = -median
-        wrong = {
-            who: by for who, by in off.items() if who and abs(by) > MAX_CLOCK_ERROR
-        }
+        wrong = {it: by for it, by in off.items() if it and abs(by) > MAX_CLOCK_ERROR}
         # two clocks that don't agree say nothing about the time
         is_pair = len(clocks) == 2
         agree = is_pair and clocks[1] - clocks[0] <= MAX_CLOCK_ERROR
