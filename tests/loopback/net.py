@@ -29,6 +29,7 @@ from gossipchat.replication.events import FrameReceived, FramesReceived, LinkOpe
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.frames import Frame, Proof, encode_frame, take_frame
 from gossipchat.wire.keyring import KeyRing
+from tests.shell.node.builders import outcome
 
 reactor: Any = global_reactor
 DEADLINE = 30.0
@@ -91,9 +92,7 @@ class Net(PollReactor):
 
     def outcome(self, asked: Deferred[Any]) -> Any:
         """The result, or the error that it failed with."""
-        got: list[Any] = []
-        asked.addErrback(lambda why: why.value).addCallback(got.append)
-        return self.until(lambda: got)[0]
+        return self.until(outcome(asked).copy)[0]
 
     def bound(self, kind: int, at: Address = V4) -> tuple[socket.socket, Address]:
         """A socket that is no transport's."""

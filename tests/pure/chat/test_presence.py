@@ -168,9 +168,8 @@ def test_who_only_spoke_makes_way_for_who_logs_in(account: str) -> None:
     ann, hello = Place(), say("hello", nick="Cron")
     ann.feed(hello, login(account, nick="cron"), hello)
     ann.feed(after=700)
-    assert [(x.account, x.nick, x.rooms) for x in ann.users()] == [
-        (account, "cron", ())
-    ]
+    (user,) = ann.users()
+    assert (user.account, user.nick, user.rooms) == (account, "cron", ())
     assert ann.feed(hello, SessionsChanged(account)) and ann.users() == []
 
 

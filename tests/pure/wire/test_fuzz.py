@@ -95,9 +95,7 @@ def pass_on(*messages: memberlist.Message) -> None:
             decode_serf(message.user_state)
         elif isinstance(message, UserMessage):
             told = decode_serf(message.body)
-            if not isinstance(
-                told, wire.SerfState
-            ):  # of others, which is never sent on
+            if not isinstance(told, wire.SerfState):  # others' is never sent on
                 wire.encode_serf(told)
         else:
             memberlist.encode(message)

@@ -63,23 +63,18 @@ def test_keys_come_into_use_and_go() -> None:
     assert refused(ring.decrypt, before)
 
 
-def test_a_ring_is_never_left_without_a_key_to_use() -> None:
-    """The primary stays, an unknown key can't be used, a short one not installed."""
-    ring = KeyRing([OLD])
-    with pytest.raises(Refused, match="primary"):
-        ring.remove(OLD)
-    with pytest.raises(Refused, match="install it first"):
-        ring.use(NEW)
-    with pytest.raises(UsageError, match="16, 24 or 32"):
-        ring.install(b"short")
-    assert ring.keys == (OLD,)
-
-
-def test_a_ring_has_bounds() -> None:
+def test_a_ring_always_has_a_key_to_use_and_never_too_many() -> None:
     """Each key costs a try for each packet that none opens."""
-    ring = KeyRing([bytes([number]) * 16 for number in range(keyring.MAX_KEYS)])
-    with pytest.raises(Refused, match="remove one first"):
-        ring.install(NEW)
+    ring, full = KeyRing([OLD]), [bytes([n]) * 16 for n in range(keyring.MAX_KEYS)]
+    for change, key, kind, why in (
+        (ring.remove, OLD, Refused, "primary"),
+        (ring.use, NEW, Refused, "install it first"),
+        (ring.install, b"short", UsageError, "16, 24 or 32"),
+        (KeyRing(full).install, NEW, Refused, "remove one first"),
+    ):
+        with pytest.raises(kind, match=why):
+            change(key)
+    assert ring.keys == (OLD,)
     for keys in ([], [b"short"]):
         with pytest.raises(UsageError):
             KeyRing(keys)

@@ -11,8 +11,7 @@ from gossipchat.wire.frames import UnknownFrame
 from gossipchat.wire.memberlist import OUR_VSN, Ack, Message, Ping, Suspect, encode
 from tests.pure.wire.builders import packed, refused
 
-ALICE = NodeName("alice")
-BOB = NodeName("bob")
+ALICE, BOB, NOBODY = map(NodeName, ("alice", "bob", ""))
 HERE = Address("127.0.0.1", 7946)
 ALIVE = memberlist.Alive(1, ALICE, HERE, b"", OUR_VSN)
 ANNA, HASH = AuthorKey(b"a" * 32), b"d" * 32
@@ -49,10 +48,7 @@ def alive(**changed: object) -> bytes:
         (packed(0, {"SourcePort": 7946}), Ping(0, NodeName(""))),
         (packed(11, {"SeqNo": 2**32 - 1}), memberlist.Nack(2**32 - 1)),
         (packed(3, [4, "bob", "alice"]), Suspect(4, BOB, ALICE)),
-        (
-            packed(5, {"Incarnation": 4, "Node": "bob"}),
-            memberlist.Dead(4, BOB, NodeName("")),
-        ),
+        (packed(5, {"Incarnation": 4, "Node": "bob"}), memberlist.Dead(4, BOB, NOBODY)),
         (alive(), ALIVE),
         (alive(Port=0), replace(ALIVE, address=HERE._replace(port=0))),
         (alive(Vsn=list(OUR_VSN)), ALIVE),
