@@ -160,7 +160,7 @@ JUMP = 1_000_000
 
 def first_free(database: sqlite3.Connection) -> int:
     """The first number to give away now. Call once at start; commits, fsynced."""
-    last_run = "SELECT n + last - first FROM runs ORDER BY n DESC LIMIT 1"
+    last_run = "SELECT n + (last - first) FROM runs ORDER BY n DESC LIMIT 1"
     last: int = max(
         value(database, "SELECT max(n) FROM entries") or 0,
         value(database, last_run) or 0,

@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.errors import StoreError
+from gossipchat.log.entry import MAX_SEQ
 from gossipchat.log.feed import Feed, Segment
 from gossipchat.membership.events import ForgetMember, RememberCounter, RememberMember
 from gossipchat.store.database import FORMAT, check_version
@@ -88,6 +89,13 @@ def test_numbers_jump_after_a_power_cut_only(kept: Kept, boot: str, jump: int) -
         copy.execute(f"UPDATE marks SET value = {boot} WHERE what = 'boot'")
     with opened(copied) as again:
         assert (again.texts(), again.opening.last_n) == (["1"], 2 + jump)
+
+
+def test_numbers_go_on_after_a_run_with_the_last_seq_there_is(kept: Kept) -> None:
+    """SQLite makes a float of a sum that is too large."""
+    kept.restart("UPDATE marks SET value = 1500 WHERE what = 'n'")
+    kept.say("last", by=kept.ann.of_register(7, MAX_SEQ))
+    assert kept.restart().last_n == 1501
 
 
 def test_of_very_many_rooms_a_part_is_looked_at(kept: Kept) -> None:
