@@ -166,7 +166,7 @@ class Reader:
         """
 
         def time(id: EntryId, unknown: float) -> float:
-            found = self._meant(Reference(id))
+            found = self._meant(Reference(id)) if id.seq <= MAX_SEQ else []
             return found[0].hlc if found and found[0].id == id else unknown
 
         is_full = bool(page) and len(page) >= limit

@@ -219,8 +219,8 @@ class LogTables:
         for rule in rule_entries(self.database) if rules else ():
             if rule.room and rule.room in rules:
                 rules[rule.room].append(rule)
-        more = select("first", end + 1, last, "ORDER BY first LIMIT 1").fetchone()
-        rest = more and replace(asked, first=more[0], last=last, chains=chains)
+        (more,) = select("min(first)", end, last, f"AND first > {end}").fetchone()
+        rest = more and replace(asked, first=more, last=last, chains=chains)
         return events.RereadDone(tuple(lines), rest, tuple(rules.items()))
 
     def _make_way(self, feed: int, line: Line) -> str | None:

@@ -37,7 +37,7 @@ from gossipchat.chat.room_actions import MAX_KEPT, Body
 from gossipchat.chat.room_members import Act, HeldSpan, RoomChange, change_body
 from gossipchat.effects import Declined
 from gossipchat.errors import Refused
-from gossipchat.log.entry import MAX_ENTRY_BYTES, MAX_HLC, Entry
+from gossipchat.log.entry import MAX_ENTRY_BYTES, MAX_HLC, MAX_SEQ, Entry
 from gossipchat.log.feed import Author
 from gossipchat.log.run import Run, seal_run
 from gossipchat.replication.config import ReplicationConfig
@@ -52,6 +52,7 @@ from gossipchat.store.search import index_words, search
 from gossipchat.store.tables import LogTables, remember
 from gossipchat.types import EntryId, RoomName
 from tests.pure.chat.builders import WALL, at, key_of
+from tests.store.builders import said
 
 ROOM = RoomName("&family")
 CONFIG = ChatConfig(say_rate=0, seal_interval=0, after_wait=0, speaker_linger=0)
@@ -310,6 +311,7 @@ def test_entries_that_make_no_sense_do_no_harm() -> None:
     ann, bob, cat, *_ = family()
     chance = Random(1)
     key, line = bob.sealed("hello")
+    ann.get([bob.author.of_register(bob.author.feed.epoch, MAX_SEQ).compose([said()])])
     ann.get([bob.forge(key, bob.change("invite", bytes(32)))])
     leave = bob.change("leave", bob.seat)
     for kind, body in (key, line, leave, ("room-welcome", key[1])):

@@ -93,7 +93,7 @@ def test_pages_of_history_are_slices_of_the_order(kept: Kept, talk: list[Line]) 
 def test_a_page_lacks_the_holes_that_reach_into_its_time(kept: Kept) -> None:
     runs = [kept.ann.compose([said(hlc=seq)]) for seq in range(1, 8)]
     kept.put(runs[0], *runs[2:5], runs[6])
-    holes = [Hole(ANNS.feed, seq, seq) for seq in (2, 6, 8)]
+    holes = [Hole(ANNS.feed, *ends) for ends in ((2, 2), (6, 6), (8, 2**63 - 1))]
     lines, lacks = kept.lines(), kept.reader.holes_in
     assert lacks(lines[-2:], None, 2, holes) == holes[1:]
     assert lacks(lines[:2], lines[2].id, 9, holes) == holes[:1]
