@@ -113,20 +113,19 @@ def set_aside(path: Path, wall_ms: int, is_old: bool = False) -> Path:
     aside, numbers = Path(stamp), count(2)
     while aside.exists():
         aside = Path(f"{stamp}-{next(numbers)}")
-    for side in sqlite.SIDE_FILES:
-        with suppress(FileNotFoundError):
-            Path(f"{path}{side}").rename(f"{aside}{side}")
     found: list[tables.Fact | RoomRecord] = []
     last_n = wall_ms // 1000  # if the last can't be read: more than anybody has given
-    with closing(sqlite3.connect(aside)) as old:
+    with closing(sqlite3.connect(path)) as old:
         kinds = map(partial(tables.facts, old), tables.FACTS)
         for facts in (*kinds, _sound_records(old)):
             with suppress(Exception):  # any column may hold anything
                 found.extend(facts)
         with suppress(Exception):
             last_n = max(last_n, value(old, "SELECT max(n) FROM entries") or 0)
-    sqlite.create(path)
-    with closing(sqlite.connect(path)) as fresh, fresh:
+    new = Path(f"{path}.new")  # first: if that fails, the next start must try again
+    new.unlink(missing_ok=True)
+    sqlite.create(new)
+    with closing(sqlite.connect(new)) as fresh, fresh:
         sqlite.prepare(fresh, path)
         fresh.execute("BEGIN IMMEDIATE")
         for fact in found:
@@ -134,6 +133,10 @@ def set_aside(path: Path, wall_ms: int, is_old: bool = False) -> Path:
                 tables.remember(fresh, fact)
         set_mark(fresh, "n", last_n)
         set_mark(fresh, "salvage", aside.name)
+    for source, target in (path, aside), (new, path):
+        for side in sqlite.SIDE_FILES:
+            with suppress(FileNotFoundError):
+                Path(f"{source}{side}").rename(f"{target}{side}")
     return aside
 
 
@@ -159,15 +162,13 @@ def salvage(path: Path) -> Iterator[list[Run]]:
     file need be believed.
     """
     runs: list[Run] = []
-    after_n = 0
     # Unreadable as a whole: it was moved away, or is no database at all any more.
     # SQLite's complaint may quote damaged bytes, which Python can't read then
     with suppress(sqlite3.Error, UnicodeError), closing(sqlite.connect(path)) as old:
         old.text_factory = bytes  # a damaged row may say that it is text
         # what the schema says of other tables may be damaged: passed over
         old.execute("PRAGMA writable_schema = ON")
-        while rows := _next_run(old, after_n):
-            ((after_n, encoded),) = rows
+        for encoded in _readable_rows(old):
             with suppress(DecodeError, TypeError, ValueError):
                 runs.append(Run.parse(encoded))
             if sum(len(run.encoded) for run in runs) >= SALVAGED_BYTES:
@@ -176,23 +177,27 @@ def salvage(path: Path) -> Iterator[list[Run]]:
     yield runs
 
 
-def _next_run(old: sqlite3.Connection, after_n: int) -> list[tuple[int, bytes]] | None:
+def _readable_rows(old: sqlite3.Connection) -> Iterator[bytes]:
     """
-    The first row behind *after_n* that can be read, if there is any. A page holds
-    neighbours: so it is looked for in strides that double, then between the last two.
+    The rows of ``runs`` as they stand, since their numbers may have rotted. The end of
+    a damaged page is looked for in strides that double, then between the last two.
     """
-
-    def behind(stride: int) -> list[tuple[int, bytes]] | None:
-        # with > SQLite would begin on the page before, which may be the damaged one
-        query = "SELECT n, encoded FROM runs WHERE n >= ? ORDER BY n LIMIT 1"
-        with suppress(sqlite3.Error, UnicodeError, OverflowError):
-            return old.execute(query, (after_n + 1 + stride,)).fetchall()
-        return None
+    query = "SELECT n, encoded FROM runs WHERE n >= ? ORDER BY n LIMIT ? OFFSET ?"
+    start = n = 0
 
     def reads(stride: int) -> bool:
-        return behind(stride) is not None
+        with suppress(sqlite3.Error, UnicodeError, OverflowError):
+            old.execute(query, (start + stride, 1, 0)).fetchall()
+            return True
+        return False
 
-    if (rows := behind(0)) is not None:
-        return rows
-    far = next(filter(reads, (1 << bits for bits in range(62))), 0)
-    return behind(bisect_left(range(far), True, far // 2, key=reads))
+    while far := next(filter(reads, (1 << bits for bits in range(62))), 0):
+        start += bisect_left(range(far), True, far // 2 + 1, key=reads)
+        with suppress(sqlite3.Error, UnicodeError):
+            # the first by itself: Python reads ahead, and drops the row before an error
+            for limit in (1, 0), (-1, 1):
+                for row in old.execute(query, (start, *limit)):
+                    n, encoded = row
+                    yield encoded
+            return
+        start = max(start, n)

@@ -87,6 +87,17 @@ def test_no_store_is_begun_on_a_full_disk(small_disk: Path) -> None:
         Store(small_disk / "chat.db").open()
 
 
+def test_no_file_is_set_aside_and_forgotten_on_a_full_disk(small_disk: Path) -> None:
+    with opened(small_disk / "chat.db") as kept:
+        kept.store.close()
+        free = shutil.disk_usage(small_disk).free
+        (ballast := small_disk / "ballast").write_bytes(bytes(free - 65536))
+        with pytest.raises(StoreError, match="is full"):
+            kept.restart("PRAGMA user_version = 1")
+        ballast.unlink()
+        assert kept.restart().salvage_from
+
+
 OPEN_AS_NOBODY = """
 import os, sys
 from pathlib import Path

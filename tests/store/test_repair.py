@@ -163,6 +163,8 @@ def test_all_but_its_damaged_pages_is_read_of_a_file(
     content = bytearray(kept.path.read_bytes())
     for at in {content.rindex(runs[n].encoded) // PAGE * PAGE for n in (30, 80, 86)}:
         content[at : at + PAGE] = bytes(PAGE)
+    number = content.rindex(b"\x81\x17", 0, content.rindex(runs[150].encoded))
+    content[number] = 255  # row 151 says that it is row 16,279
     kept.path.write_bytes(content)
     found = kept.restart()
     assert found.salvage_from == kept.path.with_name("chat.db.damaged-20260921-141320")
