@@ -1,5 +1,6 @@
 """What a node does for its database beside its work, a little at a time."""
 
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -10,6 +11,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from gossipchat.errors import GossipChatError
+from gossipchat.log.ranges import Ranges, span
 from gossipchat.net.connections import wall_ms
 from gossipchat.node.calls import from_thread
 from gossipchat.peer import Event
@@ -17,7 +19,7 @@ from gossipchat.replication.events import Salvaged
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.repair import check_runs, salvage
 from gossipchat.store.store import Store
-from gossipchat.types import EntryId
+from gossipchat.types import EntryId, FeedId
 
 log = Logger("gossipchat")
 
@@ -102,13 +104,19 @@ class Upkeep(Struct):
         await deferLater(reactor, FIRST_TAKEN)
         for _ in range(MAX_ROUNDS):
             all_held, steps = True, salvage(aside)
+            seen = defaultdict[FeedId, Ranges](Ranges)
             while (runs := await self._next(steps)) is not None:
                 while not store.ok:
                     await deferLater(reactor, ROUND_PAUSE)
-                ids = {r: EntryId._make((*r.signed, r.first)) for r in runs}
-                if lacking := tuple(run.encoded for run in ids if not holds(ids[run])):
+                lacking = []
+                for run in runs:  # a second one at a place is of another branch
+                    feed, place = run.signed, span(run.first, run.last)
+                    if seen[feed].common(place) or not holds(EntryId(*feed, run.first)):
+                        lacking.append(run.encoded)
+                    seen[feed] = seen[feed].union(place)
+                if lacking:
                     all_held = False
-                    self.feed(Salvaged(lacking))
+                    self.feed(Salvaged(tuple(lacking)))
                 await deferLater(reactor, TAKE_PAUSE)
             if all_held:
                 break

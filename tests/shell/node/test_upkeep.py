@@ -101,6 +101,15 @@ def test_what_is_lacking_of_a_damaged_file_is_offered_until_held(rounds: int) ->
     assert bench.heard == [*offers * rounds, "end"]
 
 
+def test_a_second_run_at_one_place_is_offered_though_that_place_is_held() -> None:
+    """It is of another branch."""
+    twin = pen().compose([said("other words")])
+    bench = Bench(RUNS, [twin], None)
+    bench.begin(bench.upkeep.salvage(Path(), lambda _: True))
+    bench.pump([STEP_PAUSE] * 3)
+    assert bench.heard == [Salvaged((twin.encoded,))]
+
+
 @pytest.mark.parametrize(
     ("steps", "median", "told"),
     [
