@@ -91,7 +91,7 @@ class Feed:
         if segments:
             self._keep(*segments)
 
-    def contradicts(self, run: Run) -> bool:
+    def contradicts(self, run: Run | Segment) -> bool:
         """
         Whether *run*, which begins in a gap, proves a fork: it lies next to a segment
         without chaining to it, or reaches into one (no entry is sealed in two runs).

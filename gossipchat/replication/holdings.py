@@ -251,6 +251,12 @@ class Holdings:
         """Whether *author* has more branches than anybody relays."""
         return len(self.roots.get(author, ())) > MAX_BRANCHES
 
+    def may_branch(self, name: FeedId, signed: FeedId, part: Segment) -> bool:
+        """Whether *part* may become the branch *name*: authors can make names clash."""
+        held = self.feeds.get(name) or Feed(name, signed=signed)
+        clashes = held.holds(part.first) or held.contradicts(part)
+        return held.signed == signed and not (clashes or self.is_silenced(name.author))
+
     def begin_branch(self, name: FeedId, signed: FeedId, root: Root) -> None:
         self._open(name, signed)
         self._forked.add(self._open(signed, signed).id)

@@ -81,9 +81,9 @@ class Intake:
                 return self._take(run.named(feed.id))
         followed = [one for one in feeds if one not in holders and _follows(run, one)]
         if siblings := self._holdings.branches_at(run.signed, _root(run)):
-            name = branch_of(run.signed, run.first, run.tip)
-            if name in siblings and self._holdings[name] in holders:
-                return self._repeated(Sealed.of(run.named(name)))
+            own = self._holdings[branch_of(run.signed, run.first, run.tip)]
+            if (own.id in siblings and own in holders) or run.last <= own.floor:
+                return self._repeated(Sealed.of(run.named(own.id)))
             if run.first == 1 or followed:
                 return self._begin_branch(run)
         if holders and not followed:
@@ -97,7 +97,7 @@ class Intake:
             if not followed:
                 return self._search_below(run)
             above = next(one for one in feed.segments if one.first > run.first)
-            return self._part(feed, _root(above)) + self.place(run)
+            return self._part(run, feed, _root(above))
         is_full = len(feed.segments) >= log.MAX_SEGMENTS
         if is_full and not (feed.holds(run.first - 1) or feed.holds(run.last + 1)):
             return self._refuse(run, "dropped.scattered")
@@ -188,8 +188,7 @@ class Intake:
             if _root(ours) == _root(run):
                 if ours.tip == run.tip:
                     return [Count("runs.duplicate")]
-                parted = self._part(feed, _root(run), ours.tip)
-                return parted + self._begin_branch(run)
+                return self._part(run, feed, _root(run), ours.tip)
         return self._search_below(run)
 
     def _load(self, run: Run, feed: FeedId) -> list[Effect]:
@@ -218,25 +217,33 @@ class Intake:
                 near.want(feed, span(low, run.first - 1))
         return self._refuse(run, "dropped.fork")
 
-    def _part(self, feed: Feed, root: Root, tip: bytes | None = None) -> list[Effect]:
+    def _part(
+        self, run: Run, feed: Feed, root: Root, tip: bytes | None = None
+    ) -> list[Effect]:
         """
-        What *feed* has from *root* on is a branch, whose first run ends with *tip*;
-        None: it begins further below, and has a provisional name until that has come.
+        Make room for *run*, and take it. What *feed* has from *root* on is a branch,
+        whose first run ends with *tip*; None: it begins further below, and has a
+        provisional name until that has come.
         """
         name = branch_of(feed.signed, root.first, tip or root.prev)
+        end = next(one for one in feed.segments if one.last >= root.first)
+        moves = Segment(root.first, end.last, root.prev, end.tip)
+        if name != feed.id and not self._holdings.may_branch(name, feed.signed, moves):
+            return self._refuse(run, "dropped.branches")
         effects: list[Effect] = [self._forked(feed.signed, root.first)]
         if name != feed.id:
             self._holdings.move(feed, name, root)
             self._holdings.begin_branch(name, feed.signed, root)
             effects.append(self._rename(feed.id, name, root, tip))
-        if tip:
-            self._state.tell_all_of(name)
-        return effects
+        if not tip:
+            return effects + self.place(run)
+        self._state.tell_all_of(name)
+        return effects + self._begin_branch(run)
 
     def _begin_branch(self, run: Run) -> list[Effect]:
-        if self._holdings.is_silenced(run.feed.author):
-            return [Count("dropped.branches")]
         name = branch_of(run.signed, run.first, run.tip)
+        if not self._holdings.may_branch(name, run.signed, Segment.of(run)):
+            return self._refuse(run, "dropped.branches")
         self._holdings.begin_branch(name, run.signed, _root(run))
         self._state.tell_all_of(name)
         return self._take(run.named(name))

@@ -178,6 +178,28 @@ def test_an_author_with_too_many_branches_is_kept_but_not_relayed() -> None:
     assert len(machine.pushed(3)) == MAX_BRANCHES + 1
 
 
+def test_forks_further_and_further_down_make_no_more_branches_either() -> None:
+    machine = given_runs(tails(30)[0])
+    machine.hear_runs(1, *[tails(trunk, 1)[1][0] for trunk in reversed(range(30))])
+    assert len(machine.core.feeds_of(FEED)) == 1 + MAX_BRANCHES + 1
+
+
+@pytest.mark.parametrize("branch", [0, 1])
+def test_a_feed_that_is_named_as_a_branch_does_not_mix_with_it(branch: int) -> None:
+    """No Have could tell of both: each link would end at its first."""
+    runs = [part[0] for part in tails(0, 1, 1)[1:]]
+    machine = given_runs([say(b.author(1, name(runs[branch]).epoch)), *runs])
+    assert machine.core.state.holdings[name(runs[branch])].ranges == ((1, 1),)
+
+
+def test_a_branch_is_not_taken_again_below_its_floor() -> None:
+    _, (ours,), (theirs,) = tails(0, 1, 1)
+    machine = given_runs([ours, theirs])
+    machine.feed(Kept((ours, theirs)))
+    machine.feed(FloorRaised(name(ours), 2, ours.tip))
+    assert machine.hear_runs(1, ours) == [Count("runs.duplicate")]
+
+
 def test_an_own_feed_that_another_writes_is_left() -> None:
     """Not even the first entry of the twin must have met one of ours."""
     pen = b.author(1)
