@@ -20,8 +20,8 @@ MAX_ASKED_BACK = 64
 """Dials under way above which nobody is dialled for having asked. Whoever has the
 cluster key can make up thousands of members, at any addresses, and ask for all."""
 
-UNWELCOME = ("full", "key", "self", "stalled", "bad run", "error")
-"""Reasons of a CLOSE after which asking again soon is of no use."""
+HARMLESS = (None, "replaced", "silent", "spare")
+"""After a CLOSE with any other reason, asking again soon is of no use."""
 
 QUIET = 1.0
 """Seconds after the last new run by which that has mostly arrived everywhere."""
@@ -259,7 +259,7 @@ class Overlay:
         effects: list[Effect] = [Notify(LinkLost(peer, reason))]
         if reason == "leaving" or peer not in self.members:
             return effects + self.member_down(peer)
-        if reason in UNWELCOME:
+        if reason not in HARMLESS:
             effects += self._back_off(peer, REDIAL_LONGEST)
         elif now - near.since < self._config.settled_after:
             effects += self._back_off(peer)

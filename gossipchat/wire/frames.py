@@ -171,11 +171,7 @@ class Digest(Array, frozen=True, tag=7):
 
 
 class Close(Array, frozen=True, tag=8):
-    """
-    The link ends on purpose: ``replaced``, ``full``, ``spare``, ``stalled``,
-    ``leaving``, ``key``; or for what this side did: ``self``, ``bad run``,
-    ``error``.
-    """
+    """The link ends on purpose; docs/protocol.md ("Links") says what follows."""
 
     reason: Annotated[str, Meta(max_length=64)]
 

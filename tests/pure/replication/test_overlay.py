@@ -72,7 +72,7 @@ def test_while_many_dials_fail_the_rest_of_the_cluster_is_left_alone() -> None:
 
 @pytest.mark.parametrize(
     ("reason", "soon", "later"),
-    [(None, [150], []), ("full", [], [150]), ("leaving", [], [])],
+    [(None, [150], []), ("full", [], [150]), ("new", [], [150]), ("leaving", [], [])],
 )
 def test_why_a_link_has_ended_says_when_it_is_dialled_again(
     reason: str | None, soon: list[int], later: list[int]
