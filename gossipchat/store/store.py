@@ -250,11 +250,11 @@ class Store:
     def rename(self, change: Rename) -> None:
         """Keep runs under another feed's id, before anything that follows."""
 
-        def write() -> None:
-            self._overdue.append(change)  # in case this commit fails
-            self._tables.rename(change)
+        def done(outcome: StoreError | None) -> None:
+            if outcome is not None:
+                self._overdue.append(change)
 
-        self._put(write)
+        self._put(lambda: self._tables.rename(change), done)
 
     def remember(self, facts: Sequence[Fact], done: Done[None] = ignore) -> None:
         """

@@ -11,6 +11,7 @@ from threading import Event
 import pytest
 
 from gossipchat.chat.events import Persisted, Revealed
+from gossipchat.effects import Rename
 from gossipchat.errors import StoreError
 from gossipchat.store.store import MAX_WAITING, MAX_WAL_BYTES, Store
 from gossipchat.types import EntryId
@@ -102,13 +103,16 @@ def test_a_bad_batch_is_refused_alone(kept: Kept, bad: dict[str, object]) -> Non
 
 
 def test_a_locked_store_says_so_and_works_again(kept: Kept) -> None:
+    """Nobody repeats a fork's new name, so that is made up for."""
+    run, branch = kept.say("0", by=pen(BOB)), pen(BOB, 8).feed
     with closing(sqlite3.connect(kept.path)) as intruder:
         intruder.execute("BEGIN IMMEDIATE")
+        kept.store.rename(Rename(run.feed, branch, 1, run.prev, run.tip))
         with pytest.raises(StoreError, match="locked by another program"):
             kept.say("1", by=pen(), own=True)
         assert not kept.store.ok
     kept.say("1", own=True)
-    assert kept.store.ok
+    assert kept.store.ok and kept.lines()[0].id.feed == branch
 
 
 def test_closing_answers_all_in_order_and_what_comes_later_too(kept: Kept) -> None:
