@@ -156,10 +156,11 @@ class Retention:
         for table in ("entries", "future"):
             deleted = self._execute(f"DELETE FROM {table} WHERE {below}", floor)
             self.removed += deleted.rowcount
-        author, epoch = self._execute(
-            "UPDATE feeds SET floor = ?, floor_tip = ? WHERE id = ?"
-            " RETURNING author, epoch",
-            (last, tip, feed),
+        author, epoch, last, tip = self._execute(  # a run may have come below the floor
+            "UPDATE feeds SET floor_tip = iif(floor < :last, :tip, floor_tip),"
+            " floor = max(floor, :last) WHERE id = :feed"
+            " RETURNING author, epoch, floor, floor_tip",
+            {"last": last, "tip": tip, "feed": feed},
         ).fetchone()
         self._floors[feed] = FloorRaised(FeedId(author, unsigned(epoch)), last, tip)
 

@@ -282,7 +282,8 @@ class Store:
 
         def write() -> tuple[FloorRaised, ...]:
             retention = self._tables.retention
-            floors = retention.trim(config, wall_ms)
+            if floors := retention.trim(config, wall_ms):  # perhaps the newest, too
+                set_mark(self._writing, "n", self._tables.next_n - 1)
             self.said_today = retention.said.get((None, wall_ms // DAY_MS), 0)
             self._tables.written_bytes += ROW_BYTES * retention.removed
             return floors

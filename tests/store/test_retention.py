@@ -12,7 +12,7 @@ from gossipchat.log.entry import Entry
 from gossipchat.log.run import Run
 from gossipchat.replication.events import FloorRaised
 from gossipchat.store.retention import DAY_MS, MAX_DAYS, Retention, fair_share
-from tests.store.builders import ANN, BOB, WALL, Kept, pen, said
+from tests.store.builders import ANN, BOB, WALL, Kept, opened, pen, said
 
 DAY = 24 * 3600
 LONG = " " + "x" * 4000
@@ -31,14 +31,25 @@ def test_a_long_past_that_comes_at_once_is_kept_and_no_flood(kept: Kept) -> None
 
 
 def test_what_is_too_old_goes_with_its_words_and_the_floor_stays(kept: Kept) -> None:
-    """The floor is told with the hash that the rest chains to."""
-    feed, tip = kept.ann.feed, diary(kept, 300)[-3].tip
+    """The floor is told with the hash that the rest chains to, and never sinks."""
+    runs = diary(kept, 300)
+    feed, tip = kept.ann.feed, runs[-3].tip
     kept.index_words()
     assert kept.trim(max_age=1.5 * DAY)[-1] == FloorRaised(feed, 596, tip)
+    kept.put(runs[0])  # as one that was on its way meanwhile
+    assert kept.trim(max_age=1.5 * DAY) == [FloorRaised(feed, 596, tip)]
     assert kept.texts() == kept.found("day") == ["day 1", "day 1", "day 0", "day 0"]
     assert kept.value("SELECT count(*) FROM words('day')") == 4
     assert (held := kept.restart().feeds[feed]).floor == 596
     assert [(one.first, one.prev) for one in held.segments] == [(597, tip)]
+
+
+def test_numbers_of_what_has_gone_are_not_given_again_after_a_crash(kept: Kept) -> None:
+    kept.say(said(wall_ms=1000))
+    kept.trim(max_age=DAY)
+    kept.value(f"VACUUM INTO '{kept.path}.copy'")
+    with opened(kept.path.with_suffix(".db.copy")) as again:
+        assert again.opening.last_n == 1
 
 
 def test_rules_of_rooms_and_an_own_feed_outlive_all_their_lines(kept: Kept) -> None:
