@@ -1,8 +1,4 @@
-"""
-The SQLite file: its tables, how it is opened, and what its errors mean for people.
-"""
-
-from __future__ import annotations
+"""The SQLite file: its tables, how it is opened, and what its errors mean."""
 
 import os
 import sqlite3

@@ -1,8 +1,4 @@
-"""
-What is read at the start: feeds, rooms, members, who has spoken, where numbers go on.
-"""
-
-from __future__ import annotations
+"""What is read at the start: feeds, rooms, members, users, where numbers go on."""
 
 import sqlite3
 from collections.abc import Iterator

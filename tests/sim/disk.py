@@ -1,6 +1,4 @@
-"""
-Disks of simulated machines: what survives a crash, and what a power cut.
-"""
+"""Disks of simulated machines: what survives a crash, and what a power cut."""
 
 from __future__ import annotations
 
@@ -24,14 +22,9 @@ from gossipchat.chat.incoming import lines_of
 from gossipchat.chat.messages import AuthorIntroduction, read_opening
 from gossipchat.chat.rules import KINDS
 from gossipchat.effects import Rename
-from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Feed, Segment
 from gossipchat.log.run import Run
-from gossipchat.membership.events import (
-    ForgetMember,
-    RememberCounter,
-    RememberMember,
-)
+from gossipchat.membership.events import ForgetMember, RememberCounter, RememberMember
 from gossipchat.replication.events import FloorRaised, RunDamaged
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, RoomName
 
@@ -116,9 +109,7 @@ class Disk:
     def _rename(self, wish: Rename) -> None:
         runs = self._runs.get(wish.old, {})
         run = runs.get(wish.first)
-        if run is None or run.prev != wish.prev:
-            return
-        if wish.tip not in (None, run.tip):
+        if run is None or run.prev != wish.prev or wish.tip not in (None, run.tip):
             return
         new = self._feeds.setdefault(wish.new, Feed(wish.new, signed=run.signed))
         moved = self._feeds[wish.old].move(wish.first, wish.prev, new)
@@ -132,10 +123,8 @@ class Disk:
     def _is_taken(self, stored: StoredRun) -> bool:
         """Whether another branch is kept in its place."""
         run = stored.run
-        feed = self._feeds.get(run.feed)
         held = self._runs.get(run.feed, {}).get(run.first)
-        same = held is not None and held.encoded == run.encoded
-        return feed is not None and feed.holds(run.first) and not same
+        return self.holds(EntryId(*run.feed, run.first)) and held != run
 
     def reveal(self, wish: Reveal) -> Revealed:
         """Show what is due by now, under new arrival numbers; later, if in trouble."""
@@ -167,7 +156,7 @@ class Disk:
         openings = {}
         for feed, runs in self._runs.items():
             if 1 in runs:
-                entry = Entry.decode(runs[1].contents[0])
+                entry = runs[1].entries()[0]
                 openings[feed.author] = read_opening(entry.body), entry.hlc
         return [(author, *opening) for author, opening in openings.items()]
 
@@ -205,16 +194,11 @@ class Disk:
     def trim_any(self, chance: Random) -> FloorRaised:
         """Retention lets go of the lower part of some feed."""
         highest = chance.choice(self.runs())
-        floor, tip = highest.last, highest.tip
-        self._feeds[highest.feed].raise_floor(floor, tip)
-        runs = self._runs[highest.feed]
-        self._runs[highest.feed] = {n: runs[n] for n in runs if n > floor}
-        self.lines = [
-            one
-            for one in self.lines
-            if one.id.feed != highest.feed or one.id.seq > floor
-        ]
-        return FloorRaised(highest.feed, floor, tip)
+        feed, floor, tip = highest.feed, highest.last, highest.tip
+        self._feeds[feed].raise_floor(floor, tip)
+        self._runs[feed] = {n: run for n, run in self._runs[feed].items() if n > floor}
+        self.lines = [x for x in self.lines if x.id.feed != feed or x.id.seq > floor]
+        return FloorRaised(feed, floor, tip)
 
     def load(
         self, feed: FeedId, first: int, last: int, max_bytes: int
@@ -246,7 +230,7 @@ class Disk:
     def entries(self) -> list[tuple[int, EntryId, bytes]]:
         """All that is kept, in the one order: (hlc, id, content) of each entry."""
         entries = [
-            (Entry.decode(content).hlc, EntryId(*run.feed, seq), content)
+            (run.entries()[seq - run.first].hlc, EntryId(*run.feed, seq), content)
             for run in self.runs()
             for seq, content in enumerate(run.contents, run.first)
         ]

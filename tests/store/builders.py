@@ -66,11 +66,8 @@ def said(
 
 def stored(run: Run) -> StoredRun:
     """*run* with the rows that chat makes of it."""
-    rows = [
-        read_line(run.feed, seq, Entry.decode(content), None)
-        for seq, content in enumerate(run.contents, run.first)
-    ]
-    return StoredRun(run, tuple(rows))
+    entries = enumerate(run.entries(), run.first)
+    return StoredRun(run, tuple(read_line(run.feed, *one, None) for one in entries))
 
 
 def batch(*runs: Run, own: bool = False) -> Persist:

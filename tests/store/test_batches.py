@@ -34,22 +34,20 @@ def test_runs_are_numbered_as_they_come_and_stored_once(kept: Kept) -> None:
 
 def test_a_run_across_held_ones_is_not_stored(kept: Kept) -> None:
     """Another branch of a cloned pen: whoever hands it on has missed the fork."""
-    ann, clone = pen(), pen()
-    kept.put(ann.compose([said("1")]), ann.compose([said("2")]))
+    kept.put(*(kept.ann.compose([said(text)]) for text in "12"))
     with pytest.raises(StoreError, match="another branch"):
-        kept.put(clone.compose([said("other")] * 3))
+        kept.say(*["other"] * 3, by=pen())
     assert kept.texts() == ["1", "2"]
 
 
 def test_what_was_said_before_must_be_on_disk(kept: Kept) -> None:
     """A failed own batch takes those with it that chain to it, and only those."""
-    ann = pen()
-    kept.put(ann.compose([said("1")]), own=True)
-    lost = ann.compose([said("lost")])
+    kept.say("1", own=True)
+    lost = kept.ann.compose([said("lost")])
     with pytest.raises(StoreError, match="just before"):
-        kept.put(ann.compose([said("2")]), own=True)
-    ann.take_back(lost)
-    kept.put(ann.compose([said("again")]), own=True)
+        kept.say("2", own=True)
+    kept.ann.take_back(lost)
+    kept.say("again", own=True)
     assert kept.texts() == ["1", "again"]
 
 

@@ -2,6 +2,7 @@
 
 import os
 import sqlite3
+from contextlib import closing
 from itertools import chain
 from pathlib import Path
 
@@ -86,9 +87,8 @@ def test_damage_that_is_met_in_use_moves_the_file_aside_at_the_next_start(
 ) -> None:
     kept.index_words()
     found = kept.restart(*UNSEEN[what])
-    if (
-        sqlite3.sqlite_version_info < (3, 44) or not found.salvage_from
-    ):  # later ones see more
+    # later ones see more at the start
+    if sqlite3.sqlite_version_info < (3, 44) or not found.salvage_from:
         with pytest.raises(StoreDamaged, match="start this node"):
             look(kept)
             kept.found("line")
@@ -170,10 +170,8 @@ def test_all_but_its_damaged_pages_is_read_of_a_file(
     assert found.salvage_from == kept.path.with_name("chat.db.damaged-20260921-141320")
     assert not found.feeds and found.last_n >= WALL // 1000, "no number is given twice"
     assert left_in(found.salvage_from) == [r for r in runs if r.encoded in content]
-    assert (kept.restart().salvage_from, kept.opening.trouble) == (
-        found.salvage_from,
-        "",
-    )
+    again = kept.restart()
+    assert (again.salvage_from, again.trouble) == (found.salvage_from, "")
     kept.store.end_salvage()
     assert kept.restart().salvage_from is None
     assert found.salvage_from.read_bytes() == content
@@ -190,12 +188,9 @@ def test_a_file_that_is_nothing_any_more_gives_nothing(tmp_path: Path) -> None:
 
 def test_rows_that_say_they_are_something_else_are_passed_over(tmp_path: Path) -> None:
     """A bit of a row tells what its columns are."""
-    path = tmp_path / "chat.db"
-    run = pen().compose([said()])
-    database = sqlite3.connect(path)
-    database.execute("CREATE TABLE runs (n INTEGER PRIMARY KEY, encoded)")
-    database.execute("INSERT INTO runs VALUES (1, CAST(x'ff' AS TEXT)), (2, 7)")
-    database.execute("INSERT INTO runs VALUES (3, NULL), (4, ?)", (run.encoded,))
-    database.commit()
-    database.close()
+    path, run = tmp_path / "chat.db", pen().compose([said()])
+    with closing(sqlite3.connect(path)) as database, database:
+        database.execute("CREATE TABLE runs (n INTEGER PRIMARY KEY, encoded)")
+        database.execute("INSERT INTO runs VALUES (1, CAST(x'ff' AS TEXT)), (2, 7)")
+        database.execute("INSERT INTO runs VALUES (3, NULL), (4, ?)", (run.encoded,))
     assert left_in(path) == [run]

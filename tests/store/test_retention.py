@@ -114,14 +114,13 @@ def test_who_adds_more_than_a_quota_loses_its_own_oldest(kept: Kept) -> None:
 
 def test_what_a_full_disk_refused_again_and_again_is_no_flood(kept: Kept) -> None:
     """It was said once: its author loses nothing when there is room again."""
-    ann = pen()
-    kept.say(said("long ago"), by=ann)
+    kept.say("long ago")
     kept.index_words()  # the writer rests from now on
     kept.remember()
     writer = kept.store._tables
     (pages,) = writer.database.execute("PRAGMA page_count").fetchone()
     writer.database.execute(f"PRAGMA max_page_count = {pages}")
-    run = ann.compose([said("x" * 4000)] * 8)
+    run = kept.ann.compose([said("x" * 4000)] * 8)
     for own in (False, True) * 5:
         with pytest.raises(StoreError, match="is full"):
             kept.put(run, own=own)
@@ -134,8 +133,7 @@ def test_what_a_full_disk_refused_again_and_again_is_no_flood(kept: Kept) -> Non
 
 def test_what_is_said_here_is_counted_and_kept(kept: Kept) -> None:
     """A quota is for others; but they have it, too, so a person is to know."""
-    run = pen().compose([said("x" * 4000)])
-    kept.put(run, own=True)
+    run = kept.say(LONG, own=True)
     assert kept.trim(author_bytes_a_day=100) == []
     assert kept.store.said_today == len(run.encoded)
 

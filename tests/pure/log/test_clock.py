@@ -1,6 +1,4 @@
-"""
-The hybrid clock only goes forward, and nobody drives it to its end.
-"""
+"""The hybrid clock only goes forward, and nobody drives it to its end."""
 
 import pytest
 from hypothesis import given

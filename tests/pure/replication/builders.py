@@ -1,6 +1,4 @@
-"""
-Authors, runs and machines that tests of replication are made of.
-"""
+"""Authors, runs and machines that tests of replication are made of."""
 
 from collections.abc import Hashable, Iterable
 from random import Random

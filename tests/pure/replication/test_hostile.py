@@ -16,7 +16,6 @@ from gossipchat.log.run import Run
 from gossipchat.replication import events as happened
 from gossipchat.replication.config import PART
 from gossipchat.replication.events import Event, Load, SendFrames
-from gossipchat.types import FeedId
 from gossipchat.wire import frames
 from gossipchat.wire.frames import Frame, Graft, Have, Holding, Prune, Runs, Want
 from tests.pure.replication import builders as b
@@ -24,11 +23,7 @@ from tests.pure.replication.builders import Machine, author, key, say, some_runs
 
 POOL = [run for n in (1, 2, 3) for run in some_runs(n, 12, entries=1 + n, size=50)]
 FORKS = [say(author(number), entries=3, size=9) for number in (1, 2, 3)]
-FEEDS: list[FeedId] = [
-    *(run.feed for run in FORKS),
-    b.feed_of(9),
-    b.feed_of(9, 2**64 - 1),
-]
+FEEDS = [*(run.feed for run in FORKS), b.feed_of(9), b.feed_of(9, 2**64 - 1)]
 LINKS = st.integers(1, 4)
 
 bounds = st.tuples(st.integers(1, 50), st.integers(1, 60) | st.just(2**63 - 1))
@@ -72,9 +67,7 @@ class Hostile(RuleBasedStateMachine):
                 case SendFrames(link, sent):
                     assert self.under_way.get(link, 0) == 0, "a second batch"
                     self.under_way[link] = 1
-                    assert all(
-                        map(frames.encode_frame, sent)
-                    )  # refuses what is too long
+                    assert all(map(frames.encode_frame, sent)), "within bounds"
                     size = sum(len(run.encoded) for run in self.machine.pushed(link))
                     assert size <= LIMITS["batch_bytes"] + 500 + PART * 60
                 case effects.RunsArrived(runs):

@@ -116,9 +116,8 @@ def test_a_silent_link_is_dialled_anew_and_cut_if_its_buffers_are_full() -> None
     machine.up(110, 120)
     machine.wait(60)
     machine.hear_runs(120, *some_runs(1, 1))
-    assert {EndLink(110, "silent"), Dial(key(110), HERE)} < {
-        *machine.feed(LinkSilent(110))
-    }
+    follows = machine.feed(LinkSilent(110))
+    assert {EndLink(110, "silent"), Dial(key(110), HERE)} < {*follows}
     machine.up(120, lives=False)
     assert machine.feed(LinkSilent(120)) == [Dial(key(120), HERE)]
     assert EndLink(120, "replaced") in machine.feed(LinkOpened(1, key(120), True))
@@ -229,9 +228,8 @@ def test_a_member_whose_digest_keeps_differing_gets_a_link(times: int) -> None:
     (told,) = machine.all(SendDatagram)
     asked, ours = told.to[0], machine.core.state.holdings.digest()
     assert came(machine, 5, DigestTold(ours)) == []
-    assert came(machine, 5, DigestTold(ME)) == [
-        SendDatagram(key(5), DigestTold(ours, True))
-    ]
+    answer = SendDatagram(key(5), DigestTold(ours, True))
+    assert came(machine, 5, DigestTold(ME)) == [answer]
     for digest in (ME, ours):
         came(machine, asked, DigestTold(digest, answer=True))
     if times == IN_TALK:

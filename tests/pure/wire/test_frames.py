@@ -1,8 +1,5 @@
-"""
-Link frames: bounds, newer versions.
-"""
+"""Link frames: bounds, newer versions."""
 
-from contextlib import suppress
 from random import Random
 
 import msgpack
@@ -45,14 +42,6 @@ def test_what_goes_out_comes_back_in_any_pieces(
             came.append(frame)
         stream = stream[cut:]
     assert came == sent
-
-
-@given(st.binary(max_size=200), st.integers(0, 8))
-def test_any_bytes_are_a_frame_or_are_refused(body: bytes, kind: int) -> None:
-    """DecodeError is all that network input may raise."""
-    for raw in (body, b"\x93" + bytes([kind]) + body):
-        with suppress(DecodeError):
-            decode_frame(raw)
 
 
 def test_frames_are_what_the_documentation_says() -> None:

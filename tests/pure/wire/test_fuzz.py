@@ -42,13 +42,11 @@ EXTREMES = (
 
 def frame_samples() -> list[bytes]:
     key = AuthorKey(bytes(range(32)))
-    held = (
-        frames.Holding.of(FeedId(key, 2**64 - 1), ((1, 9), (11, 2**63 - 1)), 3),
-    ) * 3
+    held = frames.Holding.of(FeedId(key, 2**64 - 1), ((1, 9), (11, 2**63 - 1)), 3)
     told: tuple[frames.Frame, ...] = (
         frames.Proof(1, key, NodeName("alice")),
-        frames.Have(held),
-        frames.Want(held, True),
+        frames.Have((held,) * 3),
+        frames.Want((held,) * 3, True),
         frames.Runs((b"run" * 50, b"r")),
         frames.Graft((key,)),
         frames.Digest(key),

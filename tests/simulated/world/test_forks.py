@@ -7,9 +7,6 @@ from pathlib import Path
 import pytest
 
 from gossipchat.chat import events as chat
-from gossipchat.chat.events import Persist, StoredRun
-from gossipchat.chat.incoming import read_line
-from gossipchat.log.entry import Entry
 from gossipchat.replication.events import ForkSeen
 from gossipchat.types import Reference
 from tests.sim.disasters import ROUGH
@@ -104,20 +101,9 @@ def reactions(node: Node, folder: Path) -> dict[str, list[str]]:
     """What people on *node* would see, by line: its disk as a store would have it."""
     with opened(folder / f"{node.name}.db") as store:
         for feed in node.disk.feeds():
-            for run in node.disk.load(feed, 1, 1 << 62, 1 << 30):
-                rows = tuple(
-                    read_line(feed, seq, Entry.decode(content), None)
-                    for seq, content in enumerate(run.contents, run.first)
-                )
-                store.persist(Persist(1, (StoredRun(run, rows),), False, 0))
-        lines = store.ask(
-            lambda reader: reader.span(None, None, None, 1000, False, ["say"])
-        )
-    return {
-        line.text: [emoji for emoji, _ in line.reactions]
-        for line in lines
-        if line.reactions
-    }
+            store.put(*node.disk.load(feed, 1, 1 << 62, 1 << 30))
+        lines = store.reader.span(None, None, None, 1000, False, ["say"])
+    return {x.text: [emoji for emoji, _ in x.reactions] for x in lines if x.reactions}
 
 
 @seeds(2)
@@ -137,7 +123,7 @@ def test_what_is_about_a_line_follows_it_to_its_new_name(
     (line,) = [line for line in world.nodes["n3"].shown if line.text.startswith("we ")]
     feed, seq = line.id.feed, line.id.seq
     (run,) = world.nodes["n3"].disk.load(feed, seq, seq, 1 << 20)
-    after = Entry.decode(run.contents[seq - run.first]).after
+    after = run.entries()[seq - run.first].after
     assert after and all(map(world.nodes["n3"].disk.holds, after)), "names of now"
 
 
