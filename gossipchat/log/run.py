@@ -62,6 +62,8 @@ class Run(Struct, frozen=True, eq=False, dict=True):
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Run) and self.encoded == other.encoded
 
+    __ne__ = object.__ne__  # the opposite; that of Struct compares identities
+
     def __hash__(self) -> int:
         return hash(self.encoded)
 
