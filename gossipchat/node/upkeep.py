@@ -110,10 +110,10 @@ class Upkeep(Struct):
                     await deferLater(reactor, ROUND_PAUSE)
                 lacking = []
                 for run in runs:  # a second one at a place is of another branch
-                    feed, place = run.signed, span(run.first, run.last)
-                    if seen[feed].common(place) or not holds(EntryId(*feed, run.first)):
+                    id, met = EntryId._make((*run.signed, run.first)), seen[run.signed]
+                    if met.within(run.first, run.last) or not holds(id):
                         lacking.append(run.encoded)
-                    seen[feed] = seen[feed].union(place)
+                    seen[run.signed] = met.union(span(run.first, run.last))
                 if lacking:
                     all_held = False
                     self.feed(Salvaged(tuple(lacking)))

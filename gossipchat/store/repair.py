@@ -162,8 +162,7 @@ def salvage(path: Path) -> Iterator[list[Run]]:
     file need be believed.
     """
     runs: list[Run] = []
-    # Unreadable as a whole: it was moved away, or is no database at all any more.
-    # SQLite's complaint may quote damaged bytes, which Python can't read then
+    # It may be gone, or no database; SQLite's complaint may quote damaged bytes
     with suppress(sqlite3.Error, UnicodeError), closing(sqlite.connect(path)) as old:
         old.text_factory = bytes  # a damaged row may say that it is text
         # what the schema says of other tables may be damaged: passed over
@@ -196,8 +195,7 @@ def _readable_rows(old: sqlite3.Connection) -> Iterator[bytes]:
         with suppress(sqlite3.Error, UnicodeError):
             # the first by itself: Python reads ahead, and drops the row before an error
             for limit in (1, 0), (-1, 1):
-                for row in old.execute(query, (start, *limit)):
-                    n, encoded = row
+                for n, encoded in old.execute(query, (start, *limit)):  # noqa: B007
                     yield encoded
             return
         start = max(start, n)
