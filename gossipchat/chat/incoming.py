@@ -23,10 +23,11 @@ from gossipchat.chat.encryption import NodeCipher
 from gossipchat.chat.events import LATE_MS, Line, OrderKey, RoomRecord, StoredRun
 from gossipchat.chat.messages import CAST, PRIVATE, ROOM_LINE, VOID, Said, decoded
 from gossipchat.chat.private_rooms import PrivateRooms
-from gossipchat.chat.state import ChatState
+from gossipchat.chat.state import ChatState, HeldLog
 from gossipchat.errors import UsageError
 from gossipchat.log.clock import AHEAD_MS, SKEW_MS, milliseconds
 from gossipchat.log.entry import Entry
+from gossipchat.log.feed import NEWEST_FIRST
 from gossipchat.log.run import Run
 from gossipchat.types import BoundedDict, EntryId, FeedId, place_name, room_name
 
@@ -47,7 +48,7 @@ class ArrivedRun(Struct, eq=False):
 
     run: Run
     live: bool
-    """It was said just now: what it lacks may be on its way."""
+    """What it lacks may be on its way, as when it was said just now."""
     records: tuple[RoomRecord, ...]
     missing: set[EntryId] = field(default_factory=set)
     """What it lacks; once it goes on, what had not come by then."""
@@ -169,7 +170,15 @@ def _unlist(lists: dict[Any, list[ArrivedRun]], key: object, one: ArrivedRun) ->
 def take(state: ChatState, rooms: PrivateRooms, run: Run) -> ArrivedRun:
     """*run* has come; it is live if it is of about the time that we know."""
     behind_ms = milliseconds(state.clock.read) - milliseconds(run.entries()[-1].hlc)
-    return ArrivedRun(run, behind_ms < LATE_MS, rooms.take(run))
+    live = behind_ms < LATE_MS or _has_overtaken(state.log, run)
+    return ArrivedRun(run, live, rooms.take(run))
+
+
+def _has_overtaken(log: HeldLog, run: Run) -> bool:
+    """Whether what is missing before *run* was asked for with it, of another link."""
+    reach = log.reach(run.feed)
+    beyond = EntryId(*run.feed, reach + NEWEST_FIRST + 1)
+    return reach < run.first < beyond.seq and not log.holds(beyond)
 
 
 def read(state: ChatState, rooms: PrivateRooms, came: ArrivedRun) -> StoredRun:

@@ -30,6 +30,8 @@ from gossipchat.log.run import Run, seal_run
 from gossipchat.types import AuthorKey, FeedId
 
 MAX_SEGMENTS = 8
+NEWEST_FIRST = 64
+"""Newest entries of each feed that are fetched before all older ones."""
 
 MAX_BRANCHES = 8
 """Of one author. With more, the author is kept but relayed no longer."""

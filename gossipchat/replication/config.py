@@ -4,6 +4,7 @@ from dataclasses import dataclass, field
 from math import ceil, log2
 
 from gossipchat.errors import ConfigError
+from gossipchat.log.feed import NEWEST_FIRST
 
 MIB = 1 << 20
 
@@ -41,8 +42,7 @@ class ReplicationConfig:
     cache_bytes: int = field(default=16 * MIB, metadata={"least": 1})
     """Kept in memory for links that are nearly up to date."""
 
-    newest_first: int = 64
-    """Newest entries of each author that are fetched before all older ones."""
+    newest_first: int = NEWEST_FIRST
 
     max_wanted_feeds: int = 64
     """Logs asked of one link at a time."""

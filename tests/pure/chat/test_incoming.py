@@ -8,7 +8,7 @@ from msgspec import msgpack
 from gossipchat import effects
 from gossipchat.chat import events
 from gossipchat.log.entry import Entry
-from gossipchat.log.feed import Author
+from gossipchat.log.feed import NEWEST_FIRST, Author
 from gossipchat.wire.datagrams import HasAsked, HasUpTo, OwnDatagram, SendDatagram
 from tests.pure.chat.builders import BOB, CARL, WALL, World, only, run_of, say
 
@@ -94,7 +94,7 @@ def test_a_run_that_can_not_be_read_takes_no_other_with_it() -> None:
         ("more 2s", "more*"),
         ("answer both why", "answer*"),  # more than may wait
         ("new answer", "new answer*"),  # what was said long ago does not wait
-        ("new more", "new more"),
+        ("new more answer", "new answer* more"),  # but for a piece on another link
         ("new answer+question", "new question answer"),
         ("both full:question other question", "other question both"),
         ("why full:question 2s", "why*"),
@@ -114,6 +114,14 @@ def test_an_answer_waits_for_its_question_but_not_long(comes: str, shown: str) -
             ann.bring(*(RUNS[name] for name in step.split("+")))
     assert screen(ann) == shown
     assert [line.n for line in ann.lines] == list(range(1, ann.next_n))
+
+
+@pytest.mark.parametrize("count", [NEWEST_FIRST + 1, 1000])
+def test_the_newest_of_a_long_past_do_not_wait_for_the_rest(count: int) -> None:
+    ann, bob = World(), Author(BOB, 9)
+    ann.bring(RUNS["new"])
+    ann.bring(*[run_of(bob, "old") for _ in range(count)][-NEWEST_FIRST:])
+    assert screen(ann) == "new" + " old" * NEWEST_FIRST
 
 
 @pytest.mark.parametrize(("lost", "then"), [("question", "answer"), ("answer", "more")])

@@ -59,6 +59,7 @@ FOUND_LATELY = (
     1798202610558,  # after a restart an answer named one of two concurrent lines only
     1798202610808,  # a disk failed at two lines, and the second came again first
     1798203638009,  # stayed dead to one member for seconds, though they had a link
+    1798222346796,  # two links brought what it had missed, and the later part first
 )
 """Those of the present script."""
 
