@@ -54,14 +54,14 @@ class Entry(Struct, frozen=True):
         """The content. Raises UsageError when a field is outside its bounds."""
         try:
             content = msgspec.msgpack.encode((1, *msgspec.structs.astuple(self)))
-            if len(content) > MAX_ENTRY_BYTES:
-                raise UsageError(
-                    f"too long: {len(content)} bytes, an entry has at most"
-                    f" {MAX_ENTRY_BYTES}; say it in parts"
-                )
-            self.decode(content)
+            _read(content)
         except (DecodeError, OverflowError) as problem:
             raise UsageError(f"an entry is out of bounds: {problem}") from None
+        if len(content) > MAX_ENTRY_BYTES:
+            raise UsageError(
+                f"too long: {len(content)} bytes, an entry has at most"
+                f" {MAX_ENTRY_BYTES}; say it in parts"
+            )
         return content
 
     @classmethod
@@ -69,10 +69,14 @@ class Entry(Struct, frozen=True):
         """Raises DecodeError unless *content* is the canonical encoding."""
         if len(content) > MAX_ENTRY_BYTES:
             raise DecodeError("entry", len(content), f"{MAX_ENTRY_BYTES} bytes at most")
-        try:
-            _, hlc, wall_ms, after, kind, body = fields = _CONTENT.decode(content)
-        except (msgspec.DecodeError, UnicodeError) as problem:
-            raise DecodeError("entry", content, f"its fields ({problem})") from None
-        if after != sorted(set(after)) or msgspec.msgpack.encode(fields) != content:
-            raise DecodeError("entry", content, "the canonical encoding")
-        return cls(hlc, wall_ms, tuple(map(EntryId._make, after)), kind, body)
+        return _read(content)
+
+
+def _read(content: bytes) -> Entry:
+    try:
+        _, hlc, wall_ms, after, kind, body = fields = _CONTENT.decode(content)
+    except (msgspec.DecodeError, UnicodeError) as problem:
+        raise DecodeError("entry", content, f"its fields ({problem})") from None
+    if after != sorted(set(after)) or msgspec.msgpack.encode(fields) != content:
+        raise DecodeError("entry", content, "the canonical encoding")
+    return Entry(hlc, wall_ms, tuple(map(EntryId._make, after)), kind, body)
