@@ -275,6 +275,10 @@ def stat(path: Path, side: str) -> os.stat_result:
 # --- What SQLite and the disk complain of, in sentences that say what to do.
 
 
+DELETED = (
+    "{} was deleted or moved away while the node runs, so nothing that is said could be"
+    " kept: put it back, or start the node again"
+)
 _LOCKED = "{} is locked by another program: end that one and try again"
 _UNUSABLE = (
     "{} can't be written ({}): choose another --data, or make its directory writable"

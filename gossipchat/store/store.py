@@ -371,11 +371,7 @@ class Store:
 
     def _commit(self, jobs: Sequence[Job]) -> list[Any]:
         if self._inodes() != self._opened:
-            self.failure = (
-                f"{self.path} was deleted or moved away while the node runs, so"
-                " nothing that is said could be kept: put it back, or start the node"
-                " again"
-            )
+            self.failure = database.DELETED.format(self.path)
             raise StoreError(self.failure)
         if self._has_disk_failed:
             # After a failed fsync the kernel may take pages for written that are not; a
@@ -492,6 +488,8 @@ class Store:
         SQLite calls a file corrupt, too, when the disk does not give it back. So all
         of it is read once to see whose fault it is.
         """
+        if self._inodes() != self._opened:
+            return StoreError(database.DELETED.format(self.path))
         is_corrupt = error_code(problem) == sqlite3.SQLITE_CORRUPT
         if is_corrupt or isinstance(problem, StoreDamaged):
             if self._is_readable is None:

@@ -134,6 +134,8 @@ def test_nothing_is_acknowledged_into_a_deleted_file(kept: Kept, gone: str) -> N
     with pytest.raises(StoreError, match="deleted or moved"):
         kept.say("after")
     assert "deleted or moved" in kept.store.failure
+    with pytest.raises(StoreError, match="deleted or moved"):  # not the disk's fault
+        kept.value("SELECT what FROM fails")
     moved.rename(kept.path.with_name(gone))
     kept.say("put back")
     assert kept.store.ok
