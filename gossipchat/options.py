@@ -195,9 +195,12 @@ def settings_of(typed: Mapping[str, Any], filed: Mapping[str, Any]) -> NodeSetti
     """
     given = {**filed, **typed}
     data = _read("data", given["data"]) if "data" in given else default_data()
-    agreed = kept_json(data / NETWORK, dict) or {}
+    agreed = kept_json(data / NETWORK, dict)
+    if agreed is None and os.access(data / NETWORK, os.R_OK):
+        cure = "delete it, and repeat `gossipchat invite` or `accept`"
+        raise UnfitFile(f"{data / NETWORK} is damaged: {cure}")
     for name in ("listen", "seed", "label", "name", "nick"):
-        if name in agreed and name not in given:
+        if agreed and name in agreed and name not in given:
             try:
                 _read(name, given.setdefault(name, agreed[name]))
             except UsageError as mistake:

@@ -230,14 +230,14 @@ class MemberFile(DelayedFile):
                     self.flush()
 
 
-def keep_json(path: Path, value: object) -> None:
-    """Replace *path* by *value*; after a crash it may be older. Raises StoreError."""
+def keep_json(path: Path, value: object, sync: bool = False) -> None:
+    """Replace *path* by *value*, with *sync* durably. Raises StoreError."""
     try:
         text = msgspec.json.encode(value)
     except UnicodeEncodeError:  # a member's name may be any bytes; this is slower
         text = json.dumps(msgspec.to_builtins(value)).encode()
     try:
-        replace_file(path, text)
+        replace_file(path, text, sync)
     except OSError as problem:
         raise StoreError(f"can't write {path}: {problem.strerror}") from None
 

@@ -111,7 +111,7 @@ class Invitations(Struct):
             network["name"] = self.settings.name
         path = self.settings.data / NETWORK
         before = kept_json(path, dict)
-        keep_json(path, {**(before or {}), **network})
+        keep_json(path, {**(before or {}), **network}, sync=True)
         try:
             then = self.reread()
             seeds = set(map(split_host_port, network.get("seed", ())))

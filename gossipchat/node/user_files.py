@@ -180,7 +180,7 @@ class Accounts:
                 fcntl.flock(lock, fcntl.LOCK_EX)
                 known = self._read()
                 yield known
-                keep_json(self._path, list(known.values()))
+                keep_json(self._path, list(known.values()), sync=True)
         except OSError as problem:
             raise StoreError(f"can't write {self._path}: {problem.strerror}") from None
 

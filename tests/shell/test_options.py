@@ -76,9 +76,10 @@ def test_paths_are_absolute(tmp_path: Path) -> None:
         NodeSettings(Path("data"))
 
 
-def test_what_an_invitation_has_left_is_named_when_it_is_damaged() -> None:
-    Path("network.json").write_text('{"listen": 5}')
-    with pytest.raises(Refused, match=r"network\.json: listen = 5"):
+@pytest.mark.parametrize("text", ['{"listen": 5}', ""])
+def test_what_an_invitation_has_left_is_named_when_it_is_damaged(text: str) -> None:
+    Path("network.json").write_text(text)
+    with pytest.raises(Refused, match=r"network\.json(: listen = 5| is damaged)"):
         parsed("--data .")
 
 
