@@ -110,7 +110,8 @@ class Seeds(Struct):
             self.troubles.pop(seed, None)
             self.silent.discard(seed)
         else:
-            self.troubles[seed] = f"no contact with the seed {seed}: {why_not}"
+            why = why_not.replace(seed, "it")
+            self.troubles[seed] = f"no contact with the seed {seed}: {why}"
 
     def _waits(self) -> Iterator[float]:
         wait = FIRST_WAIT

@@ -199,7 +199,7 @@ class Display:
         self.loop.set_alarm_in(PING_EVERY, self._ping)
         name, nick = self._client.hello["name"], self._client.hello["nick"]
         self.talk.inform(
-            f"{plain(name)}, you are {plain(nick)}; F1 lists keys and commands, /quit"
+            f"you are {plain(nick)} at {plain(name)}; F1 lists keys and commands, /quit"
             " leaves"
         )
         self.loop.set_alarm_in(ALONE_AFTER, self._tell_if_alone)

@@ -184,7 +184,7 @@ def talk_in_lines(client: Client, look_after: Callable[[], None]) -> None:
     called while the node can't be reached.
     """
     hello = client.hello
-    who = f"-- {plain(hello['name'])}, you are {plain(hello['nick'])}"
+    who = f"-- you are {plain(hello['nick'])} at {plain(hello['name'])}"
     with Screen() as screen:
         window = Window(client, screen)
         screen.show([f"{who}; /help lists what there is, :q leaves"])

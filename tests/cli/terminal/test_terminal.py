@@ -197,7 +197,7 @@ async def test_a_node_of_its_own_ends_after_it(
     """However it is ended, no process stays behind (talk/test_chat.py has ``:q``)."""
     home = tmp_path / "me"
     screen = open_chat("--data", str(home), "--listen", "127.0.0.1:0", "--name", "me")
-    await screen.shows("me, you are", "#lobby> ")
+    await screen.shows(" at me; ", "#lobby> ")
     (child,) = children(screen.transport.pid)
     assert (home / "node.log").stat().st_mode & 0o777 == 0o600
     leave(screen, how)

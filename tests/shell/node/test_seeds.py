@@ -74,8 +74,8 @@ def test_a_silent_seed_is_a_warning_until_it_is_a_member(it_joins_us: bool) -> N
     search = Search([A])
     search.seeds.answered(A, "nothing listens there")
     search.after(1)
-    search.seeds.answered(A, "another key")
-    assert list(search.told) == ["no contact with the seed a:1: another key"]
+    search.seeds.answered(A, "a:1 has another key")
+    assert list(search.told) == ["no contact with the seed a:1: it has another key"]
     search.after(1)
     search.living.add(A) if it_joins_us else search.seeds.answered(A, None)
     search.after(1)
