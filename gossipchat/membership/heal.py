@@ -74,7 +74,7 @@ def ping_a_dead_member(state: MembershipState, now: float) -> list[Effect]:
     healing.turns += min(1.0, config.reconnect_pings / state.members.count_living)
     if int(healing.turns) == turn:
         return []
-    dead = [(one.changed, one.name, one.address) for one in dead_members(state)]
+    dead = [(one.changed, one.name, one.address) for one in _dead_members(state)]
     for name, (address, since) in state.last_addresses.items():
         unknown = state.members.get(name) is None and address != state.us.address
         if unknown and now - since <= RECONNECT_MEMORY:
@@ -89,22 +89,17 @@ def ping_a_dead_member(state: MembershipState, now: float) -> list[Effect]:
 
 def reconnect(state: MembershipState, now: float) -> list[Effect]:
     """Serf's way, over TCP: all the living together try as many as there are dead."""
-    again, dead = after(state.config.reconnect_interval, reconnect), dead_members(state)
+    again, dead = (
+        after(state.config.reconnect_interval, reconnect),
+        _dead_members(state),
+    )
     if not dead or state.chance.random() > len(dead) / state.members.count_living:
         return [again]
     address = state.chance.choice(dead).address
     return [exchange(state, address, Purpose.RECONNECT), again]
 
 
-def try_next_remembered(state: MembershipState) -> list[Effect]:
-    """After a start, the members of before are tried in turn, while we are alone."""
-    if not state.untried or state.members.count_living > 1:
-        state.untried.clear()
-        return []
-    return [exchange(state, state.untried.pop(), Purpose.RECONNECT)]
-
-
-def dead_members(state: MembershipState) -> list[MemberRecord]:
+def _dead_members(state: MembershipState) -> list[MemberRecord]:
     """All the dead, but for those whose address is ours now: only we would answer."""
     dead = (entry for entry in state.members if entry.status is Status.DEAD)
     return [entry for entry in dead if entry.address != state.us.address]
@@ -221,7 +216,7 @@ def _search(state: MembershipState, now: float) -> list[Effect]:
     A small cluster does not share the work. There we may be the only one who knows of a
     death, and then nobody else would tell that member to refute it.
     """
-    members, dead = state.members, dead_members(state)
+    members, dead = state.members, _dead_members(state)
     some = state.chance.sample(dead, min(len(dead), AT_ONCE))
     is_small = members.count_living - len(members.suspects) + len(dead) <= SMALL_CLUSTER
     ours = [entry for entry in some if is_small or _is_ours(state, entry)]

@@ -280,25 +280,18 @@ class Membership:
                 return self._follow(stream, now)
             case Check():
                 return death.tcp_failed(state, stream, refused=False)
-            case ExchangeStream(Purpose.JOIN, address):
-                return push_pull.join_answered(state, address, answer, now)
-            case ExchangeStream(purpose):
-                effects = self._exchanged(purpose, answer, now)
-                if purpose is Purpose.RECONNECT:
-                    effects += heal.try_next_remembered(state)
-                return effects
+            case ExchangeStream(purpose, address):
+                if purpose is Purpose.JOIN:
+                    return push_pull.join_answered(state, address, answer, now)
+                if not isinstance(answer, PushPull):
+                    return [Count("exchanges.refused")]
+                if purpose is Purpose.HEAL:
+                    return heal.compared(state, answer, now)
+                if purpose is Purpose.SECOND_LOOK:
+                    then = partial(push_pull.look_again, state, state.members.count)
+                    return push_pull.merge(state, answer, now, then)
+                return push_pull.merge(state, answer, now)
         return []
-
-    def _exchanged(self, purpose: Purpose, answer: Message, now: float) -> list[Effect]:
-        state = self.state
-        if not isinstance(answer, PushPull):
-            return [Count("exchanges.refused")]
-        if purpose is Purpose.HEAL:
-            return heal.compared(state, answer, now)
-        if purpose is Purpose.SECOND_LOOK:
-            then = partial(push_pull.look_again, state, state.members.count)
-            return push_pull.merge(state, answer, now, then)
-        return push_pull.merge(state, answer, now)
 
     def _stream_failed(self, event: events.StreamFailed, now: float) -> list[Effect]:
         state = self.state
@@ -309,8 +302,6 @@ class Membership:
                 return death.tcp_failed(state, stream, event.refused)
             case ExchangeStream(Purpose.JOIN, address):
                 return [Notify(events.JoinFailed(address, event.why))]
-            case ExchangeStream(Purpose.RECONNECT):
-                return heal.try_next_remembered(state)
         return []
 
     def _frame(self, event: events.FrameHeard, now: float) -> list[Effect]:
@@ -339,8 +330,6 @@ class Membership:
         period = chance.uniform(0, config.probe_interval)
         exchange = chance.uniform(0, config.push_pull_interval)
         state.healing.turns = chance.uniform(0, config.max_members)
-        state.untried = [entry.address for entry in heal.dead_members(state)]
-        chance.shuffle(state.untried)
         return [
             *state.serf.clock.witness(0),
             *state.serf.event_clock.witness(0),
@@ -349,7 +338,6 @@ class Membership:
             after(period, _each_period, now),
             *(probe.watch_predecessor(state, now) if config.even_probing else ()),
             after(exchange, push_pull.exchange_routinely),
-            *heal.try_next_remembered(state),
             after(chance.uniform(0, config.reconnect_interval), heal.reconnect),
             after(config.reap_interval, updates.reap),
         ]

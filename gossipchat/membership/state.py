@@ -4,8 +4,6 @@ All that one node knows of its cluster and has under way, as one value: print it
 The rules are functions on ``MembershipState``, which is at the end of this file.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable
 from dataclasses import InitVar, dataclass, field
@@ -262,8 +260,6 @@ class MembershipState:
     members: Members = field(init=False)
     last_addresses: BoundedDict[NodeName, tuple[Address, float]] = field(init=False)
     """Where those were who are too long dead to be members, and when they died."""
-    untried: list[Address] = field(default_factory=list)
-    """Members were at these addresses before our start; we have yet to try them."""
     links: set[AuthorKey] = field(default_factory=set)
     broadcasts: Broadcasts = field(init=False)
     gossiping: bool = False

@@ -5,8 +5,6 @@ A member that runs: what it opens and closes, and what it can be asked about mem
 member of the library is this inside of somebody else's program (``cluster``).
 """
 
-from __future__ import annotations
-
 import os
 import re
 import secrets

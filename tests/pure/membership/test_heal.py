@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from gossipchat.effects import LinkMade, SendOverLinks, Started, WantLink
+from gossipchat.effects import LinkMade, SendOverLinks, WantLink
 from gossipchat.membership import events
 from gossipchat.membership.config import MembershipConfig
-from gossipchat.membership.events import FrameHeard, OpenStream, StreamAnswered
+from gossipchat.membership.events import FrameHeard, StreamAnswered
 from gossipchat.membership.heal import GATHERING, NAMED_FOR, REPEAT_AFTER
 from gossipchat.types import NodeName
 from gossipchat.wire import memberlist
@@ -148,34 +148,6 @@ def old(name: str, left: bool = False) -> events.RememberMember:
     return events.RememberMember(NodeName(name), b.address_of(name), left=left)
 
 
-@pytest.mark.parametrize("answer", [None, memberlist.Err("no"), PushPull(True, ())])
-def test_after_a_start_all_that_are_remembered_are_tried_in_turn(
-    answer: memberlist.Message | None,
-) -> None:
-    """In random order, one at a time, until one tells of somebody alive."""
-    names = ["a", "b", "c"]
-    node = Driven(b.quiet(), remembered=tuple(old(name) for name in names))
-    tried = node.feed(Started()).of(OpenStream)
-    for number in (1, 2, 3):
-        assert len(tried) == number
-        stream = tried[-1].stream
-        end = (
-            StreamAnswered(stream, answer)
-            if answer
-            else events.StreamFailed(stream, "")
-        )
-        tried += node.feed(end).of(OpenStream)
-    assert sorted(stream.to for stream in tried) == sorted(map(b.address_of, names))
-
-
-def test_nobody_is_tried_once_somebody_is_there() -> None:
-    """The seeds were faster."""
-    node = Driven(b.quiet(), remembered=(old("a"), old("b")))
-    (first,) = node.feed(Started()).of(OpenStream)
-    node.hear(alive("c"))
-    assert not node.feed(events.StreamFailed(first.stream, "")).of(OpenStream)
-
-
 def test_what_the_disk_knew_is_listed_as_dead_until_heard_of() -> None:
     """With its key; and that it left, if it did."""
     bob = events.RememberMember(BOB, b.address_of(BOB), BOBS_KEY)
@@ -191,8 +163,8 @@ def test_what_the_disk_knew_is_listed_as_dead_until_heard_of() -> None:
 
 def test_our_own_name_in_the_disk_is_not_another_member() -> None:
     """Nobody is looked for who is ourselves."""
-    node = Driven(b.quiet(), remembered=(old("me"),))
-    assert not node.feed(Started()).of(OpenStream)
+    node = Driven(HEALS, remembered=(old("me"),)).start()
+    assert not node.advance(10).sent(Ping)
     assert node.status("me") is b.ALIVE
 
 
