@@ -346,11 +346,10 @@ def ping_accused(
     is_over = incarnation < entry.incarnation
     if is_over or not state.lately.allows(("asked", entry.name), 1.0, now):
         return []
-    if state.lately.allows("new second", 1.0, now):
-        state.asked_this_second = 0
-    state.asked_this_second += 1
-    if state.asked_this_second > MOST_ASKED:
+    state.accused_pinged = [at for at in state.accused_pinged if now - at < 1.0]
+    if len(state.accused_pinged) >= MOST_ASKED:
         return []
+    state.accused_pinged.append(now)
     state.members.probe_soon(entry.name)
     suspicion = Suspect(incarnation, entry.name, state.us.name)
     return [entry.packet(state.ping(entry.name), suspicion)]

@@ -11,8 +11,6 @@ from enum import Enum
 from msgspec import Struct, field
 
 from gossipchat import effects
-from gossipchat.effects import Answered as Answered
-from gossipchat.effects import Declined as Declined
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.frames import MembershipFrame
 from gossipchat.wire.memberlist import Alive, Message, Suspect
@@ -324,7 +322,7 @@ class KeyTask(Struct, frozen=True):
     key: bytes | None
 
 
-Answer = Answered | Declined | QueryHeard | KeyTask
+Answer = effects.Answered | effects.Declined | QueryHeard | KeyTask
 
 
 # --- outcomes (inside Answered) -------------------------------------------------------

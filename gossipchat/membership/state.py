@@ -275,8 +275,8 @@ class MembershipState:
     quorum_checks: dict[NodeName, QuorumCheck] = field(default_factory=dict)
     death_checks: dict[NodeName, DeathCheck] = field(default_factory=dict)
     process_checks: dict[NodeName, ProcessCheck] = field(default_factory=dict)
-    asked_this_second: int = 0
-    """How many were pinged in this second because others say that they are dead."""
+    accused_pinged: list[float] = field(default_factory=list)
+    """When members were pinged in the last second because others call them dead."""
     lately: LastTimes = field(default_factory=lambda: LastTimes(4096))
     """When we last did the things that must not be done too often."""
     warned: LastTimes = field(default_factory=LastTimes)

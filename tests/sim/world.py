@@ -24,7 +24,9 @@ from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.machine import Chat
 from gossipchat.chat.messages import AuthorIntroduction
 from gossipchat.effects import (
+    Answered,
     Count,
+    Declined,
     HandlingFailed,
     LeaveAsked,
     Moment,
@@ -325,7 +327,7 @@ Dial = tuple[AuthorKey, int, AuthorKey]
 """Who dials, in which of its lives, and whom."""
 
 
-Outcomes = membership.Answered | membership.QueryHeard
+Outcomes = Answered | membership.QueryHeard
 
 
 class Node(Program):
@@ -591,15 +593,15 @@ class Node(Program):
                 if world.watch is not None:
                     world.watch.shown(self, lines)
                 self.shown += lines
-            case membership.Answered(ask, EntryId() as entry_id):
+            case Answered(ask, EntryId() as entry_id):
                 if world.watch is not None:
                     world.watch.answered(self, ask, entry_id)
                 self.answers[ask] = entry_id
-            case membership.Declined(ask, why):
+            case Declined(ask, why):
                 if world.watch is not None:
                     world.watch.refused(self, ask, why)
                 self.refusals[ask] = why
-            case membership.Answered() | membership.QueryHeard():
+            case Answered() | membership.QueryHeard():
                 self.outcomes.append(effect)
 
     def _notice(self, happening: object) -> None:

@@ -14,10 +14,10 @@ import re
 from math import ceil, log10
 from typing import Any
 
-from gossipchat.effects import Count, Notify
+from gossipchat.effects import Answered, Count, Notify
 from gossipchat.errors import Refused, UsageError
 from gossipchat.membership import events
-from gossipchat.membership.events import Answered, Effect, QueryAsked, SendPacket
+from gossipchat.membership.events import Effect, QueryAsked, SendPacket
 from gossipchat.membership.identity import key_in
 from gossipchat.membership.serf.state import KeyCount, Poll, QueryId, RunningQuery
 from gossipchat.membership.state import MembershipState, after

@@ -6,10 +6,10 @@ and Serf's half of a push/pull. Its messages travel as memberlist's user message
 from collections.abc import Iterable, Iterator
 from functools import partial
 
-from gossipchat.effects import Count, Notify
+from gossipchat.effects import Answered, Count, Declined, Notify
 from gossipchat.errors import DecodeError, Refused, UsageError
 from gossipchat.membership import events
-from gossipchat.membership.events import Answered, Effect, Status
+from gossipchat.membership.events import Effect, Status
 from gossipchat.membership.members import SerfStatus
 from gossipchat.membership.pacing import Step
 from gossipchat.membership.refutation import change_tags
@@ -75,7 +75,7 @@ def carry_out(
                 effects = change_tags(state, put, drop)
                 return [*effects, Answered(ask, dict(state.us.tags))]
     except UsageError as mistake:
-        return [events.Declined(request.ask, str(mistake))]
+        return [Declined(request.ask, str(mistake))]
     return []
 
 
@@ -111,7 +111,7 @@ def _tell_event(state: MembershipState, asked: events.EventAsked) -> list[Effect
     told = state.serf.events.begin_after(0) + _hear_event(state, event, body)
     if any(isinstance(effect, Notify) for effect in told):
         return [*told, Answered(asked.ask, ltime)]
-    return [*told, events.Declined(asked.ask, "too many events are being told: wait")]
+    return [*told, Declined(asked.ask, "too many events are being told: wait")]
 
 
 def _hear_event(

@@ -6,9 +6,9 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
 from gossipchat.chat.events import Persisted, Reveal, SayAsked
-from gossipchat.effects import Count, HandlingFailed, Notify
+from gossipchat.effects import Answered, Count, Declined, HandlingFailed, Notify
 from gossipchat.membership import events
-from gossipchat.membership.events import Answered, Declined, QueryHeard, QueryReply
+from gossipchat.membership.events import QueryHeard, QueryReply
 from gossipchat.node.driver import SETTLING, STOPPING, Driver
 from gossipchat.replication import events as links
 from gossipchat.types import Address, NodeName

@@ -1,6 +1,6 @@
 """What whole peers take over from Serf: events, queries, keys, tags, moves."""
 
-from gossipchat.effects import MemberForgotten, Warned, WarningOver
+from gossipchat.effects import Answered, MemberForgotten, Warned, WarningOver
 from gossipchat.membership import events
 from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.serf.serf import round_trip
@@ -28,7 +28,7 @@ def outcome(world: World, node: Node, ask: object) -> object:
 
     assert world.wait(lambda: bool(answers()), 30.0)
     (answer,) = answers()
-    assert isinstance(answer, events.Answered), answer
+    assert isinstance(answer, Answered), answer
     return answer.outcome
 
 

@@ -5,9 +5,9 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.effects import LeaveAsked
+from gossipchat.effects import Answered, Declined, LeaveAsked
 from gossipchat.membership import events
-from gossipchat.membership.events import Answered, Declined, EventAsked, QueryAsked
+from gossipchat.membership.events import EventAsked, QueryAsked
 from gossipchat.membership.identity import KIND_TAG, TAG, second_name
 from gossipchat.membership.members import LocalNode
 from gossipchat.types import Address, NodeName
