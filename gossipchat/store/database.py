@@ -1,5 +1,7 @@
 """The SQLite file: its tables, how it is opened, and what its errors mean."""
 
+from __future__ import annotations
+
 import os
 import sqlite3
 from contextlib import suppress

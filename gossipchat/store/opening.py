@@ -1,5 +1,7 @@
 """What is read at the start: feeds, rooms, members, users, where numbers go on."""
 
+from __future__ import annotations
+
 import sqlite3
 from collections.abc import Iterator
 from contextlib import suppress

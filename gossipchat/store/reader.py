@@ -7,6 +7,8 @@ what others have changed since: edits, redactions and reactions, and targets tha
 another id by a fork.
 """
 
+from __future__ import annotations
+
 import sqlite3
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain

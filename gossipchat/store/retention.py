@@ -6,6 +6,8 @@ entry that was removed: it never sinks, and what is at or below it is neither ke
 asked of other nodes. ``StoreConfig`` has the limits.
 """
 
+from __future__ import annotations
+
 import sqlite3
 from collections.abc import Iterable
 from heapq import heappop, heappush

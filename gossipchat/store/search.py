@@ -7,6 +7,8 @@ are not in it yet, into a small index of its own in memory: a word is the same t
 both, so every node that holds the same entries finds the same ones.
 """
 
+from __future__ import annotations
+
 import json
 import re
 import sqlite3

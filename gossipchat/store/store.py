@@ -488,8 +488,6 @@ class Store:
         SQLite calls a file corrupt, too, when the disk does not give it back. So all
         of it is read once to see whose fault it is.
         """
-        if self._inodes() != self._opened:
-            return StoreError(database.DELETED.format(self.path))
         is_corrupt = error_code(problem) == sqlite3.SQLITE_CORRUPT
         if is_corrupt or isinstance(problem, StoreDamaged):
             if self._is_readable is None:
@@ -498,6 +496,8 @@ class Store:
                 failing = database.SENTENCES[sqlite3.SQLITE_IOERR]
                 return StoreError(failing.format(self.path))
             self._put(self._note_damage)
+        if self._inodes() != self._opened:
+            return StoreError(database.DELETED.format(self.path))
         return explained(problem, self.path)
 
 

@@ -5,6 +5,8 @@ A run is kept as it was signed, in ``runs``. Of each of its lines a row is made 
 ``entries``, which pages and searches read. All here works inside a transaction.
 """
 
+from __future__ import annotations
+
 import json
 import sqlite3
 from collections import defaultdict
