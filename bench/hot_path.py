@@ -80,7 +80,7 @@ class Bench:
         secret = Ed25519PrivateKey.from_private_bytes(self.chance.randbytes(32))
         key = AuthorKey(secret.public_key().public_bytes_raw())
         me = LocalNode(NAME, ADDRESS, key)
-        config = MembershipConfig.lan()
+        config = MembershipConfig()
         self.membership = Membership(me, config, self.chance, budget=self.wire.budget)
         self.timers: dict[object, float] = {}
         self.feed(self.membership.handle(Started(), self.now))

@@ -58,7 +58,7 @@ class Outcome:
 
 def play(run: Run) -> Outcome:
     """One run."""
-    config = VARIANTS[run.variant](MembershipConfig.lan())
+    config = VARIANTS[run.variant](MembershipConfig())
     team, size, seed = OurTeam(config, whole=not run.alone), run.size, run.seed
     match run.what:
         case "killed" | "vanished":

@@ -41,7 +41,7 @@ WHOLE = "whole peers"
 def contestants() -> dict[str, Team]:
     """All of them, by name."""
     teams: list[Team] = [
-        OurTeam(MembershipConfig.lan(), "gossipchat"),
+        OurTeam(MembershipConfig(), "gossipchat"),
         MemberlistTeam(name="memberlist"),
         PlainTeam(name="SWIM 2002"),
     ]
@@ -62,7 +62,7 @@ def without_rules() -> dict[str, Team]:
     """Ours with one rule left out each; their names begin with *gossipchat:*."""
     named = {f"gossipchat: {what}": change for what, change in RULES.items()}
     return {
-        name: OurTeam(change(MembershipConfig.lan()), name)
+        name: OurTeam(change(MembershipConfig()), name)
         for name, change in named.items()
     }
 

@@ -131,11 +131,6 @@ class MembershipConfig:
             raise ConfigError("membership.quorum_window", self.quorum_window, needs)
 
     @classmethod
-    def lan(cls) -> "MembershipConfig":
-        """For one site, round trips of a few milliseconds."""
-        return cls()
-
-    @classmethod
     def wan(cls) -> "MembershipConfig":
         """For members that are far apart: patient, and so slower to see a death."""
         return cls(

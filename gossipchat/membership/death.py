@@ -437,18 +437,16 @@ def _begin_process_check(
     if len(state.process_checks) >= MOST_PROCESS_CHECKS:
         return [Count("proof.full")]
     check = state.process_checks[entry.name] = ProcessCheck.of(entry, now)
-    pinged = _ping_twice(state, check, now)
+    pinged = _find_gone(state, check, now)
     return [Count("proof.tests"), *pinged, probe.ping_by_tcp(state, check, OTHERS_TAKE)]
 
 
-def _ping_twice(
-    state: MembershipState, check: ProcessCheck, now: float
-) -> list[Effect]:
-    """If no ack has come then and we were refused, we have found the process gone."""
+def _find_gone(state: MembershipState, check: ProcessCheck, now: float) -> list[Effect]:
+    """Ping twice. If no ack comes and we were refused, we have found it gone."""
     if state.process_checks.get(check.name) is not check:
         return []
     if check.pings < 2:
-        again = after(PINGS_TAKE / 2, _ping_twice, check)
+        again = after(PINGS_TAKE / 2, _find_gone, check)
         return [probe.ping_directly(state, check), again]
     if not check.refused:
         return _no_proof(state, check)

@@ -89,10 +89,8 @@ def ping_a_dead_member(state: MembershipState, now: float) -> list[Effect]:
 
 def reconnect(state: MembershipState, now: float) -> list[Effect]:
     """Serf's way, over TCP: all the living together try as many as there are dead."""
-    again, dead = (
-        after(state.config.reconnect_interval, reconnect),
-        _dead_members(state),
-    )
+    again = after(state.config.reconnect_interval, reconnect)
+    dead = _dead_members(state)
     if not dead or state.chance.random() > len(dead) / state.members.count_living:
         return [again]
     address = state.chance.choice(dead).address

@@ -196,10 +196,8 @@ def versions_fault(state: MembershipState, theirs: PushPull) -> str | None:
     living or not, must be inside. One member outside fails the whole exchange, as it
     does in memberlist, which would refuse the same of us.
     """
-    nodes: list[MemberRecord | NodeState] = [
-        one for one in state.members if one.in_table
-    ]
-    nodes += theirs.nodes
+    known = [one for one in state.members if one.in_table]
+    nodes: list[MemberRecord | NodeState] = [*known, *theirs.nodes]
     kinds = {(one.vsn, one.state): one.name for one in nodes}
     living = [vsn for vsn, held in kinds if held is State.ALIVE]
     for layer, first in (("protocol", 0), ("delegate protocol", 3)):

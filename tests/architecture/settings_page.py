@@ -51,8 +51,7 @@ def _default(config: type[Any], field: Field[Any]) -> str:
 
 
 def _presets(config: type[Any]) -> list[Any]:
-    names = ("lan", "wan", "local")
-    return [getattr(config, name) for name in names if hasattr(config, name)]
+    return [config, config.wan, config.local] if hasattr(config, "wan") else []
 
 
 def _docstrings(config: type[Any]) -> Iterator[tuple[str, str]]:

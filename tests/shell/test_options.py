@@ -94,7 +94,8 @@ def test_the_command_line_wins_over_the_file_and_tags_one_by_one() -> None:
 def test_tables_change_single_settings_of_a_profile(profile: str) -> None:
     file = "[membership]\ntcp_pings = false\n[chat]\nsay_rate = 1"
     tables = {one: parsed(f"--profile {profile}", file).of_table(one) for one in TABLES}
-    preset = getattr(tables["membership"], profile)()
+    lan = type(tables["membership"])
+    preset = {"lan": lan, "wan": lan.wan, "local": lan.local}[profile]()
     assert tables["membership"] == replace(preset, tcp_pings=False)
     assert tables["chat"].say_rate == 1
 

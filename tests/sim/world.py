@@ -116,7 +116,7 @@ class World:
         self.watch: Witness | None = None
         self.listen: Callable[[Node, Effect], None] | None = None
         """Is told of all that nodes want done."""
-        self.membership_config = membership_config or MembershipConfig.lan()
+        self.membership_config = membership_config or MembershipConfig()
         self.replication_config = replication_config or ReplicationConfig()
         self.chat_config = chat_config or ChatConfig(say_rate=0)
         self.dials: set[Dial] = set()

@@ -30,7 +30,7 @@ from gossipchat.wire.memberlist import Alive, NodeState, PushPull, UserMessage, 
 from gossipchat.wire.serf import SerfMessage, decode_serf, encode_serf, encode_tags
 from tests.sim.baselines import as_memberlist
 
-LAN = MembershipConfig.lan()
+LAN = MembershipConfig()
 PLAIN = as_memberlist(LAN)
 """With memberlist's rules alone: what many tests are about."""
 ME, BOB, EVE = map(NodeName, ("me", "bob", "eve"))

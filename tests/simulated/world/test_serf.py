@@ -76,7 +76,7 @@ def test_who_is_away_hears_what_was_said_meanwhile_once_it_is_back(seed: int) ->
     the second one at the latest (every other is with a member that lacks something).
     """
     world = cluster(seed, size=5)
-    exchanged = 2 * MembershipConfig.lan().push_pull_interval + 5
+    exchanged = 2 * MembershipConfig().push_pull_interval + 5
     asker = world.nodes["n0"]
     asker.feed(events.EventAsked(1, "before", b""))
     world.run(5)
