@@ -152,7 +152,7 @@ class Peer:
             case Notify(effects.LinkMade() | effects.LinkLost() as changed):
                 return [effect, *self._tell(changed, moment, MEMBERSHIP)]
             case Notify(membership.NameChanged(name)):
-                me = self.membership.me
+                me = self.membership.state.me
                 named = MemberNamed(name, me.key, me.address)
                 return [effect, *self._tell(named, moment, CHAT)]
             case Notify(membership.MemberChanged(member)):

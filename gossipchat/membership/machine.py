@@ -13,7 +13,6 @@ from random import Random
 
 from gossipchat import effects as shared
 from gossipchat.effects import Count, Notify, Warned
-from gossipchat.errors import UsageError
 from gossipchat.membership import (
     death,
     diagnosis,
@@ -46,20 +45,16 @@ from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire import frames, memberlist
 from gossipchat.wire.memberlist import Ack, Message, Ping, PushPull
 
-MIN_BUDGET = 1100
-"""Bytes a packet must have for parts, or a member with the longest name and tags
-could not be told of. The longest label and encryption leave 1,114 of 1,400."""
-
 
 class Membership:
     """
     One node's view of the members, and its part in everyone else's.
 
     All randomness comes from *chance*. *label* is the cluster's, and *budget* the bytes
-    of a packet that are left for parts. *remembered* are the members of before, which
-    are looked for; the last alive comes first.
+    of a packet that are left for parts, 1,100 at least. *remembered* are the members of
+    before, which are looked for; the last alive comes first.
 
-    Raises UsageError when the tags or the budget don't fit.
+    Raises UsageError when the tags are too long.
     """
 
     def __init__(
@@ -71,10 +66,6 @@ class Membership:
         budget: int = 1400,
         remembered: Sequence[events.RememberMember] = (),
     ) -> None:
-        if budget < MIN_BUDGET:
-            raise UsageError(f"packets of {budget} bytes are too short for members")
-        self.me = me
-        """Who this node was when it started."""
         self.state = MembershipState(me, config, chance, label, budget)
         """All that it knows and has under way. For others to look at only."""
         self._remembered = [one for one in remembered if one.name != me.name]
@@ -83,11 +74,6 @@ class Membership:
     def name(self) -> NodeName:
         """What this node is called now."""
         return self.state.us.name
-
-    @property
-    def is_leaving(self) -> bool:
-        """Whether this node has begun to say goodbye."""
-        return self.state.leave_phase is not LeavePhase.STAYING
 
     def members(self) -> list[Member]:
         """All that are known or remembered, this node included, sorted by name."""
@@ -321,12 +307,12 @@ class Membership:
         state, config, chance = self.state, self.state.config, self.state.chance
         for old in self._remembered[: config.max_members - 1]:  # dead until heard of
             entry = MemberRecord(old.name, old.address, key=old.key)
-            silent_for = max(0, self.me.started_ms - old.wall_ms) / 1000
+            silent_for = max(0, state.me.started_ms - old.wall_ms) / 1000
             entry.changed = entry.stored = now - silent_for
             entry.serf_status = SerfStatus.LEFT if old.left else SerfStatus.FAILED
             state.members.remember(entry)
         state.us.changed = now
-        state.serf.set_wall_time(self.me.started_ms)
+        state.serf.set_wall_time(state.me.started_ms)
         period = chance.uniform(0, config.probe_interval)
         exchange = chance.uniform(0, config.push_pull_interval)
         state.healing.turns = chance.uniform(0, config.max_members)

@@ -484,7 +484,7 @@ class RunningMember:
             store_ok=store_ok,
             store_bytes=store_bytes,
             refused_name=membership.state.names.wanted,
-            is_leaving=membership.is_leaving,
+            is_leaving=self._is_leaving,
             silent_seeds=tuple(sorted(self._seeds.silent)),
         )
 

@@ -51,7 +51,7 @@ def test_suspects_still_live_where_they_are_and_the_dead_do_not() -> None:
     node = Driven().start("a", "b", "c")
     node.hear(suspect("a"), dead("b"))
     assert node.status("a") is b.SUSPECT
-    here = node.membership.me.address
+    here = node.membership.state.me.address
     lives = [node.membership.lives_at(each) for each in map(b.address_of, "abc")]
     assert [node.membership.lives_at(here), *lives] == [True, True, False, True]
 
@@ -100,9 +100,7 @@ def test_events_before_the_start_do_no_harm(early: LeaveAsked | Stalled) -> None
     node.feed(Started())
 
 
-def test_packets_too_short_and_tags_too_long_are_refused_before_the_start() -> None:
-    with pytest.raises(UsageError, match="too short"):
-        Driven(budget=500)
+def test_tags_that_are_too_long_are_refused_before_the_start() -> None:
     with pytest.raises(UsageError, match="512"):
         Driven(me=LocalNode(ME, b.MY_ADDRESS, b.key_of(b.MY_SECRET), {"a": "x" * 600}))
 

@@ -64,12 +64,12 @@ class NeverRefutes(Membership):
                 membership.StreamReceived(message=PushPull() as told)
                 | membership.StreamAnswered(message=PushPull() as told)
             ):
-                others = tuple(one for one in told.nodes if one.name != self.me.name)
+                others = tuple(one for one in told.nodes if one.name != self.name)
                 event = replace(event, message=replace(told, nodes=others))
         return super().handle(event, now)
 
     def _accused_by(self, message: object) -> bool:
-        return isinstance(message, Suspect | Dead) and message.node == self.me.name
+        return isinstance(message, Suspect | Dead) and message.node == self.name
 
 
 class BuriesWhomItSuspects(Membership):
@@ -88,7 +88,7 @@ class BuriesWhomItSuspects(Membership):
         return effects
 
     def _bury(self, member: membership.Member, now: float) -> list[membership.Effect]:
-        dead = Dead(member.incarnation, member.name, self.me.name)
+        dead = Dead(member.incarnation, member.name, self.name)
         packet = membership.PacketReceived(member.address, (dead,))
         return super().handle(packet, now)
 

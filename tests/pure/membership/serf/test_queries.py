@@ -438,7 +438,7 @@ def test_whom_most_hold_to_be_another_gives_way(
         respond(node, query, who.lower(), vote, at=who)
     node.advance(5)
     assert node.membership.name == (SECOND if lost else ME)
-    assert not node.membership.is_leaving
+    assert not node.membership.state.leave_phase
 
 
 def test_polls_are_rare() -> None:
