@@ -95,6 +95,8 @@ def leave(disaster: Disaster) -> None:
         disaster.world.leave(node.place)
         if not node.left:  # it stood still, and was ended
             disaster.part([node.place])
+        elif isinstance(node.disk, FragileDisk):
+            node.disk.close()
 
 
 def restart(disaster: Disaster) -> None:

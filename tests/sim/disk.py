@@ -291,6 +291,11 @@ class FragileDisk(Disk):
         if not self.fails:
             self._written.append(lambda disk: disk.remember(fact))
 
+    def close(self) -> None:
+        """As the store does when its node ends in good order: all is synced."""
+        if not self.trouble:
+            self._synced = len(self._written)
+
     def after_power_cut(self, chance: Random) -> FragileDisk:
         """
         What is found on it: all that was synced, and some of what came later.

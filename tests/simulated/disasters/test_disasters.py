@@ -60,6 +60,7 @@ FOUND_LATELY = (
     1798202610808,  # a disk failed at two lines, and the second came again first
     1798203638009,  # stayed dead to one member for seconds, though they had a link
     1798222346796,  # two links brought what it had missed, and the later part first
+    1798231635141,  # the simulated disk lost what a goodbye had synced long before
 )
 """Those of the present script."""
 
