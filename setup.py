@@ -58,7 +58,12 @@ setup(
     data_files=[("share/man/man1", [])],
     cmdclass={"install_data": WithManPage},
     package_data={
-        "gossipchat": ["py.typed", "VERSION", "faces/web/static/*", "demo/page.html"]
+        "gossipchat": [
+            "py.typed",
+            "VERSION",
+            "frontends/web/static/*",
+            "demo/page.html",
+        ]
     },
     install_requires=[
         "Twisted[tls,websocket]>=26.10",

@@ -33,9 +33,9 @@ from lab.real_broadcast import Task
 from gossipchat.chat.events import Deliver
 from gossipchat.peer import Effect
 from gossipchat.wire.frames import Frame, Prune
-from tests.sim.arena import LAB
-from tests.sim.network import Weather
-from tests.sim.world import Node, World
+from simulator.cluster import SimulatedCluster, SimulatedNode
+from simulator.experiments import LAB_NETWORK
+from simulator.network import NetworkConditions
 
 OURS, FLOODING = KINDS = ("gossipchat", "gossipchat, all links eager")
 LINES, PAUSE, PATIENCE = 40, 0.1, 30.0
@@ -55,37 +55,39 @@ class Spread:
 
 def play(task: Task) -> Spread:
     """One run."""
-    weather = Weather.even(LAB.latency, LAB.spread, task.loss)
-    world = World(task.seed, weather)
+    weather = NetworkConditions.uniform(
+        LAB_NETWORK.latency, LAB_NETWORK.spread, task.loss
+    )
+    world = SimulatedCluster(task.seed, weather)
     if task.kind == FLOODING:
-        world.cables.tamper = _no_prunes
-    author, *others = world.start_settled(task.size)
+        world.links.tamper = _no_prunes
+    author, *others = world.start_converged(task.size)
     world.run(5)  # links grow
     for number in range(10):
         world.say(author, f"so that a tree grows: {number}")
         world.run(0.3)
-    for victim in world.heap.chance.sample(others, round(task.crashed * len(others))):
+    for victim in world.scheduler.rng.sample(others, round(task.crashed * len(others))):
         world.crash(victim)
         others.remove(victim)
     said, delays = dict[str, float](), dict[str, list[float]]()
 
-    def listen(node: Node, effect: Effect) -> None:
+    def listen(node: SimulatedNode, effect: Effect) -> None:
         if isinstance(effect, Deliver) and node.name != author:
-            for text in (line.text for line in effect.lines if line.text in said):
-                delays[text].append(world.heap.now - said[text])
+            for text in (line.text for line in effect.messages if line.text in said):
+                delays[text].append(world.scheduler.now - said[text])
 
-    world.listen = listen
+    world.on_effect = listen
     nodes = [world.nodes[name] for name in others]
     for node in nodes:
-        node.counts.clear()
+        node.counters.clear()
     for number in range(LINES):
         text = f"line {number}"
-        said[text], delays[text] = world.heap.now, []
+        said[text], delays[text] = world.scheduler.now, []
         world.say(author, text)
         world.run(PAUSE)
     world.run(PATIENCE)
     taken, known = (
-        sum(node.counts[what] for node in nodes)
+        sum(node.counters[what] for node in nodes)
         for what in ("runs.taken", "runs.duplicate")
     )
     every = [delay for some in delays.values() for delay in some]

@@ -35,7 +35,12 @@ from lab.contestants import contestants, whole_peers
 from lab.paper import table, write
 from lab.pictures import draw_shares
 
-from tests.sim.arena import FATES, Detection, crash, firewall
+from simulator.experiments import (
+    FAILURE_MODES,
+    Detection,
+    measure_crash_detection,
+    measure_firewall,
+)
 
 REJECTED = "rejected"
 
@@ -54,8 +59,8 @@ def play(run: Run) -> Detection:
     """One run."""
     team = (contestants() | whole_peers())[run.team]
     if run.fate == REJECTED:
-        return firewall(team, run.size, run.seed)
-    return crash(team, run.size, run.seed, run.fate)
+        return measure_firewall(team, run.size, run.seed)
+    return measure_crash_detection(team, run.size, run.seed, run.fate)
 
 
 def main() -> None:
@@ -89,7 +94,7 @@ def _options() -> argparse.Namespace:
     parser = asked.parser(__doc__)
     asked.add_sim(parser, otherwise=True)
     asked.add_name(parser)
-    sizes, fates = asked.several(asked.count(3)), [*FATES, REJECTED]
+    sizes, fates = asked.several(asked.count(3)), [*FAILURE_MODES, REJECTED]
     parser.add_argument(
         "--sizes", type=sizes, default="16,32", help="members, comma separated"
     )

@@ -34,7 +34,7 @@ from lab.progress import Progress
 from lab.real_splits import LIMIT_S, Split, split
 from lab.sim_splits import KINDS, Cut, play, recovery_table
 
-from tests.sim.arena import SHAPES
+from simulator.experiments import PARTITION_SHAPES
 
 
 def real_outcomes(options: argparse.Namespace) -> list[Split]:
@@ -53,7 +53,7 @@ def real_outcomes(options: argparse.Namespace) -> list[Split]:
         for seed in range(options.seeds)
     ]
     name = f"partition_recovery-real-{options.size}"
-    if options.shapes != list(SHAPES):
+    if options.shapes != list(PARTITION_SHAPES):
         name = "-".join([name, *options.shapes])
     distance = asked.distance(options)
     name += distance.in_name + ("-silent" if options.silent else "")
@@ -156,9 +156,9 @@ def main() -> None:
     )
     parser.add_argument(
         "--shapes",
-        type=asked.several(asked.one_of(SHAPES)),
-        default=",".join(SHAPES),
-        help=f"of {', '.join(SHAPES)}; comma separated",
+        type=asked.several(asked.one_of(PARTITION_SHAPES)),
+        default=",".join(PARTITION_SHAPES),
+        help=f"of {', '.join(PARTITION_SHAPES)}; comma separated",
     )
     asked.add_name(parser)
     parser.add_argument(

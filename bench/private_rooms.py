@@ -27,7 +27,7 @@ from statistics import median
 
 from lab import paper
 
-from gossipchat.faces.socket.client import Client, connect
+from gossipchat.client.connection import Client, connect
 
 NAMES = ("anna", "bert", "cleo")
 UNDER_WAY = 200
@@ -91,8 +91,8 @@ def say_all(client: Client, rooms: list[str], lines: int) -> None:
         text = " ".join(chance.choices(words, k=24))[:64]
         client.send("say", room=rooms[number % len(rooms)], text=text)
         while answered <= (number if number == lines - 1 else number - UNDER_WAY):
-            select([client], [], [], 0 if client.unread else WITHIN)
-            answered += len(list(client.received()))
+            select([client], [], [], 0 if client.has_buffered_responses else WITHIN)
+            answered += len(list(client.receive()))
 
 
 def measure(folder: Path, sign: str, count: int, lines: int) -> dict[str, float]:
@@ -113,9 +113,9 @@ def measure(folder: Path, sign: str, count: int, lines: int) -> dict[str, float]
             running.callback(node.stop)
         all_have("open", len(nodes))
         for room in rooms:
-            anna.client.ask("room", room=room, private=sign == "&")
+            anna.client.request("room", room=room, private=sign == "&")
             for who in NAMES[1:] if sign == "&" else ():
-                anna.client.ask("invite_to", room=room, who=who)
+                anna.client.request("invite_to", room=room, who=who)
         began, used = time.monotonic(), sum(node.processor_s() for node in nodes)
         say_all(anna.client, rooms, lines)
         all_have("say", lines)
@@ -123,7 +123,7 @@ def measure(folder: Path, sign: str, count: int, lines: int) -> dict[str, float]
         used = sum(node.processor_s() for node in nodes) - used
         runs = "SELECT sum(bytes) FROM feeds"
         travelled = anna.select(runs)
-        anna.client.ask("say", room=rooms[0], text="x" * 64)
+        anna.client.request("say", room=rooms[0], text="x" * 64)
         indexed = "SELECT max(value) >= (SELECT max(n) FROM entries) FROM marks"
         until(lambda: bert.select(f"{indexed} WHERE what = 'words'") > 0)
         disk = bert.select("PRAGMA page_count") * bert.select("PRAGMA page_size")

@@ -37,8 +37,8 @@ from lab.chances import percentile
 from lab.paper import table, write
 from lab.pictures import draw_growth
 
-from tests.sim.arena import LAB, Arena, OurTeam
-from tests.sim.world import World
+from simulator.cluster import SimulatedCluster
+from simulator.experiments import LAB_NETWORK, GossipchatProtocol, Harness
 
 WHOLE, MEMBERSHIP = "whole peers", "membership"
 
@@ -84,14 +84,16 @@ def play(run: Run) -> Cost:
 
 def _whole(run: Run) -> Cost:
     began = time.process_time()
-    world = World(run.seed)
-    world.start_settled(run.size)
+    world = SimulatedCluster(run.seed)
+    world.start_converged(run.size)
     world.run(5)  # links grow
-    started, before = time.process_time(), world.sent()
+    started, before = time.process_time(), world.traffic()
     world.run(run.seconds)
-    spent, sent = time.process_time() - started, world.sent().since(before)
+    spent, sent = time.process_time() - started, world.traffic().since(before)
     each = run.size * run.seconds
-    links = [len(node.peer.replication.links()) for node in world.living if node.peer]
+    links = [
+        len(node.peer.replication.links()) for node in world.running_nodes if node.peer
+    ]
     return Cost(
         start_cpu=started - began,
         cpu_a_minute=spent * 60 / run.seconds,
@@ -104,11 +106,11 @@ def _whole(run: Run) -> Cost:
 
 def _membership(run: Run) -> Cost:
     began = time.process_time()
-    arena = Arena(run.seed, OurTeam(), run.size, LAB)
-    started, before = time.process_time(), arena.sent()
+    arena = Harness(run.seed, GossipchatProtocol(), run.size, LAB_NETWORK)
+    started, before = time.process_time(), arena.traffic()
     arena.run(run.seconds)
-    spent, sent = time.process_time() - started, arena.sent().since(before)
-    found = arena.detect(arena.fate.choice(arena.names), "vanished")
+    spent, sent = time.process_time() - started, arena.traffic().since(before)
+    found = arena.measure_detection(arena.rng.choice(arena.names), "vanished")
     each = run.size * run.seconds
     return Cost(
         start_cpu=started - began,

@@ -2,22 +2,22 @@
 Chat and cluster membership without a server.
 
 The folders are layers: each may import what is below it, and nothing beside it
-(docs/architecture.md; tests/architecture checks it).
+(docs/explanation/architecture.md; tests/architecture checks it).
 
-Programs take ``Cluster`` from here (docs/library.md). It is fetched when it is asked
+Programs take ``Cluster`` from here (docs/reference/library.md). It is fetched when it is asked
 for: the command ``gossipchat`` starts without Twisted, and imports nothing at all
 before it can be interrupted without a traceback.
 """
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from gossipchat.cluster import Asked as Asked
-    from gossipchat.cluster import Cast as Cast
+    from gossipchat.cluster import BroadcastMessage as BroadcastMessage
     from gossipchat.cluster import Change as Change
+    from gossipchat.cluster import ChangeKind as ChangeKind
     from gossipchat.cluster import Cluster as Cluster
     from gossipchat.cluster import ClusterService as ClusterService
+    from gossipchat.cluster import IncomingQuery as IncomingQuery
     from gossipchat.cluster import Member as Member
-    from gossipchat.cluster import News as News
     from gossipchat.cluster import NodeStatus as NodeStatus
     from gossipchat.cluster import Status as Status
     from gossipchat.cluster import UserEvent as UserEvent
@@ -26,13 +26,13 @@ __version__: str
 """Read from the file VERSION when it is asked for."""
 
 FACE = (
-    "Asked",
-    "Cast",
+    "IncomingQuery",
+    "BroadcastMessage",
     "Change",
     "Cluster",
     "ClusterService",
     "Member",
-    "News",
+    "ChangeKind",
     "NodeStatus",
     "Status",
     "UserEvent",

@@ -7,7 +7,7 @@ The library: a program of Twisted or asyncio as a member of a cluster, by ``Clus
         ...
 
 It installs no signal handlers, prints nothing (it logs through ``twisted.logger``) and
-never stops the reactor. docs/library.md has it all.
+never stops the reactor. docs/reference/library.md has it all.
 """
 
 from __future__ import annotations
@@ -36,27 +36,33 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from twisted.python.threadpool import ThreadPool
 
-from gossipchat.chat.events import Line, SayAsked
-from gossipchat.chat.messages import CAST
+from gossipchat.chat.events import ChatMessage, SayRequest
+from gossipchat.chat.messages import BROADCAST
 from gossipchat.errors import (
-    FellBehind,
     GossipChatError,
-    Refused,
+    RefusedError,
+    SlowConsumerError,
     UsageError,
-    shortened,
+    short_repr,
 )
-from gossipchat.membership.events import Joined, QueryCame, QueryReply
+from gossipchat.membership.events import Joined, QueryReceived, QueryReply
 from gossipchat.membership.events import Member as Member
 from gossipchat.membership.events import Status as Status
 from gossipchat.net.addresses import resolve
-from gossipchat.node import calls
-from gossipchat.node.calls import Signal, Stop, Watchers, deferred, public
-from gossipchat.node.driver import use_steady_clock
+from gossipchat.node import async_utils
+from gossipchat.node.async_utils import (
+    Signal,
+    Unsubscribe,
+    Watchers,
+    deferred,
+    public_api,
+)
+from gossipchat.node.driver import use_monotonic_clock
 from gossipchat.node.member import Change as Change
-from gossipchat.node.member import News as News
+from gossipchat.node.member import ChangeKind as ChangeKind
 from gossipchat.node.member import RunningMember
 from gossipchat.node.member import UserEvent as UserEvent
-from gossipchat.node.settings import NO_FOLDER, NodeSettings, is_proper
+from gossipchat.node.settings import NO_DATA_DIR, NodeSettings, is_valid_unicode
 from gossipchat.node.status import NodeStatus as NodeStatus
 from gossipchat.types import Address, AuthorKey, EntryId, NodeName, split_host_port
 from gossipchat.wire.keyring import KeyRing, parse_key
@@ -66,7 +72,7 @@ Item = TypeVar("Item")
 
 MAX_UNREAD = 1000
 """Items that are held for an ``async for`` whose reader is busy elsewhere."""
-MAX_ANSWERING = 256
+MAX_CONCURRENT_QUERIES = 256
 """Queries that are being answered; more at once are left unanswered."""
 
 
@@ -89,14 +95,14 @@ class Cluster:
         discover: find members of the same key on the LAN, without seeds.
         label: memberlist's label.
         profile: timings: ``lan``, ``wan`` or ``local``.
-        overrides: single settings by table and name (docs/settings.md).
+        overrides: single settings by table and name (docs/reference/settings.md).
         open: beyond loopback without keys.
         reactor: None: the global one; or in a program of asyncio one on its loop.
 
     Raises UsageError for what cannot be so, before anything is opened.
     """
 
-    @public
+    @public_api
     def __init__(
         self,
         listen: str = "127.0.0.1:0",
@@ -121,14 +127,14 @@ class Cluster:
             raise UsageError("Cluster: chat=True needs a folder: give data as well")
         if reactor is not None and not IReactorTime.providedBy(reactor):
             raise UsageError(
-                f"Cluster: reactor is {shortened(reactor)}, but must be one of Twisted;"
+                f"Cluster: reactor is {short_repr(reactor)}, but must be one of Twisted;"
                 " programs of asyncio leave it out"
             )
         changes = {**(overrides or {})}
         # a program paces itself; the limit is for people who paste
         changes["chat"] = {"say_rate": 0.0, **changes.get("chat", {})}
         self._settings = NodeSettings(
-            data=Path(os.path.expanduser(data or NO_FOLDER)).absolute(),
+            data=Path(os.path.expanduser(data or NO_DATA_DIR)).absolute(),
             listen=split_host_port(listen),
             advertise=None if advertise is None else split_host_port(advertise),
             name=name,
@@ -146,13 +152,15 @@ class Cluster:
         if keyring is not None and not isinstance(keyring, Path):
             self._keyring = KeyRing([parse_key(key) for key in keyring])
         elif self._settings.lacks_key:
-            raise Refused(
+            raise RefusedError(
                 f"{self._settings.listen[0]} can be reached from other machines, and"
                 " there are no keys: give the cluster's keyring, or open=True to let"
                 " anyone join and read"
             )
         elif discover and not self._settings.keyring_file:
-            raise Refused("Cluster: discover=True needs a key: give keyring as well")
+            raise RefusedError(
+                "Cluster: discover=True needs a key: give keyring as well"
+            )
         self._reactor: Any = reactor
         self._seeds = tuple(seeds)
         self._member: RunningMember | None = None
@@ -162,13 +170,13 @@ class Cluster:
         self._gone: Signal[str | None] = Signal()
         self._changes: Watchers[Change] = Watchers()
         self._events: Watchers[UserEvent] = Watchers()
-        self._casts: Watchers[Cast] = Watchers()
-        self._answerers: dict[str, Answerer] = {}
+        self._casts: Watchers[BroadcastMessage] = Watchers()
+        self._answerers: dict[str, QueryHandler] = {}
         self._answering = 0
 
     # --- start and end ------------------------------------------------------
 
-    @public
+    @public_api
     @deferred
     async def start(self) -> None:
         """
@@ -200,7 +208,7 @@ class Cluster:
         if not self._seeds:
             self._joined.fire(None)
 
-    @public
+    @public_api
     def joined(self) -> Deferred[None]:
         """
         Fires when this member is in the cluster and ``members`` has who is there: once
@@ -209,7 +217,7 @@ class Cluster:
         """
         return self._joined.wait()
 
-    @public
+    @public_api
     def gone(self) -> Deferred[str | None]:
         """
         Fires when this member is gone, and all is closed. It tells why in a sentence;
@@ -217,7 +225,7 @@ class Cluster:
         """
         return self._gone.wait()
 
-    @public
+    @public_api
     @deferred
     async def join(self, *seeds: str) -> int:
         """
@@ -228,7 +236,7 @@ class Cluster:
             raise UsageError("join: there are no seeds")
         return await self.membership.join_any(seeds)
 
-    @public
+    @public_api
     def leave(self) -> Deferred[None]:
         """
         Say goodbye, then close all: others see us as left. Fires when all is closed,
@@ -236,7 +244,7 @@ class Cluster:
         """
         return self._end(say_goodbye=True)
 
-    @public
+    @public_api
     def stop(self) -> Deferred[None]:
         """Close all without a word: others will find that we have failed."""
         return self._end()
@@ -257,9 +265,9 @@ class Cluster:
                 self._member = None  # it may be half open, and can't be asked
             await member.close()
             self._member = None
-        if isinstance(self._reactor, LoopReactor):
+        if isinstance(self._reactor, AsyncioLoopReactor):
             self._reactor.end()
-        self._joined.fire(Failure(Refused("this member is gone")))
+        self._joined.fire(Failure(RefusedError("this member is gone")))
         self._gone.fire(self._why_gone)
 
     def _crashed(self) -> None:
@@ -304,15 +312,15 @@ class Cluster:
         """All that are known, this one and the dead included, by name."""
         return self.membership.members()
 
-    @public
+    @public_api
     @deferred
     async def status(self) -> NodeStatus:
         """How this member is doing: whom it can't reach, and what is wrong."""
         status = await self.membership.status()
-        told = (replace(one, what=_with_arguments(one.what)) for one in status.warnings)
+        told = (replace(one, text=_with_arguments(one.text)) for one in status.warnings)
         return replace(status, warnings=tuple(told))
 
-    @public
+    @public_api
     def metrics(self) -> Deferred[str]:
         """
         The same in Prometheus' text format, as a node's ``--metrics`` has it. All names
@@ -323,14 +331,14 @@ class Cluster:
         loaded = us.transport.in_thread(import_module, "gossipchat.node.metrics")
         return loaded.addCallback(lambda _: us.metrics())
 
-    @public
-    def subscribe(self, watcher: Callable[[Change], None]) -> Stop:
+    @public_api
+    def subscribe(self, watcher: Callable[[Change], None]) -> Unsubscribe:
         """Call *watcher* with each join, failure, leave and update from now on."""
         return self._changes.add(watcher)
 
-    def changes(self) -> Following[Change]:
+    def changes(self) -> Subscription[Change]:
         """The same for ``async for``."""
-        return Following(self._changes, self._gone)
+        return Subscription(self._changes, self._gone)
 
     def set_tags(
         self, put: Mapping[str, str], drop: Sequence[str] = ()
@@ -349,16 +357,16 @@ class Cluster:
         """
         return self.membership.event(name, payload, coalesce)
 
-    @public
-    def subscribe_events(self, watcher: Callable[[UserEvent], None]) -> Stop:
+    @public_api
+    def subscribe_events(self, watcher: Callable[[UserEvent], None]) -> Unsubscribe:
         """Call *watcher* with each user event from now on, our own included."""
         return self._events.add(watcher)
 
-    def events(self) -> Following[UserEvent]:
+    def events(self) -> Subscription[UserEvent]:
         """The same for ``async for``."""
-        return Following(self._events, self._gone)
+        return Subscription(self._events, self._gone)
 
-    @public
+    @public_api
     def query(
         self, name: str, payload: bytes = b"", timeout: float | None = None
     ) -> Deferred[list[QueryReply]]:
@@ -370,8 +378,8 @@ class Cluster:
         asked = self.membership.query(name, payload, timeout, replies.append)
         return asked.addCallback(lambda _: replies)
 
-    @public
-    def answer(self, name: str, answerer: Answerer) -> Stop:
+    @public_api
+    def answer(self, name: str, answerer: QueryHandler) -> Unsubscribe:
         """
         Answer the query *name*: *answerer* gets an ``Asked``, and returns bytes or
         None (no answer), or something to await that gives them.
@@ -388,7 +396,7 @@ class Cluster:
 
         return stop
 
-    @public
+    @public_api
     def broadcast(self, payload: bytes, topic: str = "") -> Deferred[EntryId]:
         """
         Tell all members that are gossipchat, through the log: each gets it once,
@@ -397,25 +405,29 @@ class Cluster:
         self._require_chat()
         if not (payload or topic):
             raise UsageError("a broadcast needs a payload or a topic")
-        if not is_proper(topic):
+        if not is_valid_unicode(topic):
             raise UsageError("a topic is text in proper Unicode")
         text = b64encode(payload).decode("ascii")
-        return self.membership.driver.ask(SayAsked(object(), CAST, topic, "", text))
+        return self.membership.driver.request(
+            SayRequest(object(), BROADCAST, topic, "", text)
+        )
 
-    @public
-    def subscribe_broadcasts(self, watcher: Callable[[Cast], None]) -> Stop:
+    @public_api
+    def subscribe_broadcasts(
+        self, watcher: Callable[[BroadcastMessage], None]
+    ) -> Unsubscribe:
         """Call *watcher* with each broadcast from now on, our own included."""
         self._require_chat()
         return self._casts.add(watcher)
 
-    def broadcasts(self) -> Following[Cast]:
+    def broadcasts(self) -> Subscription[BroadcastMessage]:
         """The same for ``async for``."""
         self._require_chat()
-        return Following(self._casts, self._gone)
+        return Subscription(self._casts, self._gone)
 
     def _require_chat(self) -> None:
         if self._settings.no_chat:
-            raise Refused(
+            raise RefusedError(
                 "broadcasts travel in the log, which this member does not keep: make it"
                 " with Cluster(…, chat=True, data=FOLDER)"
             )
@@ -426,34 +438,40 @@ class Cluster:
         if (us := self._member) is None:
             return
         match happening:
-            case Line() as line if line.kind == CAST and (line.text or line.nick):
+            case ChatMessage() as line if line.kind == BROADCAST and (
+                line.text or line.nick
+            ):
                 data, sender = b64decode(line.text), us.peer.name_of(line.id.author)
-                self._casts.tell(Cast(line.id, line.nick, data, sender, line.wall_ms))
+                self._casts.notify(
+                    BroadcastMessage(line.id, line.nick, data, sender, line.wall_ms)
+                )
             case Change(_, member):
                 if member.name != us.name and member.status is Status.ALIVE:
                     self._joined.fire(None)
-                self._changes.tell(happening)
+                self._changes.notify(happening)
             case Joined():
                 self._joined.fire(None)
             case UserEvent():
-                self._events.tell(happening)
-            case QueryCame() if self._answering < MAX_ANSWERING:
+                self._events.notify(happening)
+            case QueryReceived() if self._answering < MAX_CONCURRENT_QUERIES:
                 if answerer := self._answerers.get(happening.name):
                     self._answer(us, answerer, happening)
 
     @deferred
-    async def _answer(self, us: RunningMember, by: Answerer, came: QueryCame) -> None:
+    async def _answer(
+        self, us: RunningMember, by: QueryHandler, came: QueryReceived
+    ) -> None:
         self._answering += 1
         try:
-            answer = by(Asked(came.name, came.payload, came.source))
+            answer = by(IncomingQuery(came.name, came.payload, came.source))
             if isinstance(answer, Awaitable):
-                if isinstance(self._reactor, LoopReactor):
+                if isinstance(self._reactor, AsyncioLoopReactor):
                     answer = Deferred.fromFuture(asyncio.ensure_future(answer))
                 answer = await answer
             if isinstance(answer, bytes):
                 us.respond(came, answer)
             elif answer is not None:
-                raise UsageError(f"it gave {shortened(answer)}, want bytes or None")
+                raise UsageError(f"it gave {short_repr(answer)}, want bytes or None")
         except asyncio.CancelledError:
             pass  # the program ends
         except Exception:
@@ -471,7 +489,7 @@ class ClusterService(Service):
     What keeps it from starting is logged, and told by ``cluster.gone()``.
     """
 
-    @public
+    @public_api
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
 
@@ -488,7 +506,7 @@ class ClusterService(Service):
         return self.cluster.leave()
 
 
-class Cast(Struct, frozen=True):
+class BroadcastMessage(Struct, frozen=True):
     """What one member told all others through the log."""
 
     id: EntryId
@@ -496,7 +514,7 @@ class Cast(Struct, frozen=True):
     payload: bytes
     sender: NodeName | None
     """Who tells; None while its name is not known here."""
-    said_ms: int
+    sent_ms: int
     """Wall time of its author, in milliseconds since 1970."""
 
     @property
@@ -505,7 +523,7 @@ class Cast(Struct, frozen=True):
         return self.id.author
 
 
-class Asked(Struct, frozen=True):
+class IncomingQuery(Struct, frozen=True):
     """A query that came from *source*."""
 
     name: str
@@ -513,15 +531,15 @@ class Asked(Struct, frozen=True):
     source: NodeName
 
 
-Answerer = Callable[[Asked], bytes | Awaitable[bytes | None] | None]
+QueryHandler = Callable[[IncomingQuery], bytes | Awaitable[bytes | None] | None]
 
 
-class Following(Generic[Item]):
+class Subscription(Generic[Item]):
     """
     All that comes from its making on, in order, for one ``async for``.
 
     It ends when the member is *gone*, or at ``stop``. It holds 1,000 items for a reader
-    that is busy elsewhere; if more came, the reader gets those, then FellBehind.
+    that is busy elsewhere; if more came, the reader gets those, then SlowConsumerError.
     """
 
     def __init__(self, source: Watchers[Item], gone: Signal[Any]) -> None:
@@ -540,13 +558,13 @@ class Following(Generic[Item]):
             raise UsageError("somebody waits here already: make one for each reader")
         while not self._unread:
             if self._missed:
-                raise FellBehind(
+                raise SlowConsumerError(
                     f"more than {MAX_UNREAD} things came that were not read: read"
                     " faster, or look at all again"
                 )
             if self._over.called:
                 raise StopAsyncIteration
-            self._waiting = calls.AwaitableByAll()
+            self._waiting = async_utils.PortableDeferred()
             try:
                 await self._waiting
             finally:
@@ -574,12 +592,12 @@ class Following(Generic[Item]):
             self._waiting.callback(None)
 
 
-class LoopReactor(AsyncioSelectorReactor):
+class AsyncioLoopReactor(AsyncioSelectorReactor):
     """A reactor on the asyncio loop that runs now, which it neither starts nor ends."""
 
     def __init__(self) -> None:
         super().__init__(asyncio.get_running_loop())
-        use_steady_clock(self)
+        use_monotonic_clock(self)
         self.startRunning(installSignalHandlers=False)
 
     def getThreadPool(self) -> ThreadPool:  # noqa: N802
@@ -613,7 +631,7 @@ def _with_arguments(advice: str) -> str:
 
 
 def _current_reactor() -> Any:
-    """In a task of asyncio a ``LoopReactor``, unless Twisted's own runs on its loop."""
+    """In a task of asyncio a ``AsyncioLoopReactor``, unless Twisted's own runs on its loop."""
     try:
         task = asyncio.current_task()
     except RuntimeError:  # no loop runs
@@ -621,5 +639,5 @@ def _current_reactor() -> Any:
     installed: Any = sys.modules.get("twisted.internet.reactor")
     loop = getattr(installed, "_asyncioEventloop", None)
     if task and not (loop is task.get_loop() and installed.running):
-        return LoopReactor()
+        return AsyncioLoopReactor()
     return import_module("twisted.internet.reactor")

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from msgspec import Struct
 
-from gossipchat.log.run import Run
+from gossipchat.log.batch import Batch
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName
 from gossipchat.wire.frames import MembershipFrame
 
@@ -54,21 +54,21 @@ class Stalled(Struct, frozen=True):
 class Notify(Struct, frozen=True):
     """Effect: tell those who watch that *happening* came to pass (a frozen value)."""
 
-    happening: object
+    event: object
 
 
-class Answered(Struct, frozen=True):
+class RequestCompleted(Struct, frozen=True):
     """Effect: what came of the request *ask*. Each gets this once, or ``Declined``."""
 
-    ask: Hashable
-    outcome: Any
+    request_id: Hashable
+    result: Any
 
 
-class Declined(Struct, frozen=True):
+class RequestRejected(Struct, frozen=True):
     """Effect: nothing came of it; *why* is a sentence for people."""
 
-    ask: Hashable
-    why: str
+    request_id: Hashable
+    reason: str
     retry_after: float | None = None
     """Seconds after which it would be taken; None: nobody knows."""
 
@@ -79,15 +79,15 @@ class HandlingFailed(Struct, frozen=True):
     raised *problem*. It is dropped; what follows from the others stands.
     """
 
-    what: object
-    problem: Exception
+    item: object
+    exc: Exception
 
 
 class Count(Struct, frozen=True):
     """Effect: add *by* to the counter *what* (``dropped.vsn``, ``probes.failed``)."""
 
-    what: str
-    by: int = 1
+    name: str
+    amount: int = 1
 
 
 # --- for all three machines -----------------------------------------------------------
@@ -97,14 +97,14 @@ class Started(Struct, frozen=True):
     """Event: the store is open and the ports are bound."""
 
 
-class LeaveAsked(Struct, frozen=True):
+class LeaveRequest(Struct, frozen=True):
     """Event: this node leaves, on purpose."""
 
 
 # --- what membership says to the others -----------------------------------------------
 
 
-class MemberNamed(Struct, frozen=True):
+class MemberIdentified(Struct, frozen=True):
     """
     The member *name* has the identity *key*, or is otherwise than before.
 
@@ -126,16 +126,16 @@ class MemberForgotten(Struct, frozen=True):
     name: NodeName
 
 
-class Warned(Struct, frozen=True):
+class WarningRaised(Struct, frozen=True):
     """Something about *member* that a person should know, in one sentence."""
 
     member: NodeName
-    what: str
+    message: str
     kind: str = ""
     """Which warning; empty: it is never over."""
 
 
-class WarningOver(Struct, frozen=True):
+class WarningCleared(Struct, frozen=True):
     """What ``Warned`` with that *kind* said of *member* is no longer so."""
 
     member: NodeName
@@ -161,7 +161,7 @@ class SendOverLinks(Struct, frozen=True):
 
     frame: MembershipFrame
     to: tuple[AuthorKey, ...] = ()
-    but: AuthorKey | None = None
+    exclude: AuthorKey | None = None
 
 
 # --- what replication says to the others ----------------------------------------------
@@ -183,21 +183,21 @@ class LinkLost(Struct, frozen=True):
     reason: str | None = None
 
 
-class RunsArrived(Struct, frozen=True):
+class BatchesArrived(Struct, frozen=True):
     """
     Runs of others, their seals checked, their place in the chain known to be free.
 
-    Chat writes them, and answers with ``Kept`` or ``NotKept``.
+    Chat writes them, and answers with ``Kept`` or ``BatchesNotPersisted``.
     """
 
-    runs: tuple[Run, ...]
+    batches: tuple[Batch, ...]
 
 
 class RegisterChanged(Struct, frozen=True):
     """The last run of a register (``log.feed``); or one of ours that we don't hold."""
 
     feed: FeedId
-    run: Run | None
+    batch: Batch | None
     """None: it had to make room."""
 
 
@@ -222,10 +222,10 @@ class Rename(Struct, frozen=True):
 class Publish(Struct, frozen=True):
     """An own run is on disk, or is a register: let it travel."""
 
-    run: Run
+    batch: Batch
 
 
-class Hole(NamedTuple):
+class Gap(NamedTuple):
     """Entries *first* to *last* of *feed* are lacking here, and others have them."""
 
     feed: FeedId
@@ -233,22 +233,22 @@ class Hole(NamedTuple):
     last: int
 
 
-class HolesWanted(Struct, frozen=True):
+class BackfillRequest(Struct, frozen=True):
     """Somebody waits to read what stands at the newer end of each of *holes*."""
 
-    holes: tuple[Hole, ...]
+    gaps: tuple[Gap, ...]
 
 
-class Kept(Struct, frozen=True):
-    """Runs that ``RunsArrived`` brought are on disk."""
+class BatchesPersisted(Struct, frozen=True):
+    """Runs that ``BatchesArrived`` brought are on disk."""
 
-    runs: tuple[Run, ...]
+    batches: tuple[Batch, ...]
 
 
-class NotKept(Struct, frozen=True):
+class BatchesNotPersisted(Struct, frozen=True):
     """They are not (the disk is full or failing): as if they had never come."""
 
-    runs: tuple[Run, ...]
+    batches: tuple[Batch, ...]
 
 
 def guarded(

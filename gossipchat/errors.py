@@ -23,27 +23,27 @@ class ConfigError(UsageError):
         super().__init__(f"{where} = {what!r}, but it {needs}")
 
 
-class NoAddress(UsageError):
+class AddressUnavailableError(UsageError):
     """An address that this machine does not have; when it starts, perhaps not yet."""
 
 
-class Refused(UsageError):
+class RefusedError(UsageError):
     """A request that can't be granted now; nothing has changed."""
 
 
-class NoNode(Refused):
+class NodeNotRunningError(RefusedError):
     """No node runs on the data directory that was named."""
 
 
-class NodeStopped(Refused):
+class NodeStoppedError(RefusedError):
     """The node has closed the connection."""
 
 
-class NotThere(Refused):
+class UnsupportedError(RefusedError):
     """This version can't do that: it is promised for later, or unknown."""
 
 
-class NotAdmitted(Refused):
+class NotAdmittedError(RefusedError):
     """A rule of a room keeps its user out."""
 
     def __init__(self, what: str, mode: str) -> None:
@@ -52,7 +52,7 @@ class NotAdmitted(Refused):
         super().__init__(what)
 
 
-class TooFast(Refused):
+class RateLimitError(RefusedError):
     """Said faster than one user may."""
 
     def __init__(self, what: str, retry_after: float) -> None:
@@ -61,7 +61,7 @@ class TooFast(Refused):
         super().__init__(what)
 
 
-class FellBehind(UsageError):
+class SlowConsumerError(UsageError):
     """A reader left unread more than is held for it: some of it is lost to it."""
 
 
@@ -74,10 +74,10 @@ class DecodeError(PeerError):
 
     def __init__(self, where: str, what: object, wants: str) -> None:
         self.where = where
-        super().__init__(f"{where}: got {shortened(what)}, want {wants}")
+        super().__init__(f"{where}: got {short_repr(what)}, want {wants}")
 
 
-class Unreachable(PeerError):
+class UnreachableError(PeerError):
     """A connection that could not be made, or brought nothing; in a sentence."""
 
     def __init__(self, what: str, *, refused: bool = False) -> None:
@@ -90,11 +90,11 @@ class StoreError(GossipChatError):
     """The disk is full, failing, locked or of a newer version."""
 
 
-class StoreDamaged(StoreError):
+class StoreCorruptError(StoreError):
     """The database does not hold any more what was written to it."""
 
 
-class StoreOutdated(StoreDamaged):
+class StoreOutdatedError(StoreCorruptError):
     """The database is sound, but of an older release, whose tables were others."""
 
 
@@ -102,7 +102,7 @@ class _ShortRepr(reprlib.Repr):
     repr_bytes = reprlib.Repr.repr_str
 
 
-def shortened(what: object, limit: int = 80) -> str:
+def short_repr(what: object, limit: int = 80) -> str:
     """*what* as it would print, cut to about *limit* characters."""
     # Cut before repr(): hostile input may be megabytes, or too deep for Python's stack.
     if type(what) in (list, tuple, dict):

@@ -8,11 +8,11 @@ that one says to another is handed on at once; the rest is for the driver to car
 This is how a message gets from ``say`` on one node to the screens of another:
 
     event           is handled by   which
-    SayAsked        chat            signs it, and wants it on disk: Persist
+    SayRequest        chat            signs it, and wants it on disk: Persist
     Persisted       chat            answers who said it, and lets it travel: Publish
     Publish         replication     sends it to its neighbours: SendFrames
-    FrameReceived   replication     (on the other node) checks it: RunsArrived
-    RunsArrived     chat            reads it, and wants it on disk: Persist
+    FrameReceived   replication     (on the other node) checks it: BatchesArrived
+    BatchesArrived     chat            reads it, and wants it on disk: Persist
     Persisted       chat            shows it: Deliver; and says that it is Kept
     Kept            replication     may forget it, and asks for more
 """
@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Any
 
 from gossipchat import effects
 from gossipchat.chat import events as chat
-from gossipchat.effects import Count, MemberNamed, Moment, Notify, guarded
+from gossipchat.effects import Count, MemberIdentified, Moment, Notify, guarded
 from gossipchat.membership import events as membership
 from gossipchat.membership.events import Member, PacketReceived, SendPacket, Status
 from gossipchat.membership.identity import KIND_TAG
@@ -35,7 +35,7 @@ from gossipchat.replication.events import FrameReceived, FramesReceived
 from gossipchat.replication.machine import Replication
 from gossipchat.types import AuthorKey, NodeName
 from gossipchat.wire import datagrams
-from gossipchat.wire.datagrams import OwnDatagram, SendDatagram
+from gossipchat.wire.datagrams import DatagramMessage, SendDatagram
 from gossipchat.wire.frames import MembershipFrame
 from gossipchat.wire.memberlist import encode
 
@@ -47,13 +47,18 @@ Effect = membership.Effect | replication.Effect | chat.Effect
 
 MEMBERSHIP, REPLICATION, CHAT = "membership", "replication", "chat"
 
-_OF_CHAT = effects.Publish, effects.Kept, effects.NotKept, effects.HolesWanted
+_OF_CHAT = (
+    effects.Publish,
+    effects.BatchesPersisted,
+    effects.BatchesNotPersisted,
+    effects.BackfillRequest,
+)
 _OF_MEMBERSHIP = effects.WantLink, effects.SendOverLinks, effects.RoundTrip
-MEANT_FOR: dict[type, str] = {
+ROUTES: dict[type, str] = {
     **dict.fromkeys([*_OF_CHAT, *_OF_MEMBERSHIP], REPLICATION),
-    **dict.fromkeys([effects.RunsArrived, effects.RegisterChanged], CHAT),
-    **dict.fromkeys([datagrams.DigestTold, datagrams.DialBack], REPLICATION),
-    **dict.fromkeys([datagrams.HasUpTo, datagrams.HasAsked], CHAT),
+    **dict.fromkeys([effects.BatchesArrived, effects.RegisterChanged], CHAT),
+    **dict.fromkeys([datagrams.DigestDatagram, datagrams.DialBack], REPLICATION),
+    **dict.fromkeys([datagrams.ReceiptDatagram, datagrams.ReceiptQueryDatagram], CHAT),
 }
 """Who gets what one machine says to another, and each datagram of gossipchat's own."""
 
@@ -85,7 +90,7 @@ class Peer:
 
     def name_of(self, key: AuthorKey) -> NodeName | None:
         """The member that has *key*, this one included; None: nobody is known to."""
-        if key == self.replication.me:
+        if key == self.replication.local_key:
             return self.membership.name
         member = self._node(key)
         return member.name if member is not None else None
@@ -93,7 +98,7 @@ class Peer:
     def handle(self, event: Event, moment: Moment) -> list[Effect]:
         """What follows from *event*, in the order in which it is to be done."""
         match event:
-            case PacketReceived(_, messages) if OwnDatagram in map(type, messages):
+            case PacketReceived(_, messages) if DatagramMessage in map(type, messages):
                 return self._read_datagrams(event, moment)
             case PacketReceived():
                 return self._tell(event, moment, MEMBERSHIP)
@@ -101,7 +106,7 @@ class Peer:
                 peer = self.replication.peer_on(link)
                 if peer is None:
                     return []  # the link has ended meanwhile
-                heard = membership.FrameHeard(peer, frame)
+                heard = membership.MembershipFrameReceived(peer, frame)
                 return self._tell(heard, moment, MEMBERSHIP)
             case FramesReceived():
                 return self._read_frames(event, moment)
@@ -112,7 +117,7 @@ class Peer:
                 return begun + self._tell_of_the_dead(moment)
             case effects.Stalled():
                 return self._tell(event, moment, MEMBERSHIP, REPLICATION)
-            case effects.LeaveAsked():  # replication hears of it last: see ``_hand_on``
+            case effects.LeaveRequest():  # replication hears of it last: see ``_hand_on``
                 return self._tell(event, moment, CHAT, MEMBERSHIP)
         if isinstance(event, replication.Event):
             return self._tell(event, moment, REPLICATION)
@@ -136,7 +141,7 @@ class Peer:
 
     def _hand_on(self, machine: str, effect: Effect, moment: Moment) -> list[Effect]:
         """*effect* of *machine*; or what follows, if it is meant for another one."""
-        if other := MEANT_FOR.get(type(effect)):
+        if other := ROUTES.get(type(effect)):
             return self._tell(effect, moment, other)
         match effect:
             case effects.StartTimer(key, delay):
@@ -145,15 +150,15 @@ class Peer:
                 member = self._node(to)
                 if member is None:
                     return [Count("datagrams.unaddressed")]
-                own = OwnDatagram(self.replication.me, datagram)
+                own = DatagramMessage(self.replication.local_key, datagram)
                 return [SendPacket(member.address, (encode(own),))]
             case effects.Rename():
                 return [effect, *self._tell(effect, moment, CHAT)]
             case Notify(effects.LinkMade() | effects.LinkLost() as changed):
                 return [effect, *self._tell(changed, moment, MEMBERSHIP)]
             case Notify(membership.NameChanged(name)):
-                me = self.membership.state.me
-                named = MemberNamed(name, me.key, me.address)
+                me = self.membership.state.local_node
+                named = MemberIdentified(name, me.key, me.address)
                 return [effect, *self._tell(named, moment, CHAT)]
             case Notify(membership.MemberChanged(member)):
                 return [effect, *self._tell_of_member(member, moment)]
@@ -162,7 +167,10 @@ class Peer:
                 return [effect, *self._tell(forgotten, moment, CHAT)]
             case Notify(membership.LeaveDone()):
                 # links last: what was said just before leaving still travels
-                return [*self._tell(effects.LeaveAsked(), moment, REPLICATION), effect]
+                return [
+                    *self._tell(effects.LeaveRequest(), moment, REPLICATION),
+                    effect,
+                ]
         return [effect]
 
     def _read_frames(self, event: FramesReceived, moment: Moment) -> list[Effect]:
@@ -183,15 +191,17 @@ class Peer:
 
     def _read_datagrams(self, packet: PacketReceived, moment: Moment) -> list[Effect]:
         """Membership hears its part first, so that it is known who is who."""
-        rest = tuple(one for one in packet.messages if not isinstance(one, OwnDatagram))
+        rest = tuple(
+            one for one in packet.messages if not isinstance(one, DatagramMessage)
+        )
         follows = self._tell(PacketReceived(packet.source, rest), moment, MEMBERSHIP)
-        for own in (one for one in packet.messages if isinstance(one, OwnDatagram)):
-            if type(own.datagram) not in MEANT_FOR:
+        for own in (one for one in packet.messages if isinstance(one, DatagramMessage)):
+            if type(own.datagram) not in ROUTES:
                 follows.append(Count("dropped.datagram_of_unknown_kind"))
             elif own.sender not in self._nodes:
                 follows.append(Count("dropped.datagram_of_unknown_sender"))
             else:
-                follows += self._tell(own, moment, MEANT_FOR[type(own.datagram)])
+                follows += self._tell(own, moment, ROUTES[type(own.datagram)])
         return follows
 
     # --- membership knows names, replication and chat know keys ---------------------
@@ -201,16 +211,16 @@ class Peer:
             return []
         follows, key, before = [], member.key, self._forget(member.name)
         if before and before != key and before not in self._nodes:
-            gone = MemberNamed(member.name, before, member.address, False, True)
+            gone = MemberIdentified(member.name, before, member.address, False, True)
             follows = self._tell(gone, moment, CHAT, REPLICATION)
-        if key is None or key == self.replication.me:
+        if key is None or key == self.replication.local_key:
             return follows  # no node of gossipchat; or our name of before, or a copy
         self._keys[member.name] = key
         self._nodes.setdefault(key, {})[member.name] = member
         node = self._node(key) or member
         reachable, left = node.status in REACHABLE, node.status is Status.LEFT
         has_log = KIND_TAG not in node.tags
-        named = MemberNamed(node.name, key, node.address, reachable, left, has_log)
+        named = MemberIdentified(node.name, key, node.address, reachable, left, has_log)
         # chat knows only members that have chat, and forgets one that has it no more
         who = named if has_log else effects.MemberForgotten(node.name)
         follows += self._tell(who, moment, CHAT)
@@ -224,7 +234,9 @@ class Peer:
         follows: list[Effect] = []
         members = self.membership.members() if self._chat else []
         dead = (member for member in members if member.status is Status.DEAD)
-        for member in sorted(dead, key=lambda one: one.changed):  # the last name counts
+        for member in sorted(
+            dead, key=lambda one: one.changed_at
+        ):  # the last name counts
             if member.key and self.chat.directory.has_chat(member.key):
                 follows += self._tell_of_member(member, moment)
         return follows

@@ -24,7 +24,7 @@ AuthorKey = NewType("AuthorKey", bytes)
 """A node's identity: its Ed25519 public key, 32 bytes. In text, 64 hex digits."""
 
 RoomName = NewType("RoomName", str)
-"""A room's canonical name, with its ``#``, ``&`` or ``@``: see :func:`place_name`."""
+"""A room's canonical name, with its ``#``, ``&`` or ``@``: see :func:`conversation_name`."""
 
 _UNSEEN = ("Cc", "Cf", "Cs", "Zl", "Zp", "Zs")
 """Categories of spaces, controls and marks of format."""
@@ -43,7 +43,7 @@ Default_Ignorable_Code_Point that are not ``_UNSEEN`` anyway, and blank symbols.
 
 MAX_ROOM_CHARACTERS = 64
 MAX_NEW_PRIVATE_ROOM_CHARACTERS = 48
-MAX_PRIVATE_CHARACTERS = 200
+MAX_DIRECT_NAME_CHARACTERS = 200
 MAX_EPOCH = 2**64 - 1
 
 
@@ -142,7 +142,7 @@ def is_blank(text: str) -> bool:
     return all(map(is_invisible, text))
 
 
-def written_out(name: str) -> str:
+def escape_invisible(name: str) -> str:
     """*name* with all that nobody sees, but for single spaces, as ``\\ufe0f``."""
     if name.isascii() and name.isprintable():
         return name
@@ -163,14 +163,14 @@ def room_name(text: str) -> RoomName:
     UsageError otherwise.
     """
     if text.startswith("&"):
-        raise UsageError(f"{written_out(text)} is a private room, not an open one")
+        raise UsageError(f"{escape_invisible(text)} is a private room, not an open one")
     bare = unicodedata.normalize("NFC", text.removeprefix("#"))
     bare = unicodedata.normalize("NFC", bare.casefold())
     if not 1 <= len(bare) <= MAX_ROOM_CHARACTERS:
         raise UsageError(f"room {text!r}: a room's name has 1 to 64 characters")
     if any(character in ",#" or is_invisible(character) for character in bare):
         raise UsageError(
-            f"room '{written_out(text)}': no space, comma, # or invisible character"
+            f"room '{escape_invisible(text)}': no space, comma, # or invisible character"
             " inside a name"
         )
     return RoomName("#" + bare)
@@ -183,7 +183,7 @@ def any_room_name(text: str) -> RoomName:
     return room_name(text)
 
 
-def new_private_room(text: str) -> RoomName:
+def new_private_room_name(text: str) -> RoomName:
     """
     ``&family``, for ``family`` too. Raises UsageError unless ``~abcd`` can be put
     behind it, by which two of one name are told apart.
@@ -199,7 +199,7 @@ def new_private_room(text: str) -> RoomName:
     return name
 
 
-def private_name(text: str) -> RoomName:
+def direct_conversation_name(text: str) -> RoomName:
     """
     The canonical name of a private conversation: ``@bob``, or ``@bob@node``.
 
@@ -208,16 +208,20 @@ def private_name(text: str) -> RoomName:
     """
     bare = unicodedata.normalize("NFC", text.removeprefix("@"))
     bare = unicodedata.normalize("NFC", bare.casefold())
-    if not 1 <= len(bare) <= MAX_PRIVATE_CHARACTERS:
+    if not 1 <= len(bare) <= MAX_DIRECT_NAME_CHARACTERS:
         raise UsageError(f"{text!r} is nobody: write @NICK, @NODE or @NICK@NODE")
-    if written_out(bare) != bare:
-        raise UsageError(f"'{written_out(text)}': no invisible character in a name")
+    if escape_invisible(bare) != bare:
+        raise UsageError(
+            f"'{escape_invisible(text)}': no invisible character in a name"
+        )
     return RoomName("@" + bare)
 
 
-def place_name(text: str) -> RoomName:
+def conversation_name(text: str) -> RoomName:
     """A room's canonical name, or with ``@`` in front a private conversation's."""
-    return private_name(text) if text.startswith("@") else any_room_name(text)
+    return (
+        direct_conversation_name(text) if text.startswith("@") else any_room_name(text)
+    )
 
 
 LOG_LEVELS = {"debug": 7, "info": 6, "warn": 4, "error": 3, "critical": 2}
@@ -236,7 +240,7 @@ def log_level(text: str) -> str:
 DURATION_BOUNDS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0)
 
 
-class Durations(NamedTuple):
+class DurationHistogram(NamedTuple):
     """A histogram of how long something took."""
 
     counts: tuple[int, ...] = (0,) * (len(DURATION_BOUNDS) + 1)
@@ -244,16 +248,16 @@ class Durations(NamedTuple):
     seconds: float = 0.0
     """The sum of all."""
 
-    def plus(self, seconds: float) -> "Durations":
+    def with_sample(self, seconds: float) -> "DurationHistogram":
         """With one more."""
         counts = list(self.counts)
         counts[bisect_left(DURATION_BOUNDS, seconds)] += 1
-        return Durations(tuple(counts), self.seconds + seconds)
+        return DurationHistogram(tuple(counts), self.seconds + seconds)
 
 
-def batched(many: Iterable[Value], size: int) -> Iterator[tuple[Value, ...]]:
+def batched(items: Iterable[Value], size: int) -> Iterator[tuple[Value, ...]]:
     """*many* in tuples of *size* at most, as ``itertools.batched`` of Python 3.12."""
-    left = iter(many)
+    left = iter(items)
     while batch := tuple(islice(left, size)):
         yield batch
 
@@ -261,8 +265,8 @@ def batched(many: Iterable[Value], size: int) -> Iterator[tuple[Value, ...]]:
 class BoundedDict(dict[Key, Value]):
     """A dict of at most *most* things; for a new one the oldest gives way."""
 
-    def __init__(self, most: int = 1024) -> None:
-        self._most = most
+    def __init__(self, max_size: int = 1024) -> None:
+        self._most = max_size
 
     def put(self, key: Key, value: Value) -> None:
         """Keep *value* under *key*, as the newest."""

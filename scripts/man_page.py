@@ -18,7 +18,7 @@ import click
 
 from gossipchat.cli.commands import DATA_HELP, JSON_HELP, gossipchat
 from gossipchat.cli.examples import EXAMPLES
-from gossipchat.faces.socket.client import default_data
+from gossipchat.client.connection import default_data_dir
 
 HEAD = r"""
 .TH GOSSIPCHAT 1
@@ -56,7 +56,7 @@ def page() -> str:
     parts += [f".TP\n.B \\-\\-json\n{_plain(JSON_HELP)}", ".SH COMMANDS"]
     for name in sorted(gossipchat.commands):
         parts += _command(name, gossipchat.commands[name])
-    home = _plain(str(default_data()))
+    home = _plain(str(default_data_dir()))
     text = "\n".join([*parts, FOOT]).replace(home, "~/.local/share/gossipchat")
     return re.sub(r"\n{2,}", "\n", text).lstrip("\n")
 

@@ -61,7 +61,17 @@ def limited(run: Any) -> Any:
 @pytest.fixture(autouse=True)
 def clean_reactor(request: pytest.FixtureRequest) -> Iterator[None]:
     """No test leaves a socket, a timer or a failure that nobody handled."""
-    if not request.node.nodeid.startswith(("tests/shell/", "tests/loopback/")):
+    if not request.node.nodeid.startswith(
+        (
+            "tests/unit/node/",
+            "tests/unit/frontends/",
+            "tests/unit/api/",
+            "tests/unit/client/",
+            "tests/unit/test_cluster",
+            "tests/unit/test_tap",
+            "tests/integration/",
+        )
+    ):
         yield  # knows no reactor, and there are thousands
         return
     failures: list[LogEvent] = []

@@ -20,40 +20,40 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred, execute, fail, succeed
 from twisted.internet.task import Clock
 
-from gossipchat.chat.events import Line, Receipt, ReceiptChanged, User
-from gossipchat.chat.messages import checked_nick
+from gossipchat.chat.events import ChatMessage, Receipt, ReceiptChanged, User
+from gossipchat.chat.messages import validate_nick
 from gossipchat.chat.rules import RoomRules
-from gossipchat.errors import GossipChatError, Refused, UsageError
-from gossipchat.membership.events import Member, QueryEnd, Status
+from gossipchat.errors import GossipChatError, RefusedError, UsageError
+from gossipchat.membership.events import Member, QueryResult, Status
 from gossipchat.node.api import (
     ChatNode,
-    Conversation,
-    KeysOutcome,
+    DirectConversation,
+    KeysResult,
     NodeStatus,
     PrivateRoom,
     QueryReply,
     Reachability,
     Room,
     RoomMember,
-    Stop,
     Unread,
+    Unsubscribe,
     UserEvent,
     UserId,
     UserSession,
 )
-from gossipchat.node.calls import Watchers
-from gossipchat.node.chat_node import WATCHED
-from gossipchat.node.invitations import Invitations
+from gossipchat.node.async_utils import Watchers
+from gossipchat.node.chat_node import WATCHABLE_TYPES
+from gossipchat.node.invites import InviteManager
 from gossipchat.node.log_events import LogOutput
-from gossipchat.node.settings import NO_FOLDER, NodeSettings
-from gossipchat.node.user_files import Accounts, MutedPlaces, ReadMarks
-from gossipchat.options import settings_of
+from gossipchat.node.settings import NO_DATA_DIR, NodeSettings
+from gossipchat.node.user_files import Accounts, MutedConversations, ReadMarks
+from gossipchat.tap import build_settings
 from gossipchat.types import (
     Address,
     AuthorKey,
     EntryId,
     NodeName,
-    place_name,
+    conversation_name,
     room_name,
 )
 from gossipchat.wire.keyring import KeyRing, format_key
@@ -81,37 +81,39 @@ class FakeNode(ChatNode):
         self.account = nick
         self.key = AuthorKey(bytes(31) + b"\x01")
         self.wall_ms = 1_700_000_000_000
-        self.fail: GossipChatError | None = None
+        self.next_error: GossipChatError | None = None
         """What the next ``say`` fails with; None: it works."""
         folder = Path(mkdtemp(dir=FOLDERS.name))
-        self.muted, self.accounts = MutedPlaces(folder), Accounts(folder)
+        self.muted, self.accounts = MutedConversations(folder), Accounts(folder)
         self.read_marks = ReadMarks(Clock(), folder, 0)
-        self.kept: deque[Line] = deque(maxlen=MAX_KEPT)
+        self.stored_messages: deque[ChatMessage] = deque(maxlen=MAX_KEPT)
         """All lines, in order of arrival."""
         self._seqs: dict[AuthorKey, int] = {}
         self._next_n = 1
         self._tokens: dict[str, EntryId] = {}
-        self._watching = {kind: Watchers() for kind in WATCHED}
+        self._watching = {kind: Watchers() for kind in WATCHABLE_TYPES}
         self._members: dict[str, Member] = {name: self.member(name)}
         self.ring = KeyRing([bytes(16)])
         """What ``keys`` changes; this member is the only one that has them."""
         self.replies: list[QueryReply] = []
         """What every query is answered with."""
-        self.asked: deque[tuple[tuple[str, ...], dict[str, str]]] = deque(maxlen=99)
+        self.query_filters: deque[tuple[tuple[str, ...], dict[str, str]]] = deque(
+            maxlen=99
+        )
         """Of the last queries: whom they were put to, by names and by tags."""
-        self.heard_events: deque[UserEvent] = deque(maxlen=MAX_KEPT)
+        self.received_events: deque[UserEvent] = deque(maxlen=MAX_KEPT)
         self._event_watchers: Watchers[UserEvent] = Watchers()
         self._member_watchers: Watchers[Member] = Watchers()
-        self.marked: set[tuple[AuthorKey, str]] = set()
+        self.ambiguous_nicks: set[tuple[AuthorKey, str]] = set()
         """Authors and nicks that are shown as ``nick~abcd``."""
         self._users: dict[tuple[str, str], User] = {}
         self.receipt_watchers = self._watching[ReceiptChanged]
         """``tell`` them how far a line got."""
-        self.faces: dict[str, str] = {"irc": "none", "web": "none"}
-        self.page_key = "the-key-of-the-page"
+        self.frontends: dict[str, str] = {"irc": "none", "web": "none"}
+        self.web_token = "the-key-of-the-page"
         self.restarts = 0
         """How often it would have been started again."""
-        self.entrance = self.inviting(NodeSettings(NO_FOLDER))
+        self.invites = self.make_invitations(NodeSettings(NO_DATA_DIR))
         self.has_chat = True
         self.log = LogOutput(None)
         self.has_left = False
@@ -119,15 +121,17 @@ class FakeNode(ChatNode):
 
     # --- lines
 
-    def hear(
+    def receive_message(
         self, room: str, nick: str, text: str, kind: str = "say", late: bool = False
-    ) -> Line:
+    ) -> ChatMessage:
         """Somebody called *nick*, at a node of that name, said *text*."""
         return self._keep(key_of(nick), room, nick, text, kind, late)
 
-    def hear_late(self, room: str, nick: str, text: str, behind: Line) -> Line:
+    def receive_late_message(
+        self, room: str, nick: str, text: str, after: ChatMessage
+    ) -> ChatMessage:
         """What *nick* said right after the line *behind* comes only now."""
-        return self._keep(key_of(nick), room, nick, text, "say", True, behind.hlc)
+        return self._keep(key_of(nick), room, nick, text, "say", True, after.hlc)
 
     def say(
         self,
@@ -147,9 +151,9 @@ class FakeNode(ChatNode):
     def invitations(self, user: UserId) -> list[str]:
         return []
 
-    def make_private_room(self, name: str, nick: str | None) -> Deferred[str]:
+    def create_private_room(self, name: str, nick: str | None) -> Deferred[str]:
         """Private rooms are tested with real nodes."""
-        return fail(Refused("this node has no key for private rooms"))
+        return fail(RefusedError("this node has no key for private rooms"))
 
     def private_rooms(self, account: str | None) -> list[str]:
         return []
@@ -158,7 +162,7 @@ class FakeNode(ChatNode):
         return None
 
     def room_member(self, name: str, account: str, who: str) -> RoomMember:
-        raise Refused(f"you are no member of {name}")
+        raise RefusedError(f"you are no member of {name}")
 
     def may_read(self, name: str | None, account: str) -> bool:
         return not (name or "").startswith("&")
@@ -168,30 +172,38 @@ class FakeNode(ChatNode):
             lambda rooms: next((one.topic for one in rooms if one.name == room), "")
         )
 
-    def line(self, target: EntryId) -> Deferred[Line | None]:
-        return succeed(next((one for one in self.kept if one.id == target), None))
+    def message(self, target: EntryId) -> Deferred[ChatMessage | None]:
+        return succeed(
+            next((one for one in self.stored_messages if one.id == target), None)
+        )
 
-    def correspondents(self, nick: str) -> Deferred[list[tuple[Conversation, int]]]:
+    def direct_conversations(
+        self, nick: str
+    ) -> Deferred[list[tuple[DirectConversation, int]]]:
         """Nobody has written to anybody."""
         return succeed([])
 
     def span(
         self,
-        place: str | Conversation,
+        conversation: str | DirectConversation,
         after: EntryId | int | None,
         before: EntryId | int | None,
         limit: int,
         oldest: bool,
         kinds: Sequence[str],
-    ) -> Deferred[list[Line]]:
+    ) -> Deferred[list[ChatMessage]]:
         """Bounds are not looked at."""
-        found = [one for one in self.kept if one.room == place and one.kind in kinds]
+        found = [
+            one
+            for one in self.stored_messages
+            if one.room == conversation and one.kind in kinds
+        ]
         return succeed(found[:limit] if oldest else found[-limit:])
 
     def _said(
         self, room: str, text: str, kind: str, nick: str | None, token: str | None
     ) -> EntryId:
-        failing, self.fail = self.fail, None
+        failing, self.next_error = self.next_error, None
         if failing is not None:
             raise failing
         if token in self._tokens:
@@ -215,36 +227,42 @@ class FakeNode(ChatNode):
         tags: str = "",
     ) -> Deferred[EntryId]:
         """Whose line it is is not asked."""
-        found = [number for number, line in enumerate(self.kept) if line.id == target]
+        found = [
+            number
+            for number, line in enumerate(self.stored_messages)
+            if line.id == target
+        ]
         if not found:
-            return fail(Refused(f"{target} is not here (yet)"))
-        line = self.kept[found[0]]
+            return fail(RefusedError(f"{target} is not here (yet)"))
+        line = self.stored_messages[found[0]]
         if kind == "edit":
-            self.kept[found[0]] = replace(line, edited=text)
+            self.stored_messages[found[0]] = replace(line, edited=text)
         elif kind == "redact":
-            self.kept[found[0]] = replace(line, text="", redacted=True)
+            self.stored_messages[found[0]] = replace(line, text="", redacted=True)
         return self.say(str(line.room), text or " ", kind, nick, token)
 
-    def search(self, words: str, room: str | None, limit: int) -> Deferred[list[Line]]:
+    def search(
+        self, words: str, room: str | None, limit: int
+    ) -> Deferred[list[ChatMessage]]:
         """Words are looked for as they stand."""
         found = [
             line
-            for line in self.kept
+            for line in self.stored_messages
             if line.kind in TEXT_KINDS
             and (room is None or self.belongs(line, room))
             and all(word in (line.edited or line.text) for word in words.split())
         ]
         return succeed(found[-limit:])
 
-    def belongs(self, line: Line, room: str) -> bool:
+    def belongs(self, message: ChatMessage, room: str) -> bool:
         """Nodes have no names here."""
-        return line.room == place_name(room)
+        return message.room == conversation_name(room)
 
-    def lines(
+    def messages(
         self, room: str | None, since: int | None, limit: int
-    ) -> Deferred[list[Line]]:
-        name = None if room is None else place_name(room)
-        found = [line for line in self.kept if name in (None, line.room)]
+    ) -> Deferred[list[ChatMessage]]:
+        name = None if room is None else conversation_name(room)
+        found = [line for line in self.stored_messages if name in (None, line.room)]
         if since is None:
             return succeed(found[-limit:])
         return succeed([line for line in found if line.n > since][:limit])
@@ -256,12 +274,13 @@ class FakeNode(ChatNode):
         limit: int,
         all_kinds: bool,
         after: EntryId | None = None,
-    ) -> Deferred[list[Line]]:
+    ) -> Deferred[list[ChatMessage]]:
         """Arrival is the order here."""
         found = [
             line
-            for line in self.kept
-            if line.room == place_name(room) and (all_kinds or line.kind in TEXT_KINDS)
+            for line in self.stored_messages
+            if line.room == conversation_name(room)
+            and (all_kinds or line.kind in TEXT_KINDS)
         ]
         ids = [line.id for line in found]
         if after in ids:
@@ -271,13 +290,15 @@ class FakeNode(ChatNode):
 
     def unread(self, account: str, nick: str) -> Deferred[list[Unread]]:
         marks = self.read_marks.of(account)
-        newest = {line.room: line.n for line in self.kept if line.room is not None}
+        newest = {
+            line.room: line.n for line in self.stored_messages if line.room is not None
+        }
         found = []
         for room, last in sorted(newest.items()):
             mark = marks.get(room, 0)
             others = [
                 line
-                for line in self.kept
+                for line in self.stored_messages
                 if line.room == room and line.n > mark
                 if (line.id.author, line.nick) != (self.key, nick)
             ]
@@ -287,7 +308,7 @@ class FakeNode(ChatNode):
     def rooms(self) -> Deferred[list[Room]]:
         rooms: dict[str, Room] = {}
         nicks: dict[str, set[str]] = {}
-        for line in self.kept:
+        for line in self.stored_messages:
             if line.room is None:
                 continue
             room = rooms.get(line.room, Room(line.room, 0, "", None))
@@ -308,12 +329,12 @@ class FakeNode(ChatNode):
         kind: str,
         late: bool,
         hlc: int | None = None,
-    ) -> Line:
+    ) -> ChatMessage:
         seq = self._seqs.get(author, 0) + 1
-        line = Line(
+        line = ChatMessage(
             n=self._next_n,
             id=EntryId(author, 7, seq),
-            room=place_name(room),
+            room=conversation_name(room),
             nick=nick,
             kind=kind,
             text=text,
@@ -325,8 +346,8 @@ class FakeNode(ChatNode):
         )
         self._seqs[author] = seq
         self._next_n += 1
-        self.kept.append(line)
-        self._watching[Line].tell(line)
+        self.stored_messages.append(line)
+        self._watching[ChatMessage].notify(line)
         return line
 
     # --- members, events, queries and keys
@@ -338,10 +359,10 @@ class FakeNode(ChatNode):
         key = key_of(name)
         return Member(NodeName(name), address, status, 1, key, tags, 0.0125)
 
-    def change(self, member: Member) -> None:
+    def update_member(self, member: Member) -> None:
         """*member* is new, or changed: whoever watches is told."""
         self._members[member.name] = member
-        self._member_watchers.tell(member)
+        self._member_watchers.notify(member)
 
     def members(self) -> list[Member]:
         return [self._members[name] for name in sorted(self._members)]
@@ -352,27 +373,29 @@ class FakeNode(ChatNode):
     def member_named(self, name: str) -> Member | None:
         return self._members.get(name)
 
-    def watch_members(self, watcher: Callable[[Member], None]) -> Stop:
+    def watch_members(self, watcher: Callable[[Member], None]) -> Unsubscribe:
         return self._member_watchers.add(watcher)
 
     def changed_ms(self, member: Member) -> int:
         """*changed* counts from when the clock stands."""
-        return self.wall_ms + round(member.changed * 1000)
+        return self.wall_ms + round(member.changed_at * 1000)
 
     def forget(self, name: str) -> Deferred[None]:
         if name not in self._members:
-            return fail(Refused(f"nobody here is called {name}"))
+            return fail(RefusedError(f"nobody here is called {name}"))
         if (status := self._members[name].status.value) != "dead":
-            return fail(Refused(f"{name} is {status}: only the dead are forgotten"))
+            return fail(
+                RefusedError(f"{name} is {status}: only the dead are forgotten")
+            )
         del self._members[name]
         return succeed(None)
 
-    def hear_event(self, name: str, payload: bytes = b"") -> UserEvent:
+    def receive_event(self, name: str, payload: bytes = b"") -> UserEvent:
         """Some member sends a user event."""
-        ltime = len(self.heard_events) + 1
+        ltime = len(self.received_events) + 1
         event = UserEvent(ltime, name, payload, self.wall_ms)
-        self.heard_events.append(event)
-        self._event_watchers.tell(event)
+        self.received_events.append(event)
+        self._event_watchers.notify(event)
         return event
 
     def event(
@@ -380,13 +403,13 @@ class FakeNode(ChatNode):
     ) -> Deferred[UserEvent]:
         """Names of more than 512 bytes are declined."""
         if len(name.encode() + payload) > MAX_EVENT_BYTES:
-            return fail(Refused(f"an event has {MAX_EVENT_BYTES} bytes at most"))
-        return succeed(self.hear_event(name, payload))
+            return fail(RefusedError(f"an event has {MAX_EVENT_BYTES} bytes at most"))
+        return succeed(self.receive_event(name, payload))
 
     def recent_events(self) -> list[UserEvent]:
-        return list(self.heard_events)
+        return list(self.received_events)
 
-    def watch_events(self, watcher: Callable[[UserEvent], None]) -> Stop:
+    def watch_events(self, watcher: Callable[[UserEvent], None]) -> Unsubscribe:
         return self._event_watchers.add(watcher)
 
     def query(
@@ -397,30 +420,30 @@ class FakeNode(ChatNode):
         on_reply: Callable[[QueryReply], None],
         names: Sequence[str] = (),
         tags: Mapping[str, str] | None = None,
-    ) -> Deferred[QueryEnd]:
+    ) -> Deferred[QueryResult]:
         """It is over at once. The tags of others are unknown."""
-        self.asked.append((tuple(names), dict(tags or {})))
+        self.query_filters.append((tuple(names), dict(tags or {})))
         replies = [one for one in self.replies if not names or one.sender in names]
         for reply in replies:
             on_reply(reply)
         acks = sum(reply.ack for reply in replies)
-        return succeed(QueryEnd(acks, len(replies) - acks))
+        return succeed(QueryResult(acks, len(replies) - acks))
 
-    def keys(self, operation: str, key: bytes | None = None) -> Deferred[KeysOutcome]:
+    def keys(self, operation: str, key: bytes | None = None) -> Deferred[KeysResult]:
         return execute(self._keys, operation, key)
 
-    def _keys(self, operation: str, key: bytes | None) -> KeysOutcome:
+    def _keys(self, operation: str, key: bytes | None) -> KeysResult:
         if key is not None:
             getattr(self.ring, operation)(key)
         held = {format_key(one): 1 for one in self.ring.keys}
-        return KeysOutcome(format_key(self.ring.primary), held, 1, 1, {})
+        return KeysResult(format_key(self.ring.primary), held, 1, 1, {})
 
     def set_tags(
         self, put: Mapping[str, str], drop: Sequence[str]
     ) -> Deferred[dict[str, str]]:
         me = self._members[self.name]
         left = {key: me.tags[key] for key in me.tags if key not in drop}
-        self.change(replace(me, tags={**left, **put}))
+        self.update_member(replace(me, tags={**left, **put}))
         return succeed(self._members[self.name].tags)
 
     def reachability(self) -> Deferred[Reachability]:
@@ -430,27 +453,29 @@ class FakeNode(ChatNode):
     def _are(self, status: Status) -> tuple[NodeName, ...]:
         return tuple(one.name for one in self.members() if one.status is status)
 
-    def rtt(self, one: str, other: str | None = None) -> Deferred[float]:
+    def rtt(self, name: str, other: str | None = None) -> Deferred[float]:
         """As far as ``member`` says, whoever asks."""
-        if one not in self._members or (other or self.name) not in self._members:
-            return fail(Refused(f"nobody here is called {one}, or {other}"))
+        if name not in self._members or (other or self.name) not in self._members:
+            return fail(RefusedError(f"nobody here is called {name}, or {other}"))
         return succeed(0.0125)
 
     # --- who is logged in
 
-    def meet(self, nick: str, node: str, *rooms: str, away: str | None = None) -> User:
+    def add_user(
+        self, nick: str, node: str, *rooms: str, away: str | None = None
+    ) -> User:
         """Somebody called *nick* is logged in at *node*, or has changed."""
         names = tuple(room_name(room) for room in rooms)
         user = User(nick, nick, names, away, author=key_of(node), node=NodeName(node))
-        return self.put_user(user)
+        return self.update_user(user)
 
-    def put_user(self, user: User) -> User:
+    def update_user(self, user: User) -> User:
         """*user* came, changed, or (``here`` false) is gone; watchers are told."""
         if user.here:
             self._users[user.node, user.account] = user
         else:
             self._users.pop((user.node, user.account), None)
-        self._watching[User].tell(user)
+        self._watching[User].notify(user)
         return user
 
     def login(
@@ -463,7 +488,7 @@ class FakeNode(ChatNode):
 
     def rename(self, nick: str) -> None:
         """Sessions stay as they are."""
-        self.nick = checked_nick(nick)
+        self.nick = validate_nick(nick)
 
     def users(self) -> list[User]:
         return [self._users[key] for key in sorted(self._users)]
@@ -472,11 +497,11 @@ class FakeNode(ChatNode):
         """This node has everything, and is alone."""
         return succeed(Receipt((NodeName(self.name),), 1, 1))
 
-    def shown_nick(self, author: AuthorKey, nick: str) -> str:
-        known = (author, nick) in self.marked
+    def display_nick(self, author: AuthorKey, nick: str) -> str:
+        known = (author, nick) in self.ambiguous_nicks
         return f"{nick}~{author.hex()[:4]}" if known else nick
 
-    def exact_place(self, author: AuthorKey, nick: str) -> None:
+    def exact_conversation(self, author: AuthorKey, nick: str) -> None:
         """Nodes have no names here."""
         return None
 
@@ -491,7 +516,7 @@ class FakeNode(ChatNode):
     def status(self) -> Deferred[NodeStatus]:
         status = NodeStatus(
             members={status: len(self._are(status)) for status in Status},
-            cut=self._are(Status.DEAD),
+            unreachable=self._are(Status.DEAD),
             linked=tuple(name for name in self._are(Status.ALIVE) if name != self.name),
             entries=self._next_n - 1,
             behind={},
@@ -502,18 +527,18 @@ class FakeNode(ChatNode):
         )
         return succeed(status)
 
-    def inviting(
+    def make_invitations(
         self, settings: NodeSettings, keyring: KeyRing | None = None
-    ) -> Invitations:
+    ) -> InviteManager:
         """Invitations of this node, if it was started with *settings*."""
 
         def restart() -> None:
             self.restarts += 1
 
-        reread = partial(settings_of, {"data": str(settings.data)}, {})
-        return Invitations(settings, reread, keyring, self.members, restart)
+        reread = partial(build_settings, {"data": str(settings.data)}, {})
+        return InviteManager(settings, reread, keyring, self.members, restart)
 
-    def watch_status(self, watcher: Callable[[NodeStatus], None]) -> Stop:
+    def watch_status(self, watcher: Callable[[NodeStatus], None]) -> Unsubscribe:
         """At once, and with each change of a member."""
 
         def look(_: object = None) -> None:
@@ -528,7 +553,7 @@ class FakeNode(ChatNode):
     def join_any(self, seeds: Sequence[str]) -> Deferred[int]:
         """All answer but those on port 1."""
         count = sum(not seed.endswith(":1") for seed in seeds)
-        return succeed(count) if count else fail(Refused("nobody let us join"))
+        return succeed(count) if count else fail(RefusedError("nobody let us join"))
 
     def leave(self) -> Deferred[None]:
         """The process goes on."""
@@ -563,8 +588,8 @@ class FakeSession(UserSession):
     def part(self, room: str, reason: str | None = None) -> None:
         self._set(reason, rooms=tuple(sorted({*self._user.rooms} - {room_name(room)})))
 
-    def away(self, why: str | None) -> None:
-        self._set(away=why)
+    def away(self, reason: str | None) -> None:
+        self._set(away=reason)
 
     def end(self, reason: str | None = None) -> None:
         if self._user.here:
@@ -572,4 +597,4 @@ class FakeSession(UserSession):
 
     def _set(self, reason: str | None = None, **changes: object) -> None:
         self._user = replace(self._user, reason=reason, **changes)
-        self._node.put_user(self._user)
+        self._node.update_user(self._user)

@@ -3,7 +3,7 @@ Tell a flaky test from a fault: ``python -m tests.flaky test test-full``.
 
 Runs these targets of make. When at most five tests fail, each runs once more, with
 nothing beside it. One that passes then is called flaky, and does not fail the run. But
-a test that tests/flaky.txt lists already, or that docs/faults.md names as the proof of
+a test that tests/flaky.txt lists already, or that docs/explanation/fault-tolerance.md names as the proof of
 a claim, has to pass at once.
 
 As a pytest plugin (``-p tests.flaky``) this file writes down which tests failed.
@@ -125,7 +125,10 @@ def pytest_sessionfinish(session: pytest.Session, exitstatus: int) -> None:
 
 def main(targets: Sequence[str]) -> int:
     """0 if all is well, or flaky for the first time."""
-    pages = [ROOT / "tests" / "flaky.txt", ROOT / "docs" / "faults.md"]
+    pages = [
+        ROOT / "tests" / "flaky.txt",
+        ROOT / "docs" / "explanation" / "fault-tolerance.md",
+    ]
     must_pass = named_in(*(page.read_text(encoding="utf-8") for page in pages))
     outcomes = [run(["make", "--no-print-directory", target]) for target in targets]
     verdict = judge(outcomes, run_again, must_pass)

@@ -6,9 +6,9 @@ import pytest
 
 from tests.flaky import Outcome, Verdict, judge, named_in
 
-FAULTS = "| killed | goes on | `test_kill`, `tests/simulated/test_cuts.py` |"
-FLAKY = "tests/shell/test_links.py::test_pace  the peer was slower than its timeout"
-A, B, C = (f"tests/pure/test_log.py::test_{name}" for name in "abc")
+FAULTS = "| killed | goes on | `test_kill`, `tests/simulation/test_cuts.py` |"
+FLAKY = "tests/unit/test_links.py::test_pace  the peer was slower than its timeout"
+A, B, C = (f"tests/unit/test_log.py::test_{name}" for name in "abc")
 
 
 def verdict(
@@ -40,10 +40,10 @@ def test_of_many_that_fail_none_runs_again() -> None:
 @pytest.mark.parametrize(
     "test",
     [
-        "tests/shell/test_links.py::test_pace",
-        "tests/shell/test_links.py::test_pace[1-a::b]",
-        "tests/processes/test_faults.py::test_kill",
-        "tests/simulated/test_cuts.py::TestCuts::test_any",
+        "tests/unit/test_links.py::test_pace",
+        "tests/unit/test_links.py::test_pace[1-a::b]",
+        "tests/e2e/test_faults.py::test_kill",
+        "tests/simulation/test_cuts.py::TestCuts::test_any",
     ],
 )
 def test_who_is_known_to_be_flaky_or_proves_a_claim_has_to_pass(test: str) -> None:

@@ -7,13 +7,13 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from gossipchat.membership.config import MembershipConfig
-from tests.sim.arena import OurTeam, Team
-from tests.sim.baselines import (
-    MemberlistTeam,
-    PlainTeam,
+from simulator.baselines import (
+    MemberlistProtocol,
+    SwimProtocol,
     as_memberlist,
-    lifeguard_teams,
+    lifeguard_variants,
 )
+from simulator.experiments import GossipchatProtocol, MembershipProtocol
 
 LIFEGUARDS_ALPHA = 5
 """The suspicion multiplier of Lifeguard's paper; memberlist's is 4 today."""
@@ -38,38 +38,40 @@ WHOLE = "whole peers"
 """gossipchat with links, logs and chat; else its membership alone plays."""
 
 
-def contestants() -> dict[str, Team]:
+def contestants() -> dict[str, MembershipProtocol]:
     """All of them, by name."""
-    teams: list[Team] = [
-        OurTeam(MembershipConfig(), "gossipchat"),
-        MemberlistTeam(name="memberlist"),
-        PlainTeam(name="SWIM 2002"),
+    teams: list[MembershipProtocol] = [
+        GossipchatProtocol(MembershipConfig(), "gossipchat"),
+        MemberlistProtocol(name="memberlist"),
+        SwimProtocol(name="SWIM 2002"),
     ]
     return {team.name: team for team in teams}
 
 
-def whole_peers() -> dict[str, Team]:
+def whole_peers() -> dict[str, MembershipProtocol]:
     """gossipchat as it ships."""
-    return {WHOLE: OurTeam(name=WHOLE, whole=True)}
+    return {WHOLE: GossipchatProtocol(name=WHOLE, full_stack=True)}
 
 
-def lifeguards() -> dict[str, Team]:
+def lifeguards() -> dict[str, MembershipProtocol]:
     """The five of Lifeguard's table, with its paper's settings."""
-    return {team.name: team for team in lifeguard_teams(LIFEGUARDS_ALPHA)}
+    return {team.name: team for team in lifeguard_variants(LIFEGUARDS_ALPHA)}
 
 
-def without_rules() -> dict[str, Team]:
+def without_rules() -> dict[str, MembershipProtocol]:
     """Ours with one rule left out each; their names begin with *gossipchat:*."""
     named = {f"gossipchat: {what}": change for what, change in RULES.items()}
     return {
-        name: OurTeam(change(MembershipConfig()), name)
+        name: GossipchatProtocol(change(MembershipConfig()), name)
         for name, change in named.items()
     }
 
 
 def chosen(
-    names: str, among: dict[str, Team], others: dict[str, Team] | None = None
-) -> list[Team]:
+    names: str,
+    among: dict[str, MembershipProtocol],
+    others: dict[str, MembershipProtocol] | None = None,
+) -> list[MembershipProtocol]:
     """
     Those that *names*, comma separated, names of *among* and *others*.
 

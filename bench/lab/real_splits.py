@@ -12,7 +12,7 @@ from lab.cluster import Cluster, can_say, since
 from lab.distance import Distance
 from lab.members import Member
 from lab.talk import UNLIMITED
-from tests.sim.arena import parts
+from simulator.experiments import choose_sides
 
 TEXTS_A_SIDE = 20
 SETTLE_S = 5.0
@@ -62,7 +62,7 @@ def split(
         kind, size, listeners=size, settings=settings, distance=distance
     ) as cluster:
         chance = Random(seed)
-        sides = parts(chance, cluster.members, shape)[::-1]
+        sides = choose_sides(chance, cluster.members, shape)[::-1]
         cluster.watch(SETTLE_S + chance.random() * PHASE_S)
         cluster.lines.clear()
         cluster.walls.cut(*map(cluster.hosts, sides))

@@ -9,12 +9,16 @@ from math import inf
 
 from lab.contestants import contestants, whole_peers
 from lab.paper import table
-from tests.sim.arena import HealTimes, Team, split
+from simulator.experiments import (
+    HealTimes,
+    MembershipProtocol,
+    measure_partition_recovery,
+)
 
 LIMIT = 300.0
 """Virtual seconds after which a run counts as not recovered."""
 
-KINDS: dict[str, Team] = {
+KINDS: dict[str, MembershipProtocol] = {
     "gossipchat": whole_peers()["whole peers"],
     "its membership alone": contestants()["gossipchat"],
     "memberlist": contestants()["memberlist"],
@@ -36,7 +40,9 @@ class Cut:
 def play(cut: Cut) -> HealTimes:
     """One run."""
     team = KINDS[cut.kind]
-    return split(team, cut.size, cut.seed, cut.shape, cut.seconds, LIMIT)
+    return measure_partition_recovery(
+        team, cut.size, cut.seed, cut.shape, cut.seconds, LIMIT
+    )
 
 
 def recovery_table(played: Sequence[tuple[Cut, HealTimes]]) -> str:

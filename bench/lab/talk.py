@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Any
 
-from gossipchat.faces.socket.client import connect
+from gossipchat.client.connection import connect
 from lab.cluster import Cluster, Line
 from lab.fabric import Counted
 from lab.host import stolen_since, ticks
@@ -226,4 +226,4 @@ class Talking:
 
     def _status(self, member: Member) -> dict[str, Any]:
         with connect(member.data) as client:
-            return client.ask("status")
+            return client.request("status")

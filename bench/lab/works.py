@@ -18,13 +18,13 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from gossipchat import Cluster
 from gossipchat.effects import StartTimer, TimerFired
-from gossipchat.faces.socket.server import SocketFace
+from gossipchat.frontends.socket import SocketFrontend
 from gossipchat.membership.events import StreamReceived
-from gossipchat.membership.identity import TAG, identity_tag
+from gossipchat.membership.identity import IDENTITY_TAG, identity_tag
 from gossipchat.membership.pacing import WorkDue
 from gossipchat.replication.events import FrameReceived, LinkOpened
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName
-from gossipchat.wire.frames import Have, Holding
+from gossipchat.wire.frames import FeedRanges, Have
 from gossipchat.wire.memberlist import OUR_VSN, NodeState, PushPull, State
 from gossipchat.wire.serf import SerfState, encode_serf, encode_tags
 from gossipchat.wire.streams import encode_stream
@@ -76,7 +76,7 @@ def status(node: Cluster) -> Begin:
     driver = node.membership.driver
     driver.feed(LinkOpened(-1, peer, True))
     for lot in lots:
-        held = tuple(Holding.of(feed, ((1, 100),)) for feed in lot)
+        held = tuple(FeedRanges.of(feed, ((1, 100),)) for feed in lot)
         driver.feed(FrameReceived(-1, Have(held)))
     return lambda: asked(node, "status")
 
@@ -107,7 +107,9 @@ def where(number: int) -> Address:
 def meta(name: NodeName, tagged: bool) -> bytes:
     """The tags of a member, with a proof of its own perhaps."""
     key = Ed25519PrivateKey.generate
-    return encode_tags({TAG: identity_tag(key(), name, b"")}) if tagged else b""
+    return (
+        encode_tags({IDENTITY_TAG: identity_tag(key(), name, b"")}) if tagged else b""
+    )
 
 
 def asked(node: Cluster, do: str) -> Done:
@@ -116,7 +118,7 @@ def asked(node: Cluster, do: str) -> Done:
     door.nick, door.faces, reactor = "me", {}, door._reactor
     ticks = count()  # so that each item is written at once
     path = Path(tempfile.mkdtemp()) / "api.sock"
-    face = SocketFace(door, path, reactor, lambda: next(ticks))
+    face = SocketFrontend(door, path, reactor, lambda: next(ticks))
     face.startService()
     done = threading.Event()
 

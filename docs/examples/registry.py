@@ -15,7 +15,7 @@ from typing import Any
 from twisted.internet import task
 from twisted.internet.defer import Deferred
 
-from gossipchat import Cluster, News
+from gossipchat import ChangeKind, Cluster
 
 
 def offers(cluster: Cluster, service: str) -> dict[str, str]:
@@ -36,10 +36,10 @@ async def watch(cluster: Cluster, service: str) -> None:
         known[name] = there
     async for change in changes:
         name, where = change.member.name, change.member.tags.get(service)
-        gone = change.news in (News.FAILED, News.LEFT) or where is None
+        gone = change.kind in (ChangeKind.FAILED, ChangeKind.LEFT) or where is None
         if name in known and (gone or known[name] != where):
             print(
-                f"- {service} {name} {known.pop(name)} ({change.news.value})",
+                f"- {service} {name} {known.pop(name)} ({change.kind.value})",
                 flush=True,
             )
         if not gone and where is not None and name not in known:

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from gossipchat import Cluster, News
+from gossipchat import ChangeKind, Cluster
 
 
 async def two_members() -> None:
@@ -15,7 +15,7 @@ async def two_members() -> None:
         assert two.members()[0].tags["web"] == "10.0.0.1"
 
         await two.stop()  # as if its process were killed
-        while (change := await anext(changes)).news is not News.FAILED:
+        while (change := await anext(changes)).kind is not ChangeKind.FAILED:
             pass
         assert change.member.name == "web-2"
 

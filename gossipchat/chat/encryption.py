@@ -7,7 +7,7 @@ private room each member has a key of its own, as in Signal's sender keys and Ma
 Megolm, so that nothing has to be merged after a split: an entry of the member's log
 (``RoomKey``) has its envelope, and each line names that entry by its number.
 
-There is no forward secrecy. docs/wire.md gives the bytes.
+There is no forward secrecy. docs/reference/wire-format.md gives the bytes.
 """
 
 from __future__ import annotations
@@ -29,8 +29,8 @@ from msgspec.structs import replace
 from nacl.bindings import crypto_sign_ed25519_pk_to_curve25519
 from nacl.exceptions import CryptoError
 
-from gossipchat.chat.messages import Bytes32, decoded
-from gossipchat.errors import Refused, UsageError
+from gossipchat.chat.messages import Bytes32, try_decode
+from gossipchat.errors import RefusedError, UsageError
 from gossipchat.log.feed import Author
 from gossipchat.types import AuthorKey, EntryId
 
@@ -39,8 +39,8 @@ KEY_DOMAIN = b"gossipchat private 1\0"
 KEY_BYTES = 32
 NONCE_BYTES = 12
 PADDING = 32
-MAX_PRIVATE_BYTES = 16384
-ONCE = bytes(NONCE_BYTES)
+MAX_DIRECT_MESSAGE_BYTES = 16384
+ENVELOPE_NONCE = bytes(NONCE_BYTES)
 """The nonce of what is in an envelope."""
 
 RoomId = Annotated[bytes, Meta(min_length=48, max_length=48)]
@@ -62,7 +62,7 @@ class Envelope(Struct, frozen=True):
     """Its SHA-256. Each reader checks it, so that all have the same key."""
     box: bytes
 
-    def only_for(self, reader: AuthorKey) -> Envelope:
+    def for_reader(self, reader: AuthorKey) -> Envelope:
         """Without what is of no use to *reader*."""
         if reader not in self.keys:
             return replace(self, keys={}, box=b"")
@@ -78,7 +78,7 @@ class RoomKey(Struct, frozen=True):
     envelope: Envelope
 
 
-class PrivateMessage(Struct, frozen=True):
+class DirectMessageBody(Struct, frozen=True):
     """The body of ``private``."""
 
     to: Bytes32
@@ -94,35 +94,43 @@ class NodeCipher:
     is bound to its author and its *place*: a room's id, or the addressee.
     """
 
-    def __init__(self, author: Author, chance: Callable[[int], bytes]) -> None:
-        self.me = author.feed.author
-        self.chance = chance
+    def __init__(self, author: Author, random_bytes: Callable[[int], bytes]) -> None:
+        self.local_key = author.feed.author
+        self.random_bytes = random_bytes
         self._key = author.exchange_key()
 
-    def seal(
+    def make_envelope(
         self, place: bytes, to: Iterable[AuthorKey], note: bytes, pad: int = PADDING
     ) -> tuple[bytes, Envelope]:
         """A new key and its envelope, with *note* padded to a multiple of *pad*."""
-        key, bound = self.chance(KEY_BYTES), DOMAIN + place + self.me
-        pen = x25519.X25519PrivateKey.from_private_bytes(self.chance(KEY_BYTES))
+        key, bound = self.random_bytes(KEY_BYTES), DOMAIN + place + self.local_key
+        pen = x25519.X25519PrivateKey.from_private_bytes(self.random_bytes(KEY_BYTES))
         public = pen.public_key().public_bytes_raw()
         keys: dict[bytes, bytes] = {}
         for reader in sorted(set(to)):
             # a member may have invited 32 bytes that are nobody's key
             with suppress(CryptoError, ValueError):
                 its = _x25519_of(reader)
-                keys[reader] = _agreed(pen, its, public + its).encrypt(ONCE, key, bound)
-        box = ChaCha20Poly1305(key).encrypt(ONCE, _padded(note, pad), bound)
+                keys[reader] = _key_wrapping_cipher(pen, its, public + its).encrypt(
+                    ENVELOPE_NONCE, key, bound
+                )
+        box = ChaCha20Poly1305(key).encrypt(ENVELOPE_NONCE, _padded(note, pad), bound)
         return key, Envelope(public, keys, sha256(key).digest(), box)
 
-    def open(self, place: bytes, by: bytes, envelope: Envelope) -> tuple[bytes, bytes]:
+    def open_envelope(
+        self, place: bytes, by: bytes, envelope: Envelope
+    ) -> tuple[bytes, bytes]:
         """Its key and its note; both are empty if it is not for us, or a fraud."""
         bound, pen = DOMAIN + place + by, envelope.pen
-        if wrapped := envelope.keys.get(self.me):
+        if wrapped := envelope.keys.get(self.local_key):
             with suppress(InvalidTag, ValueError):
-                agreed = _agreed(self._key, pen, pen + _x25519_of(self.me))
-                key = agreed.decrypt(ONCE, wrapped, bound)
-                note = ChaCha20Poly1305(key).decrypt(ONCE, envelope.box, bound)
+                agreed = _key_wrapping_cipher(
+                    self._key, pen, pen + _x25519_of(self.local_key)
+                )
+                key = agreed.decrypt(ENVELOPE_NONCE, wrapped, bound)
+                note = ChaCha20Poly1305(key).decrypt(
+                    ENVELOPE_NONCE, envelope.box, bound
+                )
                 if sha256(key).digest() == envelope.sum:
                     return key, _unpadded(note)
         return b"", b""
@@ -133,42 +141,44 @@ class NodeCipher:
 
         Raises UsageError when *plain* is too long, Refused when *to* is no key.
         """
-        if len(plain) >= MAX_PRIVATE_BYTES:
-            most = MAX_PRIVATE_BYTES - 200
+        if len(plain) >= MAX_DIRECT_MESSAGE_BYTES:
+            most = MAX_DIRECT_MESSAGE_BYTES - 200
             raise UsageError(f"a private message has about {most} bytes at most")
         size = max(2 * PADDING, 1 << len(plain).bit_length())
-        _, envelope = self.seal(to, (to, self.me), plain, size)
+        _, envelope = self.make_envelope(to, (to, self.local_key), plain, size)
         if to not in envelope.keys:
-            raise Refused("nothing can be encrypted for the key of that node")
-        return msgpack.encode(PrivateMessage(to, envelope))
+            raise RefusedError("nothing can be encrypted for the key of that node")
+        return msgpack.encode(DirectMessageBody(to, envelope))
 
     def decrypt(self, by: AuthorKey, body: bytes) -> tuple[AuthorKey, bytes]:
         """The node at the other end, and the message: empty unless for us or by us."""
-        told = decoded(body, PrivateMessage)
-        if told is None or self.me not in (by, told.to):
+        told = try_decode(body, DirectMessageBody)
+        if told is None or self.local_key not in (by, told.to):
             return by, b""
-        _, plain = self.open(told.to, by, told.envelope)
-        return AuthorKey(told.to) if by == self.me else by, plain
+        _, plain = self.open_envelope(told.to, by, told.envelope)
+        return AuthorKey(told.to) if by == self.local_key else by, plain
 
 
-class LineCipher:
+class MessageCipher:
     """Seals and opens lines with *key*, which the entry *id* has *told* of."""
 
     def __init__(self, key: bytes, id: EntryId, told: RoomKey) -> None:
         self.id = id
         self._cipher = ChaCha20Poly1305(key)
-        self._bound = DOMAIN + told.room + _ID.pack(*id) + told.by
+        self._associated_data = DOMAIN + told.room + _ID.pack(*id) + told.by
 
-    def seal(self, plain: bytes, nonce: bytes) -> bytes:
+    def encrypt(self, plain: bytes, nonce: bytes) -> bytes:
         """The body of a ``sealed`` entry; *nonce*: 12 random bytes."""
-        box = self._cipher.encrypt(nonce, _padded(plain), self._bound)
+        box = self._cipher.encrypt(nonce, _padded(plain), self._associated_data)
         return self.id.seq.to_bytes(_SEQ_BYTES) + nonce + box
 
-    def open(self, body: bytes) -> bytes:
+    def decrypt(self, body: bytes) -> bytes:
         """What is in it; empty: it was not sealed with this key."""
         end = _SEQ_BYTES + NONCE_BYTES
         with suppress(InvalidTag, ValueError):
-            padded = self._cipher.decrypt(body[_SEQ_BYTES:end], body[end:], self._bound)
+            padded = self._cipher.decrypt(
+                body[_SEQ_BYTES:end], body[end:], self._associated_data
+            )
             return _unpadded(padded)
         return b""
 
@@ -178,7 +188,7 @@ def key_seq(body: bytes) -> int:
     return int.from_bytes(body[:_SEQ_BYTES])
 
 
-def _agreed(
+def _key_wrapping_cipher(
     own: x25519.X25519PrivateKey, other: bytes, salt: bytes
 ) -> ChaCha20Poly1305:
     """What encrypts a key for one reader. Raises ValueError if *other* is no key."""

@@ -13,25 +13,30 @@ from msgspec import Meta, Struct, field
 from msgspec.structs import replace
 
 from gossipchat import effects
-from gossipchat.chat.messages import AuthorIntroduction, Said, clean_nick, clean_text
+from gossipchat.chat.messages import (
+    AuthorIntroduction,
+    MessageBody,
+    clean_nick,
+    clean_text,
+)
 from gossipchat.chat.room_members import HashChain, HeldSpan
 from gossipchat.chat.rules import UserId
+from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
-from gossipchat.log.run import Run
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, Reference, RoomName
-from gossipchat.wire.datagrams import OwnDatagram, SendDatagram
+from gossipchat.wire.datagrams import DatagramMessage, SendDatagram
 
 LATE_MS = 10_000
 """A line that is older, and belongs above shown ones, is marked late."""
-LAST_LINES = 16
+RECENT_MESSAGES_PER_ROOM = 16
 """Of each room, among which a start finds what the next line answers."""
-MAX_JOINED = 128
+MAX_JOINED_ROOMS = 128
 """Rooms that one user can be in."""
 
 # --- what people see ----------------------------------------------------------
 
 
-class Line(Struct, frozen=True):
+class ChatMessage(Struct, frozen=True):
     """One entry as faces show it."""
 
     n: int
@@ -68,14 +73,19 @@ class Line(Struct, frozen=True):
     tags: str = ""
     """What an IRC client said along, as its client-only tags have it."""
     token: str | None = None
-    """On the way to the disk only: see ``SayAsked``."""
+    """On the way to the disk only: see ``SayRequest``."""
     due_ms: int | None = None
     """On the way to the disk only: it is not shown before the clocks say this."""
 
     @classmethod
-    def of(
-        cls, id: EntryId, entry: Entry, room: RoomName | None, kind: str, said: Said
-    ) -> Line:
+    def from_entry(
+        cls,
+        id: EntryId,
+        entry: Entry,
+        room: RoomName | None,
+        kind: str,
+        said: MessageBody,
+    ) -> ChatMessage:
         """What was *said* in *entry*, without what can't be shown in a line."""
         nick, text = clean_nick(said.nick), clean_text(said.text)
         tags = said.tags if said.tags.isprintable() else ""
@@ -83,7 +93,7 @@ class Line(Struct, frozen=True):
         shown = room, nick, kind, text, entry.wall_ms, 0, False, target
         return cls(0, id, *shown, hlc=entry.hlc, tags=tags, token=said.token)
 
-    def arrived(self, n: int, wall_ms: int) -> Line:
+    def with_arrival(self, n: int, wall_ms: int) -> ChatMessage:
         """This line as it is shown once it is on disk, under the number *n*."""
         return replace(self, n=n, arrived_ms=wall_ms, token=None, due_ms=None)
 
@@ -94,7 +104,7 @@ class Profile(Struct, frozen=True, omit_defaults=True):
     account: str
     nick: str = ""
     """Empty: they are logged in no longer."""
-    rooms: Annotated[tuple[RoomName, ...], Meta(max_length=MAX_JOINED)] = ()
+    rooms: Annotated[tuple[RoomName, ...], Meta(max_length=MAX_JOINED_ROOMS)] = ()
     away: str | None = None
     """Why they are away; None: they are not."""
     real: str = ""
@@ -109,7 +119,7 @@ class Profile(Struct, frozen=True, omit_defaults=True):
     reason: str | None = None
     """What they said when they last left a room, or all."""
 
-    def without(self, room: str) -> Profile:
+    def without_room(self, room: str) -> Profile:
         return replace(self, rooms=tuple(one for one in self.rooms if one != room))
 
 
@@ -140,9 +150,9 @@ class RoomMember(Struct, frozen=True):
     """They have taken the invitation; their node can read the room either way."""
 
     @property
-    def who(self) -> str:
+    def qualified_nick(self) -> str:
         """A word that means this user and no other, wherever a nick is asked for."""
-        return self.id.word(self.nick)
+        return self.id.to_token(self.nick)
 
 
 class PrivateRoom(Struct, frozen=True):
@@ -217,11 +227,11 @@ class RoomRecord(NamedTuple):
     body: bytes
 
 
-class StoredRun(Struct, frozen=True):
+class StoredBatch(Struct, frozen=True):
     """A run with a line for each of its entries, in order."""
 
-    run: Run
-    lines: tuple[Line, ...]
+    batch: Batch
+    messages: tuple[ChatMessage, ...]
     records: tuple[RoomRecord, ...] = ()
 
 
@@ -229,32 +239,32 @@ class StoredChat(Struct, frozen=True, kw_only=True):
     """What chat needs to know of the disk at the start."""
 
     rooms: Mapping[RoomName, list[OrderKey]] = field(default_factory=dict)
-    """The ``LAST_LINES`` of each, newest first; the room spoken in last comes last."""
+    """The ``RECENT_MESSAGES_PER_ROOM`` of each, newest first; the room spoken in last comes last."""
     highest_hlc: int = 0
     """Of all entries that others have said and that are shown here; 0: there are none.
     Of own ones, too, unless the newest is dated more than a day ahead."""
-    highest_own: int = 0
+    highest_local_hlc: int = 0
     """Of own ones then: but for those dated more than a day ahead."""
-    openings: Sequence[tuple[AuthorKey, AuthorIntroduction | None, int]] = ()
+    introductions: Sequence[tuple[AuthorKey, AuthorIntroduction | None, int]] = ()
     """The newest ``open`` of each author, and its hybrid time."""
     users: Sequence[tuple[AuthorKey, str]] = ()
     """The nicks that have spoken at each node."""
-    written: Sequence[AuthorKey] = ()
+    direct_message_peers: Sequence[AuthorKey] = ()
     """Whom somebody here has written to privately."""
     next_due_ms: int | None = None
     """When the first entry that is not shown yet may be; None: all are shown."""
-    rules: tuple[Line, ...] = ()
+    rules: tuple[ChatMessage, ...] = ()
     """All that was said about the rules of rooms, in the one order."""
     records: tuple[RoomRecord, ...] = ()
     room_names: tuple[RememberRoom, ...] = ()
-    is_unsettled: bool = False
+    needs_reread: bool = False
     """These three are what ``PrivateRooms`` begins with."""
 
 
 # --- events -------------------------------------------------------------------
 
 
-class SayAsked(Struct, frozen=True):
+class SayRequest(Struct, frozen=True):
     """
     A local user says something. *ask* is answered with its id, once it is on disk.
 
@@ -267,7 +277,7 @@ class SayAsked(Struct, frozen=True):
     *account*: of who speaks in one; chat fills that in.
     """
 
-    ask: Hashable
+    request_id: Hashable
     kind: str
     room: str
     nick: str
@@ -300,10 +310,10 @@ class SessionsChanged(Struct, frozen=True):
     """What they say if they leave a room by this, or all."""
 
 
-class ReceiptAsked(Struct, frozen=True):
+class ReceiptRequest(Struct, frozen=True):
     """Who has the entry *id*? *ask* is answered with a ``Receipt``."""
 
-    ask: Hashable
+    request_id: Hashable
     id: EntryId
     room: RoomName | None = None
     """Where it stands: in a private room, members alone are asked."""
@@ -321,7 +331,7 @@ class Persisted(Struct, frozen=True):
     number: int
     first_n: int
     """The arrival number of its first entry; the others follow it."""
-    again: tuple[int, ...] = ()
+    already_stored: tuple[int, ...] = ()
     """Which of its runs were on disk before: what they say was shown then."""
 
 
@@ -329,34 +339,34 @@ class PersistFailed(Struct, frozen=True):
     """Nothing of batch *number* is on disk; *why* is a sentence for people."""
 
     number: int
-    why: str
+    reason: str
 
 
 class Revealed(Struct, frozen=True):
     """Answers ``Reveal``: lines under new arrival numbers, and when more are due."""
 
-    lines: tuple[Line, ...]
+    messages: tuple[ChatMessage, ...]
     next_due_ms: int | None
 
 
 class RereadDone(Struct, frozen=True):
     """Answers ``Reread``."""
 
-    lines: tuple[Line, ...]
+    messages: tuple[ChatMessage, ...]
     """Those that are others than before, under new arrival numbers."""
-    rest: Reread | None
+    remaining: Reread | None
     """What is left to do."""
-    rules: tuple[tuple[RoomName, list[Line]], ...] = ()
+    rules: tuple[tuple[RoomName, list[ChatMessage]], ...] = ()
     """All rules of the rooms in which some count no more."""
     failed: bool = False
 
 
-_FromUsers = SayAsked | SessionsChanged | ReceiptAsked | OwnerRenamed
-_FromNode = effects.Started | effects.LeaveAsked | effects.TimerFired
+_FromUsers = SayRequest | SessionsChanged | ReceiptRequest | OwnerRenamed
+_FromNode = effects.Started | effects.LeaveRequest | effects.TimerFired
 _FromStore = Persisted | PersistFailed | Revealed | RereadDone
-_OfPeers = effects.MemberNamed | effects.MemberForgotten | ClocksCompared
-_OfLogs = effects.RunsArrived | effects.RegisterChanged | effects.Rename
-Event = _FromUsers | _FromNode | _FromStore | _OfPeers | _OfLogs | OwnDatagram
+_FromPeers = effects.MemberIdentified | effects.MemberForgotten | ClocksCompared
+_FromLogs = effects.BatchesArrived | effects.RegisterChanged | effects.Rename
+Event = _FromUsers | _FromNode | _FromStore | _FromPeers | _FromLogs | DatagramMessage
 
 # --- effects ------------------------------------------------------------------
 
@@ -369,10 +379,10 @@ class Persist(Struct, frozen=True):
     """
 
     number: int
-    runs: tuple[StoredRun, ...]
-    own: bool
+    batches: tuple[StoredBatch, ...]
+    is_local: bool
     arrived_ms: int
-    unsettles: bool = False
+    needs_reread: bool = False
     """Lines may have to be read again for it: the disk notes that until ``Settled``."""
 
 
@@ -387,14 +397,14 @@ class Reread(Struct, frozen=True):
     feed: FeedId
     first: int
     spans: tuple[HeldSpan, ...]
-    read: Callable[[Run, bytes, Mapping[HeldSpan, HashChain]], Iterable[Line]]
+    read: Callable[[Batch, bytes, Mapping[HeldSpan, HashChain]], Iterable[ChatMessage]]
     wall_ms: int
     last: int | None = None
     chains: Mapping[HeldSpan, HashChain] | None = None
     """The store finds both out in the first step."""
 
 
-class Settled(Struct, frozen=True):
+class RereadsFinished(Struct, frozen=True):
     """Nothing is left to be read again."""
 
 
@@ -408,7 +418,7 @@ class RememberRoom(Struct, frozen=True):
 class Deliver(Struct, frozen=True):
     """Show these, in this order; they are on disk."""
 
-    lines: tuple[Line, ...]
+    messages: tuple[ChatMessage, ...]
 
 
 class Reveal(Struct, frozen=True):
@@ -421,9 +431,11 @@ class Reveal(Struct, frozen=True):
     wall_ms: int
 
 
-_ToUsers = effects.Answered | effects.Declined | Deliver
+_ToUsers = effects.RequestCompleted | effects.RequestRejected | Deliver
 _ToNode = effects.StartTimer | effects.Notify
-_ToStore = Persist | Reveal | Reread | Settled | RememberRoom
+_ToStore = Persist | Reveal | Reread | RereadsFinished | RememberRoom
 _ToPeers = effects.Publish | SendDatagram
-_ToLogs = effects.Kept | effects.NotKept | effects.HolesWanted
+_ToLogs = (
+    effects.BatchesPersisted | effects.BatchesNotPersisted | effects.BackfillRequest
+)
 Effect = _ToUsers | _ToNode | _ToStore | _ToPeers | _ToLogs

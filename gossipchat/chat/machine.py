@@ -17,30 +17,37 @@ from gossipchat import effects
 from gossipchat.chat import events, incoming, messages
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.encryption import NodeCipher
-from gossipchat.chat.events import Deliver, Effect, Line, OrderKey, Persist, StoredRun
+from gossipchat.chat.events import (
+    ChatMessage,
+    Deliver,
+    Effect,
+    OrderKey,
+    Persist,
+    StoredBatch,
+)
 from gossipchat.chat.moderation import Moderation
-from gossipchat.chat.outgoing import OwnFeed
+from gossipchat.chat.outgoing import LocalFeed
 from gossipchat.chat.presence import Presence
 from gossipchat.chat.private_rooms import PrivateRooms
 from gossipchat.chat.receipts import MAX_TALLIES, Receipts
 from gossipchat.chat.room_actions import RoomActions
-from gossipchat.chat.rules import KINDS, addressed
-from gossipchat.chat.state import ChatState, ChatTimer, HeldLog
-from gossipchat.effects import Declined, Moment, Notify
-from gossipchat.errors import TooFast, UsageError
+from gossipchat.chat.rules import RULE_KINDS, parse_target
+from gossipchat.chat.state import ChatState, ChatTimer, LogView
+from gossipchat.effects import Moment, Notify, RequestRejected
+from gossipchat.errors import RateLimitError, UsageError
+from gossipchat.log.batch import Batch
 from gossipchat.log.feed import Author
-from gossipchat.log.run import Run
 from gossipchat.types import FeedId, NodeName
-from gossipchat.wire.datagrams import OwnDatagram
+from gossipchat.wire.datagrams import DatagramMessage
 
 RECENT_MS = 30_000
 """That older messages have come in is reported to their author only when it asks."""
 
-CLOCK_CHECK = 60.0
+CLOCK_CHECK_INTERVAL = 60.0
 """Seconds after which the wall clock is read again while something is dated ahead: it
 may have been set."""
 
-REREAD_PAUSE = 5.0
+REREAD_RETRY_DELAY = 5.0
 """Seconds until lines are read again after the disk has failed at that."""
 
 
@@ -54,30 +61,32 @@ class Chat:
     def __init__(
         self,
         author: Author,
-        opening: messages.AuthorIntroduction,
+        introduction: messages.AuthorIntroduction,
         config: ChatConfig,
         stored: events.StoredChat,
-        chance: Callable[[int], bytes],
+        random_bytes: Callable[[int], bytes],
         *,
-        log: HeldLog,
+        log: LogView,
     ) -> None:
-        self._state = state = ChatState(author, opening, config, stored, log)
+        self._state = state = ChatState(author, introduction, config, stored, log)
         self.directory, self.rules, self._log = state.directory, state.rules, log
         self.presence = users = Presence(state)
-        self.private_rooms = rooms = PrivateRooms(NodeCipher(author, chance), stored)
+        self.private_rooms = rooms = PrivateRooms(
+            NodeCipher(author, random_bytes), stored
+        )
         self.room_actions = actions = RoomActions(state, rooms, users)
         self.moderation = Moderation(state, users, actions)
-        self.receipts = Receipts(state, self._on_disk, actions.nodes)
-        self._own_feed = OwnFeed(state, actions)
+        self.receipts = Receipts(state, self._persisted_up_to, actions.member_nodes)
+        self._local_feed = LocalFeed(state, actions)
         self._buffer = incoming.CausalBuffer(config, log.holds)
-        self._is_unsettled = stored.is_unsettled
+        self._needs_reread = stored.needs_reread
         """What the disk has noted: see ``Persist.unsettles``."""
         self._next_due_ms = inf if stored.next_due_ms is None else stored.next_due_ms
         """When the first entry that is dated ahead may be shown."""
-        self._writing: dict[int, Persist] = {}
+        self._pending_writes: dict[int, Persist] = {}
         """Batches on their way to the disk, in the order of their numbers."""
-        self._next_batch = 1
-        self._doubtful = 0
+        self._next_write_number = 1
+        self._last_write_after_failure = 0
         """The last batch under way when one of others' runs could not be written."""
 
     def handle(self, event: events.Event, moment: Moment) -> list[Effect]:
@@ -85,23 +94,25 @@ class Chat:
         state = self._state
         state.now, state.wall_ms = moment
         match event:
-            case events.SayAsked():
-                return self._say(event)
-            case effects.RunsArrived():
-                return self._read(event)
-            case events.Persisted(number) if number in self._writing:
-                written = self._written(self._writing.pop(number), event)
+            case events.SayRequest():
+                return self._handle_say(event)
+            case effects.BatchesArrived():
+                return self._handle_batches(event)
+            case events.Persisted(number) if number in self._pending_writes:
+                written = self._handle_write_done(
+                    self._pending_writes.pop(number), event
+                )
                 return [*written, *self._reread()]
-            case events.PersistFailed(number, why) if number in self._writing:
-                return self._not_written(self._writing.pop(number), why)
+            case events.PersistFailed(number, why) if number in self._pending_writes:
+                return self._handle_write_failed(self._pending_writes.pop(number), why)
             case effects.TimerFired(ChatTimer() as timer):
                 state.timers.discard(timer)
-                return timer.then(*timer.about)
+                return timer.callback(*timer.args)
             case events.Revealed(lines, due_ms):
                 self._next_due_ms = inf if due_ms is None else due_ms
-                return [self._show_again(lines), *self._reveal_later()]
+                return [self._redeliver(lines), *self._reveal_later()]
             case events.RereadDone():
-                return self._show_reread(event)
+                return self._handle_reread_done(event)
             case events.OwnerRenamed(nick):
                 self.room_actions.owner_nick = nick
             case events.ClocksCompared(ahead_ms):
@@ -109,120 +120,137 @@ class Chat:
                 return self._reveal()
             case effects.Rename(old, new, first):
                 state.heads.rename(old, new, first)
-            case effects.MemberNamed(name, key, reachable=reachable):
-                self.directory.named(name, key, reachable)
-                self.receipts.member(event)
-                return [*self._new_key(name), *self.presence.member(event)]
+            case effects.MemberIdentified(name, key, reachable=reachable):
+                self.directory.record_member(name, key, reachable)
+                self.receipts.handle_member(event)
+                return [
+                    *self._warn_of_key_change(name),
+                    *self.presence.handle_member(event),
+                ]
             case effects.MemberForgotten(name):
                 self.receipts.forget(name)
                 return self.presence.forget(name)
             case events.SessionsChanged():
-                return self.presence.log_in_or_out(event)
+                return self.presence.handle_sessions_changed(event)
             case effects.RegisterChanged(feed, run):
-                return self.presence.take(feed, run)
-            case events.ReceiptAsked():
-                return self.receipts.ask(event)
-            case OwnDatagram():
-                return self.receipts.heard(event)
+                return self.presence.handle_register(feed, run)
+            case events.ReceiptRequest():
+                return self.receipts.handle_request(event)
+            case DatagramMessage():
+                return self.receipts.handle_datagram(event)
             case effects.Started():
-                state.set_clock_right()
-                for room in self.private_rooms.named:
-                    self._own_feed.add(self.room_actions.closings(room))
+                state.correct_clock()
+                for room in self.private_rooms.by_name:
+                    self._local_feed.enqueue_bodies(
+                        self.room_actions.removals_for_departed(room)
+                    )
                 begun = [*self._sign(), *self._reveal_later()]
-                return [*begun, *self.private_rooms.unremembered, *self._reread()]
-            case effects.LeaveAsked():
+                return [*begun, *self.private_rooms.unpersisted_names, *self._reread()]
+            case effects.LeaveRequest():
                 return self.presence.log_all_out()
         return []
 
-    def _new_key(self, name: NodeName) -> list[Effect]:
+    def _warn_of_key_change(self, name: NodeName) -> list[Effect]:
         """Tell those who have written to *name* that it has another key now."""
-        lost = self.directory.lost(name)
+        lost = self.directory.pop_undeliverable_count(name)
         if lost is None:
             return []
         what = "has a new key: if it was not set up anew, ask them"
         if lost:
             many = f"{lost} messages" if lost > 1 else "a message"
             what += f"; {many} to the old key can't be read there"
-        return [Notify(effects.Warned(name, what, "key"))]
+        return [Notify(effects.WarningRaised(name, what, "key"))]
 
     # --- what is said here ----------------------------------------------------
 
-    def _say(self, asked: events.SayAsked) -> list[Effect]:
-        is_cast = asked.kind == messages.CAST
+    def _handle_say(self, asked: events.SayRequest) -> list[Effect]:
+        is_cast = asked.kind == messages.BROADCAST
         try:
-            asked = asked if is_cast else self.moderation.checked(asked)
-            self._own_feed.take(asked)
+            asked = asked if is_cast else self.moderation.authorize(asked)
+            self._local_feed.enqueue(asked)
         except UsageError as refusal:
-            wait = refusal.retry_after if isinstance(refusal, TooFast) else None
-            return [Declined(asked.ask, str(refusal), wait)]
+            wait = refusal.retry_after if isinstance(refusal, RateLimitError) else None
+            return [RequestRejected(asked.request_id, str(refusal), wait)]
         is_unseen = is_cast or asked.room.startswith("&")
-        here = [] if is_unseen else self.presence.speak(asked)
+        here = [] if is_unseen else self.presence.record_speaker(asked)
         return [*self._sign(), *here]
 
     def _sign(self) -> list[Effect]:
         """Sign what waits and write it, now or in a moment."""
         if ChatTimer(self._sign) in self._state.timers:
             return []
-        if wait := self._own_feed.wait():
-            return self._state.later(wait, self._sign)
-        stored, refused = self._own_feed.sign()
+        if wait := self._local_feed.signing_delay():
+            return self._state.call_later(wait, self._sign)
+        stored, refused = self._local_feed.sign()
         return [*self._write([stored] if stored else [], own=True), *refused]
 
-    def _own_written(self, stored: StoredRun) -> Iterator[Effect]:
+    def _after_local_write(self, stored: StoredBatch) -> Iterator[Effect]:
         """Sign the next run, and follow how far this one gets."""
         if stored.records:
-            self.private_rooms.take(stored.run)
-            yield from self._settle()
+            self.private_rooms.add_records(stored.batch)
+            yield from self._apply_room_changes()
         yield from self._sign()
         ends = {  # in a private room: among its members
-            line.room if line.room in self.private_rooms.named else None: line.id
-            for line in stored.lines
-            if line.kind not in messages.OF_PRIVATE_ROOMS
+            line.room if line.room in self.private_rooms.by_name else None: line.id
+            for line in stored.messages
+            if line.kind not in messages.PRIVATE_ROOM_KINDS
         }
         for room, id in list(ends.items())[-MAX_TALLIES:]:
-            yield from self.receipts.published(id, room)
+            yield from self.receipts.track(id, room)
 
     # --- what others say ------------------------------------------------------
 
-    def _read(self, arrived: effects.RunsArrived) -> list[Effect]:
-        self._own_feed.pace.others_spent(len(arrived.runs), self._state.now)
+    def _handle_batches(self, arrived: effects.BatchesArrived) -> list[Effect]:
+        self._local_feed.signing_limiter.record_remote_spending(
+            len(arrived.batches), self._state.now
+        )
         came, failed = [], []
-        for run in arrived.runs:
+        for run in arrived.batches:
             try:
-                came.append(incoming.take(self._state, self.private_rooms, run))
+                came.append(
+                    incoming.receive_batch(self._state, self.private_rooms, run)
+                )
             except Exception as problem:  # those that came with it stand
                 failed.append(Notify(effects.HandlingFailed(run, problem)))
-        follows = self._settle()
+        follows = self._apply_room_changes()
         follows += self._sign() if follows else []
-        for run in (one.run for one in came):
-            follows += self.private_rooms.want_keys(run, self._log.reach(run.feed))
+        for run in (one.batch for one in came):
+            follows += self.private_rooms.request_missing_keys(
+                run, self._log.contiguous_end(run.feed)
+            )
         return [*failed, *follows, *self._admit(*came)]
 
-    def _admit(self, *came: incoming.ArrivedRun) -> list[Effect]:
+    def _admit(self, *came: incoming.IncomingBatch) -> list[Effect]:
         """Write what need not wait, or has waited long enough, for what it answers."""
         state, read, failed = self._state, [], []
         for one in self._buffer.admit(came, state.now):
             try:
-                read.append(self._named(incoming.read(state, self.private_rooms, one)))
+                read.append(
+                    self._with_current_feed(
+                        incoming.decode_batch(state, self.private_rooms, one)
+                    )
+                )
             except Exception as problem:
                 failed.append(Notify(effects.HandlingFailed(one, problem)))
-        timer = state.later(self._buffer.deadline - state.now, self._admit)
+        timer = state.call_later(self._buffer.deadline - state.now, self._admit)
         return [*failed, *self._write(read, own=False), *timer]
 
-    def _named(self, stored: StoredRun) -> StoredRun:
+    def _with_current_feed(self, stored: StoredBatch) -> StoredBatch:
         """*stored* with the feed that it belongs to by now, as that may have forked."""
-        run = self._log.named(stored.run)
-        return stored if run is stored.run else replace(stored, run=run)
+        run = self._log.with_current_feed(stored.batch)
+        return stored if run is stored.batch else replace(stored, batch=run)
 
     # --- private rooms ----------------------------------------------------------
 
-    def _settle(self) -> list[Effect]:
+    def _apply_room_changes(self) -> list[Effect]:
         """Changes and keys were taken in."""
-        follows = self.private_rooms.settle()
+        follows = self.private_rooms.apply_changes()
         for effect in follows:
             match effect:
                 case Notify(events.PrivateRoomChanged(room)):
-                    self._own_feed.add(self.room_actions.closings(room))
+                    self._local_feed.enqueue_bodies(
+                        self.room_actions.removals_for_departed(room)
+                    )
         return follows
 
     def _reread(self) -> list[Effect]:
@@ -231,95 +259,119 @@ class Chat:
             return []
         if step := self.private_rooms.next_reread(self._state.wall_ms):
             return [step]
-        if not (self._is_unsettled and self.private_rooms.is_settled):
+        if not (self._needs_reread and self.private_rooms.is_up_to_date):
             return []
-        self._is_unsettled = any(one.unsettles for one in self._writing.values())
-        return [] if self._is_unsettled else [events.Settled()]
+        self._needs_reread = any(
+            one.needs_reread for one in self._pending_writes.values()
+        )
+        return [] if self._needs_reread else [events.RereadsFinished()]
 
-    def _show_reread(self, done: events.RereadDone) -> list[Effect]:
-        self.private_rooms.reread(done.rest)
+    def _handle_reread_done(self, done: events.RereadDone) -> list[Effect]:
+        self.private_rooms.handle_reread_done(done.remaining)
         if done.failed:
-            return self._state.later(REREAD_PAUSE, self._reread)
-        shown = self._show_again(done.lines)
+            return self._state.call_later(REREAD_RETRY_DELAY, self._reread)
+        shown = self._redeliver(done.messages)
         for room, rules in done.rules:
             self.rules.replace(room, rules)
         return [shown, *self._reread()]
 
     # --- the disk ---------------------------------------------------------------
 
-    def _write(self, runs: Iterable[StoredRun], own: bool) -> list[Effect]:
+    def _write(self, runs: Iterable[StoredBatch], own: bool) -> list[Effect]:
         runs, rooms = tuple(runs), self.private_rooms
         if not runs:
             return []
-        unsettles = any(one.records or rooms.may_prove(one.run) for one in runs)
-        self._is_unsettled |= unsettles
-        batch = Persist(self._next_batch, runs, own, self._state.wall_ms, unsettles)
-        self._next_batch += 1
-        self._writing[batch.number] = batch
+        unsettles = any(
+            one.records or rooms.may_validate_removed_messages(one.batch)
+            for one in runs
+        )
+        self._needs_reread |= unsettles
+        batch = Persist(
+            self._next_write_number, runs, own, self._state.wall_ms, unsettles
+        )
+        self._next_write_number += 1
+        self._pending_writes[batch.number] = batch
         return [batch]
 
-    def _written(self, batch: Persist, done: events.Persisted) -> list[Effect]:
+    def _handle_write_done(
+        self, batch: Persist, done: events.Persisted
+    ) -> list[Effect]:
         """*batch* is on disk: what is new is shown, and what is our own travels."""
-        shown = self._place(batch, done)
-        if batch.own:
-            (stored,) = batch.runs
-            publish = effects.Publish(stored.run)
-            answers = self._own_feed.written(stored.run)
-            return [publish, *answers, *shown, *self._own_written(stored)]
+        shown = self._index_and_deliver(batch, done)
+        if batch.is_local:
+            (stored,) = batch.batches
+            publish = effects.Publish(stored.batch)
+            answers = self._local_feed.handle_write_done(stored.batch)
+            return [publish, *answers, *shown, *self._after_local_write(stored)]
         feeds = dict.fromkeys(
-            stored.run.feed
-            for stored in batch.runs
-            if stored.lines[-1].wall_ms >= batch.arrived_ms - RECENT_MS
+            stored.batch.feed
+            for stored in batch.batches
+            if stored.messages[-1].wall_ms >= batch.arrived_ms - RECENT_MS
             # lines of a private room are reported by its members alone
-            and any(line.kind != messages.ROOM_LINE for line in stored.lines)
+            and any(line.kind != messages.ROOM_MESSAGE for line in stored.messages)
         )
-        reports = self.receipts.kept(feeds)
-        kept = effects.Kept(tuple(stored.run for stored in batch.runs))
+        reports = self.receipts.handle_persisted(feeds)
+        kept = effects.BatchesPersisted(tuple(stored.batch for stored in batch.batches))
         return [kept, *shown, *self._reveal_later(), *reports]
 
-    def _place(self, batch: Persist, done: events.Persisted) -> list[Effect]:
+    def _index_and_deliver(
+        self, batch: Persist, done: events.Persisted
+    ) -> list[Effect]:
         """Put what is written in its place in the rooms, show it, and obey it."""
         next_n, lines, obeyed = done.first_n, [], []
-        is_doubtful = not batch.own and batch.number <= self._doubtful
-        for place, stored in enumerate(map(self._named, batch.runs)):
-            incoming.place(self._state, stored)
-            self.private_rooms.written(run := stored.run)
-            for line in incoming.lines_of(stored, next_n, batch.arrived_ms):
-                if place not in done.again:
+        is_doubtful = (
+            not batch.is_local and batch.number <= self._last_write_after_failure
+        )
+        for place, stored in enumerate(map(self._with_current_feed, batch.batches)):
+            incoming.index_batch(self._state, stored)
+            self.private_rooms.handle_write_done(run := stored.batch)
+            for line in incoming.messages_of(stored, next_n, batch.arrived_ms):
+                if place not in done.already_stored:
                     lines.append(self._with_gap(run, line) if is_doubtful else line)
-                if line.kind in KINDS:
-                    obeyed += self._obey(line)
-            due = (line.due_ms for line in stored.lines if line.due_ms is not None)
+                if line.kind in RULE_KINDS:
+                    obeyed += self._apply_rule(line)
+            due = (line.due_ms for line in stored.messages if line.due_ms is not None)
             self._next_due_ms = min([self._next_due_ms, *due])
             next_n += run.count
         return [Deliver(tuple(lines)), *obeyed]
 
-    def _with_gap(self, run: Run, line: Line) -> Line:
+    def _with_gap(self, run: Batch, line: ChatMessage) -> ChatMessage:
         """*line*, marked if what it answers was in a batch that failed."""
-        is_whole = all(map(self._log.holds, incoming.causes(run, line.id.seq)))
+        is_whole = all(map(self._log.holds, incoming.dependencies_of(run, line.id.seq)))
         return line if is_whole else replace(line, gap=True)
 
-    def _obey(self, line: Line) -> list[Effect]:
+    def _apply_rule(self, line: ChatMessage) -> list[Effect]:
         """*line* is about the rules of a room; who is kicked here leaves."""
         self.rules.add(line)
-        _, user, why = addressed(line.text)
-        if line.kind == "kick" and line.room and user and user.author == self._state.me:
+        _, user, why = parse_target(line.text)
+        if (
+            line.kind == "kick"
+            and line.room
+            and user
+            and user.author == self._state.local_key
+        ):
             return self.presence.kick(user.account, line.room, why, line.wall_ms)
         return []
 
-    def _not_written(self, batch: Persist, why: str) -> list[Effect]:
-        runs = tuple(stored.run for stored in batch.runs)
-        if batch.own:
-            return [*self._own_feed.not_written(runs[0], why)]
-        self._doubtful = self._next_batch - 1
-        self._buffer.not_written(runs)
-        return [effects.NotKept(runs)]
+    def _handle_write_failed(self, batch: Persist, why: str) -> list[Effect]:
+        runs = tuple(stored.batch for stored in batch.batches)
+        if batch.is_local:
+            return [*self._local_feed.handle_write_failed(runs[0], why)]
+        self._last_write_after_failure = self._next_write_number - 1
+        self._buffer.handle_write_failed(runs)
+        return [effects.BatchesNotPersisted(runs)]
 
-    def _on_disk(self, feed: FeedId) -> int:
+    def _persisted_up_to(self, feed: FeedId) -> int:
         """Up to which entry *feed* is on disk here without a gap."""
-        runs = (one.run for batch in self._writing.values() for one in batch.runs)
+        runs = (
+            one.batch
+            for batch in self._pending_writes.values()
+            for one in batch.batches
+        )
         waiting = self._buffer.waiting(feed) + [run for run in runs if run.feed == feed]
-        return min([self._log.reach(feed), *(run.first - 1 for run in waiting)])
+        return min(
+            [self._log.contiguous_end(feed), *(run.first - 1 for run in waiting)]
+        )
 
     # --- what is dated too far ahead waits, on disk, until its time has come ------
     #
@@ -330,7 +382,9 @@ class Chat:
         if self._next_due_ms == inf:
             return []
         wait = (self._next_due_ms - self._state.reference_ms) / 1000
-        return self._state.later(min(max(wait, 1.0), CLOCK_CHECK), self._reveal)
+        return self._state.call_later(
+            min(max(wait, 1.0), CLOCK_CHECK_INTERVAL), self._reveal
+        )
 
     def _reveal(self) -> list[Effect]:
         """Ask the disk for what may be shown by now, if there is any."""
@@ -338,7 +392,7 @@ class Chat:
             return self._reveal_later()
         return [events.Reveal(self._state.reference_ms, self._state.wall_ms)]
 
-    def _show_again(self, lines: tuple[Line, ...]) -> Deliver:
+    def _redeliver(self, lines: tuple[ChatMessage, ...]) -> Deliver:
         """*lines* were on disk before, and count as seen from now on."""
         for line in lines:
             self._state.clock.witness(line.hlc)

@@ -1,7 +1,7 @@
 """
 The kinds of entries, what their bodies say, and what a user may put into them.
 
-A body is a msgpack map (docs/wire.md), of which keys that we do not know are skipped.
+A body is a msgpack map (docs/reference/wire-format.md), of which keys that we do not know are skipped.
 An entry whose body makes no sense is kept and passed on; it only shows nothing.
 """
 
@@ -13,48 +13,48 @@ from msgspec import DecodeError, Meta, Struct, msgpack
 
 from gossipchat.errors import UsageError
 from gossipchat.log.entry import MAX_SEQ
-from gossipchat.types import is_blank, is_invisible, written_out
+from gossipchat.types import escape_invisible, is_blank, is_invisible
 
-SPOKEN = ("say", "emote", "notice", "topic")
+TEXT_KINDS = ("say", "emote", "notice", "topic")
 """The kinds that a user can say in a room."""
 
-REFERRING = ("edit", "redact", "react", "hide")
+REFERRING_KINDS = ("edit", "redact", "react", "hide")
 """The kinds that are about another entry. ``hide``: an operator of the room redacts
 what somebody else has said."""
 
-TAGS_ALONE = "tagmsg"
+TAGMSG = "tagmsg"
 """The kind of what has no text: client-only tags of IRC are all of it."""
 
-IN_PRIVATE_MESSAGES = ("emote", "notice", TAGS_ALONE, "edit", "redact", "react")
+DIRECT_MESSAGE_KINDS = ("emote", "notice", TAGMSG, "edit", "redact", "react")
 """The kinds that a private message can have, beside that of what is plainly said."""
 
 PRIVATE = "private"
 """The kind of an encrypted entry, and of a plain message that was in one."""
 
 ROOM_CHANGE, ROOM_KEY, ROOM_WELCOME = "room-change", "room-key", "room-welcome"
-ROOM_LINE = "sealed"
-OF_PRIVATE_ROOMS = (ROOM_LINE, ROOM_CHANGE, ROOM_KEY, ROOM_WELCOME)
+ROOM_MESSAGE = "sealed"
+PRIVATE_ROOM_KINDS = (ROOM_MESSAGE, ROOM_CHANGE, ROOM_KEY, ROOM_WELCOME)
 
-IN_ROOMS = (*SPOKEN, *REFERRING, TAGS_ALONE, "mode", "invite", "kick")
+ROOM_KINDS = (*TEXT_KINDS, *REFERRING_KINDS, TAGMSG, "mode", "invite", "kick")
 """All kinds that a line of a room can have."""
 
-MAY_BE_EMPTY = ("topic", "redact", "hide", TAGS_ALONE)
+OPTIONAL_TEXT_KINDS = ("topic", "redact", "hide", TAGMSG)
 
 VOID = "void"
 """The kind of a line in a private room whose author had no right to it."""
 
-CAST = "x-cast"
+BROADCAST = "x-cast"
 """The kind of what a program tells all others through the log; people see nothing."""
 
-SHOWN = (*SPOKEN, PRIVATE)
+HISTORY_KINDS = (*TEXT_KINDS, PRIVATE)
 """The kinds that carry text of their own: what a history shows."""
 
-EDITABLE = ("say", "emote", "notice", PRIVATE)
-REDACTABLE = (*EDITABLE, "react", TAGS_ALONE)
+EDITABLE_KINDS = ("say", "emote", "notice", PRIVATE)
+REDACTABLE_KINDS = (*EDITABLE_KINDS, "react", TAGMSG)
 """What its own user may replace, or take back. (A new topic replaces the old.)"""
 
 MAX_EMOJI_CHARACTERS = 32
-UNFIT_IN_EMOJI = ("Cc", "Cs", "Zs", "Zl", "Zp")
+INVALID_EMOJI_CATEGORIES = ("Cc", "Cs", "Zs", "Zl", "Zp")
 MAX_NICK_CHARACTERS = 32
 MAX_TOKEN_CHARACTERS = 64
 MAX_TAGS_BYTES = 4094
@@ -65,7 +65,7 @@ Unsigned = Annotated[int, Meta(ge=0)]
 Seq = Annotated[int, Meta(ge=1, le=MAX_SEQ)]
 
 
-class Said(Struct, frozen=True, omit_defaults=True):
+class MessageBody(Struct, frozen=True, omit_defaults=True):
     """The body of what a user says, be it in the open or encrypted."""
 
     nick: str = ""
@@ -83,7 +83,7 @@ class Said(Struct, frozen=True, omit_defaults=True):
     """In a private message: whom its author wrote to, as that was typed."""
 
 
-class CastBody(Struct, frozen=True):
+class BroadcastBody(Struct, frozen=True):
     """The body of ``x-cast``."""
 
     topic: str = ""
@@ -101,7 +101,7 @@ class AuthorIntroduction(Struct, frozen=True):
     """Of the user who speaks there when nobody else is named."""
 
 
-def decoded(packed: bytes, kind: type[Value]) -> Value | None:
+def try_decode(packed: bytes, kind: type[Value]) -> Value | None:
     """*packed* as a value of *kind*; None: it is none."""
     try:
         return msgpack.decode(packed, type=kind)
@@ -109,29 +109,29 @@ def decoded(packed: bytes, kind: type[Value]) -> Value | None:
         return None
 
 
-def read_opening(body: bytes) -> AuthorIntroduction | None:
+def decode_introduction(body: bytes) -> AuthorIntroduction | None:
     """Name and nick that an ``open`` tells; None: it makes no sense."""
-    told = decoded(body, AuthorIntroduction)
+    told = try_decode(body, AuthorIntroduction)
     nick = clean_nick(told.nick) if told and told.nick else ""
     return told and AuthorIntroduction(told.name, nick=nick)
 
 
-def checked_nick(nick: str) -> str:
+def validate_nick(nick: str) -> str:
     """*nick* as others will see it. Raises UsageError when it can't be one."""
     nick = unicodedata.normalize("NFC", nick)
     if not 1 <= len(nick) <= MAX_NICK_CHARACTERS:
         raise UsageError(
             f"nick {nick!r}: a nick has 1 to {MAX_NICK_CHARACTERS} characters"
         )
-    if nick[0] in "#:~" or any(_unfit_in_nick(character) for character in nick):
+    if nick[0] in "#:~" or any(_is_invalid_in_nick(character) for character in nick):
         raise UsageError(
-            f"nick '{written_out(nick)}': no space, comma, ! @ * ? or invisible"
+            f"nick '{escape_invisible(nick)}': no space, comma, ! @ * ? or invisible"
             " character in a nick, and no # : ~ in front"
         )
     return nick
 
 
-def check_extras(token: str | None, tags: str) -> None:
+def validate_token_and_tags(token: str | None, tags: str) -> None:
     """Raises UsageError for a token, or client tags, that can't be said along."""
     if token is not None and not 1 <= len(token) <= MAX_TOKEN_CHARACTERS:
         raise UsageError(f"a token has 1 to {MAX_TOKEN_CHARACTERS} characters")
@@ -143,7 +143,7 @@ def check_extras(token: str | None, tags: str) -> None:
         raise UsageError(f"tags: at most {MAX_TAGS_BYTES} bytes can be said along")
 
 
-def checked_text(text: str, limit: int) -> str:
+def validate_text(text: str, limit: int) -> str:
     """Raises UsageError for a text that is blank, invalid or above *limit* bytes."""
     text = text.rstrip("\r\n")
     try:
@@ -162,9 +162,12 @@ def checked_text(text: str, limit: int) -> str:
     return text
 
 
-def checked_emoji(text: str) -> str:
+def validate_emoji(text: str) -> str:
     """Raises UsageError unless *text* is short and without space."""
-    unfit = any(unicodedata.category(character) in UNFIT_IN_EMOJI for character in text)
+    unfit = any(
+        unicodedata.category(character) in INVALID_EMOJI_CATEGORIES
+        for character in text
+    )
     if len(text) > MAX_EMOJI_CHARACTERS or unfit or is_blank(text):
         raise UsageError(
             f"{text!r} is no emoji: 1 to {MAX_EMOJI_CHARACTERS} characters, no space"
@@ -172,7 +175,7 @@ def checked_emoji(text: str) -> str:
     return text
 
 
-def _unfit_in_nick(character: str) -> bool:
+def _is_invalid_in_nick(character: str) -> bool:
     return character in ",!@*?" or is_invisible(character)
 
 
@@ -183,18 +186,18 @@ def clean_text(text: str) -> str:
 
 def clean_nick(nick: str) -> str:
     """Somebody else's nick: what can't be shown in one line is left out."""
-    return _cleaned(nick[: 2 * MAX_NICK_CHARACTERS])
+    return _clean_nick_cached(nick[: 2 * MAX_NICK_CHARACTERS])
 
 
 @lru_cache(maxsize=4096)
-def _cleaned(nick: str) -> str:
+def _clean_nick_cached(nick: str) -> str:
     """The same few nicks come with every line."""
-    kept = [character for character in nick if not _unfit_in_nick(character)]
+    kept = [character for character in nick if not _is_invalid_in_nick(character)]
     return "".join(kept)[:MAX_NICK_CHARACTERS] or "?"
 
 
 @lru_cache(maxsize=4096)
-def folded(name: str) -> str:
+def casefold_name(name: str) -> str:
     """What two names share when people would take them for one, as rooms' names."""
     once = unicodedata.normalize("NFC", name).casefold()
     return unicodedata.normalize("NFC", once)

@@ -8,18 +8,18 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from gossipchat.chat import rules as modes
-from gossipchat.chat.events import Profile, SayAsked, User
-from gossipchat.chat.messages import folded
+from gossipchat.chat.events import Profile, SayRequest, User
+from gossipchat.chat.messages import casefold_name
 from gossipchat.chat.presence import Presence
 from gossipchat.chat.room_actions import RoomActions
-from gossipchat.chat.rules import KINDS, Person, RoomRules, UserId
+from gossipchat.chat.rules import RULE_KINDS, RoomRules, RuleSubject, UserId
 from gossipchat.chat.state import ChatState
-from gossipchat.errors import NotAdmitted, Refused, UsageError
+from gossipchat.errors import NotAdmittedError, RefusedError, UsageError
 from gossipchat.types import RoomName, any_room_name, room_name
 
 MAX_REASON_BYTES = 400
 
-WHY_NOT = {
+REFUSAL_REASONS = {
     "b": "you are banned there",
     "i": "only who is invited can join",
     "k": "it needs the right key",
@@ -34,36 +34,40 @@ class Moderation(Struct):
 
     _state: ChatState
     _presence: Presence
-    _private: RoomActions
+    _room_actions: RoomActions
 
     def rules(self, room: str) -> RoomRules:
         """What holds in *room*, be it open or private."""
-        of = self._private.rules if room.startswith("&") else self._state.rules.of
+        of = (
+            self._room_actions.rules
+            if room.startswith("&")
+            else self._state.rules.for_room
+        )
         return of(any_room_name(room))
 
     def is_operator(self, room: RoomName, nick: str) -> bool:
         """Whether *nick*, a user of this node, is operator of *room*."""
-        account = self._presence.account_of(nick) or folded(nick)
+        account = self._presence.account_of(nick) or casefold_name(nick)
         if room.startswith("&"):
-            account = self._private.account_of(nick)
-        return "@" in self.rules(room).ranks(UserId(self._state.me, account))
+            account = self._room_actions.account_of(nick)
+        return "@" in self.rules(room).ranks(UserId(self._state.local_key, account))
 
     def check_join(self, session: Profile, room: str, key: str | None) -> None:
-        """Raises NotAdmitted when *session* may not enter *room*, with *key*."""
+        """Raises NotAdmittedError when *session* may not enter *room*, with *key*."""
         if room.startswith("&"):
-            self._private.member(any_room_name(room), session.account)
+            self._room_actions.require_member(any_room_name(room), session.account)
         else:
-            person = self._person(session.nick, session.account)
+            person = self._subject(session.nick, session.account)
             self._check_entry(room_name(room), person, key)
 
-    def checked(self, asked: SayAsked) -> SayAsked:
+    def authorize(self, asked: SayRequest) -> SayRequest:
         """
         *asked*, if its user may say that; what is about rules with all names filled in.
 
         Raises UsageError or Refused with a sentence.
         """
         if asked.room.startswith("@"):
-            if asked.kind in (*KINDS, "hide"):
+            if asked.kind in (*RULE_KINDS, "hide"):
                 raise UsageError(f"{asked.room}: only rooms have rules")
             return asked
         why = asked.text.partition(" ")[2] if asked.kind == "kick" else ""
@@ -71,93 +75,104 @@ class Moderation(Struct):
             raise UsageError(f"a reason has at most {MAX_REASON_BYTES} bytes")
         room, kind = any_room_name(asked.room), asked.kind
         if room.startswith("&"):
-            account = self._private.account_of(asked.nick)
+            account = self._room_actions.account_of(asked.nick)
             asked = replace(asked, room=room, account=account)
-            is_free = kind == "say" and not self._private.has_rules(room)
+            is_free = kind == "say" and not self._room_actions.has_rules(room)
             if is_free or kind in ("found", "join", "leave", "invite", "kick"):
                 return asked  # who may change its members is asked by ``RoomActions``
-            self._private.member(room, account)
-            person, is_in = self._person(asked.nick, account), True
-        elif self._state.rules.of(room).created_ms is None and kind not in KINDS:
+            self._room_actions.require_member(room, account)
+            person, is_in = self._subject(asked.nick, account), True
+        elif (
+            self._state.rules.for_room(room).created_ms is None
+            and kind not in RULE_KINDS
+        ):
             return asked  # as nearly always
         else:
             login = self._presence.account_of(asked.nick)
-            person = self._person(asked.nick, login or folded(asked.nick))
-            if kind in KINDS:
-                return replace(asked, text=self._rule(asked, room, person))
+            person = self._subject(asked.nick, login or casefold_name(asked.nick))
+            if kind in RULE_KINDS:
+                return replace(asked, text=self._rule_text(asked, room, person))
             is_in = person.id in map(user_id, self._presence.users_in(room))
             if login is None and not is_in:  # who speaks from outside comes in
                 self._check_entry(room, person, None)
                 is_in = True
         rules = self.rules(room)
-        if mode := rules.objection_to_say(person, is_in):
-            raise Refused(f"{room}: {WHY_NOT[mode]} (+{mode})")
+        if mode := rules.mode_blocking_send(person, is_in):
+            raise RefusedError(f"{room}: {REFUSAL_REASONS[mode]} (+{mode})")
         if kind in ("hide", "mode") or (kind == "topic" and rules.has("t")):
             self._check_operator(room, person)
-        text = self._mode(asked, room, person) if kind == "mode" else asked.text
+        text = self._mode_text(asked, room, person) if kind == "mode" else asked.text
         return replace(asked, text=text)
 
-    def _rule(self, asked: SayAsked, room: RoomName, person: Person) -> str:
+    def _rule_text(self, asked: SayRequest, room: RoomName, person: RuleSubject) -> str:
         if asked.kind == "mode":
-            return self._mode(asked, room, person)
+            return self._mode_text(asked, room, person)
         if asked.kind == "kick" or self.rules(room).has("i"):
             self._check_operator(room, person)
         nick, _, why = asked.text.partition(" ")
-        who = modes.as_word(self._named(nick, asked, person))
+        who = modes.escape_spaces(self._resolve_nick(nick, asked, person))
         return who if asked.kind == "invite" else f"{who} {why}".rstrip()
 
-    def _mode(self, asked: SayAsked, room: RoomName, person: Person) -> str:
+    def _mode_text(self, asked: SayRequest, room: RoomName, person: RuleSubject) -> str:
         changes = []
-        for change in modes.asked_changes(asked.text):
+        for change in modes.parse_mode_command(asked.text):
             if change.mode in modes.RANKS:
-                who = self._named(change.value, asked, person)
+                who = self._resolve_nick(change.value, asked, person)
                 changes.append(change._replace(value=who))
-            elif room[0] == "#" or change.mode in modes.OF_PRIVATE:
-                changes.append(modes.checked_change(change))
+            elif room[0] == "#" or change.mode in modes.PRIVATE_ROOM_MODES:
+                changes.append(modes.validate_change(change))
             else:
                 why = "a private room is always secret, and for who is invited"
-                raise Refused(f"{room}: {change.mode} can't be changed: {why}")
+                raise RefusedError(f"{room}: {change.mode} can't be changed: {why}")
         added = [one for one in changes if one.on]
         takes = any(one.mode == "o" and one.user == person.id for one in added)
         self._check_operator(room, person, takes)
         rules, most = self.rules(room), modes.MAX_MASKS
-        for mode in modes.LISTS:
+        for mode in modes.LIST_MODES:
             new = sum(change.mode == mode for change in added)
             if new and len(rules.masks(mode)) + new > most:
-                raise Refused(f"{room}: +{mode} has {most} masks, which is all")
+                raise RefusedError(f"{room}: +{mode} has {most} masks, which is all")
         return " ".join(map(str, changes))
 
-    def _check_entry(self, room: RoomName, person: Person, key: str | None) -> None:
+    def _check_entry(
+        self, room: RoomName, person: RuleSubject, key: str | None
+    ) -> None:
         others = sum(user_id(one) != person.id for one in self._presence.users_in(room))
-        if mode := self.rules(room).objection_to_join(person, key, others):
-            raise NotAdmitted(f"you can't join {room}: {WHY_NOT[mode]} (+{mode})", mode)
+        if mode := self.rules(room).mode_blocking_join(person, key, others):
+            raise NotAdmittedError(
+                f"you can't join {room}: {REFUSAL_REASONS[mode]} (+{mode})", mode
+            )
 
-    def _check_operator(self, room: RoomName, who: Person, takes: bool = False) -> None:
+    def _check_operator(
+        self, room: RoomName, who: RuleSubject, takes: bool = False
+    ) -> None:
         """In an open room whose operators are gone, who *takes* that rank has it."""
         rules = self.rules(room)
         if "@" in rules.ranks(who.id):
             return
         users = (one for one in self._presence.users_in(room) if one.reachable)
         if room[0] == "&" or any(rules.has(f"o {user_id(one)}") for one in users):
-            raise Refused(f"{room}: you are no operator there")
+            raise RefusedError(f"{room}: you are no operator there")
         if not takes:
-            raise Refused(f"{room}: nobody there is operator; take that with +o first")
+            raise RefusedError(
+                f"{room}: nobody there is operator; take that with +o first"
+            )
 
-    def _named(self, nick: str, asked: SayAsked, person: Person) -> str:
+    def _resolve_nick(self, nick: str, asked: SayRequest, person: RuleSubject) -> str:
         """Whom *nick* means; *person*, who has *asked*, need not be logged in."""
         if asked.room.startswith("&"):
-            member = self._private.find(asked.room, asked.account, nick)
-            return modes.named(member.nick, member.id)
-        if user := self._presence.user_called(nick):
-            return modes.named(user.nick, user_id(user))
-        if folded(nick) != folded(asked.nick):
-            raise Refused(f"nobody called {nick} is here")
-        return modes.named(asked.nick, person.id)
+            member = self._room_actions.find_member(asked.room, asked.account, nick)
+            return modes.format_user(member.nick, member.id)
+        if user := self._presence.user_by_nick(nick):
+            return modes.format_user(user.nick, user_id(user))
+        if casefold_name(nick) != casefold_name(asked.nick):
+            raise RefusedError(f"nobody called {nick} is here")
+        return modes.format_user(asked.nick, person.id)
 
-    def _person(self, nick: str, account: str) -> Person:
-        me, login = self._state.me, modes.login_of(account)
+    def _subject(self, nick: str, account: str) -> RuleSubject:
+        me, login = self._state.local_key, modes.login_of(account)
         mask = f"{nick}!{login}@{modes.host_of(self._state.name, me)}"
-        return Person(UserId(me, account), mask)
+        return RuleSubject(UserId(me, account), mask)
 
 
 def user_id(user: User) -> UserId:

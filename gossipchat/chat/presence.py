@@ -19,22 +19,22 @@ from msgspec import Struct, field, msgpack
 from msgspec.structs import asdict, replace
 
 from gossipchat.chat import events
-from gossipchat.chat.directory import marked
-from gossipchat.chat.events import MAX_JOINED, Effect, Profile, User
-from gossipchat.chat.messages import checked_nick, decoded, folded
+from gossipchat.chat.directory import disambiguated_nick
+from gossipchat.chat.events import MAX_JOINED_ROOMS, Effect, Profile, User
+from gossipchat.chat.messages import casefold_name, try_decode, validate_nick
 from gossipchat.chat.state import ChatState
-from gossipchat.effects import MemberNamed, Notify, Publish
-from gossipchat.errors import Refused, UsageError
+from gossipchat.effects import MemberIdentified, Notify, Publish
+from gossipchat.errors import RefusedError, UsageError
+from gossipchat.log.batch import Batch
 from gossipchat.log.clock import milliseconds
 from gossipchat.log.entry import MAX_SEQ, MAX_WALL_MS, Entry
 from gossipchat.log.feed import REGISTER_ENTRIES, REGISTERS, Author
-from gossipchat.log.run import Run
 from gossipchat.types import AuthorKey, FeedId, NodeName, RoomName, room_name
 
 PUBLISH_INTERVAL = 1.0
 """Seconds between two times that others are told."""
 
-TWIN_INTERVAL = 15.0
+CONTESTED_REPUBLISH_INTERVAL = 15.0
 """Seconds until a register that somebody else writes is written here once more: two
 machines with one identity would else overwrite each other as fast as they can."""
 
@@ -44,7 +44,7 @@ MAX_ROOMS_BYTES = 900
 MAX_NOTE_BYTES = 200
 """Of a real name, and of why somebody is away or leaves."""
 
-Key = tuple[AuthorKey, str]
+UserKey = tuple[AuthorKey, str]
 """A user: author and account."""
 
 
@@ -52,7 +52,7 @@ class NodePresence(Struct):
     """What is known of a node that users are at."""
 
     name: NodeName
-    until: float = inf
+    expires_at: float = inf
     """When its users are listed no more; infinite as long as it is reachable."""
     registers: dict[int, dict[str, Profile]] = field(default_factory=dict)
     """What it has told last, by epoch and account."""
@@ -70,41 +70,47 @@ class Roster:
     """
 
     def __init__(self, state: ChatState) -> None:
-        self._state, self._me = state, state.me
-        self._nodes = {state.me: NodePresence(state.name)}
-        self._claims: dict[str, dict[Key, int]] = {}
-        self._holders: dict[str, Key] = {}
+        self._state, self._local_key = state, state.local_key
+        self._nodes = {state.local_key: NodePresence(state.name)}
+        self._claims: dict[str, dict[UserKey, int]] = {}
+        self._holders: dict[str, UserKey] = {}
         """Whose each claimed nick (folded) is."""
-        self._shown: dict[Key, User] = {}
+        self._visible: dict[UserKey, User] = {}
 
     def users(self) -> list[User]:
         """Who is logged in anywhere, by nick and node."""
-        users = self._shown.values()
-        return sorted(users, key=lambda one: (folded(one.nick), one.node, one.account))
+        users = self._visible.values()
+        return sorted(
+            users, key=lambda one: (casefold_name(one.nick), one.node, one.account)
+        )
 
     def users_in(self, room: RoomName) -> list[User]:
-        return [user for user in self._shown.values() if room in user.rooms]
+        return [user for user in self._visible.values() if room in user.rooms]
 
     def user(self, author: AuthorKey, account: str) -> User | None:
         """That user, if they are listed."""
-        return self._shown.get((author, account))
+        return self._visible.get((author, account))
 
-    def user_called(self, nick: str) -> User | None:
+    def user_by_nick(self, nick: str) -> User | None:
         """Who is shown as *nick*."""
-        wanted, users = folded(nick), self._shown.values()
-        return next((one for one in users if folded(one.nick) == wanted), None)
+        wanted, users = casefold_name(nick), self._visible.values()
+        return next((one for one in users if casefold_name(one.nick) == wanted), None)
 
-    def counts(self) -> dict[RoomName, int]:
+    def room_sizes(self) -> dict[RoomName, int]:
         """How many users that can be reached are in each room."""
-        users = [user for user in self._shown.values() if user.reachable]
+        users = [user for user in self._visible.values() if user.reachable]
         return Counter(room for user in users for room in user.rooms)
 
-    def shown_nick(self, author: AuthorKey, nick: str) -> str:
+    def display_nick(self, author: AuthorKey, nick: str) -> str:
         """How *nick* is shown where somebody at *author* goes, or went, by it."""
-        holder, _ = self._holders.get(folded(nick), (author, ""))
-        return nick if holder == author and "~" not in nick else marked(nick, author)
+        holder, _ = self._holders.get(casefold_name(nick), (author, ""))
+        return (
+            nick
+            if holder == author and "~" not in nick
+            else disambiguated_nick(nick, author)
+        )
 
-    def member(self, member: MemberNamed) -> list[Effect]:
+    def handle_member(self, member: MemberIdentified) -> list[Effect]:
         """*member* is there, has left, or is otherwise than before."""
         key, name, state = member.key, member.name, self._state
         known = self._nodes.get(key)
@@ -114,29 +120,37 @@ class Roster:
         node = self._nodes.setdefault(key, NodePresence(name, -inf))
         grace = 0.0 if member.left else state.config.user_grace
         node.name = name
-        node.until = inf if member.reachable else min(node.until, state.now + grace)
+        node.expires_at = (
+            inf if member.reachable else min(node.expires_at, state.now + grace)
+        )
         for run in () if known else state.log.registers_of(key):
-            effects += self._read(run.feed, run)
-        return effects + self._show_node(key)
+            effects += self._read_register(run.feed, run)
+        return effects + self._refresh_node(key)
 
-    def _show_node(self, author: AuthorKey) -> list[Effect]:
+    def _refresh_node(self, author: AuthorKey) -> list[Effect]:
         """Look at all users of *author*: now, and when their grace is over."""
         if (node := self._nodes.get(author)) is None:
             return []
-        left = node.until - self._state.now
-        again = self._state.later(left, self._show_node, author) if left > 0 else []
-        return again + self._show({(author, one): None for one in node.profiles})
+        left = node.expires_at - self._state.now
+        again = (
+            self._state.call_later(left, self._refresh_node, author) if left > 0 else []
+        )
+        return again + self._refresh_users(
+            {(author, one): None for one in node.profiles}
+        )
 
     def forget(self, name: NodeName) -> list[Effect]:
         """The member *name* is remembered no more: its users go, and their claims."""
         for key, node in self._nodes.items():
-            if node.name == name and key != self._me:
-                gone = self._put(key, [Profile(account) for account in node.profiles])
+            if node.name == name and key != self._local_key:
+                gone = self._set_profiles(
+                    key, [Profile(account) for account in node.profiles]
+                )
                 del self._nodes[key]
                 return gone
         return []
 
-    def _read(self, feed: FeedId, run: Run | None) -> list[Effect]:
+    def _read_register(self, feed: FeedId, run: Batch | None) -> list[Effect]:
         if feed.author not in self._nodes:
             return []  # it is read when its author is a member
         registers = self._nodes[feed.author].registers
@@ -147,24 +161,26 @@ class Roster:
         # who has logged in anew may be in two registers until both have come
         for _, told in sorted(registers.items()):
             now |= {name: told[name] for name in told.keys() & now if told[name].nick}
-        return self._put(feed.author, now.values())
+        return self._set_profiles(feed.author, now.values())
 
-    def _put(self, author: AuthorKey, profiles: Iterable[Profile]) -> list[Effect]:
+    def _set_profiles(
+        self, author: AuthorKey, profiles: Iterable[Profile]
+    ) -> list[Effect]:
         """These users of *author* are so now."""
         known = self._nodes[author].profiles
         nicks: list[str] = []
-        touched: dict[Key, str | None] = {}
+        touched: dict[UserKey, str | None] = {}
         for profile in [one for one in profiles if one != known.get(one.account)]:
             key = author, profile.account
             touched[key] = profile.reason
             if was := known.pop(profile.account, None):
-                nicks.append(folded(was.nick))
+                nicks.append(casefold_name(was.nick))
                 del self._claims[nicks[-1]][key]
             if profile.nick:
                 known[profile.account] = profile
-                nicks.append(folded(profile.nick))
+                nicks.append(casefold_name(profile.nick))
                 self._claims.setdefault(nicks[-1], {})[key] = profile.claimed
-                self._state.directory.met(author, profile.nick)
+                self._state.directory.record_nick(author, profile.nick)
         # of all who go by a nick, perhaps thousands, only two can look otherwise now
         for nick in dict.fromkeys(nicks):
             if nick in self._holders:
@@ -174,32 +190,37 @@ class Roster:
                 touched.setdefault(self._holders[nick])
             else:
                 del self._claims[nick]
-        return self._show(touched)
+        return self._refresh_users(touched)
 
-    def _show(self, reasons: dict[Key, str | None]) -> list[Effect]:
+    def _refresh_users(self, reasons: dict[UserKey, str | None]) -> list[Effect]:
         """Look at these users again; each with why they left, if they have."""
         effects: list[Effect] = []
         for key, reason in reasons.items():
-            was, now = self._shown.get(key), self._user(*key)
+            was, now = self._visible.get(key), self._build_user(*key)
             if now:
-                self._shown[key] = now
+                self._visible[key] = now
             elif was:
-                now = replace(self._shown.pop(key), here=False)
+                now = replace(self._visible.pop(key), here=False)
             if now and now != was:
                 if was and not (now.here and set(was.rooms) <= set(now.rooms)):
                     now = replace(now, reason=reason)
                 effects.append(Notify(now))
         return effects
 
-    def _user(self, author: AuthorKey, account: str) -> User | None:
+    def _build_user(self, author: AuthorKey, account: str) -> User | None:
         node = self._nodes[author]
         told = node.profiles.get(account)
-        if told is None or self._state.now >= node.until:
+        if told is None or self._state.now >= node.expires_at:
             return None
         shown = asdict(told) | {"claimed": 0, "reason": None}
-        if self._holders[folded(told.nick)] != (author, account) or "~" in told.nick:
-            shown["nick"] = marked(told.nick, author)
-        return User(**shown, author=author, node=node.name, reachable=node.until == inf)
+        if (
+            self._holders[casefold_name(told.nick)] != (author, account)
+            or "~" in told.nick
+        ):
+            shown["nick"] = disambiguated_nick(told.nick, author)
+        return User(
+            **shown, author=author, node=node.name, reachable=node.expires_at == inf
+        )
 
 
 class Presence(Roster):
@@ -207,16 +228,16 @@ class Presence(Roster):
 
     def __init__(self, state: ChatState) -> None:
         super().__init__(state)
-        self._most = state.config.max_local_users
-        self._here = self._nodes[self._me].profiles
+        self._max_users = state.config.max_local_users
+        self._local_profiles = self._nodes[self._local_key].profiles
         self._speakers: dict[str, float] = {}
         """Accounts that only spoke, and when each goes unless it speaks again."""
-        self._earlier: dict[tuple[str, str], int] = {}
+        self._previous_claims: dict[tuple[str, str], int] = {}
         """Since when an account went by a nick (folded) before this node's start."""
-        self._changed: dict[str, Profile] = {}
+        self._unpublished: dict[str, Profile] = {}
         """What others have yet to hear."""
         self._writers: dict[int, Author] = {}
-        self._base = 0
+        self._first_seq = 0
         """Where the numbers of all these begin."""
         self._stale: set[int] = set()
         """Registers of which others hold what this process has not written."""
@@ -227,33 +248,36 @@ class Presence(Roster):
 
     def account_of(self, nick: str) -> str | None:
         """Of the user who is logged in here as *nick*."""
-        account = self._called(nick)
+        account = self._local_account_for(nick)
         return None if account in self._speakers else account
 
-    def check(self, session: Profile) -> Profile:
+    def validate_session(self, session: Profile) -> Profile:
         """*session* in proper form. Raises UsageError or Refused when it can't be."""
         session = replace(
             session,
-            account=_checked_account(session.account),
+            account=_validate_account(session.account),
             rooms=tuple(dict.fromkeys(map(room_name, session.rooms))),
-            away=session.away and _checked_note("why you are away", session.away),
-            nick=checked_nick(session.nick),
-            real=_checked_note("a real name", session.real),
+            away=session.away and _validate_note("why you are away", session.away),
+            nick=validate_nick(session.nick),
+            real=_validate_note("a real name", session.real),
         )
-        self._makes_way(session)
-        rooms = {*session.rooms, *self._here.get(session.account, Profile("")).rooms}
+        self._account_to_evict(session)
+        rooms = {
+            *session.rooms,
+            *self._local_profiles.get(session.account, Profile("")).rooms,
+        }
         size = sum(len(room.encode()) + 2 for room in rooms)
-        if size > MAX_ROOMS_BYTES or len(rooms) > MAX_JOINED:
+        if size > MAX_ROOMS_BYTES or len(rooms) > MAX_JOINED_ROOMS:
             raise UsageError(
-                f"you are in too many rooms: {MAX_JOINED} fit, and {MAX_ROOMS_BYTES}"
+                f"you are in too many rooms: {MAX_JOINED_ROOMS} fit, and {MAX_ROOMS_BYTES}"
                 " bytes of names"
             )
         return session
 
-    def log_in_or_out(self, changed: events.SessionsChanged) -> list[Effect]:
+    def handle_sessions_changed(self, changed: events.SessionsChanged) -> list[Effect]:
         """Let a user be as their sessions say; nothing happens if that can't be."""
         account, sessions = changed.account, changed.sessions
-        nick = changed.nick or self._here.get(account, Profile(account)).nick
+        nick = changed.nick or self._local_profiles.get(account, Profile(account)).nick
         if not (sessions and nick):
             return self._update(Profile(account), changed.reason) + self._publish()
         user = Profile(
@@ -267,13 +291,17 @@ class Presence(Roster):
         )
         try:
             return self._log_in(user, changed.reason)
-        except Refused:
+        except RefusedError:
             return []
 
     def log_all_out(self) -> list[Effect]:
         """This node leaves: nobody is here any more, and nobody comes."""
         self._has_left = True
-        shown = [one for name in [*self._here] for one in self._update(Profile(name))]
+        shown = [
+            one
+            for name in [*self._local_profiles]
+            for one in self._update(Profile(name))
+        ]
         return shown + self._write_registers()
 
     def kick(self, account: str, room: RoomName, why: str, at_ms: int) -> list[Effect]:
@@ -281,94 +309,115 @@ class Presence(Roster):
         *account*, of this node, has to leave *room*, as was said at *at_ms*. Others
         hear of that in a moment: who did it, and why, is on its way to them.
         """
-        user = self._here.get(account)
+        user = self._local_profiles.get(account)
         if user is None or room not in user.rooms or at_ms < user.since_ms:
             return []  # it may be an old one, that came again
         self._published_at = self._state.now
-        shown = self._update(user.without(room), why)
+        shown = self._update(user.without_room(room), why)
         return [Notify(events.Kicked(account, room)), *shown, *self._publish()]
 
-    def speak(self, said: events.SayAsked) -> list[Effect]:
+    def record_speaker(self, said: events.SayRequest) -> list[Effect]:
         """Who speaks without being logged in is here for a while, if they fit."""
-        linger, account = self._state.config.speaker_linger, folded(said.nick)
-        was = self._here.get(account, Profile(account))
-        fits = account in self._speakers if was.nick else len(self._here) < self._most
+        linger, account = self._state.config.speaker_linger, casefold_name(said.nick)
+        was = self._local_profiles.get(account, Profile(account))
+        fits = (
+            account in self._speakers
+            if was.nick
+            else len(self._local_profiles) < self._max_users
+        )
         if linger <= 0 or not fits or self.account_of(said.nick):
             return []
         room = [] if said.room.startswith("@") else [room_name(said.room)]
         user = replace(was, nick=said.nick, rooms=tuple(sorted({*was.rooms, *room})))
         try:
-            effects = [] if user == was else self._log_in(self.check(user))
+            effects = [] if user == was else self._log_in(self.validate_session(user))
         except UsageError:
             return []
         self._speakers[account] = self._state.now + linger
-        return effects + self._linger(account)
+        return effects + self._expire_speaker(account)
 
-    def _linger(self, account: str) -> list[Effect]:
+    def _expire_speaker(self, account: str) -> list[Effect]:
         """Who only spoke goes when their time is over."""
         if account not in self._speakers:
             return []
         if (left := self._speakers[account] - self._state.now) > 0:
-            return self._state.later(left, self._linger, account)
+            return self._state.call_later(left, self._expire_speaker, account)
         return self._update(Profile(account)) + self._publish()
 
-    def take(self, feed: FeedId, run: Run | None) -> list[Effect]:
+    def handle_register(self, feed: FeedId, run: Batch | None) -> list[Effect]:
         """
         The register *feed* holds *run*. One of our own is of a twin, or of before our
         start: it says since when users have had their nicks, and is written anew.
         """
         author, epoch = feed
-        if author != self._me or run is None:
-            return self._read(feed, run)
+        if author != self._local_key or run is None:
+            return self._read_register(feed, run)
         ours = self._writers[epoch].next_seq - 1 if epoch in self._writers else 0
-        if self._base <= run.last < ours:
+        if self._first_seq <= run.last < ours:
             return []  # from a neighbour that is behind
         effects: list[Effect] = []
         for account, was in _profiles_in(run).items():
-            user = self._here.get(account)
-            if user and folded(user.nick) == folded(was.nick):
+            user = self._local_profiles.get(account)
+            if user and casefold_name(user.nick) == casefold_name(was.nick):
                 claimed = min(user.claimed, was.claimed)
                 effects += self._update(replace(user, claimed=claimed))
-            elif was.nick and len(self._earlier) < 2 * self._most:
-                self._earlier.setdefault((account, folded(was.nick)), was.claimed)
+            elif was.nick and len(self._previous_claims) < 2 * self._max_users:
+                self._previous_claims.setdefault(
+                    (account, casefold_name(was.nick)), was.claimed
+                )
         if ours <= run.last < MAX_SEQ // 2:  # a thief of our key may use numbers up
             writer = self._writer(epoch)
             writer.next_seq = max(writer.next_seq, run.last + 1)
             if epoch in self._contested:
-                effects += self._state.later(TWIN_INTERVAL, self._publish, epoch)
+                effects += self._state.call_later(
+                    CONTESTED_REPUBLISH_INTERVAL, self._publish, epoch
+                )
             else:
                 self._contested.add(epoch)
                 self._stale.add(epoch)
         return effects + self._publish()
 
-    def _called(self, nick: str) -> str | None:
+    def _local_account_for(self, nick: str) -> str | None:
         """The account that goes by *nick* here."""
-        claims = self._claims.get(folded(nick), ())
-        return next((name for author, name in claims if author == self._me), None)
+        claims = self._claims.get(casefold_name(nick), ())
+        return next(
+            (name for author, name in claims if author == self._local_key), None
+        )
 
-    def _makes_way(self, user: Profile) -> str | None:
+    def _account_to_evict(self, user: Profile) -> str | None:
         """The account that must go for *user* to come, if any. Raises Refused."""
-        holder = self._called(user.nick)
+        holder = self._local_account_for(user.nick)
         if holder and holder != user.account:
             if holder not in self._speakers:
                 why = "is another user of this node: take another nick"
-                raise Refused(f"{user.nick} {why}")
+                raise RefusedError(f"{user.nick} {why}")
             return holder
-        if user.account in self._here or len(self._here) < self._most:
+        if (
+            user.account in self._local_profiles
+            or len(self._local_profiles) < self._max_users
+        ):
             return None
         if not self._speakers:
-            raise Refused(f"{self._most} users are logged in here: no more fit")
+            raise RefusedError(
+                f"{self._max_users} users are logged in here: no more fit"
+            )
         return next(iter(self._speakers))
 
     def _log_in(self, user: Profile, reason: str | None = None) -> list[Effect]:
         """*user* comes, or has changed. Raises Refused."""
         if self._has_left:
-            raise Refused("this node is leaving")
-        effects = self._update(Profile(gone)) if (gone := self._makes_way(user)) else []
-        was = self._here.get(user.account, Profile(user.account))
-        claimed, since_ms, nick = was.claimed, was.since_ms, folded(user.nick)
-        if nick != folded(was.nick):
-            claimed = self._earlier.pop((user.account, nick), self._state.tick())
+            raise RefusedError("this node is leaving")
+        effects = (
+            self._update(Profile(gone))
+            if (gone := self._account_to_evict(user))
+            else []
+        )
+        was = self._local_profiles.get(user.account, Profile(user.account))
+        claimed, since_ms, nick = was.claimed, was.since_ms, casefold_name(user.nick)
+        if nick != casefold_name(was.nick):
+            claimed = self._previous_claims.pop(
+                (user.account, nick), self._state.tick()
+            )
         if self._speakers.pop(user.account, None) is not None or not was.nick:
             since_ms = self._state.wall_ms
         user = replace(user, claimed=claimed, since_ms=since_ms, reason=was.reason)
@@ -376,29 +425,29 @@ class Presence(Roster):
 
     def _update(self, user: Profile, reason: str | None = None) -> list[Effect]:
         """*user* is so now; *reason*: why they have left a room or all, if so."""
-        was = self._here.get(user.account, Profile(user.account))
+        was = self._local_profiles.get(user.account, Profile(user.account))
         if user == was:
             return []
         if not user.nick:
             self._speakers.pop(user.account, None)
         if not (user.nick and set(was.rooms) <= set(user.rooms)):
-            user = replace(user, reason=reason and _cut(reason))
-        self._changed[user.account] = user
-        return self._put(self._me, [user])
+            user = replace(user, reason=reason and _truncate_note(reason))
+        self._unpublished[user.account] = user
+        return self._set_profiles(self._local_key, [user])
 
     def _publish(self, *stale: int) -> list[Effect]:
         """Tell others what has changed, and *stale* registers, now or in a moment."""
         self._stale.update(stale)
-        if not (self._changed or self._stale) or self._has_left:
+        if not (self._unpublished or self._stale) or self._has_left:
             return []
         if (wait := self._published_at + PUBLISH_INTERVAL - self._state.now) > 0:
-            return self._state.later(wait, self._publish)
+            return self._state.call_later(wait, self._publish)
         return self._write_registers()
 
     def _write_registers(self) -> list[Effect]:
         """Users stay in their register, and are there once more when they have left."""
         self._published_at = self._state.now
-        registers, changed = self._nodes[self._me].registers, self._changed
+        registers, changed = self._nodes[self._local_key].registers, self._unpublished
         known = {account for told in registers.values() for account in told}
         new = [one for one in changed.values() if one.nick and one.account not in known]
         effects: list[Effect] = []
@@ -416,32 +465,36 @@ class Presence(Roster):
                 entries = [Entry(hlc, wall_ms, (), "user", body) for body in bodies]
                 effects.append(Publish(self._writer(epoch).compose(entries)))
         self._stale.clear()
-        self._changed = {one.account: one for one in new}  # until the gone make room
+        self._unpublished = {
+            one.account: one for one in new
+        }  # until the gone make room
         return effects + self._publish()
 
     def _writer(self, epoch: int) -> Author:
         """Numbers begin at the time, so that they are above those of before a start."""
         if not self._writers:
-            self._base = milliseconds(self._state.tick()) + 2
+            self._first_seq = milliseconds(self._state.tick()) + 2
         if epoch not in self._writers:
-            self._writers[epoch] = self._state.author.of_register(epoch, self._base)
+            self._writers[epoch] = self._state.author.for_register(
+                epoch, self._first_seq
+            )
         return self._writers[epoch]
 
 
-def _profiles_in(run: Run) -> dict[str, Profile]:
+def _profiles_in(run: Batch) -> dict[str, Profile]:
     """By account. Any member may seal any bytes: what makes no sense shows nobody."""
     profiles = {}
     for entry in run.entries():
-        if entry.kind == "user" and (told := decoded(entry.body, Profile)):
+        if entry.kind == "user" and (told := try_decode(entry.body, Profile)):
             with suppress(UsageError):
-                profiles[_checked_account(told.account)] = replace(
+                profiles[_validate_account(told.account)] = replace(
                     told,
-                    nick=told.nick and checked_nick(told.nick),
+                    nick=told.nick and validate_nick(told.nick),
                     rooms=tuple(map(room_name, told.rooms)),
-                    away=told.away and _cut(told.away),
-                    real=_cut(told.real),
+                    away=told.away and _truncate_note(told.away),
+                    real=_truncate_note(told.real),
                     modes=_modes(told.modes),
-                    reason=told.reason and _cut(told.reason),
+                    reason=told.reason and _truncate_note(told.reason),
                 )
     return profiles
 
@@ -450,7 +503,7 @@ def _modes(letters: str) -> str:
     return "".join(letter for letter in "io" if letter in letters)
 
 
-def _checked_account(name: str) -> str:
+def _validate_account(name: str) -> str:
     if not name or not name.isprintable():
         raise UsageError("an account needs a name, without control characters")
     if len(name.encode()) > MAX_ACCOUNT_BYTES:
@@ -458,14 +511,14 @@ def _checked_account(name: str) -> str:
     return name
 
 
-def _checked_note(what: str, text: str) -> str:
+def _validate_note(what: str, text: str) -> str:
     """*text* in one line. Raises UsageError when it is too long."""
     if (size := len(text.encode(errors="replace"))) > MAX_NOTE_BYTES:
         raise UsageError(f"{what}: {size} bytes are too much, {MAX_NOTE_BYTES} fit")
-    return _cut(text)
+    return _truncate_note(text)
 
 
-def _cut(text: str) -> str:
+def _truncate_note(text: str) -> str:
     """*text* in one line, of which nobody is told more than fits."""
     line = " ".join(text.replace("\0", " ").splitlines())
     return line.encode(errors="replace")[:MAX_NOTE_BYTES].decode(errors="ignore")

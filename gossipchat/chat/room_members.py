@@ -27,9 +27,9 @@ from typing import Literal, NamedTuple
 from msgspec import Struct, field, msgpack
 
 from gossipchat.chat.encryption import Envelope, RoomId
-from gossipchat.chat.messages import Bytes32, Seq, Unsigned, decoded
+from gossipchat.chat.messages import Bytes32, Seq, Unsigned, try_decode
+from gossipchat.log.batch import SIGNATURE_BYTES, Batch, is_valid_signature
 from gossipchat.log.feed import CHANGE_DOMAIN, Author
-from gossipchat.log.run import SIGNATURE_BYTES, Run, is_signed
 from gossipchat.types import AuthorKey
 
 MAX_MEMBERS = 100
@@ -38,7 +38,7 @@ TIP_BYTES = 16
 MAX_CHANGE_BYTES = 32_000
 """Less than fits an entry: a change has to fit that of whoever repeats it, too."""
 
-MAX_ENDS = 8
+MAX_REMOVALS_PER_SEAT = 8
 """Removals of one member that have a say in what is kept, the founder's first: each of
 that member's lines is held against all of them."""
 
@@ -87,7 +87,7 @@ class RoomChange(Struct, frozen=True, omit_defaults=True):
     """``invite``: the SHA-256 of the box of each, so that none can be added later."""
 
 
-def change_body(author: Author, change: RoomChange) -> bytes:
+def encode_change(author: Author, change: RoomChange) -> bytes:
     """The body of ``room-change``: a signature, then the change."""
     packed = msgpack.encode(change)
     return author.sign_change(packed) + packed
@@ -98,13 +98,13 @@ def change_id(body: bytes) -> bytes:
     return sha256(body[SIGNATURE_BYTES:]).digest()
 
 
-def read_change(body: bytes, is_checked: bool = False) -> RoomChange | None:
+def decode_change(body: bytes, is_verified: bool = False) -> RoomChange | None:
     """What *body* says; None: nothing, or its author has not signed it."""
     signature, packed = body[:SIGNATURE_BYTES], body[SIGNATURE_BYTES:]
-    change = decoded(packed, RoomChange) if len(body) <= MAX_CHANGE_BYTES else None
-    if change is None or is_checked:
+    change = try_decode(packed, RoomChange) if len(body) <= MAX_CHANGE_BYTES else None
+    if change is None or is_verified:
         return change
-    is_true = is_signed(change.author, signature, CHANGE_DOMAIN + packed)
+    is_true = is_valid_signature(change.author, signature, CHANGE_DOMAIN + packed)
     return change if is_true else None
 
 
@@ -113,7 +113,7 @@ class Seat(Struct, dict=True):
 
     id: bytes
     invitation: RoomChange
-    counts: bool = False
+    is_valid: bool = False
     ranks: list[bytes] = field(default_factory=list)
     """The ``op`` changes that hold now."""
     was_operator: bool = False
@@ -135,7 +135,7 @@ class Seat(Struct, dict=True):
 
     @property
     def is_member(self) -> bool:
-        return self.counts and not self.removals and not self.leaves
+        return self.is_valid and not self.removals and not self.leaves
 
     def spans_in(self, epoch: int) -> list[list[HeldSpan]]:
         """What each of the removals keeps of *epoch*."""
@@ -160,12 +160,16 @@ class MemberList:
     """What *changes*, all of one room and by their ids, come to."""
 
     def __init__(self, changes: Mapping[bytes, RoomChange]) -> None:
-        self._by: dict[tuple[bytes, bytes, Act], dict[bytes, RoomChange]] = {}
+        self._changes_by_actor: dict[
+            tuple[bytes, bytes, Act], dict[bytes, RoomChange]
+        ] = {}
         for id, change in sorted(changes.items(), key=lambda one: (one[1].hlc, one[0])):
-            self._by.setdefault((change.by, change.author, change.act), {})[id] = change
-        self.seats = {seat.id: seat for seat in self._invited(changes)}
+            self._changes_by_actor.setdefault(
+                (change.by, change.author, change.act), {}
+            )[id] = change
+        self.seats = {seat.id: seat for seat in self._build_seats(changes)}
         """All whose invitations lead back to the founder, be they void or over."""
-        self.spared: list[Seat] = []
+        self.not_removed: list[Seat] = []
         """Those of whom a removal does not count."""
         self._ranks: dict[bytes, tuple[Seat, list[RoomChange]]] = {}
         """Of each ``op``: whose rank it is, and what has ended it."""
@@ -174,75 +178,77 @@ class MemberList:
         self._apply_members()
         self.members = [seat for seat in self.seats.values() if seat.is_member]
         self.nodes = frozenset(seat.node for seat in self.members)
-        self.readers = len(self.seats), tuple(seat.id for seat in self.members)
+        self.key_generation = len(self.seats), tuple(seat.id for seat in self.members)
         """When this is another, keys are made anew. Who came and went meanwhile counts
         for that, too: they may have been given the last key with the older ones."""
 
-    def needed(self) -> Iterator[bytes]:
+    def required_changes(self) -> Iterator[bytes]:
         """The changes from which somebody else comes to the same members."""
         for seat in self.seats.values():
             yield seat.id
-            yield from (id for id, _ in islice(self.done_by(seat, "leave"), 1))
+            yield from (id for id, _ in islice(self.changes_by(seat, "leave"), 1))
             if seat.was_operator:
-                yield from (id for id, _ in self.done_by(seat, "op", "deop", "remove"))
+                yield from (
+                    id for id, _ in self.changes_by(seat, "op", "deop", "remove")
+                )
 
-    def done_by(self, seat: Seat, *acts: Act) -> Iterator[tuple[bytes, RoomChange]]:
+    def changes_by(self, seat: Seat, *acts: Act) -> Iterator[tuple[bytes, RoomChange]]:
         """The changes that name *seat* and are signed by its node, act by act."""
         for act in acts:
-            yield from self._by.get((seat.id, seat.node, act), {}).items()
+            yield from self._changes_by_actor.get((seat.id, seat.node, act), {}).items()
 
-    def _invited(self, changes: Mapping[bytes, RoomChange]) -> list[Seat]:
+    def _build_seats(self, changes: Mapping[bytes, RoomChange]) -> list[Seat]:
         """Each comes after who has invited it."""
         seats = [
-            Seat(id, one, counts=True, was_operator=True)
+            Seat(id, one, is_valid=True, was_operator=True)
             for id, one in sorted(changes.items())
             if one.act == "found" and one.author == one.to == one.room[:32]
         ]
         for seat in seats:  # grows while it is walked
-            seats.extend(Seat(*one) for one in self.done_by(seat, "invite"))
+            seats.extend(Seat(*one) for one in self.changes_by(seat, "invite"))
         return seats
 
     def _apply_founder(self) -> None:
         for founder in [seat for seat in self.seats.values() if seat.is_founder]:
-            for id, change in self.done_by(founder, "op", "deop", "remove"):
+            for id, change in self.changes_by(founder, "op", "deop", "remove"):
                 seat = self.seats.get(change.to)
                 if change.act == "deop" and change.to in self._ranks:
-                    _add_end(self._ranks[change.to][1], change)
+                    _add_removal(self._ranks[change.to][1], change)
                 elif change.act == "op" and seat:
-                    seat.counts = seat.was_operator = True
+                    seat.is_valid = seat.was_operator = True
                     self._ranks[id] = seat, []
                 elif change.act == "remove" and seat and not seat.is_founder:
-                    _add_end(seat.removals, change)
+                    _add_removal(seat.removals, change)
 
     def _apply_operators(self) -> None:
         for rank, (operator, ends) in self._ranks.items():
             if not ends:
                 operator.ranks.append(rank)
         for operator in [seat for seat in self.seats.values() if seat.was_operator]:
-            for id, change in self.done_by(operator, "remove"):
+            for id, change in self.changes_by(operator, "remove"):
                 seat = self.seats.get(change.to)
                 whose, ends = self._ranks.get(change.rank, (None, []))
                 if seat is None or seat.is_founder or whose is not operator:
                     continue
-                if not seat.was_operator and _is_kept(id, ends + operator.removals):
-                    _add_end(seat.removals, change)
+                if not seat.was_operator and _is_retained(id, ends + operator.removals):
+                    _add_removal(seat.removals, change)
                 else:
-                    self.spared.append(seat)
+                    self.not_removed.append(seat)
 
     def _apply_members(self) -> None:
         for seat in self.seats.values():
-            seat.leaves = [change for _, change in self.done_by(seat, "leave")]
-            if not seat.counts:
+            seat.leaves = [change for _, change in self.changes_by(seat, "leave")]
+            if not seat.is_valid:
                 host = self.seats[seat.invitation.by]
-                seat.counts = host.counts and _is_kept(seat.id, host.removals)
+                seat.is_valid = host.is_valid and _is_retained(seat.id, host.removals)
 
 
-def _add_end(ends: list[RoomChange], end: RoomChange) -> None:
-    if len(ends) < MAX_ENDS:
+def _add_removal(ends: list[RoomChange], end: RoomChange) -> None:
+    if len(ends) < MAX_REMOVALS_PER_SEAT:
         ends.append(end)
 
 
-def _is_kept(id: bytes, ends: Iterable[RoomChange]) -> bool:
+def _is_retained(id: bytes, ends: Iterable[RoomChange]) -> bool:
     return all(id in end.kept for end in ends)
 
 
@@ -274,7 +280,7 @@ def chain_of(span: HeldSpan, runs: Iterable[tuple[int, bytes, bytes]]) -> HashCh
 
 
 def is_in_spans(
-    run: Run, tip: bytes, spans: Iterable[HeldSpan], chains: Chains
+    run: Batch, tip: bytes, spans: Iterable[HeldSpan], chains: Chains
 ) -> bool | None:
     """
     Whether *run*, whose last hash is *tip*, is one of those that *spans* mean; None:

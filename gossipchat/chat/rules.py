@@ -29,23 +29,23 @@ from gossipchat.log.clock import milliseconds
 from gossipchat.types import AuthorKey, BoundedDict, EntryId, NodeName, RoomName
 
 if TYPE_CHECKING:
-    from gossipchat.chat.events import Line
+    from gossipchat.chat.events import ChatMessage
 
-KINDS = ("mode", "invite", "kick")
+RULE_KINDS = ("mode", "invite", "kick")
 """The kinds of entries that are about rules."""
 
-FLAGS = "imnst"
+FLAG_MODES = "imnst"
 """Invited users only; moderated; no messages from outside; secret; operators alone set
 the topic."""
-WITH_VALUE = "kl"
+VALUE_MODES = "kl"
 """A key (a word to enter with), and how many users fit."""
-LISTS = "beI"
+LIST_MODES = "beI"
 """Masks of who is banned, excepted from that, and as good as invited."""
 RANKS = {"o": "@", "v": "+"}
 """Operators, and who may speak in a moderated room."""
 
-MODES = (*FLAGS, *WITH_VALUE, *LISTS, *RANKS)
-OF_PRIVATE = "mtbev"
+MODES = (*FLAG_MODES, *VALUE_MODES, *LIST_MODES, *RANKS)
+PRIVATE_ROOM_MODES = "mtbev"
 """The modes that the operators of a private room can change."""
 
 MAX_MASKS = 100
@@ -57,7 +57,7 @@ MAX_REGISTERS = 4096
 _CHANGE = re.compile(r"([+-][imnst]|-[kl])(:.*)?|([+-][beIov]|\+k):.+|\+l:[0-9]+", re.S)
 """A word of a ``mode`` that has the value which it needs."""
 
-_ID_FOLLOWS = re.compile("=(?=[0-9a-f]{64}/)")
+_ID_SEPARATOR = re.compile("=(?=[0-9a-f]{64}/)")
 """What stands between a nick, which may hold the same sign, and a ``UserId``."""
 
 
@@ -70,12 +70,12 @@ class UserId(NamedTuple):
     def __str__(self) -> str:
         return f"{self.author.hex()}/{self.account}"
 
-    def word(self, nick: str) -> str:
+    def to_token(self, nick: str) -> str:
         """As an ``invite`` or a ``kick`` has it, with the *nick* that people know."""
-        return as_word(named(nick, self))
+        return escape_spaces(format_user(nick, self))
 
 
-class Person(NamedTuple):
+class RuleSubject(NamedTuple):
     """A user as rules see them."""
 
     id: UserId
@@ -122,61 +122,67 @@ class ModeChange(NamedTuple):
 
     def __str__(self) -> str:
         word = f"{'+' if self.on else '-'}{self.mode}"
-        return f"{word}:{as_word(self.value)}" if self.value else word
+        return f"{word}:{escape_spaces(self.value)}" if self.value else word
 
     @property
     def register(self) -> str:
         """What it is written to."""
         if self.mode in RANKS:
             return f"{self.mode} {_nick_and_id(self.value)[1]}"
-        is_mask = self.mode in LISTS
+        is_mask = self.mode in LIST_MODES
         return f"{self.mode} {self.value.casefold()}" if is_mask else self.mode
 
     @property
     def user(self) -> UserId | None:
         """Whose rank it changes."""
-        return addressed(as_word(self.value))[1]
+        return parse_target(escape_spaces(self.value))[1]
 
     @property
-    def shown(self) -> str:
+    def display_value(self) -> str:
         """The value as people see it."""
         return _nick_and_id(self.value)[0] if self.mode in RANKS else self.value
 
 
-def as_word(value: str) -> str:
+def escape_spaces(value: str) -> str:
     """*value* without spaces, as entries have it."""
     return value.replace("%", "%25").replace(" ", "%20")
 
 
-def _from_word(word: str) -> str:
+def _unescape_spaces(word: str) -> str:
     return word.replace("%20", " ").replace("%25", "%")
 
 
-def read_changes(text: str) -> list[ModeChange]:
+def parse_mode_entry(text: str) -> list[ModeChange]:
     """What the text of a ``mode`` says; words that make no sense are left out."""
     words = filter(_CHANGE.fullmatch, text.split(" "))
-    changes = (ModeChange(one[0] == "+", one[1], _from_word(one[3:])) for one in words)
+    changes = (
+        ModeChange(one[0] == "+", one[1], _unescape_spaces(one[3:])) for one in words
+    )
     return [one for one in changes if len(one.value) <= 4 * MAX_MASK_CHARACTERS]
 
 
-def addressed(text: str) -> tuple[str, UserId | None, str]:
+def parse_target(text: str) -> tuple[str, UserId | None, str]:
     """Nick, user and the rest of the text of an ``invite`` or a ``kick``."""
     who, _, why = text.partition(" ")
     nick, id = _nick_and_id(who)
     key, _, account = id.partition("/")
     try:
-        return nick, UserId(AuthorKey(bytes.fromhex(key)), _from_word(account)), why
+        return (
+            nick,
+            UserId(AuthorKey(bytes.fromhex(key)), _unescape_spaces(account)),
+            why,
+        )
     except ValueError:
         return nick, None, why
 
 
 def _nick_and_id(who: str) -> tuple[str, str]:
     """What ``named`` has put together; the id is empty where there is none."""
-    nick, *id = _ID_FOLLOWS.split(who, maxsplit=1)
+    nick, *id = _ID_SEPARATOR.split(who, maxsplit=1)
     return nick, id[0] if id else ""
 
 
-def named(nick: str, id: UserId) -> str:
+def format_user(nick: str, id: UserId) -> str:
     """*id* as it stands in an entry, with the nick that people know."""
     return f"{nick}={id}"
 
@@ -187,7 +193,7 @@ def named(nick: str, id: UserId) -> str:
 class Register(NamedTuple):
     """The last that was written of one rule."""
 
-    place: tuple[int, EntryId]
+    position: tuple[int, EntryId]
     """Where that stands in the one order."""
     value: str | None
     """None: it holds no more."""
@@ -216,14 +222,14 @@ class RoomRules:
     @property
     def flags(self) -> str:
         """The letters that hold, those with a value last."""
-        return "".join(mode for mode in (*FLAGS, *WITH_VALUE) if self.has(mode))
+        return "".join(mode for mode in (*FLAG_MODES, *VALUE_MODES) if self.has(mode))
 
     def masks(self, mode: str) -> list[Register]:
         """What the list *mode* holds, oldest first; what two sides of a split have
         added is all there, more is not."""
         its = (one for name, one in self._registers.items() if name[:2] == mode + " ")
         held = (one for one in its if one.value is not None)
-        return sorted(held, key=lambda one: one.place)[: 2 * MAX_MASKS]
+        return sorted(held, key=lambda one: one.position)[: 2 * MAX_MASKS]
 
     def ranks(self, id: UserId) -> str:
         """The signs of what *id* is here, the highest first: ``@``, ``+``, both."""
@@ -232,21 +238,21 @@ class RoomRules:
     def is_overruled(self, change: ModeChange, by: EntryId) -> bool:
         """Whether *change*, of the entry *by*, has lost to a later one in the order."""
         register = self._registers.get(change.register)
-        return register is not None and register.place[1] != by
+        return register is not None and register.position[1] != by
 
     def is_invited(self, id: UserId) -> bool:
         """Whether somebody has invited *id*."""
         return self.has(f"invite {id}")
 
-    def listed(self, mode: str, person: Person) -> bool:
+    def matches_list(self, mode: str, person: RuleSubject) -> bool:
         """Whether a mask of the list *mode* means *person*."""
         return any(matches(one.value or "", person.mask) for one in self.masks(mode))
 
-    def is_banned(self, person: Person) -> bool:
+    def is_banned(self, person: RuleSubject) -> bool:
         """Whether *person* is banned, and no exception is made."""
-        return self.listed("b", person) and not self.listed("e", person)
+        return self.matches_list("b", person) and not self.matches_list("e", person)
 
-    def private(
+    def for_private_room(
         self, operators: Iterable[UserId], told: Iterable[ModeChange], hlc: int
     ) -> RoomRules:
         """
@@ -257,11 +263,13 @@ class RoomRules:
         rules.created_ms = self.created_ms
         nobody = EntryId(AuthorKey(b""), 0, 0)
         held = Register((hlc, nobody), "", "?", milliseconds(hlc))
-        kept = (one for one in self._registers.items() if one[0][0] in OF_PRIVATE)
+        kept = (
+            one for one in self._registers.items() if one[0][0] in PRIVATE_ROOM_MODES
+        )
         always = [*"ins", *(f"o {id}" for id in operators)]
         rules._registers = dict(kept) | dict.fromkeys(always, held)
         for change in told:
-            if change.mode in OF_PRIVATE:
+            if change.mode in PRIVATE_ROOM_MODES:
                 value = change.value if change.on else None
                 rules.write(change.register, held._replace(value=value))
         return rules
@@ -272,25 +280,27 @@ class RoomRules:
         return [
             ModeChange(value is not None, name[0], value or "")
             for name, value in values
-            if name[0] in OF_PRIVATE and (len(name) == 1 or value)
+            if name[0] in PRIVATE_ROOM_MODES and (len(name) == 1 or value)
         ]
 
     # --- who may do what -------------------------------------------------------
 
-    def objection_to_join(self, person: Person, key: str | None, users: int) -> str:
+    def mode_blocking_join(
+        self, person: RuleSubject, key: str | None, users: int
+    ) -> str:
         """The mode that keeps *person* out, where *users* are; empty: none does."""
         if "@" in self.ranks(person.id) or self.is_invited(person.id):
             return ""
         if self.is_banned(person):
             return "b"
-        if self.has("i") and not self.listed("I", person):
+        if self.has("i") and not self.matches_list("I", person):
             return "i"
         if self.has("k") and key != self.value("k"):
             return "k"
         limit = self.value("l")
         return "l" if limit is not None and users >= int(limit) else ""
 
-    def objection_to_say(self, person: Person, is_in: bool) -> str:
+    def mode_blocking_send(self, person: RuleSubject, is_in: bool) -> str:
         """The mode by which *person* may not speak; empty: they may."""
         if self.has("n") and not is_in:
             return "n"
@@ -305,17 +315,17 @@ class RoomRules:
         if self.created_ms is None or register.wall_ms < self.created_ms:
             self.created_ms = register.wall_ms
         known = self._registers.get(name)
-        if known is None or known.place <= register.place:
+        if known is None or known.position <= register.position:
             self._registers[name] = register
 
-    def shorten(self) -> None:
+    def evict_excess(self) -> None:
         """
         Forget what was written longest ago where there is too much, invitations first:
         so all nodes remember the same, whatever came first.
         """
 
         def worth(name: str) -> tuple[bool, tuple[int, EntryId], str]:
-            return not name.startswith("invite "), self._registers[name].place, name
+            return not name.startswith("invite "), self._registers[name].position, name
 
         excess = len(self._registers) - MAX_REGISTERS
         for name in nsmallest(excess, self._registers, key=worth) if excess > 0 else ():
@@ -328,12 +338,12 @@ NO_RULES = RoomRules()
 class Rules:
     """The rules of all rooms, made from the entries that are on disk here."""
 
-    def __init__(self, most_rooms: int, known: Iterable[Line] = ()) -> None:
-        self._rooms = BoundedDict[RoomName, RoomRules](most_rooms)
+    def __init__(self, max_rooms: int, known: Iterable[ChatMessage] = ()) -> None:
+        self._rooms = BoundedDict[RoomName, RoomRules](max_rooms)
         for entry in known:
             self.add(entry)
 
-    def of(self, room: RoomName) -> RoomRules:
+    def for_room(self, room: RoomName) -> RoomRules:
         """What holds in *room*."""
         return self._rooms.get(room, NO_RULES)
 
@@ -342,19 +352,19 @@ class Rules:
         rooms = [room for room, one in self._rooms.items() if one.is_invited(user)]
         return sorted(room for room in rooms if room.startswith("#"))
 
-    def replace(self, room: RoomName, entries: Iterable[Line]) -> None:
+    def replace(self, room: RoomName, entries: Iterable[ChatMessage]) -> None:
         """*entries* are all that counts in *room*."""
         self._rooms.pop(room, None)
         for entry in entries:
             self.add(entry)
 
-    def add(self, entry: Line) -> None:
+    def add(self, entry: ChatMessage) -> None:
         """*entry* is on disk: if it is about rules, it counts from now on."""
         changes: dict[str, str | None] = {}
         if entry.kind == "mode":
-            for change in read_changes(entry.text):
+            for change in parse_mode_entry(entry.text):
                 changes[change.register] = change.value if change.on else None
-        elif entry.kind in KINDS and (id := addressed(entry.text)[1]):
+        elif entry.kind in RULE_KINDS and (id := parse_target(entry.text)[1]):
             # who was kicked needs another invitation
             changes[f"invite {id}"] = "" if entry.kind == "invite" else None
         if not changes or entry.room is None:
@@ -364,13 +374,13 @@ class Rules:
         place = entry.hlc, entry.id
         for name, value in changes.items():
             rules.write(name, Register(place, value, entry.nick, entry.wall_ms))
-        rules.shorten()
+        rules.evict_excess()
 
 
 # --- What a user asks for, as ``MODE`` of IRC has it.
 
 
-def asked_changes(text: str) -> list[ModeChange]:
+def parse_mode_command(text: str) -> list[ModeChange]:
     """
     ``+mo-b bert *!*@host`` as single changes, values still as they were typed. Raises
     UsageError with what is wrong with it.
@@ -383,7 +393,7 @@ def asked_changes(text: str) -> list[ModeChange]:
             continue
         if letter not in MODES:
             raise UsageError(f"{letter} is no mode; there are {' '.join(MODES)}")
-        needs = letter not in FLAGS and (sign == "+" or letter not in WITH_VALUE)
+        needs = letter not in FLAG_MODES and (sign == "+" or letter not in VALUE_MODES)
         if needs and not values:
             raise UsageError(f"{sign}{letter} needs a value behind it")
         value = values.pop(0) if needs or (letter == "k" and values) else ""
@@ -400,7 +410,7 @@ def full_mask(mask: str) -> str:
     return f"{nick or '*'}!{user or '*'}@{host or '*'}"
 
 
-def checked_change(change: ModeChange) -> ModeChange:
+def validate_change(change: ModeChange) -> ModeChange:
     """*change* with a whole mask, or a number. Raises UsageError for a bad value."""
     on, mode, value = change
     if mode == "l" and on:
@@ -410,4 +420,4 @@ def checked_change(change: ModeChange) -> ModeChange:
     if len(value) > MAX_MASK_CHARACTERS:
         what = "key" if mode == "k" else "mask"
         raise UsageError(f"a {what} has at most {MAX_MASK_CHARACTERS} characters")
-    return change._replace(value=full_mask(value)) if mode in LISTS else change
+    return change._replace(value=full_mask(value)) if mode in LIST_MODES else change

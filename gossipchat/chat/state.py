@@ -6,45 +6,45 @@ from typing import NamedTuple, Protocol
 
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.directory import Directory
-from gossipchat.chat.events import Effect, Line, OrderKey, StoredChat
+from gossipchat.chat.events import ChatMessage, Effect, OrderKey, StoredChat
 from gossipchat.chat.messages import AuthorIntroduction
 from gossipchat.chat.rules import Rules
 from gossipchat.effects import StartTimer
-from gossipchat.log.clock import WRITTEN_MS, HybridClock
+from gossipchat.log.batch import Batch
+from gossipchat.log.clock import MIN_PLAUSIBLE_WALL_MS, HybridClock
 from gossipchat.log.entry import MAX_AFTER
 from gossipchat.log.feed import Author, Feed
-from gossipchat.log.run import Run
 from gossipchat.types import AuthorKey, BoundedDict, EntryId, FeedId, NodeName, RoomName
 
 MAX_ROOMS = 10_000
 """Of so many the newest entries, and the rules, are remembered."""
 
-Then = Callable[..., list[Effect]]
+TimerCallback = Callable[..., list[Effect]]
 
 
 class ChatTimer(NamedTuple):
     """When it is due, *then* is called with what it is *about*."""
 
-    then: Then
-    about: tuple[Hashable, ...] = ()
+    callback: TimerCallback
+    args: tuple[Hashable, ...] = ()
 
 
-class HeldLog(Protocol):
+class LogView(Protocol):
     """What chat asks of the log, which replication keeps."""
 
     def holds(self, entry: EntryId) -> bool:
         """Whether *entry* is on disk, or on its way there."""
 
-    def reach(self, feed: FeedId) -> int:
+    def contiguous_end(self, feed: FeedId) -> int:
         """Up to which entry *feed* is held (or on its way to disk) without a gap."""
 
-    def named(self, run: Run) -> Run:
+    def with_current_feed(self, run: Batch) -> Batch:
         """*run*, on its way to disk, with the feed that it belongs to by now."""
 
     def feeds_of(self, signed: FeedId) -> Sequence[Feed]:
         """What is held of the feed *signed*, and of its branches."""
 
-    def registers_of(self, author: AuthorKey) -> Sequence[Run]:
+    def registers_of(self, author: AuthorKey) -> Sequence[Batch]:
         """The last run of each register of *author*."""
 
 
@@ -54,27 +54,36 @@ class ChatState:
     def __init__(
         self,
         author: Author,
-        opening: AuthorIntroduction,
+        introduction: AuthorIntroduction,
         config: ChatConfig,
         stored: StoredChat,
-        log: HeldLog,
+        log: LogView,
     ) -> None:
-        self.author, self.opening, self.config, self.log = author, opening, config, log
-        self.me, self.name = author.feed.author, NodeName(opening.name)
+        self.author, self.introduction, self.config, self.log = (
+            author,
+            introduction,
+            config,
+            log,
+        )
+        self.local_key, self.name = author.feed.author, NodeName(introduction.name)
         self.now, self.wall_ms = 0.0, 0
         """The ``Moment`` of the event that is being handled."""
         self.ahead_ms: int | None = None
         """As ``ClocksCompared`` has told; None: there was nobody to compare with."""
-        self.clock = HybridClock(stored.highest_hlc, stored.highest_own)
+        self.clock = HybridClock(stored.highest_hlc, stored.highest_local_hlc)
         self.timers: set[ChatTimer] = set()
         self.heads = Heads(stored.rooms)
         self.rules = Rules(MAX_ROOMS, stored.rules)
         self.directory = Directory(stored)
-        self.directory.introduce(self.me, opening, self.clock.value)
+        self.directory.record_introduction(
+            self.local_key, introduction, self.clock.value
+        )
 
-    def later(self, delay: float, then: Then, *about: Hashable) -> list[Effect]:
+    def call_later(
+        self, delay: float, callback: TimerCallback, *about: Hashable
+    ) -> list[Effect]:
         """Have *then* called in *delay* seconds, unless the same call waits already."""
-        if (timer := ChatTimer(then, about)) in self.timers or delay == inf:
+        if (timer := ChatTimer(callback, about)) in self.timers or delay == inf:
             return []
         self.timers.add(timer)
         return [StartTimer(timer, delay)]
@@ -88,13 +97,13 @@ class ChatState:
         """What our wall clock and the neighbours' say together."""
         return self.wall_ms + (self.ahead_ms or 0)
 
-    def set_clock_right(self) -> None:
+    def correct_clock(self) -> None:
         """
         Before something is said: what a wrong clock said before counts no more. With
         nobody to compare with, ours is believed unless it has lost the time altogether.
         """
-        if self.ahead_ms is not None or self.wall_ms >= WRITTEN_MS:
-            self.clock.set_right(self.reference_ms)
+        if self.ahead_ms is not None or self.wall_ms >= MIN_PLAUSIBLE_WALL_MS:
+            self.clock.correct(self.reference_ms)
 
 
 class Heads:
@@ -110,12 +119,12 @@ class Heads:
             for place in newest[room]:
                 self.add(room, place, ())
 
-    def has_newer(self, line: Line) -> bool:
+    def has_newer(self, line: ChatMessage) -> bool:
         """Whether *line* sorts before one that is known in its room."""
         heads = self._heads.get(line.room) if line.room else None
         return heads is not None and (line.hlc, *line.id) < heads[-1]
 
-    def seen_by(self, feed: FeedId, room: RoomName) -> tuple[EntryId, ...]:
+    def dependencies_for(self, feed: FeedId, room: RoomName) -> tuple[EntryId, ...]:
         """What *feed* names as `after` now; its own entries the chain names already."""
         ids = {place.id for place in self._heads.get(room, ())}
         return tuple(sorted(id for id in ids if id.feed != feed))

@@ -2,7 +2,7 @@
 The command `gossipchat`: every sub-command.
 
 To add one, add a function here and an example to examples.py. Most send the node the
-request of the same name (lines/requests.py), whose fields are their options.
+request of the same name (api/requests.py), whose fields are their options.
 """
 
 from __future__ import annotations
@@ -40,36 +40,36 @@ from gossipchat.cli.completion import (
 from gossipchat.cli.completion import members as members_known
 from gossipchat.cli.examples import EXAMPLES
 from gossipchat.cli.node import run_node
-from gossipchat.errors import NodeStopped, Refused, TooFast, UsageError
-from gossipchat.faces.socket.client import (
+from gossipchat.client.connection import (
     Client,
-    Object,
+    JsonObject,
     connect,
-    default_data,
-    error_in,
+    default_data_dir,
+    error_from_response,
 )
-from gossipchat.faces.socket.readable import (
-    chat_line,
-    event_line,
-    info_lines,
+from gossipchat.client.formatting import (
+    escape_controls,
+    format_event,
+    format_health_problems,
+    format_info,
+    format_log_record,
+    format_member_change,
+    format_message,
+    format_private_room,
+    format_query_reply,
+    format_room_member,
+    format_room_modes,
+    format_status,
+    format_tags,
+    format_user_change,
     keys_table,
-    logged_line,
-    member_change,
     members_table,
-    plain,
-    private_room_rows,
-    reader_name,
-    reply_line,
     rooms_table,
-    rules_rows,
-    status_lines,
-    tags_text,
-    user_change,
     users_table,
-    what_lacks,
-    wrapped,
+    wrap_text,
 )
-from gossipchat.types import is_blank, written_out
+from gossipchat.errors import NodeStoppedError, RateLimitError, RefusedError, UsageError
+from gossipchat.types import escape_invisible, is_blank
 
 Command = Callable[..., None]
 Parameter = Callable[[Any], Any]
@@ -77,7 +77,7 @@ Parameter = Callable[[Any], Any]
 
 KEY_BYTES = 32
 
-UNSAFE = re.compile("[\x7f-\x9f\ud800-\udfff\u2028\u2029]")
+UNSAFE_JSON_CHARACTERS = re.compile("[\x7f-\x9f\ud800-\udfff\u2028\u2029]")
 """What JSON may hold as it is, and a terminal or a line reader would stumble over."""
 
 
@@ -102,7 +102,7 @@ def gossipchat(context: click.Context) -> None:
 def _data(context: object, parameter: object, value: str | None) -> Path:
     if value == "":  # as from a variable that is not set
         raise click.BadParameter("it is empty, and wants a directory")
-    data = default_data() if value is None else os.path.expanduser(value)
+    data = default_data_dir() if value is None else os.path.expanduser(value)
     return Path(data).absolute()
 
 
@@ -113,7 +113,7 @@ def _proper(context: object, parameter: object, value: Any) -> str | None:
     return text and text.encode("utf-8", "surrogateescape").decode("utf-8", "replace")
 
 
-DATA_HELP = f"The node's data directory.  [default: {default_data()}]"
+DATA_HELP = f"The node's data directory.  [default: {default_data_dir()}]"
 JSON_HELP = "One JSON object a line."
 DATA = click.option(
     "--data",
@@ -147,7 +147,7 @@ class Session(Struct, frozen=True):
     client: Client
     as_json: bool
 
-    def show(self, item: Object, text: str | None) -> None:
+    def show(self, item: JsonObject, text: str | None) -> None:
         """Print *item* for scripts or *text* for people, who are spared None."""
         if self.as_json:
             put_json(item)
@@ -157,8 +157,8 @@ class Session(Struct, frozen=True):
     def lines(
         self,
         do: str,
-        line: Callable[[Object], str | None],
-        fits: Callable[[Object], bool] = bool,
+        line: Callable[[JsonObject], str | None],
+        fits: Callable[[JsonObject], bool] = bool,
         **given: object,
     ) -> None:
         """
@@ -172,17 +172,17 @@ class Session(Struct, frozen=True):
                     if do == "tail":
                         given["since"] = item["n"]
                 return
-            except NodeStopped as problem:
+            except NodeStoppedError as problem:
                 if not given.get("follow"):
                     raise
-                print(f"gossipchat: {plain(str(problem))}", file=sys.stderr)
+                print(f"gossipchat: {escape_controls(str(problem))}", file=sys.stderr)
                 self.client.wait_for_node()
 
     def table(
         self,
         do: str,
-        table: Callable[[list[Object]], list[str]],
-        fits: Callable[[Object], bool] = bool,
+        table: Callable[[list[JsonObject]], list[str]],
+        fits: Callable[[JsonObject], bool] = bool,
     ) -> None:
         """Print all that the request *do* brings, if it *fits*, as one *table*."""
         items = list(filter(fits, self.client.stream(do)))
@@ -199,7 +199,7 @@ def asking(
         @functools.wraps(function)
         def run(data: Path, as_json: bool, **given: Any) -> None:
             with connect(data) as client:
-                client.output = sys.stdout.fileno()
+                client.output_fd = sys.stdout.fileno()
                 function(Session(client, as_json), **given)
 
         command: Command = run
@@ -219,20 +219,20 @@ def put(text: str) -> None:
 def put_wrapped(text: str) -> None:
     """Print *text* for people, in rows that a terminal has no need to break."""
     if sys.stdout.isatty():
-        text = wrapped(text, shutil.get_terminal_size().columns)
+        text = wrap_text(text, shutil.get_terminal_size().columns)
     put(text)
 
 
-def put_json(item: Object) -> None:
+def put_json(item: JsonObject) -> None:
     """Print *item* as one line."""
     put(json_line(item))
 
 
-def json_line(item: Object) -> str:
+def json_line(item: JsonObject) -> str:
     """*item* in characters that standard output has, and no reader stumbles over."""
     ascii_only = (sys.stdout.encoding or "").lower().replace("-", "") != "utf8"
     line = json.dumps(item, ensure_ascii=ascii_only)
-    return UNSAFE.sub(lambda found: f"\\u{ord(found[0]):04x}", line)
+    return UNSAFE_JSON_CHARACTERS.sub(lambda found: f"\\u{ord(found[0]):04x}", line)
 
 
 # --- Talking.
@@ -248,7 +248,7 @@ def say(session: Session, text: str, token: str | None, **given: str | None) -> 
     the node takes it.
     """
     if text != "-":
-        put_json(session.client.ask("say", text=text, token=token, **given))
+        put_json(session.client.request("say", text=text, token=token, **given))
     elif token is not None:
         raise click.UsageError("--token is for one text, and - may bring many")
     else:
@@ -260,7 +260,7 @@ def speaking(name: str, help: str, *parameters: Parameter) -> None:
 
     @asking(name, *parameters, NICK, TOKEN, help=help)
     def speak(session: Session, **given: str | None) -> None:
-        put_json(session.client.ask(name, **given))
+        put_json(session.client.request(name, **given))
 
 
 speaking("me", 'Say in ROOM what you do: "* alice waves".', ROOM, TEXT)
@@ -299,26 +299,28 @@ def room(session: Session, nicks: tuple[str, ...], again: bool, **given: Any) ->
     if nicks and not again:
         raise click.UsageError("NICKs go with --again; invite-to invites them")
     if again and not nicks:
-        members = session.client.ask("room", room=given["room"]).get("members", [])
-        names = " ".join(shlex.quote(reader_name(one)) for one in members)
+        members = session.client.request("room", room=given["room"]).get("members", [])
+        names = " ".join(shlex.quote(format_room_member(one)) for one in members)
         raise click.UsageError(f"--again needs those who come along, of: {names}")
-    answer = session.client.ask("room", again=nicks if again else None, **given)
-    name = shlex.quote(plain(answer["room"]))
+    answer = session.client.request("room", again=nicks if again else None, **given)
+    name = shlex.quote(escape_controls(answer["room"]))
     commands = {
         "join": f"gossipchat room {name} --join",
         "leave": "--leave",
         "invite": f"gossipchat invite-to {name}",
         "kick": f"gossipchat kick {name}",
     }
-    rows = [f"{plain(answer['room'])} can be read on every node"]
+    rows = [f"{escape_controls(answer['room'])} can be read on every node"]
     if "members" in answer:
-        rows = private_room_rows(answer, commands)
+        rows = format_private_room(answer, commands)
     if answer["topic"]:
-        rows.append(f"topic: {plain(answer['topic'])}")
+        rows.append(f"topic: {escape_controls(answer['topic'])}")
     if given["private"]:
         rows.append(f"to let somebody in: {commands['invite']} NICK")
     if again:
-        rows.append(f"you have left {plain(given['room'])}; the new room is {name}")
+        rows.append(
+            f"you have left {escape_controls(given['room'])}; the new room is {name}"
+        )
     session.show(answer, "\n".join(rows))
 
 
@@ -331,8 +333,8 @@ def room(session: Session, nicks: tuple[str, ...], again: bool, **given: Any) ->
 )
 def mode(session: Session, room: str, modes: str, nick: str | None) -> None:
     """Letters and their values are joined to what IRC has behind MODE."""
-    answer = session.client.ask("mode", room=room, text=modes or None, nick=nick)
-    session.show(answer, "\n".join(rules_rows(answer)))
+    answer = session.client.request("mode", room=room, text=modes or None, nick=nick)
+    session.show(answer, "\n".join(format_room_modes(answer)))
 
 
 WHO = click.argument("who", metavar="NICK", callback=_proper, shell_complete=nicks)
@@ -348,7 +350,7 @@ WHO = click.argument("who", metavar="NICK", callback=_proper, shell_complete=nic
 )
 def kick(session: Session, **given: str | None) -> None:
     """Only operators may."""
-    put_json(session.client.ask("kick", **given))
+    put_json(session.client.request("kick", **given))
 
 
 @asking(
@@ -365,7 +367,7 @@ def kick(session: Session, **given: str | None) -> None:
 )
 def invite_to(session: Session, **given: str | None) -> None:
     """Where +i holds, only operators may."""
-    put_json(session.client.ask("invite_to", **given))
+    put_json(session.client.request("invite_to", **given))
 
 
 # --- Reading.
@@ -381,9 +383,9 @@ def invite_to(session: Session, **given: str | None) -> None:
 )
 def tail(session: Session, room: str | None, **given: Any) -> None:
     """The last 20 lines (of ROOM), in order of arrival."""
-    line = functools.partial(chat_line, room=room is None)
+    line = functools.partial(format_message, show_room=room is None)
     if given["follow"] and given["since"] is None:
-        given["since"] = session.client.newest()
+        given["since"] = session.client.latest_message_number()
     session.lines("tail", line, room=room, **given)
 
 
@@ -399,7 +401,7 @@ def history(session: Session, **given: Any) -> None:
 
     In the one order that all nodes show, oldest first.
     """
-    session.lines("history", chat_line, shown=not session.as_json, **given)
+    session.lines("history", format_message, shown=not session.as_json, **given)
 
 
 @asking(
@@ -415,7 +417,7 @@ def history(session: Session, **given: Any) -> None:
 )
 def search(session: Session, room: str | None, **given: Any) -> None:
     """The newest lines that hold all WORDS, oldest first."""
-    line = functools.partial(chat_line, room=room is None)
+    line = functools.partial(format_message, show_room=room is None)
     session.lines("search", line, room=room, shown=not session.as_json, **given)
 
 
@@ -436,26 +438,26 @@ def mute(session: Session, room: str) -> None:
 
     They are hidden from your terminal, and kept as ever.
     """
-    show_muted(session, session.client.ask("mute", room=room))
+    show_muted(session, session.client.request("mute", room=room))
 
 
 @asking("unmute", PLACE)
 def unmute(session: Session, room: str) -> None:
     """See ROOM or @NICK again."""
-    show_muted(session, session.client.ask("unmute", room=room))
+    show_muted(session, session.client.request("unmute", room=room))
 
 
-def show_muted(session: Session, answer: Object) -> None:
+def show_muted(session: Session, answer: JsonObject) -> None:
     """Print all that is muted now."""
-    muted = ", ".join(map(plain, answer["muted"]))
+    muted = ", ".join(map(escape_controls, answer["muted"]))
     session.show(answer, f"muted: {muted or 'nobody, nothing'}")
 
 
 @asking("nick", click.argument("nick"))
 def nick(session: Session, nick: str) -> None:
     """Be called NICK from now on."""
-    answer = session.client.ask("nick", nick=nick)
-    session.show(answer, f"you are {plain(answer['nick'])} now")
+    answer = session.client.request("nick", nick=nick)
+    session.show(answer, f"you are {escape_controls(answer['nick'])} now")
 
 
 @gossipchat.command("account")
@@ -481,7 +483,7 @@ def account(operation: str, name: str | None, data: Path, as_json: bool) -> None
     if as_json:
         put_json({"accounts": names})
     else:
-        put(f"accounts: {', '.join(map(plain, names)) or 'none'}")
+        put(f"accounts: {', '.join(map(escape_controls, names)) or 'none'}")
 
 
 def _password() -> str:
@@ -495,7 +497,7 @@ def _password() -> str:
 def users(session: Session, follow: bool) -> None:
     """Who is logged in, and where."""
     if follow:
-        session.lines("users", user_change, follow=True)
+        session.lines("users", format_user_change, follow=True)
     else:
         session.table("users", users_table)
 
@@ -503,10 +505,10 @@ def users(session: Session, follow: bool) -> None:
 @asking("receipt", ID)
 def receipt(session: Session, target: str) -> None:
     """Who has the message ID on disk, as they say themselves."""
-    answer = session.client.ask("receipt", target=target)
+    answer = session.client.request("receipt", target=target)
     have, of, members = answer["have"], answer["of"], answer["members"]
     some = f" (of {members} members only these are counted)" if members > of else ""
-    names = ", ".join(map(written_out, have))
+    names = ", ".join(map(escape_invisible, have))
     session.show(answer, f"{len(have)}/{of}{some}: {names}".rstrip(": "))
 
 
@@ -530,7 +532,7 @@ def members(session: Session, follow: bool, **given: Any) -> None:
     """Who is in the cluster, and how they are."""
     fits = _member_filter(**given)
     if follow:
-        session.lines("members", member_change, fits, follow=True)
+        session.lines("members", format_member_change, fits, follow=True)
     else:
         session.table("members", members_table, fits)
 
@@ -541,7 +543,7 @@ SERFS_WORD = {"dead": "failed"}
 
 def _member_filter(
     status: str | None, tags: tuple[str, ...], name: str | None
-) -> Callable[[Object], bool]:
+) -> Callable[[JsonObject], bool]:
     """Whether a member is asked for: each expression fits a whole value, as Serf's."""
     wanted = {
         key: _expression("--tag", value)
@@ -550,7 +552,7 @@ def _member_filter(
     of_status = _expression("--status", ".*" if status is None else status)
     of_name = _expression("--name", ".*" if name is None else name)
 
-    def fits(member: Object) -> bool:
+    def fits(member: JsonObject) -> bool:
         how = member["status"]
         return (
             any(map(of_status.fullmatch, (how, SERFS_WORD.get(how, how))))
@@ -577,21 +579,21 @@ def _expression(option: str, text: str) -> re.Pattern[str]:
 )
 def status(session: Session, check: bool) -> None:
     """How the node is doing; fails while none is up."""
-    answer = session.client.ask("status")
+    answer = session.client.request("status")
     if not check:
-        session.show(answer, "\n".join(status_lines(answer)))
+        session.show(answer, "\n".join(format_status(answer)))
     elif answer["whole"]:
         session.show(answer, f"whole: {answer['members']['alive']} alive")
     else:
         session.show(answer, None)
-        raise Refused(f"not whole: {what_lacks(answer)}")
+        raise RefusedError(f"not whole: {format_health_problems(answer)}")
 
 
 @asking("info")
 def info(session: Session) -> None:
     """How the node is set up: handlers, tags, clocks, queues."""
-    answer = session.client.ask("info")
-    session.show(answer, "\n".join(info_lines(answer)))
+    answer = session.client.request("info")
+    session.show(answer, "\n".join(format_info(answer)))
 
 
 @asking(
@@ -606,13 +608,13 @@ def info(session: Session) -> None:
 )
 def monitor(session: Session, level: str) -> None:
     """The node's log: its last lines, then those that come."""
-    session.lines("monitor", logged_line, level=level, follow=True)
+    session.lines("monitor", format_log_record, level=level, follow=True)
 
 
 @asking("join", click.argument("seeds", metavar="HOST:PORT", nargs=-1, required=True))
 def join(session: Session, seeds: tuple[str, ...]) -> None:
     """Join the cluster of who lives at HOST:PORT, once."""
-    answer = session.client.ask("join_cluster", seeds=list(seeds))
+    answer = session.client.request("join_cluster", seeds=list(seeds))
     session.show(answer, f"joined: {answer['joined']} answered")
 
 
@@ -622,30 +624,30 @@ def leave(session: Session) -> None:
 
     Gracefully: returns when the others know; then the node ends.
     """
-    session.client.ask("leave")
+    session.client.request("leave")
     if not session.as_json:
-        put(f"{plain(session.client.hello['name'])} has left")
+        put(f"{escape_controls(session.client.hello['name'])} has left")
 
 
 @asking("forget", MEMBER)
 def forget(session: Session, name: str) -> None:
     """Forget the dead member NAME, on all nodes."""
-    session.client.ask("forget", name=name)
+    session.client.request("forget", name=name)
     if not session.as_json:
-        put(f"{plain(name)} is forgotten")
+        put(f"{escape_controls(name)} is forgotten")
 
 
 @asking("event", NAME, PAYLOAD)
 def event(session: Session, name: str, payload: str | None) -> None:
     """Send all members the event NAME, with PAYLOAD."""
-    sent = session.client.ask("event", name=name, payload=_packed(payload))
-    session.show(sent, f"event {plain(name)} is on its way")
+    sent = session.client.request("event", name=name, payload=_packed(payload))
+    session.show(sent, f"event {escape_controls(name)} is on its way")
 
 
 @asking("events", FOLLOW)
 def events(session: Session, follow: bool) -> None:
     """The user events that came lately."""
-    session.lines("events", event_line, follow=follow)
+    session.lines("events", format_event, follow=follow)
 
 
 @asking(
@@ -683,9 +685,9 @@ def query(
     """
     count = {True: 0, False: 0}
 
-    def line(reply: Object) -> str:
+    def line(reply: JsonObject) -> str:
         count[reply["ack"]] += 1
-        return reply_line(reply)
+        return format_query_reply(reply)
 
     given["tags"] = _pairs(tags, "--tag needs KEY=REGEX")
     session.lines("query", line, payload=_packed(payload), **given)
@@ -695,7 +697,7 @@ def query(
 
 TOLD_UNDER_THE_OLD = (
     "gossipchat: whoever has the old key can read the new one now; if the old one was"
-    " stolen, copy a new key ring to each machine instead (docs/operations.md)"
+    " stolen, copy a new key ring to each machine instead (docs/how-to/deploy.md)"
 )
 
 
@@ -713,25 +715,25 @@ def keys(session: Session, operation: str, key: str | None) -> None:
     the first line of standard input, so that no other user sees it among the processes.
 
     No cure for a stolen key: KEY travels under the old one, which the thief has.
-    Copy a new key ring to each machine instead (docs/operations.md).
+    Copy a new key ring to each machine instead (docs/how-to/deploy.md).
     """
     if (key is None) != (operation == "list"):
         wants = "takes no KEY" if operation == "list" else "needs a KEY"
         raise click.UsageError(f"`keys {operation}` {wants}")
     if key == "-":
         key = sys.stdin.readline()
-    outcome = session.client.ask("keys", operation=operation, key=key)
+    outcome = session.client.request("keys", operation=operation, key=key)
     session.show(outcome, "\n".join(keys_table(outcome)))
     if operation == "install":
         print(TOLD_UNDER_THE_OLD, file=sys.stderr)
     silent = outcome["members"] - outcome["answered"]
     problems = [
-        f"{written_out(one)}: {what}" for one, what in outcome["problems"].items()
+        f"{escape_invisible(one)}: {what}" for one, what in outcome["problems"].items()
     ]
     if silent > 0:
         problems.append(f"{silent} of {outcome['members']} members did not answer")
     if problems and operation != "list":
-        raise Refused(
+        raise RefusedError(
             f"keys {operation} is not done everywhere: {'; '.join(problems)};"
             " see `gossipchat keys list`, and repeat it"
         )
@@ -749,8 +751,8 @@ def tags(session: Session, action: str, tags: tuple[str, ...]) -> None:
     """
     remove = action == "remove"
     change = list(tags) if remove else _pairs(tags, "`tags set` needs KEY=VALUE")
-    answer = session.client.ask("tags", **{action: change})
-    session.show(answer, plain(tags_text(answer["tags"])) or "no tags")
+    answer = session.client.request("tags", **{action: change})
+    session.show(answer, escape_controls(format_tags(answer["tags"])) or "no tags")
 
 
 @asking("reachability")
@@ -759,12 +761,14 @@ def reachability(session: Session) -> None:
 
     Fails when one that should be alive does not.
     """
-    found = session.client.ask("reachability")
-    acked, silent = (list(map(written_out, found[how])) for how in ("acked", "silent"))
+    found = session.client.request("reachability")
+    acked, silent = (
+        list(map(escape_invisible, found[how])) for how in ("acked", "silent")
+    )
     lines = [f"{name} has acked" for name in acked]
     session.show(found, "\n".join([*lines, *(f"{name} has not" for name in silent)]))
     if silent:
-        raise Refused(
+        raise RefusedError(
             f"{len(silent)} of {len(acked) + len(silent)} living members did not ack:"
             f" {', '.join(silent)}; see whether UDP to them is let through, both ways"
         )
@@ -777,8 +781,8 @@ def reachability(session: Session) -> None:
 )
 def rtt(session: Session, a: str, b: str | None) -> None:
     """The round trip from A to B (or this node), by coordinates."""
-    answer = session.client.ask("rtt", a=a, b=b)
-    ends = f"{plain(answer['from'])} to {plain(answer['to'])}"
+    answer = session.client.request("rtt", a=a, b=b)
+    ends = f"{escape_controls(answer['from'])} to {escape_controls(answer['to'])}"
     session.show(answer, f"{ends}: {answer['ms']:.3f} ms")
 
 
@@ -835,7 +839,7 @@ def chat(data: Path, plain: bool, options: tuple[str, ...]) -> None:
     """
     # Python drops an exception that comes while an import cleans up
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
-    from gossipchat.terminal.main import chat_on
+    from gossipchat.tui.main import chat_on
 
     signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
     chat_on(data, options, plain)
@@ -856,7 +860,7 @@ def web(data: Path, link: bool, options: tuple[str, ...]) -> None:
     with the NODE OPTIONS (`gossipchat node --help`), and stays. --link is for people
     whom the node can't recognize: in a container, or another user of the machine.
     """
-    from gossipchat.cli.page import show_page
+    from gossipchat.cli.web import show_page
 
     for line in show_page(data, options, link):
         put(line)
@@ -944,12 +948,12 @@ def keygen(data: Path, as_json: bool, write: bool) -> None:
         with os.fdopen(os.open(path, flags, 0o600), "w", encoding="ascii") as file:
             file.write(json.dumps([key]) + "\n")
     except FileExistsError:
-        raise Refused(
+        raise RefusedError(
             f"{path} is there already, and without it you are locked out of its"
             " cluster; move it away first if you mean it"
         ) from None
     except OSError as problem:
-        raise Refused(f"can't write {path}: {problem.strerror}") from None
+        raise RefusedError(f"can't write {path}: {problem.strerror}") from None
     if as_json:
         put_json({"keyring": str(path)})
     else:
@@ -1007,13 +1011,13 @@ def say_lines(client: Client, source: int, fields: dict[str, Any]) -> None:
         texts = [text for _, text in itertools.islice(waiting, at_once)]
         at_once = min(2 * at_once, MAX_UNANSWERED)
         asked = [client.send("say", text=one, chain=chain, **fields) for one in texts]
-        for message in client.answers(asked):
+        for message in client.wait_for_responses(asked):
             if "error" not in message:
                 put_json(message["ok"])
                 waiting.popleft()
                 continue
-            problem = error_in(message)
-            if not isinstance(problem, TooFast):
+            problem = error_from_response(message)
+            if not isinstance(problem, RateLimitError):
                 line, _ = waiting[0]
                 raise type(problem)(f"line {line} was not said: {problem}")
             time.sleep(problem.retry_after)
@@ -1028,7 +1032,7 @@ def _input_lines(client: Client, source: int) -> Iterator[list[tuple[int, str]]]
     while piece:
         ready, _, _ = select.select([client.fileno(), source], [], [])
         if client.fileno() in ready:
-            client.received()
+            client.receive()
             continue
         piece = os.read(source, PIECE_BYTES)
         *whole, rest = (rest + piece).split(b"\n") if piece else (rest, b"")
@@ -1038,4 +1042,4 @@ def _input_lines(client: Client, source: int) -> Iterator[list[tuple[int, str]]]
             yield lines
         count += len(whole)
         if len(rest) > MAX_LINE_BYTES:
-            raise Refused(f"line {count + 1} is too long to be said")
+            raise RefusedError(f"line {count + 1} is too long to be said")

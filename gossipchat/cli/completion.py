@@ -20,12 +20,12 @@ from click.shell_completion import (
     shell_complete,
 )
 
+from gossipchat.client.connection import Client, connect, default_data_dir
 from gossipchat.errors import GossipChatError
-from gossipchat.faces.socket.client import Client, connect, default_data
-from gossipchat.types import written_out
+from gossipchat.types import escape_invisible
 
 PROGRAM = "gossipchat"
-ASKED = "_GOSSIPCHAT_COMPLETE"
+COMPLETION_ENV_VAR = "_GOSSIPCHAT_COMPLETE"
 """In the environment when the shell wants to know how a command goes on."""
 
 SHELLS = ("bash", "zsh", "fish")
@@ -79,13 +79,15 @@ def script(shell: str) -> str:
     made_for = get_completion_class(shell)
     if made_for is None:
         raise click.UsageError(f"{shell} is not known")
-    return made_for(click.Command(PROGRAM), {}, PROGRAM, ASKED).source()
+    return made_for(click.Command(PROGRAM), {}, PROGRAM, COMPLETION_ENV_VAR).source()
 
 
 def answer_shell(group: click.Group) -> int | None:
     """If a shell asks how a command of *group* goes on: the exit status after that."""
-    asked = os.environ.get(ASKED)
-    return shell_complete(group, {}, PROGRAM, ASKED, asked) if asked else None
+    asked = os.environ.get(COMPLETION_ENV_VAR)
+    return (
+        shell_complete(group, {}, PROGRAM, COMPLETION_ENV_VAR, asked) if asked else None
+    )
 
 
 def from_node(names: Callable[[Client], Iterator[str]]) -> Completer:
@@ -94,7 +96,7 @@ def from_node(names: Callable[[Client], Iterator[str]]) -> Completer:
     def complete(
         context: click.Context, parameter: click.Parameter, begun: str
     ) -> list[CompletionItem]:
-        data = context.params.get("data") or default_data()
+        data = context.params.get("data") or default_data_dir()
         begun = begun.removeprefix("#").casefold()
         try:
             with connect(data) as client:
@@ -104,7 +106,7 @@ def from_node(names: Callable[[Client], Iterator[str]]) -> Completer:
         return [
             CompletionItem(name)
             for name in found
-            if name.casefold().startswith(begun) and written_out(name) == name
+            if name.casefold().startswith(begun) and escape_invisible(name) == name
         ]
 
     return complete

@@ -9,28 +9,30 @@ from pathlib import Path
 
 import click
 
-from gossipchat.errors import NodeStopped, NoNode, Refused
-from gossipchat.faces.socket.client import Client, Object, connect
-from gossipchat.faces.socket.readable import plain
-from gossipchat.terminal.main import OwnNode, chat_on
+from gossipchat.client.connection import Client, JsonObject, connect
+from gossipchat.client.formatting import escape_controls
+from gossipchat.errors import NodeNotRunningError, NodeStoppedError, RefusedError
+from gossipchat.tui.main import OwnNode, chat_on
 
 
-def invite(client: Client, yes: bool) -> Object:
+def invite(client: Client, yes: bool) -> JsonObject:
     """
     The answer with the line. Where the node must be opened to the network first, the
     user is asked, unless they said *yes*. Raises GossipChatError with a sentence.
     """
     try:
-        return client.ask("invite")
-    except Refused as why:
+        return client.request("invite")
+    except RefusedError as why:
         if not yes:
             if not sys.stdin.isatty():
-                raise Refused(f"{why} `gossipchat invite --yes` does that") from None
-            click.echo(plain(str(why)), err=True)
+                raise RefusedError(
+                    f"{why} `gossipchat invite --yes` does that"
+                ) from None
+            click.echo(escape_controls(str(why)), err=True)
             click.confirm("Shall it do so now?", default=True, abort=True, err=True)
-    client.ask("invite", open=True)
+    client.request("invite", open=True)
     wait_for_restart(client)
-    return client.ask("invite")
+    return client.request("invite")
 
 
 def accept(data: Path, options: Sequence[str], line: str, plainly: bool) -> None:
@@ -40,17 +42,17 @@ def accept(data: Path, options: Sequence[str], line: str, plainly: bool) -> None
     """
     try:
         client = connect(data)
-    except NoNode:
+    except NodeNotRunningError:
         client = OwnNode(data, options).wait_until_up()
     with client:
-        client.ask("accept", line=line)
+        client.request("accept", line=line)
         wait_for_restart(client)
     chat_on(data, (), plainly)
 
 
 def wait_for_restart(client: Client) -> None:
     """Until the node has ended, and is up again."""
-    with suppress(NodeStopped):
+    with suppress(NodeStoppedError):
         for _ in client.stream("status", follow=True):
             pass
     client.wait_for_node()

@@ -52,7 +52,7 @@ def run(words: Sequence[str]) -> int:
     """The exit status of the command *words*; errors are one line on stderr."""
     with _uninterrupted():
         from gossipchat.cli.node import run_node
-        from gossipchat.errors import GossipChatError, Refused, UsageError
+        from gossipchat.errors import GossipChatError, RefusedError, UsageError
 
     for stream in (sys.stdout, sys.stderr):  # what their encoding lacks ends nothing
         if reconfigure := getattr(stream, "reconfigure", None):
@@ -64,7 +64,11 @@ def run(words: Sequence[str]) -> int:
     except GossipChatError as problem:
         _complain(f"gossipchat: {problem}")
         asked_wrongly = isinstance(problem, UsageError)
-        return WRONG_USAGE if asked_wrongly and not isinstance(problem, Refused) else 1
+        return (
+            WRONG_USAGE
+            if asked_wrongly and not isinstance(problem, RefusedError)
+            else 1
+        )
     return DONE
 
 
@@ -92,9 +96,9 @@ def _run_command(words: Sequence[str]) -> int:
 
 
 def _complain(line: str) -> None:
-    from gossipchat.faces.socket.readable import plain
+    from gossipchat.client.formatting import escape_controls
 
-    print(plain(line), file=sys.stderr)
+    print(escape_controls(line), file=sys.stderr)
 
 
 @contextmanager

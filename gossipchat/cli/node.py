@@ -3,7 +3,7 @@
 
 Imports are nine tenths of a node's start, and most of its memory. So this command does
 without click and twistd, and puts off what libraries import and a node hardly ever
-uses. ``bench/start.py`` says what each import costs.
+uses. ``bench/startup.py`` says what each import costs.
 """
 
 import gc
@@ -16,7 +16,7 @@ from importlib.util import find_spec
 from types import ModuleType
 from typing import Any
 
-from gossipchat.errors import Refused, UsageError
+from gossipchat.errors import RefusedError, UsageError
 
 LAZY = {
     "calendar": (),
@@ -46,14 +46,14 @@ def run_node(words: Sequence[str]) -> None:
         from twisted.python import usage
         from twisted.python.components import Componentized
 
-        plugin = import_module("gossipchat.options")  # by its name, as twistd does
+        plugin = import_module("gossipchat.tap")  # by its name, as twistd does
 
     options = plugin.Options()
     try:
         options.parseOptions(words)
     except usage.UsageError as mistake:
-        if isinstance(mistake, Refused):  # what was typed is right
-            raise Refused(str(mistake)) from None
+        if isinstance(mistake, RefusedError):  # what was typed is right
+            raise RefusedError(str(mistake)) from None
         raise UsageError(f"{mistake}; see `gossipchat node --help`") from None
     service = plugin.makeService(options)
     reactor = import_module("twisted.internet.reactor")

@@ -15,9 +15,9 @@ from typing import Any
 
 from msgspec import Struct
 
+from gossipchat.client.connection import Client, JsonObject, connect
 from gossipchat.demo.nodes import DemoCluster, DemoNode, ProcessState
-from gossipchat.errors import NodeStopped, Refused
-from gossipchat.faces.socket.client import Client, Object, connect
+from gossipchat.errors import NodeStoppedError, RefusedError
 
 ROOM = "lobby"
 MAX_LINES = 100
@@ -40,7 +40,7 @@ class View:
         self.client = client
         self.members: dict[str, str] = {}
         """Each member's status."""
-        self.lines: list[Object] = []
+        self.lines: list[JsonObject] = []
         """What it has in the room, in the one order."""
         self.is_current = False
         """Nothing has come that ``lines`` lacks."""
@@ -48,20 +48,20 @@ class View:
         """When each of them came here, by its id, on the monotonic clock."""
         self._members = client.send("members", follow=True)
         self._tail = client.send("tail", room=ROOM, since=0, follow=True)
-        self._page: list[Object] = []
+        self._page: list[JsonObject] = []
         self._history: int | None = None
         self._ask_for_lines()
 
-    def is_fresh(self, line: Object) -> bool:
+    def is_fresh(self, line: JsonObject) -> bool:
         """Whether *line* has just come."""
         return self._came[line["id"]] > time.monotonic() - FRESH_FOR
 
     def read(self) -> None:
-        """Take in what has arrived. Raises NodeStopped, or what it refuses."""
-        for message in self.client.received():
+        """Take in what has arrived. Raises NodeStoppedError, or what it refuses."""
+        for message in self.client.receive():
             number, item = message.get("id"), message.get("item")
             if "error" in message:
-                raise Refused(message["error"]["text"])
+                raise RefusedError(message["error"]["text"])
             if number == self._members and item:
                 self.members[item["name"]] = item["status"]
             elif number == self._tail:
@@ -203,7 +203,7 @@ class Experiment:
     def say(self, node: DemoNode, text: str) -> None:
         """Have its user say *text*; nothing when it can't."""
         if node.runs and (view := self.views.get(node.name)):
-            with suppress(NodeStopped):  # the next look finds that it has ended
+            with suppress(NodeStoppedError):  # the next look finds that it has ended
                 view.client.send("say", room=ROOM, text=text)
                 self.tell(text, speaker=node.name)
 
@@ -296,10 +296,10 @@ class Experiment:
                     self._connect(node)
         ready = {number for number, _ in self._poll.poll(within)}
         for name, view in list(self.views.items()):
-            if view.client.fileno() in ready or view.client.unread:
+            if view.client.fileno() in ready or view.client.has_buffered_responses:
                 try:
                     view.read()
-                except NodeStopped:
+                except NodeStoppedError:
                     self._leave_view(name)
         while self.expected and self.expected[0].is_true():
             took = time.monotonic() - self._acted
@@ -309,7 +309,7 @@ class Experiment:
         try:
             client = connect(node.data)
             view = View(client)
-        except Refused:
+        except RefusedError:
             return  # it has ended meanwhile, or stands still
         self._poll.register(client, select.EPOLLIN)
         self.views[node.name] = view
@@ -324,7 +324,7 @@ class Experiment:
         self._started.discard(node.name)
         self._leave_view(node.name)
         if not node.is_up:
-            raise Refused(f"{node.name} did not start: {node.last_words()}")
+            raise RefusedError(f"{node.name} did not start: {node.last_words()}")
         self._act(f"{node.name} has ended", ("the others know", self.all_know))
 
 

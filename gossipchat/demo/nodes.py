@@ -20,7 +20,7 @@ from enum import Enum
 from pathlib import Path
 from random import SystemRandom
 
-from gossipchat.errors import Refused
+from gossipchat.errors import RefusedError
 
 NAMES = ("anna", "bert", "clara", "dora", "emil", "fritz", "gerd", "hanna", "ida")
 FEWEST, MOST = 3, len(NAMES)
@@ -142,7 +142,7 @@ class DemoCluster:
             said = self._helper.stdout
             made = said.readline().rstrip("\n") if said else ""
             if not made:
-                raise Refused("no folder can be made: choose one with --keep DIR")
+                raise RefusedError("no folder can be made: choose one with --keep DIR")
             self.home = Path(made)
         else:
             self.home = empty_folder(keep)
@@ -197,9 +197,9 @@ def empty_folder(path: Path) -> Path:
     try:
         path.mkdir(mode=0o700, parents=True, exist_ok=True)
         if any(path.iterdir()):
-            raise Refused(f"{path} is not empty: choose another with --keep DIR")
+            raise RefusedError(f"{path} is not empty: choose another with --keep DIR")
     except OSError as problem:
-        raise Refused(
+        raise RefusedError(
             f"can't use {path}: {problem.strerror}; choose another with --keep DIR"
         ) from None
     return path
@@ -218,4 +218,4 @@ def free_port() -> int:
             except OSError:
                 continue
             return port
-    raise Refused(f"no port is free from {FIRST_PORT} on")
+    raise RefusedError(f"no port is free from {FIRST_PORT} on")

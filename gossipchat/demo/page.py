@@ -19,10 +19,10 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import Any
 
+from gossipchat.client.formatting import escape_controls
 from gossipchat.demo.experiment import Comment, Experiment, in_words
 from gossipchat.demo.nodes import DemoNode
 from gossipchat.demo.picture import STATES
-from gossipchat.faces.socket.readable import plain
 
 MAX_LINES = 12
 MAX_COMMENTS = 4
@@ -96,7 +96,7 @@ def _known_by(experiment: Experiment, node: DemoNode) -> dict[str, Any]:
         (other.name, view.members.get(other.name, "")) for other in experiment.nodes
     ]
     lines = [
-        (plain(f"{line['nick']}: {line['text']}"), view.is_fresh(line))
+        (escape_controls(f"{line['nick']}: {line['text']}"), view.is_fresh(line))
         for line in view.lines[-MAX_LINES:]
     ]
     return {"state": "up", "sees": sees, "lines": lines}

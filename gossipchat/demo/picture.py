@@ -12,9 +12,9 @@ from itertools import groupby, pairwise
 
 import urwid
 
+from gossipchat.client.formatting import escape_controls
 from gossipchat.demo.experiment import Comment, Experiment, in_words
 from gossipchat.demo.nodes import DemoNode, ProcessState
-from gossipchat.faces.socket.readable import plain
 
 Run = tuple[str, str]
 """A style of ``STYLES``, and the text that has it."""
@@ -156,7 +156,7 @@ def _lines_of(experiment: Experiment, some: Sequence[DemoNode], wide: int) -> li
 
 def _broken(text: str, wide: int) -> list[str]:
     """*text* in rows. All but the first are indented: they begin no other line."""
-    text = plain(text).translate(DISPUTED)
+    text = escape_controls(text).translate(DISPUTED)
     rows = urwid.Text(text).render((wide,)).decoded_text
     if len(rows) == 1:
         return list(rows)

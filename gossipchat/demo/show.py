@@ -9,11 +9,11 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 
+from gossipchat.client.connection import JsonObject
+from gossipchat.client.formatting import format_message
 from gossipchat.demo.experiment import Expected, Experiment, View, listed
 from gossipchat.demo.nodes import DemoNode
 from gossipchat.errors import GossipChatError
-from gossipchat.faces.socket.client import Object
-from gossipchat.faces.socket.readable import chat_line
 
 LATEST = 60.0
 """Seconds until what is expected counts as broken. Five are enough on a machine that
@@ -107,7 +107,7 @@ def ids_on(experiment: Experiment, node: DemoNode) -> set[str]:
 
 def lines_since(
     experiment: Experiment, node: DemoNode, before: set[str]
-) -> list[Object]:
+) -> list[JsonObject]:
     """What *node* has now and had not *before*."""
     lines = view_of(experiment, node).lines
     return [line for line in lines if line["id"] not in before]
@@ -120,9 +120,9 @@ def view_of(experiment: Experiment, node: DemoNode) -> View:
     raise Broken(f"{node.name} has ended, and nobody here has ended it")
 
 
-def printed(lines: list[Object]) -> list[str]:
+def printed(lines: list[JsonObject]) -> list[str]:
     """*lines* as `gossipchat history` prints them."""
-    return [chat_line(line) or "" for line in lines]
+    return [format_message(line) or "" for line in lines]
 
 
 class RunningShow:

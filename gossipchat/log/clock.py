@@ -9,15 +9,15 @@ from gossipchat.log.entry import MAX_WALL_MS
 
 COUNTER_BITS = 16
 
-AHEAD_MS = 24 * 3600 * 1000
+MAX_FUTURE_MS = 24 * 3600 * 1000
 """What is dated further ahead than this is not shown yet."""
 
-SKEW_MS = 3600 * 1000
+SKEW_MARGIN_MS = 3600 * 1000
 """What is dated ahead by less than so much below that moves no clock. Else whoever
 says something there would have all others date their words there, too, and nodes
 whose clocks are seconds behind would show these seconds late."""
 
-WRITTEN_MS = 1_767_225_600_000
+MIN_PLAUSIBLE_WALL_MS = 1_767_225_600_000
 """2026: no clock that shows less can be right, for this program was not written."""
 
 
@@ -30,15 +30,15 @@ class HybridClock:
     cannot be driven to its end.
     """
 
-    def __init__(self, value: int = 0, own: int = 0) -> None:
+    def __init__(self, value: int = 0, local: int = 0) -> None:
         """*value*: the highest on disk; *own*: of own entries, where that differs."""
         self.value = 0
-        self.read = 0
+        self.highest_seen = 0
         """The highest that others' entries, or the disk, have told."""
         self.witness(value)
-        self._set = own
+        self._set = local
         """What our own wall clock has set the time to."""
-        self.value = max(self.value, own)
+        self.value = max(self.value, local)
 
     def tick(self, wall_ms: int) -> int:
         """The time of the next own entry: strictly increasing, at least *wall_ms*."""
@@ -48,30 +48,30 @@ class HybridClock:
             self.value = self._set = wall
         return self.value
 
-    def set_right(self, wall_ms: int) -> None:
+    def correct(self, wall_ms: int) -> None:
         """
         It is *wall_ms* now: if our wall clock alone has led to a time more than a day
         ahead of that, and of all that was read, it was wrong, and nobody would show
         what we say from there on. So that counts no more.
         """
-        latest_ms = max(wall_ms, milliseconds(self.read)) + AHEAD_MS
+        latest_ms = max(wall_ms, milliseconds(self.highest_seen)) + MAX_FUTURE_MS
         if milliseconds(self._set) > latest_ms:
-            self.value, self._set = self.read, 0
+            self.value, self._set = self.highest_seen, 0
 
     def witness(self, hlc: int) -> None:
         """An entry of time *hlc* was read: the next own one comes after it."""
         if hlc >> COUNTER_BITS <= MAX_WALL_MS:
-            self.read = max(self.read, hlc)
+            self.highest_seen = max(self.highest_seen, hlc)
             self.value = max(self.value, hlc)
 
-    def take_back(self, before: int) -> None:
+    def roll_back(self, before: int) -> None:
         """
         Nothing written since the time was *before* has left this node: undo that.
 
         What was read since stays. Else a wall clock that was wrong for a moment
         would make all that others say look old.
         """
-        self.value = max(before, self.read)
+        self.value = max(before, self.highest_seen)
         self._set = min(self._set, self.value)
 
 

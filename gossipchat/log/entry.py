@@ -2,7 +2,7 @@
 Entries: what an author says, in the one encoding that everybody hashes.
 
 The canonical encoding (the *content*) is a msgpack array
-``[1, hlc, wall_ms, after, kind, body]``; docs/wire.md gives it byte by byte.
+``[1, hlc, wall_ms, after, kind, body]``; docs/reference/wire-format.md gives it byte by byte.
 Only these very bytes are ever hashed, stored and sent: what decodes but would
 encode otherwise is refused, so one entry has one hash.
 """

@@ -24,13 +24,13 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec import Struct
 
+from gossipchat.log.batch import Batch, sign_batch
 from gossipchat.log.entry import GENESIS, Entry
-from gossipchat.log.ranges import NONE, Ranges
-from gossipchat.log.run import Run, seal_run
+from gossipchat.log.ranges import NO_RANGES, Ranges
 from gossipchat.types import AuthorKey, FeedId
 
 MAX_SEGMENTS = 8
-NEWEST_FIRST = 64
+NEWEST_FIRST_ENTRIES = 64
 """Newest entries of each feed that are fetched before all older ones."""
 
 MAX_BRANCHES = 8
@@ -58,7 +58,7 @@ class Segment(Struct, frozen=True, order=True):
     """The hash of entry *last*."""
 
     @classmethod
-    def of(cls, run: Run) -> Segment:
+    def of(cls, run: Batch) -> Segment:
         return cls(run.first, run.last, run.prev, run.tip)
 
 
@@ -85,15 +85,15 @@ class Feed:
         """Nothing at or below it is wanted any more; 0: everything is."""
         self.segments: tuple[Segment, ...] = ()
         """Ascending, never touching."""
-        self.damaged: Sequence[Segment] = ()
+        self.corrupt: Sequence[Segment] = ()
         """Runs in them that have rotted on disk. Their lines were shown, so they keep
         their place: no run of another branch may take it."""
-        self.ranges = NONE
+        self.ranges = NO_RANGES
         """The numbers in them, without the damaged: what others can be sent."""
         if segments:
             self._keep(*segments)
 
-    def contradicts(self, run: Run | Segment) -> bool:
+    def contradicts(self, run: Batch | Segment) -> bool:
         """
         Whether *run*, which begins in a gap, proves a fork: it lies next to a segment
         without chaining to it, or reaches into one (no entry is sealed in two runs).
@@ -121,12 +121,12 @@ class Feed:
             return held.tip
         return None if seq else GENESIS
 
-    def add(self, *new: Segment, damaged: Iterable[Segment] = ()) -> None:
+    def add(self, *new: Segment, corrupt: Iterable[Segment] = ()) -> None:
         """Hold *new*, which chain where they touch; note runs that are *damaged*."""
-        self.damaged = (*self.damaged, *damaged)
+        self.corrupt = (*self.corrupt, *corrupt)
         self._keep(*self.segments, *new)
 
-    def lose(self, part: Segment) -> None:
+    def remove(self, part: Segment) -> None:
         """Hold *part* no more, if all of it is held."""
         if (whole := self.segment_at(part.first)) and part.last <= whole.last:
             below = Segment(whole.first, part.first - 1, whole.prev, part.prev)
@@ -139,14 +139,14 @@ class Feed:
             return range(0)
         rest = Segment(first, whole.last, prev, whole.tip)
         numbers = range(first, whole.last + 1)
-        to.add(rest, damaged=[one for one in self.damaged if one.first in numbers])
-        self.lose(rest)
+        to.add(rest, corrupt=[one for one in self.corrupt if one.first in numbers])
+        self.remove(rest)
         return numbers
 
     def raise_floor(self, floor: int, tip: bytes) -> None:
         """Hold nothing up to *floor*, whose hash is *tip*, and want none of it."""
         self.floor = max(self.floor, floor)
-        self.lose(Segment(floor, floor, b"", tip))
+        self.remove(Segment(floor, floor, b"", tip))
         self._keep(*[one for one in self.segments if one.first > floor])
 
     def _keep(self, *segments: Segment) -> None:
@@ -158,9 +158,9 @@ class Feed:
                 kept.append(one)
         self.segments = tuple(kept)
         self.ranges = Ranges([(one.first, one.last) for one in kept])
-        if self.damaged:
-            self.damaged = sorted(one for one in self.damaged if self.holds(one.first))
-            gaps = Ranges([(one.first, one.last) for one in self.damaged])
+        if self.corrupt:
+            self.corrupt = sorted(one for one in self.corrupt if self.holds(one.first))
+            gaps = Ranges([(one.first, one.last) for one in self.corrupt])
             self.ranges = self.ranges.minus(gaps)
 
 
@@ -179,20 +179,20 @@ class Author:
         self.tip = GENESIS
         """The hash of the last entry composed."""
 
-    def compose(self, entries: Sequence[Entry]) -> Run:
+    def compose(self, entries: Sequence[Entry]) -> Batch:
         """
         The next *entries* as a sealed run; the tip moves behind them.
 
         Raises UsageError, and moves nothing, when an entry is out of bounds or they
-        are none or more than a run holds (``MAX_RUN_ENTRIES``, ``MAX_RUN_BYTES``).
+        are none or more than a run holds (``MAX_BATCH_ENTRIES``, ``MAX_BATCH_BYTES``).
         """
         contents = [entry.encode() for entry in entries]
-        run = seal_run(self._key, self.feed, self.next_seq, self.tip, contents)
+        run = sign_batch(self._key, self.feed, self.next_seq, self.tip, contents)
         self.tip = run.tip
         self.next_seq = run.last + 1
         return run
 
-    def of_register(self, epoch: int, first: int) -> Author:
+    def for_register(self, epoch: int, first: int) -> Author:
         """Who writes our register *epoch* from entry *first* on, which is above 1."""
         writer = Author(self._key, epoch)
         writer.next_seq = first
@@ -208,7 +208,7 @@ class Author:
         scalar = sha512(self._key.private_bytes_raw()).digest()[:32]
         return X25519PrivateKey.from_private_bytes(scalar)
 
-    def begin_anew(self, other_tip: bytes) -> None:
+    def start_new_epoch(self, other_tip: bytes) -> None:
         """
         Somebody else writes this very feed (to the hash *other_tip*): leave it.
 
@@ -221,7 +221,7 @@ class Author:
         self.next_seq = 1
         self.tip = GENESIS
 
-    def take_back(self, run: Run) -> None:
+    def roll_back(self, run: Batch) -> None:
         """
         *run* could not be written and has not left this node: go back to before it.
 

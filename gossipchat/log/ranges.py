@@ -45,7 +45,7 @@ class Ranges(tuple[tuple[int, int], ...]):
                 left.append((low, high))
         return Ranges(left)
 
-    def common(self, other: Ranges) -> Ranges:
+    def intersection(self, other: Ranges) -> Ranges:
         """What is in both."""
         return self.minus(self.minus(other))
 
@@ -53,7 +53,7 @@ class Ranges(tuple[tuple[int, int], ...]):
         cut = [(max(low, first), min(high, last)) for low, high in self]
         return Ranges([(low, high) for low, high in cut if low <= high])
 
-    def first_numbers(self, most: int) -> Ranges:
+    def take(self, most: int) -> Ranges:
         """The lowest *most* numbers of it."""
         for low, high in self:
             if most <= high - low:
@@ -62,9 +62,9 @@ class Ranges(tuple[tuple[int, int], ...]):
         return self
 
 
-NONE = Ranges()
+NO_RANGES = Ranges()
 
 
 def span(first: int, last: int) -> Ranges:
     """*first* to *last*."""
-    return Ranges([(first, last)]) if first <= last else NONE
+    return Ranges([(first, last)]) if first <= last else NO_RANGES

@@ -11,7 +11,7 @@ from math import ceil, log10
 from typing import NamedTuple
 
 from gossipchat.membership.config import MembershipConfig
-from gossipchat.membership.events import Queued
+from gossipchat.membership.events import BroadcastQueued
 from gossipchat.membership.members import Members
 from gossipchat.types import NodeName
 from gossipchat.wire.memberlist import Alive, Dead, Suspect, decode, encode
@@ -35,7 +35,7 @@ class Broadcast(NamedTuple):
     about: NodeName | None
 
 
-class Queue:
+class BroadcastQueue:
     """
     Messages by how often they were sent; those sent least go first.
 
@@ -79,7 +79,7 @@ class Queue:
         """Whether a message about that member has still to be sent."""
         return about in self._by_name
 
-    def take(self, room: int, most: int, quota: int) -> list[bytes]:
+    def take(self, room: int, max_messages: int, max_transmits: int) -> list[bytes]:
         """
         At most *most* messages that cost at most *room* bytes, lengths included.
 
@@ -87,7 +87,7 @@ class Queue:
         """
         chosen: list[Broadcast] = []
         spot = 0
-        while len(chosen) < most and spot < len(self._waiting):
+        while len(chosen) < max_messages and spot < len(self._waiting):
             item = self._waiting[spot]
             if LENGTH_BYTES + len(item.body) <= room:
                 room -= LENGTH_BYTES + len(item.body)
@@ -96,7 +96,7 @@ class Queue:
             else:  # skip all that were sent as often and are too long
                 spot = bisect_left(self._waiting, (item.sends, LENGTH_BYTES - room))
         for item in chosen:
-            if item.sends + 1 < quota:
+            if item.sends + 1 < max_transmits:
                 self._add(Broadcast(item.sends + 1, *item[1:]))
         return [item.body for item in chosen]
 
@@ -125,10 +125,10 @@ class Broadcasts:
         self._budget = budget
         self.longest = self._room([b""])
         """Bytes of the longest message that one packet takes."""
-        self.claims = Queue(max(MAX_QUEUE, config.max_members))
-        self.intents = Queue(MAX_QUEUE)
-        self.queries = Queue(MAX_QUEUE)
-        self.events = Queue(MAX_QUEUE)
+        self.claims = BroadcastQueue(max(MAX_QUEUE, config.max_members))
+        self.intents = BroadcastQueue(MAX_QUEUE)
+        self.queries = BroadcastQueue(MAX_QUEUE)
+        self.events = BroadcastQueue(MAX_QUEUE)
         self.claimed = 0
         """How many claims were ever told here: one for each change of a member."""
         self._in_order = (self.claims, self.intents, self.queries, self.events)
@@ -144,20 +144,22 @@ class Broadcasts:
         """Whether one packet takes all *parts*."""
         return self._room(parts) >= 0
 
-    def claim(self, claim: Alive | Suspect | Dead, urgent: bool = False) -> Queued:
+    def claim(
+        self, claim: Alive | Suspect | Dead, urgent: bool = False
+    ) -> BroadcastQueued:
         """Tell *claim* instead of older ones of its member; at once, if *urgent*."""
         self.claimed += 1
         self.put(self.claims, encode(claim), claim.node)
-        return Queued(claim.node, urgent)
+        return BroadcastQueued(claim.node, urgent)
 
     def put(
-        self, queue: Queue, body: bytes, about: NodeName | None = None
-    ) -> list[Queued]:
+        self, queue: BroadcastQueue, body: bytes, about: NodeName | None = None
+    ) -> list[BroadcastQueued]:
         """Tell *body* by *queue*, unless no packet could ever take it."""
         if not self.fits(body):
             return []
         queue.put(body, about)
-        return [Queued()]
+        return [BroadcastQueued()]
 
     def fill(self, *first: bytes) -> tuple[bytes, ...]:
         """The parts of one packet: *first*, and as much of the queues as still fits."""

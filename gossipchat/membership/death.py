@@ -5,14 +5,14 @@ In SWIM a member that misses a probe is suspected (``probe``), whoever's timer r
 first declares it dead, and all believe that. Serf's agents are treated so. The death of
 a member with an identity is checked instead, which is both faster and surer:
 
-1. **The quorum** (``QuorumCheck``). The member whose probe failed and a few chosen ones
+1. **The quorum** (``Verification``). The member whose probe failed and a few chosen ones
    ping the suspect for ``quorum_window``: directly, indirectly and over TCP. There is
    no majority vote. Any one of them finds the suspect dead if it stays silent, other
    members do answer, and a second member suspects it (``_is_dead``).
    All others run SWIM's timer; at its end they make the same check (``_timed_out``).
 2. **The death check** (``DeathCheck``). A node that finds or hears that the suspect is
    dead pings it a moment longer: the silence may have been a cut that has just ended.
-3. **The proof** (``ProcessCheck``) skips both. Where a process has ended, its machine
+3. **The proof** (``CrashCheck``) skips both. Where a process has ended, its machine
    refuses connections; when several members see that, it is dead at once.
 
 Each of the three is a ``Check``: pings to one member, of which one answer saves it.
@@ -24,14 +24,14 @@ from itertools import pairwise
 from gossipchat.effects import Count, SendOverLinks
 from gossipchat.membership import probe
 from gossipchat.membership.events import Effect
-from gossipchat.membership.members import MemberRecord, place_of
+from gossipchat.membership.members import MemberRecord, ring_position
 from gossipchat.membership.probe import ON_TIME, ping_suspect
 from gossipchat.membership.state import (
     Check,
+    CrashCheck,
     DeathCheck,
     MembershipState,
-    ProcessCheck,
-    QuorumCheck,
+    Verification,
     after,
     on_ack,
 )
@@ -53,9 +53,9 @@ def suspected(
         return effects
     check = state.quorum_checks.get(entry.name)
     if check and _suspect_of(state, check) and not check.undecided:
-        if len(check.suspected_by) < MOST_HEARD:
+        if len(check.suspected_by) < MAX_ACCUSERS:
             check.suspected_by[suspicion.by] = None
-    elif suspicion.by == state.us.name or state.us in _quorum_of(state, entry):
+    elif suspicion.by == state.local.name or state.local in _quorum_of(state, entry):
         effects += _begin_quorum_check(state, entry, now)
     return effects
 
@@ -116,14 +116,14 @@ def restart_checks(state: MembershipState, now: float) -> list[Effect]:
 def check_answered(state: MembershipState, check: Check) -> list[Effect]:
     """The member has answered: directly, through a helper or over TCP."""
     check.answered = True
-    return _no_proof(state, check) if isinstance(check, ProcessCheck) else []
+    return _no_proof(state, check) if isinstance(check, CrashCheck) else []
 
 
 def tcp_failed(state: MembershipState, check: Check, refused: bool) -> list[Effect]:
     """The TCP ping of *check* got no ack; *refused*: nothing listens there."""
-    if isinstance(check, QuorumCheck):
+    if isinstance(check, Verification):
         check.silent_by_tcp = True
-    if not isinstance(check, ProcessCheck):
+    if not isinstance(check, CrashCheck):
         return []
     check.refused = refused
     return _ask_others(state, check) if refused else _no_proof(state, check)
@@ -147,7 +147,7 @@ MUST_REACH = 2
 """Other members that must have answered us: else we may be cut off ourselves."""
 HELPERS = 2
 """Members that ping the suspect for us, at each try but the first."""
-MOST_HEARD = 64
+MAX_ACCUSERS = 64
 """Of those who suspect the same member so many are kept: anyone may make up names."""
 
 
@@ -157,7 +157,7 @@ def _has_quorum(state: MembershipState, suspect: MemberRecord) -> bool:
 
 def _quorum_of(state: MembershipState, suspect: MemberRecord) -> list[MemberRecord]:
     """Each suspicion has other members that check it, and all find the same ones."""
-    place = place_of(f"{suspect.name} {suspect.incarnation}")
+    place = ring_position(f"{suspect.name} {suspect.incarnation}")
     return state.members.in_charge_of(place, state.config.quorum_size, but=suspect)
 
 
@@ -169,11 +169,11 @@ def _begin_quorum_check(
     if sum(not one.undecided for one in checks.values()) >= state.config.max_quorums:
         return [Count("quorum.full")]
     by = dict(entry.suspicion.suspected_by if entry.suspicion else {})
-    checks[entry.name] = QuorumCheck.of(entry, now, overdue=overdue, suspected_by=by)
+    checks[entry.name] = Verification.of(entry, now, overdue=overdue, suspected_by=by)
     return [Count("quorum.checks"), *_ping_all(state, checks[entry.name], entry, now)]
 
 
-def _decide(state: MembershipState, check: QuorumCheck, now: float) -> list[Effect]:
+def _decide(state: MembershipState, check: Verification, now: float) -> list[Effect]:
     """
     Try until the suspect is found dead, for two windows at most. Undecided after that,
     ping it once a period until it refutes: nobody else may tell it to.
@@ -197,7 +197,7 @@ def _decide(state: MembershipState, check: QuorumCheck, now: float) -> list[Effe
     return []
 
 
-def _is_dead(state: MembershipState, check: QuorumCheck) -> bool:
+def _is_dead(state: MembershipState, check: Verification) -> bool:
     """
     The suspect is dead when it has answered neither pings, nor helpers, nor TCP, while
     other members have answered us; and when another member suspects it, too, or its
@@ -208,12 +208,12 @@ def _is_dead(state: MembershipState, check: QuorumCheck) -> bool:
         return False
     others = state.members.choose_alive(MUST_REACH)
     connected = len(check.reached) >= len(others) and not check.undecided
-    confirmed = any(name != state.us.name for name in check.suspected_by)
+    confirmed = any(name != state.local.name for name in check.suspected_by)
     return not others or (connected and (confirmed or check.overdue))
 
 
 def _ping_all(
-    state: MembershipState, check: QuorumCheck, entry: MemberRecord, now: float
+    state: MembershipState, check: Verification, entry: MemberRecord, now: float
 ) -> list[Effect]:
     """
     Ping the suspect: from the second try on over TCP and through ever other helpers,
@@ -233,15 +233,15 @@ def _ping_all(
         check.helpers.update(one.name for one in new)
         effects += probe.ping_through(state, check, new)
     if check.pings == TRIES + 1:
-        check.suspected_by[state.us.name] = None
+        check.suspected_by[state.local.name] = None
         effects += apply_suspect(state, state.suspicion_of(entry), now)
-    if state.us.name in check.suspected_by:
+    if state.local.name in check.suspected_by:
         effects += _tell_quorum(state, check, entry, now)
     return effects
 
 
 def _tell_quorum(
-    state: MembershipState, check: QuorumCheck, entry: MemberRecord, now: float
+    state: MembershipState, check: Verification, entry: MemberRecord, now: float
 ) -> list[Effect]:
     """
     Ping the others of the quorum with our suspicion until each has acked. That also
@@ -260,7 +260,7 @@ def _tell_quorum(
             state.cut_off = True
     checking = [one for one in members.named(check.suspected_by) if one.key]
     checking += _quorum_of(state, entry)
-    others = {one.name: one for one in checking if one is not state.us}
+    others = {one.name: one for one in checking if one is not state.local}
     if len(others.keys() | check.reached) < MUST_REACH:
         others |= {one.name: one for one in members.choose_alive(MUST_REACH)}
     suspicion = () if state.cut_off else (state.suspicion_of(entry),)
@@ -273,7 +273,7 @@ def _tell_quorum(
 
 
 def _reached(
-    state: MembershipState, check: QuorumCheck, name: NodeName, told: bool, now: float
+    state: MembershipState, check: Verification, name: NodeName, told: bool, now: float
 ) -> list[Effect]:
     state.cut_off = False
     check.reached.add(name)
@@ -299,9 +299,9 @@ def ping_old_suspect(state: MembershipState, now: float) -> list[Effect]:
 
 DISTRUST_FOR = 30.0
 """For so many seconds after a member's return its word on deaths is not believed."""
-MOST_ASKED = 20
+MAX_ACCUSED_PINGS = 20
 """Members that are pinged in one second because others say that they are dead."""
-MOST_DEATH_CHECKS = 64
+MAX_DEATH_CHECKS = 64
 """Deaths that are looked into at a time; more are believed at once."""
 SHORTEST_TRIP = 0.005
 """Seconds that a ping gets however near its member is: timers are no more exact."""
@@ -313,8 +313,8 @@ def hear_dead(state: MembershipState, claim: Dead, now: float) -> list[Effect]:
     believe it after our own death check. Goodbyes and Serf agents get no such check.
     """
     entry, config = state.members.get(claim.node), state.config
-    believed = claim.by in (claim.node, state.us.name) or not config.check_deaths
-    if believed or entry is None or entry is state.us or not entry.lives:
+    believed = claim.by in (claim.node, state.local.name) or not config.check_deaths
+    if believed or entry is None or entry is state.local or not entry.is_live:
         return apply_dead(state, claim, now)
     if claim.incarnation < entry.incarnation:
         return []
@@ -323,14 +323,14 @@ def hear_dead(state: MembershipState, claim: Dead, now: float) -> list[Effect]:
         effects += ping_accused(state, entry, claim.incarnation, now)
         teller = state.members.get(claim.by)
         just_back = state.healing.returned.within(claim.by, DISTRUST_FOR, now)
-        if teller and (just_back or not teller.lives):  # it was cut off itself
+        if teller and (just_back or not teller.is_live):  # it was cut off itself
             return [Count("dropped.told-by-dead"), *effects]
         suspicion = Suspect(claim.incarnation, claim.node, claim.by)
         effects += apply_suspect(state, suspicion, now)
     check = state.death_checks.get(entry.name)
     if check is not None and check.incarnation >= claim.incarnation:
         return effects
-    full = check is None and len(state.death_checks) >= MOST_DEATH_CHECKS
+    full = check is None and len(state.death_checks) >= MAX_DEATH_CHECKS
     if entry.key is None or full or entry.is_leap(claim.incarnation):
         return effects + apply_dead(state, claim, now)
     if config.tell_deaths_at_once:
@@ -347,11 +347,11 @@ def ping_accused(
     if is_over or not state.lately.allows(("asked", entry.name), 1.0, now):
         return []
     state.accused_pinged = [at for at in state.accused_pinged if now - at < 1.0]
-    if len(state.accused_pinged) >= MOST_ASKED:
+    if len(state.accused_pinged) >= MAX_ACCUSED_PINGS:
         return []
     state.accused_pinged.append(now)
     state.members.probe_soon(entry.name)
-    suspicion = Suspect(incarnation, entry.name, state.us.name)
+    suspicion = Suspect(incarnation, entry.name, state.local.name)
     return [entry.packet(state.ping(entry.name), suspicion)]
 
 
@@ -421,12 +421,12 @@ def process_may_be_gone(
     check = state.process_checks.get(entry.name)
     if check is None or check.nonce:
         return effects
-    check.nonce = state.chance.randbytes(NONCE_BYTES)
+    check.nonce = state.rng.randbytes(NONCE_BYTES)
     return _ask_others(state, check) if check.refused else effects
 
 
 def _can_be_checked(state: MembershipState, entry: MemberRecord) -> bool:
-    return entry.key is not None and entry is not state.us and entry.lives
+    return entry.key is not None and entry is not state.local and entry.is_live
 
 
 def _begin_process_check(
@@ -436,12 +436,12 @@ def _begin_process_check(
         return []
     if len(state.process_checks) >= MOST_PROCESS_CHECKS:
         return [Count("proof.full")]
-    check = state.process_checks[entry.name] = ProcessCheck.of(entry, now)
+    check = state.process_checks[entry.name] = CrashCheck.of(entry, now)
     pinged = _find_gone(state, check, now)
     return [Count("proof.tests"), *pinged, probe.ping_by_tcp(state, check, OTHERS_TAKE)]
 
 
-def _find_gone(state: MembershipState, check: ProcessCheck, now: float) -> list[Effect]:
+def _find_gone(state: MembershipState, check: CrashCheck, now: float) -> list[Effect]:
     """Ping twice. If no ack comes and we were refused, we have found it gone."""
     if state.process_checks.get(check.name) is not check:
         return []
@@ -456,14 +456,14 @@ def _find_gone(state: MembershipState, check: ProcessCheck, now: float) -> list[
     return [*answers, *_conclude(state, check, len(check.asked), now), waited]
 
 
-def _end_wait(state: MembershipState, check: ProcessCheck, now: float) -> list[Effect]:
+def _end_wait(state: MembershipState, check: CrashCheck, now: float) -> list[Effect]:
     """Not all whom we asked have answered in time: ``NEEDED`` will do."""
     if state.process_checks.get(check.name) is not check:
         return []
     return _conclude(state, check, NEEDED, now) or _no_proof(state, check)
 
 
-def _ask_others(state: MembershipState, check: ProcessCheck) -> list[Effect]:
+def _ask_others(state: MembershipState, check: CrashCheck) -> list[Effect]:
     """Our connection was refused. Who only checks for another asks nobody."""
     if not check.nonce or state.process_checks.get(check.name) is not check:
         return []
@@ -514,21 +514,21 @@ def hear_verified(
 
 
 def _conclude(
-    state: MembershipState, check: ProcessCheck, needed: int, now: float
+    state: MembershipState, check: CrashCheck, needed: int, now: float
 ) -> list[Effect]:
     """It is dead, if we and *needed* others, one at least, have found it gone."""
     if not check.gone or sum(check.asked.values()) < max(1, needed):
         return []
     del state.process_checks[check.name]
     entry, checked = state.members.get(check.name), (check.address, check.incarnation)
-    if not (entry and entry.lives and (entry.address, entry.incarnation) == checked):
+    if not (entry and entry.is_live and (entry.address, entry.incarnation) == checked):
         return []
     claim = state.death_of(entry)
     told = SendOverLinks(Claims((encode(claim),)))
     return [Count("proof.dead"), *apply_dead(state, claim, now, proven=True), told]
 
 
-def _no_proof(state: MembershipState, check: ProcessCheck) -> list[Effect]:
+def _no_proof(state: MembershipState, check: CrashCheck) -> list[Effect]:
     """End *check*. If the member was silent, it is probed soon."""
     if state.process_checks.get(check.name) is not check:
         return []
@@ -546,9 +546,9 @@ def hear_proven(
     unless we have a link to the member ourselves: that would have ended.
     """
     entry = state.members.get(claim.node)
-    if entry is not None and entry.key in state.links and entry.lives:
+    if entry is not None and entry.key in state.links and entry.is_live:
         return ping_accused(state, entry, claim.incarnation, now)
     effects = apply_dead(state, claim, now, proven=True)
     if effects and entry and entry.ended and entry.incarnation == claim.incarnation:
-        effects.append(SendOverLinks(Claims((encode(claim),)), but=peer))
+        effects.append(SendOverLinks(Claims((encode(claim),)), exclude=peer))
     return effects

@@ -5,7 +5,7 @@ A member's UDP is blocked, or it seals with a key that we don't have; others don
 our address; nobody else is alive.
 """
 
-from gossipchat.effects import Notify, Warned, WarningOver
+from gossipchat.effects import Notify, WarningCleared, WarningRaised
 from gossipchat.membership.events import Effect
 from gossipchat.membership.members import SerfStatus
 from gossipchat.membership.state import MembershipState
@@ -24,20 +24,20 @@ MOST_TOLD = 256
 def answered_by_tcp_only(state: MembershipState, name: NodeName) -> list[Effect]:
     """*name* got our ping over TCP; over UDP, neither we nor a helper reach it."""
     entry, rounds = state.members.get(name), state.symptoms.tcp_only
-    if not (entry and entry.serf_status is state.us.serf_status is SerfStatus.ALIVE):
+    if not (entry and entry.serf_status is state.local.serf_status is SerfStatus.ALIVE):
         return []  # who leaves closes its ports one after the other
     rounds.put(name, rounds.get(name, 0) + 1)
     what = (
         "answers over TCP but not over UDP: a firewall, a NAT or a proxy between us"
         " drops its datagrams"
     )
-    return [Notify(Warned(name, what, "udp"))] if rounds[name] == SIGNS else []
+    return [Notify(WarningRaised(name, what, "udp"))] if rounds[name] == SIGNS else []
 
 
 def answered_by_udp(state: MembershipState, name: NodeName) -> list[Effect]:
     """An ack of *name* came."""
     was_told = state.symptoms.tcp_only.pop(name, 0) >= SIGNS
-    return [Notify(WarningOver(name, "udp"))] if was_told else []
+    return [Notify(WarningCleared(name, "udp"))] if was_told else []
 
 
 def unreadable(state: MembershipState, source: Address, now: float) -> list[Effect]:
@@ -62,7 +62,7 @@ def unreadable(state: MembershipState, source: Address, now: float) -> list[Effe
         " us has missed a change of keys (compare `gossipchat keys list`, and the key"
         " ring files)"
     )
-    return [Notify(Warned(member.name, what, "key"))]
+    return [Notify(WarningRaised(member.name, what, "key"))]
 
 
 def readable(state: MembershipState, source: Address) -> list[Effect]:
@@ -70,7 +70,7 @@ def readable(state: MembershipState, source: Address) -> list[Effect]:
     if source not in state.symptoms.other_key:
         return []
     state.symptoms.unreadable.pop(source.host, None)
-    return [Notify(WarningOver(state.symptoms.other_key.pop(source), "key"))]
+    return [Notify(WarningCleared(state.symptoms.other_key.pop(source), "key"))]
 
 
 def held_dead(state: MembershipState, now: float) -> list[Effect]:
@@ -81,11 +81,11 @@ def held_dead(state: MembershipState, now: float) -> list[Effect]:
         return []
     symptoms.unreached = True
     what = (
-        f"others hold it dead again and again: can they reach {state.us.address}, by"
+        f"others hold it dead again and again: can they reach {state.local.address}, by"
         " UDP and TCP? If that is not its address for them, start it with --advertise"
         " HOST:PORT"
     )
-    return [Notify(Warned(state.us.name, what, "address"))]
+    return [Notify(WarningRaised(state.local.name, what, "address"))]
 
 
 def trust_address_again(state: MembershipState, now: float) -> list[Effect]:
@@ -94,12 +94,12 @@ def trust_address_again(state: MembershipState, now: float) -> list[Effect]:
     if not symptoms.unreached or now - symptoms.held_dead[-1] <= HELD_DEAD_WITHIN:
         return []
     symptoms.unreached = False
-    return [Notify(WarningOver(state.us.name, "address"))]
+    return [Notify(WarningCleared(state.local.name, "address"))]
 
 
 def tell_if_alone(state: MembershipState) -> list[Effect]:
     """Say so when nobody else is alive any more, and when somebody is again."""
-    name, alone = state.us.name, state.members.count_living == 1
+    name, alone = state.local.name, state.members.live_count == 1
     if alone is state.symptoms.alone:
         return []
     state.symptoms.alone = alone
@@ -108,5 +108,9 @@ def tell_if_alone(state: MembershipState) -> list[Effect]:
         " network, or all the others are"
     )
     return [
-        Notify(Warned(name, what, "alone") if alone else WarningOver(name, "alone"))
+        Notify(
+            WarningRaised(name, what, "alone")
+            if alone
+            else WarningCleared(name, "alone")
+        )
     ]

@@ -39,16 +39,16 @@ class Member(Struct, frozen=True):
     tags: dict[str, str] = field(default_factory=dict)
     rtt: float | None = None
     """The last measured round trip in seconds; None when unmeasured."""
-    changed: float = 0.0
+    changed_at: float = 0.0
     """When its status changed last, on the clock of those who handed in the events."""
-    ended: bool = False
+    crash_confirmed: bool = False
     """It is dead, and its process is proven to have ended: others are only silent."""
 
 
 # --- events ---------------------------------------------------------------------------
 
 
-class FrameHeard(Struct, frozen=True):
+class MembershipFrameReceived(Struct, frozen=True):
     """
     *peer* said *frame* over a link. Links are replication's; without them membership
     gets along, slower.
@@ -69,7 +69,7 @@ class StreamReceived(Struct, frozen=True):
     """
     Somebody opened a stream and said *message* (Ping, PushPull or User).
 
-    Answer with ``AnswerStream(stream, …)`` in the same call, or not at all: the
+    Answer with ``RespondOnStream(stream, …)`` in the same call, or not at all: the
     driver closes the stream after this event's effects.
     """
 
@@ -78,7 +78,7 @@ class StreamReceived(Struct, frozen=True):
     message: Message
 
 
-class StreamAnswered(Struct, frozen=True):
+class StreamResponseReceived(Struct, frozen=True):
     """The stream that ``OpenStream(stream, …)`` opened brought its answer."""
 
     stream: Hashable
@@ -89,28 +89,28 @@ class StreamFailed(Struct, frozen=True):
     """It brought none. *refused*: nothing listens there."""
 
     stream: Hashable
-    why: str
+    reason: str
     refused: bool = False
 
 
-class JoinAsked(Struct, frozen=True):
+class JoinClusterRequest(Struct, frozen=True):
     """Push/pull with whoever is at *address*, to join."""
 
     address: Address
 
 
-class ForgetAsked(Struct, frozen=True):
+class ForgetMemberRequest(Struct, frozen=True):
     """Forget a dead member, everywhere."""
 
     name: NodeName
 
 
-class PacketRefused(Struct, frozen=True):
+class PacketRejected(Struct, frozen=True):
     """A datagram from *source* could not be read; *why* is a sentence for people."""
 
     source: Address
-    why: str
-    key: bool = False
+    reason: str
+    unknown_key: bool = False
     """Whether it was sealed with a key that we don't have."""
 
 
@@ -120,7 +120,7 @@ class AddressChanged(Struct, frozen=True):
     address: Address
 
 
-class KeyChecked(Struct, frozen=True):
+class IdentityChecked(Struct, frozen=True):
     """A TLS handshake has *found* the owner of *key* at *address*, or has not."""
 
     key: AuthorKey
@@ -131,32 +131,32 @@ class KeyChecked(Struct, frozen=True):
 # --- requests: what the node's own people and programs ask, as Serf's users do.
 #
 # Each carries *ask*, and is answered by exactly one ``Answered`` or ``Declined`` with
-# the same; a query's replies come before it as ``QueryHeard``.
+# the same; a query's replies come before it as ``QueryReplyReceived``.
 
 
-class EventAsked(Struct, frozen=True):
+class UserEventRequest(Struct, frozen=True):
     """
     Tell all members of a user event.
 
     ``Answered(ask, ltime)``; ``Declined`` when it is too long for one packet.
     """
 
-    ask: Hashable
+    request_id: Hashable
     name: str
     payload: bytes
     coalesce: bool = True
     """Whether receivers may drop all but the newest of that name."""
 
 
-class QueryAsked(Struct, frozen=True):
+class QueryRequest(Struct, frozen=True):
     """
     Ask all members, or those that pass the filters.
 
-    ``Answered(ask, QueryEnd(…))`` comes after *timeout* seconds (None: Serf's
+    ``Answered(ask, QueryResult(…))`` comes after *timeout* seconds (None: Serf's
     default for the size of the cluster).
     """
 
-    ask: Hashable
+    request_id: Hashable
     name: str
     payload: bytes
     timeout: float | None = None
@@ -169,21 +169,21 @@ class QueryAsked(Struct, frozen=True):
     """Each answer also comes through so many other members."""
 
 
-class QueryAnswered(Struct, frozen=True):
-    """A local program answers the query that ``QueryCame`` told of; once at most."""
+class LocalQueryResponse(Struct, frozen=True):
+    """A local program answers the query that ``QueryReceived`` told of; once at most."""
 
     query: tuple[int, int]
     payload: bytes
 
 
-class KeysAsked(Struct, frozen=True):
+class KeysRequest(Struct, frozen=True):
     """
-    Change or list the keys of all members: ``Answered(ask, KeysOutcome(…))``.
+    Change or list the keys of all members: ``Answered(ask, KeysResult(…))``.
 
     *operation*: ``list``, ``install``, ``use`` or ``remove``; *key*: None to list.
     """
 
-    ask: Hashable
+    request_id: Hashable
     operation: str
     key: bytes | None = None
 
@@ -199,27 +199,29 @@ class KeyTaskDone(Struct, frozen=True):
     primary: str = ""
 
 
-class TagsAsked(Struct, frozen=True):
+class TagsRequest(Struct, frozen=True):
     """
     Change our tags: ``Answered(ask, tags)`` with all of them, ``gc`` included.
 
     ``Declined`` above 512 bytes, and for the tag ``gc``, which is not for people.
     """
 
-    ask: Hashable
+    request_id: Hashable
     put: Mapping[str, str]
     drop: tuple[str, ...] = ()
 
 
-class ReachabilityAsked(Struct, frozen=True):
+class ReachabilityRequest(Struct, frozen=True):
     """Whom does a query reach? ``Answered(ask, Reachability(…))``."""
 
-    ask: Hashable
+    request_id: Hashable
     timeout: float | None = None
 
 
-_Asked = EventAsked | QueryAsked | KeysAsked | TagsAsked | ReachabilityAsked
-Request = _Asked | QueryAnswered | KeyTaskDone
+_Asked = (
+    UserEventRequest | QueryRequest | KeysRequest | TagsRequest | ReachabilityRequest
+)
+SerfRequest = _Asked | LocalQueryResponse | KeyTaskDone
 
 
 # --- effects --------------------------------------------------------------------------
@@ -242,7 +244,7 @@ class OpenStream(Struct, frozen=True):
     """
     Dial *to*, send *message* (Ping or PushPull), wait for one answer.
 
-    Exactly one ``StreamAnswered`` or ``StreamFailed`` with the same *stream*
+    Exactly one ``StreamResponseReceived`` or ``StreamFailed`` with the same *stream*
     follows, within *timeout* seconds.
     """
 
@@ -252,14 +254,14 @@ class OpenStream(Struct, frozen=True):
     timeout: float
 
 
-class AnswerStream(Struct, frozen=True):
+class RespondOnStream(Struct, frozen=True):
     """Send *message* (Ack or PushPull) on the stream, then close it."""
 
     stream: Hashable
     message: Message
 
 
-class RememberMember(Struct, frozen=True):
+class PersistMember(Struct, frozen=True):
     """Keep on disk where *name* lives and (when tagged) which key it has."""
 
     name: NodeName
@@ -272,12 +274,12 @@ class RememberMember(Struct, frozen=True):
 
 
 class ForgetMember(Struct, frozen=True):
-    """Remove what ``RememberMember`` kept of *name*."""
+    """Remove what ``PersistMember`` kept of *name*."""
 
     name: NodeName
 
 
-class RememberCounter(Struct, frozen=True):
+class PersistCounter(Struct, frozen=True):
     """
     Keep *value* under *what* on disk, and raise it above that at the next start.
 
@@ -289,8 +291,8 @@ class RememberCounter(Struct, frozen=True):
     value: int
 
 
-class CheckKey(Struct, frozen=True):
-    """Dial *address* to see whether *key* is there; one ``KeyChecked`` follows."""
+class CheckIdentity(Struct, frozen=True):
+    """Dial *address* to see whether *key* is there; one ``IdentityChecked`` follows."""
 
     key: AuthorKey
     address: Address
@@ -304,16 +306,16 @@ class QueryReply(Struct, frozen=True):
     ack: bool
 
 
-class QueryHeard(Struct, frozen=True):
+class QueryReplyReceived(Struct, frozen=True):
     """The query *ask* was answered once more."""
 
-    ask: Hashable
+    request_id: Hashable
     reply: QueryReply
 
 
 class KeyTask(Struct, frozen=True):
     """
-    Change the key ring as *operation* says (see ``KeysAsked``), in memory and on
+    Change the key ring as *operation* says (see ``KeysRequest``), in memory and on
     disk, and answer with ``KeyTaskDone(task, …)``.
     """
 
@@ -322,20 +324,22 @@ class KeyTask(Struct, frozen=True):
     key: bytes | None
 
 
-Answer = effects.Answered | effects.Declined | QueryHeard | KeyTask
+SerfEffect = (
+    effects.RequestCompleted | effects.RequestRejected | QueryReplyReceived | KeyTask
+)
 
 
 # --- outcomes (inside Answered) -------------------------------------------------------
 
 
-class QueryEnd(Struct, frozen=True):
+class QueryResult(Struct, frozen=True):
     """Nobody's answer counts any more."""
 
     acks: int
     responses: int
 
 
-class KeysOutcome(Struct, frozen=True):
+class KeysResult(Struct, frozen=True):
     """What became of the keys."""
 
     primary: str
@@ -353,7 +357,7 @@ class Reachability(Struct, frozen=True):
     """Who has acked, and which living member has not."""
 
     acked: tuple[NodeName, ...]
-    silent: tuple[NodeName, ...]
+    unresponsive: tuple[NodeName, ...]
 
 
 # --- happenings (inside Notify) -------------------------------------------------------
@@ -363,8 +367,8 @@ class MemberChanged(Struct, frozen=True):
     """A member's status, address, key or tags changed; *was* None: it is new."""
 
     member: Member
-    was: Status | None
-    why: str = ""
+    previous_status: Status | None
+    reason: str = ""
     """For people, where the status does not say it all: ``declared by bob``."""
 
 
@@ -379,15 +383,15 @@ class JoinFailed(Struct, frozen=True):
     """It did not; *why* is a sentence for people."""
 
     address: Address
-    why: str
+    reason: str
 
 
 class NameChanged(Struct, frozen=True):
     """This node is called *name* from now on, no longer *before*."""
 
     name: NodeName
-    before: NodeName
-    wanted: NodeName | None
+    previous_name: NodeName
+    preferred_name: NodeName | None
     """Its own name, while another member has that; None: it is *name*."""
 
 
@@ -395,7 +399,7 @@ class LeaveDone(Struct, frozen=True):
     """Our leaving has been passed on as often as it needs."""
 
 
-class UserEventHeard(Struct, frozen=True):
+class UserEventReceived(Struct, frozen=True):
     """A user event, somebody's or our own, each once."""
 
     ltime: int
@@ -404,9 +408,9 @@ class UserEventHeard(Struct, frozen=True):
     coalesce: bool
 
 
-class QueryCame(Struct, frozen=True):
+class QueryReceived(Struct, frozen=True):
     """
-    A query that local programs may answer (``QueryAnswered``) before *deadline*, a
+    A query that local programs may answer (``LocalQueryResponse``) before *deadline*, a
     moment on the clock of ``handle``.
     """
 
@@ -422,7 +426,7 @@ class QueryCame(Struct, frozen=True):
 # returns, so none of this ever leaves the machine.
 
 
-class Queued(Struct, frozen=True):
+class BroadcastQueued(Struct, frozen=True):
     """Something new waits to be gossiped; *about* a member, if it is a claim."""
 
     about: NodeName | None = None
@@ -438,7 +442,7 @@ class Suspected(Struct, frozen=True):
     """Whether the suspect's time begins with it, or gets shorter."""
 
 
-class Returned(Struct, frozen=True):
+class MemberReturned(Struct, frozen=True):
     """*name*, which was shown dead, is alive again."""
 
     name: NodeName
@@ -450,22 +454,45 @@ class NameClaimed(Struct, frozen=True):
     claim: Alive
 
 
-class PollLost(Struct, frozen=True):
+class NameVoteLost(Struct, frozen=True):
     """Most members hold *rival* to be the one of our name."""
 
     rival: Alive
 
 
-FollowUp = Queued | Suspected | Returned | NameClaimed | PollLost
+FollowUp = BroadcastQueued | Suspected | MemberReturned | NameClaimed | NameVoteLost
 
-Shared = effects.Started | effects.TimerFired | effects.Stalled | effects.LeaveAsked
-Heard = PacketReceived | PacketRefused | StreamReceived | StreamAnswered | StreamFailed
-OfLinks = effects.LinkMade | effects.LinkLost | FrameHeard
-OfAddresses = AddressChanged | KeyChecked
-Event = Shared | Heard | OfLinks | OfAddresses | JoinAsked | ForgetAsked | Request
+SharedEvent = (
+    effects.Started | effects.TimerFired | effects.Stalled | effects.LeaveRequest
+)
+NetworkEvent = (
+    PacketReceived
+    | PacketRejected
+    | StreamReceived
+    | StreamResponseReceived
+    | StreamFailed
+)
+LinkEvent = effects.LinkMade | effects.LinkLost | MembershipFrameReceived
+AddressEvent = AddressChanged | IdentityChecked
+Event = (
+    SharedEvent
+    | NetworkEvent
+    | LinkEvent
+    | AddressEvent
+    | JoinClusterRequest
+    | ForgetMemberRequest
+    | SerfRequest
+)
 
-ForNetwork = SendPacket | OpenStream | AnswerStream | CheckKey
-ForLinks = effects.SendOverLinks | effects.RoundTrip | effects.WantLink
-ForDisk = RememberMember | ForgetMember | RememberCounter
-ForPeople = effects.Notify | effects.Count | Answer
-Effect = ForNetwork | ForLinks | ForDisk | ForPeople | effects.StartTimer | FollowUp
+NetworkEffect = SendPacket | OpenStream | RespondOnStream | CheckIdentity
+LinkEffect = effects.SendOverLinks | effects.RoundTrip | effects.WantLink
+DiskEffect = PersistMember | ForgetMember | PersistCounter
+ReportEffect = effects.Notify | effects.Count | SerfEffect
+Effect = (
+    NetworkEffect
+    | LinkEffect
+    | DiskEffect
+    | ReportEffect
+    | effects.StartTimer
+    | FollowUp
+)

@@ -23,7 +23,7 @@ def begin_to_tell(state: MembershipState, urgent: bool, now: float) -> list[Effe
     if state.gossiping or not state.broadcasts or not _listeners(state, 1, now):
         return []
     state.gossiping = True
-    return [after(state.chance.uniform(0, state.config.gossip_interval), _tick)]
+    return [after(state.rng.uniform(0, state.config.gossip_interval), _tick)]
 
 
 def _tick(state: MembershipState, now: float) -> list[Effect]:
@@ -49,5 +49,5 @@ def _listeners(state: MembershipState, wanted: int, now: float) -> list[MemberRe
     lately = now - state.config.gossip_to_the_dead
     return state.members.choose(
         wanted,
-        lambda one: one.lives or (one.state is State.DEAD and one.changed >= lately),
+        lambda one: one.is_live or (one.state is State.DEAD and one.changed >= lately),
     )

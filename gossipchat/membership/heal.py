@@ -24,7 +24,11 @@ from itertools import islice
 
 from gossipchat.effects import Count, SendOverLinks, WantLink
 from gossipchat.errors import DecodeError
-from gossipchat.membership.death import MOST_ASKED, hear_proven, restart_suspicions
+from gossipchat.membership.death import (
+    MAX_ACCUSED_PINGS,
+    hear_proven,
+    restart_suspicions,
+)
 from gossipchat.membership.events import Effect, SendPacket, Status
 from gossipchat.membership.members import MemberRecord
 from gossipchat.membership.probe import ping_suspect
@@ -39,18 +43,18 @@ from gossipchat.wire.memberlist import NO_NAME, Ping, PushPull, State, encode
 
 NEWLY_DEAD = 16
 """Every second ping to the dead goes to one of so many who died last."""
-REPEAT_AFTER = 1.0
+RETRY_INTERVAL = 1.0
 """Seconds until a step is taken again: greeting the same member, a comparison, a new
 start for suspects. A heal takes some round trips, so the last has worked by then."""
 HEALING = 30.0
 """Seconds after a cut's end in which claims go over links, too."""
-NAMED_FOR = 10.0
+HEAL_REQUEST_TTL = 10.0
 """Seconds for which it is no news that a member was named, and new links hear of it."""
 SEARCH_AFTER = 0.3
 """Seconds after which whoever is still dead was not reached by the flood."""
 SMALL_CLUSTER = 8
 """Among so many members it takes 16 pings at most if each looks for all the dead."""
-GATHERING = 0.01
+FLOOD_INTERVAL = 0.01
 """Seconds from one frame of news to the next: with a frame for each claim, n members at
 k links would send n * n * k."""
 MOST_INTRODUCED = 1024
@@ -71,12 +75,12 @@ def ping_a_dead_member(state: MembershipState, now: float) -> list[Effect]:
     As most stay dead, the ping omits even the name.
     """
     config, healing, turn = state.config, state.healing, int(state.healing.turns)
-    healing.turns += min(1.0, config.reconnect_pings / state.members.count_living)
+    healing.turns += min(1.0, config.reconnect_pings / state.members.live_count)
     if int(healing.turns) == turn:
         return []
     dead = [(one.changed, one.name, one.address) for one in _dead_members(state)]
     for name, (address, since) in state.last_addresses.items():
-        unknown = state.members.get(name) is None and address != state.us.address
+        unknown = state.members.get(name) is None and address != state.local.address
         if unknown and now - since <= RECONNECT_MEMORY:
             dead.append((since, name, address))
     if not dead:
@@ -91,16 +95,16 @@ def reconnect(state: MembershipState, now: float) -> list[Effect]:
     """Serf's way, over TCP: all the living together try as many as there are dead."""
     again = after(state.config.reconnect_interval, reconnect)
     dead = _dead_members(state)
-    if not dead or state.chance.random() > len(dead) / state.members.count_living:
+    if not dead or state.rng.random() > len(dead) / state.members.live_count:
         return [again]
-    address = state.chance.choice(dead).address
+    address = state.rng.choice(dead).address
     return [exchange(state, address, Purpose.RECONNECT), again]
 
 
 def _dead_members(state: MembershipState) -> list[MemberRecord]:
     """All the dead, but for those whose address is ours now: only we would answer."""
     dead = (entry for entry in state.members if entry.status is Status.DEAD)
-    return [entry for entry in dead if entry.address != state.us.address]
+    return [entry for entry in dead if entry.address != state.local.address]
 
 
 def _ping_dead(
@@ -136,18 +140,18 @@ def pinged_by(
     we have lost our memory of the cluster, and join by it.
     """
     entry = state.members.get(name)
-    if not name or entry is state.us or not state.config.heal:
+    if not name or entry is state.local or not state.config.heal:
         return []
     if entry is None:
         knows_nobody = len(state.members) == 1
         return _compare(state, address, Purpose.RECONNECT, now) if knows_nobody else []
-    if entry.lives:
+    if entry.is_live:
         if entry.address != address:  # is it still where we know it?
             state.members.probe_soon(name)
         return []
     if entry.address == address and entry.status is Status.DEAD:
         return _contact(state, name, address, now)
-    if entry.key is None or not state.healing.greeted.allows(name, REPEAT_AFTER, now):
+    if entry.key is None or not state.healing.greeted.allows(name, RETRY_INTERVAL, now):
         return []
     return [SendPacket(address, (encode(state.suspicion_of(entry)),))]
 
@@ -155,7 +159,7 @@ def pinged_by(
 def returned(state: MembershipState, name: NodeName, now: float) -> list[Effect]:
     """*name* is alive again, after a restart or a cut: one member compares with it."""
     entry = state.members.get(name)
-    is_due = state.config.heal and now >= state.healing.compared + REPEAT_AFTER
+    is_due = state.config.heal and now >= state.healing.compared + RETRY_INTERVAL
     if not (is_due and entry and entry.key and _is_ours(state, entry)):
         return []
     effects = [*_cut_may_be_over(state, now), WantLink(entry.key, entry.address)]
@@ -164,15 +168,15 @@ def returned(state: MembershipState, name: NodeName, now: float) -> list[Effect]
 
 def _is_ours(state: MembershipState, entry: MemberRecord) -> bool:
     """Whether we are the one to look after *entry*; all members find the same one."""
-    return state.members.in_charge_of(entry.place, 1, but=entry) in ([], [state.us])
+    return state.members.in_charge_of(entry.place, 1, but=entry) in ([], [state.local])
 
 
 def _contact(
     state: MembershipState, name: NodeName, address: Address, now: float
 ) -> list[Effect]:
     """Greet it: with a ping, our suspicion of it, and a refutation of our own death."""
-    healing, us, entry = state.healing, state.us, state.members.get(name)
-    if not healing.greeted.allows((name, address), REPEAT_AFTER, now):
+    healing, us, entry = state.healing, state.local, state.members.get(name)
+    if not healing.greeted.allows((name, address), RETRY_INTERVAL, now):
         return []
     if not state.config.heal:
         return [exchange(state, address, Purpose.RECONNECT)]
@@ -197,11 +201,13 @@ def _cut_may_be_over(state: MembershipState, now: float) -> list[Effect]:
     Suspicions and deaths that wait to be gossiped are dropped, and SWIM's timers begin
     anew. Running checks go on: their pings get through now. Some suspects are pinged.
     """
-    if now < state.healing.began + REPEAT_AFTER:
+    if now < state.healing.began + RETRY_INTERVAL:
         return []
     state.healing.began = now
     state.broadcasts.claims.drop_suspicions()
-    suspects = state.members.choose(MOST_ASKED, lambda one: one.state is State.SUSPECT)
+    suspects = state.members.choose(
+        MAX_ACCUSED_PINGS, lambda one: one.state is State.SUSPECT
+    )
     pings = [ping_suspect(state, entry) for entry in suspects]
     restart_suspicions(state, now)
     return [*pings, after(SEARCH_AFTER, _search)]
@@ -215,10 +221,12 @@ def _search(state: MembershipState, now: float) -> list[Effect]:
     death, and then nobody else would tell that member to refute it.
     """
     members, dead = state.members, _dead_members(state)
-    some = state.chance.sample(dead, min(len(dead), AT_ONCE))
-    is_small = members.count_living - len(members.suspects) + len(dead) <= SMALL_CLUSTER
+    some = state.rng.sample(dead, min(len(dead), AT_ONCE))
+    is_small = members.live_count - len(members.suspects) + len(dead) <= SMALL_CLUSTER
     ours = [entry for entry in some if is_small or _is_ours(state, entry)]
-    return [_ping_dead(state, one.name, one.address) for one in ours[:MOST_ASKED]]
+    return [
+        _ping_dead(state, one.name, one.address) for one in ours[:MAX_ACCUSED_PINGS]
+    ]
 
 
 # --- 2. comparison --------------------------------------------------------------------
@@ -227,7 +235,7 @@ def _search(state: MembershipState, now: float) -> list[Effect]:
 def _compare(
     state: MembershipState, address: Address, purpose: Purpose, now: float
 ) -> list[Effect]:
-    if now < state.healing.compared + REPEAT_AFTER:
+    if now < state.healing.compared + RETRY_INTERVAL:
         return []
     state.healing.compared = now
     return [exchange(state, address, purpose)]
@@ -266,7 +274,7 @@ def hear_heal(
         entry = state.members.get(name)
         if entry is None or entry.is_leap(above):
             continue
-        if above > entry.must_beat or now >= entry.named_at + NAMED_FOR:
+        if above > entry.must_beat or now >= entry.named_at + HEAL_REQUEST_TTL:
             entry.must_beat, entry.named_at = above, now
             news[name] = above
     if not news or not state.config.heal:
@@ -277,7 +285,7 @@ def hear_heal(
     for entry in state.members.named(news):
         if entry.incarnation > entry.must_beat:  # already raised: repeat its claim
             healing.claims_to_tell[entry.name] = None
-        elif entry is state.us:
+        elif entry is state.local:
             healing.raised = now
             effects += raise_incarnation(state, entry.must_beat)
     return effects if healing.gathering else effects + _flood(state, now)
@@ -294,7 +302,9 @@ def link_made(state: MembershipState, peer: AuthorKey, now: float) -> list[Effec
     pings: list[Effect] = [_ping_dead(state, one.name, one.address) for one in dead]
     if now >= state.healing.began + HEALING:
         return pings
-    named = [entry for entry in state.members if now < entry.named_at + NAMED_FOR]
+    named = [
+        entry for entry in state.members if now < entry.named_at + HEAL_REQUEST_TTL
+    ]
     news = _frames(named, islice(state.members, MOST_INTRODUCED))
     return pings + [SendOverLinks(frame, (peer,)) for frame in news]
 
@@ -310,7 +320,10 @@ def _flood(state: MembershipState, now: float) -> list[Effect]:
     sources = {*names.values(), *claims.values()}
     but = sources.pop() if len(sources) == 1 else None
     news = _frames(members.named(names), members.named(claims))
-    return [*(SendOverLinks(one, but=but) for one in news), after(GATHERING, _flood)]
+    return [
+        *(SendOverLinks(one, exclude=but) for one in news),
+        after(FLOOD_INTERVAL, _flood),
+    ]
 
 
 def _frames(
@@ -318,7 +331,7 @@ def _frames(
 ) -> list[Heal | Claims]:
     rows = [(entry.name, entry.must_beat) for entry in named]
     claims = [encode(one.as_alive()) for one in claiming if one.state is State.ALIVE]
-    heals = map(Heal, batched(rows, frames.MAX_NAMED))
+    heals = map(Heal, batched(rows, frames.MAX_HEAL_MEMBERS))
     return [*heals, *map(Claims, batched(claims, frames.MAX_CLAIMS))]
 
 

@@ -13,17 +13,17 @@ from functools import lru_cache
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from gossipchat.errors import DecodeError
-from gossipchat.log.run import is_signed
+from gossipchat.log.batch import is_valid_signature
 from gossipchat.types import AuthorKey, NodeName
 from gossipchat.wire.serf import decode_tags
 
-TAG = "gc"
+IDENTITY_TAG = "gc"
 KIND_TAG = "gc-kind"
 """Only members without chat have it: ``MEMBER``, or ``GUEST``."""
-MEMBER = "member"
-GUEST = "guest"
+MEMBER_KIND = "member"
+GUEST_KIND = "guest"
 """It has neither a name nor a folder, so it never comes back."""
-OWN_TAGS = (TAG, KIND_TAG)
+RESERVED_TAGS = (IDENTITY_TAG, KIND_TAG)
 """Not for people to change."""
 
 MAX_NAME_BYTES = 128
@@ -41,7 +41,7 @@ def identity_tag(signing_key: Ed25519PrivateKey, name: NodeName, label: bytes) -
     return VERSION + urlsafe_b64encode(key + signature).decode()
 
 
-def second_name(name: str, key: AuthorKey) -> NodeName:
+def fallback_name(name: str, key: AuthorKey) -> NodeName:
     """Under which a node goes on while another member has *name*: ``web-91c0``."""
     digits = key.hex()
     ending = "-" + (digits[:8] if name.endswith(digits[:4]) else digits[:4])
@@ -59,14 +59,14 @@ def read_tags(meta: bytes) -> Mapping[str, str] | None:
 
 
 @lru_cache(16_384)  # a check takes 100 µs, and in a heal all members claim anew
-def key_in(meta: bytes, name: NodeName, label: bytes) -> AuthorKey | None:
+def verified_key(meta: bytes, name: NodeName, label: bytes) -> AuthorKey | None:
     """The key in a member's *meta*; None unless it has signed *name* and *label*."""
-    value = (read_tags(meta) or {}).get(TAG, "")
+    value = (read_tags(meta) or {}).get(IDENTITY_TAG, "")
     if not FORM.fullmatch(value):
         return None
     raw = urlsafe_b64decode(value.removeprefix(VERSION))
     key, signature = AuthorKey(raw[:KEY_BYTES]), raw[KEY_BYTES:]
-    return key if is_signed(key, signature, _statement(name, label)) else None
+    return key if is_valid_signature(key, signature, _statement(name, label)) else None
 
 
 def _statement(name: NodeName, label: bytes) -> bytes:

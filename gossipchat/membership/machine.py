@@ -12,7 +12,7 @@ from functools import partial
 from random import Random
 
 from gossipchat import effects as shared
-from gossipchat.effects import Count, Notify, Warned
+from gossipchat.effects import Count, Notify, WarningRaised
 from gossipchat.membership import (
     death,
     diagnosis,
@@ -32,12 +32,12 @@ from gossipchat.membership.pacing import WorkDue
 from gossipchat.membership.push_pull import ExchangeStream, Purpose
 from gossipchat.membership.serf import intents, serf
 from gossipchat.membership.state import (
+    Callback,
     Check,
-    Later,
     LeavePhase,
     MembershipState,
     NameCheck,
-    NameWanted,
+    NameCheckReason,
     ProbeRound,
     after,
 )
@@ -59,21 +59,23 @@ class Membership:
 
     def __init__(
         self,
-        me: LocalNode,
+        local_node: LocalNode,
         config: MembershipConfig,
-        chance: Random,
+        rng: Random,
         label: bytes = b"",
         budget: int = 1400,
-        remembered: Sequence[events.RememberMember] = (),
+        stored_members: Sequence[events.PersistMember] = (),
     ) -> None:
-        self.state = MembershipState(me, config, chance, label, budget)
+        self.state = MembershipState(local_node, config, rng, label, budget)
         """All that it knows and has under way. For others to look at only."""
-        self._remembered = [one for one in remembered if one.name != me.name]
+        self._remembered = [
+            one for one in stored_members if one.name != local_node.name
+        ]
 
     @property
     def name(self) -> NodeName:
         """What this node is called now."""
-        return self.state.us.name
+        return self.state.local.name
 
     def members(self) -> list[Member]:
         """All that are known or remembered, this node included, sorted by name."""
@@ -100,7 +102,7 @@ class Membership:
             "members": len(statuses),
             "failed": statuses.count(Status.DEAD),
             "left": statuses.count(Status.LEFT),
-            "health_score": state.health,
+            "health_score": state.health_score,
             "member_time": state.serf.clock.value,
             "event_time": state.serf.event_clock.value,
             "query_time": state.serf.query_clock.value,
@@ -109,13 +111,13 @@ class Membership:
             "query_queue": len(state.broadcasts.queries),
         }
 
-    def living_keys(self) -> list[AuthorKey | None]:
+    def live_keys(self) -> list[AuthorKey | None]:
         """Of the others that are alive or suspected; None for each Serf agent."""
-        return [one.key for one in self.state.members.others() if one.lives]
+        return [one.key for one in self.state.members.others() if one.is_live]
 
-    def lives_at(self, address: Address) -> bool:
+    def has_live_member_at(self, address: Address) -> bool:
         """Whether a member there, or this node itself, is alive or suspected."""
-        return any(one.address == address and one.lives for one in self.state.members)
+        return any(one.address == address and one.is_live for one in self.state.members)
 
     def handle(self, event: Event, now: float) -> list[Effect]:
         """
@@ -123,32 +125,36 @@ class Membership:
 
         What is new to tell comes last, so that one round of gossip takes all of it.
         """
-        state, effects, told = self.state, list[Effect](), list[events.Queued]()
+        state, effects, told = (
+            self.state,
+            list[Effect](),
+            list[events.BroadcastQueued](),
+        )
         follows = deque(self._react(event, now))
         while follows:
             match follows.popleft():
-                case events.Queued() as queued:
+                case events.BroadcastQueued() as queued:
                     told.append(queued)
                 case events.Suspected(suspicion, moves_deadline):
                     follows += death.suspected(state, suspicion, moves_deadline, now)
-                case events.Returned(name):
+                case events.MemberReturned(name):
                     follows += heal.returned(state, name, now)
                 case events.NameClaimed(claim):
                     follows += names.claimed(state, claim, now)
-                case events.PollLost(rival):
-                    why = NameWanted.BY_WINNER
+                case events.NameVoteLost(rival):
+                    why = NameCheckReason.VOTE_LOST
                     follows += names.check_name(state, why, rival, rival.address, now)
                 case effect:
                     effects.append(effect)
         return effects + self._tell(told, event, now) if told else effects
 
     def _tell(
-        self, told: list[events.Queued], event: Event, now: float
+        self, told: list[events.BroadcastQueued], event: Event, now: float
     ) -> list[Effect]:
         """Gossip what is *told*, and send it over links, but not back to its source."""
         source, urgent = None, any(queued.urgent for queued in told)
         match event:
-            case events.FrameHeard(peer, frames.Claims()):
+            case events.MembershipFrameReceived(peer, frames.Claims()):
                 source = peer
         about = [queued.about for queued in told if queued.about is not None]
         flooded = heal.pass_claims_on(self.state, about, source, now)
@@ -168,35 +174,41 @@ class Membership:
                 return [] if gone else self._follow(key, now)
             case events.StreamReceived():
                 return self._stream_received(event, now)
-            case events.StreamAnswered(stream, answer):
+            case events.StreamResponseReceived(stream, answer):
                 return self._stream_answered(stream, answer, now)
             case events.StreamFailed():
                 return self._stream_failed(event, now)
-            case events.FrameHeard():
+            case events.MembershipFrameReceived():
                 return self._frame(event, now)
             case shared.LinkMade(peer):
                 return heal.link_made(state, peer, now)
             case shared.LinkLost(peer, reason):
                 state.links.discard(peer)
                 # a node that was renamed is also a dead member, under its old name
-                living = (one for one in state.members if one.key == peer and one.lives)
+                living = (
+                    one for one in state.members if one.key == peer and one.is_live
+                )
                 entry = next(living, None) if reason is None else None
                 return death.process_may_be_gone(state, entry, now)
             case shared.Started():
                 return self._start(now)
             case shared.Stalled():
                 return death.restart_checks(state, now)
-            case events.JoinAsked(address):
+            case events.JoinClusterRequest(address):
                 return [push_pull.exchange(state, address, Purpose.JOIN)]
-            case shared.LeaveAsked():
+            case shared.LeaveRequest():
                 return intents.leave(state, now)
-            case events.ForgetAsked(name):
+            case events.ForgetMemberRequest(name):
                 return self._forget(name)
-            case events.PacketRefused(source):
-                return diagnosis.unreadable(state, source, now) if event.key else []
+            case events.PacketRejected(source):
+                return (
+                    diagnosis.unreadable(state, source, now)
+                    if event.unknown_key
+                    else []
+                )
             case events.AddressChanged(address):
                 return refutation.change_address(state, address)
-            case events.KeyChecked(key, address, found):
+            case events.IdentityChecked(key, address, found):
                 return names.key_checked(state, key, address, found, now)
             case request:
                 return serf.carry_out(state, request, now)
@@ -204,7 +216,7 @@ class Membership:
     def _message(self, message: Message, source: Address, now: float) -> list[Effect]:
         state, running = self.state, self.state.probing.round
         match message:
-            case Ping(node=node) if node and node != state.us.name:
+            case Ping(node=node) if node and node != state.local.name:
                 return [Count("dropped.ping-for-another")]
             case Ping():
                 digest = push_pull.digest_for(state, message.source_node, now)
@@ -233,7 +245,7 @@ class Membership:
         """A timer has fired, or a ping was answered, that had this *purpose*."""
         state = self.state
         match purpose:
-            case Later(rule, args):
+            case Callback(rule, args):
                 return rule(state, *args, now)
             case NameCheck():
                 return names.name_answered(state, purpose, now)
@@ -248,7 +260,7 @@ class Membership:
     ) -> list[Effect]:
         match event.message:
             case Ping(seq_no, node) if not node or node == self.name:
-                return [events.AnswerStream(event.stream, Ack(seq_no))]
+                return [events.RespondOnStream(event.stream, Ack(seq_no))]
             case PushPull() as theirs:
                 return push_pull.answer_push_pull(self.state, event.stream, theirs, now)
             case Ping() | memberlist.UserMessage():
@@ -273,7 +285,7 @@ class Membership:
                     return [Count("exchanges.refused")]
                 if purpose is Purpose.HEAL:
                     return heal.compared(state, answer, now)
-                if purpose is Purpose.SECOND_LOOK:
+                if purpose is Purpose.FOLLOW_UP:
                     then = partial(push_pull.look_again, state, state.members.count)
                     return push_pull.merge(state, answer, now, then)
                 return push_pull.merge(state, answer, now)
@@ -287,14 +299,14 @@ class Membership:
             case Check():
                 return death.tcp_failed(state, stream, event.refused)
             case ExchangeStream(Purpose.JOIN, address):
-                return [Notify(events.JoinFailed(address, event.why))]
+                return [Notify(events.JoinFailed(address, event.reason))]
         return []
 
-    def _frame(self, event: events.FrameHeard, now: float) -> list[Effect]:
+    def _frame(self, event: events.MembershipFrameReceived, now: float) -> list[Effect]:
         state, peer, frame = self.state, event.peer, event.frame
         match frame:
             case frames.Heal():
-                return heal.hear_heal(state, peer, frame.named, now)
+                return heal.hear_heal(state, peer, frame.members, now)
             case frames.Claims():
                 return heal.hear_claims(state, peer, frame, now)
             case frames.Verify():
@@ -304,15 +316,15 @@ class Membership:
 
     def _start(self, now: float) -> list[Effect]:
         """Timers begin at a random part of their interval, not in step with others."""
-        state, config, chance = self.state, self.state.config, self.state.chance
+        state, config, chance = self.state, self.state.config, self.state.rng
         for old in self._remembered[: config.max_members - 1]:  # dead until heard of
             entry = MemberRecord(old.name, old.address, key=old.key)
-            silent_for = max(0, state.me.started_ms - old.wall_ms) / 1000
+            silent_for = max(0, state.local_node.started_ms - old.wall_ms) / 1000
             entry.changed = entry.stored = now - silent_for
             entry.serf_status = SerfStatus.LEFT if old.left else SerfStatus.FAILED
             state.members.remember(entry)
-        state.us.changed = now
-        state.serf.set_wall_time(state.me.started_ms)
+        state.local.changed = now
+        state.serf.set_wall_time(state.local_node.started_ms)
         period = chance.uniform(0, config.probe_interval)
         exchange = chance.uniform(0, config.push_pull_interval)
         state.healing.turns = chance.uniform(0, config.max_members)
@@ -320,26 +332,28 @@ class Membership:
             *state.serf.clock.witness(0),
             *state.serf.event_clock.witness(0),
             *refutation.announce(state),
-            state.us.show(None, "started"),
+            state.local.show(None, "started"),
             after(period, _each_period, now),
             *(probe.watch_predecessor(state, now) if config.even_probing else ()),
-            after(exchange, push_pull.exchange_routinely),
+            after(exchange, push_pull.run_periodic_push_pull),
             after(chance.uniform(0, config.reconnect_interval), heal.reconnect),
             after(config.reap_interval, updates.reap),
         ]
 
     def _forget(self, name: NodeName) -> list[Effect]:
         state, entry = self.state, self.state.members.get(name)
-        if entry is not None and entry.lives:
-            return [Notify(Warned(name, "is alive: only the dead can be forgotten"))]
-        if entry is state.us:
+        if entry is not None and entry.is_live:
+            return [
+                Notify(WarningRaised(name, "is alive: only the dead can be forgotten"))
+            ]
+        if entry is state.local:
             return []
         return [*intents.tell_gone(state, name), *updates.remove_member(state, name)]
 
 
 def _each_period(state: MembershipState, started: float, now: float) -> list[Effect]:
     """SWIM's protocol period: the next probe, and what else is done as often."""
-    state.serf.set_wall_time(state.me.started_ms + 1000 * (now - started))
+    state.serf.set_wall_time(state.local_node.started_ms + 1000 * (now - started))
     return [
         *probe.probe_next(state, now),
         after(state.config.probe_interval, _each_period, started),

@@ -28,7 +28,7 @@ MOST_DRAWS = 64
 """Random members that are looked at; if too few of them fit, each is."""
 MOST_SEEN = 256
 """Members on the ring that are searched for some with an identity among agents."""
-MAX_LEAP = 1_000_000
+MAX_INCARNATION_JUMP = 1_000_000
 """No member is suspected that often; who claims so would exhaust its 32 bits."""
 MAX_FIRST_INCARNATION = 2**31
 """What is believed of a member never heard of: it must have room to refute."""
@@ -46,7 +46,7 @@ class SerfStatus(Enum):
 
 
 @lru_cache(maxsize=16_384)
-def place_of(name: str) -> int:
+def ring_position(name: str) -> int:
     """A fair place for *name* among 2^64, the same on every node."""
     spelled = name.encode("utf-8", "surrogateescape")
     return int.from_bytes(blake2b(spelled, digest_size=8).digest())
@@ -86,7 +86,7 @@ class MemberRecord(Struct, eq=False):
     met: float = NEVER
     """When it was first heard of; ``NEVER``: before this process started."""
     stored: float = 0.0
-    """When ``RememberMember`` was last said of it."""
+    """When ``PersistMember`` was last said of it."""
     ended: bool = False
     """Its death is proven (see ``death``)."""
     must_beat: int = 0
@@ -97,10 +97,10 @@ class MemberRecord(Struct, eq=False):
     """Where its name falls on the ring of all names, 0 to 2^64 - 1."""
 
     def __post_init__(self) -> None:
-        self.place = place_of(self.name)
+        self.place = ring_position(self.name)
 
     @property
-    def lives(self) -> bool:
+    def is_live(self) -> bool:
         """Whether it is alive or suspected, rather than dead or left."""
         return self.state <= State.SUSPECT
 
@@ -112,7 +112,7 @@ class MemberRecord(Struct, eq=False):
         Its own goodbye counts as leaving even where its intent got lost; Serf calls
         that failed until the intent comes after all, and so does ``serf_status``.
         """
-        if self.lives:
+        if self.is_live:
             return Status.ALIVE if self.state is State.ALIVE else Status.SUSPECT
         left = self.state is State.LEFT or self.serf_status is SerfStatus.LEFT
         return Status.LEFT if left else Status.DEAD
@@ -150,7 +150,7 @@ class MemberRecord(Struct, eq=False):
 
     def is_leap(self, incarnation: int) -> bool:
         """Whether it can't honestly have got to *incarnation*."""
-        return incarnation > self.incarnation + MAX_LEAP
+        return incarnation > self.incarnation + MAX_INCARNATION_JUMP
 
     def holds(self, node: NodeState) -> bool:
         """Whether *node*, from a push/pull, is alive and says nothing new."""
@@ -216,7 +216,7 @@ class Members:
         return len(self._all)
 
     @property
-    def count_living(self) -> int:
+    def live_count(self) -> int:
         """Those that are alive or suspected, and this node."""
         return len(self._alive) + len(self.suspects)
 
@@ -236,7 +236,7 @@ class Members:
         """This node is called *name* now; nobody else is."""
         self.forget(name)
         del self._all[self.us.name]
-        self.us.name, self.us.place = name, place_of(name)
+        self.us.name, self.us.place = name, ring_position(name)
         self._all[name] = self.us
         self._alive.sort(key=_place)
 
@@ -248,7 +248,7 @@ class Members:
         self, entry: MemberRecord, incarnation: int, state: State, now: float
     ) -> None:
         """Give another member, perhaps a new one, that *incarnation* and *state*."""
-        if state is not entry.state and (entry.lives or state is State.ALIVE):
+        if state is not entry.state and (entry.is_live or state is State.ALIVE):
             entry.changed = now
         entry.incarnation, entry.state, entry.suspicion = incarnation, state, None
         self.put_in_table(entry)
@@ -290,12 +290,12 @@ class Members:
         made-up names must not have all members looked at for each.
         """
         if not self._long_dead and now >= self._sorted_dead + 1.0:
-            dead = (entry for entry in self.others() if not entry.lives)
+            dead = (entry for entry in self.others() if not entry.is_live)
             self._long_dead = sorted(dead, key=lambda entry: -entry.changed)
             self._sorted_dead = now
         while self._long_dead:
             entry = self._long_dead.pop()
-            if not entry.lives and self.get(entry.name) is entry:
+            if not entry.is_live and self.get(entry.name) is entry:
                 return entry
         return None
 
@@ -313,18 +313,20 @@ class Members:
         """
         for name in list(self._soon):
             del self._soon[name]
-            if (soon := self._all.get(name)) and soon.lives:
+            if (soon := self._all.get(name)) and soon.is_live:
                 return soon
         for _ in range(2 * len(self._in_turn) + 1):
             if self._next >= len(self._in_turn):
                 for one in self._in_turn:
-                    one.in_table = one.lives or one is self.us or one.changed > died_by
+                    one.in_table = (
+                        one.is_live or one is self.us or one.changed > died_by
+                    )
                 self._in_turn = [one for one in self._in_turn if one.in_table]
                 self._chance.shuffle(self._in_turn)
                 self._next = 0
             entry = self._in_turn[self._next]
             self._next += 1
-            if entry.lives and entry is not self.us:
+            if entry.is_live and entry is not self.us:
                 return entry
         return None
 
@@ -342,7 +344,7 @@ class Members:
         """
         ring, first = self._alive, bisect_right(self._alive, place, key=_place)
         seen = (ring[spot] for spot in range(first - len(ring), first)[:MOST_SEEN])
-        fit = (one for one in seen if one.key and one.lives and one is not but)
+        fit = (one for one in seen if one.key and one.is_live and one is not but)
         return list(islice(fit, count))
 
     def choose(self, wanted: int, fits: Fits) -> list[MemberRecord]:
@@ -383,8 +385,8 @@ class LocalNode(Struct, frozen=True):
     tags: dict[str, str] = field(default_factory=dict)
     """All of them, ``gc`` (see ``identity``) included."""
     counters: Mapping[str, int] = field(default_factory=dict)
-    """What ``RememberCounter`` kept in earlier lives; this one begins above them."""
-    second: tuple[NodeName, str] | None = None
+    """What ``PersistCounter`` kept in earlier lives; this one begins above them."""
+    fallback: tuple[NodeName, str] | None = None
     """What it is called while another member has its name, and the ``gc`` for that."""
     started_ms: int = 0
     """The time at which it starts, by the clock on the wall."""

@@ -13,14 +13,25 @@ when that is free. Who has just come gives way at once; of two that lived throug
 split, the others decide (``serf.queries``).
 """
 
-from gossipchat.effects import Count, MemberForgotten, Notify, Warned, WarningOver
-from gossipchat.membership.events import CheckKey, Effect, NameChanged
-from gossipchat.membership.identity import TAG, key_in
+from gossipchat.effects import (
+    Count,
+    MemberForgotten,
+    Notify,
+    WarningCleared,
+    WarningRaised,
+)
+from gossipchat.membership.events import CheckIdentity, Effect, NameChanged
+from gossipchat.membership.identity import IDENTITY_TAG, verified_key
 from gossipchat.membership.probe import ping_by_tcp, ping_directly, ping_through
 from gossipchat.membership.refutation import raise_incarnation
 from gossipchat.membership.serf import queries
 from gossipchat.membership.serf.intents import tell_gone
-from gossipchat.membership.state import MembershipState, NameCheck, NameWanted, after
+from gossipchat.membership.state import (
+    MembershipState,
+    NameCheck,
+    NameCheckReason,
+    after,
+)
 from gossipchat.membership.updates import apply_alive
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.memberlist import Alive, State
@@ -46,21 +57,21 @@ KIND = "name"
 
 def claimed(state: MembershipState, claim: Alive, now: float) -> list[Effect]:
     """Somebody says that a known name, perhaps ours, has another address or key."""
-    if claim.node == state.us.name:
+    if claim.node == state.local.name:
         if claim.address not in state.names.rivals:
             state.names.rivals.put(claim.address, now)
         if state.names.silent.within(claim.address, PATIENCE, now):
             return _outbid(state, claim)
         if state.names.taken.within((claim.node, claim.address), PATIENCE, now):
             return _meet_rival(state, claim, now)
-        return check_name(state, NameWanted.BY_RIVAL, claim, claim.address, now)
+        return check_name(state, NameCheckReason.RIVAL_CLAIM, claim, claim.address, now)
     entry = state.members.get(claim.node)
     if entry is None:
         return apply_alive(state, claim, now)
-    returns = not entry.lives and _key_of(state, claim) == entry.key is not None
+    returns = not entry.is_live and _key_of(state, claim) == entry.key is not None
     if returns or entry.address == claim.address:
         return _check_key(state, claim, now)
-    return check_name(state, NameWanted.BY_ANOTHER, claim, entry.address, now)
+    return check_name(state, NameCheckReason.MEMBER_MOVED, claim, entry.address, now)
 
 
 def _check_key(state: MembershipState, claim: Alive, now: float) -> list[Effect]:
@@ -80,7 +91,7 @@ def _check_key(state: MembershipState, claim: Alive, now: float) -> list[Effect]
     if len(names.handshakes) >= MAX_CHECKS and not under_way:
         return [Count("dropped.handshakes")]
     names.handshakes[place] = claim
-    return [] if under_way else [CheckKey(*place)]
+    return [] if under_way else [CheckIdentity(*place)]
 
 
 def key_checked(
@@ -97,14 +108,18 @@ def key_checked(
 
 
 def _key_of(state: MembershipState, claim: Alive) -> AuthorKey | None:
-    return key_in(claim.meta, claim.node, state.label)
+    return verified_key(claim.meta, claim.node, state.label)
 
 
 # --- who answers at a name's last address? --------------------------------------------
 
 
 def check_name(
-    state: MembershipState, wanted: NameWanted, claim: Alive, at: Address, now: float
+    state: MembershipState,
+    wanted: NameCheckReason,
+    claim: Alive,
+    at: Address,
+    now: float,
 ) -> list[Effect]:
     """Find out whether anybody answers to the claimed name *at* that address."""
     names, name, entry = state.names, claim.node, state.members.get(claim.node)
@@ -114,10 +129,10 @@ def check_name(
         return []
     patience = PATIENCE if entry and entry.state is State.ALIVE else SILENT_PATIENCE
     is_taken = names.taken.within((name, claim.address), patience, now)
-    if wanted is NameWanted.BY_ANOTHER and is_taken:
+    if wanted is NameCheckReason.MEMBER_MOVED and is_taken:
         return []
     check = NameCheck(name, at, claim.incarnation, now, wanted=wanted, claim=claim)
-    if at == state.us.address:  # where we are, nobody else is
+    if at == state.local.address:  # where we are, nobody else is
         return _is_free(state, check, now)
     if len(names.checks) >= MAX_CHECKS:
         return [Count("dropped.names")]
@@ -131,7 +146,7 @@ def _ping(state: MembershipState, check: NameCheck, now: float) -> list[Effect]:
     if check.answered:
         return []
     config, members, entry = state.config, state.members, state.members.get(check.name)
-    lives = entry is not None and entry is not state.us and entry.lives
+    lives = entry is not None and entry is not state.local and entry.is_live
     if check.pings >= PINGS and (
         not lives or now - check.began >= config.quorum_window
     ):
@@ -150,13 +165,13 @@ def name_answered(state: MembershipState, check: NameCheck, now: float) -> list[
     check.answered, claim = True, check.claim
     state.names.taken.put((claim.node, claim.address), now)
     match check.wanted:
-        case NameWanted.BY_ANOTHER:
+        case NameCheckReason.MEMBER_MOVED:
             what = f"{claim.address} claims this name, which lives at {check.address}"
             told = state.warn_once(claim.node, f"{what}: it stays there")
             return [Count("dropped.conflict"), *told]
-        case NameWanted.BY_RIVAL:
+        case NameCheckReason.RIVAL_CLAIM:
             return _meet_rival(state, claim, now)
-        case NameWanted.BY_WINNER:
+        case NameCheckReason.VOTE_LOST:
             return _give_way(state, claim, now)
     return []
 
@@ -165,12 +180,12 @@ def _is_free(state: MembershipState, check: NameCheck, now: float) -> list[Effec
     """Nobody answers to the name at its last address."""
     claim = check.claim
     match check.wanted:
-        case NameWanted.BY_ANOTHER:
+        case NameCheckReason.MEMBER_MOVED:
             return _check_key(state, claim, now)
-        case NameWanted.BY_RIVAL:
+        case NameCheckReason.RIVAL_CLAIM:
             state.names.silent.put(claim.address, now)
             return _outbid(state, claim)
-        case NameWanted.BY_US:
+        case NameCheckReason.RECLAIM:
             return _take_back(state, now)
     return []
 
@@ -180,19 +195,21 @@ def _is_free(state: MembershipState, check: NameCheck, now: float) -> list[Effec
 
 def _outbid(state: MembershipState, claim: Alive) -> list[Effect]:
     """Be newer than what is held of our name at an address where nobody has it."""
-    if claim.incarnation < state.us.incarnation or state.us.is_leap(claim.incarnation):
+    if claim.incarnation < state.local.incarnation or state.local.is_leap(
+        claim.incarnation
+    ):
         return []
     return raise_incarnation(state, claim.incarnation)
 
 
 def _meet_rival(state: MembershipState, rival: Alive, now: float) -> list[Effect]:
     """Somebody else lives under our name."""
-    if _key_of(state, rival) == state.us.key:
+    if _key_of(state, rival) == state.local.key:
         what = (
             f"{rival.address} answers with our name and key: this machine at an address"
             " of before, or a copy of our data directory that runs as well"
         )
-        return state.warn_once(state.us.name, what, KIND)
+        return state.warn_once(state.local.name, what, KIND)
     if now - state.names.since < NEWCOMER:
         return _give_way(state, rival, now)
     return queries.poll(state, rival, now)
@@ -200,20 +217,20 @@ def _meet_rival(state: MembershipState, rival: Alive, now: float) -> list[Effect
 
 def _give_way(state: MembershipState, rival: Alive, now: float) -> list[Effect]:
     """Go on under our second name."""
-    second = state.me.second
-    if second is None or state.said_goodbye or rival.node != state.us.name:
+    second = state.local_node.fallback
+    if second is None or state.said_goodbye or rival.node != state.local.name:
         return []
     wanted, (name, gc) = rival.node, second
     if wanted == name:  # there is no third
         return []
-    state.names.wanted = wanted
+    state.names.preferred_name = wanted
     what = (
         f"lives at {rival.address}: this node goes on as {name}, and takes its name"
         " once that is free"
     )
     return [
         *_rename(state, name, gc, now),
-        Notify(Warned(wanted, what, KIND)),
+        Notify(WarningRaised(wanted, what, KIND)),
         *raise_incarnation(state),
         *apply_alive(state, rival, now),
         _look_later(state),
@@ -222,33 +239,36 @@ def _give_way(state: MembershipState, rival: Alive, now: float) -> list[Effect]:
 
 def _look_if_free(state: MembershipState, now: float) -> list[Effect]:
     """Look whether the name that we want is free."""
-    wanted = state.names.wanted
+    wanted = state.names.preferred_name
     if wanted is None or state.said_goodbye:
         return []
     entry = state.members.get(wanted)
     if entry is None:
         return _take_back(state, now)
     again = _look_later(state)
-    if entry.lives:
+    if entry.is_live:
         return [again]
     claim = entry.as_alive()
-    return [again, *check_name(state, NameWanted.BY_US, claim, entry.address, now)]
+    return [
+        again,
+        *check_name(state, NameCheckReason.RECLAIM, claim, entry.address, now),
+    ]
 
 
 def _take_back(state: MembershipState, now: float) -> list[Effect]:
-    wanted, us = state.names.wanted, state.us
+    wanted, us = state.names.preferred_name, state.local
     if wanted is None or state.said_goodbye:
         return []
-    state.names.wanted = None
+    state.names.preferred_name = None
     entry, second = state.members.get(wanted), us.name
     above = entry.incarnation if entry is not None else 0
     goodbye = state.death_of(us)
     return [
-        *_rename(state, wanted, state.me.tags.get(TAG, ""), now),
+        *_rename(state, wanted, state.local_node.tags.get(IDENTITY_TAG, ""), now),
         state.broadcasts.claim(goodbye),
         *tell_gone(state, second),
         Notify(MemberForgotten(second)),
-        Notify(WarningOver(wanted, KIND)),
+        Notify(WarningCleared(wanted, KIND)),
         *raise_incarnation(state, 0 if us.is_leap(above) else above),
     ]
 
@@ -256,14 +276,17 @@ def _take_back(state: MembershipState, now: float) -> list[Effect]:
 def _rename(
     state: MembershipState, name: NodeName, gc: str, now: float
 ) -> list[Effect]:
-    us, changed = state.us, NameChanged(name, state.us.name, state.names.wanted)
+    us, changed = (
+        state.local,
+        NameChanged(name, state.local.name, state.names.preferred_name),
+    )
     state.members.rename_us(name)
     if gc:
-        us.tags = {**us.tags, TAG: gc}
+        us.tags = {**us.tags, IDENTITY_TAG: gc}
         us.meta = encode_tags(us.tags)
     state.names.since = now
     return [Notify(changed), us.show(None, "renamed")]
 
 
 def _look_later(state: MembershipState) -> Effect:
-    return after(RETRY * (1 + state.chance.random()), _look_if_free)
+    return after(RETRY * (1 + state.rng.random()), _look_if_free)

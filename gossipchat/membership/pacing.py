@@ -13,7 +13,7 @@ from gossipchat.types import BoundedDict
 
 NEVER = -inf
 """The time of what has not happened yet."""
-PORTION = 8
+STEPS_PER_SLICE = 8
 """Steps that are made at once; a new member takes 0.2 to 0.4 ms."""
 MAX_WAITING_BYTES = 32 << 20
 """Bytes of messages that may wait: a member can say more than anyone can take in."""
@@ -22,7 +22,7 @@ Step = Callable[[float], list[Effect]]
 """A small piece of work, at the time that it is given."""
 
 
-class LastTimes(BoundedDict[Hashable, float]):
+class Cooldowns(BoundedDict[Hashable, float]):
     """When each of many things happened last."""
 
     def within(self, what: Hashable, seconds: float, now: float) -> bool:
@@ -54,7 +54,7 @@ class WorkQueue(Struct):
         """Whether a work that came in *cost* bytes is taken; one always is."""
         return not self.works or self.waiting_bytes + cost <= MAX_WAITING_BYTES
 
-    def take(self, steps: Iterable[Step], cost: int, now: float) -> list[Effect]:
+    def submit(self, steps: Iterable[Step], cost: int, now: float) -> list[Effect]:
         """Make *steps*, the first of them at once unless others are under way."""
         self.works.append((iter(steps), cost))
         self.waiting_bytes += cost
@@ -63,7 +63,7 @@ class WorkQueue(Struct):
     def due(self, now: float) -> list[Effect]:
         """Make the next portion. A step that raises is no reason to end the node."""
         effects: list[Effect] = []
-        room = PORTION
+        room = STEPS_PER_SLICE
         while self.works and room:
             if step := next(self.works[0][0], None):
                 effects += guarded(WorkDue(), partial(step, now))

@@ -49,7 +49,7 @@ def probe_next(state: MembershipState, now: float) -> list[Effect]:
     """
     if running := state.probing.round:
         target = state.members.get(running.name)
-        if target and target.lives and target.incarnation <= running.incarnation:
+        if target and target.is_live and target.incarnation <= running.incarnation:
             running.next_is_due = True
             return []
     state.probing.round, target = None, _next_target(state, now)
@@ -59,7 +59,7 @@ def probe_next(state: MembershipState, now: float) -> list[Effect]:
     if target.key is not None and state.config.suspect_after:
         # one round trip directly, and two through a helper
         length = min(length, max(state.config.suspect_after, 3 * wait))
-    length *= state.health + 1
+    length *= state.health_score + 1
     running = state.probing.round = ProbeRound.of(target, now, length=length)
     if target.state is State.SUSPECT:
         packet = ping_suspect(state, target, running)
@@ -112,11 +112,11 @@ def probe_acked(
     effects = diagnosis.answered_by_udp(state, running.name)
     if entry is not None and (not running.helpers_asked or source == entry.address):
         entry.acked, entry.rtt = now, took
-        state.coordinates.heard(entry, ack.payload, took)
+        state.coordinates.update(entry, ack.payload, took)
         state.probing.acks.append((entry.name, took))
         if entry.key is not None:
             effects.append(RoundTrip(entry.key, took))
-    state.probing.durations = state.probing.durations.plus(took)
+    state.probing.durations = state.probing.durations.with_sample(took)
     state.doubt_ourselves(-1)
     state.probing.round, state.cut_off = None, False
     return effects + probe_next(state, now) if running.next_is_due else effects
@@ -129,7 +129,7 @@ def _ask_helpers(
     if running is not state.probing.round:
         return []
     running.helpers_asked = True
-    config, us, name, seq_no = state.config, state.us, running.name, running.seq_no
+    config, us, name, seq_no = state.config, state.local, running.name, running.seq_no
     choose = state.members.choose_alive
     effects: list[Effect] = []
     for helper in choose(config.indirect_checks, lambda one: one.name != name):
@@ -212,7 +212,7 @@ def relay_ping(
     if asker and asker.key and target:  # an agent expects memberlist's time
         wait = ack_timeout(state, target)
     ping = state.ping(request.node, on_ack(_relay_ack, back, request.seq_no))
-    packet = _with_gossip(state, state.me.reached_at(request.target), ping)
+    packet = _with_gossip(state, state.local_node.reached_at(request.target), ping)
     return [packet, after(wait, _end_relay, back, request, ping.seq_no)]
 
 
@@ -262,6 +262,6 @@ def ping_through(
     state: MembershipState, check: Check, helpers: list[MemberRecord]
 ) -> list[Effect]:
     """Let *helpers* ping the member of *check*, and pass on its ack."""
-    us, seq_no = state.us, state.ping(check.name, check).seq_no
+    us, seq_no = state.local, state.ping(check.name, check).seq_no
     asked = IndirectPing(seq_no, check.address, check.name, False, us.address, us.name)
     return [SendPacket(helper.address, (encode(asked),)) for helper in helpers]

@@ -17,7 +17,7 @@ from gossipchat.effects import Count, Notify
 from gossipchat.membership import events
 from gossipchat.membership.death import ping_accused
 from gossipchat.membership.events import Effect
-from gossipchat.membership.identity import key_in
+from gossipchat.membership.identity import verified_key
 from gossipchat.membership.members import MemberRecord
 from gossipchat.membership.pacing import Step
 from gossipchat.membership.serf.intents import tell_join
@@ -31,7 +31,7 @@ from gossipchat.wire.memberlist import Alive, Message, NodeState, PushPull, Stat
 
 SCALE_ABOVE = 32
 """Up to so many members, everybody exchanges at the interval; above, less often."""
-CATCH_UP = 6
+MAX_CATCH_UPS = 6
 """In an interval, so many exchanges at most are made for being the odd one out."""
 MAX_SPARED = 29
 """Exchanges in a row that equal digests spare: they don't cover Serf's intents."""
@@ -45,7 +45,7 @@ class Purpose(Enum):
     """Why a push/pull is made with a member."""
 
     JOIN = "it is a seed"
-    SECOND_LOOK = "we have just joined"
+    FOLLOW_UP = "we have just joined"
     ROUTINE = "gossip may have missed one of us"
     RECONNECT = "it is dead to us, but may be alive"
     HEAL = "it was beyond a cut"
@@ -71,7 +71,7 @@ def answer_push_pull(
 ) -> list[Effect]:
     """Answer before merging, so that nobody hears from us what it said itself."""
     told = _all_we_know(state, theirs.join, alive_only=False)
-    return [events.AnswerStream(stream, told), *merge(state, theirs, now)]
+    return [events.RespondOnStream(stream, told), *merge(state, theirs, now)]
 
 
 def _all_we_know(state: MembershipState, join: bool, alive_only: bool) -> PushPull:
@@ -105,7 +105,9 @@ def join_answered(
 def _joined(
     state: MembershipState, joined: Notify, rival: Alive | None, now: float
 ) -> list[Effect]:
-    asked = [events.NameClaimed(rival)] if rival and rival.node == state.us.name else []
+    asked = (
+        [events.NameClaimed(rival)] if rival and rival.node == state.local.name else []
+    )
     return [*tell_join(state), joined, *look_again(state, 0, now), *asked]
 
 
@@ -115,12 +117,12 @@ def _meet_namesake(state: MembershipState, seeds: PushPull, now: float) -> Alive
     gone, for that may be forged. Some may have spoken to us before their answer came.
     """
     if any(
-        one.lives and one.met < now - KNOWN_BEFORE for one in state.members.others()
+        one.is_live and one.met < now - KNOWN_BEFORE for one in state.members.others()
     ):
         return None
     for node in seeds.nodes:
-        address = state.me.reached_at(node.address)
-        if node.name == state.us.name and address != state.us.address:
+        address = state.local_node.reached_at(node.address)
+        if node.name == state.local.name and address != state.local.address:
             state.names.since = now
             return Alive(node.incarnation, node.name, address, node.meta, node.vsn)
     return None
@@ -133,16 +135,16 @@ def look_again(state: MembershipState, known: int, now: float) -> list[Effect]:
     When many join at once, each misses those that come right after it: gossip about
     them is sent as often as a small cluster needs, and ends before it reaches everyone.
     """
-    if state.exchanging.second_look or state.members.count <= known:
+    if state.push_pull.second_look or state.members.count <= known:
         return []
-    state.exchanging.second_look = True
+    state.push_pull.second_look = True
     return [after(SECOND_LOOK, _second_look)]
 
 
 def _second_look(state: MembershipState, now: float) -> list[Effect]:
-    state.exchanging.second_look = False
+    state.push_pull.second_look = False
     partners = state.members.choose_alive(1)
-    return [exchange(state, one.address, Purpose.SECOND_LOOK) for one in partners]
+    return [exchange(state, one.address, Purpose.FOLLOW_UP) for one in partners]
 
 
 def merge(
@@ -151,20 +153,20 @@ def merge(
     """Take what is news, in portions; and *then* make those steps."""
     if fault := versions_fault(state, theirs):
         what = f"a full exchange was refused: {fault}"
-        return [Count("dropped.versions"), *state.warn_once(state.us.name, what)]
+        return [Count("dropped.versions"), *state.warn_once(state.local.name, what)]
     if not state.work.has_room(_cost(theirs)):
         return [Count("dropped.exchanges")]
 
     def steps() -> Iterator[Step]:
         for node in theirs.nodes:
             entry = state.members.get(node.name)
-            if entry is None or entry is state.us or not entry.holds(node):  # seldom
+            if entry is None or entry is state.local or not entry.holds(node):  # seldom
                 yield partial(_merge_node, state, node)
         yield from merge_remote_state(state, theirs.user_state)
         yield from then
 
-    dropped = [Count("dropped.node-state", theirs.refused)] if theirs.refused else []
-    return [*dropped, *state.work.take(steps(), _cost(theirs), now)]
+    dropped = [Count("dropped.node-state", theirs.rejected)] if theirs.rejected else []
+    return [*dropped, *state.work.submit(steps(), _cost(theirs), now)]
 
 
 def _cost(theirs: PushPull) -> int:
@@ -177,14 +179,18 @@ def _merge_node(state: MembershipState, node: NodeState, now: float) -> list[Eff
     if node.state is State.ALIVE:
         claim = Alive(incarnation, name, node.address, node.meta, node.vsn)
         return apply_alive(state, claim, now)
-    other = entry if entry is not state.us else None
-    if other and other.lives and key_in(node.meta, name, state.label) != other.key:
+    other = entry if entry is not state.local else None
+    if (
+        other
+        and other.is_live
+        and verified_key(node.meta, name, state.label) != other.key
+    ):
         return []  # it is said of who had the name before
-    if node.state is State.LEFT or (entry is state.us and node.state is State.DEAD):
+    if node.state is State.LEFT or (entry is state.local and node.state is State.DEAD):
         return apply_dead(state, memberlist.Dead(incarnation, name, name), now)
     if other and other.state is State.ALIVE and state.config.check_deaths:
         return ping_accused(state, other, incarnation, now)
-    suspicion = memberlist.Suspect(incarnation, name, state.us.name)
+    suspicion = memberlist.Suspect(incarnation, name, state.local.name)
     return apply_suspect(state, suspicion, now)
 
 
@@ -225,17 +231,17 @@ DIGEST_COUNTS_FOR = 3
 """Periods for which a digest counts: the successor's is never older than two."""
 
 
-def exchange_routinely(state: MembershipState, now: float) -> list[Effect]:
+def run_periodic_push_pull(state: MembershipState, now: float) -> list[Effect]:
     """Make a push/pull with a random member, unless all recent acks had our digest."""
-    again = after(_interval(state), exchange_routinely)
+    again = after(_interval(state), run_periodic_push_pull)
     partners = state.members.choose_alive(1)
     oldest = now - DIGEST_COUNTS_FOR * state.config.probe_interval
     told = {one.digest for one in state.members if _told_digest_since(one, oldest)}
-    agreed = any(one.key for one in partners) and told == {newest_digest(state)}
-    if agreed and state.exchanging.spared < MAX_SPARED:
-        state.exchanging.spared += 1
+    agreed = any(one.key for one in partners) and told == {current_digest(state)}
+    if agreed and state.push_pull.spared < MAX_SPARED:
+        state.push_pull.spared += 1
         return [Count("exchanges.spared"), again]
-    state.exchanging.spared = 0
+    state.push_pull.spared = 0
     return [*(exchange(state, one.address, Purpose.ROUTINE) for one in partners), again]
 
 
@@ -244,7 +250,7 @@ def catch_up(state: MembershipState, now: float) -> list[Effect]:
     Once a period: if the two that answered us last have one digest, and we have had
     another all the while, gossip has passed over us. Make a push/pull with one of them.
     """
-    exchanging, ours = state.exchanging, newest_digest(state)
+    exchanging, ours = state.push_pull, current_digest(state)
     if exchanging.settled[0] != ours:
         exchanging.settled = ours, now
     since = exchanging.settled[1] + DIGEST_LIFETIME
@@ -253,7 +259,7 @@ def catch_up(state: MembershipState, now: float) -> list[Effect]:
     told = [one.digest for one in last if _told_digest_since(one, since)]
     behind = len(told) == 2 and told[0] == told[1] != ours
     lately = [at for at in exchanging.caught_up if now - at < _interval(state)]
-    if not (behind and state.config.catch_up) or len(lately) >= CATCH_UP:
+    if not (behind and state.config.catch_up) or len(lately) >= MAX_CATCH_UPS:
         return []
     exchanging.caught_up = (*lately, now)
     begun = exchange(state, last[0].address, Purpose.ROUTINE)
@@ -275,22 +281,22 @@ def digest_for(state: MembershipState, asker: NodeName, now: float) -> bytes:
     entry = state.members.get(asker)
     if entry is None or entry.key is None:
         return b""
-    if now - state.exchanging.told[1] >= DIGEST_LIFETIME:
-        state.exchanging.told = newest_digest(state), now
-    return state.exchanging.told[0]
+    if now - state.push_pull.told[1] >= DIGEST_LIFETIME:
+        state.push_pull.told = current_digest(state), now
+    return state.push_pull.told[0]
 
 
-def newest_digest(state: MembershipState) -> bytes:
+def current_digest(state: MembershipState) -> bytes:
     """The XOR of one hash for each member: nothing is sorted or hashed anew."""
     ltime = state.serf.event_clock.value
     counters = (state.broadcasts.claimed, state.members.count, ltime)
-    if counters != state.exchanging.newest[1]:
+    if counters != state.push_pull.cached_digest[1]:
         digest = _hash(ltime)
         for entry in state.members:
-            if entry.lives:
+            if entry.is_live:
                 digest ^= _hash(entry.incarnation, entry.name)
-        state.exchanging.newest = digest.to_bytes(DIGEST_BYTES), counters
-    return state.exchanging.newest[0]
+        state.push_pull.cached_digest = digest.to_bytes(DIGEST_BYTES), counters
+    return state.push_pull.cached_digest[0]
 
 
 @lru_cache(maxsize=16_384)

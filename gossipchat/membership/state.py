@@ -14,15 +14,21 @@ from typing import Any, Self, TypeVarTuple
 from msgspec import Struct
 from msgspec import field as part
 
-from gossipchat.effects import Notify, StartTimer, Warned
+from gossipchat.effects import Notify, StartTimer, WarningRaised
 from gossipchat.membership.broadcasts import Broadcasts
 from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.events import Effect
 from gossipchat.membership.members import LocalNode, MemberRecord, Members
-from gossipchat.membership.pacing import NEVER, LastTimes, WorkQueue
+from gossipchat.membership.pacing import NEVER, Cooldowns, WorkQueue
 from gossipchat.membership.serf.coordinates import Coordinates
 from gossipchat.membership.serf.state import SerfLayer
-from gossipchat.types import Address, AuthorKey, BoundedDict, Durations, NodeName
+from gossipchat.types import (
+    Address,
+    AuthorKey,
+    BoundedDict,
+    DurationHistogram,
+    NodeName,
+)
 from gossipchat.wire.memberlist import Alive, Dead, Ping, Suspect
 
 Args = TypeVarTuple("Args")
@@ -31,24 +37,24 @@ MAX_AWARENESS = 8
 """Periods that a probe may take while this node is slow itself."""
 
 
-class Later(Struct, frozen=True):
+class Callback(Struct, frozen=True):
     """What a timer or a ping is for: ``rule(state, *args, now)`` follows from it."""
 
-    rule: Callable[..., list[Effect]]
+    function: Callable[..., list[Effect]]
     args: tuple[object, ...]
 
     def __repr__(self) -> str:
-        return f"{self.rule.__name__}{self.args}"
+        return f"{self.function.__name__}{self.args}"
 
 
 def after(seconds: float, rule: Rule[*Args], *args: *Args) -> StartTimer:
     """Apply *rule* in *seconds*. Nothing cancels that: it may find nothing to do."""
-    return StartTimer(Later(rule, args), seconds)
+    return StartTimer(Callback(rule, args), seconds)
 
 
-def on_ack(rule: Rule[*Args], *args: *Args) -> Later:
+def on_ack(rule: Rule[*Args], *args: *Args) -> Callback:
     """The purpose of a ping: apply *rule* if it is answered."""
-    return Later(rule, args)
+    return Callback(rule, args)
 
 
 class Check(Struct, eq=False):
@@ -79,7 +85,7 @@ class ProbeRound(Check, kw_only=True):
     """Whether the next round should have begun already."""
 
 
-class QuorumCheck(Check, kw_only=True):
+class Verification(Check, kw_only=True):
     """What this node, as one of a suspect's quorum, has found out so far."""
 
     suspected_by: dict[NodeName, None]
@@ -106,7 +112,7 @@ class DeathCheck(Check, kw_only=True):
     """Seconds to wait after each ping that is still to be sent."""
 
 
-class ProcessCheck(Check):
+class CrashCheck(Check):
     """What we have found out about a member whose process may have ended."""
 
     nonce: bytes = b""
@@ -121,23 +127,23 @@ class ProcessCheck(Check):
     """Whom we asked, and whether they have found it gone yet."""
 
 
-class NameWanted(Enum):
+class NameCheckReason(Enum):
     """Why we look whether a name is in use."""
 
-    BY_ANOTHER = "the name of a member is claimed at another address"
-    BY_RIVAL = "our own name is claimed at another address"
-    BY_WINNER = "most members know that rival by our name"
-    BY_US = "we want our name back"
+    MEMBER_MOVED = "the name of a member is claimed at another address"
+    RIVAL_CLAIM = "our own name is claimed at another address"
+    VOTE_LOST = "most members know that rival by our name"
+    RECLAIM = "we want our name back"
 
 
 class NameCheck(Check, kw_only=True):
     """Somebody wants a name by *claim*; we look whether it is in use at *address*."""
 
     claim: Alive
-    wanted: NameWanted
+    wanted: NameCheckReason
 
 
-class Probing(Struct):
+class ProbeState(Struct):
     """Whom we probe, and who probes us."""
 
     round: ProbeRound | None = None
@@ -152,11 +158,11 @@ class Probing(Struct):
     predecessor_missed: int = 0
     acks: deque[tuple[NodeName, float]] = part(default_factory=lambda: deque(maxlen=12))
     """Who answered the last probes directly, and after how many seconds."""
-    durations: Durations = Durations()
+    durations: DurationHistogram = DurationHistogram()
     """How long all answered probes took, for the metrics."""
 
 
-class Exchanging(Struct):
+class PushPullState(Struct):
     """When push/pulls are made, and the digests that say whether they are needed."""
 
     spared: int = 0
@@ -165,7 +171,7 @@ class Exchanging(Struct):
     """When we made one because gossip had passed over us."""
     second_look: bool = False
     """Whether one more is due in a moment."""
-    newest: tuple[bytes, object] = (b"", None)
+    cached_digest: tuple[bytes, object] = (b"", None)
     """Our digest, and counters that change whenever it may."""
     told: tuple[bytes, float] = (b"", NEVER)
     """The digest that our acks carry, and since when."""
@@ -173,7 +179,7 @@ class Exchanging(Struct):
     """Our digest of a period ago, and since when it has been the same."""
 
 
-class Healing(Struct):
+class HealState(Struct):
     """When each step of a heal was last taken, and what is still to be flooded."""
 
     turns: float = 0.0
@@ -181,8 +187,8 @@ class Healing(Struct):
     began: float = NEVER
     compared: float = NEVER
     raised: float = NEVER
-    greeted: LastTimes = part(default_factory=LastTimes)
-    returned: LastTimes = part(default_factory=LastTimes)
+    greeted: Cooldowns = part(default_factory=Cooldowns)
+    returned: Cooldowns = part(default_factory=Cooldowns)
     """When dead members were found alive again."""
     names_to_tell: dict[NodeName, AuthorKey | None] = part(default_factory=dict)
     """Who is in the next ``Heal``, and from which link we have that."""
@@ -192,11 +198,11 @@ class Healing(Struct):
     """Whether a timer runs that will send both."""
 
 
-class Names(Struct):
+class NameState(Struct):
     """What we know of names that are claimed twice, our own included."""
 
     checks: dict[tuple[NodeName, Address], NameCheck] = part(default_factory=dict)
-    taken: LastTimes = part(default_factory=LastTimes)
+    taken: Cooldowns = part(default_factory=Cooldowns)
     """When a check found a name in use, by that name and the claim's address."""
     waiting: BoundedDict[NodeName, tuple[Alive, float]] = part(
         default_factory=BoundedDict
@@ -204,14 +210,14 @@ class Names(Struct):
     """Claims of another address, and when they came: tried when that member fails."""
     handshakes: dict[tuple[AuthorKey, Address], Alive] = part(default_factory=dict)
     """These claims wait until TLS shows whether the key is at the address."""
-    failed_handshakes: LastTimes = part(default_factory=LastTimes)
+    failed_handshakes: Cooldowns = part(default_factory=Cooldowns)
     rivals: BoundedDict[Address, float] = part(default_factory=BoundedDict)
     """Where else our own name is claimed, and since when we know."""
-    silent: LastTimes = part(default_factory=LastTimes)
+    silent: Cooldowns = part(default_factory=Cooldowns)
     """When nobody answered to our name at one of those addresses."""
     since: float = NEVER
     """When we last took a name, or came to members who knew another by ours."""
-    wanted: NodeName | None = None
+    preferred_name: NodeName | None = None
     """Our own name, while another member has it."""
 
 
@@ -236,9 +242,9 @@ class LeavePhase(IntEnum):
     """Where this node stands between living and gone."""
 
     STAYING = 0
-    LEAVING = 1
+    SENDING_INTENT = 1
     """Serf's intent is being told."""
-    SAYING_GOODBYE = 2
+    SENDING_LEAVE = 2
     """memberlist's "dead", by our own word, is being told: we no longer deny it."""
     LINGERING = 3
     """We have told it; others pass it on."""
@@ -249,14 +255,14 @@ class LeavePhase(IntEnum):
 class MembershipState:
     """What ``Membership`` is made of; the rules change it in place."""
 
-    me: LocalNode
+    local_node: LocalNode
     """Who this node was when it started; ``us`` is what it is now."""
     config: MembershipConfig
-    chance: Random
+    rng: Random
     label: bytes
     budget: InitVar[int]
 
-    us: MemberRecord = field(init=False)
+    local: MemberRecord = field(init=False)
     members: Members = field(init=False)
     last_addresses: BoundedDict[NodeName, tuple[Address, float]] = field(init=False)
     """Where those were who are too long dead to be members, and when they died."""
@@ -266,65 +272,65 @@ class MembershipState:
     """Whether the timer for the next gossip tick runs."""
 
     last_seq_no: int = 0
-    pings: BoundedDict[int, Check | Later] = field(init=False)
+    pings: BoundedDict[int, Check | Callback] = field(init=False)
     """What each ping of ours that may still be answered is for, by its number."""
-    health: int = 0
+    health_score: int = 0
     """Lifeguard's local health: the higher, the longer we wait before we suspect."""
     cut_off: bool = False
     """Whether nobody answers us, so that quorum checks spread no suspicions."""
-    quorum_checks: dict[NodeName, QuorumCheck] = field(default_factory=dict)
+    quorum_checks: dict[NodeName, Verification] = field(default_factory=dict)
     death_checks: dict[NodeName, DeathCheck] = field(default_factory=dict)
-    process_checks: dict[NodeName, ProcessCheck] = field(default_factory=dict)
+    process_checks: dict[NodeName, CrashCheck] = field(default_factory=dict)
     accused_pinged: list[float] = field(default_factory=list)
     """When members were pinged in the last second because others call them dead."""
-    lately: LastTimes = field(default_factory=lambda: LastTimes(4096))
+    lately: Cooldowns = field(default_factory=lambda: Cooldowns(4096))
     """When we last did the things that must not be done too often."""
-    warned: LastTimes = field(default_factory=LastTimes)
+    warned: Cooldowns = field(default_factory=Cooldowns)
 
-    probing: Probing = field(default_factory=Probing)
-    exchanging: Exchanging = field(default_factory=Exchanging)
+    probing: ProbeState = field(default_factory=ProbeState)
+    push_pull: PushPullState = field(default_factory=PushPullState)
     work: WorkQueue = field(default_factory=WorkQueue)
-    healing: Healing = field(default_factory=Healing)
-    names: Names = field(default_factory=Names)
+    healing: HealState = field(default_factory=HealState)
+    names: NameState = field(default_factory=NameState)
     symptoms: Symptoms = field(default_factory=Symptoms)
     leave_phase: LeavePhase = LeavePhase.STAYING
     coordinates: Coordinates = field(init=False)
     serf: SerfLayer = field(init=False)
 
     def __post_init__(self, budget: int) -> None:
-        self.us = MemberRecord.of(self.me)
-        self.members = Members(self.us, self.chance)
+        self.local = MemberRecord.of(self.local_node)
+        self.members = Members(self.local, self.rng)
         self.last_addresses = BoundedDict(self.config.max_members)
         self.broadcasts = Broadcasts(self.config, self.members, budget)
         self.pings = BoundedDict(4096)
-        self.coordinates = Coordinates(self.chance)
-        self.serf = SerfLayer(self.me, self.config)
+        self.coordinates = Coordinates(self.rng)
+        self.serf = SerfLayer(self.local_node, self.config)
 
     @property
     def said_goodbye(self) -> bool:
         """Whether we no longer deny that we are gone."""
-        return self.leave_phase >= LeavePhase.SAYING_GOODBYE
+        return self.leave_phase >= LeavePhase.SENDING_LEAVE
 
-    def ping(self, name: NodeName, purpose: Check | Later | None = None) -> Ping:
+    def ping(self, name: NodeName, purpose: Check | Callback | None = None) -> Ping:
         """A ping to *name* under a new number, whose ack will serve *purpose*."""
         self.last_seq_no = self.last_seq_no % 0xFFFFFFFF + 1  # 32 bits, as on the wire
         if purpose is not None:
             self.pings.put(self.last_seq_no, purpose)
-        return Ping(self.last_seq_no, name, self.us.address, self.us.name)
+        return Ping(self.last_seq_no, name, self.local.address, self.local.name)
 
     def suspicion_of(self, member: MemberRecord | Check) -> Suspect:
         """Our claim that *member* is suspected."""
-        return Suspect(member.incarnation, member.name, self.us.name)
+        return Suspect(member.incarnation, member.name, self.local.name)
 
     def death_of(self, entry: MemberRecord) -> Dead:
         """Our claim that *entry* is dead; of ourselves it is a goodbye."""
-        return Dead(entry.incarnation, entry.name, self.us.name)
+        return Dead(entry.incarnation, entry.name, self.local.name)
 
     def doubt_ourselves(self, by: int) -> None:
         """Change ``health``. A slow node hears acks late, and would blame others."""
-        self.health = max(0, min(self.health + by, MAX_AWARENESS - 1))
+        self.health_score = max(0, min(self.health_score + by, MAX_AWARENESS - 1))
 
     def warn_once(self, member: NodeName, what: str, kind: str = "") -> list[Effect]:
         """Tell people *what* is wrong with *member*, unless they were told already."""
         is_new = self.warned.allows((member, what))
-        return [Notify(Warned(member, what, kind))] if is_new else []
+        return [Notify(WarningRaised(member, what, kind))] if is_new else []

@@ -12,7 +12,13 @@ from msgspec.structs import replace
 from gossipchat.effects import Count, MemberForgotten, Notify
 from gossipchat.membership import diagnosis, events
 from gossipchat.membership.events import Effect, Status
-from gossipchat.membership.identity import GUEST, KIND_TAG, TAG, key_in, read_tags
+from gossipchat.membership.identity import (
+    GUEST_KIND,
+    IDENTITY_TAG,
+    KIND_TAG,
+    read_tags,
+    verified_key,
+)
 from gossipchat.membership.members import (
     MAX_FIRST_INCARNATION,
     MemberRecord,
@@ -49,11 +55,11 @@ def apply_alive(
 ) -> list[Effect]:
     """A member lives. Another address or key counts once ``names`` has *checked* it."""
     if not claim.address.port:
-        claim = replace(claim, address=state.me.reached_at(claim.address))
+        claim = replace(claim, address=state.local_node.reached_at(claim.address))
     name, entry = claim.node, state.members.get(claim.node)
-    if checked and (entry is None or entry is state.us):
+    if checked and (entry is None or entry is state.local):
         return []
-    if entry is state.us:
+    if entry is state.local:
         return refute_alive(state, claim)
     if fault := _vsn_fault(claim.vsn):
         return [Count("dropped.vsn"), *state.warn_once(name, f"is left out: {fault}")]
@@ -71,10 +77,10 @@ def apply_alive(
         if gone is None:
             return [Count("dropped.members-full")]
         effects += _forget(state, gone.name)
-    tags, key = read_tags(claim.meta), key_in(claim.meta, name, state.label)
+    tags, key = read_tags(claim.meta), verified_key(claim.meta, name, state.label)
     if tags is None:
         effects.append(Count("dropped.tags"))
-    elif key is None and TAG in tags:
+    elif key is None and IDENTITY_TAG in tags:
         what = "its tag gc is not signed for this name and cluster: ignored"
         effects += [Count("dropped.identity"), *state.warn_once(name, what)]
     if entry and not checked and (entry.address, entry.key) != (claim.address, key):
@@ -89,13 +95,16 @@ def _adopt(
     """Believe *claim* and gossip it; tell people and the disk what is new to them."""
     was = entry.status if entry else None
     entry = entry or MemberRecord(claim.node, claim.address, met=now)
-    tags, key = read_tags(claim.meta) or {}, key_in(claim.meta, claim.node, state.label)
+    tags, key = (
+        read_tags(claim.meta) or {},
+        verified_key(claim.meta, claim.node, state.label),
+    )
     moved = entry.address != claim.address
-    is_new = moved or entry.key != key or not entry.lives
+    is_new = moved or entry.key != key or not entry.is_live
     is_shown = is_new or was is Status.SUSPECT or entry.tags != tags
     if was is Status.DEAD and entry.incarnation:  # not just one that the disk knew
         state.healing.returned.put(entry.name, now)
-    if not entry.lives:
+    if not entry.is_live:
         entry.serf_status = SerfStatus.ALIVE
         state.last_addresses.pop(entry.name, None)
     if was is None and (intent := state.serf.recent_intent(entry.name, now)):
@@ -113,7 +122,9 @@ def _adopt(
     if is_shown:
         why = "moved" if moved and was is Status.ALIVE else WHY.get(was, "returned")
         effects.append(entry.show(was, why))
-    return [*effects, events.Returned(entry.name)] if was is Status.DEAD else effects
+    return (
+        [*effects, events.MemberReturned(entry.name)] if was is Status.DEAD else effects
+    )
 
 
 @lru_cache(256)
@@ -136,7 +147,7 @@ def _vsn_fault(vsn: Vsn) -> str | None:
 def apply_suspect(state: MembershipState, claim: Suspect, now: float) -> list[Effect]:
     """A suspicion begins, or is confirmed. ``death.suspected`` goes on from there."""
     entry = state.members.get(claim.node)
-    if entry is state.us:
+    if entry is state.local:
         return refute_suspicion(state, claim, now)
     if entry is None or not entry.in_table:
         return []
@@ -147,7 +158,7 @@ def apply_suspect(state: MembershipState, claim: Suspect, now: float) -> list[Ef
             return [events.Suspected(claim, moves_deadline=False)]
         return [state.broadcasts.claim(claim), events.Suspected(claim)]
     # memberlist's exception to the order: no suspicion wakes the dead
-    if not entry.lives or not supersedes(claim.incarnation, State.SUSPECT, entry):
+    if not entry.is_live or not supersedes(claim.incarnation, State.SUSPECT, entry):
         return []
     effects: list[Effect] = [state.broadcasts.claim(claim), events.Suspected(claim)]
     was = entry.status
@@ -167,13 +178,13 @@ def apply_dead(
     *proven*: its process has ended, which may be news even of a member that is dead.
     """
     entry = state.members.get(claim.node)
-    if entry is state.us:
+    if entry is state.local:
         return refute_suspicion(state, claim, now)
     if entry is None or not entry.in_table:
         return []
     if entry.is_leap(claim.incarnation):
         return [Count("dropped.leap")]
-    was, lived, suspicion = entry.status, entry.lives, entry.suspicion
+    was, lived, suspicion = entry.status, entry.is_live, entry.suspicion
     claimed = State.LEFT if claim.by == claim.node else State.DEAD
     if not supersedes(claim.incarnation, claimed, entry):
         known = entry.state is State.DEAD and entry.incarnation == claim.incarnation
@@ -237,9 +248,12 @@ def reap(state: MembershipState, now: float) -> list[Effect]:
     """Forget who has been gone for long, and tell the disk now and then who lives."""
     config, effects = state.config, diagnosis.trust_address_again(state, now)
     for entry in list(state.members.others()):
-        left, guest = entry.status is Status.LEFT, entry.tags.get(KIND_TAG) == GUEST
+        left, guest = (
+            entry.status is Status.LEFT,
+            entry.tags.get(KIND_TAG) == GUEST_KIND,
+        )
         kept = config.left_timeout if left else config.dead_timeout
-        if entry.lives:
+        if entry.is_live:
             if now - entry.stored >= config.remember_interval:
                 effects.append(_store(entry, now))
         elif now - entry.changed > (min(kept, GUEST_TIMEOUT) if guest else kept):
@@ -262,4 +276,4 @@ def _forget(state: MembershipState, name: NodeName) -> list[Effect]:
 
 def _store(entry: MemberRecord, now: float) -> Effect:
     entry.stored, left = now, entry.status is Status.LEFT
-    return events.RememberMember(entry.name, entry.address, entry.key, left=left)
+    return events.PersistMember(entry.name, entry.address, entry.key, left=left)

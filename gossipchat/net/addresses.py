@@ -13,17 +13,17 @@ from msgspec import Struct
 from twisted.internet.defer import Deferred, execute, fail
 from twisted.internet.interfaces import IReactorFromThreads
 
-from gossipchat.errors import NoAddress, UsageError
+from gossipchat.errors import AddressUnavailableError, UsageError
 from gossipchat.types import Address
 
-NOWHERE = {4: "192.0.2.1", 6: "2001:db8::1"}
+DOCUMENTATION_ADDRESSES = {4: "192.0.2.1", 6: "2001:db8::1"}
 """Addresses of nobody (RFC 5737, RFC 3849): by which way would they be reached?"""
 
-INNER_INTERFACES = ("docker", "br-", "podman", "virbr", "lxcbr", "lxdbr")
+VIRTUAL_INTERFACE_PREFIXES = ("docker", "br-", "podman", "virbr", "lxcbr", "lxdbr")
 """How the names of those begin that lead to this machine's own guests only."""
 
 
-def ip_address(host: str) -> str | None:
+def canonical_ip(host: str) -> str | None:
     """
     The canonical text of an IP literal; None when *host* is a name.
 
@@ -37,9 +37,9 @@ def ip_address(host: str) -> str | None:
     return str(getattr(address, "ipv4_mapped", None) or address)
 
 
-def source_of(host: str, port: int) -> Address:
+def canonical_address(host: str, port: int) -> Address:
     """What a socket says of its peer, in the spelling that members use."""
-    return Address((ip_address(host) or host) if ":" in host else host, port)
+    return Address((canonical_ip(host) or host) if ":" in host else host, port)
 
 
 def udp_socket(host: str) -> socket.socket:
@@ -52,19 +52,19 @@ def resolve(
     reactor: IReactorFromThreads, host: str, port: int
 ) -> Deferred[tuple[Address, ...]]:
     """
-    Like ``resolve_now``, without holding up the reactor.
+    Like ``resolve_blocking``, without holding up the reactor.
 
     A name service that is silent takes half a minute and more to give up, and nothing
     can call it back. In the reactor's pool such look-ups would hold up all else that
     needs a thread, and the end of the process. So each has a thread of its own that
     dies with the process; don't ask for the same name again before it has answered.
     """
-    if ip_address(host):
-        return execute(resolve_now, host, port)
+    if canonical_ip(host):
+        return execute(resolve_blocking, host, port)
     fires: Deferred[tuple[Address, ...]] = Deferred()
 
     def work() -> None:
-        found = execute(resolve_now, host, port)
+        found = execute(resolve_blocking, host, port)
         reactor.callFromThread(found.chainDeferred, fires)
 
     try:
@@ -74,12 +74,12 @@ def resolve(
     return fires
 
 
-def resolve_now(host: str, port: int) -> tuple[Address, ...]:
+def resolve_blocking(host: str, port: int) -> tuple[Address, ...]:
     """
     The addresses of *host*, in the system's order, without repeats. Blocks, unless it
     is an IP literal. Raises UsageError when it has none that others could reach.
     """
-    literal = ip_address(host)
+    literal = canonical_ip(host)
     if literal and _is_link_local(literal):
         raise UsageError(
             f"{literal} is link-local: it counts only with the name of a network card,"
@@ -90,10 +90,10 @@ def resolve_now(host: str, port: int) -> tuple[Address, ...]:
         return (Address(literal, port),)
     with suppress(Exception):  # whatever is wrong with the name, it leads nowhere
         known = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-        found = (ip_address(str(where[0])) for *_, where in known)
+        found = (canonical_ip(str(where[0])) for *_, where in known)
         if hosts := [one for one in found if one and not _is_link_local(one)]:
             return tuple(Address(one, port) for one in dict.fromkeys(hosts))
-    raise NoAddress(
+    raise AddressUnavailableError(
         f"no address is known for {host!r}: check the spelling and the name service,"
         " or write an IP address"
     )
@@ -104,15 +104,15 @@ def _is_link_local(host: str) -> bool:
     return ":" in host and ipaddress.ip_address(host).is_link_local
 
 
-def foreign(host: str) -> NoAddress:
+def not_local_error(host: str) -> AddressUnavailableError:
     """What a person reads who wants to listen on *host*, which is not here."""
-    return NoAddress(
+    return AddressUnavailableError(
         f"{host} is not an address of this machine: choose one that is with --listen"
         " HOST:PORT, or 0.0.0.0 for all"
     )
 
 
-def is_own(host: str) -> bool:
+def is_local_address(host: str) -> bool:
     """Whether *host*, an IP address, is one of this machine's now."""
     with suppress(OSError), udp_socket(host) as probe:
         probe.bind((host, 0))
@@ -120,40 +120,40 @@ def is_own(host: str) -> bool:
     return False
 
 
-def route_to(host: str) -> str | None:
+def source_address_for(host: str) -> str | None:
     """The own address from which the system would reach *host*; nothing is sent."""
     with suppress(OSError), udp_socket(host) as probe:
         probe.connect((host, 9))
         if not _is_link_local(own := probe.getsockname()[0]):
-            return ip_address(own)
+            return canonical_ip(own)
     return None
 
 
-class Card(Struct, frozen=True):
+class NetworkInterface(Struct, frozen=True):
     """A network card, by the system's number and name, and one address of it."""
 
-    number: int
+    index: int
     name: str
     host: str
 
 
-def cards_of(bound: str) -> list[Card]:
+def interfaces_for(bound: str) -> list[NetworkInterface]:
     """
     The cards that are up and lead to who listens on *bound*. If that is all addresses:
     the first address of each card in each family, but for loopback and link-local ones.
     None where the system does not tell, as only Linux does.
     """
     address = ipaddress.ip_address(bound)
-    found: dict[tuple[int, int], Card] = {}
+    found: dict[tuple[int, int], NetworkInterface] = {}
     with suppress(OSError):
         for card in _own_addresses():
             own = ipaddress.ip_address(card.host)
             if own == address or (own.is_loopback and address.is_loopback):
-                return [Card(card.number, card.name, bound)]
+                return [NetworkInterface(card.index, card.name, bound)]
             is_local = own.is_loopback or _is_link_local(card.host)
             is_heard = address.is_unspecified and own.version <= address.version
             if is_heard and not is_local:
-                found.setdefault((card.number, own.version), card)
+                found.setdefault((card.index, own.version), card)
     return list(found.values())
 
 
@@ -162,7 +162,7 @@ IFA_ADDRESS, IFA_LOCAL, IFA_F_TENTATIVE = 1, 2, 0x40
 SIOCGIFFLAGS, IFF_RUNNING = 0x8913, 0x40
 
 
-def _own_addresses() -> Iterator[Card]:
+def _own_addresses() -> Iterator[NetworkInterface]:
     """What ``ip address`` lists of cards that run (rtnetlink(7)). Raises OSError."""
     if not hasattr(socket, "AF_NETLINK"):
         return
@@ -177,7 +177,9 @@ def _own_addresses() -> Iterator[Card]:
                 packed = told.get(IFA_LOCAL) or told.get(IFA_ADDRESS, b"")
                 is_ready = len(packed) in (4, 16) and not flags & IFA_F_TENTATIVE
                 if is_ready and _runs(kernel, name := socket.if_indextoname(number)):
-                    yield Card(number, name, str(ipaddress.ip_address(packed)))
+                    yield NetworkInterface(
+                        number, name, str(ipaddress.ip_address(packed))
+                    )
 
 
 def _records(data: bytes, head: str) -> Iterator[tuple[int, bytes]]:
@@ -195,11 +197,11 @@ def _runs(kernel: socket.socket, card: str) -> bool:
     return bool(flags & IFF_RUNNING)
 
 
-def advertised(
+def choose_advertise_address(
     bound: Address,
-    wanted: Address | None = None,
-    route: Callable[[str], str | None] = route_to,
-    cards: Callable[[str], Sequence[Card]] = cards_of,
+    requested: Address | None = None,
+    route: Callable[[str], str | None] = source_address_for,
+    interfaces: Callable[[str], Sequence[NetworkInterface]] = interfaces_for,
 ) -> Address:
     """
     The address to tell others.
@@ -207,51 +209,54 @@ def advertised(
     *wanted* if given (its port 0 means the bound one); else *bound*, unless that is
     all addresses (``0.0.0.0``, ``::``): then the one by which this machine reaches
     the outside or, on a network without a router, the only one that it has. Raises
-    NoAddress when there is no such.
+    AddressUnavailableError when there is no such.
     """
-    if wanted is not None:
-        host, port = wanted.host, wanted.port or bound.port
+    if requested is not None:
+        host, port = requested.host, requested.port or bound.port
         if ipaddress.ip_address(host).is_unspecified:
             raise UsageError(
-                f"--advertise {wanted}: others can't reach {host}:"
+                f"--advertise {requested}: others can't reach {host}:"
                 " name the one address by which they reach this machine"
             )
         return Address(host, port)
     if not ipaddress.ip_address(bound.host).is_unspecified:
         return bound
     for version in (6, 4) if ":" in bound.host else (4,):
-        own = route(NOWHERE[version])
+        own = route(DOCUMENTATION_ADDRESSES[version])
         if own is not None and not ipaddress.ip_address(own).is_loopback:
             return Address(own, bound.port)
     outer: dict[int, str] = {}
-    for card in cards(bound.host):
-        if not card.name.startswith(INNER_INTERFACES):
-            outer.setdefault(card.number, card.host)
+    for card in interfaces(bound.host):
+        if not card.name.startswith(VIRTUAL_INTERFACE_PREFIXES):
+            outer.setdefault(card.index, card.host)
     if len(hosts := list(outer.values())) == 1:
         return Address(hosts[0], bound.port)
     if not hosts:
-        raise NoAddress(
+        raise AddressUnavailableError(
             f"listening on {bound}, but this machine has no address that others can"
             " reach (link-local IPv6 won't do): connect it, or name one with"
             f" --advertise HOST:{bound.port}"
         )
-    raise NoAddress(
+    raise AddressUnavailableError(
         f"listening on {bound}, and it is not obvious whether others reach"
         f" {' or '.join(hosts)}: say which with --advertise HOST:{bound.port}"
     )
 
 
-def find_own(
+def resolve_local_addresses(
     listen: tuple[str, int], advertise: tuple[str, int] | None
 ) -> tuple[Address, Address | None]:
     """
-    Both as addresses, for the start. Raises NoAddress when this machine does not have
+    Both as addresses, for the start. Raises AddressUnavailableError when this machine does not have
     them (yet), UsageError when others could never reach them.
     """
-    bound, wanted = resolve_now(*listen)[0], advertise and resolve_now(*advertise)[0]
-    if not is_own(bound.host):
-        raise foreign(bound.host)
-    advertised(bound, wanted)
+    bound, wanted = (
+        resolve_blocking(*listen)[0],
+        advertise and resolve_blocking(*advertise)[0],
+    )
+    if not is_local_address(bound.host):
+        raise not_local_error(bound.host)
+    choose_advertise_address(bound, wanted)
     return bound, wanted
 
 
@@ -259,7 +264,7 @@ NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST = 4, 20, 1
 ANY, TCP_LISTEN = -1, 10
 
 
-def connection_user(client: tuple[str, int], server: tuple[str, int]) -> int | None:
+def connection_uid(client: tuple[str, int], server: tuple[str, int]) -> int | None:
     """
     The user id behind the end *client* of a connection with *server*, looked up in
     the kernel (sock_diag(7)): that takes a tenth of a millisecond, and no rights.
@@ -268,8 +273,8 @@ def connection_user(client: tuple[str, int], server: tuple[str, int]) -> int | N
     does not say (in a container, the client is outside of it).
     """
     # A client that speaks IPv4 is listed so, though the server takes both.
-    one = ipaddress.ip_address(source_of(*client).host)
-    other = ipaddress.ip_address(source_of(*server).host)
+    one = ipaddress.ip_address(canonical_address(*client).host)
+    other = ipaddress.ip_address(canonical_address(*server).host)
     if not (one.is_loopback and other.is_loopback and one.version == other.version):
         return None
     family = socket.AF_INET if one.version == 4 else socket.AF_INET6

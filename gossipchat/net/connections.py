@@ -23,8 +23,8 @@ from twisted.internet.protocol import ClientFactory, Protocol
 from twisted.internet.threads import deferToThreadPool
 from twisted.python.failure import Failure
 
-from gossipchat.errors import DecodeError, PeerError, Unreachable
-from gossipchat.membership.events import PacketRefused
+from gossipchat.errors import DecodeError, PeerError, UnreachableError
+from gossipchat.membership.events import PacketRejected
 from gossipchat.net.config import NetConfig
 from gossipchat.peer import Event
 from gossipchat.types import Address, AuthorKey, NodeName
@@ -36,7 +36,7 @@ MAX_MEMBER_SITES = 10_000
 MEMBER_SHARE = 8
 """Of each quota one part in so many is free for each site of a member."""
 
-REFUSALS_A_SECOND = 50
+MAX_REPORTS_PER_SECOND = 50
 """So many of each kind are told; the rest is only counted. A flood must not hold up
 the pings that wait behind it."""
 
@@ -48,11 +48,11 @@ def wall_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-class ClockRead(Struct, frozen=True):
+class ClockOffsetMeasured(Struct, frozen=True):
     """The clock of *peer* is *ahead* seconds before ours, give or take a second."""
 
     peer: AuthorKey
-    ahead: float
+    offset: float
 
 
 @dataclass(eq=False)
@@ -61,7 +61,7 @@ class NetContext:
 
     reactor: Any
     config: NetConfig
-    _told: Callable[[Event | ClockRead], None]
+    on_event: Callable[[Event | ClockOffsetMeasured], None]
     """Takes all that comes of the network, until the transport stops."""
     identity: Ed25519PrivateKey
     keyring: KeyRing | None
@@ -81,18 +81,25 @@ class NetContext:
         self.timers: WeakSet[IDelayedCall] = WeakSet()
         self.connections: dict[TcpConnection, None] = {}
         self.member_sites: dict[str, None] = {}
-        self.callers = Quota(self, "connections", config.max_unproven_connections)
-        self.handshakes = Quota(self, "links", config.max_unproven_links)
-        self.stream_bytes = Quota(self, "streams", config.max_streams_bytes)
-        self.small_work, self.large_work = DeferredLock(), DeferredLock()
+        self.connection_quota = Quota(
+            self, "connections", config.max_unproven_connections
+        )
+        self.handshake_quota = Quota(self, "links", config.max_unproven_links)
+        self.stream_bytes_quota = Quota(self, "streams", config.max_streams_bytes)
+        self.small_message_lock, self.large_message_lock = (
+            DeferredLock(),
+            DeferredLock(),
+        )
         self._refusals: Counter[str] = Counter()
         self._refusals_since = 0.0
 
-    def tell(self, event: Event | ClockRead) -> None:
+    def emit(self, event: Event | ClockOffsetMeasured) -> None:
         if not self.is_stopped:
-            self._told(event)
+            self.on_event(event)
 
-    def later(self, delay: float, call: Callable[..., Any], *args: Any) -> IDelayedCall:
+    def call_later(
+        self, delay: float, call: Callable[..., Any], *args: Any
+    ) -> IDelayedCall:
         """Like ``callLater``, but the transport's stop cancels it."""
         timer: IDelayedCall = self.reactor.callLater(delay, call, *args)
         self.timers.add(timer)
@@ -102,17 +109,17 @@ class NetContext:
         pool = self.reactor.getThreadPool()
         return deferToThreadPool(self.reactor, pool, *call, **named)
 
-    def refuse(self, counter: str, source: Address, problem: object) -> None:
+    def report_dropped(self, counter: str, source: Address, problem: object) -> None:
         """Count and tell that something from *source* was dropped."""
         self.counters[counter] += 1
         if abs((now := self.reactor.seconds()) - self._refusals_since) >= 1:
             self._refusals, self._refusals_since = Counter(), now
         self._refusals[counter] += 1
-        if self._refusals[counter] <= REFUSALS_A_SECOND:
+        if self._refusals[counter] <= MAX_REPORTS_PER_SECOND:
             no_key = isinstance(problem, DecodeError) and problem.where == "encryption"
-            self.tell(PacketRefused(source, str(problem), no_key))
+            self.emit(PacketRejected(source, str(problem), no_key))
 
-    def heard_member(self, source: Address) -> None:
+    def record_member_address(self, source: Address) -> None:
         """Something came from *source* that was made with the cluster key."""
         self.member_sites[site_of(source)] = None
         if len(self.member_sites) > MAX_MEMBER_SITES:
@@ -133,7 +140,7 @@ class Quota(Struct):
     limit: int
     held: Counter[TcpConnection] = field(default_factory=Counter)
 
-    def take(self, connection: TcpConnection, amount: int = 1) -> None:
+    def acquire(self, connection: TcpConnection, amount: int = 1) -> None:
         """Make room for *amount* more, which may cut *connection* itself."""
         while not connection.is_ended:
             if not self.held or self.held.total() + amount <= self.limit:
@@ -181,7 +188,7 @@ class TcpConnection(Protocol, ClientFactory):
 
     def connect(self, timeout: float | None = None) -> None:
         if self.net.is_stopped:
-            self.abort(Unreachable(STOPPED))
+            self.abort(UnreachableError(STOPPED))
         elif not self.is_ended:
             self._connector = self.net.reactor.connectTCP(*self.address, self, timeout)
 
@@ -189,7 +196,7 @@ class TcpConnection(Protocol, ClientFactory):
         """A connection has one timer. It ends with the outcome and with the socket."""
         self._cancel_timer()
         if not self.closed.called:
-            self._timer = self.net.later(delay, call, *args)
+            self._timer = self.net.call_later(delay, call, *args)
 
     def settle(self, result: object) -> None:
         """Make *result*, which may be a Failure, the outcome, unless there is one."""
@@ -211,7 +218,11 @@ class TcpConnection(Protocol, ClientFactory):
             self.transport.abortConnection()
 
     def release_quotas(self) -> None:
-        for quota in (self.net.callers, self.net.handshakes, self.net.stream_bytes):
+        for quota in (
+            self.net.connection_quota,
+            self.net.handshake_quota,
+            self.net.stream_bytes_quota,
+        ):
             quota.held.pop(self, None)
 
     def forget(self) -> None:
@@ -225,8 +236,8 @@ class TcpConnection(Protocol, ClientFactory):
 
     def refuse(self, why: Failure, counter: str) -> None:
         """Tell *why* a caller's outcome has failed; but hanging up is no mistake."""
-        if why.trap(Unreachable, PeerError) is PeerError:
-            self.net.refuse(counter, self.address, why.value)
+        if why.trap(UnreachableError, PeerError) is PeerError:
+            self.net.report_dropped(counter, self.address, why.value)
 
     def buildProtocol(self, addr: IAddress | None) -> Any:
         return self
@@ -238,7 +249,7 @@ class TcpConnection(Protocol, ClientFactory):
         why = f"can't be reached: {detail}"
         if refused := bool(reason.check(error.ConnectionRefusedError)):
             why = "refused the connection: nothing listens there"
-        self.abort(Unreachable(f"{self.address} {why}", refused=refused))
+        self.abort(UnreachableError(f"{self.address} {why}", refused=refused))
 
     def _cancel_timer(self) -> None:
         if self._timer is not None and self._timer.active():

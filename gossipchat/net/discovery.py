@@ -20,7 +20,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from gossipchat.errors import DecodeError
-from gossipchat.net.addresses import Card, cards_of, udp_socket
+from gossipchat.net.addresses import NetworkInterface, interfaces_for, udp_socket
 from gossipchat.net.connections import NetContext
 from gossipchat.net.transport import UdpPort
 from gossipchat.types import Address, AuthorKey
@@ -48,7 +48,7 @@ DELAY_A_MEMBER, LONGEST_DELAY = 0.2, 10.0
 brought the newcomer in."""
 
 MAX_CARDS = 32
-MAX_NEWCOMERS = 64
+MAX_PENDING_JOINS = 64
 """Addresses that are being answered; the others will send their beacons again."""
 
 
@@ -58,13 +58,13 @@ class Beacon(Struct, frozen=True):
     key: AuthorKey
     address: Address
 
-    def encrypted(self, keyring: KeyRing, label: bytes) -> bytes:
+    def encrypt(self, keyring: KeyRing, label: bytes) -> bytes:
         host, port = self.address
         packed = ipaddress.ip_address(host if ":" in host else f"::ffff:{host}").packed
         return keyring.encrypt(BEACON.pack(self.key, packed, port), DOMAIN + label)
 
     @classmethod
-    def decrypted(cls, datagram: bytes, keyring: KeyRing, label: bytes) -> Self:
+    def decrypt(cls, datagram: bytes, keyring: KeyRing, label: bytes) -> Self:
         """Skips what later versions append. Raises DecodeError."""
         plain = keyring.decrypt(datagram, DOMAIN + label)
         if len(plain) < BEACON.size:
@@ -83,11 +83,11 @@ class Discovery(Struct):
     """Where the node listens; beacons go by the cards that lead there."""
     advertise: Address | None
     """What beacons say; None: the address of the card that they go by."""
-    living: Callable[[], list[AuthorKey | None]]
+    live_keys: Callable[[], list[AuthorKey | None]]
     """The keys of the other members that live; None for each Serf agent."""
     join: Callable[[Address], object]
     """Asks whoever is at an address to let us join."""
-    _groups: dict[Card, UdpPort | None] = field(default_factory=dict)
+    _groups: dict[NetworkInterface, UdpPort | None] = field(default_factory=dict)
     """None: the system has refused, and the log has said so."""
     _newcomers: set[Address] = field(default_factory=set)
     _wait: float = 0.0
@@ -97,9 +97,9 @@ class Discovery(Struct):
         sent_at = 0.0
         try:
             while True:
-                self._use_cards(cards_of(self.bound.host)[:MAX_CARDS])
+                self._use_cards(interfaces_for(self.bound.host)[:MAX_CARDS])
                 now = self.net.reactor.seconds()
-                if self.living():
+                if self.live_keys():
                     self._wait = 0.0
                 elif now >= sent_at + self._wait:
                     self._send(self.net)
@@ -110,7 +110,7 @@ class Discovery(Struct):
         finally:
             self._use_cards([])
 
-    def _use_cards(self, cards: list[Card]) -> None:
+    def _use_cards(self, cards: list[NetworkInterface]) -> None:
         for card in [one for one in self._groups if one not in cards]:
             if group := self._groups.pop(card):
                 group.close()
@@ -128,35 +128,35 @@ class Discovery(Struct):
         for card, group in self._groups.items():
             if group is not None:
                 address = self.advertise or Address(card.host, self.bound.port)
-                beacon = Beacon(net.key, address).encrypted(self.keyring, net.label)
+                beacon = Beacon(net.key, address).encrypt(self.keyring, net.label)
                 with suppress(OSError):  # more will follow
                     group.socket.sendto(beacon, group.socket.getsockname())
 
     def _heard(self, datagram: bytes, source: object) -> None:
         try:
-            beacon = Beacon.decrypted(datagram, self.keyring, self.net.label)
+            beacon = Beacon.decrypt(datagram, self.keyring, self.net.label)
         except DecodeError:
             return  # other clusters share the LAN, and that is nobody's mistake
         is_new = beacon.key != self.net.key and beacon.address not in self._newcomers
-        if is_new and len(self._newcomers) < MAX_NEWCOMERS:
-            spread = min(LONGEST_DELAY, DELAY_A_MEMBER * (1 + len(self.living())))
+        if is_new and len(self._newcomers) < MAX_PENDING_JOINS:
+            spread = min(LONGEST_DELAY, DELAY_A_MEMBER * (1 + len(self.live_keys())))
             self._newcomers.add(beacon.address)
-            self.net.later(SystemRandom().uniform(0, spread), self._answer, beacon)
+            self.net.call_later(SystemRandom().uniform(0, spread), self._answer, beacon)
 
     def _answer(self, beacon: Beacon) -> None:
         """Once a second at most, however often the beacon is played again."""
-        self.net.later(FIRST_WAIT, self._newcomers.remove, beacon.address)
-        if beacon.key not in self.living():
+        self.net.call_later(FIRST_WAIT, self._newcomers.remove, beacon.address)
+        if beacon.key not in self.live_keys():
             self.join(beacon.address)
 
 
-def join_group(card: Card) -> socket.socket:
+def join_group(card: NetworkInterface) -> socket.socket:
     """A socket in the group of beacons on the network of *card*. Raises OSError."""
     with udp_socket(card.host) as group:
-        option, index = group.setsockopt, struct.pack("@i", card.number)
+        option, index = group.setsockopt, struct.pack("@i", card.index)
         option(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # for other nodes here
         if group.family == socket.AF_INET6:
-            group.bind((GROUP_V6, PORT, 0, card.number))
+            group.bind((GROUP_V6, PORT, 0, card.index))
             request = socket.inet_pton(socket.AF_INET6, GROUP_V6) + index
             option(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, request)
         else:

@@ -41,19 +41,19 @@ from twisted.protocols.tls import TLSMemoryBIOFactory, TLSMemoryBIOProtocol
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from gossipchat.errors import DecodeError, PeerError, Unreachable, shortened
-from gossipchat.membership.events import KeyChecked
-from gossipchat.net.connections import ClockRead, NetContext, TcpConnection
+from gossipchat.errors import DecodeError, PeerError, UnreachableError, short_repr
+from gossipchat.membership.events import IdentityChecked
+from gossipchat.net.connections import ClockOffsetMeasured, NetContext, TcpConnection
 from gossipchat.replication import events
 from gossipchat.types import Address, AuthorKey
 from gossipchat.wire import frames
-from gossipchat.wire.frames import Clock, Close, Frame, Proof
+from gossipchat.wire.frames import Clock, Close, Frame, Hello
 
 PROOF_VERSION = 2
 COUNTED_AT_ONCE = 2048
 ANOTHER_KEY = "holds another cluster key, or none: the keys must be equal"
 
-DELIVERY_CHECK = 0.5
+DELIVERY_CHECK_INTERVAL = 0.5
 """Seconds from one check of the links on which something was written to the next."""
 
 MAX_RETRANSMITS = 2
@@ -62,7 +62,7 @@ least 0.2 s after what it repeats, the second twice as long after the first."""
 
 
 @implementer(IOpenSSLContextFactory)
-class Links:
+class LinkManager:
     """Makes links, knows the open ones by number, and tells what becomes of them."""
 
     def __init__(self, net: NetContext) -> None:
@@ -72,7 +72,7 @@ class Links:
         self.reads = ReadScheduler(net, self.open.values())
         self._dials: dict[AuthorKey, Link] = {}
         self._unacked: dict[Link, None] = {}
-        self._context = make_context(net.identity)
+        self._context = make_tls_context(net.identity)
 
     @property
     def cluster_keys(self) -> tuple[bytes, ...]:
@@ -86,8 +86,8 @@ class Links:
         """The protocol for a caller that speaks TLS."""
         link = Link(self, source, None)
         link.outcome.addErrback(link.refuse, "links.refused")
-        self.net.callers.take(link)
-        self.net.handshakes.take(link)
+        self.net.connection_quota.acquire(link)
+        self.net.handshake_quota.acquire(link)
         return link.buildProtocol()
 
     def dial(self, peer: AuthorKey, address: Address) -> None:
@@ -96,7 +96,7 @@ class Links:
         def settled(why: Failure | None) -> None:
             del self._dials[peer]
             if why is not None:
-                self.net.tell(events.DialFailed(peer, str(why.value)))
+                self.net.emit(events.DialFailed(peer, str(why.value)))
 
         if peer not in self._dials:
             link = self._dials[peer] = Link(self, address, peer)
@@ -105,11 +105,13 @@ class Links:
 
     def check_key(self, peer: AuthorKey, address: Address) -> None:
         """
-        ``KeyChecked`` tells whether *peer* is at *address*, and holds the cluster key.
+        ``IdentityChecked`` tells whether *peer* is at *address*, and holds the cluster key.
         The link that is open then is like any other: ``LinkOpened`` follows.
         """
-        link, tell = Link(self, address, peer), self.net.tell
-        link.outcome.addBoth(lambda why: tell(KeyChecked(peer, address, why is None)))
+        link, tell = Link(self, address, peer), self.net.emit
+        link.outcome.addBoth(
+            lambda why: tell(IdentityChecked(peer, address, why is None))
+        )
         link.dial()
 
     def send(self, number: int, said: Iterable[Frame]) -> bool:
@@ -142,7 +144,7 @@ class Links:
 
     def _watch(self, link: Link) -> None:
         if not self._unacked:
-            self.net.later(DELIVERY_CHECK, self._check_deliveries)
+            self.net.call_later(DELIVERY_CHECK_INTERVAL, self._check_deliveries)
         self._unacked[link] = None
 
     def _check_deliveries(self) -> None:
@@ -157,7 +159,7 @@ class Links:
             if unacked and not link.is_ended:
                 self._watch(link)
                 if retransmits >= MAX_RETRANSMITS:
-                    self.net.tell(events.LinkSilent(link.number))
+                    self.net.emit(events.LinkSilent(link.number))
 
 
 REDIAL_AFTER = (1.0, 1.0)
@@ -171,7 +173,7 @@ WRITE_INTERVAL = 0.01
 """Seconds from one small write to the next, since each costs both ends more than what
 is in it. What comes meanwhile goes in one; after a quiet time a write goes at once."""
 
-LARGE_WRITE = 16_384
+LARGE_WRITE_BYTES = 16_384
 """After so many bytes the next write waits for the reactor's next turn only."""
 
 LONGEST_ROUND_TRIP = 2.0
@@ -190,7 +192,9 @@ class Link(TcpConnection):
     cluster_key: bytes | None = None
     """The one that the peer has proven to hold."""
 
-    def __init__(self, links: Links, address: Address, meant: AuthorKey | None) -> None:
+    def __init__(
+        self, links: LinkManager, address: Address, meant: AuthorKey | None
+    ) -> None:
         super().__init__(links.net, address)
         self.dialled = meant is not None
         self.unread = bytearray()
@@ -247,7 +251,7 @@ class Link(TcpConnection):
         return LinkTLS(tls, self)  # type: ignore[no-untyped-call]
 
     def handshakeCompleted(self) -> None:
-        shown = raw_key(self.transport.getPeerCertificate())
+        shown = certificate_key(self.transport.getPeerCertificate())
         if shown is None or shown == self.net.key:
             self._give_up("is this node itself")
         elif self._meant is not None and shown != self._meant:
@@ -256,7 +260,10 @@ class Link(TcpConnection):
                 f" {shown.hex()[:16]}…, not {self._meant.hex()[:16]}…"
             )
         else:
-            self.peer, self._secret = shown, exporter(self.transport.getHandle())
+            self.peer, self._secret = (
+                shown,
+                export_session_secret(self.transport.getHandle()),
+            )
             if self.dialled:
                 self._prove()
 
@@ -266,24 +273,24 @@ class Link(TcpConnection):
         except DecodeError as problem:
             return self.abort(problem)
         match first:
-            case Proof():
+            case Hello():
                 self._check(first)
             case Close("key"):
                 self._give_up(ANOTHER_KEY)
             case Close(reason):
-                self._give_up(f"ended the link at once: {shortened(reason)}")
+                self._give_up(f"ended the link at once: {short_repr(reason)}")
             case _ if first is not None:
                 self.abort(DecodeError("first frame", first, "a proof"))
 
     def _prove(self) -> None:
         net, key = self.net, self._links.cluster_keys[0]
-        mac = prove(key, self._secret, net.key, self.peer, dials=self.dialled)
-        self.write(Proof(PROOF_VERSION, mac, net.name, net.has_log))
+        mac = hello_mac(key, self._secret, net.key, self.peer, is_dialer=self.dialled)
+        self.write(Hello(PROOF_VERSION, mac, net.name, net.has_log))
 
-    def _check(self, proof: Proof) -> None:
+    def _check(self, proof: Hello) -> None:
         bound_to = self._secret, self.peer, self.net.key
         for key in self._links.cluster_keys:
-            mac = prove(key, *bound_to, dials=not self.dialled)
+            mac = hello_mac(key, *bound_to, is_dialer=not self.dialled)
             if hmac.compare_digest(mac, proof.mac):
                 self.cluster_key = key
                 return self._opened(proof)
@@ -301,7 +308,7 @@ class Link(TcpConnection):
     def _give_up(self, why: str) -> None:
         self.abort(PeerError(f"{self.address} {why}"))
 
-    def _opened(self, proof: Proof) -> None:
+    def _opened(self, proof: Hello) -> None:
         net, links = self.net, self._links
         self.release_quotas()
         if not self.dialled:
@@ -311,7 +318,7 @@ class Link(TcpConnection):
         links.open[self.number] = self
         links.reads.pace(self)
         told = proof.has_log, proof.version < PROOF_VERSION
-        net.tell(events.LinkOpened(self.number, self.peer, self.dialled, *told))
+        net.emit(events.LinkOpened(self.number, self.peer, self.dialled, *told))
         links.heard(self)
         if not self.is_ended:  # from now on the two sides take turns
             self._ask_time(net.config.clock_interval / (1 if self.dialled else 2))
@@ -320,12 +327,12 @@ class Link(TcpConnection):
 
     def send(self, said: Iterable[Frame]) -> bool:
         """See ``Links.send``. A slow peer costs one buffer and the last write."""
-        is_large = self.write(*said) >= LARGE_WRITE
+        is_large = self.write(*said) >= LARGE_WRITE_BYTES
         before, self._written_at = self._written_at, self.net.reactor.seconds()
         is_quick = self._written_at - before < WRITE_INTERVAL
         if (is_large or is_quick or self._is_full) and not self._owes_drained:
             self._owes_drained = True
-            self.net.later(0 if is_large else WRITE_INTERVAL, self._tell_drained)
+            self.net.call_later(0 if is_large else WRITE_INTERVAL, self._tell_drained)
         return not self._owes_drained
 
     def write(self, *said: Frame) -> int:
@@ -344,7 +351,7 @@ class Link(TcpConnection):
 
     def resumeProducing(self) -> None:
         self._is_full = False
-        self.net.later(0, self._tell_drained)
+        self.net.call_later(0, self._tell_drained)
 
     def stopProducing(self) -> None:
         """``connectionLost`` follows."""
@@ -352,7 +359,7 @@ class Link(TcpConnection):
     def _tell_drained(self) -> None:
         if self._owes_drained and not self._is_full and not self.is_ended:
             self._owes_drained = False
-            self.net.tell(events.Drained(self.number))
+            self.net.emit(events.Drained(self.number))
 
     # --- reading, and the end ---------------------------------------------------
 
@@ -367,7 +374,7 @@ class Link(TcpConnection):
         self.forget()
         if not self.outcome.called:
             why = f"{self.address} hung up before the link was proven"
-            self.abort(Unreachable(why))
+            self.abort(UnreachableError(why))
         self._links.reads.wants_turn(self)  # what came is still good, a CLOSE above all
 
     @property
@@ -381,7 +388,7 @@ class Link(TcpConnection):
         try:
             frame = frames.take_frame(self.unread)
         except DecodeError as problem:
-            self.net.refuse("frames.dropped", self.address, problem)
+            self.net.report_dropped("frames.dropped", self.address, problem)
             self.end("error")
             return None
         match frame:
@@ -416,7 +423,7 @@ class Link(TcpConnection):
 
         def tell() -> None:
             if self._links.open.pop(self.number, None):
-                self.net.tell(events.LinkEnded(self.number, reason))
+                self.net.emit(events.LinkEnded(self.number, reason))
 
         self.is_ended = True
         self.unread.clear()
@@ -428,7 +435,7 @@ class Link(TcpConnection):
             self.transport.resumeProducing()
             self.transport.unregisterProducer()
             self.transport.loseConnection()
-        self.net.later(0, tell)  # after the frames of this turn
+        self.net.call_later(0, tell)  # after the frames of this turn
 
     # --- clocks -----------------------------------------------------------------
 
@@ -438,7 +445,7 @@ class Link(TcpConnection):
         the round trip (Cristian, "Probabilistic clock synchronization", 1989). And as
         an idle link says nothing else, the question shows whether it is still there.
         """
-        self._question = Clock(self._question.asked + 1, self.net.wall_ms())
+        self._question = Clock(self._question.request_id + 1, self.net.wall_ms())
         self._asked_at = self.net.reactor.seconds()
         self.set_timer(again_in, self._ask_time, self.net.config.clock_interval)
         self.write(self._question)
@@ -446,21 +453,21 @@ class Link(TcpConnection):
     def _read_clock(self, frame: Clock) -> None:
         now, wall_ms = self.net.reactor.seconds(), self.net.wall_ms()
         # Once a second: who asks on and on, and reads nothing, would fill our memory.
-        if not frame.answers and now - self._answered_at >= 1:
+        if not frame.is_response and now - self._answered_at >= 1:
             self._answered_at = now
-            self.write(Clock(frame.asked, wall_ms, answers=True))
-        elif frame.answers and frame.asked == self._question.asked:
+            self.write(Clock(frame.request_id, wall_ms, is_response=True))
+        elif frame.is_response and frame.request_id == self._question.request_id:
             took, self._asked_at = now - self._asked_at, -inf  # one answer counts
             was_set_by = abs((wall_ms - self._question.wall_ms) / 1000 - took)
             if took + was_set_by <= LONGEST_ROUND_TRIP:
                 ahead_ms = frame.wall_ms - (wall_ms + self._question.wall_ms) / 2
-                self.net.tell(ClockRead(self.peer, ahead_ms / 1000))
+                self.net.emit(ClockOffsetMeasured(self.peer, ahead_ms / 1000))
 
 
 MAX_UNREAD = 16_384
 """While more bytes than these wait for their turn, TCP slows their sender down."""
 
-COST_A_TURN = 16
+MAX_COST_PER_TURN = 16
 """Signatures to check, or other frames, in one turn: a few milliseconds of work."""
 
 BYTES_PER_COST = 2048
@@ -503,7 +510,7 @@ class ReadScheduler:
             self.pace(link)
             if not self._has_turn:
                 self._has_turn = True
-                self._net.later(0, self._take_turn)
+                self._net.call_later(0, self._take_turn)
 
     def pace(self, link: Link) -> None:
         """Read from the socket of *link*, or not, as things stand."""
@@ -522,24 +529,24 @@ class ReadScheduler:
         self._rate *= exp(min(0.0, self._rated_at - now))
         self._rated_at, self._has_turn = now, False
         if came := self._read_frames():
-            net.tell(came[0] if len(came) == 1 else events.FramesReceived(tuple(came)))
+            net.emit(came[0] if len(came) == 1 else events.FramesReceived(tuple(came)))
         if self._waiting:
             self._has_turn = True
-            net.later(0, self._take_turn)
+            net.call_later(0, self._take_turn)
             return
         cost, self._cost = self._cost, 0
         # A wake-up that brought much, as when history comes, was worth it.
-        if cost < COST_A_TURN and self._rate > BUSY_RATE and not self._is_paused:
+        if cost < MAX_COST_PER_TURN and self._rate > BUSY_RATE and not self._is_paused:
             self._pause_all(True)
-            net.later(READ_PAUSE, self._pause_all, False)
+            net.call_later(READ_PAUSE, self._pause_all, False)
 
     def _read_frames(self) -> list[events.FrameReceived]:
-        came, enough = [], self._cost + COST_A_TURN
+        came, enough = [], self._cost + MAX_COST_PER_TURN
         while self._waiting and self._cost < enough:
             link = next(iter(self._waiting))
             del self._waiting[link]
             frame = link.read() if link.has_more else None
-            runs = frame.runs if isinstance(frame, frames.Runs) else ()
+            runs = frame.batches if isinstance(frame, frames.Batches) else ()
             self._cost += max(1, len(runs), ceil(sum(map(len, runs)) / BYTES_PER_COST))
             self._rate += len(runs)
             if frame is not None and link.has_more:
@@ -574,7 +581,7 @@ class LinkTLS(TLSMemoryBIOProtocol):
                     return link.abort()
 
 
-def make_context(key: ed25519.Ed25519PrivateKey) -> SSL.Context:
+def make_tls_context(key: ed25519.Ed25519PrivateKey) -> SSL.Context:
     """TLS 1.3 only, a certificate of *key* shown, one Ed25519 certificate required."""
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "gossipchat")])
     unsigned = (
@@ -597,12 +604,14 @@ def make_context(key: ed25519.Ed25519PrivateKey) -> SSL.Context:
     # That nobody we know has signed a certificate, and its dates, are no problem here.
     context.set_verify(
         SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT,
-        lambda tls, shown, problem, depth, ok: depth == 0 and bool(raw_key(shown)),
+        lambda tls, shown, problem, depth, ok: (
+            depth == 0 and bool(certificate_key(shown))
+        ),
     )
     return context  # type: ignore[no-any-return]
 
 
-def raw_key(shown: crypto.X509 | None) -> AuthorKey | None:
+def certificate_key(shown: crypto.X509 | None) -> AuthorKey | None:
     """The 32 bytes of a certificate's Ed25519 key; None if it has another kind."""
     try:
         public = shown and shown.get_pubkey().to_cryptography_key()
@@ -613,13 +622,18 @@ def raw_key(shown: crypto.X509 | None) -> AuthorKey | None:
     return AuthorKey(public.public_bytes_raw())
 
 
-def exporter(connection: SSL.Connection) -> bytes:
+def export_session_secret(connection: SSL.Connection) -> bytes:
     """32 bytes that only the two ends of this one connection know (RFC 8446, 7.5)."""
     return bytes(connection.export_keying_material(b"EXPERIMENTAL gossipchat link", 32))
 
 
-def prove(
-    key: bytes, exported: bytes, sender: AuthorKey, receiver: AuthorKey, *, dials: bool
+def hello_mac(
+    cluster_key: bytes,
+    session_secret: bytes,
+    sender: AuthorKey,
+    receiver: AuthorKey,
+    *,
+    is_dialer: bool,
 ) -> bytes:
     """
     The proof that *sender*, who *dials* or was dialled, holds the cluster's *key*.
@@ -627,5 +641,5 @@ def prove(
     It is bound to one TLS connection (by what ``exporter`` gave), to both identities
     and to the side that gives it, so it can be neither passed on nor sent back.
     """
-    said = exported + sender + receiver + (b"\0" if dials else b"\1")
-    return hmac.digest(key, b"gossipchat link 1\0" + said, "sha256")
+    said = session_secret + sender + receiver + (b"\0" if is_dialer else b"\1")
+    return hmac.digest(cluster_key, b"gossipchat link 1\0" + said, "sha256")

@@ -7,7 +7,7 @@ from twisted.internet.defer import Deferred, execute
 from twisted.internet.protocol import connectionDone
 from twisted.python.failure import Failure
 
-from gossipchat.errors import DecodeError, GossipChatError, PeerError, Unreachable
+from gossipchat.errors import DecodeError, GossipChatError, PeerError, UnreachableError
 from gossipchat.membership import events
 from gossipchat.net.connections import NetContext, TcpConnection
 from gossipchat.types import Address
@@ -34,24 +34,24 @@ class MessageStream(TcpConnection):
         self._is_whole = self._is_answered = False
 
     def ask(self, asked: events.OpenStream) -> None:
-        """Dial, and send a message; ``StreamAnswered`` or ``StreamFailed`` follows."""
+        """Dial, and send a message; ``StreamResponseReceived`` or ``StreamFailed`` follows."""
 
         def too_slow() -> None:
             verb = "reachable" if self.transport is None else "answering"
             why = f"{asked.to} was not {verb} within {asked.timeout:g} s"
-            self.abort(Unreachable(why))
+            self.abort(UnreachableError(why))
 
         def answered(answer: Message) -> None:
             if isinstance(answer, Err):
                 raise PeerError(f"{asked.to} refused the stream: {answer.error[:200]}")
             # A peer that answers without reading the question must not keep it open.
             self.set_timer(self.net.config.close_grace, self.abort)
-            self.net.tell(events.StreamAnswered(asked.stream, answer))
+            self.net.emit(events.StreamResponseReceived(asked.stream, answer))
 
         def failed(why: Failure) -> None:
             self.set_timer(0, self.abort)
-            refused = isinstance(why.value, Unreachable) and why.value.refused
-            self.net.tell(events.StreamFailed(asked.stream, str(why.value), refused))
+            refused = isinstance(why.value, UnreachableError) and why.value.refused
+            self.net.emit(events.StreamFailed(asked.stream, str(why.value), refused))
 
         self.set_timer(asked.timeout, too_slow)
         self.outcome.addCallback(answered).addErrback(failed)
@@ -59,14 +59,14 @@ class MessageStream(TcpConnection):
 
     def accept(self) -> Self:
         """Tell what the caller asks as ``StreamReceived``, whose ``stream`` this is."""
-        self.net.callers.take(self)
+        self.net.connection_quota.acquire(self)
         limit = self.net.config.stream_timeout
         too_slow = PeerError(f"a stream that was not whole after {limit:g} s")
         self.set_timer(limit, self.abort, too_slow)
         self.outcome.addCallback(self._asked).addErrback(self._refuse)
         return self
 
-    def answer(self, message: Message | None) -> None:
+    def respond(self, message: Message | None) -> None:
         """Send *message* and close, within a time limit. The first call counts."""
         if self._is_answered or self.is_ended:
             return
@@ -77,13 +77,13 @@ class MessageStream(TcpConnection):
         sent.addCallback(lambda _: self.transport.loseConnection())
 
     def _asked(self, message: Message) -> None:
-        self.net.tell(events.StreamReceived(self, self.address, message))
-        self.answer(None)
+        self.net.emit(events.StreamReceived(self, self.address, message))
+        self.respond(None)
 
     def _refuse(self, why: Failure) -> None:
         """Say what memberlist says; to those of another label nothing at all."""
         is_told = isinstance(why.value, DecodeError) and why.value.where != "label"
-        self.answer(Err(str(why.value)) if is_told else None)
+        self.respond(Err(str(why.value)) if is_told else None)
         self.refuse(why, "streams.dropped")
 
     def forget(self) -> None:
@@ -96,7 +96,7 @@ class MessageStream(TcpConnection):
 
     def settle(self, result: object) -> None:
         self._reader = None  # also while it waits for a thread: it may hold megabytes
-        self.net.stream_bytes.held.pop(self, None)
+        self.net.stream_bytes_quota.held.pop(self, None)
         super().settle(result)
 
     def connectionMade(self) -> None:
@@ -109,7 +109,7 @@ class MessageStream(TcpConnection):
             return  # bytes behind the message; reading them lets our answer arrive
         self._size += len(data)
         if not self._dialled:
-            self.net.stream_bytes.take(self, len(data))
+            self.net.stream_bytes_quota.acquire(self, len(data))
         try:
             self._is_whole = not self.is_ended and reader.feed(data)
         except DecodeError as problem:
@@ -118,13 +118,13 @@ class MessageStream(TcpConnection):
             if self._dialled:
                 self.transport.loseConnection()
             large = self._size >= LARGE_BYTES
-            self._run(self._decode, reader.heavy, large).addBoth(self.settle)
+            self._run(self._decode, reader.is_expensive, large).addBoth(self.settle)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self.forget()
         if not (self._dialled and self._is_whole):
             why = "without an answer: see whether its label and keys are ours"
-            self.abort(Unreachable(f"{self.address} closed the stream {why}"))
+            self.abort(UnreachableError(f"{self.address} closed the stream {why}"))
 
     def _run(self, work: Callable[[], Any], heavy: bool, large: bool) -> Deferred[Any]:
         """
@@ -132,7 +132,7 @@ class MessageStream(TcpConnection):
         with the reactor, so messages that are made to take long wait behind each other;
         but small ones don't wait behind *large* ones.
         """
-        queue = self.net.large_work if large else self.net.small_work
+        queue = self.net.large_message_lock if large else self.net.small_message_lock
         return queue.run(self.net.in_thread, work) if heavy else execute(work)
 
     def _encode(self, message: Message | None) -> Deferred[bytes]:

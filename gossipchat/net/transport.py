@@ -17,14 +17,14 @@ from twisted.internet.protocol import ServerFactory, connectionDone
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from gossipchat.errors import DecodeError, PeerError, Unreachable, UsageError
+from gossipchat.errors import DecodeError, PeerError, UnreachableError, UsageError
 from gossipchat.membership.events import OpenStream, PacketReceived
-from gossipchat.net.addresses import foreign, source_of, udp_socket
+from gossipchat.net.addresses import canonical_address, not_local_error, udp_socket
 from gossipchat.net.connections import STOPPED, NetContext, TcpConnection
-from gossipchat.net.links import Links
+from gossipchat.net.links import LinkManager
 from gossipchat.net.streams import MessageStream
 from gossipchat.types import Address
-from gossipchat.wire.packets import Packets
+from gossipchat.wire.packets import PacketCodec
 
 TLS_HANDSHAKE = 0x16
 """The first byte of every TLS connection; no type of memberlist's."""
@@ -47,8 +47,8 @@ class Transport(NetContext, ServerFactory):
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        self.packets = Packets(self.keyring, self.label)
-        self.links = Links(self)
+        self.packets = PacketCodec(self.keyring, self.label)
+        self.links = LinkManager(self)
         self._ports = ExitStack()
 
     def start(self, address: Address) -> Address:
@@ -64,7 +64,7 @@ class Transport(NetContext, ServerFactory):
         try:
             return self._bind(address)
         except OSError as problem:
-            raise cannot_listen(address, problem) from None
+            raise listen_error(address, problem) from None
 
     async def stop(self) -> None:
         """
@@ -79,7 +79,7 @@ class Transport(NetContext, ServerFactory):
             self.links.end(link, "leaving")
         for connection in list(self.connections):
             if not connection.is_ended:
-                connection.abort(Unreachable(STOPPED))
+                connection.abort(UnreachableError(STOPPED))
         for connection in list(self.connections):
             await connection.closed
         await deferLater(self.reactor, 0)  # in which Twisted closes its port
@@ -87,8 +87,8 @@ class Transport(NetContext, ServerFactory):
             if timer.active():
                 timer.cancel()
 
-    def open_stream(self, asked: OpenStream) -> None:
-        MessageStream(self, asked.to, dialled=True).ask(asked)
+    def open_stream(self, request: OpenStream) -> None:
+        MessageStream(self, request.to, dialled=True).ask(request)
 
     def send_packet(
         self, to: Address, parts: Sequence[bytes], crc: bool = False
@@ -112,20 +112,22 @@ class Transport(NetContext, ServerFactory):
         self._udp.read(MAX_DRAINED, float("inf"))
 
     def _received(self, datagram: bytes, sender: Any) -> None:
-        source = source_of(*sender[:2])
+        source = canonical_address(*sender[:2])
         self.counters["packets.received"] += 1
         self.counters["packet_bytes.received"] += len(datagram)
         try:
             opened = self.packets.unpack(datagram)
         except DecodeError as problem:
-            self.refuse("packets.dropped", source, problem)
+            self.report_dropped("packets.dropped", source, problem)
         except Exception as bug:  # the reactor would drop a reader that raises
-            self.refuse("packets.dropped", source, f"it broke its reader: {bug!r}")
+            self.report_dropped(
+                "packets.dropped", source, f"it broke its reader: {bug!r}"
+            )
         else:
-            for refused in opened.refused:
-                self.refuse("packets.dropped", source, refused)
-            self.heard_member(source)
-            self.tell(PacketReceived(source, opened.messages))
+            for refused in opened.errors:
+                self.report_dropped("packets.dropped", source, refused)
+            self.record_member_address(source)
+            self.emit(PacketReceived(source, opened.messages))
 
     def _bind(self, address: Address) -> Address:
         host, number = address
@@ -145,7 +147,7 @@ class Transport(NetContext, ServerFactory):
         return bound
 
     def buildProtocol(self, addr: Any) -> Any:
-        return FirstByte(self, source_of(addr.host, addr.port))
+        return FirstByte(self, canonical_address(addr.host, addr.port))
 
     def logPrefix(self) -> str:  # noqa: N802
         """What Twisted's log says is "starting on" the port."""
@@ -202,7 +204,7 @@ class FirstByte(TcpConnection):
     def connectionMade(self) -> None:
         self.net.counters["connections.accepted"] += 1
         self.outcome.addErrback(self.refuse, "connections.silent")
-        self.net.callers.take(self)
+        self.net.connection_quota.acquire(self)
         limit = self.net.config.first_byte_timeout
         silent = PeerError(f"a connection that said nothing for {limit:g} s")
         self.set_timer(limit, self.abort, silent)
@@ -220,7 +222,7 @@ class FirstByte(TcpConnection):
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self.forget()
-        self.abort(Unreachable(f"{self.address} hung up"))
+        self.abort(UnreachableError(f"{self.address} hung up"))
 
 
 class SlowAcceptPort(tcp.Port):
@@ -237,11 +239,11 @@ class SlowAcceptPort(tcp.Port):
         return _dual_stack(super().createInternetSocket())  # type: ignore[no-untyped-call]
 
 
-def cannot_listen(address: Address, problem: OSError) -> UsageError:
+def listen_error(address: Address, problem: OSError) -> UsageError:
     """What a person reads, with what to do."""
     match problem.errno:
         case errno.EADDRNOTAVAIL:
-            return foreign(address.host)
+            return not_local_error(address.host)
         case errno.EADDRINUSE:
             return UsageError(
                 f"port {address.port} at {address.host} is taken: choose another with"

@@ -1,6 +1,6 @@
 """
 The data directory: its lock, who this node is, the cluster's keys, and what a member
-without a database remembers. docs/disk.md lists the files.
+without a database remembers. docs/reference/storage-format.md lists the files.
 
 What can't be opened or read raises StoreError with a sentence.
 """
@@ -23,8 +23,8 @@ from twisted.logger import Logger
 
 from gossipchat.errors import StoreError, UsageError
 from gossipchat.membership import events
-from gossipchat.node.calls import Deadline, deferred
-from gossipchat.node.settings import NO_FOLDER
+from gossipchat.node.async_utils import CoalescedCall, deferred
+from gossipchat.node.settings import NO_DATA_DIR
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire import keyring
 
@@ -35,7 +35,7 @@ WRITE_DELAY = 1.0
 they keep a command that was obeyed from being obeyed again after a restart."""
 
 
-def lock_folder(path: Path) -> int:
+def lock_data_dir(path: Path) -> int:
     """Make the directory if need be, and lock it until this descriptor is closed."""
     try:
         with suppress(FileExistsError):  # what it is then, the next step tells
@@ -81,11 +81,11 @@ def _unusable(path: Path, problem: OSError) -> StoreError:
     return StoreError(f"can't use the data directory {path}: {why}")
 
 
-def read_identity(folder: Path) -> Ed25519PrivateKey:
+def read_identity(data_dir: Path) -> Ed25519PrivateKey:
     """The node's own key, made at the first call; without a folder at each."""
-    if folder == NO_FOLDER:
+    if data_dir == NO_DATA_DIR:
         return Ed25519PrivateKey.generate()
-    path = folder / "identity.json"
+    path = data_dir / "identity.json"
     try:
         if not path.exists():
             new = msgspec.json.encode({"ed25519": os.urandom(32)})
@@ -94,7 +94,7 @@ def read_identity(folder: Path) -> Ed25519PrivateKey:
         saved = json.loads(path.read_bytes())
         return Ed25519PrivateKey.from_private_bytes(convert(saved["ed25519"], bytes))
     except OSError as problem:
-        raise _unusable(folder, problem) from None
+        raise _unusable(data_dir, problem) from None
     except (ValueError, KeyError, TypeError):
         raise StoreError(
             f"{path} holds no identity: restore it from a backup, or move it away"
@@ -103,7 +103,7 @@ def read_identity(folder: Path) -> Ed25519PrivateKey:
 
 
 def read_keyring(path: Path, is_ours: bool) -> keyring.KeyRing:
-    """The cluster's keys. Unless the file *is_ours*, others decide who may read it."""
+    """The cluster's keys. Unless the file *has_local_invitation*, others decide who may read it."""
     try:
         if is_ours:
             _keep_private(path)
@@ -118,7 +118,7 @@ def read_keyring(path: Path, is_ours: bool) -> keyring.KeyRing:
         ) from None
 
 
-class KeyKeeper(Struct):
+class KeyringManager(Struct):
     """
     Changes the cluster's keys, one task after the other. The file comes first: a key
     that is used but not kept would lock the node out of its cluster at its next start.
@@ -128,17 +128,17 @@ class KeyKeeper(Struct):
     path: Path | None
     """None: the keys live in memory only."""
     in_thread: Callable[..., Deferred[Any]]
-    changed: Callable[[], None]
-    turn: DeferredLock = msgspec.field(default_factory=DeferredLock)
+    on_change: Callable[[], None]
+    lock: DeferredLock = msgspec.field(default_factory=DeferredLock)
 
     @deferred
-    async def carry_out(self, task: events.KeyTask) -> events.KeyTaskDone:
+    async def perform(self, task: events.KeyTask) -> events.KeyTaskDone:
         """Fires with how it went, once the keys are changed and on disk."""
         ring, why = self.ring, ""
         if ring is None:
             why = "this node has no key ring: its cluster is not encrypted"
             return events.KeyTaskDone(task.task, False, why)
-        async with self.turn:
+        async with self.lock:
             try:
                 if task.operation != "list":
                     await self._change(ring, task.operation, task.key or b"")
@@ -157,10 +157,10 @@ class KeyKeeper(Struct):
                 text = keyring.format_keyring_file(wanted.keys).encode()
                 await self.in_thread(replace_file, self.path.resolve(), text, sync=True)
             getattr(ring, operation)(key)
-            self.changed()
+            self.on_change()
 
 
-class DelayedFile(Deadline):
+class DelayedFile(CoalescedCall):
     """Keeps what *get* gives then in *path*, ``within`` a time; a fault is logged."""
 
     def __init__(self, clock: IReactorTime, path: Path, get: Callable[[], Any]) -> None:
@@ -173,7 +173,7 @@ class DelayedFile(Deadline):
 
     def _write(self, path: Path, value: object) -> None:
         try:
-            keep_json(path, value)
+            write_json(path, value)
             self._is_failing = False
         except StoreError as why:
             if not self._is_failing:
@@ -198,39 +198,39 @@ class _Kept(Struct):
 class MemberFile(DelayedFile):
     """Whom a member without chat knows, and its counters, unless it has no folder."""
 
-    def __init__(self, reactor: IReactorTime, folder: Path) -> None:
-        path, self._has_folder = folder / "members.json", folder != NO_FOLDER
-        if not (kept := kept_json(path, _Kept)) and os.path.exists(path):
+    def __init__(self, reactor: IReactorTime, data_dir: Path) -> None:
+        path, self._has_folder = data_dir / "members.json", data_dir != NO_DATA_DIR
+        if not (kept := read_json(path, _Kept)) and os.path.exists(path):
             log.warn("{path} can't be read, and begins anew", path=str(path))
         kept = kept or _Kept()
         known = {one.name.decode(errors="surrogateescape"): one for one in kept.members}
         self._known, self._counters = known, kept.counters
         super().__init__(reactor, path, lambda: _Kept([*known.values()], kept.counters))
 
-    def open(self) -> tuple[tuple[events.RememberMember, ...], dict[str, int]]:
+    def open(self) -> tuple[tuple[events.PersistMember, ...], dict[str, int]]:
         """Members, the last one seen first, and counters. Their loss costs a search."""
         members = []
         for name, one in sorted(self._known.items(), key=lambda it: -it[1].wall_ms):
             rest = Address(one.host, one.port), one.key, one.wall_ms, one.left
-            members.append(events.RememberMember(NodeName(name), *rest))
+            members.append(events.PersistMember(NodeName(name), *rest))
         return tuple(members), dict(self._counters)
 
     def remember(self, changes: Iterable[object]) -> None:
         """As the store's."""
         for change in changes if self._has_folder else ():
-            self.within(WRITE_DELAY)
+            self.schedule(WRITE_DELAY)
             match change:
-                case events.RememberMember(name, address, key, wall_ms, left):
+                case events.PersistMember(name, address, key, wall_ms, left):
                     raw = name.encode(errors="surrogateescape")
                     self._known[name] = _Known(raw, *address, key, wall_ms, left)
                 case events.ForgetMember(name):
                     self._known.pop(name, None)
-                case events.RememberCounter(what, value):
+                case events.PersistCounter(what, value):
                     self._counters[what] = value
                     self.flush()
 
 
-def keep_json(path: Path, value: object, sync: bool = False) -> None:
+def write_json(path: Path, value: object, sync: bool = False) -> None:
     """Replace *path* by *value*, with *sync* durably. Raises StoreError."""
     try:
         text = msgspec.json.encode(value)
@@ -242,10 +242,10 @@ def keep_json(path: Path, value: object, sync: bool = False) -> None:
         raise StoreError(f"can't write {path}: {problem.strerror}") from None
 
 
-def kept_json(path: Path | None, shape: Any = Any) -> Any:
+def read_json(path: Path | None, expected_type: Any = Any) -> Any:
     """What is in *path*; None: nothing, or nothing that is of the type *shape*."""
     try:
-        return path and convert(json.loads(path.read_bytes()), shape)
+        return path and convert(json.loads(path.read_bytes()), expected_type)
     except (OSError, ValueError, RecursionError):
         return None
 

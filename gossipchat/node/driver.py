@@ -26,45 +26,45 @@ from twisted.python.failure import Failure
 from gossipchat import effects
 from gossipchat.chat import events as chat
 from gossipchat.effects import Count, HandlingFailed, Moment, Notify, StartTimer
-from gossipchat.errors import GossipChatError, Refused, TooFast
+from gossipchat.errors import GossipChatError, RateLimitError, RefusedError
 from gossipchat.membership import events as membership
 from gossipchat.membership.events import QueryReply
 from gossipchat.net.connections import wall_ms
 from gossipchat.net.streams import MessageStream
 from gossipchat.net.transport import Transport
-from gossipchat.node.data_dir import KeyKeeper
+from gossipchat.node.data_dir import KeyringManager
 from gossipchat.peer import Effect, Event, Peer
 from gossipchat.replication import events as replication
-from gossipchat.types import Durations
+from gossipchat.types import DurationHistogram
 
 if TYPE_CHECKING:
     from gossipchat.store.store import Store
 
 log = Logger()
 
-STALL = 0.2
+STALL_THRESHOLD = 0.2
 """A timer this many seconds late means that the process did not run."""
-SETTLING = 2.0
+SETTLE_TIMEOUT = 2.0
 """Seconds that a stop waits for the disk, so that what was said is answered."""
-REVEAL_AGAIN_MS = 60_000
+REVEAL_RETRY_MS = 60_000
 """After the disk has failed, what is due is looked for again after this time."""
-DISK_LOGGED_EVERY = 600.0
+DISK_ERROR_LOG_INTERVAL = 600.0
 """Seconds until a disk that fails is logged again."""
 
-FROM_NETWORK = (
+UNTRUSTED_EVENTS = (
     membership.PacketReceived,
     membership.StreamReceived,
-    membership.StreamAnswered,
-    membership.PacketRefused,
+    membership.StreamResponseReceived,
+    membership.PacketRejected,
     replication.FrameReceived,
     replication.FramesReceived,
     replication.Salvaged,  # or it would end the node at each start
 )
 """Events that are dropped when handling them fails; at others the node ends."""
 
-NOT_RELIED_ON = (
+BEST_EFFORT_EFFECTS = (
     membership.SendPacket,
-    membership.AnswerStream,
+    membership.RespondOnStream,
     replication.SendFrames,
     replication.EndLink,
     chat.Deliver,
@@ -90,7 +90,7 @@ class Driver:
     _transport: Transport
     _store: Store
     """Without chat only its ``remember`` is called."""
-    _keys: KeyKeeper
+    _keys: KeyringManager
     _told: Callable[[object], None]
     """Takes each happening (what ``Notify`` holds) and each ``Line``, in order."""
     _crashed: Callable[[], None]
@@ -109,7 +109,7 @@ class Driver:
         self._askers: dict[Hashable, _Asker] = {}
         self._logged: set[tuple[str, type, type]] = set()
         self.counts: Counter[str] = Counter()
-        self.commits = Durations()
+        self.commit_durations = DurationHistogram()
         """From handing a batch to the store until it is on disk."""
 
     # --- events in ----------------------------------------------------------
@@ -139,7 +139,7 @@ class Driver:
         while self._from_threads:
             self.feed(self._from_threads.popleft())
 
-    def ask(
+    def request(
         self, question: Any, on_reply: Callable[[QueryReply], None] | None = None
     ) -> Deferred[Any]:
         """
@@ -147,15 +147,15 @@ class Driver:
         outcome, fails with Refused. *on_reply* is called with each reply to a query.
         """
         if self._stopped:
-            return fail(Refused(STOPPING))
+            return fail(RefusedError(STOPPING))
         asker = self._askers[question.ask] = _Asker(question, Deferred(), on_reply)
         self.feed(question)
         return asker.fires
 
     async def settled(self) -> None:
         """Until all that was said until now is answered, or SETTLING is over."""
-        until, askers = self._reactor.seconds() + SETTLING, self._askers
-        said = {ask for ask in askers if type(askers[ask].question) is chat.SayAsked}
+        until, askers = self._reactor.seconds() + SETTLE_TIMEOUT, self._askers
+        said = {ask for ask in askers if type(askers[ask].question) is chat.SayRequest}
         while not said.isdisjoint(askers) and self._reactor.seconds() < until:
             await deferLater(self._reactor, 0.005)
 
@@ -163,13 +163,13 @@ class Driver:
         """Take no more events; the timers end with the transport."""
         self._stopped = True
         for ask in list(self._askers):
-            self._answer(ask, Refused(STOPPING))
+            self._answer(ask, RefusedError(STOPPING))
 
     def _handled(self, event: Event) -> list[Effect]:
         try:
             return self._peer.handle(event, Moment(self._reactor.seconds(), wall_ms()))
         except Exception as problem:
-            if isinstance(event, FROM_NETWORK):
+            if isinstance(event, UNTRUSTED_EVENTS):
                 return [Notify(HandlingFailed(event, problem))]
             self._crash("a mistake in gossipchat keeps it from working")
             return []
@@ -208,7 +208,7 @@ class Driver:
         try:
             self._do(effect)
         except Exception as problem:
-            if isinstance(effect, NOT_RELIED_ON):
+            if isinstance(effect, BEST_EFFORT_EFFECTS):
                 self._drop("effects.failed", effect, problem)
             else:
                 self._crash("it can't do what all else waits for")
@@ -219,7 +219,7 @@ class Driver:
                 self._transport.send_packet(to, parts, crc)
             case StartTimer(key, delay):
                 due = self._reactor.seconds() + delay
-                self._transport.later(delay, self._timer_fired, key, due)
+                self._transport.call_later(delay, self._timer_fired, key, due)
             case Count(what, by):
                 self.counts[what] += by
             case Notify(HandlingFailed(what, problem)):
@@ -234,26 +234,28 @@ class Driver:
             case chat.Deliver(lines):
                 for line in lines:
                     self._told(line)
-            case effects.Answered(ask, outcome):
+            case effects.RequestCompleted(ask, outcome):
                 self._answer(ask, outcome)
-            case effects.Declined(ask, why, wait):
-                self._answer(ask, TooFast(why, wait) if wait else Refused(why))
-            case membership.QueryHeard(ask, reply):
+            case effects.RequestRejected(ask, why, wait):
+                self._answer(
+                    ask, RateLimitError(why, wait) if wait else RefusedError(why)
+                )
+            case membership.QueryReplyReceived(ask, reply):
                 if (asker := self._askers.get(ask)) and asker.on_reply:
                     with log.failuresHandled("whoever sent a query raised at a reply"):
                         asker.on_reply(reply)
             case chat.Reveal():
-                later = chat.Revealed((), effect.now_ms + REVEAL_AGAIN_MS)
+                later = chat.Revealed((), effect.now_ms + REVEAL_RETRY_MS)
                 self._store.reveal(effect, partial(self._disk_answered, later))
             case chat.Reread():
                 failed = chat.RereadDone((), effect, failed=True)
                 self._store.reread(effect, partial(self._disk_answered, failed))
-            case chat.RememberRoom() | chat.Settled():
+            case chat.RememberRoom() | chat.RereadsFinished():
                 self._store.remember((effect,))
             case membership.OpenStream():
                 self._transport.open_stream(effect)
-            case membership.AnswerStream(MessageStream() as stream, message):
-                stream.answer(message)
+            case membership.RespondOnStream(MessageStream() as stream, message):
+                stream.respond(message)
             case replication.Dial(peer, address):
                 self._links.dial(peer, address)
             case replication.EndLink(link, reason):
@@ -262,19 +264,19 @@ class Driver:
                 self._store.rename(effect)
             case replication.Load():
                 self._load(effect)
-            case membership.RememberMember():
+            case membership.PersistMember():
                 self._store.remember((replace(effect, wall_ms=wall_ms()),))
-            case membership.ForgetMember() | membership.RememberCounter():
+            case membership.ForgetMember() | membership.PersistCounter():
                 self._store.remember((effect,))
             case membership.KeyTask():
-                self._keys.carry_out(effect).addCallback(self.feed)
-            case membership.CheckKey(key, address):
+                self._keys.perform(effect).addCallback(self.feed)
+            case membership.CheckIdentity(key, address):
                 self._links.check_key(key, address)
 
     def _answer(self, ask: Hashable, outcome: object) -> None:
         """An answer that nobody waits for (any more) is dropped."""
         if asker := self._askers.pop(ask, None):
-            if isinstance(outcome, Refused):
+            if isinstance(outcome, RefusedError):
                 outcome = Failure(outcome)
             asker.fires.callback(outcome)
 
@@ -285,7 +287,7 @@ class Driver:
         """
         now = self._reactor.seconds()
         gap = now - due
-        if gap > STALL and due >= self._awake_since:
+        if gap > STALL_THRESHOLD and due >= self._awake_since:
             self._awake_since = now
             self.counts["stalls"] += 1
             self.counts["stalls.ms"] += round(gap * 1000)
@@ -300,12 +302,14 @@ class Driver:
             if isinstance(outcome, GossipChatError):
                 failed = chat.PersistFailed(batch.number, str(outcome))
                 self.feed_from_thread(failed)
-                if began - self._disk_logged >= DISK_LOGGED_EVERY:
+                if began - self._disk_logged >= DISK_ERROR_LOG_INTERVAL:
                     self._disk_logged = began
                     log.error("nothing can be kept: {why}", why=str(outcome))
             else:
                 # in the writer's thread, and in no other
-                self.commits = self.commits.plus(self._reactor.seconds() - began)
+                self.commit_durations = self.commit_durations.with_sample(
+                    self._reactor.seconds() - began
+                )
                 self.feed_from_thread(outcome)
 
         self._store.persist(batch, done)
@@ -320,10 +324,10 @@ class Driver:
             found = tuple(runs) if isinstance(runs, list) else ()
             self.feed_from_thread(replication.Loaded(load.link, *where, found))
 
-        self._store.ask(lambda reader: reader.runs(*where, load.max_bytes), done)
+        self._store.read(lambda reader: reader.batches(*where, load.max_bytes), done)
 
 
-def use_steady_clock(reactor: Any, clock: Callable[[], float] | None = None) -> None:
+def use_monotonic_clock(reactor: Any, clock: Callable[[], float] | None = None) -> None:
     """
     Let *reactor* time its calls, those that wait included, by a clock nobody can set.
 

@@ -17,10 +17,10 @@ from msgspec.structs import asdict
 from twisted.logger import ILogObserver, LogEvent, Logger, eventAsText, formatTime
 from zope.interface import implementer
 
-from gossipchat.effects import LinkLost, LinkMade, MemberForgotten, Warned
+from gossipchat.effects import LinkLost, LinkMade, MemberForgotten, WarningRaised
 from gossipchat.membership import events
 from gossipchat.membership.events import Joined, JoinFailed, MemberChanged, Status
-from gossipchat.node.calls import Stop, Watchers
+from gossipchat.node.async_utils import Unsubscribe, Watchers
 from gossipchat.replication.events import ForkSeen
 from gossipchat.types import LOG_LEVELS, AuthorKey
 
@@ -28,7 +28,7 @@ log = Logger("gossipchat")
 
 MAX_SUBJECTS, MAX_REASONS = 1000, 16
 """Hosts, seeds and members of which it is remembered what was logged; and how much."""
-MOST_LINES, LINES_A_SECOND = 5000, 5.0
+MAX_LINE_BURST, LINES_PER_SECOND = 5000, 5.0
 """At once, and for long (50 MB a day): a cluster of thousands is met in a moment, but
 whoever has the key could tell of new members for ever, and fill the disk."""
 MAX_RECENT = 512
@@ -40,7 +40,7 @@ STATUS_WORDS = {
     Status.DEAD: "is dead",
     Status.LEFT: "has left",
 }
-COPIED_KEY = (
+COPIED_KEY_WARNING = (
     "somebody else speaks in this node's name: a copy of this machine that was made"
     " while it ran, or a stolen key. What both said is kept and marked; end one of the"
     " two, or move its identity.json away"
@@ -52,7 +52,7 @@ class EventLog:
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
-        self._lines_left = float(MOST_LINES)
+        self._lines_left = float(MAX_LINE_BURST)
         self._counted_at = now()
         self._left_out = 0
         self._reasons: dict[str, tuple[str, ...]] = {}
@@ -79,14 +79,14 @@ class EventLog:
             case JoinFailed(where, why):
                 because = why.replace(str(where), "it")
                 self._warn_once(f"can't join by {where}", f"{because}; trying again")
-            case Warned(name, what):
+            case WarningRaised(name, what):
                 self._warn_once(f"member {str(name)!r}", what)
-            case events.PacketRefused(source, why):
+            case events.PacketRejected(source, why):
                 # By what was wrong, not by the bytes: any sender can vary those.
                 reason = why.partition(":")[0]
                 self._warn_once(f"packets from {source.host!r}", why, reason)
-            case ForkSeen(own=True):
-                self._warn_once("this node's key", COPIED_KEY)
+            case ForkSeen(is_local=True):
+                self._warn_once("this node's key", COPIED_KEY_WARNING)
             case ForkSeen(feed, seq):
                 self._warn_once(
                     f"author {feed.author.hex()[:8]}/{feed.epoch}",
@@ -110,8 +110,8 @@ class EventLog:
     def _write(self, level: Callable[..., None], text: str) -> None:
         """Log it, unless too much was logged just before; then how much, afterwards."""
         now = self._now()
-        gained = (now - self._counted_at) * LINES_A_SECOND
-        self._lines_left = min(MOST_LINES, self._lines_left + gained)
+        gained = (now - self._counted_at) * LINES_PER_SECOND
+        self._lines_left = min(MAX_LINE_BURST, self._lines_left + gained)
         self._counted_at = now
         if self._lines_left < 1:
             self._left_out += 1
@@ -120,15 +120,15 @@ class EventLog:
         if self._left_out:
             log.warn("{count} more lines were left out here", count=self._left_out)
             self._left_out = 0
-        level("{text}", text=one_line(text))
+        level("{text}", text=escape_unprintable(text))
 
 
 def log_details(happening: object, name_of: Callable[[AuthorKey], str | None]) -> None:
     """Log what helps to find a fault, at the level debug. Payloads are left out."""
     match happening:
-        case events.UserEventHeard(_, name, payload):
+        case events.UserEventReceived(_, name, payload):
             text = f"event {name!r} came, with {len(payload)} bytes"
-        case events.QueryCame(_, name, payload, source):
+        case events.QueryReceived(_, name, payload, source):
             text = f"query {name!r} came from {source!r}, with {len(payload)} bytes"
         case MemberChanged(member, was) if member.status is was:
             text = f"member {member.name!r} at {member.address} is updated"
@@ -139,10 +139,10 @@ def log_details(happening: object, name_of: Callable[[AuthorKey], str | None]) -
             text = f"the connection with {who!r} has ended: {reason or 'broken'}"
         case _:
             return
-    log.debug("{text}", text=one_line(text))
+    log.debug("{text}", text=escape_unprintable(text))
 
 
-def one_line(text: str) -> str:
+def escape_unprintable(text: str) -> str:
     """*text* with what could end a line, or steer a terminal, written out."""
     if text.isprintable():
         return text
@@ -157,7 +157,7 @@ class LogLine(Struct, frozen=True):
     level: str
     message: str
 
-    def reaches(self, level: str) -> bool:
+    def is_at_least(self, level: str) -> bool:
         """Whether it is as grave as *level*, or graver."""
         return LOG_LEVELS[self.level] <= LOG_LEVELS[level]
 
@@ -169,9 +169,11 @@ class LogOutput:
     ``text`` or ``json`` if it reaches *level*, which may be changed at any time.
     """
 
-    def __init__(self, reactor: Any, level: str = "info", form: str = "text") -> None:
+    def __init__(
+        self, reactor: Any, level: str = "info", log_format: str = "text"
+    ) -> None:
         self.level = level
-        self._form = form
+        self._form = log_format
         self._reactor = reactor
         self._recent: deque[LogLine] = deque(maxlen=MAX_RECENT)
         self._watchers: Watchers[LogLine] = Watchers()
@@ -203,11 +205,13 @@ class LogOutput:
 
     def recent(self, level: str) -> list[LogLine]:
         """The last lines of *level* or graver."""
-        return [line for line in self._recent if line.reaches(level)]
+        return [line for line in self._recent if line.is_at_least(level)]
 
-    def watch(self, level: str, told: Callable[[LogLine], None]) -> Stop:
+    def watch(self, level: str, watcher: Callable[[LogLine], None]) -> Unsubscribe:
         """Call *told* with each such line from now on, written or not."""
-        return self._watchers.add(lambda one: told(one) if one.reaches(level) else None)
+        return self._watchers.add(
+            lambda one: watcher(one) if one.is_at_least(level) else None
+        )
 
     def __call__(self, event: LogEvent) -> None:
         level = event["log_level"].name
@@ -218,7 +222,7 @@ class LogOutput:
         text = text.rstrip("\n").encode(errors="backslashreplace").decode()
         line = LogLine(when.isoformat(timespec="milliseconds") + "Z", level, text)
         self._reactor.callFromThread(self._tell, line)
-        if not line.reaches(self.level):
+        if not line.is_at_least(self.level):
             return
         if self._form == "json":
             text = json.dumps(asdict(line))
@@ -230,7 +234,7 @@ class LogOutput:
 
     def _tell(self, line: LogLine) -> None:
         self._recent.append(line)
-        self._watchers.tell(line)
+        self._watchers.notify(line)
 
     def _to_file(self, priority: int, row: str) -> None:
         self._file.write(row + "\n")

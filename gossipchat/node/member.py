@@ -25,33 +25,59 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from gossipchat import __version__
-from gossipchat.chat.events import Line
+from gossipchat.chat.events import ChatMessage
 from gossipchat.chat.messages import AuthorIntroduction
-from gossipchat.effects import LeaveAsked, MemberForgotten, Started, Warned, WarningOver
-from gossipchat.errors import GossipChatError, NoAddress, Refused, UsageError
+from gossipchat.effects import (
+    LeaveRequest,
+    MemberForgotten,
+    Started,
+    WarningCleared,
+    WarningRaised,
+)
+from gossipchat.errors import (
+    AddressUnavailableError,
+    GossipChatError,
+    RefusedError,
+    UsageError,
+)
 from gossipchat.log.feed import MAX_BRANCHES, Author
 from gossipchat.membership import events, identity
-from gossipchat.membership.events import KeysOutcome, Member, QueryReply, Status
+from gossipchat.membership.events import KeysResult, Member, QueryReply, Status
 from gossipchat.membership.machine import Membership
 from gossipchat.membership.members import LocalNode
 from gossipchat.membership.serf.queries import MAX_RESPONSE_BYTES
-from gossipchat.membership.serf.serf import round_trip
-from gossipchat.net.addresses import advertised, resolve, route_to
-from gossipchat.net.connections import ClockRead, wall_ms
+from gossipchat.membership.serf.serf import estimate_rtt
+from gossipchat.net.addresses import (
+    choose_advertise_address,
+    resolve,
+    source_address_for,
+)
+from gossipchat.net.connections import ClockOffsetMeasured, wall_ms
 from gossipchat.net.discovery import Discovery
 from gossipchat.net.transport import Transport
-from gossipchat.node import calls, data_dir
-from gossipchat.node.calls import Signal, Stop, Watchers, deferred, public
+from gossipchat.node import async_utils, data_dir
+from gossipchat.node.async_utils import (
+    Signal,
+    Unsubscribe,
+    Watchers,
+    deferred,
+    public_api,
+)
 from gossipchat.node.driver import Driver
 from gossipchat.node.log_events import EventLog
-from gossipchat.node.seeds import OwnAddress, Seeds, watch_bound_address
-from gossipchat.node.settings import NO_FOLDER, NodeSettings, check_tags, is_loopback
-from gossipchat.node.status import ClockWarnings, NodeStatus, StatusWatch, Troubles
+from gossipchat.node.seeds import AdvertisedAddress, Seeds, watch_bound_address
+from gossipchat.node.settings import NO_DATA_DIR, NodeSettings, check_tags, is_loopback
+from gossipchat.node.status import (
+    ActiveWarnings,
+    ClockWarnings,
+    NodeStatus,
+    StatusWatch,
+)
 from gossipchat.peer import Event, Peer
 from gossipchat.replication.events import LinkOpened
 from gossipchat.replication.machine import Replication
-from gossipchat.store.opening import StoredState
 from gossipchat.store.reader import Reader
+from gossipchat.store.startup import StoredState
 from gossipchat.types import Address, AuthorKey, NodeName, split_host_port
 from gossipchat.wire.keyring import KeyRing
 from gossipchat.wire.memberlist import PushPull
@@ -60,19 +86,21 @@ from gossipchat.wire.serf import QueryResponse, encode_serf
 log = Logger()
 Found = TypeVar("Found")
 
-LIVING = (Status.ALIVE, Status.SUSPECT)
-LONGEST_LEAVE = 4.0
+LIVE_STATUSES = (Status.ALIVE, Status.SUSPECT)
+LEAVE_TIMEOUT = 4.0
 """Seconds that the news of our leaving may take; a stop takes 5 in all."""
 JOIN_GRACE = 0.5
 """Seconds that a goodbye waits for joins under way: who is just taking us in must not
 be left to find that we have failed."""
 MAX_EVENTS = 128
 """User events that are remembered, each at most a packet long."""
-FEEDS_AT_ONCE = 256
+FEEDS_PER_TURN = 256
 """Looked at in one turn of the reactor for ``status``: some 2 ms."""
 MAX_SILENCED = 8
 """So many are named in the status."""
-RUNS_OLDER = "runs an older gossipchat, so not all that is said passes: upgrade it"
+OLDER_VERSION_WARNING = (
+    "runs an older gossipchat, so not all that is said passes: upgrade it"
+)
 
 
 class UserEvent(Struct, frozen=True):
@@ -83,11 +111,11 @@ class UserEvent(Struct, frozen=True):
     has the greater."""
     name: str
     payload: bytes
-    heard_ms: int
+    received_ms: int
     """Wall time at which it came here, in milliseconds since 1970."""
 
 
-class News(Enum):
+class ChangeKind(Enum):
     """What happened to a member, as Serf tells programs; a suspicion is no news."""
 
     JOINED = "joined"
@@ -103,7 +131,7 @@ class News(Enum):
 class Change(Struct, frozen=True):
     """What happened to *member*, which is as it is after that."""
 
-    news: News
+    kind: ChangeKind
     member: Member
 
 
@@ -130,8 +158,8 @@ class RunningMember:
         self,
         settings: NodeSettings,
         reactor: Any,
-        told: Callable[[object], None],
-        crashed: Callable[[], None],
+        on_event: Callable[[object], None],
+        on_crash: Callable[[], None],
         keyring: KeyRing | None = None,
     ) -> None:
         self.settings = settings
@@ -141,15 +169,15 @@ class RunningMember:
         self.left: Signal[None] = Signal()
         """The others are told that we leave, or there is nobody left to tell them."""
         self._reactor = reactor
-        self._told = told
-        self._crashed = crashed
+        self._told = on_event
+        self._crashed = on_crash
         self._closers: list[Callable[[], Any]] = []
         """What closes all that is open, in the order in which it was opened."""
         self._started: Signal[None] = Signal()
         self._jobs: list[Deferred[None]] = []
         self._is_leaving = False
         self._event_log = EventLog(reactor.seconds)
-        self._troubles = Troubles(reactor.seconds)
+        self._troubles = ActiveWarnings(reactor.seconds)
         self._status_watch = StatusWatch(reactor, self.status)
         self._member_watchers: Watchers[Member] = Watchers()
         self._event_watchers: Watchers[UserEvent] = Watchers()
@@ -159,7 +187,7 @@ class RunningMember:
     # --- start and end ------------------------------------------------------
 
     def open(
-        self, listen: Address, advertise: Address | None, may_be_offline: bool = False
+        self, listen: Address, advertise: Address | None, allow_offline: bool = False
     ) -> None:
         """
         Open all that a member needs; blocks for a moment. Others know nothing of it
@@ -168,13 +196,13 @@ class RunningMember:
         One that *may_be_offline* starts though the machine has no address yet.
         """
         settings, reactor, folder = self.settings, self._reactor, self.settings.data
-        if folder != NO_FOLDER:
-            self._closers.append(partial(os.close, data_dir.lock_folder(folder)))
+        if folder != NO_DATA_DIR:
+            self._closers.append(partial(os.close, data_dir.lock_data_dir(folder)))
         own = data_dir.read_identity(folder)
         ring_file = settings.keyring_file if self.keyring is None else None
         if ring_file is not None:
             self.keyring = data_dir.read_keyring(ring_file, settings.keyring is None)
-        config, label = settings.of_table("net"), settings.label.encode()
+        config, label = settings.config_for("net"), settings.label.encode()
         net = self.transport = Transport(
             reactor, config, self._received, own, self.keyring, label, self.has_chat
         )
@@ -186,7 +214,7 @@ class RunningMember:
 
             broke = partial(reactor.callFromThread, self._store_failed)
             memory = self.store = Store(settings.data / "gossipchat.db", broke)
-            stored = self.store.open(own=self.key)
+            stored = self.store.open(local_author=self.key)
             self._closers.append(partial(net.in_thread, self.store.close))
         else:
             memory = data_dir.MemberFile(reactor, folder)
@@ -197,20 +225,22 @@ class RunningMember:
         bound = net.start(listen)
         self._closers.append(net.stop)
         try:
-            address = advertised(bound, advertise)
-        except NoAddress as why:
-            if not may_be_offline:
+            address = choose_advertise_address(bound, advertise)
+        except AddressUnavailableError as why:
+            if not allow_offline:
                 raise
             log.warn("starting offline: {why}", why=str(why))
             address = bound._replace(host="127.0.0.1")
         is_known = advertise is not None or address == bound
-        self._own_address = OwnAddress(address, is_known, route_to, self._moved)
+        self._own_address = AdvertisedAddress(
+            address, is_known, source_address_for, self._moved
+        )
 
         peer = self.peer = make_peer(settings, net, address, stored)
         net.name, changed = self.name, net.links.keys_changed
-        keys = data_dir.KeyKeeper(self.keyring, ring_file, net.in_thread, changed)
+        keys = data_dir.KeyringManager(self.keyring, ring_file, net.in_thread, changed)
         self.driver = Driver(peer, net, memory, keys, self._happened, self._fail)
-        self._closers += [keys.turn.acquire, self.driver.stop, self._end_jobs]
+        self._closers += [keys.lock.acquire, self.driver.stop, self._end_jobs]
         self._clocks = ClockWarnings(
             self.name, self.peer.name_of, self.driver.feed, self._happened
         )
@@ -224,37 +254,43 @@ class RunningMember:
         settings, keyring, name = self.settings, self.keyring, self.name
         membership, look_up = self.peer.membership, partial(resolve, self._reactor)
         seeds = self._seeds = Seeds(
-            self._reactor, look_up, self._join, membership.lives_at, self._troubles.own
+            self._reactor,
+            look_up,
+            self._join,
+            membership.has_live_member_at,
+            self._troubles.local,
         )
         self._closers.append(seeds.stop)
         for seed in settings.seeds:
             self._plan(seeds.keep_trying, *seed)
         remembered = [one.address for one in stored.members if one.name != name]
         self._plan(seeds.try_remembered, remembered)
-        if keyring is not None and settings.discovers:
-            told, living = self.address if is_known else None, membership.living_keys
+        if keyring is not None and settings.uses_discovery:
+            told, living = self.address if is_known else None, membership.live_keys
             lan = Discovery(self.transport, keyring, bound, told, living, seeds.join)
             self._plan(lan.run)
         elif settings.discover:
-            raise Refused(
+            raise RefusedError(
                 "members discover each other by their key, and there is none: make one"
                 " with `gossipchat keygen --write` and copy it to every node"
             )
         if not is_known:
-            guess = partial(advertised, bound)
+            guess = partial(choose_advertise_address, bound)
             self._plan(self._own_address.watch, self._reactor, guess)
         elif not is_loopback(bound.host):
             self._plan(watch_bound_address, self._reactor, name, bound, self._happened)
 
     def _open_chat(self, stored: StoredState) -> None:
-        from gossipchat.node.upkeep import Upkeep
+        from gossipchat.node.maintenance import StoreMaintenance
 
-        upkeep = Upkeep(self._reactor, self.store, self.driver.feed, self._troubles.own)
-        if stored.trouble:  # the database had to begin anew
-            self._troubles.own["aside"] = stored.trouble
-            log.error("{what}", what=stored.trouble)
+        upkeep = StoreMaintenance(
+            self._reactor, self.store, self.driver.feed, self._troubles.local
+        )
+        if stored.recovery_notice:  # the database had to begin anew
+            self._troubles.local["aside"] = stored.recovery_notice
+            log.error("{what}", what=stored.recovery_notice)
         self._plan(upkeep.check, stored.last_n)
-        self._plan(upkeep.trim, self.settings.of_table("store"))
+        self._plan(upkeep.trim, self.settings.config_for("store"))
         if stored.salvage_from is not None:
             self._plan(upkeep.salvage, stored.salvage_from, self.peer.replication.holds)
 
@@ -283,25 +319,25 @@ class RunningMember:
         for host, port in list(map(split_host_port, seeds)):
             try:
                 addresses |= dict.fromkeys(await resolve(self._reactor, host, port))
-            except NoAddress as unknown:
+            except AddressUnavailableError as unknown:
                 problems.append(str(unknown))
         answers = list(map(self._seeds.join, addresses))
         silent = [why for answer in answers if (why := await answer) is not None]
         if len(silent) == len(answers):
-            raise Refused(f"nobody let us join: {'; '.join(problems + silent)}")
+            raise RefusedError(f"nobody let us join: {'; '.join(problems + silent)}")
         return len(answers) - len(silent)
 
     def leave(self) -> Deferred[None]:
         """
-        Tell the others; fires when the news is out, or after LONGEST_LEAVE. A node's
+        Tell the others; fires when the news is out, or after LEAVE_TIMEOUT. A node's
         process ends then.
         """
         if not self._is_leaving:
             self._is_leaving = True
             self._end_jobs()
-            later, joined = self.transport.later, self._seeds.stop(JOIN_GRACE)
-            later(LONGEST_LEAVE, self.left.fire, None)
-            joined.addBoth(lambda _: later(0, self.driver.feed, LeaveAsked()))
+            later, joined = self.transport.call_later, self._seeds.stop(JOIN_GRACE)
+            later(LEAVE_TIMEOUT, self.left.fire, None)
+            joined.addBoth(lambda _: later(0, self.driver.feed, LeaveRequest()))
         return self.left.wait()
 
     async def close(self) -> None:
@@ -336,53 +372,59 @@ class RunningMember:
         """Their names, sorted: who shows thousands asks for each when it is shown."""
         return self.peer.membership.names()
 
-    @public
+    @public_api
     def member_named(self, name: str) -> Member | None:
         return self.peer.membership.member(NodeName(name))
 
-    @public
-    def watch_members(self, watcher: Callable[[Member], None]) -> Stop:
+    @public_api
+    def watch_members(self, watcher: Callable[[Member], None]) -> Unsubscribe:
         """Call *watcher* with each member whose status, address or tags changed."""
         return self._member_watchers.add(watcher)
 
     def changed_ms(self, member: Member) -> int:
         """Wall time at which the status of *member* changed last."""
-        return wall_ms() - int((self._reactor.seconds() - member.changed) * 1000)
+        return wall_ms() - int((self._reactor.seconds() - member.changed_at) * 1000)
 
-    @public
+    @public_api
     @deferred
     async def forget(self, name: str) -> None:
         """Forget a dead member, on all nodes."""
         member = self.member_named(name)
         if name == self.name:
-            raise Refused("a node can't forget itself; `gossipchat leave` ends it")
+            raise RefusedError("a node can't forget itself; `gossipchat leave` ends it")
         if member is None:
-            raise Refused(f"nobody here is called {name}; see `gossipchat members`")
-        if (status := member.status) in LIVING:
-            raise Refused(f"{name} is {status.value}: only the dead are forgotten")
-        self.driver.feed(events.ForgetAsked(member.name))
+            raise RefusedError(
+                f"nobody here is called {name}; see `gossipchat members`"
+            )
+        if (status := member.status) in LIVE_STATUSES:
+            raise RefusedError(f"{name} is {status.value}: only the dead are forgotten")
+        self.driver.feed(events.ForgetMemberRequest(member.name))
 
-    @public
+    @public_api
     def set_tags(
         self, put: Mapping[str, str], drop: Sequence[str]
     ) -> Deferred[dict[str, str]]:
         """Change this member's tags, until its next start. Fires with all it has."""
-        asked = events.TagsAsked(object(), dict(put), tuple(drop))
-        return execute(check_tags, put).addCallback(lambda _: self.driver.ask(asked))
+        asked = events.TagsRequest(object(), dict(put), tuple(drop))
+        return execute(check_tags, put).addCallback(
+            lambda _: self.driver.request(asked)
+        )
 
-    @public
-    def rtt(self, one: str, other: str | None = None) -> Deferred[float]:
+    @public_api
+    def rtt(self, name: str, other: str | None = None) -> Deferred[float]:
         """Seconds from *one* to *other* (None: this member) and back, as estimated."""
-        return execute(round_trip, self.peer.membership.state, one, other or self.name)
+        return execute(
+            estimate_rtt, self.peer.membership.state, name, other or self.name
+        )
 
-    @public
+    @public_api
     def reachability(self) -> Deferred[events.Reachability]:
         """Ask all members to ack. Fires with who has, and who of the living not."""
-        return self.driver.ask(events.ReachabilityAsked(object()))
+        return self.driver.request(events.ReachabilityRequest(object()))
 
     # --- events, queries and keys -------------------------------------------
 
-    @public
+    @public_api
     def event(
         self, name: str, payload: bytes, coalesce: bool = True
     ) -> Deferred[UserEvent]:
@@ -390,19 +432,21 @@ class RunningMember:
         Tell all members of a user event. Fires once it is on its way.
         *coalesce*: programs that fall behind may be given the last of that name alone.
         """
-        sent = self.driver.ask(events.EventAsked(object(), name, payload, coalesce))
+        sent = self.driver.request(
+            events.UserEventRequest(object(), name, payload, coalesce)
+        )
         return sent.addCallback(UserEvent, name, payload, wall_ms())
 
     def recent_events(self) -> list[UserEvent]:
         """The last user events that came here, oldest first."""
         return list(self._events)
 
-    @public
-    def watch_events(self, watcher: Callable[[UserEvent], None]) -> Stop:
+    @public_api
+    def watch_events(self, watcher: Callable[[UserEvent], None]) -> Unsubscribe:
         """Call *watcher* with each user event, our own included."""
         return self._event_watchers.add(watcher)
 
-    @public
+    @public_api
     def query(
         self,
         name: str,
@@ -411,7 +455,7 @@ class RunningMember:
         on_reply: Callable[[QueryReply], None],
         names: Sequence[str] = (),
         tags: Mapping[str, str] | None = None,
-    ) -> Deferred[events.QueryEnd]:
+    ) -> Deferred[events.QueryResult]:
         """
         Ask all members, or only those of *names* (if there are any) whose *tags* match
         all of these regular expressions (as Go has them). *on_reply* is called with
@@ -419,40 +463,44 @@ class RunningMember:
         so many members); then it fires.
         """
         filters = tuple(map(NodeName, names)), tuple((tags or {}).items())
-        asked = events.QueryAsked(object(), name, payload, timeout, *filters, acks=True)
-        return self.driver.ask(asked, on_reply)
+        asked = events.QueryRequest(
+            object(), name, payload, timeout, *filters, acks=True
+        )
+        return self.driver.request(asked, on_reply)
 
-    def respond(self, came: events.QueryCame, payload: bytes) -> None:
+    def respond(self, query: events.QueryReceived, payload: bytes) -> None:
         """Answer the query that *came*. Raises UsageError if *payload* is too long."""
-        sample = encode_serf(QueryResponse(*came.query, self.name, 0, bytes(256)))
+        sample = encode_serf(QueryResponse(*query.query, self.name, 0, bytes(256)))
         if len(payload) > (room := MAX_RESPONSE_BYTES - len(sample) + 256):
             raise UsageError(f"an answer has {room} bytes at most")
-        self.driver.feed(events.QueryAnswered(came.query, payload))
+        self.driver.feed(events.LocalQueryResponse(query.query, payload))
 
-    @public
+    @public_api
     @deferred
-    async def keys(self, operation: str, key: bytes | None = None) -> KeysOutcome:
+    async def keys(self, operation: str, key: bytes | None = None) -> KeysResult:
         """
         ``list`` the keys of all members (*key* None), or ``install``, ``use`` or
         ``remove`` *key* on all of them. Fires when all have answered or time is over,
         with the keys as they are then.
         """
         if self.keyring is None:
-            raise Refused(
+            raise RefusedError(
                 "this node has no keys, so its cluster is open: to close it, give every"
                 " node one key ring (`gossipchat keygen --write`) and restart them all"
             )
-        asked = events.KeysAsked(object(), operation, key)
-        done: KeysOutcome = await self.driver.ask(asked)
+        asked = events.KeysRequest(object(), operation, key)
+        done: KeysResult = await self.driver.request(asked)
         if operation != "list":
-            with suppress(Refused):  # it is done, whether or not all say what they have
+            with suppress(
+                RefusedError
+            ):  # it is done, whether or not all say what they have
                 held = await self.keys("list")
                 return replace(done, primary=held.primary, keys=held.keys)
         return done
 
     # --- status -------------------------------------------------------------
 
-    @public
+    @public_api
     @deferred
     async def status(self) -> NodeStatus:
         """How this member is doing."""
@@ -460,11 +508,11 @@ class RunningMember:
         behind: Counter[AuthorKey] = Counter()
         store_ok, store_bytes = True, 0
         if self.has_chat:
-            feeds = replication.offered()  # thousands, just after a join
-            for first in range(0, len(feeds), FEEDS_AT_ONCE):
+            feeds = replication.offered_feeds()  # thousands, just after a join
+            for first in range(0, len(feeds), FEEDS_PER_TURN):
                 if first:
                     await deferLater(self._reactor, 0)
-                behind.update(replication.behind(feeds[first : first + FEEDS_AT_ONCE]))
+                behind.update(replication.behind(feeds[first : first + FEEDS_PER_TURN]))
             try:
                 store_bytes = await self._read(lambda reader: reader.bytes_on_disk())
                 store_ok = self.store.ok
@@ -474,7 +522,9 @@ class RunningMember:
         linked = map(self.peer.name_of, replication.links())
         return NodeStatus(
             members={**dict.fromkeys(Status, 0), **Counter(members.values())},
-            cut=tuple(sorted(name for name in members if members[name] is Status.DEAD)),
+            unreachable=tuple(
+                sorted(name for name in members if members[name] is Status.DEAD)
+            ),
             linked=tuple(sorted(filter(None, linked))),
             warnings=self._troubles.list(*self._troubles_of_log()),
             uptime_s=self._reactor.seconds() - self._up_since,
@@ -483,22 +533,22 @@ class RunningMember:
             behind=dict(behind),
             store_ok=store_ok,
             store_bytes=store_bytes,
-            refused_name=membership.state.names.wanted,
+            refused_name=membership.state.names.preferred_name,
             is_leaving=self._is_leaving,
-            silent_seeds=tuple(sorted(self._seeds.silent)),
+            silent_seeds=tuple(sorted(self._seeds.unreached)),
         )
 
     def _troubles_of_log(self) -> Iterator[str]:
         if self.has_chat and self.store.failure:
             so = "what is said here is refused, and nothing of others is kept"
             yield f"{self.store.failure}; until then {so}"
-        if self.peer.replication.turned_away:
+        if self.peer.replication.limit_reached:
             yield (
                 "more authors (or starts of them) than this node may know have spoken,"
                 " and what they say is not taken: raise max_authors, max_vouched and"
                 " max_feeds in [replication] of its --config FILE"
             )
-        for author in self.peer.replication.silenced[:MAX_SILENCED]:
+        for author in self.peer.replication.blocked_authors[:MAX_SILENCED]:
             name = "this node" if author == self.key else self.peer.name_of(author)
             yield (
                 f"so many copies of {name or 'the node ' + author.hex()[:8]} have run"
@@ -512,64 +562,68 @@ class RunningMember:
 
         return self.status().addCallback(metrics_text, self)
 
-    def watch_status(self, watcher: Callable[[NodeStatus], None]) -> Stop:
+    def watch_status(self, watcher: Callable[[NodeStatus], None]) -> Unsubscribe:
         """Call *watcher* in a moment, and whenever more than counters has changed."""
         return self._status_watch.add(watcher)
 
     # --- what happens meanwhile ---------------------------------------------
 
     def _happened(self, happening: object) -> None:
-        if isinstance(happening, Line):  # there may be thousands a second
+        if isinstance(happening, ChatMessage):  # there may be thousands a second
             self._told(happening)
             return
         self._event_log.write(happening)
-        self._clocks.note(happening)
-        self._troubles.note(happening)
-        self._status_watch.look()
+        self._clocks.handle_event(happening)
+        self._troubles.handle_event(happening)
+        self._status_watch.refresh()
         match happening:
             case events.MemberChanged(member, was):
                 if member.status is not was:
                     self.driver.counts[f"members.{member.status.value}"] += 1
                 if member.status is Status.ALIVE and member.name != self.name:
-                    self._seeds.silent.clear()
-                self._member_watchers.tell(member)
-                if news := news_of(member, self._last_news.get(member.name)):
+                    self._seeds.unreached.clear()
+                self._member_watchers.notify(member)
+                if news := classify_change(member, self._last_news.get(member.name)):
                     change = self._last_news[member.name] = Change(news, member)
                     self._told(change)
             case MemberForgotten(name) if last := self._last_news.pop(name, None):
-                if last.member.status in LIVING:  # a second name that is given up
+                if (
+                    last.member.status in LIVE_STATUSES
+                ):  # a second name that is given up
                     gone = replace(last.member, status=Status.LEFT)
-                    self._told(Change(News.LEFT, gone))
+                    self._told(Change(ChangeKind.LEFT, gone))
                 self._told(MemberReaped(last.member))
-            case events.UserEventHeard(ltime, event_name, payload):
+            case events.UserEventReceived(ltime, event_name, payload):
                 event = UserEvent(ltime, event_name, payload, wall_ms())
                 self._events.append(event)
-                self._event_watchers.tell(event)
+                self._event_watchers.notify(event)
                 self._told(event)
             case events.Joined(address):
-                self._own_address.met(address.host)
-                self._seeds.answered(address, None)
+                self._own_address.member_contacted(address.host)
+                self._seeds.join_finished(address, None)
             case events.JoinFailed(address, why):
-                self._seeds.answered(address, why)
+                self._seeds.join_finished(address, why)
             case events.NameChanged(name):
                 self.transport.name = name
             case events.LeaveDone():
                 self.left.fire(None)
         self._told(happening)
 
-    def _received(self, event: Event | ClockRead) -> None:
+    def _received(self, event: Event | ClockOffsetMeasured) -> None:
         match event:
-            case ClockRead():
+            case ClockOffsetMeasured():
                 return self._happened(event)
             case LinkOpened(peer=key) if name := self.peer.name_of(key):
-                older = Warned(name, RUNS_OLDER, "version")
-                over = WarningOver(name, "version")
+                older = WarningRaised(name, OLDER_VERSION_WARNING, "version")
+                over = WarningCleared(name, "version")
                 self._happened(older if event.is_older else over)
-            case events.PacketRefused():
+            case events.PacketRejected():
                 self.driver.counts["dropped.undecodable"] += 1
                 self._happened(event)
             case events.StreamReceived(message=PushPull()):
-                self._own_address.met(event.source.host)  # so that our answer has it
+                self._own_address.member_contacted(
+                    event.source.host
+                )  # so that our answer has it
         self.driver.feed(event)
 
     def _moved(self, address: Address) -> None:
@@ -577,8 +631,8 @@ class RunningMember:
         self.driver.feed(events.AddressChanged(address))
 
     def _join(self, address: Address) -> None:
-        self._own_address.ask(address.host)
-        self.driver.feed(events.JoinAsked(address))
+        self._own_address.before_join(address.host)
+        self.driver.feed(events.JoinClusterRequest(address))
 
     def _store_failed(self, problem: BaseException) -> None:
         log.failure("the database stopped working", Failure(problem))
@@ -589,7 +643,7 @@ class RunningMember:
         self.left.fire(None)
 
     def _read(self, question: Callable[[Reader], Found]) -> Deferred[Found]:
-        return calls.from_thread(self._reactor, self.store.ask, question)
+        return async_utils.call_in_worker(self._reactor, self.store.read, question)
 
 
 def _job_ended(why: Failure) -> None:
@@ -597,15 +651,15 @@ def _job_ended(why: Failure) -> None:
         log.failure("the upkeep of this node has failed", failure=why)
 
 
-def news_of(member: Member, last: Change | None) -> News | None:
+def classify_change(member: Member, last: Change | None) -> ChangeKind | None:
     """What *member*, as it is now, means to programs that were *last* told that."""
-    if member.status not in LIVING:
-        gone = News.LEFT if member.status is Status.LEFT else News.FAILED
-        return gone if last and last.news is not gone else None
-    if last is None or last.member.status not in LIVING:
-        return News.JOINED
+    if member.status not in LIVE_STATUSES:
+        gone = ChangeKind.LEFT if member.status is Status.LEFT else ChangeKind.FAILED
+        return gone if last and last.kind is not gone else None
+    if last is None or last.member.status not in LIVE_STATUSES:
+        return ChangeKind.JOINED
     is_same = (last.member.tags, last.member.address) == (member.tags, member.address)
-    return None if is_same else News.UPDATED
+    return None if is_same else ChangeKind.UPDATED
 
 
 def make_peer(
@@ -617,16 +671,18 @@ def make_peer(
     host = re.sub("[^A-Za-z0-9]", "-", socket.gethostname().partition(".")[0])
     name = NodeName(settings.name or f"{host.strip('-') or 'node'}-{key.hex()[:4]}")
     tags = dict(settings.tags)
-    tags[identity.TAG] = identity.identity_tag(own, name, label)
+    tags[identity.IDENTITY_TAG] = identity.identity_tag(own, name, label)
     if settings.no_chat:
-        is_guest = settings.name is None and settings.data == NO_FOLDER
-        tags[identity.KIND_TAG] = identity.GUEST if is_guest else identity.MEMBER
-    second = identity.second_name(name, key)
+        is_guest = settings.name is None and settings.data == NO_DATA_DIR
+        tags[identity.KIND_TAG] = (
+            identity.GUEST_KIND if is_guest else identity.MEMBER_KIND
+        )
+    second = identity.fallback_name(name, key)
     spare = second, identity.identity_tag(own, second, label)
     me = LocalNode(name, address, key, tags, stored.counters, spare, now_ms)
-    config = settings.of_table("membership")
+    config = settings.config_for("membership")
     membership = Membership(me, config, chance, label, budget, stored.members)
-    config = settings.of_table("replication")
+    config = settings.config_for("replication")
     if settings.no_chat:
         links = Replication(key, config, chance, {}, has_log=False)
         return Peer(membership, links, None)
@@ -642,6 +698,6 @@ def make_peer(
             last_own = id.epoch, held[-1].last, held[-1].tip
     told = AuthorIntroduction(name, last_own, __version__, settings.nick)
     chat = Chat(
-        author, told, settings.of_table("chat"), stored, os.urandom, log=replication
+        author, told, settings.config_for("chat"), stored, os.urandom, log=replication
     )
     return Peer(membership, replication, chat)

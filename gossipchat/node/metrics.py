@@ -1,5 +1,5 @@
 """
-A node's status in Prometheus' text format. docs/monitoring.md explains the names.
+A node's status in Prometheus' text format. docs/how-to/monitor.md explains the names.
 
 No member, room or nick is a label: there is no bound to how many there are.
 """
@@ -13,9 +13,9 @@ from prometheus_client import core, generate_latest
 from gossipchat import __version__
 from gossipchat.node.member import RunningMember
 from gossipchat.node.status import NodeStatus
-from gossipchat.types import DURATION_BOUNDS, Durations
+from gossipchat.types import DURATION_BOUNDS, DurationHistogram
 
-Value = float | Durations | tuple[str, dict[str, int]]
+Value = float | DurationHistogram | tuple[str, dict[str, int]]
 """A number; a histogram; or a label, and a number for each of its values."""
 
 
@@ -27,13 +27,13 @@ def metrics_text(status: NodeStatus, node: RunningMember) -> str:
 
 def _rows(status: NodeStatus, node: RunningMember) -> Iterator[tuple[str, str, Value]]:
     counts, traffic = node.driver.counts, node.transport.counters
-    membership, commits = node.peer.membership, node.driver.commits
+    membership, commits = node.peer.membership, node.driver.commit_durations
     members = {one.value: count for one, count in status.members.items()}
     yield "build_info", "Always 1.", ("version", {__version__: 1})
     yield "start_time_seconds", "Since 1970.", node.started_ms / 1000
     yield "cluster_members", "Members, with this one.", ("status", members)
     doubt = "How much this node doubts itself; 0 is healthy."
-    yield "cluster_health_score", doubt, membership.state.health
+    yield "cluster_health_score", doubt, membership.state.health_score
     is_alone = members["alive"] + members["suspect"] <= 1
     yield "alone", "1 while no other member is known to live.", is_alone
     changes = "status", {one: counts[f"members.{one}"] for one in members}
@@ -73,7 +73,7 @@ def _rows(status: NodeStatus, node: RunningMember) -> Iterator[tuple[str, str, V
 
 def _family(name: str, what: str, value: Value) -> core.Metric:
     name = f"gossipchat_{name}"
-    if isinstance(value, Durations):
+    if isinstance(value, DurationHistogram):
         bounds = [*map(str, DURATION_BOUNDS), "+Inf"]
         buckets = list(zip(bounds, accumulate(value.counts), strict=True))
         return core.HistogramMetricFamily(name, what, buckets, value.seconds)

@@ -18,21 +18,21 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from gossipchat.effects import Warned, WarningOver
+from gossipchat.effects import WarningCleared, WarningRaised
 from gossipchat.errors import GossipChatError, UsageError
-from gossipchat.net.addresses import is_own
-from gossipchat.node.calls import Signal
+from gossipchat.net.addresses import is_local_address
+from gossipchat.node.async_utils import Signal
 from gossipchat.node.settings import is_loopback
 from gossipchat.types import Address, NodeName
 
 log = Logger("gossipchat")
 
-FIRST_WAIT, LONGEST_WAIT = 0.5, 15.0
+MIN_RETRY_DELAY, MAX_RETRY_DELAY = 0.5, 15.0
 """Seconds from one try of a seed to the next: at first, and in the end."""
-REMEMBERED_AT_ONCE = 3
+REMEMBERED_PER_ATTEMPT = 3
 """How many remembered members are tried a time while nobody has answered."""
 GONE = "this member is gone"
-ADDRESS_CHECK = 5.0
+ADDRESS_CHECK_INTERVAL = 5.0
 """Seconds from one look at this machine's addresses to the next."""
 
 
@@ -41,13 +41,13 @@ class Seeds(Struct):
 
     reactor: IReactorTime
     resolve: Callable[[str, int], Awaitable[Sequence[Address]]]
-    ask: Callable[[Address], None]
+    request_join: Callable[[Address], None]
     """``answered`` follows."""
-    lives_at: Callable[[Address], bool]
+    is_live_at: Callable[[Address], bool]
     """Whether a live member, or this node, is there."""
-    troubles: dict[str, str]
+    warnings: dict[str, str]
     """A sentence is kept here for each seed that is not there."""
-    silent: set[str] = field(default_factory=set)
+    unreached: set[str] = field(default_factory=set)
     """The seeds, but for this node itself, until it has met any other member."""
     _asked: dict[Address, Signal[str | None]] = field(default_factory=dict)
     _found: dict[str, Sequence[Address]] = field(default_factory=dict)
@@ -59,10 +59,10 @@ class Seeds(Struct):
         if self._is_stopped:
             return succeed(GONE)
         answer = self._asked.setdefault(address, Signal()).wait()
-        self.ask(address)
+        self.request_join(address)
         return answer
 
-    def answered(self, address: Address, why_not: str | None) -> None:
+    def join_finished(self, address: Address, why_not: str | None) -> None:
         self._has_joined |= why_not is None
         for seed, addresses in self._found.items():
             if address in addresses:
@@ -73,16 +73,16 @@ class Seeds(Struct):
     async def keep_trying(self, host: str, port: int) -> None:
         """Try one seed until this is cancelled."""
         seed = str(Address(host, port))
-        self.silent.add(seed)
+        self.unreached.add(seed)
         for wait in self._waits():
             try:
                 found = self._found[seed] = await self.resolve(host, port)
             except GossipChatError as why:
-                if str(why) not in self.troubles.get(seed, ""):
+                if str(why) not in self.warnings.get(seed, ""):
                     log.warn("can't join by {a}: {why}; trying again", a=seed, why=why)
                 self._note(seed, str(why), found := ())
             for address in found:
-                if self.lives_at(address):
+                if self.is_live_at(address):
                     self._note(seed, None, found)
                 else:
                     self.join(address)
@@ -90,10 +90,10 @@ class Seeds(Struct):
 
     async def try_remembered(self, where: Sequence[Address]) -> None:
         """Try *where* members lived when this node last ran, until somebody answers."""
-        waits, count = self._waits(), min(REMEMBERED_AT_ONCE, len(where))
+        waits, count = self._waits(), min(REMEMBERED_PER_ATTEMPT, len(where))
         while where and not self._has_joined:
             for address in SystemRandom().sample(where, count):
-                if not self.lives_at(address):
+                if not self.is_live_at(address):
                     self.join(address)
             await deferLater(self.reactor, next(waits))
 
@@ -101,27 +101,27 @@ class Seeds(Struct):
         """Ask nobody more. Joins under way have *grace* seconds; fires after them."""
         self._is_stopped = True
         for address in [] if grace else list(self._asked):
-            self.answered(address, GONE)
+            self.join_finished(address, GONE)
         waits = [asked.wait() for asked in self._asked.values()]
         return DeferredList(waits, consumeErrors=True).addTimeout(grace, self.reactor)
 
     def _note(self, seed: str, why_not: str | None, at: Sequence[Address]) -> None:
-        if why_not is None or any(map(self.lives_at, at)):
-            self.troubles.pop(seed, None)
-            self.silent.discard(seed)
+        if why_not is None or any(map(self.is_live_at, at)):
+            self.warnings.pop(seed, None)
+            self.unreached.discard(seed)
         else:
             why = why_not.replace(seed, "it")
-            self.troubles[seed] = f"no contact with the seed {seed}: {why}"
+            self.warnings[seed] = f"no contact with the seed {seed}: {why}"
 
     def _waits(self) -> Iterator[float]:
-        wait = FIRST_WAIT
+        wait = MIN_RETRY_DELAY
         while True:
-            yield LONGEST_WAIT if self._has_joined else wait
-            wait = min(LONGEST_WAIT, 2 * wait)
+            yield MAX_RETRY_DELAY if self._has_joined else wait
+            wait = min(MAX_RETRY_DELAY, 2 * wait)
 
 
 @dataclass(eq=False)
-class OwnAddress:
+class AdvertisedAddress:
     """
     The address that others are told of this node.
 
@@ -136,18 +136,18 @@ class OwnAddress:
     """Meeting members changes it no more."""
     route_to: Callable[[str], str | None]
     """The own address by which this machine reaches a host, if it does."""
-    moved: Callable[[Address], None]
-    is_own: Callable[[str], bool] = is_own
+    on_change: Callable[[Address], None]
+    is_local: Callable[[str], bool] = is_local_address
 
     def __post_init__(self) -> None:
         self._guess, self._has_met = self.address, self.is_settled
 
-    def ask(self, host: str) -> None:
+    def before_join(self, host: str) -> None:
         """Whoever is at *host* is to be asked to let us join."""
         if not self._has_met:
             self._meet(host)
 
-    def met(self, host: str) -> None:
+    def member_contacted(self, host: str) -> None:
         """A member is at *host*."""
         if not self.is_settled and (own := self._meet(host)):
             self._has_met = True
@@ -164,7 +164,7 @@ class OwnAddress:
     def _tell(self, address: Address) -> None:
         if address != self.address:
             self.address = address
-            self.moved(address)
+            self.on_change(address)
 
     async def watch(self, reactor: IReactorTime, guess: Callable[[], Address]) -> None:
         """
@@ -175,8 +175,8 @@ class OwnAddress:
         to move, for the others may not be there.
         """
         while True:
-            await deferLater(reactor, ADDRESS_CHECK)
-            if self.is_own(self.address.host) and not is_loopback(self.address.host):
+            await deferLater(reactor, ADDRESS_CHECK_INTERVAL)
+            if self.is_local(self.address.host) and not is_loopback(self.address.host):
                 continue
             with suppress(UsageError):  # no network: wait for one
                 self._guess = guess()
@@ -194,6 +194,10 @@ async def watch_bound_address(
         " follows such changes"
     )
     while True:
-        await deferLater(reactor, ADDRESS_CHECK)
-        is_here = is_own(bound.host)
-        told(WarningOver(name, "listen") if is_here else Warned(name, what, "listen"))
+        await deferLater(reactor, ADDRESS_CHECK_INTERVAL)
+        is_here = is_local_address(bound.host)
+        told(
+            WarningCleared(name, "listen")
+            if is_here
+            else WarningRaised(name, what, "listen")
+        )

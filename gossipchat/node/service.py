@@ -25,21 +25,21 @@ from twisted.internet.defer import maybeDeferred
 from twisted.internet.task import deferLater
 from twisted.logger import ILogObserver, Logger
 
-from gossipchat.errors import GossipChatError, NoAddress, UsageError
-from gossipchat.net.addresses import find_own
-from gossipchat.node.calls import deferred
+from gossipchat.errors import AddressUnavailableError, GossipChatError, UsageError
+from gossipchat.net.addresses import resolve_local_addresses
+from gossipchat.node.async_utils import deferred
 from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.invitations import EVERYWHERE, Invitations
+from gossipchat.node.invites import ALL_INTERFACES, InviteManager
 from gossipchat.node.log_events import LogOutput, log_details
-from gossipchat.node.settings import NETWORK, NodeSettings
+from gossipchat.node.settings import NETWORK_FILE, NodeSettings
 from gossipchat.types import Address
 
 log = Logger()
 
 CRASHED = "the node ends because of a mistake in gossipchat; what was said is on disk"
-NETWORK_WITHIN = 60.0
+NETWORK_TIMEOUT = 60.0
 """Seconds that a start waits for this machine's own address."""
-ENDS_UNUSED = "GOSSIPCHAT_ENDS_UNUSED"
+IDLE_TIMEOUT_VARIABLE = "GOSSIPCHAT_ENDS_UNUSED"
 """In the environment: after so many seconds without a user this node ends. A terminal
 that starts a node says so, and waits for what becomes of the start."""
 
@@ -66,7 +66,7 @@ class NodeService(Service):
         self._make_faces = faces
         self._reread = reread
         self._twistd = twistd or {}
-        self._launch = Launch()
+        self._launch = StartupReporter()
         self._faces: list[IService] = []
         self._is_ending = False
         self._run_handlers: Callable[[object], None] | None = None
@@ -98,13 +98,15 @@ class NodeService(Service):
         node, settings = self.node, self.node.settings
         settings.require_key()
         host, port = settings.listen
-        was_invited = host == EVERYWHERE and os.path.exists(settings.data / NETWORK)
+        was_invited = host == ALL_INTERFACES and os.path.exists(
+            settings.data / NETWORK_FILE
+        )
         if was_invited and settings.advertise is None:
             # Often a laptop, whose user wants to read and write on a train, too.
-            node.open(Address(host, port), None, may_be_offline=True)
+            node.open(Address(host, port), None, allow_offline=True)
         else:
             node.open(*self._find_addresses())
-        node.entrance = Invitations(
+        node.invites = InviteManager(
             settings, self._reread, node.keyring, node.members, self._restart
         )
         # a moment later, so that whoever asked it to leave gets the answer
@@ -118,12 +120,12 @@ class NodeService(Service):
         What to listen on, and to tell others if that is set. When a machine boots, its
         network may come after the node; who waits for the start is told at once.
         """
-        settings, until = self.node.settings, time.monotonic() + NETWORK_WITHIN
+        settings, until = self.node.settings, time.monotonic() + NETWORK_TIMEOUT
         is_told = False
         while True:
             try:
-                return find_own(settings.listen, settings.advertise)
-            except NoAddress as why:
+                return resolve_local_addresses(settings.listen, settings.advertise)
+            except AddressUnavailableError as why:
                 if self._launch.is_watched or time.monotonic() > until:
                     raise
                 if not is_told:
@@ -134,12 +136,14 @@ class NodeService(Service):
 
     def _up(self) -> None:
         node, reread = self.node, None if _has_terminal() else self._read_settings_again
-        end_on_signals(self._reactor, self._end, reread)
-        if (seconds := os.environ.get(ENDS_UNUSED, "")).isdecimal():
-            idle = unused(self._reactor, node.sessions, int(seconds))
+        install_signal_handlers(self._reactor, self._end, reread)
+        if (seconds := os.environ.get(IDLE_TIMEOUT_VARIABLE, "")).isdecimal():
+            idle = wait_until_idle(self._reactor, node.sessions, int(seconds))
             idle.addCallback(lambda _: self._end())
         node.start()
-        places = "api={} irc={irc} web={web}".format(node.settings.socket, **node.faces)
+        places = "api={} irc={irc} web={web}".format(
+            node.settings.socket, **node.frontends
+        )
         print_bare(1, f"gossipchat up: {node.name} {node.address} {places}")
         self._launch.report("")
         notify_systemd(f"READY=1\nSTATUS={places}")
@@ -158,9 +162,9 @@ class NodeService(Service):
     def _happened(self, happening: object) -> None:
         log_details(happening, self.node.peer.name_of)
         if self._run_handlers is None and self.node.settings.event_handlers:
-            from gossipchat.node.handlers import EventHandlers
+            from gossipchat.node.event_handlers import EventHandlers
 
-            self._run_handlers = EventHandlers(self._reactor, self.node).happened
+            self._run_handlers = EventHandlers(self._reactor, self.node).handle_event
         if self._run_handlers is not None:
             self._run_handlers(happening)
 
@@ -218,14 +222,14 @@ class NodeService(Service):
         self._end()
 
 
-class Launch:
+class StartupReporter:
     """
     Tells whoever started twistd how the start went; it is made before twistd forks.
     The parent of a daemon waits for its word, prints a failure, and exits with 1.
     """
 
     def __init__(self) -> None:
-        self.is_watched = _has_terminal() or ENDS_UNUSED in os.environ
+        self.is_watched = _has_terminal() or IDLE_TIMEOUT_VARIABLE in os.environ
         """Somebody waits for what becomes of the start."""
         self._parent: int | None = os.getpid()
         self._pipe: tuple[int, int] | None = None
@@ -258,7 +262,7 @@ class Launch:
                 _end_badly(report.rstrip("\n") or "the node ended while it started")
 
 
-def end_on_signals(
+def install_signal_handlers(
     reactor: Any, leave: Callable[[], None], reread: Callable[[], object] | None = None
 ) -> None:
     """
@@ -286,7 +290,9 @@ def end_on_signals(
 
 
 @deferred
-async def unused(reactor: Any, sessions: Sequence[object], seconds: int) -> None:
+async def wait_until_idle(
+    reactor: Any, sessions: Sequence[object], seconds: int
+) -> None:
     """Fires when there have been no *sessions* for so many *seconds*."""
     idle = 0
     while idle < max(1, seconds):

@@ -14,16 +14,16 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any, NamedTuple, Self
 
-from gossipchat.chat.messages import checked_nick
-from gossipchat.errors import ConfigError, Refused, UsageError
-from gossipchat.membership.identity import MAX_NAME_BYTES, OWN_TAGS
-from gossipchat.types import written_out
+from gossipchat.chat.messages import validate_nick
+from gossipchat.errors import ConfigError, RefusedError, UsageError
+from gossipchat.membership.identity import MAX_NAME_BYTES, RESERVED_TAGS
+from gossipchat.types import escape_invisible
 
 DEFAULT_PORT = 7946
 MAX_LABEL_BYTES = 255
-NO_FOLDER = Path("/nonexistent")
+NO_DATA_DIR = Path("/nonexistent")
 """The ``data`` of a member that keeps nothing on disk."""
-NETWORK = "network.json"
+NETWORK_FILE = "network.json"
 """In ``data``: the settings that an invitation has left."""
 
 HostPort = tuple[str, int]
@@ -113,22 +113,25 @@ class NodeSettings:
         if self.log_format not in ("text", "json"):
             raise ConfigError("log-format", self.log_format, "must be text or json")
         if (name := self.name) is not None:
-            is_plain = name == written_out(name) == " ".join(name.split())
+            is_plain = name == escape_invisible(name) == " ".join(name.split())
             if not (is_plain and 1 <= len(name.encode()) <= MAX_NAME_BYTES):
                 rule = "no character that can't be seen but single spaces inside"
                 needs = f"must have 1 to {MAX_NAME_BYTES} bytes, and {rule}"
                 raise ConfigError("name", name, needs)
-        if not is_proper(self.label) or len(self.label.encode()) > MAX_LABEL_BYTES:
+        if (
+            not is_valid_unicode(self.label)
+            or len(self.label.encode()) > MAX_LABEL_BYTES
+        ):
             needs = f"must be text of {MAX_LABEL_BYTES} bytes at most"
             raise ConfigError("label", self.label, needs)
-        checked_nick(self.nick)
+        validate_nick(self.nick)
         check_tags(self.tags)
-        if own := [tag for tag in OWN_TAGS if tag in self.tags]:
+        if own := [tag for tag in RESERVED_TAGS if tag in self.tags]:
             raise UsageError(f"tag {own[0]} is this program's own; choose another name")
         for table in self.overrides:
-            self.of_table(table)
+            self.config_for(table)
 
-    def of_table(self, table: str) -> Any:
+    def config_for(self, table: str) -> Any:
         """The settings of *table*: those of *profile*, with *overrides*."""
         config, changes = table_config(table), self.overrides.get(table, {})
         least = {f.name: f.metadata["least"] for f in fields(config) if f.metadata}
@@ -158,7 +161,7 @@ class NodeSettings:
             return beside
 
     @property
-    def discovers(self) -> bool:
+    def uses_discovery(self) -> bool:
         """Whether members are looked for on the LAN, if there is a key."""
         if self.discover is None:
             return not (self.open or is_loopback(self.listen[0]))
@@ -172,7 +175,7 @@ class NodeSettings:
     def require_key(self) -> None:
         """Raises Refused with what to do if it ``lacks_key``."""
         if self.lacks_key:
-            raise Refused(
+            raise RefusedError(
                 f"{self.listen[0]} can be reached from other machines, and there is no"
                 f" key: make one with `gossipchat keygen --write --data {self.data}`"
                 f" and copy {self.data}/keyring.json to every node, or run without one"
@@ -182,7 +185,7 @@ class NodeSettings:
 
 def check_tags(tags: Mapping[str, str]) -> None:
     """Raises UsageError unless *tags* can go over the wire."""
-    if not all(map(is_proper, [*tags, *tags.values()])):
+    if not all(map(is_valid_unicode, [*tags, *tags.values()])):
         raise UsageError("a tag is text in UTF-8")
     if "" in tags:
         raise UsageError("a tag needs a name")
@@ -196,7 +199,7 @@ def table_config(table: str) -> Any:
     return getattr(module, f"{table.capitalize()}Config")
 
 
-def is_proper(text: str) -> bool:
+def is_valid_unicode(text: str) -> bool:
     """Whether *text* is Unicode through and through."""
     return not re.search("[\ud800-\udfff]", text)
 

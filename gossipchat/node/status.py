@@ -8,20 +8,20 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from gossipchat.chat.events import ClocksCompared
-from gossipchat.effects import LinkLost, MemberForgotten, Warned, WarningOver
-from gossipchat.membership.events import MemberChanged, PacketRefused, Status
-from gossipchat.net.connections import ClockRead
-from gossipchat.node.calls import Deadline, Stop, Watchers, deferred
-from gossipchat.node.log_events import COPIED_KEY
+from gossipchat.effects import LinkLost, MemberForgotten, WarningCleared, WarningRaised
+from gossipchat.membership.events import MemberChanged, PacketRejected, Status
+from gossipchat.net.connections import ClockOffsetMeasured
+from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, Watchers, deferred
+from gossipchat.node.log_events import COPIED_KEY_WARNING
 from gossipchat.replication.events import ForkSeen
 from gossipchat.types import AuthorKey, NodeName
 
-MAX_TROUBLES = 100
+MAX_WARNINGS = 100
 """Of what members are warned of, and of hosts that send nonsense: so many each."""
-UNREADABLE_FOR = 60.0
+UNDECODABLE_WARNING_TTL = 60.0
 """Seconds without another unreadable packet of a host after which that is over: four
 tries of a node that looks for its seeds."""
-LOOK_EVERY, LOOK_SOON = 1.0, 0.1
+STATUS_POLL_INTERVAL, STATUS_REFRESH_DELAY = 1.0, 0.1
 """Seconds to the next look at a status that is watched; and when something happened."""
 MAX_CLOCK_ERROR = 10.0
 """Seconds beside the median from which on a clock is named: as late as a line may be
@@ -32,22 +32,22 @@ ANOTHER_KEY = (
 )
 
 
-class Trouble(Struct, frozen=True):
+class StatusWarning(Struct, frozen=True):
     """Something a person should know of *member* (None: of this node itself)."""
 
     member: NodeName | None
-    what: str
+    text: str
 
 
 class NodeStatus(Struct, frozen=True):
     """How this node is doing."""
 
     members: dict[Status, int]
-    cut: tuple[NodeName, ...]
+    unreachable: tuple[NodeName, ...]
     """Members that are dead as seen from here."""
     linked: tuple[NodeName, ...]
     """Members that there is a link to now."""
-    warnings: tuple[Trouble, ...]
+    warnings: tuple[StatusWarning, ...]
     uptime_s: float
     counts: dict[str, int] = field(default_factory=dict)
     """What happened so many times since the start, by name; a handful of names."""
@@ -63,54 +63,59 @@ class NodeStatus(Struct, frozen=True):
     """Its seeds, for as long as this node has met no other member since its start."""
 
     @property
-    def whole(self) -> bool:
+    def healthy(self) -> bool:
         """Whether it has found its cluster, all there live, and nothing is missing."""
-        return self.store_ok and not (self.cut or self.behind or self.silent_seeds)
+        return self.store_ok and not (
+            self.unreachable or self.behind or self.silent_seeds
+        )
 
 
-class Troubles:
+class ActiveWarnings:
     """The warnings of the status: each thing once, for as long as it goes on."""
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
-        self.own: dict[str, str] = {}
+        self.local: dict[str, str] = {}
         """Of this node itself, by kind: who finds one puts it here, and removes it."""
         self._of_members: dict[tuple[NodeName, str], str] = {}
         self._unreadable: dict[str, tuple[float, str]] = {}
         """Hosts, when they last sent what can't be read, and why it can't."""
 
-    def note(self, happening: object) -> None:
+    def handle_event(self, happening: object) -> None:
         """Remember *happening*, if it begins or ends a trouble."""
         match happening:
-            case Warned(member, what, kind):
+            case WarningRaised(member, what, kind):
                 key = member, kind or what
-                if len(self._of_members) < MAX_TROUBLES or key in self._of_members:
+                if len(self._of_members) < MAX_WARNINGS or key in self._of_members:
                     self._of_members[key] = what
-            case WarningOver(member, kind):
+            case WarningCleared(member, kind):
                 self._of_members.pop((member, kind), None)
             case MemberChanged(member) if member.status is Status.LEFT:
-                self.note(MemberForgotten(member.name))
+                self.handle_event(MemberForgotten(member.name))
             case MemberForgotten(name):
                 for key in [one for one in self._of_members if one[0] == name]:
                     del self._of_members[key]
-            case ForkSeen(own=True):
-                self.own["key"] = COPIED_KEY
-            case PacketRefused((host, _), why, another_key):
-                if host in self._unreadable or len(self._hosts()) < MAX_TROUBLES:
+            case ForkSeen(is_local=True):
+                self.local["key"] = COPIED_KEY_WARNING
+            case PacketRejected((host, _), why, another_key):
+                if host in self._unreadable or len(self._hosts()) < MAX_WARNINGS:
                     why = ANOTHER_KEY if another_key else why
                     what = f"what {host} sends can't be read: {why}"
                     self._unreadable[host] = self._now(), what
 
-    def list(self, *now: str) -> tuple[Trouble, ...]:
+    def list(self, *now: str) -> tuple[StatusWarning, ...]:
         """All that goes on; *now*: what else is wrong with this node."""
         return (
-            *(Trouble(None, what) for what in (*now, *self.own.values())),
-            *(Trouble(name, what) for (name, _), what in self._of_members.items()),
-            *(Trouble(None, what) for _, what in self._hosts().values()),
+            *(StatusWarning(None, what) for what in (*now, *self.local.values())),
+            *(
+                StatusWarning(name, what)
+                for (name, _), what in self._of_members.items()
+            ),
+            *(StatusWarning(None, what) for _, what in self._hosts().values()),
         )
 
     def _hosts(self) -> dict[str, tuple[float, str]]:
-        oldest = self._now() - UNREADABLE_FOR
+        oldest = self._now() - UNDECODABLE_WARNING_TTL
         self._unreadable = {h: u for h, u in self._unreadable.items() if u[0] >= oldest}
         return self._unreadable
 
@@ -124,19 +129,19 @@ class ClockWarnings(Struct):
     lines show wrong times, and what a clock far ahead dates is held back for a day.
     """
 
-    me: NodeName
+    local_name: NodeName
     name_of: Callable[[AuthorKey], NodeName | None]
     feed: Callable[[ClocksCompared], None]
-    told: Callable[[Warned | WarningOver], None]
+    on_warning: Callable[[WarningRaised | WarningCleared], None]
     _ahead: dict[AuthorKey, float] = field(default_factory=dict)
     _warned: set[NodeName] = field(default_factory=set)
     _median_ms: int | None = None
     """As chat was told; None: nothing, while nobody knows whose clock is right."""
 
-    def note(self, happening: object) -> None:
+    def handle_event(self, happening: object) -> None:
         """A clock was read, or the connection with its node has ended."""
         match happening:
-            case ClockRead(peer, ahead):
+            case ClockOffsetMeasured(peer, ahead):
                 self._ahead[peer] = ahead
                 self._compare()
             case LinkLost(peer) if peer in self._ahead:
@@ -148,7 +153,7 @@ class ClockWarnings(Struct):
         # of two in the middle the one nearer to ours: a single peer must not move it
         median = min(clocks[(len(clocks) - 1) // 2], clocks[len(clocks) // 2], key=abs)
         off = {self.name_of(key): ahead - median for key, ahead in self._ahead.items()}
-        off[self.me] = -median
+        off[self.local_name] = -median
         wrong = {it: by for it, by in off.items() if it and abs(by) > MAX_CLOCK_ERROR}
         # two clocks that don't agree say nothing about the time
         is_pair = len(clocks) == 2
@@ -159,18 +164,18 @@ class ClockWarnings(Struct):
                 self.feed(ClocksCompared(self._median_ms))
         warned, self._warned = self._warned, set(wrong)
         for name in sorted(warned - self._warned):
-            self.told(WarningOver(name, "clock"))
+            self.on_warning(WarningCleared(name, "clock"))
         for name in sorted(self._warned - warned):
-            whose = "this machine's" if name == self.me else "its"
+            whose = "this machine's" if name == self.local_name else "its"
             way = "ahead of" if wrong[name] > 0 else "behind"
             cure = "most members' clocks: set it"
             if is_pair:
                 cure = "this machine's: set the one that is wrong"
-            what = f"{whose} clock is {in_words(abs(wrong[name]))} {way} {cure}"
-            self.told(Warned(name, what, "clock"))
+            what = f"{whose} clock is {format_duration(abs(wrong[name]))} {way} {cure}"
+            self.on_warning(WarningRaised(name, what, "clock"))
 
 
-def in_words(seconds: float) -> str:
+def format_duration(seconds: float) -> str:
     """A span of time as people say it, in its largest unit."""
     for unit, length in ("days", 86_400), ("hours", 3_600), ("minutes", 60):
         if round(seconds) >= 2 * length:
@@ -185,11 +190,11 @@ class StatusWatch:
         self, reactor: IReactorTime, look: Callable[[], Deferred[NodeStatus]]
     ) -> None:
         self._look = look
-        self._next = Deadline(reactor, self._tell)
+        self._next = CoalescedCall(reactor, self._tell)
         self._watchers: Watchers[NodeStatus] = Watchers(self._next.cancel)
         self._is_looking = False
 
-    def add(self, watcher: Callable[[NodeStatus], None]) -> Stop:
+    def add(self, watcher: Callable[[NodeStatus], None]) -> Unsubscribe:
         told = None
 
         def tell_if_changed(status: NodeStatus) -> None:
@@ -199,23 +204,23 @@ class StatusWatch:
                 watcher(status)
 
         stop = self._watchers.add(tell_if_changed)
-        self._next.within(0)
+        self._next.schedule(0)
         return stop
 
-    def look(self, within: float = LOOK_SOON) -> None:
+    def refresh(self, within: float = STATUS_REFRESH_DELAY) -> None:
         if self._watchers:
-            self._next.within(within)
+            self._next.schedule(within)
 
     @deferred
     async def _tell(self) -> None:
         if self._is_looking:
-            return self.look()
+            return self.refresh()
         self._is_looking = True
         try:
-            self._watchers.tell(await self._look())
+            self._watchers.notify(await self._look())
         finally:
             self._is_looking = False
-        self.look(LOOK_EVERY)
+        self.refresh(STATUS_POLL_INTERVAL)
 
 
 _for_people = attrgetter(

@@ -16,12 +16,12 @@ from pathlib import Path
 from msgspec import Struct, json
 from twisted.internet.interfaces import IReactorTime
 
-from gossipchat.chat.events import Line
-from gossipchat.chat.messages import checked_nick, folded
-from gossipchat.errors import Refused, StoreError, UsageError
-from gossipchat.node.calls import Watchers
-from gossipchat.node.data_dir import DelayedFile, keep_json, kept_json
-from gossipchat.types import place_name
+from gossipchat.chat.events import ChatMessage
+from gossipchat.chat.messages import casefold_name, validate_nick
+from gossipchat.errors import RefusedError, StoreError, UsageError
+from gossipchat.node.async_utils import Watchers
+from gossipchat.node.data_dir import DelayedFile, read_json, write_json
+from gossipchat.types import conversation_name
 
 MAX_MUTED = 1000
 MAX_ACCOUNTS = 10_000
@@ -29,42 +29,48 @@ MAX_PASSWORD_BYTES = 1_000
 MAX_READERS = 100
 MAX_ROOMS = 1000
 """With a mark, of one reader; the mark that was set longest ago goes first."""
-SAVE_AFTER = 2.0
+SAVE_DELAY = 2.0
 """Seconds from a mark to the disk: a mark moves with each line that is read. What a
 crash takes is read once more."""
 
 
-class MutedPlaces:
+class MutedConversations:
     """
     Rooms (``#logs``) and users (``@bob``, or ``@bob~1a2b`` as they are shown) that
     terminal and page hide. A change that raises UsageError or StoreError is not made.
     """
 
-    def __init__(self, folder: Path) -> None:
-        self._path = folder / "muted.json"
+    def __init__(self, data_dir: Path) -> None:
+        self._path = data_dir / "muted.json"
         self.names: set[str] = set()
         with suppress(UsageError):
-            self.names = set(map(place_name, kept_json(self._path, list[str]) or ()))
+            self.names = set(
+                map(conversation_name, read_json(self._path, list[str]) or ())
+            )
 
-    def add(self, place: str) -> None:
-        name = place_name(place)
+    def add(self, conversation: str) -> None:
+        name = conversation_name(conversation)
         if "@" in name[1:]:
-            raise UsageError(f"{place}: mute @NICK, as it stands before their lines")
+            raise UsageError(
+                f"{conversation}: mute @NICK, as it stands before their lines"
+            )
         if len(self.names) >= MAX_MUTED:
-            raise Refused(f"{MAX_MUTED} rooms and users are muted: unmute some first")
-        keep_json(self._path, sorted(self.names | {name}))
+            raise RefusedError(
+                f"{MAX_MUTED} rooms and users are muted: unmute some first"
+            )
+        write_json(self._path, sorted(self.names | {name}))
         self.names.add(name)
 
-    def remove(self, place: str) -> None:
-        name = place_name(place)
+    def remove(self, conversation: str) -> None:
+        name = conversation_name(conversation)
         if name not in self.names:
-            raise Refused(f"{name} is not muted")
-        keep_json(self._path, sorted(self.names - {name}))
+            raise RefusedError(f"{name} is not muted")
+        write_json(self._path, sorted(self.names - {name}))
         self.names.remove(name)
 
-    def hides(self, line: Line, shown_nick: str) -> str | None:
+    def muted_by(self, line: ChatMessage, shown_nick: str) -> str | None:
         """By which name *line* is muted; None: it is not."""
-        if (by_nick := f"@{folded(shown_nick)}") in self.names:
+        if (by_nick := f"@{casefold_name(shown_nick)}") in self.names:
             return by_nick
         return line.room if line.room in self.names else None
 
@@ -83,9 +89,9 @@ class ReadMarks(DelayedFile):
     Marks above *newest*, the last arrival number, are of a database that is gone.
     """
 
-    def __init__(self, reactor: IReactorTime, folder: Path, newest: int) -> None:
-        path = folder / "read.json"
-        kept = kept_json(path, dict[str, dict[str, int]]) or {}
+    def __init__(self, reactor: IReactorTime, data_dir: Path, newest: int) -> None:
+        path = data_dir / "read.json"
+        kept = read_json(path, dict[str, dict[str, int]]) or {}
         self._marks: dict[str, dict[str, int]] = {
             account: {room: n if n <= newest else 0 for room, n in marks.items()}
             for account, marks in kept.items()
@@ -99,12 +105,12 @@ class ReadMarks(DelayedFile):
         """The marks of *account* by room; where there is none, nothing was read."""
         return dict(self._marks.get(account, {}))
 
-    def read(self, account: str, place: str, n: int) -> int:
+    def mark_read(self, account: str, conversation: str, n: int) -> int:
         """
         *account* has read *place* up to *n*; what its mark is then, for it never goes
         back. Raises UsageError when *place* is none.
         """
-        room = place_name(place)
+        room = conversation_name(conversation)
         marks = self._marks.pop(account, {})
         known = marks.pop(room, 0)
         marks[room] = max(n, known)
@@ -113,8 +119,8 @@ class ReadMarks(DelayedFile):
             if len(table) > most:
                 del table[next(iter(table))]
         if n > known:
-            self._watchers.tell(ReadMark(account, room, n))
-            self.within(SAVE_AFTER)
+            self._watchers.notify(ReadMark(account, room, n))
+            self.schedule(SAVE_DELAY)
         return marks[room]
 
 
@@ -123,7 +129,7 @@ class Account(Struct, frozen=True, array_like=True):
     """As its user wrote it; upper and lower case are one."""
     salt: bytes
     hash: bytes
-    made_ms: int
+    created_ms: int
     """Wall time. What was written to its name before that is not for its user."""
 
 
@@ -134,8 +140,8 @@ class Accounts:
     counts at once. Calls block (a node asks in a thread), and may raise StoreError.
     """
 
-    def __init__(self, folder: Path) -> None:
-        self._path = folder / "accounts.json"
+    def __init__(self, data_dir: Path) -> None:
+        self._path = data_dir / "accounts.json"
 
     @property
     def names(self) -> list[str]:
@@ -143,27 +149,29 @@ class Accounts:
 
     def add(self, name: str, password: str) -> None:
         """Make the account *name*. Raises UsageError, or Refused if there is one."""
-        checked_nick(name)
+        validate_nick(name)
         if not 1 <= len(password.encode()) <= MAX_PASSWORD_BYTES:
             raise UsageError(f"a password has 1 to {MAX_PASSWORD_BYTES} bytes")
         salt = os.urandom(16)
         account = Account(name, salt, _hashed(password, salt), int(time.time() * 1000))
         with self._changing() as known:
-            if folded(name) in known:
-                raise Refused(f"there is an account {name} already")
+            if casefold_name(name) in known:
+                raise RefusedError(f"there is an account {name} already")
             if len(known) >= MAX_ACCOUNTS:
-                raise Refused(f"there are {MAX_ACCOUNTS} accounts: remove some first")
-            known[folded(name)] = account
+                raise RefusedError(
+                    f"there are {MAX_ACCOUNTS} accounts: remove some first"
+                )
+            known[casefold_name(name)] = account
 
     def remove(self, name: str) -> None:
         """Raises Refused when there is no account *name*."""
         with self._changing() as known:
-            if known.pop(folded(name), None) is None:
-                raise Refused(f"there is no account {name}")
+            if known.pop(casefold_name(name), None) is None:
+                raise RefusedError(f"there is no account {name}")
 
     def check(self, name: str, password: str) -> Account | None:
         """The account *name* if *password* is right."""
-        account = self._read().get(folded(name))
+        account = self._read().get(casefold_name(name))
         if account is None or len(password.encode()) > MAX_PASSWORD_BYTES:
             return None
         found = _hashed(password, account.salt)
@@ -180,7 +188,7 @@ class Accounts:
                 fcntl.flock(lock, fcntl.LOCK_EX)
                 known = self._read()
                 yield known
-                keep_json(self._path, list(known.values()), sync=True)
+                write_json(self._path, list(known.values()), sync=True)
         except OSError as problem:
             raise StoreError(f"can't write {self._path}: {problem.strerror}") from None
 
@@ -191,7 +199,7 @@ class Accounts:
             return {}
         except (OSError, ValueError) as problem:
             raise StoreError(f"can't read {self._path}: {problem}") from None
-        return {folded(account.name): account for account in accounts}
+        return {casefold_name(account.name): account for account in accounts}
 
 
 def _hashed(password: str, salt: bytes) -> bytes:

@@ -4,19 +4,19 @@ from dataclasses import dataclass, field
 from math import ceil, log2
 
 from gossipchat.errors import ConfigError
-from gossipchat.log.feed import NEWEST_FIRST
+from gossipchat.log.feed import NEWEST_FIRST_ENTRIES
 
 MIB = 1 << 20
 
-PART = 256
+FEEDS_PER_FRAME = 256
 """Feeds, or authors, that are named in one frame: a few milliseconds of work."""
 
-MAX_PAIRS = 16
+MAX_RANGES_PER_FEED = 16
 """Ranges that are remembered, read or said of one feed. A node holds at most 8, but
 what is due to a link may have more gaps."""
 
 LONG_AGO = float("-inf")
-SOON = 1e-6
+TIMER_TOLERANCE = 1e-6
 """Seconds: a timer may come by so much too early."""
 
 
@@ -30,19 +30,19 @@ class ReplicationConfig:
     min_links: int = field(default=3, metadata={"least": 1})
     """Links that a node seeks in larger clusters; log2 n if that is more."""
 
-    gather: float = 0.1
+    dial_delay: float = 0.1
     """Seconds for which new members are collected before any is dialled."""
 
     settled_after: float = 5.0
     """A link that broke within these seconds counts as a failed dial."""
 
-    batch_bytes: int = 64 * 1024
+    flush_bytes: int = 64 * 1024
     """Handed to a link at a time. More lets new lines wait behind old ones."""
 
     cache_bytes: int = field(default=16 * MIB, metadata={"least": 1})
     """Kept in memory for links that are nearly up to date."""
 
-    newest_first: int = NEWEST_FIRST
+    newest_first: int = NEWEST_FIRST_ENTRIES
 
     max_wanted_feeds: int = 64
     """Logs asked of one link at a time."""

@@ -12,10 +12,10 @@ from zlib import crc32
 from gossipchat.types import FeedId
 from gossipchat.wire.frames import BUCKET_HASH_BYTES, MAX_BUCKETS, Digest
 
-IN_A_BUCKET = 4
+FEEDS_PER_HASH = 4
 """So many feeds share a hash, while there are buckets enough."""
 
-IN_FULL = 4
+FULL_REPORT_INTERVAL = 4
 """While feeds change all the time, one in so many differences is told in full."""
 
 
@@ -91,7 +91,7 @@ class DigestExchange:
         self._buckets = buckets
         self.is_due = True
         """Whether a digest is to be sent."""
-        self.in_doubt = False
+        self.force_next = False
         """Whether the next tick sends one even though nothing has changed."""
         self._asks = False
         self._differences = 0
@@ -102,13 +102,13 @@ class DigestExchange:
 
     def tick(self) -> None:
         """It is time to compare, if there is a reason."""
-        if self.in_doubt or self._sent != self._buckets.changes:
+        if self.force_next or self._sent != self._buckets.changes:
             self.is_due = self._asks = True
-            self.in_doubt = False
+            self.force_next = False
 
     def digest(self) -> Digest:
         """The one that is due."""
-        count = min(1 + self._buckets.size // IN_A_BUCKET, MAX_BUCKETS)
+        count = min(1 + self._buckets.size // FEEDS_PER_HASH, MAX_BUCKETS)
         digest = Digest(self._buckets.hashes(count), self._asks)
         self.is_due = self._asks = False
         self._sent = self._buckets.changes
@@ -120,13 +120,13 @@ class DigestExchange:
         explains a difference; whether it did shows at the next tick.
         """
         changes = self._buckets.changes
-        in_full = self._told == changes or self._differences % IN_FULL == 0
+        in_full = self._told == changes or self._differences % FULL_REPORT_INTERVAL == 0
         feeds = self._buckets.differing(theirs.hashes, 0 if in_full else self._told)
         if feeds is None:
             self._differences = 0
             return []
         self._differences += 1
         self._told = changes
-        self.in_doubt |= not in_full
-        self.is_due |= theirs.asks
+        self.force_next |= not in_full
+        self.is_due |= theirs.wants_reply
         return feeds

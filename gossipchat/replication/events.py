@@ -7,10 +7,10 @@ What it says to membership and chat, and hears of them, is in ``gossipchat.effec
 from msgspec import Struct
 
 from gossipchat import effects as shared
+from gossipchat.log.batch import Batch
 from gossipchat.log.feed import Segment
-from gossipchat.log.run import Run
 from gossipchat.types import Address, AuthorKey, FeedId
-from gossipchat.wire.datagrams import OwnDatagram, SendDatagram
+from gossipchat.wire.datagrams import DatagramMessage, SendDatagram
 from gossipchat.wire.frames import Frame
 
 Link = int
@@ -24,7 +24,7 @@ class LinkOpened(Struct, frozen=True):
 
     link: Link
     peer: AuthorKey
-    dialled: bool
+    dialed: bool
     has_log: bool = True
     """Whether the peer keeps what people say."""
     is_older: bool = False
@@ -51,7 +51,7 @@ class DialFailed(Struct, frozen=True):
     """What ``Dial(peer, …)`` asked for did not come about."""
 
     peer: AuthorKey
-    why: str
+    reason: str
 
 
 class FrameReceived(Struct, frozen=True):
@@ -92,14 +92,14 @@ class Loaded(Struct, frozen=True):
     feed: FeedId
     first: int
     last: int
-    runs: tuple[Run, ...]
+    batches: tuple[Batch, ...]
 
 
-class RunDamaged(Struct, frozen=True):
+class CorruptionFound(Struct, frozen=True):
     """One *run* of *feed* has rotted on disk: it must come again."""
 
     feed: FeedId
-    run: Segment
+    segment: Segment
 
 
 class Salvaged(Struct, frozen=True):
@@ -108,7 +108,7 @@ class Salvaged(Struct, frozen=True):
     its seal proves is taken as if a neighbour had brought it.
     """
 
-    runs: tuple[bytes, ...]
+    batches: tuple[bytes, ...]
 
 
 class FloorRaised(Struct, frozen=True):
@@ -120,13 +120,18 @@ class FloorRaised(Struct, frozen=True):
 
 
 _OfLinks = LinkOpened | LinkSilent | LinkEnded | DialFailed | Drained
-_OfOthers = FrameReceived | FramesReceived | OwnDatagram
-_OfDisk = Loaded | RunDamaged | Salvaged | FloorRaised
-_OfChat = shared.Publish | shared.Kept | shared.NotKept | shared.HolesWanted
-_OfMembers = (
-    shared.MemberNamed | shared.RoundTrip | shared.WantLink | shared.SendOverLinks
+_OfOthers = FrameReceived | FramesReceived | DatagramMessage
+_OfDisk = Loaded | CorruptionFound | Salvaged | FloorRaised
+_OfChat = (
+    shared.Publish
+    | shared.BatchesPersisted
+    | shared.BatchesNotPersisted
+    | shared.BackfillRequest
 )
-_OfDriver = shared.Started | shared.LeaveAsked | shared.TimerFired | shared.Stalled
+_OfMembers = (
+    shared.MemberIdentified | shared.RoundTrip | shared.WantLink | shared.SendOverLinks
+)
+_OfDriver = shared.Started | shared.LeaveRequest | shared.TimerFired | shared.Stalled
 Event = _OfLinks | _OfOthers | _OfDisk | _OfChat | _OfMembers | _OfDriver
 
 # --- effects --------------------------------------------------------------------------
@@ -164,7 +169,7 @@ class Load(Struct, frozen=True):
 
 
 _ForNetwork = Dial | EndLink | SendFrames | SendDatagram
-_ForChat = shared.RunsArrived | shared.RegisterChanged | shared.Rename
+_ForChat = shared.BatchesArrived | shared.RegisterChanged | shared.Rename
 _ForDriver = Load | shared.StartTimer | shared.Notify | shared.Count
 Effect = _ForNetwork | _ForChat | _ForDriver
 
@@ -176,5 +181,5 @@ class ForkSeen(Struct, frozen=True):
 
     feed: FeedId
     seq: int
-    own: bool = False
+    is_local: bool = False
     """It is this node's own: somebody else speaks in its name."""

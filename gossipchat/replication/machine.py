@@ -13,25 +13,25 @@ from itertools import chain, islice
 from random import Random
 
 from gossipchat import effects as shared
-from gossipchat.effects import Count, Hole, RunsArrived, guarded
+from gossipchat.effects import BatchesArrived, Count, Gap, guarded
 from gossipchat.errors import DecodeError
+from gossipchat.log.batch import Batch
 from gossipchat.log.feed import REGISTERS, Author, Feed, Segment
-from gossipchat.log.ranges import NONE, Ranges, span
-from gossipchat.log.run import Run
+from gossipchat.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.replication import events, pull, push
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import Effect, Event, Link, Load, SendFrames
-from gossipchat.replication.holdings import Holdings, Sealed
 from gossipchat.replication.intake import FROM_DISK, Intake
+from gossipchat.replication.inventory import EncodedBatch, Inventory
 from gossipchat.replication.overlay import Overlay, RedialDue
-from gossipchat.replication.state import Due, Neighbour, ReplicationState
+from gossipchat.replication.state import Due, Neighbor, ReplicationState
 from gossipchat.types import AuthorKey, EntryId, FeedId
 from gossipchat.wire import datagrams, frames
 
-LOOK_INTERVAL = 1.0
+REQUEST_CHECK_INTERVAL = 1.0
 """How often outstanding requests are looked at, in seconds."""
 
-MAX_HOLES = 512
+MAX_GAPS = 512
 """That are looked for at a time: a few milliseconds of work."""
 
 DIGEST_INTERVAL = 15.0
@@ -43,15 +43,15 @@ class Replication:
     What one node has of all logs, and its part in bringing them to everyone else.
 
     A run counts as held as soon as it was checked, while it is on its way to the disk,
-    too (``RunsArrived`` until ``Kept``). Frames for a link are made when its transport
+    too (``BatchesArrived`` until ``Kept``). Frames for a link are made when its transport
     has handed on the last ones, never before. docs/protocol.md has the protocol.
     """
 
     def __init__(
         self,
-        me: AuthorKey,
+        local_key: AuthorKey,
         config: ReplicationConfig,
-        chance: Random,
+        rng: Random,
         feeds: Mapping[FeedId, Feed],
         author: Author | None = None,
         has_log: bool = True,
@@ -61,9 +61,9 @@ class Replication:
         *author*: who writes here. When a copy of it turns up it begins a new epoch.
         *has_log*: if not, it keeps nothing, and has links for membership alone.
         """
-        self.me = me
-        self._holdings = holdings = Holdings(me, config, feeds)
-        self.state = ReplicationState(me, config, chance, author, has_log, holdings)
+        self.local_key = local_key
+        self._holdings = holdings = Inventory(local_key, config, feeds)
+        self.state = ReplicationState(local_key, config, rng, author, has_log, holdings)
         """All that it knows and has under way. For others to look at only."""
         self._overlay = Overlay(self.state)
 
@@ -75,19 +75,19 @@ class Replication:
         return self._holdings.entries
 
     @property
-    def turned_away(self) -> bool:
+    def limit_reached(self) -> bool:
         """Whether an author, or a feed, was one too many since the start."""
-        return self._holdings.turned_away
+        return self._holdings.limit_reached
 
     @property
-    def silenced(self) -> list[AuthorKey]:
+    def blocked_authors(self) -> list[AuthorKey]:
         """Authors with too many branches: what they say is not passed on here."""
-        return list(filter(self._holdings.is_silenced, self._holdings.roots))
+        return list(filter(self._holdings.is_blocked, self._holdings.roots))
 
     @property
     def last_linked(self) -> float | None:
         """When the newest link was made over which logs travel; None: there is none."""
-        return max((near.since for near in self.state.neighbours), default=None)
+        return max((near.since for near in self.state.neighbors), default=None)
 
     def holds(self, entry: EntryId) -> bool:
         """Whether *entry* is held, in any branch, or was: nobody need wait for it."""
@@ -96,25 +96,25 @@ class Replication:
             return True
         return any(one.holds(entry.seq) for one in self._holdings.branches(held.signed))
 
-    def reach(self, feed: FeedId) -> int:
+    def contiguous_end(self, feed: FeedId) -> int:
         """Up to which entry *feed* is held (or on its way to disk) without a gap."""
         held = self._holdings[feed]
         lowest = held.segment_at(held.floor + 1)
         return lowest.last if lowest else held.floor
 
-    def named(self, run: Run) -> Run:
+    def with_current_feed(self, run: Batch) -> Batch:
         """*run*, on its way to disk, with the feed that it belongs to by now."""
-        sealed = self._holdings.cache.runs.get(run.encoded)
-        return run.named(sealed.feed) if sealed else run
+        sealed = self._holdings.cache.batches.get(run.encoded)
+        return run.with_feed(sealed.feed) if sealed else run
 
     def feeds_of(self, signed: FeedId) -> list[Feed]:
         """What is held of the feed *signed* and of its branches; to be read only."""
         held = self._holdings.feeds.get(signed)
         return self._holdings.branches(signed) or ([held] if held else [])
 
-    def registers_of(self, author: AuthorKey) -> list[Run]:
+    def registers_of(self, author: AuthorKey) -> list[Batch]:
         """The last run of each register of *author*."""
-        return [Run.parse(run.encoded) for run in self._holdings.registers_of(author)]
+        return [Batch.parse(run.encoded) for run in self._holdings.registers_of(author)]
 
     def links(self) -> tuple[AuthorKey, ...]:
         """The peers linked, the oldest link first."""
@@ -133,26 +133,26 @@ class Replication:
         *feeds*: only of these; 7 µs for each.
         """
         lacking: Counter[AuthorKey] = Counter()
-        for feed in self.offered() if feeds is None else feeds:
+        for feed in self.offered_feeds() if feeds is None else feeds:
             lacking[feed.author] += self._lacking(feed).size
         return {author: count for author, count in lacking.items() if count}
 
-    def offered(self) -> list[FeedId]:
+    def offered_feeds(self) -> list[FeedId]:
         """Feeds of which linked peers may have what we lack."""
-        return [*{feed: None for near in self.state.neighbours for feed in near.offers}]
+        return [*{feed: None for near in self.state.neighbors for feed in near.offers}]
 
-    def holes(self) -> list[Hole]:
+    def gaps(self) -> list[Gap]:
         """What is lacking here and linked peers are known to have."""
-        offers = (islice(near.offers, MAX_HOLES) for near in self.state.neighbours)
+        offers = (islice(near.offers, MAX_GAPS) for near in self.state.neighbors)
         feeds = dict.fromkeys(chain(*offers))
-        holes = (Hole(f, *pair) for f in feeds for pair in self._lacking(f))
-        return list(islice(holes, MAX_HOLES))
+        holes = (Gap(f, *pair) for f in feeds for pair in self._lacking(f))
+        return list(islice(holes, MAX_GAPS))
 
     def _lacking(self, feed: FeedId) -> Ranges:
-        known = NONE
-        for near in self.state.neighbours:
+        known = NO_RANGES
+        for near in self.state.neighbors:
             known = known.union(near.knows(feed))
-        return self._holdings.lacking(feed, known)
+        return self._holdings.missing(feed, known)
 
     # --- events -----------------------------------------------------------------------
 
@@ -161,11 +161,11 @@ class Replication:
         effects = self._react(event, now)
         sends: list[Effect] = []
         # nearly any event may have made something due to somebody
-        for near in self.state.neighbours:
+        for near in self.state.neighbors:
             if not near.busy and near.is_owed():
                 sends += self._next_batch(near, now)
             if near.requests or near.offers or near.register_offers:
-                sends += self.state.start_timer(Due.WANTS, LOOK_INTERVAL)
+                sends += self.state.start_timer(Due.WANTS, REQUEST_CHECK_INTERVAL)
         return sends + effects
 
     def _react(self, event: Event, now: float) -> list[Effect]:
@@ -174,9 +174,9 @@ class Replication:
         match event:
             case events.Drained(link) if link in state.links:
                 state.links[link].busy = False
-            case shared.Kept(runs):
+            case shared.BatchesPersisted(runs):
                 for run in runs:
-                    state.holdings.cache.kept(run.encoded)
+                    state.inventory.cache.mark_persisted(run.encoded)
                 state.pause = state.paused_until = 0.0
                 pull.ask_again(state)
             case events.FramesReceived():
@@ -188,17 +188,17 @@ class Replication:
             case shared.TimerFired(key):
                 return self._timer(key, now)
             case shared.Publish(run):
-                return Intake(state, None, now).place(run)
+                return Intake(state, None, now).insert(run)
             case shared.SendOverLinks(frame, to, but):
                 # membership's frames go at once, whatever is under way on a link
                 for near in state.links.values():
                     if near.peer != but and (not to or near.peer in to):
                         effects.append(SendFrames(near.link, (frame,)))
-            case shared.MemberNamed(_, peer, address):
+            case shared.MemberIdentified(_, peer, address):
                 if event.reachable and (event.has_log or not state.has_log):
-                    state.holdings.member_up(peer)
+                    state.inventory.member_up(peer)
                     return overlay.member_up(peer, address)
-                state.holdings.member_down(peer)
+                state.inventory.member_down(peer)
                 state.round_trips.pop(peer, None)
                 return overlay.member_down(peer)
             case shared.RoundTrip(peer, seconds) if peer in overlay.members:
@@ -213,48 +213,48 @@ class Replication:
                 return [Count("dials.failed"), *overlay.dial_failed(peer)]
             case shared.WantLink(peer, address):
                 return overlay.wanted(peer, address)
-            case datagrams.OwnDatagram(peer, datagrams.DigestTold() as told):
+            case datagrams.DatagramMessage(peer, datagrams.DigestDatagram() as told):
                 return overlay.digest_told(peer, told, now) if state.has_log else []
-            case datagrams.OwnDatagram(peer, datagrams.DialBack() as back):
-                if back.target == state.me:
-                    return overlay.dial_back(back.asker)
-                if back.asker == peer:
+            case datagrams.DatagramMessage(peer, datagrams.DialBack() as back):
+                if back.target == state.local_key:
+                    return overlay.dial_back(back.requester)
+                if back.requester == peer:
                     return [datagrams.SendDatagram(back.target, back)]
             case events.Loaded(link, feed, first) if link == FROM_DISK:
                 for run, origin in state.uncompared.pop((feed, first), ()):
-                    effects += Intake(state, origin, now).place(run, event)
+                    effects += Intake(state, origin, now).insert(run, event)
             case events.Loaded(link, feed, first, last, runs) if link in state.links:
-                sealed = [Sealed.of(run) for run in runs]
+                sealed = [EncodedBatch.of(run) for run in runs]
                 state.links[link].outbox.loaded(feed, first, last, sealed)
-            case shared.NotKept(runs):
-                pull.runs_not_kept(state, map(self.named, runs), now)
-            case events.RunDamaged(feed, Segment(first, last) as rotten):
-                with state.holdings.losing(feed, first, last) as held:
-                    held.add(damaged=[rotten])
-                for near in state.neighbours:
+            case shared.BatchesNotPersisted(runs):
+                pull.runs_not_kept(state, map(self.with_current_feed, runs), now)
+            case events.CorruptionFound(feed, Segment(first, last) as rotten):
+                with state.inventory.losing(feed, first, last) as held:
+                    held.add(corrupt=[rotten])
+                for near in state.neighbors:
                     near.outbox.remove(feed, span(first, last))
-                for near in state.neighbours[:2]:  # if they lack it, digests find it
+                for near in state.neighbors[:2]:  # if they lack it, digests find it
                     near.want(feed, span(first, last))
             case events.FloorRaised(feed, floor, tip):
-                with state.holdings.losing(feed, 1, floor) as held:
+                with state.inventory.losing(feed, 1, floor) as held:
                     held.raise_floor(floor, tip)
-                for near in state.neighbours:
+                for near in state.neighbors:
                     near.outbox.remove(feed, span(1, floor))
                     near.tell_of(feed)
             case events.Salvaged():
-                for encoded in event.runs:
+                for encoded in event.batches:
                     try:
-                        effects += Intake(state, FROM_DISK, now).read(encoded)
+                        effects += Intake(state, FROM_DISK, now).receive(encoded)
                     except DecodeError:  # that says nothing of the others
                         effects.append(Count("dropped.run"))
-            case shared.HolesWanted(holes):
+            case shared.BackfillRequest(holes):
                 pull.ask_out_of_turn(state, holes, now)
             case shared.Started():
                 return self._repeat(Due.DIGEST) + self._repeat(Due.ANTI_ENTROPY)
             case shared.Stalled():
-                for near in state.neighbours:
+                for near in state.neighbors:
                     near.wait_anew(now)
-            case shared.LeaveAsked():
+            case shared.LeaveRequest():
                 return overlay.leave(now)
         return effects and self._together(effects)
 
@@ -265,10 +265,10 @@ class Replication:
         near.moved = now
         effects: list[Effect] = []
         match event.frame:
-            case frames.Runs(runs):
+            case frames.Batches(runs):
                 try:
                     for encoded in runs:
-                        effects += Intake(state, near.link, now).read(encoded)
+                        effects += Intake(state, near.link, now).receive(encoded)
                 except DecodeError:
                     effects += [Count("dropped.run"), Count("links.faulty")]
                     return effects + self._overlay.end(near, "bad run", now)
@@ -283,7 +283,7 @@ class Replication:
             case frames.Graft() as graft:
                 push.receive_graft(state, near, graft)
             case frames.Prune(authors):
-                near.lazy.update(state.holdings.authors.keys() & authors)
+                near.lazy.update(state.inventory.authors.keys() & authors)
             case frames.Digest() as digest:
                 for feed in near.digests.compare(digest):
                     near.tell_of(feed)
@@ -302,14 +302,14 @@ class Replication:
             case Due.ANNOUNCE:
                 return push.announce(state, now)
             case Due.GRAFT:
-                for near in state.neighbours:
+                for near in state.neighbors:
                     for feed in list(near.awaited):
                         effects += push.expect(state, near, feed, now)
             case Due.WANTS:
                 pull.expire_requests(state, now)
                 return overlay.end_stalled(now)
             case Due.DIGEST:
-                for near in state.neighbours:
+                for near in state.neighbors:
                     near.digests.tick()
                     near.graft(near.peer)  # its own link may be the fastest by now
                     self._bound(near)
@@ -320,8 +320,8 @@ class Replication:
             case RedialDue(peer, serial):
                 return overlay.redial_due(peer, serial)
             case Due.DIAL:
-                for near in state.neighbours:
-                    near.digests.in_doubt |= state.holdings.lacks_registers
+                for near in state.neighbors:
+                    near.digests.force_next |= state.inventory.lacks_registers
                     near.digests.tick()  # new members may have brought news
                 return overlay.fill()
         return effects
@@ -329,12 +329,12 @@ class Replication:
     def _repeat(self, key: Due) -> list[Effect]:
         return self.state.start_timer(key, DIGEST_INTERVAL, spread=0.2)
 
-    def _bound(self, near: Neighbour) -> None:
+    def _bound(self, near: Neighbor) -> None:
         """All links share one bound: they cost nothing to who makes up members."""
         share = self.state.config.max_link_ranges // len(self.state.links)
         near.bound(max(1, share), self._holdings)
 
-    def _next_batch(self, near: Neighbour, now: float) -> list[Effect]:
+    def _next_batch(self, near: Neighbor, now: float) -> list[Effect]:
         batch: list[frames.Frame] = [
             # before grafts, so that what is missing comes before what follows it
             *pull.next_wants(self.state, near, now),
@@ -346,16 +346,19 @@ class Replication:
         room = sent = 0
         for run in near.outbox.next_batch() if near.outbox else ():
             near.learn(run.feed, run.span)
-            if room < len(run.encoded) or len(parts[-1]) == frames.MAX_RUNS_IN_FRAME:
+            if (
+                room < len(run.encoded)
+                or len(parts[-1]) == frames.MAX_BATCHES_PER_FRAME
+            ):
                 parts.append([])
-                room = frames.MAX_RUNS_BYTES
+                room = frames.MAX_MULTI_BATCH_BYTES
             parts[-1].append(run.encoded)
             room -= len(run.encoded)
             sent += run.feed.epoch not in REGISTERS
-        batch += [frames.Runs(tuple(part)) for part in parts]
+        batch += [frames.Batches(tuple(part)) for part in parts]
         effects: list[Effect] = [Count("runs.sent", sent)] if sent else []
         if load := near.outbox.next_load():
-            effects.append(Load(near.link, *load, self.state.config.batch_bytes))
+            effects.append(Load(near.link, *load, self.state.config.flush_bytes))
         if batch:
             near.busy, near.moved = True, now
             effects.append(SendFrames(near.link, tuple(batch)))
@@ -363,21 +366,21 @@ class Replication:
 
     def _together(self, effects: list[Effect]) -> list[Effect]:
         """
-        *effects* with one count of each kind, and one ``RunsArrived``: one hop to the
+        *effects* with one count of each kind, and one ``BatchesArrived``: one hop to the
         disk. That comes after any ``Rename``, with the names that runs have by then.
         """
         counts: dict[str, int] = {}
-        runs: list[Run] = []
+        runs: list[Batch] = []
         rest: list[Effect] = []
         for effect in effects:
             if isinstance(effect, Count):
-                counts[effect.what] = counts.get(effect.what, 0) + effect.by
-            elif isinstance(effect, RunsArrived):
-                runs += map(self.named, effect.runs)
+                counts[effect.name] = counts.get(effect.name, 0) + effect.amount
+            elif isinstance(effect, BatchesArrived):
+                runs += map(self.with_current_feed, effect.batches)
             else:
                 rest.append(effect)
         if runs:
-            rest.append(RunsArrived(tuple(runs)))
+            rest.append(BatchesArrived(tuple(runs)))
         return [*map(Count, counts, counts.values()), *rest]
 
 

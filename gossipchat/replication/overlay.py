@@ -12,33 +12,33 @@ from gossipchat.effects import Count, LinkLost, LinkMade, Notify, StartTimer
 from gossipchat.replication import pull, push
 from gossipchat.replication.digests import DigestExchange
 from gossipchat.replication.events import Dial, Effect, EndLink, LinkOpened
-from gossipchat.replication.state import Due, Neighbour, Outbox, ReplicationState
+from gossipchat.replication.state import Due, Neighbor, Outbox, ReplicationState
 from gossipchat.types import Address, AuthorKey
-from gossipchat.wire.datagrams import DialBack, DigestTold, SendDatagram
+from gossipchat.wire.datagrams import DialBack, DigestDatagram, SendDatagram
 
-MAX_ASKED_BACK = 64
+MAX_DIAL_BACKS = 64
 """Dials under way above which nobody is dialled for having asked. Whoever has the
 cluster key can make up thousands of members, at any addresses, and ask for all."""
 
 HARMLESS = (None, "replaced", "silent", "spare")
 """After a CLOSE with any other reason, asking again soon is of no use."""
 
-QUIET = 1.0
+QUIET_PERIOD = 1.0
 """Seconds after the last new run by which that has mostly arrived everywhere."""
 
-IN_QUIET, IN_TALK = 2, 8
+MISMATCHES_WHEN_QUIET, MISMATCHES_WHEN_BUSY = 2, 8
 """Digests in a row that differ and get who told them a link. While something is said
 hardly two nodes hold the same: fewer would open links that nobody needs."""
 
 SPARE_LINKS = 2
 """Links above that which it keeps, so that they don't come and go."""
-MESH_PATIENCE = 1.0
+MESH_DIAL_DELAY = 1.0
 """Seconds that the larger key waits to be dialled, so that no link is made twice."""
-REDIAL_FIRST = 0.2
+INITIAL_REDIAL_DELAY = 0.2
 """Seconds to wait after a dial failed; doubled each time."""
-REDIAL_LONGEST = 10.0
+MAX_REDIAL_DELAY = 10.0
 """Seconds that this wait may grow to."""
-STALL_AFTER = 10.0
+STALL_TIMEOUT = 10.0
 """Seconds after which an open link that moves nothing is replaced."""
 
 
@@ -66,7 +66,7 @@ class Overlay:
     def __init__(self, state: ReplicationState) -> None:
         self._state = state
         self._config = state.config
-        self._chance = state.chance
+        self._chance = state.rng
         self.members: dict[AuthorKey, Candidate] = {}
         self._linked: dict[AuthorKey, bool] = {}
         """Of the links that count for our number: whether we have sought it."""
@@ -83,7 +83,7 @@ class Overlay:
 
     def member_up(self, peer: AuthorKey, address: Address) -> list[Effect]:
         """*peer* lives, and whatever kept us from dialling it is forgotten."""
-        if peer == self._state.me:
+        if peer == self._state.local_key:
             return []
         self.members[peer] = Candidate(address)
         self._backing_off.pop(peer, None)
@@ -104,11 +104,11 @@ class Overlay:
         busy = {*self._linked, *self._dialling, *self._backing_off}
         if self._is_mesh():
             for peer in [peer for peer in self.members if peer not in busy]:
-                if self._state.me < peer or self.members[peer].waited_for:
+                if self._state.local_key < peer or self.members[peer].waited_for:
                     effects.append(self._dial(peer))
                 else:
                     self.members[peer].waited_for = True
-                    effects += self._back_off(peer, MESH_PATIENCE)
+                    effects += self._back_off(peer, MESH_DIAL_DELAY)
             return effects
         if (successor := self._successor()) not in busy:
             effects.append(self._dial(successor))
@@ -124,14 +124,14 @@ class Overlay:
 
     def wanted(self, peer: AuthorKey, address: Address) -> list[Effect]:
         """Dial *peer* now, whatever has failed, unless that is done already."""
-        if self._leaving or peer == self._state.me or peer in self._dialling:
+        if self._leaving or peer == self._state.local_key or peer in self._dialling:
             return []
         return [] if self._link_to(peer) else [self._dial(peer, address)]
 
     def dial_back(self, peer: AuthorKey) -> list[Effect]:
         """*peer* can't dial us: dial it, unless that is under way or was in vain."""
         member = self.members.get(peer)
-        if not member or member.on_request or len(self._dialling) >= MAX_ASKED_BACK:
+        if not member or member.on_request or len(self._dialling) >= MAX_DIAL_BACKS:
             return []
         effects = self.wanted(peer, member.address)
         member.on_request = bool(effects)
@@ -149,7 +149,7 @@ class Overlay:
         asked = [] if self.members[peer].on_request else [peer]
         if asked and self._linked:
             asked.append(self._chance.choice(list(self._linked)))
-        sent = [SendDatagram(to, DialBack(self._state.me, peer)) for to in asked]
+        sent = [SendDatagram(to, DialBack(self._state.local_key, peer)) for to in asked]
         return [*sent, *self._back_off(peer), *self.fill()]
 
     def redial_due(self, peer: AuthorKey, serial: int) -> list[Effect]:
@@ -167,22 +167,22 @@ class Overlay:
     def _back_off(self, peer: AuthorKey, wait: float | None = None) -> list[Effect]:
         """Leave *peer* alone for about *wait* seconds; None: longer each time."""
         if wait is None:
-            wait = REDIAL_FIRST * 2 ** min(self.members[peer].failures, 16)
-            wait = min(wait, REDIAL_LONGEST)
+            wait = INITIAL_REDIAL_DELAY * 2 ** min(self.members[peer].failures, 16)
+            wait = min(wait, MAX_REDIAL_DELAY)
             self.members[peer].failures += 1
         self._backing_off[peer] = self._serial = self._serial + 1
         wait *= self._chance.uniform(0.75, 1.25)
         return [StartTimer(RedialDue(peer, self._serial), wait)]
 
     def _gather(self) -> list[Effect]:
-        return self._state.start_timer(Due.DIAL, self._config.gather, spread=0.5)
+        return self._state.start_timer(Due.DIAL, self._config.dial_delay, spread=0.5)
 
     def _is_mesh(self) -> bool:
         return len(self.members) < self._config.mesh_members
 
     def _successor(self) -> AuthorKey:
         """The member with the next larger key; after the largest the smallest."""
-        larger = [key for key in self.members if key > self._state.me]
+        larger = [key for key in self.members if key > self._state.local_key]
         return min(larger or self.members)
 
     # --- links open and end -----------------------------------------------------------
@@ -190,11 +190,11 @@ class Overlay:
     def opened(self, event: LinkOpened, now: float) -> list[Effect]:
         """It is refused, or is its peer's link from now on."""
         state, peer, has_log = self._state, event.peer, event.has_log
-        outbox = Outbox(state.holdings.cache, self._config.batch_bytes)
-        digests = DigestExchange(state.holdings.buckets)
+        outbox = Outbox(state.inventory.cache, self._config.flush_bytes)
+        digests = DigestExchange(state.inventory.buckets)
         has_log &= state.has_log
-        new = Neighbour(event.link, peer, event.dialled, has_log, now, outbox, digests)
-        if new.dialled or has_log != state.has_log:
+        new = Neighbor(event.link, peer, event.dialed, has_log, now, outbox, digests)
+        if new.dialed or has_log != state.has_log:
             self._dialling.discard(peer)
         loser, reason = self._loser(new)
         effects: list[Effect] = []
@@ -207,34 +207,36 @@ class Overlay:
             effects = [EndLink(loser.link, reason)]
         state.links[new.link] = new
         if has_log:
-            state.neighbours.append(new)
+            state.neighbors.append(new)
             push.link_opened(state, new)
         if has_log == state.has_log:  # else it seeks links with us, we none with it
             self._backing_off.pop(peer, None)
-            self._linked[peer] = new.dialled
+            self._linked[peer] = new.dialed
             if peer in self.members and self.members[peer].on_request:
                 self._linked[peer] = self.members[peer].on_request = False
         return [*effects, Notify(LinkMade(peer))]
 
-    def _loser(self, new: Neighbour) -> tuple[Neighbour | None, str]:
+    def _loser(self, new: Neighbor) -> tuple[Neighbor | None, str]:
         """The link that ends because *new* has opened, if one does, and why."""
         state, config = self._state, self._config
-        if new.peer == state.me or self._leaving:
-            return new, "self" if new.peer == state.me else "leaving"
+        if new.peer == state.local_key or self._leaving:
+            return new, "self" if new.peer == state.local_key else "leaving"
         if old := self._link_to(new.peer):
             # When both sides dialled at once, the smaller key keeps the one it dialled.
             # Else the other side has lost the older one; or another process has its
             # key, and each must have its turn.
             at_once = new.since - old.since < config.settled_after
-            stays = new.dialled in (old.dialled, state.me < new.peer) or not at_once
+            stays = (
+                new.dialed in (old.dialed, state.local_key < new.peer) or not at_once
+            )
             return old if stays else new, "replaced"
-        if new.dialled or (self._is_mesh() and new.peer in self.members):
+        if new.dialed or (self._is_mesh() and new.peer in self.members):
             return None, ""
         # Whoever has the cluster key could take all places under names made up. So
         # those who never said anything here get the places of a small cluster; members
         # go before others, and of members who has spoken here first.
-        links, heard = state.links.values(), state.holdings.authors
-        calls = [one for one in links if one.has_log == new.has_log and not one.dialled]
+        links, heard = state.links.values(), state.inventory.authors
+        calls = [one for one in links if one.has_log == new.has_log and not one.dialed]
         fits = len(calls) < config.inbound_for(len(self.members) + 1)
         if new.has_log and new.peer not in heard:
             fits &= sum(one.peer not in heard for one in calls) < config.inbound_for(1)
@@ -242,16 +244,16 @@ class Overlay:
             return None, ""
         places = {author: place for place, author in enumerate(heard)}
 
-        def rank(near: Neighbour) -> tuple[bool, int]:
+        def rank(near: Neighbor) -> tuple[bool, int]:
             return near.peer not in self.members, places.get(near.peer, len(places))
 
         return max([new, *calls], key=rank), "full"
 
-    def end(self, near: Neighbour, reason: str, now: float) -> list[Effect]:
+    def end(self, near: Neighbor, reason: str, now: float) -> list[Effect]:
         """End a link ourselves."""
         return [EndLink(near.link, reason), *self.ended(near, reason, now)]
 
-    def ended(self, near: Neighbour, reason: str | None, now: float) -> list[Effect]:
+    def ended(self, near: Neighbor, reason: str | None, now: float) -> list[Effect]:
         """A link has ended. *reason*: of a CLOSE frame; None: it just broke."""
         peer = near.peer
         self._forget(near)
@@ -260,14 +262,14 @@ class Overlay:
         if reason == "leaving" or peer not in self.members:
             return effects + self.member_down(peer)
         if reason not in HARMLESS:
-            effects += self._back_off(peer, REDIAL_LONGEST)
+            effects += self._back_off(peer, MAX_REDIAL_DELAY)
         elif now - near.since < self._config.settled_after:
             effects += self._back_off(peer)
         else:
             self.members[peer] = Candidate(self.members[peer].address)
         return effects + self.fill()
 
-    def silent(self, near: Neighbour, now: float) -> list[Effect]:
+    def silent(self, near: Neighbor, now: float) -> list[Effect]:
         """
         The network takes nothing from us. With full buffers the link is cut: when the
         network is back they would come beside what others were asked for by then. Else
@@ -283,8 +285,8 @@ class Overlay:
     def end_stalled(self, now: float) -> list[Effect]:
         """End links over which nothing has moved for too long, though it should."""
         effects: list[Effect] = []
-        for near in [one for one in self._state.neighbours if one.busy or one.requests]:
-            if now - near.moved >= STALL_AFTER:
+        for near in [one for one in self._state.neighbors if one.busy or one.requests]:
+            if now - near.moved >= STALL_TIMEOUT:
                 effects += [*self.end(near, "stalled", now), Count("links.stalled")]
         return effects
 
@@ -299,7 +301,7 @@ class Overlay:
         sought = self._linked | {self._successor(): False}
         own = [self._link_to(peer) for peer in sought if sought[peer]]
         near = self._chance.choice(own or [None])
-        if not near or near.outbox or any(n.requests for n in self._state.neighbours):
+        if not near or near.outbox or any(n.requests for n in self._state.neighbors):
             return []
         return self.end(near, "spare", now)
 
@@ -309,15 +311,15 @@ class Overlay:
         links = list(self._state.links.values())
         return [effect for near in links for effect in self.end(near, "leaving", now)]
 
-    def _link_to(self, peer: AuthorKey) -> Neighbour | None:
+    def _link_to(self, peer: AuthorKey) -> Neighbor | None:
         links = self._state.links.values()
         return next((near for near in links if near.peer == peer), None)
 
-    def _forget(self, near: Neighbour) -> None:
+    def _forget(self, near: Neighbor) -> None:
         """What *near* was asked for, or brought by itself, others shall bring."""
         del self._state.links[near.link]
         if near.has_log:
-            self._state.neighbours.remove(near)
+            self._state.neighbors.remove(near)
             push.link_ended(self._state, near)
             pull.ask_again(self._state)
 
@@ -330,19 +332,23 @@ class Overlay:
             return []
         if not (self._differed and self._compared and self._compared in others):
             self._compared, self._differed = self._chance.choice(others), 0
-        return [SendDatagram(self._compared, DigestTold(self._state.holdings.digest()))]
+        return [
+            SendDatagram(self._compared, DigestDatagram(self._state.inventory.digest()))
+        ]
 
     def digest_told(
-        self, peer: AuthorKey, told: DigestTold, now: float
+        self, peer: AuthorKey, told: DigestDatagram, now: float
     ) -> list[Effect]:
         """Who holds the same says nothing; who keeps differing gets a link."""
-        ours = self._state.holdings.digest()
-        if not told.answer and told.digest != ours:
-            return [SendDatagram(peer, DigestTold(ours, answer=True))]
-        if told.answer and peer == self._compared:
+        ours = self._state.inventory.digest()
+        if not told.is_response and told.digest != ours:
+            return [SendDatagram(peer, DigestDatagram(ours, is_response=True))]
+        if told.is_response and peer == self._compared:
             self._differed = self._differed + 1 if told.digest != ours else 0
-            is_quiet = now > self._state.news_at + QUIET
-            if self._differed >= (IN_QUIET if is_quiet else IN_TALK):
+            is_quiet = now > self._state.news_at + QUIET_PERIOD
+            if self._differed >= (
+                MISMATCHES_WHEN_QUIET if is_quiet else MISMATCHES_WHEN_BUSY
+            ):
                 self._differed = 0
                 return self.dial_back(peer)
         return []

@@ -9,55 +9,55 @@ not come in time, or whose link ends, is asked of another.
 from collections.abc import Iterable
 from itertools import islice
 
-from gossipchat.effects import Hole
+from gossipchat.effects import Gap
+from gossipchat.log.batch import Batch
 from gossipchat.log.feed import MAX_SEGMENTS, REGISTERS
-from gossipchat.log.ranges import NONE, Ranges, span
-from gossipchat.log.run import Run
-from gossipchat.replication.config import MAX_PAIRS, PART
-from gossipchat.replication.holdings import Sealed
-from gossipchat.replication.state import Neighbour, ReplicationState, Request
+from gossipchat.log.ranges import NO_RANGES, Ranges, span
+from gossipchat.replication.config import FEEDS_PER_FRAME, MAX_RANGES_PER_FEED
+from gossipchat.replication.inventory import EncodedBatch
+from gossipchat.replication.state import Neighbor, RangeRequest, ReplicationState
 from gossipchat.types import FeedId
-from gossipchat.wire.frames import Have, Holding, Want
+from gossipchat.wire.frames import FeedRanges, Have, Want
 
-MAX_ENTRIES = 16384
+MAX_REQUESTED_ENTRIES = 16384
 """Asked of one link at a time, however small they seem."""
 
-MAX_ASKED = MAX_SEGMENTS // 2
+MAX_LINKS_PER_FEED = MAX_SEGMENTS // 2
 """Links of which one feed is asked at a time: each one's part begins a segment."""
 
-WANT_PATIENCE = 5.0
+WANT_TIMEOUT = 5.0
 """Seconds that a link may bring nothing of what was asked; then others are asked."""
-WANT_LONGEST = 30.0
+MAX_WANT_TIMEOUT = 30.0
 """The same for one log, of a link that brings other things."""
 
 # --- saying what one has --------------------------------------------------------------
 
 
-def next_haves(state: ReplicationState, near: Neighbour) -> list[Have]:
+def next_haves(state: ReplicationState, near: Neighbor) -> list[Have]:
     """
     The next feeds of which *near* is to be told. What is on its way there, from us or
     from others, is left out: it would ask for that as well.
     """
-    told: dict[bool, list[Holding]] = {}
-    ours = state.holdings
-    for feed in list(islice(near.haves, PART)):
+    told: dict[bool, list[FeedRanges]] = {}
+    ours = state.inventory
+    for feed in list(islice(near.haves, FEEDS_PER_FRAME)):
         fresh = near.haves.pop(feed)
         ranges = ours[feed].ranges.minus(near.outbox.due(feed))
         for waiting in (near.unannounced, near.deferred):
-            ranges = ranges.minus(waiting.get(feed, NONE))
+            ranges = ranges.minus(waiting.get(feed, NO_RANGES))
         if ranges or ours[feed].floor:
-            holding = ours.holding(feed, Ranges(ranges[:MAX_PAIRS]))
+            holding = ours.describe(feed, Ranges(ranges[:MAX_RANGES_PER_FEED]))
             told.setdefault(fresh, []).append(holding)
     return [Have(tuple(holdings), fresh) for fresh, holdings in told.items()]
 
 
-def receive_have(state: ReplicationState, near: Neighbour, holding: Holding) -> bool:
+def receive_have(state: ReplicationState, near: Neighbor, holding: FeedRanges) -> bool:
     """Remember that *near* has *holding*. Returns whether we lack some of that."""
-    ours = state.holdings
-    feed, ranges = holding.feed, Ranges(holding.ranges[:MAX_PAIRS])
+    ours = state.inventory
+    feed, ranges = holding.feed, Ranges(holding.ranges[:MAX_RANGES_PER_FEED])
     if holding.signed is not None and holding.signed != feed.epoch:
         ours.hints.put(feed, FeedId(feed.author, holding.signed))
-    if ours.is_silenced(feed.author):
+    if ours.is_blocked(feed.author):
         if feed.author not in near.warned:  # the first run of each branch proves it
             near.warned.add(feed.author)
             for branch, (first, _) in ours.roots[feed.author].items():
@@ -66,90 +66,92 @@ def receive_have(state: ReplicationState, near: Neighbour, holding: Holding) -> 
     held, last = ours.feeds.get(feed), ranges.highest
     if held and (end := held.segment_at(last)) and not end.tip.startswith(holding.tip):
         # a fork; or an older register of ours, which tells since when nicks are held
-        is_own_register = feed.epoch in REGISTERS and feed.author == state.me
+        is_own_register = feed.epoch in REGISTERS and feed.author == state.local_key
         if end.last == last or is_own_register:
             near.want(feed, span(last, last))
     near.learn(feed, ranges)
     if holding.floor:
         near.unlearn(feed, span(1, holding.floor))
-    return bool(ours.lacking(feed, near.knows(feed)))
+    return bool(ours.missing(feed, near.knows(feed)))
 
 
 # --- asking ---------------------------------------------------------------------------
 
 
-def next_wants(state: ReplicationState, near: Neighbour, now: float) -> list[Want]:
+def next_wants(state: ReplicationState, near: Neighbor, now: float) -> list[Want]:
     """What *near* is asked for now."""
     if near.may_ask:
         near.may_ask = False
         _ask_for_registers(state, near, now)
         _fill_window(state, near, now)
-    wanted: dict[bool, list[Holding]] = {}
+    wanted: dict[bool, list[FeedRanges]] = {}
     for (feed, urgent), ranges in near.wants.items():
-        wanted.setdefault(urgent, []).append(Holding.of(feed, ranges))
+        wanted.setdefault(urgent, []).append(FeedRanges.of(feed, ranges))
     near.wants.clear()
     return [Want(tuple(holdings), urgent) for urgent, holdings in wanted.items()]
 
 
-def receive_want(state: ReplicationState, near: Neighbour, want: Want) -> None:
+def receive_want(state: ReplicationState, near: Neighbor, want: Want) -> None:
     """What of it is held here is due to *near* from now on."""
-    ours = state.holdings
-    for holding in want.holdings:
-        feed, asked = holding.feed, Ranges(holding.ranges[:MAX_PAIRS])
+    ours = state.inventory
+    for holding in want.feeds:
+        feed, asked = holding.feed, Ranges(holding.ranges[:MAX_RANGES_PER_FEED])
         if asked.within(1, ours[feed].floor):
             near.tell_of(feed)  # it has not heard of our floor
-        wanted = ours[feed].ranges.common(asked)
-        if wanted and not ours.is_silenced(feed.author):
+        wanted = ours[feed].ranges.intersection(asked)
+        if wanted and not ours.is_blocked(feed.author):
             near.unlearn(feed, wanted)
             near.outbox.add(feed, wanted, want.urgent)
 
 
-def ask_out_of_turn(state: ReplicationState, holes: Iterable[Hole], now: float) -> None:
+def ask_out_of_turn(state: ReplicationState, holes: Iterable[Gap], now: float) -> None:
     """
     Somebody waits for the newest entries of these holes: ask for them out of turn.
     Who has been asked for them already is asked again, and then sends them first.
     """
     for feed, first, last in holes:
         first = max(first, last - state.config.newest_first + 1)
-        top = state.holdings.lacking(feed, span(first, last))
-        for near in state.neighbours:
-            chosen = _unasked(state, near, feed, top.common(near.knows(feed)))
+        top = state.inventory.missing(feed, span(first, last))
+        for near in state.neighbors:
+            chosen = _unasked(state, near, feed, top.intersection(near.knows(feed)))
             if request := near.requests.get(feed):
                 queued = request.ranges.minus(request.urgent)
-                chosen = chosen.union(top.common(queued))
+                chosen = chosen.union(top.intersection(queued))
             if chosen:
                 _request(near, feed, chosen, now, urgent=True)
 
 
-def _ask_for_registers(state: ReplicationState, near: Neighbour, now: float) -> None:
+def _ask_for_registers(state: ReplicationState, near: Neighbor, now: float) -> None:
     for feed in list(near.register_offers):
         if len(near.requests) >= 2 * state.config.max_wanted_feeds:
             break
-        if not (missing := state.holdings.lacking(feed, near.knows(feed))):
+        if not (missing := state.inventory.missing(feed, near.knows(feed))):
             del near.register_offers[feed]
         elif _unasked(state, near, feed, missing):
             _request(near, feed, missing, now, urgent=True)
 
 
-def _fill_window(state: ReplicationState, near: Neighbour, now: float) -> None:
+def _fill_window(state: ReplicationState, near: Neighbor, now: float) -> None:
     """Ask for more when half of what was asked has come, and the disk keeps up."""
-    config, unkept = state.config, state.holdings.cache.unkept_bytes
+    config, unkept = state.config, state.inventory.cache.pending_bytes
     if now < state.paused_until or 2 * unkept > config.max_unkept_bytes:
         return
-    most = min(MAX_ENTRIES, max(1, int(config.max_wanted_bytes / state.entry_bytes)))
+    most = min(
+        MAX_REQUESTED_ENTRIES, max(1, int(config.max_wanted_bytes / state.entry_bytes))
+    )
     room = most - sum(request.ranges.size for request in near.requests.values())
     slots = config.max_wanted_feeds - len(near.requests)
     if room < most / 2 or slots < config.max_wanted_feeds / 2:
         return
     wanted, urgent = _choose(state, near, slots)
     for feed, ranges in wanted.items():
-        if chosen := Ranges(ranges[:MAX_SEGMENTS]).first_numbers(room):
+        if chosen := Ranges(ranges[:MAX_SEGMENTS]).take(room):
             _request(near, feed, chosen, now, urgent)
             room -= chosen.size
 
 
 def _choose(
-    state: ReplicationState, near: Neighbour, slots: int
+    state: ReplicationState, near: Neighbor, slots: int
 ) -> tuple[dict[FeedId, Ranges], bool]:
     """
     What to ask of *near*, of at most *slots* feeds, and whether it is urgent.
@@ -165,13 +167,13 @@ def _choose(
     for feed, fresh in near.offers.items():
         if slots in (len(newest), len(rest)):
             break
-        missing = state.holdings.lacking(feed, near.knows(feed))
+        missing = state.inventory.missing(feed, near.knows(feed))
         if not missing:
             settled.append(feed)
         elif free := _unasked(state, near, feed, missing):
-            end = max(missing.highest, state.holdings[feed].ranges.highest)
+            end = max(missing.highest, state.inventory[feed].ranges.highest)
             top = (1 if fresh else end - state.config.newest_first + 1, end)
-            if state.holdings.has_forked(feed):
+            if state.inventory.has_forked(feed):
                 rest[feed] = free
             elif free.within(*top):
                 newest[feed] = free.within(*top)
@@ -184,22 +186,22 @@ def _choose(
 
 
 def _unasked(
-    state: ReplicationState, near: Neighbour, feed: FeedId, missing: Ranges
+    state: ReplicationState, near: Neighbor, feed: FeedId, missing: Ranges
 ) -> Ranges:
     """What of *missing* nobody was asked for, if *near* may be asked at all."""
-    asked = [other for other in state.neighbours if feed in other.requests]
-    most = 1 if state.holdings.has_forked(feed) else MAX_ASKED
+    asked = [other for other in state.neighbors if feed in other.requests]
+    most = 1 if state.inventory.has_forked(feed) else MAX_LINKS_PER_FEED
     if len(asked) >= most and near not in asked:
-        return NONE
+        return NO_RANGES
     for other in asked:
         missing = missing.minus(other.requests[feed].ranges)
     return missing
 
 
 def _request(
-    near: Neighbour, feed: FeedId, ranges: Ranges, now: float, urgent: bool
+    near: Neighbor, feed: FeedId, ranges: Ranges, now: float, urgent: bool
 ) -> None:
-    request = near.requests.setdefault(feed, Request(NONE, now, fresh=True))
+    request = near.requests.setdefault(feed, RangeRequest(NO_RANGES, now, fresh=True))
     request.fresh &= near.offers_like(feed).get(feed, False)
     request.ranges = request.ranges.union(ranges)
     if urgent:
@@ -211,13 +213,13 @@ def _request(
 
 
 def arrived(
-    state: ReplicationState, sender: Neighbour | None, run: Sealed, now: float
+    state: ReplicationState, sender: Neighbor | None, run: EncodedBatch, now: float
 ) -> bool:
     """*run* is waited for no more. Returns whether it was asked for as history."""
     is_history = False
-    for near in state.neighbours:
+    for near in state.neighbors:
         request = near.requests.get(run.feed)
-        if request is None or not request.ranges.common(run.span):
+        if request is None or not request.ranges.intersection(run.span):
             continue
         is_history |= not request.fresh
         request.ranges = request.ranges.minus(run.span)
@@ -238,17 +240,17 @@ def expire_requests(state: ReplicationState, now: float) -> None:
     another claims the same, nor for a register, which it may have dropped; else it is
     asked again.
     """
-    for near in state.neighbours:
+    for near in state.neighbors:
         for feed, request in list(near.requests.items()):
             waited, quiet = now - request.since, now - max(request.since, near.answered)
-            if quiet < WANT_PATIENCE and waited < WANT_LONGEST:
+            if quiet < WANT_TIMEOUT and waited < MAX_WANT_TIMEOUT:
                 continue
             del near.requests[feed]
-            claims = [one.knows(feed) for one in state.neighbours if one is not near]
+            claims = [one.knows(feed) for one in state.neighbors if one is not near]
             is_register = feed.epoch in REGISTERS
-            if is_register or any(map(request.ranges.common, claims)):
+            if is_register or any(map(request.ranges.intersection, claims)):
                 near.unlearn(feed, near.knows(feed) if is_register else request.ranges)
-                near.digests.in_doubt = True
+                near.digests.force_next = True
             near.offers_like(feed).pop(feed, None)
             near.offer(feed)  # behind what has not been tried
     ask_again(state)
@@ -256,18 +258,18 @@ def expire_requests(state: ReplicationState, now: float) -> None:
 
 def ask_again(state: ReplicationState) -> None:
     """What could not be asked for until now perhaps can be."""
-    for near in state.neighbours:
+    for near in state.neighbors:
         near.may_ask = bool(near.offers or near.register_offers)
 
 
-def runs_not_kept(state: ReplicationState, runs: Iterable[Run], now: float) -> None:
+def runs_not_kept(state: ReplicationState, runs: Iterable[Batch], now: float) -> None:
     """*runs* are not on disk, and can be served to nobody: ask again after a pause."""
     for run in runs:
-        state.holdings.drop(run)
-        for near in state.neighbours:
+        state.inventory.drop(run)
+        for near in state.neighbors:
             near.outbox.remove(run.feed, span(run.first, run.last))
             if run.feed in near.has:
                 near.offer(run.feed)
     if now >= state.paused_until:
-        state.pause = max(WANT_PATIENCE, min(2 * state.pause, WANT_LONGEST))
+        state.pause = max(WANT_TIMEOUT, min(2 * state.pause, MAX_WANT_TIMEOUT))
         state.paused_until = now + state.pause

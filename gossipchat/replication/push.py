@@ -13,18 +13,18 @@ pruned, so there is always one eager link.
 
 from itertools import islice
 
-from gossipchat.log.ranges import NONE
-from gossipchat.replication.config import PART, SOON
+from gossipchat.log.ranges import NO_RANGES
+from gossipchat.replication.config import FEEDS_PER_FRAME, TIMER_TOLERANCE
 from gossipchat.replication.events import Effect
-from gossipchat.replication.holdings import Sealed
-from gossipchat.replication.state import Due, Neighbour, Parent, ReplicationState
+from gossipchat.replication.inventory import EncodedBatch
+from gossipchat.replication.state import Due, Neighbor, Parent, ReplicationState
 from gossipchat.types import AuthorKey, FeedId
 from gossipchat.wire.frames import Graft, Prune
 
-HOP = 0.05
+HOP_DELAY = 0.05
 """Seconds for which a busy node may leave a link unread (see ``net.links``)."""
 
-HOPS = 3
+GRAFT_HOPS = 3
 """So many of these, or of round trips, a run may come later than its announcement."""
 
 MAX_AWAITED = 1024
@@ -32,20 +32,22 @@ MAX_AWAITED = 1024
 
 
 def pass_on(
-    state: ReplicationState, run: Sealed, is_news: bool, now: float
+    state: ReplicationState, run: EncodedBatch, is_news: bool, now: float
 ) -> list[Effect]:
     """*run* is new here: it was said just now (*is_news*), or is history."""
     state.news_at = now
-    if state.holdings.is_silenced(run.feed.author):
+    if state.inventory.is_blocked(run.feed.author):
         return []
     feed, waits = run.feed, False
-    for near in state.neighbours:
+    for near in state.neighbors:
         if near.peer == feed.author or not run.span.minus(near.knows(feed)):
             continue  # an author that has lost its own runs asks for them
         if not is_news:
             near.tell_of(feed)  # or a node that comes back would get it from everybody
         elif feed.author in near.lazy:
-            near.unannounced[feed] = near.unannounced.get(feed, NONE).union(run.span)
+            near.unannounced[feed] = near.unannounced.get(feed, NO_RANGES).union(
+                run.span
+            )
             waits = True
         else:
             near.outbox.push(feed, run.span)
@@ -64,9 +66,9 @@ def announce(state: ReplicationState, now: float) -> list[Effect]:
     """
     goes_on = now < state.announced_at + 2 * state.config.announce_pause
     state.announced_at = now
-    for near in state.neighbours:
+    for near in state.neighbors:
         ripe, near.deferred = list(near.deferred.items()), {}
-        if goes_on and not near.dialled:
+        if goes_on and not near.dialed:
             near.deferred = near.unannounced
         else:
             ripe += near.unannounced.items()
@@ -74,7 +76,7 @@ def announce(state: ReplicationState, now: float) -> list[Effect]:
         for feed, ranges in ripe:
             if ranges.minus(near.knows(feed)):
                 near.haves.setdefault(feed, True)
-    waits = any(near.deferred for near in state.neighbours)
+    waits = any(near.deferred for near in state.neighbors)
     return _next_tick(state, now) if waits else []
 
 
@@ -87,7 +89,7 @@ def _next_tick(state: ReplicationState, now: float) -> list[Effect]:
 
 
 def expect(
-    state: ReplicationState, near: Neighbour, feed: FeedId, now: float
+    state: ReplicationState, near: Neighbor, feed: FeedId, now: float
 ) -> list[Effect]:
     """
     *near* has announced entries of *feed*: wait for them, or graft it.
@@ -95,27 +97,30 @@ def expect(
     While the parent brings other runs the wait begins anew, ``graft_longest`` in all:
     a parent with a queue is slow, not broken.
     """
-    missing = state.holdings.lacking(feed, near.knows(feed))
+    missing = state.inventory.missing(feed, near.knows(feed))
     up_to, since = near.awaited.pop(feed, (0, now))
     if not missing:
         return []
-    if missing.size > MAX_AWAITED or len(near.awaited) >= PART:
+    if missing.size > MAX_AWAITED or len(near.awaited) >= FEEDS_PER_FRAME:
         near.offer(feed)
         return []
     if missing.lowest > up_to:  # all that was waited for has come
         up_to, since = missing.highest, now
     parent = state.parents.get(feed.author)
-    if parent is not None and parent.near is not near:
-        patience = HOPS * max(HOP, state.round_trips.get(near.peer, 0.0))
+    if parent is not None and parent.neighbor is not near:
+        patience = GRAFT_HOPS * max(HOP_DELAY, state.round_trips.get(near.peer, 0.0))
         due = min(max(since, parent.at) + patience, since + state.config.graft_longest)
-        if now + SOON < due:
+        if now + TIMER_TOLERANCE < due:
             near.awaited[feed] = up_to, since
-            return state.start_timer(Due.GRAFT, HOP)
-    asked = [other for other in state.neighbours if feed in other.requests]
+            return state.start_timer(Due.GRAFT, HOP_DELAY)
+    asked = [other for other in state.neighbors if feed in other.requests]
     # if its history is being fetched, that is why something lacks
     if is_broken := all(other.requests[feed].fresh for other in asked):
         for other in asked:
-            is_late = now + SOON >= other.requests[feed].since + HOPS * HOP
+            is_late = (
+                now + TIMER_TOLERANCE
+                >= other.requests[feed].since + GRAFT_HOPS * HOP_DELAY
+            )
             if is_late and other is not near:
                 del other.requests[feed]  # it was grafted in vain
         make_parent(state, near, feed.author, now)
@@ -127,59 +132,61 @@ def expect(
 
 
 def make_parent(
-    state: ReplicationState, near: Neighbour, author: AuthorKey, now: float
+    state: ReplicationState, near: Neighbor, author: AuthorKey, now: float
 ) -> None:
-    if author in state.holdings.authors:  # which bounds them
+    if author in state.inventory.authors:  # which bounds them
         near.graft(author)
         state.parents.pop(author, None)
         state.parents[author] = Parent(near, now)
 
 
 def came_twice(
-    state: ReplicationState, near: Neighbour, author: AuthorKey, now: float
+    state: ReplicationState, near: Neighbor, author: AuthorKey, now: float
 ) -> None:
     """
     Of two links that bring what *author* says the later one is pruned; but the
     author's own link stays if it is hardly later, for no way is shorter.
     """
     parent = state.parents.get(author)
-    if parent is None or parent.near is near:
+    if parent is None or parent.neighbor is near:
         return
-    if near.peer == author and now - parent.at <= HOP:
-        parent.near.prune(author)
+    if near.peer == author and now - parent.at <= HOP_DELAY:
+        parent.neighbor.prune(author)
         make_parent(state, near, author, now)
     else:
         near.prune(author)
 
 
-def link_opened(state: ReplicationState, near: Neighbour) -> None:
+def link_opened(state: ReplicationState, near: Neighbor) -> None:
     """A new link need not push what the authors who spoke last say: that comes."""
-    for author in islice(reversed(state.parents), PART):
+    for author in islice(reversed(state.parents), FEEDS_PER_FRAME):
         if author != near.peer:
             near.prune(author)
 
 
-def link_ended(state: ReplicationState, near: Neighbour) -> None:
+def link_ended(state: ReplicationState, near: Neighbor) -> None:
     """Where *near* was the parent all links are eager again, and the fastest stays."""
-    for author in [who for who, parent in state.parents.items() if parent.near is near]:
+    for author in [
+        who for who, parent in state.parents.items() if parent.neighbor is near
+    ]:
         del state.parents[author]
-        for other in state.neighbours:
+        for other in state.neighbors:
             other.graft(author)
 
 
-def next_tree_changes(near: Neighbour) -> list[Prune | Graft]:
+def next_tree_changes(near: Neighbor) -> list[Prune | Graft]:
     """The next authors for whom *near* has been pruned or grafted."""
     changed: dict[type[Prune | Graft], list[AuthorKey]] = {}
-    for author in list(islice(near.tree_changes, PART)):
+    for author in list(islice(near.tree_changes, FEEDS_PER_FRAME)):
         del near.tree_changes[author]
         changed.setdefault(Prune if author in near.pruned else Graft, []).append(author)
     return [kind(tuple(authors)) for kind, authors in changed.items()]
 
 
-def receive_graft(state: ReplicationState, near: Neighbour, graft: Graft) -> None:
+def receive_graft(state: ReplicationState, near: Neighbor, graft: Graft) -> None:
     """*near* wants what these authors say at once, from what is unannounced on."""
     near.lazy.difference_update(graft.authors)
     for waiting in (near.deferred, near.unannounced):
         for feed in [feed for feed in waiting if feed.author not in near.lazy]:
             unknown = waiting.pop(feed).minus(near.knows(feed))
-            near.outbox.push(feed, state.holdings[feed].ranges.common(unknown))
+            near.outbox.push(feed, state.inventory[feed].ranges.intersection(unknown))

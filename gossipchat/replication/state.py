@@ -19,15 +19,19 @@ from typing import NamedTuple
 from msgspec import Struct
 
 from gossipchat.effects import StartTimer
+from gossipchat.log.batch import Batch
 from gossipchat.log.feed import REGISTERS, Author
-from gossipchat.log.ranges import NONE, Ranges, span
-from gossipchat.log.run import Run
-from gossipchat.replication.config import LONG_AGO, MAX_PAIRS, ReplicationConfig
+from gossipchat.log.ranges import NO_RANGES, Ranges, span
+from gossipchat.replication.config import (
+    LONG_AGO,
+    MAX_RANGES_PER_FEED,
+    ReplicationConfig,
+)
 from gossipchat.replication.digests import DigestExchange
 from gossipchat.replication.events import Effect, Link
-from gossipchat.replication.holdings import Holdings, RunCache, Sealed
+from gossipchat.replication.inventory import BatchCache, EncodedBatch, Inventory
 from gossipchat.types import Address, AuthorKey, FeedId
-from gossipchat.wire.frames import MAX_HOLDINGS_IN_FRAME
+from gossipchat.wire.frames import MAX_FEEDS_PER_FRAME
 
 TURNS_IN_BATCH = 4
 """A feed's turn is over when it has filled this part of a batch."""
@@ -50,26 +54,26 @@ class Due(Enum):
 class Parent(NamedTuple):
     """Who pushes what an author says, and when it last did."""
 
-    near: Neighbour
+    neighbor: Neighbor
     at: float
 
 
 class ReplicationState(Struct):
     """See ``Replication`` for the first fields."""
 
-    me: AuthorKey
+    local_key: AuthorKey
     config: ReplicationConfig
-    chance: Random
+    rng: Random
     author: Author | None
     has_log: bool
-    holdings: Holdings
-    links: dict[Link, Neighbour] = {}
+    inventory: Inventory
+    links: dict[Link, Neighbor] = {}
     """All links, one to a peer, the oldest first."""
-    neighbours: list[Neighbour] = []
+    neighbors: list[Neighbor] = []
     """Those of them over which logs travel."""
     timers: set[Hashable] = set()
     """Those of ``start_timer`` that run."""
-    uncompared: dict[tuple[FeedId, int], list[tuple[Run, Link | None]]] = {}
+    uncompared: dict[tuple[FeedId, int], list[tuple[Batch, Link | None]]] = {}
     """Runs, each with its origin, that wait for what the disk has there."""
     round_trips: dict[AuthorKey, float] = {}
     """Seconds to members and back, as membership has measured them last."""
@@ -86,7 +90,7 @@ class ReplicationState(Struct):
     """Seconds of the last such pause; the next one is twice as long."""
 
     def tell_all_of(self, feed: FeedId) -> None:
-        for near in self.neighbours:
+        for near in self.neighbors:
             near.tell_of(feed)
 
     def start_timer(self, key: Due, delay: float, spread: float = 0) -> list[Effect]:
@@ -94,11 +98,11 @@ class ReplicationState(Struct):
         if key in self.timers:
             return []
         self.timers.add(key)
-        around = self.chance.uniform(1 - spread, 1 + spread) if spread else 1
+        around = self.rng.uniform(1 - spread, 1 + spread) if spread else 1
         return [StartTimer(key, delay * around)]
 
 
-class Request(Struct):
+class RangeRequest(Struct):
     """Ranges of one feed that a neighbour was asked for, and that have not come."""
 
     ranges: Ranges
@@ -106,16 +110,16 @@ class Request(Struct):
     """When it was asked, or last brought some of them."""
     fresh: bool
     """They were said just now, and are pushed on when they come."""
-    urgent: Ranges = NONE
+    urgent: Ranges = NO_RANGES
     """What of them was asked for before all else."""
 
 
-class Neighbour(Struct, eq=False):
+class Neighbor(Struct, eq=False):
     """A link and what is known of its far end."""
 
     link: Link
     peer: AuthorKey
-    dialled: bool
+    dialed: bool
     """By us."""
     has_log: bool
     """Whether logs travel over it: both sides keep one."""
@@ -141,7 +145,7 @@ class Neighbour(Struct, eq=False):
     """The same of registers, which wait neither for history nor for the disk."""
     may_ask: bool = False
     """Whether it is worth looking through these again."""
-    requests: dict[FeedId, Request] = {}
+    requests: dict[FeedId, RangeRequest] = {}
     answered: float = LONG_AGO
     """When it last brought something of these."""
     wants: dict[tuple[FeedId, bool], Ranges] = {}
@@ -177,11 +181,11 @@ class Neighbour(Struct, eq=False):
 
     def knows(self, feed: FeedId) -> Ranges:
         """What it holds of *feed*, as far as we know."""
-        return self.has.get(feed, NONE)
+        return self.has.get(feed, NO_RANGES)
 
     def learn(self, feed: FeedId, ranges: Ranges) -> None:
         """It holds *ranges* too, so they are due to it no more."""
-        self._remember(feed, self.has.get(feed, NONE).union(ranges))
+        self._remember(feed, self.has.get(feed, NO_RANGES).union(ranges))
         self.outbox.remove(feed, ranges)
 
     def unlearn(self, feed: FeedId, ranges: Ranges) -> None:
@@ -199,9 +203,9 @@ class Neighbour(Struct, eq=False):
 
     def want(self, feed: FeedId, ranges: Ranges, urgent: bool = False) -> None:
         """Name *ranges* in the next ``Want``, if there is room."""
-        if len(self.wants) < MAX_HOLDINGS_IN_FRAME:
-            wanted = self.wants.get((feed, urgent), NONE).union(ranges)
-            self.wants[feed, urgent] = Ranges(wanted[:MAX_PAIRS])
+        if len(self.wants) < MAX_FEEDS_PER_FRAME:
+            wanted = self.wants.get((feed, urgent), NO_RANGES).union(ranges)
+            self.wants[feed, urgent] = Ranges(wanted[:MAX_RANGES_PER_FEED])
 
     def tell_of(self, feed: FeedId) -> None:
         """Tell it what we hold of *feed*, so that it asks for what it lacks."""
@@ -225,7 +229,7 @@ class Neighbour(Struct, eq=False):
         for request in self.requests.values():
             request.since = now
 
-    def bound(self, most: int, holdings: Holdings) -> None:
+    def bound(self, most: int, holdings: Inventory) -> None:
         """
         Remember at most *most* ranges that it has, and as many feeds that are due.
 
@@ -235,7 +239,7 @@ class Neighbour(Struct, eq=False):
         if len(self.outbox.urgent) + len(self.outbox.normal) > most:
             self.outbox.urgent.clear()
             self.outbox.normal.clear()
-            self.digests.in_doubt = True
+            self.digests.force_next = True
         if self.ranges <= most:
             return
 
@@ -252,7 +256,7 @@ class Neighbour(Struct, eq=False):
             self.offers_like(feed).pop(feed, None)
 
     def _remember(self, feed: FeedId, ranges: Ranges) -> None:
-        ranges = Ranges(ranges[:MAX_PAIRS])
+        ranges = Ranges(ranges[:MAX_RANGES_PER_FEED])
         if feed in self.has:
             self.ranges -= len(self.has[feed]) or 1
         self.ranges += len(ranges) or 1
@@ -267,27 +271,27 @@ class Outbox:
     a feed the lowest goes first: what arrives then chains to what is there.
     """
 
-    def __init__(self, cache: RunCache, batch_bytes: int) -> None:
+    def __init__(self, cache: BatchCache, batch_bytes: int) -> None:
         self._cache = cache
         self._batch_bytes = batch_bytes
         self.urgent: dict[FeedId, Ranges] = {}
         """What is due, in the order of turns; the same in *normal*."""
         self.normal: dict[FeedId, Ranges] = {}
         self._loading: tuple[FeedId, int, int] | None = None
-        self._loaded: list[Sealed] = []
+        self._loaded: list[EncodedBatch] = []
 
     def __bool__(self) -> bool:
         return bool(self.urgent or self.normal)
 
     def due(self, feed: FeedId) -> Ranges:
         """What will be sent of *feed*."""
-        return self.urgent.get(feed, NONE).union(self.normal.get(feed, NONE))
+        return self.urgent.get(feed, NO_RANGES).union(self.normal.get(feed, NO_RANGES))
 
     def add(self, feed: FeedId, ranges: Ranges, urgent: bool = False) -> None:
         """Let *ranges* be due. Of too many, the gaps between them are sent as well."""
         turns = self.urgent if urgent else self.normal
-        due = turns.get(feed, NONE).union(ranges)
-        if len(due) > MAX_PAIRS:
+        due = turns.get(feed, NO_RANGES).union(ranges)
+        if len(due) > MAX_RANGES_PER_FEED:
             due = span(due.lowest, due.highest)
         if due:
             turns[feed] = due
@@ -304,9 +308,11 @@ class Outbox:
                 if not turns[feed]:
                     del turns[feed]
 
-    def next_batch(self) -> list[Sealed]:
+    def next_batch(self) -> list[EncodedBatch]:
         """What was loaded, and about a batch from memory; these are due no more."""
-        batch = [run for run in self._loaded if run.span.common(self.due(run.feed))]
+        batch = [
+            run for run in self._loaded if run.span.intersection(self.due(run.feed))
+        ]
         self._loaded = []
         for run in batch:
             self.remove(run.feed, run.span)
@@ -332,7 +338,9 @@ class Outbox:
                     return self._loading
         return None
 
-    def loaded(self, feed: FeedId, first: int, last: int, runs: list[Sealed]) -> None:
+    def loaded(
+        self, feed: FeedId, first: int, last: int, runs: list[EncodedBatch]
+    ) -> None:
         """What a load has passed over is not on disk any more, so it is due no more."""
         if self._loading != (feed, first, last):
             return
@@ -341,7 +349,7 @@ class Outbox:
             end = self._cache.gap_end(feed, first, runs[0].first - 1 if runs else last)
             self.remove(feed, span(first, end))
 
-    def _in_turns(self, turns: dict[FeedId, Ranges]) -> Iterator[Sealed]:
+    def _in_turns(self, turns: dict[FeedId, Ranges]) -> Iterator[EncodedBatch]:
         """Take out the runs that are in memory, round after round."""
         found = True
         while found:

@@ -9,27 +9,32 @@ from pathlib import Path
 from struct import Struct
 from typing import Any
 
-from gossipchat.chat.messages import SHOWN
-from gossipchat.errors import DecodeError, StoreDamaged, StoreError, StoreOutdated
-from gossipchat.log.run import PREV_OFFSET
+from gossipchat.chat.messages import HISTORY_KINDS
+from gossipchat.errors import (
+    DecodeError,
+    StoreCorruptError,
+    StoreError,
+    StoreOutdatedError,
+)
+from gossipchat.log.batch import PREV_OFFSET
 from gossipchat.types import EntryId, Reference
 
 APPLICATION = 0x67636874
 """``PRAGMA application_id``, the letters gcht: this file is ours."""
 
-FORMAT = 15
+SCHEMA_VERSION = 15
 """``PRAGMA user_version``. Whoever changes the tables counts on: a file with others is
 set aside, and what was said is read from it (``repair``)."""
 
-WORDS = """fts5 (text, content = '',
+SEARCH_INDEX = """fts5 (text, content = '',
     tokenize = "unicode61 remove_diacritics 2 categories 'L* M* N* Co'")"""
 """An index of words. Vowel signs are marks (M) in most scripts of Asia."""
 
-PREV = f"substr(encoded, {PREV_OFFSET + 1}, 32)"
+PREV_HASH = f"substr(encoded, {PREV_OFFSET + 1}, 32)"
 """Of a row of ``runs``: the hash of the entry before it."""
 
 # Epochs and hybrid times (hlc) stand in their columns less 2**63: see ``column``.
-TABLES = f"""
+SCHEMA = f"""
     CREATE TABLE feeds (
         id INTEGER PRIMARY KEY,
         author BLOB NOT NULL,
@@ -96,9 +101,9 @@ TABLES = f"""
     CREATE INDEX entries_by_target ON entries (target) WHERE target IS NOT NULL;
     CREATE INDEX private_by_peer ON entries (peer, hlc) WHERE peer IS NOT NULL;
 
-    CREATE VIRTUAL TABLE words USING {WORDS};
+    CREATE VIRTUAL TABLE words USING {SEARCH_INDEX};
     CREATE VIEW searched (n, text) AS SELECT n, coalesce(apart, text) FROM entries
-        WHERE +room IS NOT NULL AND text != '' AND kind IN {(*SHOWN, "edit")};
+        WHERE +room IS NOT NULL AND text != '' AND kind IN {(*HISTORY_KINDS, "edit")};
     -- the index keeps no texts, so it must be told those that go
     CREATE TRIGGER entry_deleted BEFORE DELETE ON entries BEGIN
         INSERT INTO words (words, rowid, text) SELECT 'delete', n, text FROM searched
@@ -144,12 +149,12 @@ TABLES = f"""
 """
 
 
-def column(unsigned: int) -> int:
+def to_signed(unsigned: int) -> int:
     """0 to 2**64 - 1 as SQLite, whose integers are signed, can hold and sort it."""
     return unsigned - 2**63
 
 
-def unsigned(column: int) -> int:
+def to_unsigned(column: int) -> int:
     """What ``column`` was made from."""
     return column + 2**63
 
@@ -157,27 +162,27 @@ def unsigned(column: int) -> int:
 _ID = Struct(">32sQQ")
 
 
-def reference_column(target: Reference) -> bytes:
+def pack_reference(target: Reference) -> bytes:
     """An entry's id as 48 bytes, and its hybrid time as 8 if that is known."""
     hlc = b"" if target.hlc is None else target.hlc.to_bytes(8)
     return _ID.pack(*target.id) + hlc
 
 
-def reference_in(column: bytes) -> Reference:
-    """What ``reference_column`` was made from."""
+def unpack_reference(column: bytes) -> Reference:
+    """What ``pack_reference`` was made from."""
     hlc = int.from_bytes(column[_ID.size :]) if len(column) > _ID.size else None
     return Reference(EntryId(*_ID.unpack_from(column)), hlc)
 
 
-def value(database: sqlite3.Connection, query: str, *values: object) -> Any:
+def fetch_value(database: sqlite3.Connection, query: str, *values: object) -> Any:
     """The first column of the first row that *query* finds; None: it finds none."""
     row = database.execute(query, values).fetchone()
     return row and row[0]
 
 
-def mark(database: sqlite3.Connection, what: str) -> Any:
+def get_mark(database: sqlite3.Connection, what: str) -> Any:
     """What the store has noted of itself under *what*; 0: nothing."""
-    return value(database, "SELECT value FROM marks WHERE what = ?", what) or 0
+    return fetch_value(database, "SELECT value FROM marks WHERE what = ?", what) or 0
 
 
 def set_mark(database: sqlite3.Connection, what: str, to: int | str | bytes) -> None:
@@ -230,30 +235,30 @@ def prepare(database: sqlite3.Connection, path: Path) -> None:
     Make the tables in a file that has none. Raises StoreError when it has others than
     ours, or sqlite3.Error.
     """
-    check_version(sqlite3.sqlite_version_info)
-    application = value(database, "PRAGMA application_id")
-    tables = value(database, "SELECT count(*) FROM sqlite_schema")
-    found = value(database, "PRAGMA user_version") if tables else FORMAT
+    check_sqlite_version(sqlite3.sqlite_version_info)
+    application = fetch_value(database, "PRAGMA application_id")
+    tables = fetch_value(database, "SELECT count(*) FROM sqlite_schema")
+    found = fetch_value(database, "PRAGMA user_version") if tables else SCHEMA_VERSION
     if application != APPLICATION and (application or tables):
         raise StoreError(SENTENCES[sqlite3.SQLITE_NOTADB].format(path))
-    if found < FORMAT:
-        raise StoreOutdated(f"{path} was written by an older gossipchat")
-    if found > FORMAT:
+    if found < SCHEMA_VERSION:
+        raise StoreOutdatedError(f"{path} was written by an older gossipchat")
+    if found > SCHEMA_VERSION:
         raise StoreError(
             f"{path} was written by a newer gossipchat (its tables are version {found},"
-            f" this program knows {FORMAT}): run that one, or choose another --data"
+            f" this program knows {SCHEMA_VERSION}): run that one, or choose another --data"
         )
-    if value(database, "PRAGMA journal_mode = WAL") != "wal":
+    if fetch_value(database, "PRAGMA journal_mode = WAL") != "wal":
         raise StoreError(f"{path}: its file system can't hold a write-ahead log")
     database.execute("PRAGMA synchronous = FULL")
     if not tables:
         database.executescript(
             f"BEGIN IMMEDIATE; PRAGMA application_id = {APPLICATION};"
-            f"{TABLES}; PRAGMA user_version = {FORMAT}; COMMIT"
+            f"{SCHEMA}; PRAGMA user_version = {SCHEMA_VERSION}; COMMIT"
         )
 
 
-def check_version(found: tuple[int, ...]) -> None:
+def check_sqlite_version(found: tuple[int, ...]) -> None:
     """Raises StoreError when this version of SQLite has no STRICT tables."""
     if found < (3, 37):
         raise StoreError(
@@ -298,22 +303,22 @@ SENTENCES = {
 }
 
 
-def explained(problem: Exception, path: Path) -> StoreError:
+def to_store_error(problem: Exception, path: Path) -> StoreError:
     """*problem*, met while working on *path*, as a sentence."""
     if isinstance(problem, StoreError):
         return problem
     if isinstance(problem, DecodeError):
-        return damaged(path, str(problem))
+        return corruption_error(path, str(problem))
     if isinstance(problem, OSError):
         return StoreError(_UNUSABLE.format(path, problem.strerror or problem))
     if error_code(problem) == sqlite3.SQLITE_CORRUPT:
-        return damaged(path, "its pages don't fit together")
+        return corruption_error(path, "its pages don't fit together")
     sentence = SENTENCES.get(error_code(problem), "").format(path, "not permitted")
     return StoreError(sentence or f"{path}: {problem}")
 
 
-def damaged(path: Path, how: str) -> StoreDamaged:
-    return StoreDamaged(
+def corruption_error(path: Path, how: str) -> StoreCorruptError:
+    return StoreCorruptError(
         f"{path} is damaged ({how}): start this node again, or restore a backup of it"
     )
 

@@ -18,15 +18,20 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from gossipchat.chat.events import Line
-from gossipchat.chat.messages import EDITABLE, REDACTABLE, SHOWN
-from gossipchat.effects import Hole
+from gossipchat.chat.events import ChatMessage
+from gossipchat.chat.messages import EDITABLE_KINDS, HISTORY_KINDS, REDACTABLE_KINDS
+from gossipchat.effects import Gap
 from gossipchat.errors import UsageError
-from gossipchat.log.clock import AHEAD_MS, COUNTER_BITS
+from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
+from gossipchat.log.clock import COUNTER_BITS, MAX_FUTURE_MS
 from gossipchat.log.entry import MAX_SEQ
-from gossipchat.log.run import MAX_RUN_ENTRIES, Run
 from gossipchat.store import database as sqlite
-from gossipchat.store.database import column, reference_column, unsigned, value
+from gossipchat.store.database import (
+    fetch_value,
+    pack_reference,
+    to_signed,
+    to_unsigned,
+)
 from gossipchat.types import AuthorKey, EntryId, FeedId, Reference, RoomName, batched
 
 MAX_ROOMS = 10_000
@@ -50,7 +55,7 @@ NEWEST_FIRST = "ORDER BY hlc DESC, author DESC, epoch DESC, seq DESC"
 OLDEST_FIRST = "ORDER BY hlc, author, epoch, seq"
 
 
-class Conversation(NamedTuple):
+class DirectConversation(NamedTuple):
     """What two users have written to each other."""
 
     peer: AuthorKey
@@ -77,13 +82,13 @@ class Reader:
         self.database = database
         self.path = path
 
-    def lines(
+    def messages(
         self,
         room: RoomName | None,
         since: int | None,
         limit: int,
         peer: AuthorKey | None = None,
-    ) -> list[Line]:
+    ) -> list[ChatMessage]:
         """
         In order of arrival: the first *limit* with ``n > since``; without *since*
         the last *limit*. *room* None: those of all rooms, and only those (``line``
@@ -92,19 +97,19 @@ class Reader:
         order = "ORDER BY n DESC" if since is None else "AND n > :since ORDER BY n"
         where = f"{in_place(room, peer)} {order}"
         found = self.select(where, limit, room=room, peer=peer, since=since)
-        lines = self.current(found)
+        lines = self.apply_amendments(found)
         return lines[::-1] if since is None else lines
 
-    def span(
+    def history(
         self,
-        place: RoomName | Conversation | None,
+        conversation: RoomName | DirectConversation | None,
         after: EntryId | int | None,
         before: EntryId | int | None,
         limit: int,
-        oldest: bool,
+        from_oldest: bool,
         kinds: Sequence[str] | None,
         peer: AuthorKey | None = None,
-    ) -> list[Line]:
+    ) -> list[ChatMessage]:
         """
         Lines of *kinds* (None: all) between *after* and *before*, both left out, in the
         one order, oldest first: the first *limit* of them (*oldest*), or the last.
@@ -112,10 +117,13 @@ class Reader:
         A bound is an entry, or milliseconds since 1970 by the clocks of the authors;
         None: there is none. Raises UsageError when an entry is not held here.
         """
-        if isinstance(place, Conversation):
-            where, values = f"peer = :peer AND {_BETWEEN_TWO}", place._asdict()
+        if isinstance(conversation, DirectConversation):
+            where, values = f"peer = :peer AND {_BETWEEN_TWO}", conversation._asdict()
         else:
-            where, values = in_place(place, peer), {"room": place, "peer": peer}
+            where, values = (
+                in_place(conversation, peer),
+                {"room": conversation, "peer": peer},
+            )
         if kinds is not None:
             words = ", ".join(f"'{kind}'" for kind in kinds if kind.isidentifier())
             where += f" AND kind IN ({words})"
@@ -123,19 +131,19 @@ class Reader:
             if isinstance(bound, int):
                 # an entry's hybrid time is never before its wall time, so the index
                 # helps; a day behind that is no clock that tells the time
-                reach = bound if sign == ">" else bound + 2 * AHEAD_MS
-                hlc = column(max(reach, 0) << COUNTER_BITS)
+                reach = bound if sign == ">" else bound + 2 * MAX_FUTURE_MS
+                hlc = to_signed(max(reach, 0) << COUNTER_BITS)
                 where += f" AND hlc {sign}= {hlc} AND wall {sign} {bound}"
             elif bound is not None:
                 edge = self._held(bound)
-                hlc, (author, epoch, seq) = column(edge.hlc), edge.id
+                hlc, (author, epoch, seq) = to_signed(edge.hlc), edge.id
                 where += f" AND hlc {sign}= {hlc} AND (hlc, author, epoch, seq) {sign}"
-                where += f" ({hlc}, x'{author.hex()}', {column(epoch)}, {seq})"
-        order = OLDEST_FIRST if oldest else NEWEST_FIRST
-        lines = self.current(self.select(f"{where} {order}", limit, **values))
-        return lines if oldest else lines[::-1]
+                where += f" ({hlc}, x'{author.hex()}', {to_signed(epoch)}, {seq})"
+        order = OLDEST_FIRST if from_oldest else NEWEST_FIRST
+        lines = self.apply_amendments(self.select(f"{where} {order}", limit, **values))
+        return lines if from_oldest else lines[::-1]
 
-    def correspondents(self, nick: str) -> list[tuple[Conversation, int]]:
+    def direct_conversations(self, nick: str) -> list[tuple[DirectConversation, int]]:
         """
         With whom *nick*, a user of this node, has written privately, and the wall time
         of the last line with each; by that time.
@@ -144,22 +152,24 @@ class Reader:
             f"""
             SELECT peer, CASE WHEN nick = :nick COLLATE NOCASE
                    THEN addressee ELSE lower(nick) END AS other, max(wall) AS last
-            FROM entries WHERE peer IS NOT NULL AND kind IN {EDITABLE}
+            FROM entries WHERE peer IS NOT NULL AND kind IN {EDITABLE_KINDS}
             AND (nick = :nick COLLATE NOCASE OR addressee = :nick COLLATE NOCASE)
             GROUP BY peer, other ORDER BY last LIMIT {MAX_ROOMS}
             """,
             {"nick": nick},
         )
-        return [(Conversation(peer, nick, to), last) for peer, to, last in rows if to]
+        return [
+            (DirectConversation(peer, nick, to), last) for peer, to, last in rows if to
+        ]
 
     def holes_in(
         self,
-        page: Sequence[Line],
+        page: Sequence[ChatMessage],
         before: EntryId | None,
         limit: int,
-        holes: Iterable[Hole],
+        holes: Iterable[Gap],
         after: EntryId | None = None,
-    ) -> list[Hole]:
+    ) -> list[Gap]:
         """
         Those of *holes* in which lines may stand that belong on *page*, which is what
         ``span`` found for *before*, *limit* and *after*: by their times.
@@ -182,13 +192,17 @@ class Reader:
             and time(EntryId(*hole.feed, hole.first - 1), 0) <= newest
         ]
 
-    def line(self, id: EntryId) -> Line | None:
+    def message(self, id: EntryId) -> ChatMessage | None:
         """
         The entry *id*, in a room or not; None: it is not held here.
 
         Raises UsageError when that was the id of several before a fork.
         """
-        return self.current([self._held(id)])[0] if self._meant(Reference(id)) else None
+        return (
+            self.apply_amendments([self._held(id)])[0]
+            if self._meant(Reference(id))
+            else None
+        )
 
     def rooms(self) -> list[tuple[RoomName, str, int | None]]:
         """
@@ -201,14 +215,17 @@ class Reader:
                 (SELECT text FROM entries CROSS JOIN feeds ON feeds.id = feed
                  WHERE room = rooms.id AND kind = 'topic' {NEWEST_FIRST} LIMIT 1),
                 (SELECT wall FROM entries CROSS JOIN feeds ON feeds.id = feed
-                 WHERE room = rooms.id AND kind IN {SHOWN} {NEWEST_FIRST} LIMIT 1)
+                 WHERE room = rooms.id AND kind IN {HISTORY_KINDS} {NEWEST_FIRST} LIMIT 1)
             FROM rooms WHERE name NOT LIKE '@%' ORDER BY id LIMIT {MAX_ROOMS}
             """
         )
         return sorted((name, topic or "", last_ms) for name, topic, last_ms in rows)
 
-    def unread(
-        self, marks: Mapping[str, int], but: tuple[AuthorKey, str], most: int
+    def unread_counts(
+        self,
+        read_markers: Mapping[str, int],
+        exclude: tuple[AuthorKey, str],
+        limit: int,
     ) -> list[tuple[str, int, int]]:
         """
         Of each room and private conversation, by name: how many lines with a greater
@@ -216,7 +233,7 @@ class Reader:
         said, *most* of them at most; and the number of its last line.
         """
         found = []
-        shown = f"entries CROSS JOIN feeds ON id = feed WHERE kind IN {SHOWN}"
+        shown = f"entries CROSS JOIN feeds ON id = feed WHERE kind IN {HISTORY_KINDS}"
         newest = f"SELECT n FROM {shown} AND room = ? ORDER BY n DESC LIMIT 1"
         count = (
             f"SELECT count(*) FROM (SELECT 1 FROM {shown}"
@@ -224,34 +241,38 @@ class Reader:
         )
         rooms = f"SELECT id, name FROM rooms ORDER BY id LIMIT {MAX_ROOMS}"
         for id, name in self.database.execute(rooms).fetchall():
-            if last := value(self.database, newest, id):
-                unread = value(self.database, count, id, marks.get(name, 0), *but, most)
+            if last := fetch_value(self.database, newest, id):
+                unread = fetch_value(
+                    self.database, count, id, read_markers.get(name, 0), *exclude, limit
+                )
                 found.append((name, unread, last))
         return sorted(found)
 
-    def runs(self, feed: FeedId, first: int, last: int, max_bytes: int) -> list[Run]:
+    def batches(
+        self, feed: FeedId, first: int, last: int, max_bytes: int
+    ) -> list[Batch]:
         """
         The runs of *feed* that overlap *first* to *last*, ascending, as many as
         *max_bytes* hold; at least one, if there is any.
         """
-        lowest = max(first - MAX_RUN_ENTRIES + 1, 1)
+        lowest = max(first - MAX_BATCH_ENTRIES + 1, 1)
         rows = self.database.execute(
             """
             SELECT encoded FROM runs JOIN feeds ON feeds.id = runs.feed
             WHERE author = ? AND epoch = ? AND first BETWEEN ? AND ? AND last >= ?
             ORDER BY first
             """,
-            (feed.author, column(feed.epoch), lowest, last, first),
+            (feed.author, to_signed(feed.epoch), lowest, last, first),
         )
-        runs: list[Run] = []
+        runs: list[Batch] = []
         for (encoded,) in rows:
             max_bytes -= len(encoded)
             if runs and max_bytes < 0:
                 break
-            runs.append(Run.parse(encoded).named(feed))
+            runs.append(Batch.parse(encoded).with_feed(feed))
         return runs
 
-    def token(self, author: AuthorKey, token: str) -> EntryId | None:
+    def find_by_token(self, author: AuthorKey, token: str) -> EntryId | None:
         """What *author*, of this node, first said with *token*."""
         where = "token = :token AND author = :author ORDER BY n"
         found = list(self.select(where, 1, token=token, author=author))
@@ -261,18 +282,25 @@ class Reader:
         """The size of the database with SQLite's side files."""
         return sum(sqlite.stat(self.path, side).st_size for side in sqlite.SIDE_FILES)
 
-    def select(self, where: str, limit: int, /, **values: object) -> Iterator[Line]:
+    def select(
+        self, where: str, limit: int, /, **values: object
+    ) -> Iterator[ChatMessage]:
         """The lines that the SQL *where* picks with *values*, as they were said."""
         query, values["limit"] = f"{_LINE} WHERE {where} LIMIT :limit", max(limit, 0)
         for row in self.database.execute(query, values):
             n, author, epoch, seq, hlc, late, target, gap, peer, signed = row[:10]
             to, tags, room, nick, kind, text, wall_ms, arrived_ms = row[10:]
-            id = EntryId(author, unsigned(epoch), seq)
-            yield Line(
+            id = EntryId(author, to_unsigned(epoch), seq)
+            yield ChatMessage(
                 *(n, id, room, nick, kind, text, wall_ms, arrived_ms),
-                *(bool(late), target and sqlite.reference_in(target), bool(gap), peer),
+                *(
+                    bool(late),
+                    target and sqlite.unpack_reference(target),
+                    bool(gap),
+                    peer,
+                ),
                 fork=signed != epoch,
-                hlc=unsigned(hlc),
+                hlc=to_unsigned(hlc),
                 to=to,
                 tags=tags,
             )
@@ -283,15 +311,17 @@ class Reader:
     # then and its hybrid time. Branches have the same numbers, so the number and that
     # time together tell which of them was meant.
 
-    def _meant(self, target: Reference) -> list[Line]:
+    def _meant(self, target: Reference) -> list[ChatMessage]:
         """Several, if *target* does not say which it is; none: it is not held here."""
         author, epoch, seq = target.id
         where = f"feed IN (SELECT id FROM {_FAMILY}) AND seq = :seq"
-        found = self.select(where, MAX_SEQ, author=author, epoch=column(epoch), seq=seq)
+        found = self.select(
+            where, MAX_SEQ, author=author, epoch=to_signed(epoch), seq=seq
+        )
         lines = [line for line in found if target.hlc in (None, line.hlc)]
         return [line for line in lines if line.id == target.id] or lines
 
-    def _held(self, id: EntryId) -> Line:
+    def _held(self, id: EntryId) -> ChatMessage:
         """Raises UsageError unless exactly one line here has, or had, that *id*."""
         found = self._meant(Reference(id))
         if not found:
@@ -303,16 +333,16 @@ class Reader:
             raise UsageError(f"{id} has become several lines by a fork: take {choices}")
         return found[0]
 
-    def _names(self, line: Line) -> Iterator[bytes]:
+    def _names(self, line: ChatMessage) -> Iterator[bytes]:
         """All that the column ``target`` may call *line*."""
-        yield reference_column(Reference(line.id))
-        yield reference_column(Reference(line.id, line.hlc))
+        yield pack_reference(Reference(line.id))
+        yield pack_reference(Reference(line.id, line.hlc))
         if line.fork:
-            feed = {"author": line.id.author, "epoch": column(line.id.epoch)}
+            feed = {"author": line.id.author, "epoch": to_signed(line.id.epoch)}
             family = self.database.execute(f"SELECT epoch, signed FROM {_FAMILY}", feed)
             for epoch in chain(*family):
-                id = line.id._replace(epoch=unsigned(epoch))
-                yield reference_column(Reference(id, line.hlc))
+                id = line.id._replace(epoch=to_unsigned(epoch))
+                yield pack_reference(Reference(id, line.hlc))
 
     # --- Edits, redactions and reactions.
     #
@@ -322,7 +352,7 @@ class Reader:
     # it can arrive in any order. An edit that counts no more hides its text as the line
     # does: it stands in the room, too.
 
-    def current(self, said: Iterable[Line]) -> list[Line]:
+    def apply_amendments(self, said: Iterable[ChatMessage]) -> list[ChatMessage]:
         """*said* with ``edited``, ``redacted``, ``reactions`` and ``target`` of now."""
         lines = list(said)
         subjects = {line.id: line for line in lines}
@@ -343,9 +373,9 @@ class Reader:
         undone = {id for id, its in later if any(one.kind == "redact" for one in its)}
         return [_amended(line, about, undone) for line in lines] if about else lines
 
-    def _about(self, lines: Iterable[Line]) -> dict[EntryId, list[Line]]:
+    def _about(self, lines: Iterable[ChatMessage]) -> dict[EntryId, list[ChatMessage]]:
         """What counts about those of *lines* that anything is about: of most, none."""
-        about: dict[EntryId, list[Line]] = {}
+        about: dict[EntryId, list[ChatMessage]] = {}
         targets = {name: line for line in lines for name in self._names(line)}
         for some in batched(targets, MAX_AT_ONCE):
             places = ", ".join("?" * len(some))
@@ -382,8 +412,8 @@ _COUNTED = {
 
 
 def _amended(
-    line: Line, about: Mapping[EntryId, list[Line]], undone: set[EntryId]
-) -> Line:
+    line: ChatMessage, about: Mapping[EntryId, list[ChatMessage]], undone: set[EntryId]
+) -> ChatMessage:
     edited = None
     if line.kind == "edit" and line.target:
         user = line.id.author, line.nick, line.room
@@ -395,9 +425,9 @@ def _amended(
         return replace(line, edited=edited)
     reactions: dict[str, dict[str, None]] = {}
     for one in in_order(about.get(line.id, ())):
-        if one.kind in ("redact", "hide") and line.kind in REDACTABLE:
+        if one.kind in ("redact", "hide") and line.kind in REDACTABLE_KINDS:
             return replace(line, text="", redacted=True)
-        if one.kind == "edit" and line.kind in EDITABLE:
+        if one.kind == "edit" and line.kind in EDITABLE_KINDS:
             edited = one.text
         elif one.kind == "react" and one.id not in undone:
             reactions.setdefault(one.text, {})[one.nick] = None
@@ -405,7 +435,7 @@ def _amended(
     return replace(line, edited=edited, reactions=tuple(told[:MAX_EMOJI]))
 
 
-def in_order(lines: Iterable[Line]) -> list[Line]:
+def in_order(lines: Iterable[ChatMessage]) -> list[ChatMessage]:
     """*lines* in the one order, oldest first."""
     return sorted(lines, key=lambda line: (line.hlc, line.id))
 

@@ -3,12 +3,12 @@ What happens with a damaged file: check, move aside, read what reads, fetch the 
 
 At the start the file is checked (``check_file``). When its pages don't fit together, or
 a query has met damage since the last start, it is moved aside, never deleted,
-and a new one is begun (``set_aside``). The runs that can still be read of the
+and a new one is begun (``move_aside``). The runs that can still be read of the
 old one are taken over behind the node's work (``salvage``); other nodes bring the rest.
 
 SQLite does not notice a changed byte inside a run, but neighbours would, and end each
 link over which it comes. So after a start all runs are compared with their signatures
-(``check_runs``), and one that differs is fetched again; its lines stay as they are.
+(``verify_batches``), and one that differs is fetched again; its lines stay as they are.
 """
 
 import errno
@@ -23,15 +23,21 @@ from pathlib import Path
 
 from gossipchat.chat.events import RoomRecord
 from gossipchat.chat.messages import ROOM_CHANGE, ROOM_KEY, ROOM_WELCOME
-from gossipchat.chat.room_members import read_change
+from gossipchat.chat.room_members import decode_change
 from gossipchat.errors import DecodeError
+from gossipchat.log.batch import Batch, verify_batch
 from gossipchat.log.entry import GENESIS
 from gossipchat.log.feed import Segment
-from gossipchat.log.run import Run, check
-from gossipchat.replication.events import RunDamaged
+from gossipchat.replication.events import CorruptionFound
 from gossipchat.store import database as sqlite
 from gossipchat.store import tables
-from gossipchat.store.database import damaged, mark, set_mark, unsigned, value
+from gossipchat.store.database import (
+    corruption_error,
+    fetch_value,
+    get_mark,
+    set_mark,
+    to_unsigned,
+)
 from gossipchat.store.reader import Reader
 from gossipchat.types import FeedId
 
@@ -46,13 +52,15 @@ UNREAD = f"{BROKEN}; the disk fails to read all of it (see the system's log, dme
 
 def check_file(database: sqlite3.Connection, path: Path) -> None:
     """
-    Raises StoreDamaged or sqlite3.Error unless the pages of *path* fit together and no
+    Raises StoreCorruptError or sqlite3.Error unless the pages of *path* fit together and no
     damage was noted. Takes seconds of a long past.
     """
-    if mark(database, "damaged"):  # ``quick_check`` compares no index with its table
-        raise damaged(path, "a query has failed on it")
-    if (found := value(database, "PRAGMA quick_check(1)")) != "ok":
-        raise damaged(path, str(found).splitlines()[-1])
+    if get_mark(
+        database, "damaged"
+    ):  # ``quick_check`` compares no index with its table
+        raise corruption_error(path, "a query has failed on it")
+    if (found := fetch_value(database, "PRAGMA quick_check(1)")) != "ok":
+        raise corruption_error(path, str(found).splitlines()[-1])
 
 
 def is_readable(path: Path, files: ExitStack) -> bool:
@@ -72,11 +80,11 @@ def is_readable(path: Path, files: ExitStack) -> bool:
     return True
 
 
-def check_runs(reader: Reader, last_n: int) -> Iterator[list[RunDamaged]]:
+def verify_batches(reader: Reader, last_n: int) -> Iterator[list[CorruptionFound]]:
     """
     Check the runs up to arrival number *last_n* in steps; the damaged ones of each.
 
-    Raises StoreDamaged when a run is whole, but not what the tables say of it.
+    Raises StoreCorruptError when a run is whole, but not what the tables say of it.
     """
     n = 0
     while rows := reader.database.execute(
@@ -87,20 +95,26 @@ def check_runs(reader: Reader, last_n: int) -> Iterator[list[RunDamaged]]:
         found = []
         for n, feed, author, epoch, signed, first, last, tip, encoded in rows:
             try:
-                run, place = Run.parse(encoded), (author, unsigned(signed), first, last)
-                if check(run) != tip or (*run.signed, run.first, run.last) != place:
-                    raise damaged(reader.path, "a run is not in its place")
+                run, place = (
+                    Batch.parse(encoded),
+                    (author, to_unsigned(signed), first, last),
+                )
+                if (
+                    verify_batch(run) != tip
+                    or (*run.signed, run.first, run.last) != place
+                ):
+                    raise corruption_error(reader.path, "a run is not in its place")
             except DecodeError:
                 before = "SELECT tip FROM runs WHERE feed = ? AND last = ?"
-                prev = value(reader.database, before, feed, first - 1) or GENESIS
-                id = FeedId(author, unsigned(epoch))
-                found.append(RunDamaged(id, Segment(first, last, prev, tip)))
+                prev = fetch_value(reader.database, before, feed, first - 1) or GENESIS
+                id = FeedId(author, to_unsigned(epoch))
+                found.append(CorruptionFound(id, Segment(first, last, prev, tip)))
             if n + last - first + 1 >= rows[0][0] + CHECKED_ENTRIES:
                 break
         yield found
 
 
-def set_aside(path: Path, wall_ms: int, is_old: bool = False) -> Path:
+def move_aside(path: Path, wall_ms: int, is_old: bool = False) -> Path:
     """
     Rename *path* and what belongs to it, and begin a new store in its place.
 
@@ -121,7 +135,7 @@ def set_aside(path: Path, wall_ms: int, is_old: bool = False) -> Path:
             with suppress(Exception):  # any column may hold anything
                 found.extend(facts)
         with suppress(Exception):
-            last_n = max(last_n, value(old, "SELECT max(n) FROM entries") or 0)
+            last_n = max(last_n, fetch_value(old, "SELECT max(n) FROM entries") or 0)
     new = Path(f"{path}.new")  # first: if that fails, the next start must try again
     new.unlink(missing_ok=True)
     sqlite.create(new)
@@ -130,7 +144,7 @@ def set_aside(path: Path, wall_ms: int, is_old: bool = False) -> Path:
         fresh.execute("BEGIN IMMEDIATE")
         for fact in found:
             with suppress(sqlite3.IntegrityError):
-                tables.remember(fresh, fact)
+                tables.write_fact(fresh, fact)
         set_mark(fresh, "n", last_n)
         set_mark(fresh, "salvage", aside.name)
     for source, target in (path, aside), (new, path):
@@ -149,19 +163,19 @@ def _sound_records(old: sqlite3.Connection) -> Iterator[RoomRecord]:
         id, kind, body = record
         if list(map(type, (*id, body))) != [bytes, int, int, bytes] or id.seq < 1:
             continue
-        is_change = kind == ROOM_CHANGE and read_change(body) is not None
+        is_change = kind == ROOM_CHANGE and decode_change(body) is not None
         if is_change or kind in (ROOM_KEY, ROOM_WELCOME):
             yield record
 
 
-def salvage(path: Path) -> Iterator[list[Run]]:
+def salvage(path: Path) -> Iterator[list[Batch]]:
     """
     The runs of the damaged file *path*, a few at a time and unchecked.
 
     Only runs are read: each proves itself by its signature, so nothing else of such a
     file need be believed.
     """
-    runs: list[Run] = []
+    runs: list[Batch] = []
     # It may be gone, or no database; SQLite's complaint may quote damaged bytes
     with suppress(sqlite3.Error, UnicodeError), closing(sqlite.connect(path)) as old:
         old.text_factory = bytes  # a damaged row may say that it is text
@@ -169,7 +183,7 @@ def salvage(path: Path) -> Iterator[list[Run]]:
         old.execute("PRAGMA writable_schema = ON")
         for encoded in _readable_rows(old):
             with suppress(DecodeError, TypeError, ValueError):
-                runs.append(Run.parse(encoded))
+                runs.append(Batch.parse(encoded))
             if sum(len(run.encoded) for run in runs) >= SALVAGED_BYTES:
                 yield runs
                 runs = []

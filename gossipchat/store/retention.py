@@ -15,18 +15,18 @@ from itertools import pairwise
 from math import inf
 
 from gossipchat.chat.messages import ROOM_CHANGE
-from gossipchat.chat.private_rooms import MAX_RECORD_BYTES, RECORD_BYTES
+from gossipchat.chat.private_rooms import MAX_RECORD_BYTES, RECORD_OVERHEAD_BYTES
 from gossipchat.log.clock import milliseconds
 from gossipchat.replication.events import FloorRaised
 from gossipchat.store.config import StoreConfig
-from gossipchat.store.database import unsigned
+from gossipchat.store.database import to_unsigned
 from gossipchat.types import AuthorKey, BoundedDict, FeedId
 
 STEP = 256
 """Runs removed in one transaction."""
 
 DAY_MS = 24 * 3_600_000
-MAX_DAYS = 16_384
+MAX_TRACKED_DAYS = 16_384
 """Of all authors together; those of which something came last are counted."""
 
 RULES = """
@@ -73,7 +73,9 @@ class Retention:
 
     def __init__(self, database: sqlite3.Connection) -> None:
         self._execute = database.execute
-        self.said = BoundedDict[tuple[AuthorKey | None, int], int](MAX_DAYS)
+        self.daily_bytes = BoundedDict[tuple[AuthorKey | None, int], int](
+            MAX_TRACKED_DAYS
+        )
         """Bytes since the start, by author and day. None: we, who have no quota."""
         self.uncommitted: list[tuple[tuple[AuthorKey | None, int], int]] = []
         self._floors: dict[int, FloorRaised] = {}
@@ -81,19 +83,19 @@ class Retention:
         """Runs that may still go in this step, and entries that have gone in it."""
 
     def add(self, author: AuthorKey | None, size: int, said_ms: int) -> None:
-        """*author* has said *size* bytes at *said_ms*; below 0: they were removed."""
+        """*author* has said *size* bytes at *sent_ms*; below 0: they were removed."""
         self.uncommitted.append(((author, said_ms // DAY_MS), size))
 
     def commit(self) -> None:
         """What was added is on disk."""
         for day, size in self.uncommitted:
-            self.said.put(day, self.said.get(day, 0) + size)
+            self.daily_bytes.put(day, self.daily_bytes.get(day, 0) + size)
         self.uncommitted.clear()
 
     def trim(self, config: StoreConfig, wall_ms: int) -> tuple[FloorRaised, ...]:
         """Remove ``STEP`` runs at most; the floors that have risen. None: done."""
         self._left, self.removed, self._floors = STEP, 0, {}
-        for (author, day), size in self.said.items():
+        for (author, day), size in self.daily_bytes.items():
             if author is not None and 0 < (quota := config.author_bytes_a_day) < size:
                 self.add(author, -self._remove(author, size - quota), day * DAY_MS)
         if config.max_age:
@@ -102,7 +104,9 @@ class Retention:
             self._by_size(config.max_bytes)
         if self._floors:
             self._execute(_OLDEST_RULES)
-            self._execute(_OLDEST_KEYS, (ROOM_CHANGE, RECORD_BYTES, MAX_RECORD_BYTES))
+            self._execute(
+                _OLDEST_KEYS, (ROOM_CHANGE, RECORD_OVERHEAD_BYTES, MAX_RECORD_BYTES)
+            )
         return tuple(self._floors.values())
 
     def _by_size(self, max_bytes: int) -> None:
@@ -138,7 +142,7 @@ class Retention:
         removed = 0
         while runs and removed < excess and self._left > 0:
             hlc, n = heappop(runs)
-            if milliseconds(unsigned(hlc)) >= before_ms:
+            if milliseconds(to_unsigned(hlc)) >= before_ms:
                 break
             delete = "DELETE FROM runs WHERE n = ? RETURNING feed, last, tip, encoded"
             feed, last, tip, encoded = self._execute(delete, (n,)).fetchone()
@@ -162,7 +166,7 @@ class Retention:
             " RETURNING author, epoch, floor, floor_tip",
             {"last": last, "tip": tip, "feed": feed},
         ).fetchone()
-        self._floors[feed] = FloorRaised(FeedId(author, unsigned(epoch)), last, tip)
+        self._floors[feed] = FloorRaised(FeedId(author, to_unsigned(epoch)), last, tip)
 
 
 def fair_share(sizes: Iterable[int], excess: int) -> int:

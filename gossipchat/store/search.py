@@ -15,14 +15,14 @@ import sqlite3
 from collections.abc import Iterator
 from itertools import islice
 
-from gossipchat.chat.events import Line
+from gossipchat.chat.events import ChatMessage
 from gossipchat.errors import UsageError
-from gossipchat.store.database import WORDS, mark, set_mark, value
+from gossipchat.store.database import SEARCH_INDEX, fetch_value, get_mark, set_mark
 from gossipchat.store.reader import NEWEST_FIRST, Reader, in_order, in_place
 from gossipchat.types import AuthorKey, EntryId, RoomName
 
 MAX_WORDS = 32
-STEP = 1000
+INDEX_STEP = 1000
 """Entries indexed at once: it takes about 20 ms."""
 
 PAGE = 256
@@ -36,7 +36,7 @@ def search(
     room: RoomName | None,
     limit: int,
     peer: AuthorKey | None = None,
-) -> list[Line]:
+) -> list[ChatMessage]:
     """
     The newest *limit* lines in the one order that hold all of *words* now, oldest
     first. *room* None: of all rooms. *peer*: private ones to and from that node.
@@ -50,14 +50,14 @@ def search(
     ) AND {in_place(room, peer)} {NEWEST_FIRST}"""
     values = {"query": query, "rest": rest, "room": room, "peer": peer}
     hits = reader.select(where, MAX_LOOKED_AT, **values)
-    found: dict[EntryId, Line] = {}
+    found: dict[EntryId, ChatMessage] = {}
     while len(found) < limit and (page := list(islice(hits, PAGE))):
-        for said, now in zip(page, reader.current(page), strict=True):
+        for said, now in zip(page, reader.apply_amendments(page), strict=True):
             if now.kind != "edit":
                 if now.edited is None and not now.redacted:
                     found[now.id] = now
             elif now.target:  # an edit stands for its line
-                line = reader.line(now.target.id)
+                line = reader.message(now.target.id)
                 if line is not None and line.edited == said.text:
                     found[line.id] = line
     return in_order(list(found.values())[:limit])
@@ -98,8 +98,10 @@ def words_apart(text: str) -> str:
 
 def _unindexed(database: sqlite3.Connection, query: str) -> Iterator[int]:
     """The numbers of those that hold the words and are not in the index yet."""
-    database.execute(f"CREATE VIRTUAL TABLE IF NOT EXISTS temp.rest USING {WORDS}")
-    after = mark(database, "words")
+    database.execute(
+        f"CREATE VIRTUAL TABLE IF NOT EXISTS temp.rest USING {SEARCH_INDEX}"
+    )
+    after = get_mark(database, "words")
     while after is not None:
         database.execute("INSERT INTO rest (rest) VALUES ('delete-all')")
         after = _fill(database, "rest", after)
@@ -107,7 +109,7 @@ def _unindexed(database: sqlite3.Connection, query: str) -> Iterator[int]:
             yield n
 
 
-def index_words(database: sqlite3.Connection, after: int) -> int | None:
+def update_index(database: sqlite3.Connection, after: int) -> int | None:
     """
     Index the next ``STEP`` entries behind the arrival number *after*, in a transaction
     of its own; the last one's number. None: there are none.
@@ -121,7 +123,7 @@ def index_words(database: sqlite3.Connection, after: int) -> int | None:
 
 def _fill(database: sqlite3.Connection, index: str, after: int) -> int | None:
     step = "SELECT max(n) FROM (SELECT n FROM entries WHERE n > ? ORDER BY n LIMIT ?)"
-    last: int | None = value(database, step, after, STEP)
+    last: int | None = fetch_value(database, step, after, INDEX_STEP)
     texts = "SELECT * FROM searched WHERE n > ? AND n <= ?"
     database.execute(f"INSERT INTO {index} (rowid, text) {texts}", (after, last))
     return last

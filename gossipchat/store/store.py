@@ -29,22 +29,28 @@ from msgspec.structs import replace
 from gossipchat import errors
 from gossipchat.chat import events
 from gossipchat.effects import Rename
-from gossipchat.errors import StoreDamaged, StoreError, UsageError
+from gossipchat.errors import StoreCorruptError, StoreError, UsageError
 from gossipchat.replication.events import FloorRaised
-from gossipchat.store import database, opening, repair
+from gossipchat.store import database, repair, startup
 from gossipchat.store.config import StoreConfig
-from gossipchat.store.database import error_code, explained, set_mark, stat, value
-from gossipchat.store.opening import StoredState
+from gossipchat.store.database import (
+    error_code,
+    fetch_value,
+    set_mark,
+    stat,
+    to_store_error,
+)
 from gossipchat.store.reader import Reader
 from gossipchat.store.retention import DAY_MS
-from gossipchat.store.search import STEP, index_words
-from gossipchat.store.tables import ROW_BYTES, Fact, LogTables, remember, trim_members
+from gossipchat.store.search import INDEX_STEP, update_index
+from gossipchat.store.startup import StoredState
+from gossipchat.store.tables import ROW_BYTES, Fact, LogTables, trim_members, write_fact
 from gossipchat.types import AuthorKey
 
 Found = TypeVar("Found")
 Done = Callable[[Found | StoreError], None]
 
-MAX_WAITING = 16_384
+MAX_QUEUED_JOBS = 16_384
 """Jobs behind which small facts are not put any more. Others bound themselves."""
 
 TRIM_EVERY = 1000
@@ -103,15 +109,15 @@ class Store:
     """
 
     def __init__(
-        self, path: Path, broke: Callable[[BaseException], None] = ignore
+        self, path: Path, on_crash: Callable[[BaseException], None] = ignore
     ) -> None:
         """*broke*: is called by a thread that ends because something raised there."""
         self.path = path
-        self.said_today = 0
+        self.local_bytes_today = 0
         """Bytes that were said here today (UTC), as of the last ``trim``."""
         self.failure = ""
         """Why the last attempt to write failed, for people; empty: it worked."""
-        self._broke = broke
+        self._broke = on_crash
         self._questions: SimpleQueue[Job | None] = SimpleQueue()
         self._jobs: SimpleQueue[Job | None] = SimpleQueue()
         self._folds: SimpleQueue[bool] = SimpleQueue()
@@ -138,12 +144,12 @@ class Store:
         return self._is_open and not self.failure
 
     @property
-    def grown_bytes(self) -> int:
+    def bytes_since_trim(self) -> int:
         """About what was written since the last ``trim``."""
         return self._tables.written_bytes - self._written_before
 
     def open(
-        self, wall_ms: int | None = None, own: AuthorKey | None = None
+        self, wall_ms: int | None = None, local_author: AuthorKey | None = None
     ) -> StoredState:
         """
         Make or check the file and start the threads; blocks. A store opens once.
@@ -159,17 +165,17 @@ class Store:
             unread = not repair.is_readable(self.path, files)
         try:
             try:
-                found = self._open_file(wall_ms, own)
-            except StoreDamaged as problem:
-                old = isinstance(problem, errors.StoreOutdated)
-                aside = repair.set_aside(self.path, wall_ms, old)
+                found = self._open_file(wall_ms, local_author)
+            except StoreCorruptError as problem:
+                old = isinstance(problem, errors.StoreOutdatedError)
+                aside = repair.move_aside(self.path, wall_ms, old)
                 told = repair.OLD if old else repair.UNREAD if unread else repair.BROKEN
-                found = self._open_file(wall_ms, own)
-                found = replace(found, trouble=told.format(aside))
+                found = self._open_file(wall_ms, local_author)
+                found = replace(found, recovery_notice=told.format(aside))
             self.reader = Reader(database.connect(self.path, "ro"), self.path)
             self._folding = database.connect(self.path)
         except (sqlite3.Error, OSError) as problem:
-            raise explained(problem, self.path) from problem
+            raise to_store_error(problem, self.path) from problem
         # damaged texts are read as far as that goes
         self.reader.database.text_factory = lambda text: text.decode(errors="replace")
         self._is_open = True
@@ -186,21 +192,21 @@ class Store:
             database.prepare(writing, self.path)
             repair.check_file(writing, self.path)
             trim_members(writing)
-            next_n = opening.first_free(writing)
-            found = opening.read_state(writing, wall_ms, next_n - 1, own)
+            next_n = startup.first_free(writing)
+            found = startup.read_state(writing, wall_ms, next_n - 1, own)
             self._tables = LogTables(writing, next_n, own)
             self._opened = self._inodes()
-            self._indexed = database.mark(writing, "words")
-            name = database.mark(writing, "salvage")
+            self._indexed = database.get_mark(writing, "words")
+            name = database.get_mark(writing, "salvage")
             if name and self.path.with_name(name).exists():
                 return replace(found, salvage_from=self.path.with_name(name))
             return found
         except Exception as problem:
             writing.close()
             if isinstance(problem, (sqlite3.Error, StoreError, OSError)):
-                raise explained(problem, self.path) from problem
+                raise to_store_error(problem, self.path) from problem
             # all of it was once written by us: what makes no sense has changed since
-            raise database.damaged(self.path, repr(problem)) from problem
+            raise database.corruption_error(self.path, repr(problem)) from problem
 
     def _watched(self, work: Callable[[], None]) -> None:
         try:
@@ -221,7 +227,7 @@ class Store:
         for thread in self._threads:
             thread.join()
         with suppress(sqlite3.Error):  # the WAL holds all that was acknowledged
-            opening.note_numbers(self._writing, self._tables.next_n - 1)
+            startup.note_numbers(self._writing, self._tables.next_n - 1)
             self._checkpoint()
         for connection in (self.reader.database, self._folding, self._writing):
             connection.close()
@@ -229,7 +235,7 @@ class Store:
 
     # --- writing: ``done`` is called on the writing thread ------------------------
 
-    def persist(self, batch: events.Persist, done: Done[events.Persisted]) -> None:
+    def persist(self, request: events.Persist, done: Done[events.Persisted]) -> None:
         """
         Write *batch*, whole or not at all.
 
@@ -237,15 +243,15 @@ class Store:
         (and fsynced, if it was said here), or why nothing of it is on disk. When an own
         batch fails, those that chain to it fail too.
         """
-        self._put(lambda: self._tables.put(batch), done, batch.own)
+        self._put(lambda: self._tables.put(request), done, request.is_local)
 
-    def reveal(self, asked: events.Reveal, done: Done[events.Revealed]) -> None:
+    def reveal(self, request: events.Reveal, done: Done[events.Revealed]) -> None:
         """Show what was dated ahead and is due by now."""
-        self._put(lambda: self._tables.reveal(asked), done)
+        self._put(lambda: self._tables.reveal(request), done)
 
-    def reread(self, asked: events.Reread, done: Done[events.RereadDone]) -> None:
+    def reread(self, request: events.Reread, done: Done[events.RereadDone]) -> None:
         """Read some lines of private rooms again."""
-        self._put(lambda: self._tables.reread(asked), done)
+        self._put(lambda: self._tables.reread(request), done)
 
     def rename(self, change: Rename) -> None:
         """Keep runs under another feed's id, before anything that follows."""
@@ -264,13 +270,13 @@ class Store:
 
         def write() -> None:
             for fact in facts:
-                remember(self._writing, fact)
+                write_fact(self._writing, fact)
             self._facts_since_trim += len(facts)
             if self._facts_since_trim >= TRIM_EVERY:
                 self._facts_since_trim = 0
                 trim_members(self._writing)
 
-        if self._jobs.qsize() < MAX_WAITING:
+        if self._jobs.qsize() < MAX_QUEUED_JOBS:
             self._put(write, done)
         else:
             done(StoreError(f"{self.path}: the disk hangs"))
@@ -284,7 +290,9 @@ class Store:
             retention = self._tables.retention
             if floors := retention.trim(config, wall_ms):  # perhaps the newest, too
                 set_mark(self._writing, "n", self._tables.next_n - 1)
-            self.said_today = retention.said.get((None, wall_ms // DAY_MS), 0)
+            self.local_bytes_today = retention.daily_bytes.get(
+                (None, wall_ms // DAY_MS), 0
+            )
             self._tables.written_bytes += ROW_BYTES * retention.removed
             return floors
 
@@ -313,7 +321,7 @@ class Store:
     def _write_jobs(self) -> None:
         """Write all that comes, until None does."""
         waiting: list[Job | None] = []
-        enough = _around(STEP)
+        enough = _around(INDEX_STEP)
         while None not in waiting:
             waiting = self._waiting()
             if jobs := [job for job in waiting if job is not None]:
@@ -323,7 +331,7 @@ class Store:
                 self._write([Job(probe, ignore, own=True)])
             try:
                 if not self.failure and self._unindexed >= (enough if waiting else 1):
-                    enough = _around(STEP)
+                    enough = _around(INDEX_STEP)
                     self._index_words()
                 self._keep_wal_short()
             except sqlite3.Error as problem:
@@ -338,7 +346,7 @@ class Store:
         if self.failure:
             patience = PROBE_SECONDS
         elif self._unindexed:
-            patience = BREATH_SECONDS if self._unindexed >= STEP else REST_SECONDS
+            patience = BREATH_SECONDS if self._unindexed >= INDEX_STEP else REST_SECONDS
         waiting: list[Job | None] = []
         with suppress(Empty):
             waiting.append(self._jobs.get(timeout=patience))
@@ -365,7 +373,7 @@ class Store:
                 for job in jobs:
                     self._write([job])
                 return
-            outcomes = [explained(problem, self.path)]
+            outcomes = [to_store_error(problem, self.path)]
         for job, outcome in zip(jobs, outcomes, strict=True):
             job.done(outcome)
 
@@ -404,7 +412,7 @@ class Store:
             self._is_full_sync = full
 
     def _failed(self, problem: sqlite3.Error) -> None:
-        self.failure = str(explained(problem, self.path))
+        self.failure = str(to_store_error(problem, self.path))
         if error_code(problem) == sqlite3.SQLITE_IOERR:
             self._has_disk_failed = True
         elif error_code(problem) == sqlite3.SQLITE_CORRUPT:
@@ -423,7 +431,7 @@ class Store:
     def _index_words(self) -> None:
         self._sync_fully(False)
         try:
-            last = index_words(self._writing, self._indexed or 0)
+            last = update_index(self._writing, self._indexed or 0)
             self._indexed = last or self._tables.next_n - 1
             self._until_fold -= INDEX_BYTES
         except sqlite3.Error as problem:
@@ -444,7 +452,7 @@ class Store:
         """Fold the WAL in beside the writing, over a connection of its own."""
         while self._folds.get():
             try:
-                value(self._folding, "PRAGMA wal_checkpoint(PASSIVE)")
+                fetch_value(self._folding, "PRAGMA wal_checkpoint(PASSIVE)")
             except sqlite3.Error as problem:
                 if error_code(problem) == sqlite3.SQLITE_IOERR:
                     self._has_disk_failed = True
@@ -455,20 +463,20 @@ class Store:
 
         Raises sqlite3.Error when the disk is full or failing.
         """
-        return not value(self._writing, "PRAGMA wal_checkpoint(TRUNCATE)")
+        return not fetch_value(self._writing, "PRAGMA wal_checkpoint(TRUNCATE)")
 
     # --- reading ------------------------------------------------------------------
 
-    def ask(
+    def read(
         self,
-        question: Callable[[Reader], Found],
+        query: Callable[[Reader], Found],
         done: Callable[[Found | errors.GossipChatError], None],
     ) -> None:
         """
         Call *question* on the reading thread, then *done* there with what it found,
         or with a StoreError, or with the UsageError that it raised.
         """
-        self._put(lambda: question(self.reader), done, reads=True)
+        self._put(lambda: query(self.reader), done, reads=True)
 
     def _answer_questions(self) -> None:
         while (job := self._questions.get()) is not None:
@@ -489,7 +497,7 @@ class Store:
         of it is read once to see whose fault it is.
         """
         is_corrupt = error_code(problem) == sqlite3.SQLITE_CORRUPT
-        if is_corrupt or isinstance(problem, StoreDamaged):
+        if is_corrupt or isinstance(problem, StoreCorruptError):
             if self._is_readable is None:
                 self._is_readable = repair.is_readable(self.path, self._files)
             if not self._is_readable:
@@ -498,7 +506,7 @@ class Store:
             self._put(self._note_damage)
         if self._inodes() != self._opened:
             return StoreError(database.DELETED.format(self.path))
-        return explained(problem, self.path)
+        return to_store_error(problem, self.path)
 
 
 def _has_room(path: Path) -> bool:

@@ -9,7 +9,7 @@ Serf does not know). Its payload is ``"gc"``, a version byte, and a msgpack arra
 ones.
 
 A new datagram needs its class, with its type as tag, its place in ``Datagram``, and a
-row in ``MEANT_FOR`` of ``peer.py``, which says who handles it.
+row in ``ROUTES`` of ``peer.py``, which says who handles it.
 
 Datagrams are sent to members that are known to be gossipchat's. They prove the
 cluster's key (where there is one), not who sent them: *sender* is its claim. So they
@@ -23,48 +23,50 @@ from msgspec import Struct
 from gossipchat.errors import DecodeError
 from gossipchat.types import AuthorKey, FeedId
 from gossipchat.wire import frames
-from gossipchat.wire.frames import Array, Hash, Key, Seq, UnknownFrame
+from gossipchat.wire.frames import ArrayMessage, Hash, Key, Seq, UnknownFrame
 
 
-class DigestTold(Array, frozen=True, tag=0):
+class DigestDatagram(ArrayMessage, frozen=True, tag=0):
     """A hash over all that I have, to a member without a link."""
 
     digest: Hash
-    answer: bool = False
+    is_response: bool = False
     """Tells mine in return for yours, so it is not answered again."""
 
 
-class DialBack(Array, frozen=True, tag=1):
+class DialBack(ArrayMessage, frozen=True, tag=1):
     """I can't open a link to *target*: let it open one to me, *asker*."""
 
-    asker: Key
+    requester: Key
     target: Key
 
 
-class _OfFeed(Array, frozen=True):
+class _OfFeed(ArrayMessage, frozen=True):
     feed: FeedId
 
-    def is_sound(self) -> bool:
+    def is_valid(self) -> bool:
         return len(self.feed.author) == 32 and self.feed.epoch >= 0
 
 
-class HasUpTo(_OfFeed, frozen=True, tag=2):
+class ReceiptDatagram(_OfFeed, frozen=True, tag=2):
     """I have *feed* on disk from its first entry (or my floor) to *end*; 0: nothing."""
 
     end: Seq
 
 
-class HasAsked(_OfFeed, frozen=True, tag=3):
-    """Do you have *feed* up to *seq*? ``HasUpTo`` answers."""
+class ReceiptQueryDatagram(_OfFeed, frozen=True, tag=3):
+    """Do you have *feed* up to *seq*? ``ReceiptDatagram`` answers."""
 
     seq: Seq
 
 
-Datagram = DigestTold | DialBack | HasUpTo | HasAsked | UnknownFrame
+Datagram = (
+    DigestDatagram | DialBack | ReceiptDatagram | ReceiptQueryDatagram | UnknownFrame
+)
 _TYPES = {kind.__struct_config__.tag: kind for kind in get_args(Datagram)}
 
 
-class OwnDatagram(Struct, frozen=True):
+class DatagramMessage(Struct, frozen=True):
     """One of these in a packet, beside memberlist's messages; and the event of it."""
 
     sender: AuthorKey
@@ -79,27 +81,29 @@ class SendDatagram(Struct, frozen=True):
     datagram: Datagram
 
 
-MARK, VERSION = b"gc", b"\2"
-MAX_OWN_BYTES = 1024
+MAGIC, VERSION = b"gc", b"\2"
+MAX_PAYLOAD_BYTES = 1024
 """Of a payload; with label and encryption it stays below one packet."""
 
 
-def encode_datagram(own: OwnDatagram) -> bytes:
+def encode_datagram(own: DatagramMessage) -> bytes:
     """The payload. Raises UsageError when it is outside the bounds readers check."""
-    return MARK + VERSION + frames.pack_array(own.datagram, own.sender)
+    return MAGIC + VERSION + frames.pack_array(own.datagram, own.sender)
 
 
-def decode_datagram(payload: bytes) -> OwnDatagram | None:
+def decode_datagram(payload: bytes) -> DatagramMessage | None:
     """The reverse; None: it is not marked as one of ours. Raises DecodeError."""
-    if not payload.startswith(MARK + VERSION):
-        of_another_version = OwnDatagram(AuthorKey(bytes(32)), UnknownFrame(-1))
-        return of_another_version if payload.startswith(MARK) else None
-    if len(payload) > MAX_OWN_BYTES:
-        raise DecodeError("datagram", len(payload), f"at most {MAX_OWN_BYTES} bytes")
-    match frames.unpack_array(payload[len(MARK) + 1 :]):
+    if not payload.startswith(MAGIC + VERSION):
+        of_another_version = DatagramMessage(AuthorKey(bytes(32)), UnknownFrame(-1))
+        return of_another_version if payload.startswith(MAGIC) else None
+    if len(payload) > MAX_PAYLOAD_BYTES:
+        raise DecodeError(
+            "datagram", len(payload), f"at most {MAX_PAYLOAD_BYTES} bytes"
+        )
+    match frames.unpack_array(payload[len(MAGIC) + 1 :]):
         case (tag, bytes(sender), *fields) if len(sender) == 32:
             if tag not in _TYPES:
-                return OwnDatagram(AuthorKey(sender), UnknownFrame(tag))
+                return DatagramMessage(AuthorKey(sender), UnknownFrame(tag))
             datagram = frames.read_array([tag, *fields], _TYPES[tag])
-            return OwnDatagram(AuthorKey(sender), datagram)
+            return DatagramMessage(AuthorKey(sender), datagram)
     raise DecodeError("datagram", payload, "an array with type and sender")

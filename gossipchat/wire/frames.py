@@ -8,7 +8,7 @@ and its place in ``Frame``. Replication handles it, or membership, if it is in
 
 This is our own protocol, so bytes are msgpack's bin and strings its str. A type that
 we do not know is skipped, and fields behind the known ones are ignored, so that newer
-nodes can talk to older ones (docs/wire.md). Everything is checked here,
+nodes can talk to older ones (docs/reference/wire-format.md). Everything is checked here,
 on the way in as on the way out, so that nobody else has to.
 """
 
@@ -21,7 +21,7 @@ from msgspec import Meta, Struct
 
 from gossipchat.errors import DecodeError, UsageError
 from gossipchat.types import AuthorKey, FeedId, NodeName
-from gossipchat.wire.fields import MAX_NAME_BYTES
+from gossipchat.wire.go_codec import MAX_NAME_BYTES
 
 MAX_FRAME_BYTES = 1 << 20
 """A frame above this ends its link: a run has at most 256 KiB, a frame 512 KiB."""
@@ -29,12 +29,12 @@ MAX_FRAME_BYTES = 1 << 20
 MAX_FIRST_FRAME_BYTES = 4096
 """All that is read of a peer that has not proved to be of this cluster."""
 
-MAX_RUNS_IN_FRAME = 64
-MAX_RUNS_BYTES = 8192
+MAX_BATCHES_PER_FRAME = 64
+MAX_MULTI_BATCH_BYTES = 8192
 """Of the runs in a frame that has more than one. A frame is checked in one go, each
 seal and each entry, and that must take no more than a few milliseconds."""
 
-MAX_HOLDINGS_IN_FRAME = 512
+MAX_FEEDS_PER_FRAME = 512
 """And as many authors."""
 
 MAX_BUCKETS = 256
@@ -42,7 +42,7 @@ BUCKET_HASH_BYTES = 16
 
 NONCE_BYTES = 8
 
-MAX_NAMED = 64
+MAX_HEAL_MEMBERS = 64
 """Members that one Heal names."""
 MAX_CLAIMS = 128
 
@@ -61,18 +61,18 @@ _Epoch = Annotated[int, Meta(ge=0)]
 _Name = Annotated[NodeName, Meta(max_length=MAX_NAME_BYTES)]
 _Eight = Annotated[bytes, Meta(min_length=8, max_length=8)]
 _Message = Annotated[bytes, Meta(min_length=1, max_length=2048)]
-_MANY = Meta(max_length=MAX_HOLDINGS_IN_FRAME)
+_MANY = Meta(max_length=MAX_FEEDS_PER_FRAME)
 
 
-class Array(Struct, frozen=True, array_like=True):
+class ArrayMessage(Struct, frozen=True, array_like=True):
     """A message of ours. Fields with a default may be missing on the wire."""
 
-    def is_sound(self) -> bool:
+    def is_valid(self) -> bool:
         """Whether it keeps the bounds that the types of its fields can't express."""
         return True
 
 
-class Proof(Array, frozen=True, tag=0):
+class Hello(ArrayMessage, frozen=True, tag=0):
     """The first frame of each side: I hold the cluster key, here and now."""
 
     version: _U32
@@ -83,14 +83,14 @@ class Proof(Array, frozen=True, tag=0):
     """Whether this side keeps what people say. If not, membership alone speaks here."""
 
 
-class Holding(Array, frozen=True):
+class FeedRanges(ArrayMessage, frozen=True):
     """What a node has of one feed."""
 
     author: Key
     epoch: _Epoch
     floor: Seq
     """Nothing at or below this is kept (retention); 0: everything is."""
-    ends: Annotated[tuple[Seq, ...], Meta(max_length=2 * MAX_RANGES)]
+    bounds: Annotated[tuple[Seq, ...], Meta(max_length=2 * MAX_RANGES)]
     """The lowest and the highest number of each range: ascending, not touching."""
     tip: Annotated[bytes, Meta(max_length=8)] = b""
     """How the hash of the highest entry begins: 8 bytes, or none."""
@@ -107,101 +107,103 @@ class Holding(Array, frozen=True):
 
     @property
     def ranges(self) -> Bounds:
-        return tuple(zip(self.ends[::2], self.ends[1::2], strict=True))
+        return tuple(zip(self.bounds[::2], self.bounds[1::2], strict=True))
 
-    def is_sound(self) -> bool:
-        return len(self.ends) % 2 == 0 and all(
+    def is_valid(self) -> bool:
+        return len(self.bounds) % 2 == 0 and all(
             end + 1 < low <= high
             for (_, end), (low, high) in pairwise([(0, -1), *self.ranges])
         )
 
 
-class _Holdings(Array, frozen=True):
-    holdings: Annotated[tuple[Holding, ...], _MANY]
+class _FeedList(ArrayMessage, frozen=True):
+    feeds: Annotated[tuple[FeedRanges, ...], _MANY]
 
-    def is_sound(self) -> bool:
-        return all(map(Holding.is_sound, self.holdings))
+    def is_valid(self) -> bool:
+        return all(map(FeedRanges.is_valid, self.feeds))
 
 
-class Have(_Holdings, frozen=True, tag=1):
+class Have(_FeedList, frozen=True, tag=1):
     """I have these. *fresh*: since just now, and others should push them to you."""
 
     fresh: bool = False
 
 
-class Want(_Holdings, frozen=True, tag=2):
+class Want(_FeedList, frozen=True, tag=2):
     """Please send these. *urgent*: a person waits for them, so before all else."""
 
     urgent: bool = False
 
 
-class Runs(Array, frozen=True, tag=3):
+class Batches(ArrayMessage, frozen=True, tag=3):
     """Sealed runs as their author made them (``log.run``)."""
 
-    runs: Annotated[tuple[bytes, ...], Meta(max_length=MAX_RUNS_IN_FRAME)]
+    batches: Annotated[tuple[bytes, ...], Meta(max_length=MAX_BATCHES_PER_FRAME)]
 
-    def is_sound(self) -> bool:
-        sizes = [*map(len, self.runs)]
-        return all(sizes) and (len(sizes) == 1 or sum(sizes) <= MAX_RUNS_BYTES)
+    def is_valid(self) -> bool:
+        sizes = [*map(len, self.batches)]
+        return all(sizes) and (len(sizes) == 1 or sum(sizes) <= MAX_MULTI_BATCH_BYTES)
 
 
-class Graft(Array, frozen=True, tag=5):
+class Graft(ArrayMessage, frozen=True, tag=5):
     """Push me what these authors say from now on."""
 
     authors: Annotated[tuple[Key, ...], _MANY]
 
 
-class Prune(Array, frozen=True, tag=6):
+class Prune(ArrayMessage, frozen=True, tag=6):
     """Only announce what these authors say: I get it from others."""
 
     authors: Annotated[tuple[Key, ...], _MANY]
 
 
-class Digest(Array, frozen=True, tag=7):
+class Digest(ArrayMessage, frozen=True, tag=7):
     """Hashes over what I hold, bucket by bucket: tell me where you differ."""
 
     hashes: bytes
     """One behind the other, 16 bytes each."""
-    asks: bool = False
+    wants_reply: bool = False
     """If you do, send me yours as well."""
 
-    def is_sound(self) -> bool:
+    def is_valid(self) -> bool:
         buckets, rest = divmod(len(self.hashes), BUCKET_HASH_BYTES)
         return 1 <= buckets <= MAX_BUCKETS and not rest
 
 
-class Close(Array, frozen=True, tag=8):
+class Close(ArrayMessage, frozen=True, tag=8):
     """The link ends on purpose; docs/protocol.md ("Links") says what follows."""
 
     reason: Annotated[str, Meta(max_length=64)]
 
 
-class Clock(Array, frozen=True, tag=24):
+class Clock(ArrayMessage, frozen=True, tag=24):
     """
     What time my machine has; and, unless *answers*, please tell me yours. Asked now
     and then, which also shows that an idle link is still there.
     """
 
-    asked: Seq
+    request_id: Seq
     """Of the question; an answer repeats it. Means something to the asker alone."""
     wall_ms: Annotated[int, Meta(ge=0, le=2**53)]
     """Milliseconds since 1970 UTC."""
-    answers: bool = False
+    is_response: bool = False
 
 
-class Heal(Array, frozen=True, tag=32):
+class Heal(ArrayMessage, frozen=True, tag=32):
     """A cut is over: each member named raises its incarnation above the one given."""
 
-    named: Annotated[tuple[tuple[_Name, _U32], ...], Meta(max_length=MAX_NAMED)]
+    members: Annotated[
+        tuple[tuple[_Name, _U32], ...], Meta(max_length=MAX_HEAL_MEMBERS)
+    ]
 
 
-class Claims(Array, frozen=True, tag=35):
+class Claims(ArrayMessage, frozen=True, tag=35):
     """memberlist messages (alive, dead), each as in a datagram."""
 
     messages: Annotated[tuple[_Message, ...], Meta(max_length=MAX_CLAIMS)]
 
 
-class Verify(Array, frozen=True, tag=36):
+class Verify(ArrayMessage, frozen=True, tag=36):
     """Please test whether the process of *name* is gone."""
 
     nonce: _Eight
@@ -209,7 +211,7 @@ class Verify(Array, frozen=True, tag=36):
     incarnation: _U32
 
 
-class Verified(Array, frozen=True, tag=37):
+class Verified(ArrayMessage, frozen=True, tag=37):
     """*gone*: its address refuses connections and nobody answers there."""
 
     nonce: _Eight
@@ -223,8 +225,8 @@ class UnknownFrame(Struct, frozen=True):
 
 
 MembershipFrame = Heal | Claims | Verify | Verified
-_LogFrame = Have | Want | Runs | Graft | Prune | Digest
-Frame = Proof | Close | Clock | _LogFrame | MembershipFrame | UnknownFrame
+_LogFrame = Have | Want | Batches | Graft | Prune | Digest
+Frame = Hello | Close | Clock | _LogFrame | MembershipFrame | UnknownFrame
 _TYPES = {kind.__struct_config__.tag: kind for kind in get_args(Frame)}
 
 
@@ -267,7 +269,7 @@ def take_frame(buffer: bytearray, limit: int = MAX_FRAME_BYTES) -> Frame | None:
 def pack_array(message: Struct, *head: object) -> bytes:
     """``[type, *head, *fields]``. Raises UsageError for what readers would refuse."""
     name = type(message).__name__
-    if not isinstance(message, Array):
+    if not isinstance(message, ArrayMessage):
         raise UsageError(f"{name} can't be sent")
     kind, *fields = array = msgspec.to_builtins(message, builtin_types=(bytes,))
     try:
@@ -278,13 +280,13 @@ def pack_array(message: Struct, *head: object) -> bytes:
         raise UsageError(f"{name} can't be sent: {problem}") from None
 
 
-def read_array(array: object, kind: type[Array]) -> Any:
+def read_array(array: object, kind: type[ArrayMessage]) -> Any:
     """``[type, *fields]`` as a *kind*. Raises DecodeError."""
     try:
         message = msgspec.convert(array, kind, builtin_types=(bytes,))
     except (msgspec.ValidationError, UnicodeError) as problem:
         raise DecodeError(kind.__name__, str(problem), "fields in bounds") from None
-    if not message.is_sound():
+    if not message.is_valid():
         raise DecodeError(kind.__name__, array, "fields in bounds")
     return message
 

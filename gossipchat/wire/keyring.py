@@ -17,7 +17,7 @@ from contextlib import suppress
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from gossipchat.errors import ConfigError, DecodeError, Refused, UsageError
+from gossipchat.errors import ConfigError, DecodeError, RefusedError, UsageError
 
 KEY_BYTES = (16, 24, 32)
 """AES-128, AES-192, AES-256."""
@@ -76,19 +76,19 @@ class KeyRing:
         if len(key) not in KEY_BYTES:
             raise UsageError(f"a key has 16, 24 or 32 bytes, this one {len(key)}")
         if key not in self._ciphers and len(self._ciphers) >= MAX_KEYS:
-            raise Refused(f"there are {MAX_KEYS} keys: remove one first")
+            raise RefusedError(f"there are {MAX_KEYS} keys: remove one first")
         self._ciphers = {**self._ciphers, bytes(key): AESGCM(key)}
 
     def use(self, key: bytes) -> None:
         """Encrypt with *key* from now on. Raises Refused when it is not installed."""
         if key not in self._ciphers:
-            raise Refused("that key is not in the ring: install it first")
+            raise RefusedError("that key is not in the ring: install it first")
         self._ciphers = {key: self._ciphers[key], **self._ciphers}
 
     def remove(self, key: bytes) -> None:
         """Never decrypt with *key* again. Raises Refused for the primary."""
         if key == self.primary:
-            raise Refused("that key is the primary: use another first")
+            raise RefusedError("that key is the primary: use another first")
         self._ciphers = {one: self._ciphers[one] for one in self.keys if one != key}
 
     def encrypt(self, plain: bytes, aad: bytes = b"") -> bytes:

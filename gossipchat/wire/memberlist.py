@@ -1,7 +1,7 @@
 """
 memberlist's messages (ping, suspect, alive, push/pull ...), as values and as bytes.
 
-On the wire a message is a type byte and one struct (docs/wire.md). A new one needs its
+On the wire a message is a type byte and one struct (docs/reference/wire-format.md). A new one needs its
 class and its place in ``Message``. What has been decoded is within its bounds.
 """
 
@@ -16,9 +16,9 @@ from msgspec.structs import replace
 from gossipchat.errors import UsageError
 from gossipchat.types import Address, NodeName
 from gossipchat.wire import datagrams
-from gossipchat.wire import fields as go
-from gossipchat.wire.datagrams import OwnDatagram
-from gossipchat.wire.fields import ADDRESS, NAME, U32, GoStruct, GoType, Named
+from gossipchat.wire import go_codec as go
+from gossipchat.wire.datagrams import DatagramMessage
+from gossipchat.wire.go_codec import ADDRESS, NAME, U32, GoStruct, GoType, NonEmptyName
 
 MAX_META_BYTES = 512
 """A member's tags, packed, as in memberlist."""
@@ -41,12 +41,12 @@ class State(IntEnum):
 
 
 def _meta(meta: Any) -> Any:
-    return meta if type(meta) is bytes and len(meta) <= MAX_META_BYTES else go.misfit()
+    return meta if type(meta) is bytes and len(meta) <= MAX_META_BYTES else go.reject()
 
 
 def _vsn(vsn: Any) -> bytes:
     """A shorter one ends the process of a memberlist up to 0.6.0: never pass it on."""
-    return bytes(vsn) if len(vsn) == 6 else go.misfit()
+    return bytes(vsn) if len(vsn) == 6 else go.reject()
 
 
 _SIX = GoType("6 bytes", lambda vsn: tuple(_vsn(vsn)), _vsn)
@@ -101,7 +101,7 @@ class Suspect(GoStruct, frozen=True, tag=3):
     """*by* got no answer from *node*."""
 
     incarnation: U32
-    node: Named
+    node: NonEmptyName
     by: NodeName = field(name="From")
 
 
@@ -109,7 +109,7 @@ class Alive(GoStruct, frozen=True, tag=4):
     """*node* lives at *address*, says itself (only it raises *incarnation*)."""
 
     incarnation: U32
-    node: Named
+    node: NonEmptyName
     address: Address = field(name="Addr_Port")
     meta: Annotated[bytes, _META]
     vsn: Vsn
@@ -119,7 +119,7 @@ class Dead(GoStruct, frozen=True, tag=5):
     """*node* is dead, says *by*; when both are one, it has left gracefully."""
 
     incarnation: U32
-    node: Named
+    node: NonEmptyName
     by: NodeName = field(name="From")
 
 
@@ -138,7 +138,7 @@ class Err(GoStruct, frozen=True, tag=13):
 class NodeState(GoStruct, frozen=True):
     """One member in a push/pull."""
 
-    name: Named
+    name: NonEmptyName
     address: Address = field(name="Addr_Port")
     meta: Annotated[bytes, _META]
     incarnation: U32
@@ -152,12 +152,14 @@ class PushPull(Struct, frozen=True):
     join: bool
     nodes: tuple[NodeState, ...]
     user_state: bytes = b""
-    refused: int = 0
+    rejected: int = 0
     """Members left out while decoding because their entry was malformed."""
 
 
 _Probe = Ping | IndirectPing | Ack | Nack
-Message = _Probe | Suspect | Alive | Dead | UserMessage | Err | PushPull | OwnDatagram
+Message = (
+    _Probe | Suspect | Alive | Dead | UserMessage | Err | PushPull | DatagramMessage
+)
 
 _decode: Callable[[bytes], Message] = partial(go.decode, go.readers(*get_args(Message)))
 # Each claim comes several times, and is told several times.
@@ -173,7 +175,7 @@ def encode(message: Message) -> bytes:
         return _encode_claim(message)
     if type(message) is UserMessage and message.body:
         return bytes([USER]) + message.body
-    if type(message) is OwnDatagram:
+    if type(message) is DatagramMessage:
         message = Ack(0, datagrams.encode_datagram(message))
     if not isinstance(message, GoStruct):
         raise UsageError(f"this {type(message).__name__} can't be sent in a packet")

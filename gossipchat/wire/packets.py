@@ -1,7 +1,7 @@
 """
 A datagram: memberlist's messages in their wrappers, each only where it is needed.
 
-Outermost first (docs/wire.md has their bytes): the label, which says in clear which
+Outermost first (docs/reference/wire-format.md has their bytes): the label, which says in clear which
 cluster is meant; encryption, which authenticates the label, too; a checksum;
 compression; a compound of several messages. The last two may hold each other.
 We read compression, but never write it: it costs Python more than it saves.
@@ -13,7 +13,7 @@ from typing import NamedTuple
 from zlib import crc32
 
 from gossipchat.errors import ConfigError, DecodeError, UsageError
-from gossipchat.wire import fields as go
+from gossipchat.wire import go_codec as go
 from gossipchat.wire.keyring import OVERHEAD, KeyRing
 from gossipchat.wire.memberlist import Message, decode
 
@@ -40,11 +40,11 @@ class Unpacked(NamedTuple):
     """What was in a datagram; never without a message."""
 
     messages: tuple[Message, ...]
-    refused: tuple[DecodeError, ...] = ()
+    errors: tuple[DecodeError, ...] = ()
     """Parts that could not be read, each with its reason."""
 
 
-class Packets:
+class PacketCodec:
     """
     Messages into datagrams and back, for one cluster.
 
@@ -116,7 +116,7 @@ def _unfold(packet: bytes) -> Unpacked:
             else:
                 _, packed = COMPRESSED.read(go.unpack_value(packet[1:]))
                 limit, may_expand = may_expand, 0  # what fails has used it all up
-                plain = expand(packed, limit)
+                plain = lzw_decompress(packed, limit)
                 may_expand = limit - len(plain)
                 stack.append((plain, depth - 1))
         except DecodeError as problem:
@@ -177,7 +177,7 @@ _LITERALS = (*(bytes([byte]) for byte in range(256)), b"", b"")
 """The table after a clear; CLEAR and END themselves stand for nothing."""
 
 
-def expand(packed: bytes, limit: int) -> bytes:
+def lzw_decompress(packed: bytes, limit: int) -> bytes:
     """
     What was packed, at most *limit* bytes. Bytes behind the end are ignored.
 

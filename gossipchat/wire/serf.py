@@ -16,8 +16,8 @@ from msgspec import Struct, field
 
 from gossipchat.errors import DecodeError, UsageError
 from gossipchat.types import Address, NodeName
-from gossipchat.wire import fields as go
-from gossipchat.wire.fields import NAME, TEXT, U32, U64, GoStruct, GoType, Payload
+from gossipchat.wire import go_codec as go
+from gossipchat.wire.go_codec import NAME, TEXT, U32, U64, GoStruct, GoType, Payload
 from gossipchat.wire.memberlist import MAX_META_BYTES, MAX_NODES, USER, Vsn
 
 ACK_FLAG = 1
@@ -33,13 +33,16 @@ KEY_QUERIES = {what: f"_serf_{what}-key" for what in ("install", "use", "remove"
 """Serf looks into their payload without asking whether there is one."""
 
 STATE, RELAY, TAGS = b"\x02", b"\x09", b"\xff"
-NOBODY = b"\x06\xc0"
+EMPTY_CONFLICT_RESPONSE = b"\x06\xc0"
 """The conflict response of who knows nobody of that name."""
 
 Kind = TypeVar("Kind")
 
-_TAGS, _TIMES = go.mapping(TEXT, TEXT, 256), go.mapping(NAME, go.of(U64), MAX_NODES)
-_NAMES, _EVENT = go.array(NAME), go.struct(Name=TEXT, Payload=go.of(Payload))
+_TAGS, _TIMES = (
+    go.mapping(TEXT, TEXT, 256),
+    go.mapping(NAME, go.type_of(U64), MAX_NODES),
+)
+_NAMES, _EVENT = go.array(NAME), go.struct(Name=TEXT, Payload=go.type_of(Payload))
 _RELAY = go.struct(DestAddr=go.struct(IP_Port=go.ADDRESS, Zone=TEXT), DestName=NAME)
 _VERSIONS = "ProtocolMin_ProtocolMax_ProtocolCur_DelegateMin_DelegateMax_DelegateCur"
 
@@ -48,7 +51,7 @@ class LeaveIntent(GoStruct, frozen=True, tag=0):
     """*node* is about to leave (or somebody wants it gone: the message doesn't say)."""
 
     ltime: U64
-    node: go.Named
+    node: go.NonEmptyName
     prune: bool = False
 
 
@@ -56,7 +59,7 @@ class JoinIntent(GoStruct, frozen=True, tag=1):
     """*node* has joined."""
 
     ltime: U64
-    node: go.Named
+    node: go.NonEmptyName
 
 
 class EventsAt(GoStruct, frozen=True):
@@ -68,10 +71,10 @@ class EventsAt(GoStruct, frozen=True):
 
 def _read_ring(ring: Any) -> Any:
     if len(ring := ring or ()) > MAX_EVENTS:
-        go.misfit()
+        go.reject()
     used = [slot for slot in ring if slot is not None]
     events = sum(len(slot.get(b"Events") or ()) for slot in used)
-    return tuple(map(_SLOT.read, used)) if events <= MAX_EVENTS else go.misfit()
+    return tuple(map(_SLOT.read, used)) if events <= MAX_EVENTS else go.reject()
 
 
 def _write_ring(used: tuple[EventsAt, ...]) -> list[object]:
@@ -79,11 +82,11 @@ def _write_ring(used: tuple[EventsAt, ...]) -> list[object]:
     ring: list[object] = [None] * EVENT_SLOTS
     for at in used:
         slot = at.ltime % EVENT_SLOTS
-        ring[slot] = _SLOT.write(at) if ring[slot] is None else go.misfit()
+        ring[slot] = _SLOT.write(at) if ring[slot] is None else go.reject()
     return ring
 
 
-_SLOT = go.of(EventsAt)
+_SLOT = go.type_of(EventsAt)
 _RING = GoType(f"a ring of up to {MAX_EVENTS} events", _read_ring, _write_ring)
 
 
@@ -125,8 +128,8 @@ Filter = NodeFilter | TagFilter | bytes
 
 
 def _read_filter(body: Any) -> Any:
-    kind = (go.BYTES.read(body) or go.misfit())[0]  # an empty one stops Serf's agents
-    with suppress(DecodeError, *go.MISFIT):
+    kind = (go.BYTES.read(body) or go.reject())[0]  # an empty one stops Serf's agents
+    with suppress(DecodeError, *go.CONVERSION_ERRORS):
         if kind == 0 and (names := go.unpack_value(body[1:])) is not None:
             return NodeFilter(_NAMES.read(names))
         return go.decode(go.readers(TagFilter), body)
@@ -136,7 +139,7 @@ def _read_filter(body: Any) -> Any:
 def _write_filter(wanted: Filter) -> bytes:
     if isinstance(wanted, NodeFilter):
         return b"\0" + go.pack_value(_NAMES.write(wanted.names))
-    return go.encode(wanted) if isinstance(wanted, TagFilter) else wanted or go.misfit()
+    return go.encode(wanted) if isinstance(wanted, TagFilter) else wanted or go.reject()
 
 
 _FILTERS = go.array(GoType("a filter", _read_filter, _write_filter))
@@ -204,7 +207,7 @@ class Relay(Struct, frozen=True):
 def _finite(value: Any) -> float:
     if type(value) in (float, int) and isfinite(value):
         return float(value)
-    return 0.0 if value is None else go.misfit()
+    return 0.0 if value is None else go.reject()
 
 
 def _digest(value: Any) -> bytes:
@@ -276,7 +279,7 @@ def encode_tags(tags: Mapping[str, str]) -> bytes:
     """*tags* in their order as a member's meta. Raises UsageError above 512 bytes."""
     try:
         meta = TAGS + go.pack_value(_TAGS.write(tags))
-    except go.MISFIT:
+    except go.CONVERSION_ERRORS:
         raise UsageError(f"tags are UTF-8, {MAX_META_BYTES} bytes in all") from None
     if len(meta) > MAX_META_BYTES:
         raise UsageError(
@@ -292,5 +295,5 @@ def decode_tags(meta: bytes) -> dict[str, str]:
         return {"role": TEXT.read(meta)}
     try:
         return dict(_TAGS.read(go.unpack_value(meta[1:])))
-    except go.MISFIT:
+    except go.CONVERSION_ERRORS:
         raise DecodeError("tags", meta, "a map of strings") from None

@@ -3,7 +3,7 @@ One message each way over TCP, and where it ends.
 
 Whoever dials sends its label and a message; whoever answers sends only a message,
 though the label counts in both directions for what is encrypted. A message may be
-compressed, and then encrypted (docs/wire.md). The peer waits for our answer with its
+compressed, and then encrypted (docs/reference/wire-format.md). The peer waits for our answer with its
 side open, so the end of a message must be found in its bytes.
 """
 
@@ -17,7 +17,7 @@ from typing import Any
 import msgpack
 
 from gossipchat.errors import DecodeError, UsageError
-from gossipchat.wire import fields as go
+from gossipchat.wire import go_codec as go
 from gossipchat.wire import memberlist, packets
 from gossipchat.wire.keyring import OVERHEAD, KeyRing
 from gossipchat.wire.memberlist import MAX_NODES, USER, Message, PushPull, UserMessage
@@ -28,7 +28,7 @@ MAX_STREAM_BYTES, MAX_EXPANDED_BYTES = 20 << 20, 40 << 20
 MIN_NODE_BYTES, MAX_NODE_BYTES = 16, 4_096
 """One member in a push/pull as it arrives: a name and tags have 512 bytes each.
 Larger ones are refused alone."""
-HEAVY_PLAIN_BYTES, HEAVY_PACKED_BYTES = 16_384, 512
+EXPENSIVE_PLAIN_BYTES, EXPENSIVE_PACKED_BYTES = 16_384, 512
 """Longer streams are decoded off the reactor thread: a plain one takes 3 ms, and of a
 compressed or encrypted one LZW can make 100 KB, which take 20."""
 
@@ -50,7 +50,7 @@ def encode_stream(
     message: Message,
     keyring: KeyRing | None = None,
     label: bytes = b"",
-    answer: bool = False,
+    is_response: bool = False,
 ) -> bytes:
     """
     All that is sent of one stream; *answer*: we were dialled, so no label goes first.
@@ -72,7 +72,7 @@ def encode_stream(
     if keyring:
         head = bytes([ENCRYPTED]) + (len(body) + OVERHEAD).to_bytes(4)
         body = head + keyring.encrypt(body, head + label)
-    return body if answer else packets.label_header(label) + body
+    return body if is_response else packets.label_header(label) + body
 
 
 class StreamReader:
@@ -88,13 +88,13 @@ class StreamReader:
         self,
         keyring: KeyRing | None = None,
         label: bytes = b"",
-        answering: bool = False,
+        is_response: bool = False,
     ) -> None:
         self._keyring, self._label = keyring, label
         self._buffer, self._body = bytearray(), b""
-        header = b"" if answering else packets.label_header(label)
+        header = b"" if is_response else packets.label_header(label)
         self._waiting = _wait_for_message(self._buffer, header, keyring is not None)
-        self.heavy = False
+        self.is_expensive = False
         """Whether finishing it may take more than some milliseconds."""
 
     def feed(self, data: bytes) -> bool:
@@ -108,7 +108,9 @@ class StreamReader:
             self._body = bytes(memoryview(self._buffer)[:end])
             self._buffer.clear()
             packed = self._body[0] in (ENCRYPTED, COMPRESS)
-            self.heavy = end > (HEAVY_PACKED_BYTES if packed else HEAVY_PLAIN_BYTES)
+            self.is_expensive = end > (
+                EXPENSIVE_PACKED_BYTES if packed else EXPENSIVE_PLAIN_BYTES
+            )
         return bool(end)
 
     def finish(self) -> Message:
@@ -120,7 +122,7 @@ class StreamReader:
             body = self._keyring.decrypt(body[LENGTH_END:], head + self._label)
         if body and body[0] == COMPRESS:
             _, packed = packets.COMPRESSED.read(go.unpack_large(body[1:]))
-            body = packets.expand(packed, MAX_EXPANDED_BYTES)
+            body = packets.lzw_decompress(packed, MAX_EXPANDED_BYTES)
         ends = deque([1])
         for _ in _wait_for_parts(body, ends):
             raise DecodeError("stream", f"{len(body)} bytes", "a whole message")
@@ -132,18 +134,18 @@ class StreamReader:
         parts = (body[a:b] for a, b in pairwise(ends) if b - a <= MAX_NODE_BYTES)
         count, _, join = _HEADER.read(go.unpack_value(next(parts)))
         nodes = tuple(filter(None, map(_unpack_node, parts)))
-        return PushPull(join, nodes, body[start:end], refused=count - len(nodes))
+        return PushPull(join, nodes, body[start:end], rejected=count - len(nodes))
 
 
 @lru_cache(4096)  # each member is told many times, and comes as often
 def _pack_node(node: memberlist.NodeState) -> bytes:
-    return go.pack_value(go.of(memberlist.NodeState).write(node))
+    return go.pack_value(go.type_of(memberlist.NodeState).write(node))
 
 
 @lru_cache(4096)
 def _unpack_node(body: bytes) -> Any:
     with suppress(DecodeError):  # a malformed one is left out alone
-        return go.of(memberlist.NodeState).read(go.unpack_value(body))
+        return go.type_of(memberlist.NodeState).read(go.unpack_value(body))
 
 
 def _wait_for_message(

@@ -1,5 +1,5 @@
 """
-Who may import what: the layers of docs/architecture.md, and what pure code is.
+Who may import what: the layers of docs/explanation/architecture.md, and what pure code is.
 
 Each rule is a function that takes a source file and yields its complaints.
 """
@@ -22,9 +22,9 @@ LAYERS = (
     "store sim",
     "net",
     "node",
-    "lines",
-    "cluster faces cli terminal demo",
-    "options __main__",
+    "api",
+    "cluster frontends client cli tui demo",
+    "tap __main__",
 )
 """The lowest first. A part is a folder or a file right in the package."""
 
@@ -48,13 +48,13 @@ IMPURE_CALLS = {"open", "print", "input", "exec", "eval", "__import__"}
 
 REACTOR = "twisted.internet.reactor"
 CLIENT = (
-    "gossipchat.faces.socket.client",
-    "gossipchat.faces.socket.readable",
+    "gossipchat.client.connection",
+    "gossipchat.client.formatting",
     "gossipchat.node.user_files.Accounts",
 )
 """All of gossipchat that the programs (``PROGRAMS``) may import: what asks a node, and
 a file that needs none."""
-PROGRAMS = ("cli", "terminal", "demo")
+PROGRAMS = ("cli", "tui", "demo")
 NODE_API = "gossipchat.node.api"
 """All of the node that a face, or the lines that faces share, may import."""
 
@@ -125,11 +125,11 @@ def _may_import(source: Source, name: str) -> bool:
     if own in PROGRAMS:
         asks_a_node = any(within(name, module) for module in CLIENT)
         return part == own or asks_a_node or (own == "cli" and part in PROGRAMS)
-    if own == "lines":
+    if own == "api":
         return part == own or within(name, NODE_API)
-    if own == "faces":
+    if own == "frontends":
         face = ".".join(source.path.removesuffix(".py").split("/")[:3])
-        return within(name, face) or part == "lines" or within(name, NODE_API)
+        return within(name, face) or part == "api" or within(name, NODE_API)
     return part == own or LAYER[part] < LAYER[own]
 
 

@@ -1,7 +1,7 @@
 """
-docs/settings.md, made from the docstrings of the settings themselves.
+docs/reference/settings.md, made from the docstrings of the settings themselves.
 
-    python -m tests.architecture.settings_page > docs/settings.md
+    python -m tests.architecture.settings_page > docs/reference/settings.md
 """
 
 import ast

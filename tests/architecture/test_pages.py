@@ -8,13 +8,13 @@ from tests.architecture.settings_page import page
 PACKAGE = ROOT / "gossipchat"
 PAGES = {
     path.name: path.read_text(encoding="utf-8")
-    for path in sorted([*ROOT.glob("*.md"), *(ROOT / "docs").glob("*.md")])
+    for path in sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
 }
 ALL = "\n".join(PAGES.values())
 
 
 def test_the_settings_page_is_made_from_the_code() -> None:
-    """To renew it: python -m tests.architecture.settings_page > docs/settings.md"""
+    """To renew it: python -m tests.architecture.settings_page > docs/reference/settings.md"""
     assert PAGES["settings.md"] == page()
 
 
@@ -33,7 +33,7 @@ def test_every_setting_that_the_protocol_page_names_is_there() -> None:
 
 
 def test_every_test_that_a_page_names_is_there() -> None:
-    """docs/faults.md claims nothing that no test shows."""
+    """docs/explanation/fault-tolerance.md claims nothing that no test shows."""
     tests = [path.read_text("utf-8") for path in (ROOT / "tests").rglob("test_*.py")]
     defined = {name for each in tests for name in re.findall(r"def (test_\w+)", each)}
     named = set(re.findall(r"`(test_\w+)`", ALL))

@@ -22,7 +22,7 @@ def test_an_import_goes_down_the_layers() -> None:
 
 def test_what_is_pure_stays_pure() -> None:
     """The simulator too, or no seed would replay."""
-    sources = [*PACKAGE, *read("tests/sim")]
+    sources = [*PACKAGE, *read("simulator")]
     assert [said for source in sources for said in purity_complaints(source)] == []
 
 
@@ -52,15 +52,15 @@ def test_the_command_starts_without_twisted() -> None:
         ("wire/memberlist.py", "import gossipchat.node.api"),
         ("membership/machine.py", "from gossipchat.chat.events import Line"),
         ("membership/machine.py", "from ..replication import events"),
-        ("wire/fields.py", "def f():\n    from gossipchat import peer"),
-        ("faces/socket/server.py", "from gossipchat.node import driver"),
-        ("faces/irc/server.py", "from gossipchat.faces.socket import server"),
-        ("lines/requests.py", "from gossipchat.node import driver"),
-        ("lines/requests.py", "from gossipchat.faces.socket import client"),
-        ("cli/main.py", "from gossipchat.lines import requests"),
+        ("wire/go_codec.py", "def f():\n    from gossipchat import peer"),
+        ("frontends/socket.py", "from gossipchat.node import driver"),
+        ("frontends/irc/server.py", "from gossipchat.client import server"),
+        ("api/requests.py", "from gossipchat.node import driver"),
+        ("api/requests.py", "from gossipchat.client import client"),
+        ("cli/main.py", "from gossipchat.api import requests"),
         ("cli/main.py", "from gossipchat.node import api"),
         ("terminal/chat.py", "from gossipchat.cli import main"),
-        ("node/service.py", "from gossipchat.options import Options"),
+        ("node/service.py", "from gossipchat.tap import Options"),
         ("attic/old.py", "import json"),
         ("wire/memberlist.py", "from gossipchat import attic"),
     ],
@@ -75,9 +75,9 @@ def test_an_import_up_or_sideways_is_noticed(path: str, text: str) -> None:
         ("peer.py", "from gossipchat.wire.packets import Packet"),
         ("membership/machine.py", "from . import events"),
         ("types.py", "from gossipchat.errors import UsageError"),
-        ("faces/irc/server.py", "from gossipchat.node.api import ChatNode"),
-        ("faces/web/server.py", "from gossipchat.lines.connection import Connection"),
-        ("cli/main.py", "from gossipchat.faces.socket.client import call"),
+        ("frontends/irc/server.py", "from gossipchat.node.api import ChatNode"),
+        ("frontends/web/server.py", "from gossipchat.api.connection import Connection"),
+        ("cli/main.py", "from gossipchat.client.connection import call"),
         ("cli/main.py", "from gossipchat import __version__"),
         ("__init__.py", "from gossipchat.cluster import Cluster"),
     ],
@@ -109,7 +109,7 @@ def test_what_is_impure_is_noticed_in_pure_code(text: str, complaints: int) -> N
 def test_the_global_reactor_is_noticed_below_the_node() -> None:
     text = "from twisted.internet import reactor"
     assert len(list(purity_complaints(Source("gossipchat/net/udp.py", text)))) == 1
-    assert list(purity_complaints(Source("gossipchat/options.py", text))) == []
+    assert list(purity_complaints(Source("gossipchat/tap.py", text))) == []
 
 
 def test_a_second_class_of_one_name_is_noticed() -> None:

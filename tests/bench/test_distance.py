@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from tests.processes.lab.wires import why_no_wires
+from tests.e2e.harness.namespaces import namespaces_unavailable_reason
 
 BENCH = Path(__file__).parents[2] / "bench"
 DELAY_MS, JITTER_MS = 20.0, 10.0
@@ -78,7 +78,7 @@ def test_packets_take_their_time_in_order_and_walls_stand(
     lab: Any, tmp_path: Path
 ) -> None:
     """No round trip is faster than two ways; a cut ends all; nothing stays behind."""
-    why = why_no_wires() or lab("cables").why_no_delay()
+    why = namespaces_unavailable_reason() or lab("cables").why_no_delay()
     if why:
         pytest.skip(why)
     fabric = lab("fabric").Fabric(lab("distance").Distance(DELAY_MS, JITTER_MS))

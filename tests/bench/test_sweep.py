@@ -15,7 +15,7 @@ SWEEPS = """
 import json
 from distributed import LocalCluster
 from lab.sweep import sweep
-from tests.sim.arena import OurTeam, crash
+from simulator.experiments import OurTeam, crash
 
 def play(seed):
     return crash(OurTeam(), 4, seed).last

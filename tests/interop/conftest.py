@@ -1,5 +1,5 @@
 """What tests on processes get."""
 
-from tests.processes.conftest import lab, pytest_runtest_makereport, wired
+from tests.e2e.conftest import lab, pytest_runtest_makereport, wired
 
 __all__ = ["lab", "pytest_runtest_makereport", "wired"]

@@ -10,16 +10,20 @@ from math import log
 
 import pytest
 
-from tests.processes.conftest import assert_clean, noter
-from tests.processes.lab import Lab, Member
-from tests.processes.lab.serf import (
-    EXCHANGES_S,
-    Agent,
-    fresh_key,
-    pair,
-    wait_until_whole,
+from tests.e2e.conftest import assert_clean, noter
+from tests.e2e.harness import Lab, MemberProcess
+from tests.e2e.harness.namespaces import (
+    ip,
+    namespaces_unavailable_reason,
+    random_namespace_name,
 )
-from tests.processes.lab.wires import ip, unused_name, why_no_wires
+from tests.e2e.harness.serf import (
+    PUSH_PULL_TIMEOUT,
+    SerfAgent,
+    random_key,
+    start_agent_and_node,
+    wait_until_converged,
+)
 
 pytestmark = pytest.mark.processes
 
@@ -47,20 +51,20 @@ def test_the_frozen_are_buried_in_the_formulas_time_and_taken_back(
     judges a node in the quorum instead, once the agent's accusation seconds its own:
     at the end of the window at once, or up to the formula's time later.
     """
-    one, two = Agent(lab, "one"), Agent(lab, "two")
+    one, two = SerfAgent(lab, "one"), SerfAgent(lab, "two")
     anna, ben = (lab.start(name, seeds=[one]) for name in ("anna", "ben"))
     two.join(anna)
-    wait_until_whole(one, two, anna, ben)
+    wait_until_converged(one, two, anna, ben)
     seen = anna.follow_members()
-    members: tuple[Member, ...] = one, two, anna, ben
+    members: tuple[MemberProcess, ...] = one, two, anna, ben
     victims = [member for member in members if member.name in frozen]
-    shown, logged = len(seen.rows), Counter(one.logged() + two.logged())
+    shown, logged = len(seen.rows), Counter(one.log_lines() + two.log_lines())
 
     def when(name: str, status: str) -> datetime | None:
         """The first time that anna has said so, or an agent if she is frozen."""
         if anna in victims:
             pattern = AGENTS_SAY[status].format(name)
-            lines = Counter(one.logged(pattern) + two.logged(pattern)) - logged
+            lines = Counter(one.log_lines(pattern) + two.log_lines(pattern)) - logged
             times = [line.strip()[:19].replace("/", "-") for line in lines]
         else:
             rows = [row for row in seen.rows[shown:] if row["name"] == name]
@@ -75,64 +79,64 @@ def test_the_frozen_are_buried_in_the_formulas_time_and_taken_back(
         suspected, buried = (lab.wait_for(partial(when, name, it)) for it in AGENTS_SAY)
         took, due = (buried - suspected).total_seconds(), patience(judges, name)
         least = QUORUM_S if name == "ben" and anna in judges else due
-        lab.note(f"from {name}'s suspicion to its death, due {due:.1f}", took)
+        lab.record_timing(f"from {name}'s suspicion to its death, due {due:.1f}", took)
         assert 0.9 * least - slack < took < 1.1 * due + slack + LATE_S
     for victim in victims:
         victim.thaw()
-    wait_until_whole(*members)
+    wait_until_converged(*members)
 
 
-def patience(judges: Sequence[Member], name: str) -> float:
+def patience(judges: Sequence[MemberProcess], name: str) -> float:
     """
     Seconds from suspicion to death, by the confirmations c that the first verdict logs:
     Lifeguard's max - (max - min) * ln(c + 1) / ln(k + 1), k = 2, min 4 s, max 24 s.
     """
     verdict = rf"'{name}' at .* is dead|Marking {name} as failed"
-    first = min(line.strip() for one in judges for line in one.logged(verdict))
+    first = min(line.strip() for one in judges for line in one.log_lines(verdict))
     found = re.search(r"confirmed by (\d+)|\((\d+) peer confirmations\)", first)
     confirmed = int(found[1] or found[2]) if found else 0
     return max(4.0, 24.0 - 20.0 * log(confirmed + 1) / log(3))
 
 
-@pytest.mark.parametrize("key", [None, fresh_key()], ids=["plain", "encrypted"])
+@pytest.mark.parametrize("key", [None, random_key()], ids=["plain", "encrypted"])
 def test_an_agent_is_seen_dead_alive_again_and_left(lab: Lab, key: str | None) -> None:
     """Serf's own members keep memberlist's timing."""
-    agent, node = pair(lab, key)
-    assert agent.troubles() == []
+    agent, node = start_agent_and_node(lab, key)
+    assert agent.warnings() == []
     agent.kill()
-    node.wait_to_see("agent", "dead", 60)
+    node.wait_for_status("agent", "dead", 60)
     agent.start()
     agent.join(node)
-    node.wait_to_see("agent", "alive", 60)
-    wait_until_whole(agent, node)
-    assert agent.ask("leave").status == 0
-    node.wait_to_see("agent", "left")
+    node.wait_for_status("agent", "alive", 60)
+    wait_until_converged(agent, node)
+    assert agent.run_cli("leave").returncode == 0
+    node.wait_for_status("agent", "left")
 
 
 def test_an_agent_that_restarts_at_once_is_not_missed(lab: Lab) -> None:
     """Row f: it begins at incarnation 1 again and refutes what is held of it."""
     node = lab.start("node")
-    agent = Agent(lab, "agent", "-tag", "try=1")
+    agent = SerfAgent(lab, "agent", "-tag", "try=1")
     agent.join(node)
-    node.wait_to_see("agent", "alive")
+    node.wait_for_status("agent", "alive")
     seen = node.follow_members()
     gone = time.monotonic()
     agent.kill()
     agent.start()
     agent.join(node)
     at_once = time.monotonic() - gone < 4  # no agent is buried sooner
-    node.wait_to_see("agent", "alive")
-    lab.wait_through(
+    node.wait_for_status("agent", "alive")
+    lab.assert_holds(
         lambda: (
             agent.status_of("node") == "alive" and node.status_of("agent") != "dead"
         ),
         "it stays",
         STAYS_S,
     )
-    node.wait_to_see("agent", "alive")
+    node.wait_for_status("agent", "alive")
     # who needs longer on a busy machine may be buried meanwhile
     assert "agent" not in seen.names("dead") or not at_once
-    assert agent.troubles_about(node) == []
+    assert agent.warnings_about(node) == []
 
 
 def test_a_name_needs_no_folder_to_come_back(lab: Lab) -> None:
@@ -140,33 +144,33 @@ def test_a_name_needs_no_folder_to_come_back(lab: Lab) -> None:
     Row i: a failed node's address and name with a fresh folder is a member for
     Serf, which knows no keys, and for us; and so it is again with the old folder.
     """
-    agent = Agent(lab, "agent")
+    agent = SerfAgent(lab, "agent")
     anna = lab.start("anna", seeds=[agent])
     ben = lab.start("ben", seeds=[agent])
-    wait_until_whole(agent, anna, ben)
-    for folder in (ben.data, lab.home / "fresh", ben.data):
+    wait_until_converged(agent, anna, ben)
+    for folder in (ben.data_dir, lab.home / "fresh", ben.data_dir):
         ben.kill()
-        agent.wait_to_see("ben", "failed", 60)
-        anna.wait_to_see("ben", "dead")
-        ben.data = folder
+        agent.wait_for_status("ben", "failed", 60)
+        anna.wait_for_status("ben", "dead")
+        ben.data_dir = folder
         ben.restart()
-        wait_until_whole(agent, anna, ben)
+        wait_until_converged(agent, anna, ben)
         lab.wait_for_member([anna], "ben", id=ben.status()["id"])
 
 
 def test_who_is_forced_to_leave_and_lives_stays(lab: Lab) -> None:
     """Row j: `serf force-leave` of a node that is alive is refuted by a join."""
-    one, two = Agent(lab, "one"), Agent(lab, "two")
+    one, two = SerfAgent(lab, "one"), SerfAgent(lab, "two")
     node = lab.start("node", seeds=[one])
     two.join(node)
     # Serf tells nobody of a force-leave while it knows of no other living member.
-    wait_until_whole(one, two, node)
-    assert one.ask("force-leave", "node").status == 0
-    one.wait_to_see("node", "alive", EXCHANGES_S)
+    wait_until_converged(one, two, node)
+    assert one.run_cli("force-leave", "node").returncode == 0
+    one.wait_for_status("node", "alive", PUSH_PULL_TIMEOUT)
     # The other one may hear of the leave only now, and of the refutation later.
-    lab.wait_through(lambda: one.status_of("node") == "alive", "it stays", STAYS_S)
-    wait_until_whole(one, two, node)
-    assert one.troubles() == two.troubles() == []
+    lab.assert_holds(lambda: one.status_of("node") == "alive", "it stays", STAYS_S)
+    wait_until_converged(one, two, node)
+    assert one.warnings() == two.warnings() == []
 
 
 class WalledLab(Lab):
@@ -177,18 +181,18 @@ class WalledLab(Lab):
 
     network: str
 
-    def inside(self, name: str) -> tuple[str, ...]:
+    def command_prefix(self, name: str) -> tuple[str, ...]:
         return ("ip", "netns", "exec", self.network)
 
     def nft(self, script: str) -> None:
         ip("netns", "exec", self.network, "nft", script)
 
-    def mute(self, member: Member, protocol: str, how: str = "drop") -> None:
+    def mute(self, member: MemberProcess, protocol: str, how: str = "drop") -> None:
         """What comes from its port or goes there by *protocol* does not arrive."""
         for end in "sd":
             self.nft(f"add rule {WALL} {match(end, protocol, member)} {how}")
 
-    def part(self, one: Member, other: Member, tcp: str = "drop") -> None:
+    def part(self, one: MemberProcess, other: MemberProcess, tcp: str = "drop") -> None:
         """Neither takes TCP from anybody: on loopback nobody can tell who dials."""
         for source, target in ((one, other), (other, one)):
             between = f"{match('s', 'udp', source)} {match('d', 'udp', target)}"
@@ -197,17 +201,17 @@ class WalledLab(Lab):
             self.mute(member, "tcp", tcp)
 
 
-def match(end: str, protocol: str, member: Member) -> str:
+def match(end: str, protocol: str, member: MemberProcess) -> str:
     """For nft: packets whose source ("s") or destination ("d") is *member*."""
-    return f"ip {end}addr {member.where[0]} {protocol} {end}port {member.where[1]}"
+    return f"ip {end}addr {member.socket_address[0]} {protocol} {end}port {member.socket_address[1]}"
 
 
 @pytest.fixture
 def walled(request: pytest.FixtureRequest) -> Iterator[WalledLab]:
-    if why := why_no_wires():
+    if why := namespaces_unavailable_reason():
         pytest.skip(why)
     made = WalledLab(noter(request))
-    made.network = unused_name()
+    made.network = random_namespace_name()
     ip("netns", "add", made.network)
     ip("-n", made.network, "link", "set", "lo", "up")
     hook = "{ type filter hook input priority 0; }"
@@ -225,20 +229,20 @@ def test_who_is_reached_through_others_only_is_kept(
     Row g: an agent and a node between whom nothing passes find each other alive by
     indirect pings, whether a node or an agent carries them.
     """
-    agent, node = pair(walled)
+    agent, node = start_agent_and_node(walled)
     if kind == "agent":
-        between: Member = Agent(walled, "between", f"-join={node.address}")
+        between: MemberProcess = SerfAgent(walled, "between", f"-join={node.address}")
     else:
         between = walled.start("between", seeds=[agent])
-    everyone = dict.fromkeys(wait_until_whole(agent, node, between), "alive")
+    everyone = dict.fromkeys(wait_until_converged(agent, node, between), "alive")
     seen = node.follow_members()
     walled.part(node, agent)
-    walled.wait_through(
+    walled.assert_holds(
         lambda: agent.members() == everyone and "agent" not in seen.names("dead"),
         "helpers keep both alive",
         2 * STAYS_S,
     )
-    assert agent.logged("Failed ping: node"), "nothing passes directly"
+    assert agent.log_lines("Failed ping: node"), "nothing passes directly"
     # A helper may be busy now and then; without any there is a doubt at each probe.
     assert len(seen.names("suspect")) <= 2, "no helper answers in time"
 
@@ -247,18 +251,18 @@ def test_who_is_muted_is_kept_by_tcp_and_then_suspected_and_refutes(
     walled: WalledLab,
 ) -> None:
     """Row h: without UDP a TCP ping keeps a member; without both it is suspected."""
-    one, two = Agent(walled, "one"), Agent(walled, "two")
+    one, two = SerfAgent(walled, "one"), SerfAgent(walled, "two")
     node = walled.start("node", seeds=[one])
     # The walls must fall between the suspicion and the verdict.
-    patient = walled.settings("[membership]\nquorum_window = 10\n")
+    patient = walled.config_option("[membership]\nquorum_window = 10\n")
     witness = walled.start("witness", "--seed", two.address, *patient)
     two.join(node)
-    everyone = dict.fromkeys(wait_until_whole(one, two, node, witness), "alive")
+    everyone = dict.fromkeys(wait_until_converged(one, two, node, witness), "alive")
     seen = witness.follow_members()
     walled.mute(node, "udp")
     blocked = "answers over TCP but not over UDP"
-    walled.wait_for(lambda: blocked in witness.said(), "the witness says why", 90)
-    walled.wait_through(
+    walled.wait_for(lambda: blocked in witness.output(), "the witness says why", 90)
+    walled.assert_holds(
         lambda: all(agent.members() == everyone for agent in (one, two)),
         "TCP keeps all alive",
         STAYS_S,
@@ -269,7 +273,7 @@ def test_who_is_muted_is_kept_by_tcp_and_then_suspected_and_refutes(
     walled.wait_for(lambda: "node" in seen.names("suspect"))
     walled.nft(f"flush chain {WALL}")
     walled.wait_for(lambda: witness.names("alive") == set(everyone), "it has refuted")
-    walled.wait_through(
+    walled.assert_holds(
         lambda: all(agent.status_of("node") == "alive" for agent in (one, two)),
         "the agents keep it",
         STAYS_S,
@@ -289,8 +293,8 @@ def test_a_firewall_that_rejects_between_two_kills_neither(walled: WalledLab) ->
     walled.nft(f"add rule {WALL} tcp flags & rst == rst accept")  # let resets arrive
     walled.part(nodes[0], nodes[1], "reject with tcp reset")
     nodes[0].say("hello")
-    walled.wait_through(
+    walled.assert_holds(
         lambda: not any(one.names("dead") for one in seen), "nobody is called dead", 5
     )
-    walled.wait_for_each(nodes[:2], lambda node: node.counted("proof.tests") > 0)
-    assert [node.counted("proof.dead") for node in nodes] == [0] * len(nodes)
+    walled.wait_for_each(nodes[:2], lambda node: node.counter("proof.tests") > 0)
+    assert [node.counter("proof.dead") for node in nodes] == [0] * len(nodes)

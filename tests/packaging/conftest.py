@@ -1,5 +1,5 @@
 """What is installed is started, too."""
 
-from tests.processes.conftest import lab, wired
+from tests.e2e.conftest import lab, wired
 
 __all__ = ["lab", "wired"]

@@ -15,8 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.processes.lab.programs import command_of
-from tests.processes.lab.wires import WiredLab
+from tests.e2e.harness.namespaces import NamespaceLab
+from tests.e2e.harness.processes import command_line_of
 
 pytestmark = pytest.mark.full
 
@@ -96,7 +96,7 @@ def test_a_wheel_installs_whole(workshop: Workshop) -> None:
     names = zipfile.ZipFile(wheel).namelist()
     assert "twisted/plugins/gossipchat_plugin.py" in names
     assert "gossipchat/py.typed" in names
-    assert "gossipchat/faces/web/static/index.html" in names
+    assert "gossipchat/frontends/web/static/index.html" in names
     assert "twisted/__init__.py" not in names
     assert [name for name in names if name.endswith("share/man/man1/gossipchat.1")]
     assert not [name for name in names if name.startswith("tests/")]
@@ -105,16 +105,16 @@ def test_a_wheel_installs_whole(workshop: Workshop) -> None:
 
 
 def test_two_machines_with_the_wheel_and_one_key_find_each_other_and_talk(
-    wired: WiredLab, workshop: Workshop
+    wired: NamespaceLab, workshop: Workshop
 ) -> None:
     """No seed, no default route. Eve has another key; dora wants no discovery."""
     workshop.install(workshop.build("wheel"))
     installed = ("env", f"PATH={workshop.environment / 'bin'}")
-    wired.before = dict.fromkeys(("anna", "ben", "dora", "eve"), installed)
+    wired.command_prefixes = dict.fromkeys(("anna", "ben", "dora", "eve"), installed)
     eve = wired.start_with_key("eve", key=b"e" * 32)
     dora = wired.start_with_key("dora", "--discover", "no")
     anna, ben = wired.start_with_key("anna"), wired.start_with_key("ben")
-    assert str(workshop.environment) in command_of(anna.pid)
+    assert str(workshop.environment) in command_line_of(anna.pid)
     anna.say("anybody?")
     wired.wait_for(lambda: ben.texts() == ["anybody?"], "ben reads anna")
     ben.say("here")
@@ -122,8 +122,8 @@ def test_two_machines_with_the_wheel_and_one_key_find_each_other_and_talk(
     assert anna.names("alive") == {"anna", "ben"}
     for other in (eve, dora):
         assert (other.names("alive"), other.texts()) == ({other.name}, [])
-        assert wired.host_of("anna") not in other.said()
-        assert wired.host_of(other.name) not in anna.said()
+        assert wired.host_of("anna") not in other.output()
+        assert wired.host_of(other.name) not in anna.output()
 
 
 def test_an_sdist_installs_whole(workshop: Workshop) -> None:

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.processes.lab import Lab
-from tests.processes.lab.programs import BIN
-from tests.processes.lab.waiting import DEADLINE_S
+from tests.e2e.harness import Lab
+from tests.e2e.harness.processes import BIN
+from tests.e2e.harness.waiting import DEFAULT_TIMEOUT
 
 pytestmark = pytest.mark.full
 
@@ -49,9 +49,13 @@ def test_a_node_says_when_it_is_ready_and_that_it_lives(lab: Lab, kind: str) -> 
     where = f"{kind}{lab.home}/notify"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         systemd.bind(where.replace("@", "\0"))
-        systemd.settimeout(DEADLINE_S)
-        lab.before["anna"] = ("env", f"NOTIFY_SOCKET={where}", "WATCHDOG_USEC=30000")
-        anna = lab.begin("anna")
+        systemd.settimeout(DEFAULT_TIMEOUT)
+        lab.command_prefixes["anna"] = (
+            "env",
+            f"NOTIFY_SOCKET={where}",
+            "WATCHDOG_USEC=30000",
+        )
+        anna = lab.launch("anna")
         assert systemd.recv(4096).startswith(b"READY=1\n")
         assert anna.names("alive") == {"anna"}
         assert [systemd.recv(4096) for _ in range(3)] == [b"WATCHDOG=1"] * 3

@@ -8,7 +8,7 @@ from twisted.application.service import ServiceMaker
 
 gossipchat = ServiceMaker(
     "gossipchat",
-    "gossipchat.options",
+    "gossipchat.tap",
     "chat and cluster membership without a server",
     "gossipchat",
 )

@@ -41,14 +41,14 @@ class Coordinates:
 
     def __init__(self, chance: Random) -> None:
         self._chance = chance
-        self.here = ORIGIN
+        self.local = ORIGIN
         self._misses = deque[float](maxlen=ADJUSTMENTS)
 
     def payload(self, digest: bytes = b"") -> bytes:
         """Our place, for acks, and the *digest* of what we know (``push_pull``)."""
-        return _encode(replace(self.here, digest=digest))
+        return _encode(replace(self.local, digest=digest))
 
-    def heard(self, entry: MemberRecord, payload: bytes | None, rtt: float) -> None:
+    def update(self, entry: MemberRecord, payload: bytes | None, rtt: float) -> None:
         """*entry* has answered a direct ping within *rtt* seconds, with its place."""
         there = decode_as(Coordinate, payload) if payload else None
         if not (there and is_plausible(there) and 0 <= rtt <= MAX_RTT):
@@ -56,25 +56,25 @@ class Coordinates:
         entry.coordinate, entry.digest = there, there.digest
         entry.rtts = (*entry.rtts[1 - RTTS :], rtt)
         self._move(there, max(ZERO, sorted(entry.rtts)[len(entry.rtts) // 2]))
-        if not is_plausible(self.here):
-            self.here = ORIGIN
+        if not is_plausible(self.local):
+            self.local = ORIGIN
             self._misses.clear()
 
     def _move(self, there: Coordinate, rtt: float) -> None:
-        here, apart = self.here, distance(self.here, there)
+        here, apart = self.local, distance(self.local, there)
         both = here.error + there.error
         weight = here.error / both if both > 0 else 0.5
         miss, share = abs(apart - rtt) / rtt, ERROR_WEIGHT * weight
         error = min(ORIGIN.error, share * miss + here.error * (1 - share))
         self._push(there, FORCE_WEIGHT * weight * (rtt - apart))
-        self._misses.append(rtt - _raw_distance(self.here, there))
+        self._misses.append(rtt - _raw_distance(self.local, there))
         adjustment = sum(self._misses) / (2 * ADJUSTMENTS)
-        self.here = replace(self.here, error=error, adjustment=adjustment)
-        self._push(ORIGIN, -((distance(ORIGIN, self.here) / GRAVITY_RHO) ** 2))
+        self.local = replace(self.local, error=error, adjustment=adjustment)
+        self._push(ORIGIN, -((distance(ORIGIN, self.local) / GRAVITY_RHO) ** 2))
 
     def _push(self, there: Coordinate, force: float) -> None:
         """Move by *force* seconds away from *there*; towards it, if negative."""
-        vec, height = self.here.vec, self.here.height
+        vec, height = self.local.vec, self.local.height
         way = list(map(sub, vec, there.vec))
         if (length := hypot(*way)) > ZERO:
             height += (height + there.height) * force / length
@@ -83,7 +83,7 @@ class Coordinates:
             length = hypot(*way)
         moved = [at + force * (to / length) for at, to in zip(vec, way, strict=True)]
         height = max(ORIGIN.height, height)
-        self.here = replace(self.here, vec=tuple(moved), height=height)
+        self.local = replace(self.local, vec=tuple(moved), height=height)
 
 
 def distance(one: Coordinate, other: Coordinate) -> float:

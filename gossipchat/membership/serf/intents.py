@@ -30,7 +30,7 @@ LEAVE_TIMEOUT = 1.8
 
 def tell_join(state: MembershipState) -> list[Effect]:
     """Say that we are here, after whatever was said of us so far."""
-    return _tell(state, JoinIntent(state.serf.clock.value, state.us.name))
+    return _tell(state, JoinIntent(state.serf.clock.value, state.local.name))
 
 
 def tell_gone(state: MembershipState, name: NodeName) -> list[Effect]:
@@ -69,9 +69,9 @@ def hear_intent(
         return effects
     elif isinstance(intent, JoinIntent):
         entry.status_ltime = intent.ltime
-        if entry.serf_status is SerfStatus.LEAVING and entry is not state.us:
+        if entry.serf_status is SerfStatus.LEAVING and entry is not state.local:
             entry.serf_status = SerfStatus.ALIVE
-    elif entry is state.us and state.leave_phase is LeavePhase.STAYING:
+    elif entry is state.local and state.leave_phase is LeavePhase.STAYING:
         return effects + tell_join(state)  # whoever says so is wrong
     else:
         entry.status_ltime = intent.ltime
@@ -103,9 +103,9 @@ def _leave(
         entry.serf_status = SerfStatus.LEAVING
     elif entry.serf_status is SerfStatus.FAILED:
         effects += left_by_intent(entry, now)
-    if not prune or entry is state.us:
+    if not prune or entry is state.local:
         return effects
-    if not entry.lives:
+    if not entry.is_live:
         return effects + remove_member(state, entry.name)
     prune_later = after(PRUNE_WAIT, _prune, entry.name, entry.status_ltime)
     return [*effects, prune_later]
@@ -116,7 +116,7 @@ def _prune(
 ) -> list[Effect]:
     """It has had time to leave: forget it, unless it came back or said it stays."""
     entry = state.members.get(name)
-    if entry is None or entry.lives or entry.status_ltime != ltime:
+    if entry is None or entry.is_live or entry.status_ltime != ltime:
         return []
     return remove_member(state, name)
 
@@ -131,10 +131,10 @@ def leave(state: MembershipState, now: float) -> list[Effect]:
 def go_on_leaving(state: MembershipState, now: float) -> list[Effect]:
     """After each tick of gossip: the message that we wait for may have been told."""
     phase, queues = state.leave_phase, state.broadcasts
-    if phase not in (LeavePhase.LEAVING, LeavePhase.SAYING_GOODBYE):
+    if phase not in (LeavePhase.SENDING_INTENT, LeavePhase.SENDING_LEAVE):
         return []
-    queue = queues.intents if phase is LeavePhase.LEAVING else queues.claims
-    waits = queue.tells(state.us.name) and _living(state, 1)
+    queue = queues.intents if phase is LeavePhase.SENDING_INTENT else queues.claims
+    waits = queue.tells(state.local.name) and _living(state, 1)
     return [] if waits else _end_phase(state, phase, now)
 
 
@@ -142,16 +142,16 @@ def _end_phase(state: MembershipState, phase: LeavePhase, now: float) -> list[Ef
     """Go on to the next one, unless that was done. A timer ends each at the latest."""
     if phase is not state.leave_phase:
         return []
-    us, few, wait = state.us, state.config.gossip_nodes, LEAVE_TIMEOUT
+    us, few, wait = state.local, state.config.gossip_nodes, LEAVE_TIMEOUT
     if phase is LeavePhase.STAYING:
         us.serf_status = SerfStatus.LEAVING
         told = _tell(state, LeaveIntent(state.serf.clock.value, us.name))
-    elif phase is LeavePhase.LEAVING:
+    elif phase is LeavePhase.SENDING_INTENT:
         # directly, too: in a small cluster all gossip may go to the lately dead
         intent = UserMessage(wire.encode_serf(LeaveIntent(us.status_ltime, us.name)))
         told = say_goodbye(state, now)
         told += [one.packet(intent, state.death_of(us)) for one in _living(state, few)]
-    elif phase is LeavePhase.SAYING_GOODBYE and len(_living(state, few + 1)) > few:
+    elif phase is LeavePhase.SENDING_LEAVE and len(_living(state, few + 1)) > few:
         told, wait = [], state.config.leave_linger
     else:
         state.leave_phase = LeavePhase.GONE
@@ -161,4 +161,4 @@ def _end_phase(state: MembershipState, phase: LeavePhase, now: float) -> list[Ef
 
 
 def _living(state: MembershipState, most: int) -> list[MemberRecord]:
-    return state.members.choose(most, lambda entry: entry.lives)
+    return state.members.choose(most, lambda entry: entry.is_live)

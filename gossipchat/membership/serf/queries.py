@@ -14,11 +14,11 @@ import re
 from math import ceil, log10
 from typing import Any
 
-from gossipchat.effects import Answered, Count, Notify
-from gossipchat.errors import Refused, UsageError
+from gossipchat.effects import Count, Notify, RequestCompleted
+from gossipchat.errors import RefusedError, UsageError
 from gossipchat.membership import events
-from gossipchat.membership.events import Effect, QueryAsked, SendPacket
-from gossipchat.membership.identity import key_in
+from gossipchat.membership.events import Effect, QueryRequest, SendPacket
+from gossipchat.membership.identity import verified_key
 from gossipchat.membership.serf.state import KeyCount, Poll, QueryId, RunningQuery
 from gossipchat.membership.state import MembershipState, after
 from gossipchat.types import Address, NodeName
@@ -46,7 +46,9 @@ READS_RELAYS = 5
 # --- asking; all raise UsageError for what can't be asked, or not now -----------------
 
 
-def ask_programs(state: MembershipState, asked: QueryAsked, now: float) -> list[Effect]:
+def ask_programs(
+    state: MembershipState, asked: QueryRequest, now: float
+) -> list[Effect]:
     """Each answer is handed to whoever asked. Only acks are awaited."""
     if not asked.name or asked.name.startswith(INTERNAL):
         raise UsageError(f"a query needs a name that does not begin with {INTERNAL}")
@@ -59,18 +61,18 @@ def ask_programs(state: MembershipState, asked: QueryAsked, now: float) -> list[
 
 
 def ask_for_acks(
-    state: MembershipState, asked: events.ReachabilityAsked, now: float
+    state: MembershipState, asked: events.ReachabilityRequest, now: float
 ) -> list[Effect]:
-    ping = QueryAsked(None, PING, b"", timeout=asked.timeout, acks=True)
+    ping = QueryRequest(None, PING, b"", timeout=asked.timeout, acks=True)
     return _ask(state, ping, RunningQuery(asked, _living(state)), now)
 
 
 def _living(state: MembershipState) -> dict[NodeName, None]:
-    return dict.fromkeys(entry.name for entry in state.members if entry.lives)
+    return dict.fromkeys(entry.name for entry in state.members if entry.is_live)
 
 
 def _ask(
-    state: MembershipState, asked: QueryAsked, running: RunningQuery, now: float
+    state: MembershipState, asked: QueryRequest, running: RunningQuery, now: float
 ) -> list[Effect]:
     """Ask all members, ourselves included."""
     if (timeout := asked.timeout) is None:
@@ -79,13 +81,13 @@ def _ask(
     elif not 0 < timeout <= MAX_SECONDS:
         raise UsageError(f"a query takes up to {MAX_SECONDS} seconds")
     if len(state.serf.running) >= MAX_RUNNING:
-        raise Refused("too many queries are under way: wait for one to end")
+        raise RefusedError("too many queries are under way: wait for one to end")
     by_name = [wire.NodeFilter(asked.names)] if asked.names else []
     query = Query(
         ltime=state.serf.query_clock.value,
-        id=state.chance.getrandbits(32),
-        source=state.us.address,
-        source_node=state.us.name,
+        id=state.rng.getrandbits(32),
+        source=state.local.address,
+        source_node=state.local.name,
         filters=(*by_name, *(wire.TagFilter(*pair) for pair in asked.tags)),
         flags=wire.ACK_FLAG if asked.acks else 0,
         relay_factor=asked.relay_factor,
@@ -125,9 +127,13 @@ def hear_response(
     if is_ack != isinstance(running.purpose, KeyCount):  # the others await acks
         running.awaited.pop(sender, None)
     match running.purpose:
-        case QueryAsked(ask):
+        case QueryRequest(ask):
             payload = None if is_ack else response.payload or b""
-            return [events.QueryHeard(ask, events.QueryReply(sender, payload, is_ack))]
+            return [
+                events.QueryReplyReceived(
+                    ask, events.QueryReply(sender, payload, is_ack)
+                )
+            ]
         case Poll() as poll:
             if not is_ack:
                 _count_vote(state, poll, response, source)
@@ -144,7 +150,7 @@ def _remind(state: MembershipState, which: QueryId, now: float) -> list[Effect]:
     return [
         SendPacket(entry.address, (user_message(running.body),))
         for entry in state.members.named(list(running.awaited)[:MAX_REMINDED])
-        if entry.lives and entry is not state.us
+        if entry.is_live and entry is not state.local
     ]
 
 
@@ -153,22 +159,22 @@ def _end(state: MembershipState, which: QueryId, now: float = 0.0) -> list[Effec
         return []  # all had answered before its time was over
     acks, responses = len(ended.acked), len(ended.responded)
     match ended.purpose:
-        case QueryAsked(ask):
-            return [Answered(ask, events.QueryEnd(acks, responses))]
-        case events.ReachabilityAsked(ask):
+        case QueryRequest(ask):
+            return [RequestCompleted(ask, events.QueryResult(acks, responses))]
+        case events.ReachabilityRequest(ask):
             acked, silent = tuple(sorted(ended.acked)), tuple(sorted(ended.awaited))
-            return [Answered(ask, events.Reachability(acked, silent))]
+            return [RequestCompleted(ask, events.Reachability(acked, silent))]
         case KeyCount(asked, members, keys, primaries, problems):
-            outcome = events.KeysOutcome(
+            outcome = events.KeysResult(
                 primary=primaries.most_common(1)[0][0] if primaries else "",
                 keys=dict(sorted(keys.items())),
                 members=members,
                 answered=responses,
                 problems=dict(sorted(problems.items())),
             )
-            return [Answered(asked.ask, outcome)]
+            return [RequestCompleted(asked.request_id, outcome)]
         case Poll() as poll:
-            return [events.PollLost(poll.rival)] if _is_lost(state, poll) else []
+            return [events.NameVoteLost(poll.rival)] if _is_lost(state, poll) else []
 
 
 # --- answering ------------------------------------------------------------------------
@@ -210,7 +216,7 @@ def _answer(state: MembershipState, query: Query, now: float) -> list[Effect]:
     which, deadline = (query.ltime, query.id), now + query.timeout_ns / 1e9
     state.serf.open.put(which, (query, deadline))
     payload, asker = query.payload or b"", query.source_node
-    return [Notify(events.QueryCame(which, query.name, payload, asker, deadline))]
+    return [Notify(events.QueryReceived(which, query.name, payload, asker, deadline))]
 
 
 def program_answered(
@@ -226,13 +232,13 @@ def program_answered(
 def _respond(
     state: MembershipState, query: Query, payload: bytes | None, flags: int = 0
 ) -> list[Effect]:
-    response = QueryResponse(query.ltime, query.id, state.us.name, flags, payload)
+    response = QueryResponse(query.ltime, query.id, state.local.name, flags, payload)
     if (query.ltime, query.id) in state.serf.running:
         return hear_response(state, response, None)
     body = encode_serf(response)
     if len(body) > MAX_RESPONSE_BYTES:
         return [Count("dropped.response")]
-    asker, name = state.me.reached_at(query.source), query.source_node
+    asker, name = state.local_node.reached_at(query.source), query.source_node
     sent: list[Effect] = [SendPacket(asker, (user_message(body),))]
     relay = encode_serf(wire.Relay(asker, name, body))
     if 0 < query.relay_factor < len(state.members) and len(relay) <= MAX_RESPONSE_BYTES:
@@ -254,14 +260,14 @@ MAX_PRICE = 4_000
 
 def _means_us(state: MembershipState, wanted: wire.Filter, now: float) -> bool:
     if not isinstance(wanted, wire.TagFilter):
-        return isinstance(wanted, wire.NodeFilter) and state.us.name in wanted.names
+        return isinstance(wanted, wire.NodeFilter) and state.local.name in wanted.names
     ours = state.serf
     if now - ours.filter_second >= 1.0:
         ours.filter_second, ours.filter_budget = now, FILTER_BUDGET
     if ours.filter_budget <= 0:
-        raise Refused("filters have had their share of this second")
+        raise RefusedError("filters have had their share of this second")
     ours.filter_budget -= MAX_PRICE  # stays paid if it is refused: that takes time, too
-    found, price = search(wanted.expression, state.us.tags.get(wanted.tag, ""))
+    found, price = search(wanted.expression, state.local.tags.get(wanted.tag, ""))
     ours.filter_budget += MAX_PRICE - price
     return found
 
@@ -319,7 +325,7 @@ MAX_KEYS_COUNTED, MAX_KEY_CHARACTERS, MAX_PROBLEM_CHARACTERS = 1024, 64, 200
 
 
 def ask_for_keys(
-    state: MembershipState, asked: events.KeysAsked, now: float
+    state: MembershipState, asked: events.KeysRequest, now: float
 ) -> list[Effect]:
     """Ask all members to change or to list their keys. Raises UsageError."""
     if asked.operation not in QUERY_OF:
@@ -329,7 +335,7 @@ def ask_for_keys(
         if asked.key is None or len(asked.key) not in KEY_BYTES:
             raise UsageError("a key has 16, 24 or 32 bytes")
         payload = encode_serf(wire.KeyRequest(asked.key))
-    query = QueryAsked(None, QUERY_OF[asked.operation], payload)
+    query = QueryRequest(None, QUERY_OF[asked.operation], payload)
     return _ask(state, query, RunningQuery(KeyCount(asked, len(living)), living), now)
 
 
@@ -357,7 +363,7 @@ def key_task_done(state: MembershipState, done: events.KeyTaskDone) -> list[Effe
             message = f"only the first {shown} of {total} keys fit into this answer"
         answer = wire.KeyResponse(True, message, done.keys[:shown], done.primary)
         payload = encode_serf(answer)
-        response = QueryResponse(query.ltime, query.id, state.us.name, 0, payload)
+        response = QueryResponse(query.ltime, query.id, state.local.name, 0, payload)
         if len(encode_serf(response)) <= MAX_RESPONSE_BYTES:
             break
     return _respond(state, query, payload)
@@ -390,7 +396,9 @@ def poll(state: MembershipState, rival: Alive, now: float) -> list[Effect]:
     if state.said_goodbye or now - state.serf.last_poll < POLL_INTERVAL:
         return []
     state.serf.last_poll = now
-    query = QueryAsked(None, CONFLICT, state.us.name.encode(errors="surrogateescape"))
+    query = QueryRequest(
+        None, CONFLICT, state.local.name.encode(errors="surrogateescape")
+    )
     known_before = state.names.rivals.get(rival.address, now) - KNOWN_BEFORE
     try:
         return _ask(state, query, RunningQuery(Poll(rival, known_before), {}), now)
@@ -400,10 +408,10 @@ def poll(state: MembershipState, rival: Alive, now: float) -> list[Effect]:
 
 def _answer_poll(state: MembershipState, query: Query) -> list[Effect]:
     name = NodeName((query.payload or b"").decode(errors="surrogateescape"))
-    if not name or name == state.us.name:
+    if not name or name == state.local.name:
         return []  # we are a party
     if (entry := state.members.get(name)) is None:
-        return _respond(state, query, wire.NOBODY)
+        return _respond(state, query, wire.EMPTY_CONFLICT_RESPONSE)
     status = entry.serf_status.value
     held = wire.ConflictMember(name, entry.address, entry.tags, status, entry.vsn)
     return _respond(state, query, encode_serf(held))
@@ -415,7 +423,7 @@ def _count_vote(
     """Only members that we hold alive have a vote, given from their own address."""
     voter = state.members.get(response.sender)
     answer = wire.decode_as(wire.ConflictMember, response.payload)
-    if voter and voter.lives and voter.address == source and answer:
+    if voter and voter.is_live and voter.address == source and answer:
         votes = poll.votes if voter.met < poll.known_before else poll.late_votes
         votes[answer.address] += 1
 
@@ -423,8 +431,8 @@ def _count_vote(
 def _is_lost(state: MembershipState, poll: Poll) -> bool:
     """By the majority; on a tie the smaller key keeps the name."""
     votes = poll.votes or poll.late_votes
-    for_us = votes.pop(state.us.address, 0)
+    for_us = votes.pop(state.local.address, 0)
     if for_us != votes.total():
         return for_us < votes.total()
-    key = key_in(poll.rival.meta, poll.rival.node, state.label)
-    return key is not None and state.us.key is not None and key < state.us.key
+    key = verified_key(poll.rival.meta, poll.rival.node, state.label)
+    return key is not None and state.local.key is not None and key < state.local.key

@@ -6,8 +6,8 @@ and Serf's half of a push/pull. Its messages travel as memberlist's user message
 from collections.abc import Iterable, Iterator
 from functools import partial
 
-from gossipchat.effects import Answered, Count, Declined, Notify
-from gossipchat.errors import DecodeError, Refused, UsageError
+from gossipchat.effects import Count, Notify, RequestCompleted, RequestRejected
+from gossipchat.errors import DecodeError, RefusedError, UsageError
 from gossipchat.membership import events
 from gossipchat.membership.events import Effect, Status
 from gossipchat.membership.members import SerfStatus
@@ -48,47 +48,47 @@ def hear(
         case wire.Relay(asker, _, inner):
             if not state.broadcasts.fits(response := user_message(inner)):
                 return [Count("dropped.too-long")]
-            return [events.SendPacket(state.me.reached_at(asker), (response,))]
+            return [events.SendPacket(state.local_node.reached_at(asker), (response,))]
     return []
 
 
 def carry_out(
-    state: MembershipState, request: events.Request, now: float
+    state: MembershipState, request: events.SerfRequest, now: float
 ) -> list[Effect]:
     """What this node's own people ask of the cluster, or a sentence why not."""
     match request:
         case events.KeyTaskDone():
             return queries.key_task_done(state, request)
-        case events.QueryAnswered(query, payload):
+        case events.LocalQueryResponse(query, payload):
             return queries.program_answered(state, query, payload, now)
     try:
         match request:
-            case events.EventAsked():
+            case events.UserEventRequest():
                 return _tell_event(state, request)
-            case events.QueryAsked():
+            case events.QueryRequest():
                 return queries.ask_programs(state, request, now)
-            case events.KeysAsked():
+            case events.KeysRequest():
                 return queries.ask_for_keys(state, request, now)
-            case events.ReachabilityAsked():
+            case events.ReachabilityRequest():
                 return queries.ask_for_acks(state, request, now)
-            case events.TagsAsked(ask, put, drop):
+            case events.TagsRequest(ask, put, drop):
                 effects = change_tags(state, put, drop)
-                return [*effects, Answered(ask, dict(state.us.tags))]
+                return [*effects, RequestCompleted(ask, dict(state.local.tags))]
     except UsageError as mistake:
-        return [Declined(request.ask, str(mistake))]
+        return [RequestRejected(request.request_id, str(mistake))]
     return []
 
 
-def round_trip(state: MembershipState, one: str, other: str) -> float:
+def estimate_rtt(state: MembershipState, one: str, other: str) -> float:
     """Seconds between two members, by their coordinates. Raises Refused without."""
     places = []
     for name in (one, other):
         if (entry := state.members.get(NodeName(name))) is None:
-            raise Refused(f"nobody here is called {name}")
-        place = state.coordinates.here if entry is state.us else entry.coordinate
+            raise RefusedError(f"nobody here is called {name}")
+        place = state.coordinates.local if entry is state.local else entry.coordinate
         if place is None:
             why = "members tell theirs when they are pinged, one each second"
-            raise Refused(f"{name} has told no coordinate yet: {why}")
+            raise RefusedError(f"{name} has told no coordinate yet: {why}")
         places.append(place)
     return distance(*places)
 
@@ -96,7 +96,7 @@ def round_trip(state: MembershipState, one: str, other: str) -> float:
 # --- user events: each is heard and passed on once, and kept for joiners --------------
 
 
-def _tell_event(state: MembershipState, asked: events.EventAsked) -> list[Effect]:
+def _tell_event(state: MembershipState, asked: events.UserEventRequest) -> list[Effect]:
     if not asked.name:
         raise UsageError("an event needs a name")
     ltime = state.serf.event_clock.value
@@ -110,8 +110,11 @@ def _tell_event(state: MembershipState, asked: events.EventAsked) -> list[Effect
         )
     told = state.serf.events.begin_after(0) + _hear_event(state, event, body)
     if any(isinstance(effect, Notify) for effect in told):
-        return [*told, Answered(asked.ask, ltime)]
-    return [*told, Declined(asked.ask, "too many events are being told: wait")]
+        return [*told, RequestCompleted(asked.request_id, ltime)]
+    return [
+        *told,
+        RequestRejected(asked.request_id, "too many events are being told: wait"),
+    ]
 
 
 def _hear_event(
@@ -129,7 +132,7 @@ def _hear_event(
     effects += ring.advance(event.ltime)
     if body is not None:
         effects += state.broadcasts.put(state.broadcasts.events, user_message(body))
-    heard = events.UserEventHeard(event.ltime, event.name, payload, event.coalesce)
+    heard = events.UserEventReceived(event.ltime, event.name, payload, event.coalesce)
     return [*effects, Notify(heard)]
 
 

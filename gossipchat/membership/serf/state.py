@@ -9,16 +9,16 @@ from typing import Generic, TypeVar
 
 from gossipchat.membership import events
 from gossipchat.membership.config import MembershipConfig
-from gossipchat.membership.events import Effect, RememberCounter
+from gossipchat.membership.events import Effect, PersistCounter
 from gossipchat.membership.members import LocalNode
 from gossipchat.types import Address, BoundedDict, NodeName
 from gossipchat.wire.memberlist import Alive
 from gossipchat.wire.serf import EVENT_SLOTS, Intent, Query
 
-BLOCK = 64
+CLOCK_RESERVE = 64
 """Times stored ahead, so that few ticks write. A restart skips as many, and must stay
 far below Serf's window of 512, or it would make others' events too old."""
-LEAST_LIMIT = 2**40
+MIN_LTIME_LIMIT = 2**40
 """Times up to this one are always taken: some clocks on the wall are wrong."""
 MAX_SLOT_BYTES = 32_768
 """Events of one time: 512 at most, and receivers of our push/pulls take 1,024."""
@@ -41,7 +41,7 @@ class LamportClock:
     """Its name on disk, so that it does not go back at a start; empty: not kept."""
     value: int
     """The time that our next message gets: which we witness, then, as any."""
-    latest: int = LEAST_LIMIT
+    latest: int = MIN_LTIME_LIMIT
     """Whatever bears a later time is dropped (``SerfLayer.set_wall_time``)."""
     stored: int = 0
 
@@ -50,10 +50,10 @@ class LamportClock:
         if self.value <= seen <= self.latest:
             self.value = seen + 1
         # half a block early, for the disk takes its time
-        if not self.counter or self.value + BLOCK // 2 <= self.stored:
+        if not self.counter or self.value + CLOCK_RESERVE // 2 <= self.stored:
             return []
-        self.stored = self.value + BLOCK
-        return [RememberCounter(self.counter, self.stored)]
+        self.stored = self.value + CLOCK_RESERVE
+        return [PersistCounter(self.counter, self.stored)]
 
 
 @dataclass
@@ -87,7 +87,7 @@ class LamportRing(Generic[Item]):
         if self.newest is not None and ltime <= self.newest:
             return []
         self.newest = ltime
-        return [RememberCounter(self.counter, ltime)]
+        return [PersistCounter(self.counter, ltime)]
 
     def is_news(self, ltime: int, item: Item) -> bool:
         """Whether it is neither known, nor too old to tell."""
@@ -114,7 +114,7 @@ class LamportRing(Generic[Item]):
 class KeyCount:
     """The answers to a key query: how many of *members* have which key."""
 
-    asked: events.KeysAsked
+    asked: events.KeysRequest
     members: int
     keys: Counter[str] = field(default_factory=Counter)
     primaries: Counter[str] = field(default_factory=Counter)
@@ -136,7 +136,7 @@ class Poll:
 class RunningQuery:
     """One of ours that may still be answered."""
 
-    purpose: events.QueryAsked | events.ReachabilityAsked | KeyCount | Poll
+    purpose: events.QueryRequest | events.ReachabilityRequest | KeyCount | Poll
     awaited: dict[NodeName, None]
     """Who should answer and has not, as far as that is known."""
     body: bytes = b""
@@ -173,7 +173,7 @@ class SerfLayer:
         whatever one node's clock was moved to, the others take.
         """
         for clock in (self.clock, self.event_clock, self.query_clock):
-            clock.latest = max(LEAST_LIMIT, int(wall_ms))
+            clock.latest = max(MIN_LTIME_LIMIT, int(wall_ms))
 
     def recent_intent(self, name: NodeName, now: float) -> Intent | None:
         intent, until = self.intents.get(name, (None, now))

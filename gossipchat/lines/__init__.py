@@ -1,1 +1,0 @@
-"""The JSON lines of docs/socket.md, which the socket and the page share."""
