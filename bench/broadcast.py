@@ -88,7 +88,7 @@ def play(task: Task) -> Spread:
     world.run(PATIENCE)
     taken, known = (
         sum(node.counters[what] for node in nodes)
-        for what in ("runs.taken", "runs.duplicate")
+        for what in ("batches.accepted", "batches.duplicate")
     )
     every = [delay for some in delays.values() for delay in some]
     lasts = [max(some, default=PATIENCE) for some in delays.values()]

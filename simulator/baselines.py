@@ -543,14 +543,14 @@ def as_memberlist(config: MembershipConfig) -> MembershipConfig:
     """*config* without any rule that memberlist does not have."""
     return replace(
         config,
-        even_probing=False,
-        path_timeout_most=0.0,
+        ring_probing=False,
+        max_ack_timeout=0.0,
         suspect_after=0.0,
-        quorum_size=0,
-        tell_deaths_at_once=False,
+        verifier_count=0,
+        urgent_gossip=False,
         reconnect_pings=0.0,
         heal=False,
         check_deaths=False,
         catch_up=False,
-        proof_of_death=False,
+        confirm_crashes=False,
     )

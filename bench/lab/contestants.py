@@ -20,13 +20,13 @@ LIFEGUARDS_ALPHA = 5
 
 
 RULES: dict[str, Callable[[MembershipConfig], MembershipConfig]] = {
-    "no even probing": lambda lan: replace(lan, even_probing=False),
-    "no path timeouts": lambda lan: replace(lan, path_timeout_most=0.0),
+    "no even probing": lambda lan: replace(lan, ring_probing=False),
+    "no path timeouts": lambda lan: replace(lan, max_ack_timeout=0.0),
     "accused after a period": lambda lan: replace(lan, suspect_after=0.0),
-    "no quorum": lambda lan: replace(lan, quorum_size=0),
-    "deaths wait for ticks": lambda lan: replace(lan, tell_deaths_at_once=False),
+    "no quorum": lambda lan: replace(lan, verifier_count=0),
+    "deaths wait for ticks": lambda lan: replace(lan, urgent_gossip=False),
     "deaths are not checked": lambda lan: replace(lan, check_deaths=False),
-    "no proof of death": lambda lan: replace(lan, proof_of_death=False),
+    "no proof of death": lambda lan: replace(lan, confirm_crashes=False),
     "the dead are not contacted": lambda lan: replace(lan, reconnect_pings=0.0),
     "no one-phase heal": lambda lan: replace(lan, heal=False),
     "no catching up": lambda lan: replace(lan, catch_up=False),

@@ -215,8 +215,8 @@ class Talking:
             return 0, 0
         counts = [self._status(member)["counts"] for member in self._cluster.members]
         return (
-            sum(one.get("runs.taken", 0) for one in counts),
-            sum(one.get("runs.duplicate", 0) for one in counts),
+            sum(one.get("batches.accepted", 0) for one in counts),
+            sum(one.get("batches.duplicate", 0) for one in counts),
         )
 
     def _entries(self) -> int | None:

@@ -16,16 +16,16 @@ class ChatConfig:
     max_pending: int = 10_000
     """Messages that may wait for the disk; the next is refused."""
 
-    seal_burst: int = 20
+    signing_burst: int = 20
     """Batches signed at once after a quiet time; every node checks each."""
 
-    seal_interval: float = 0.1
+    signing_interval: float = 0.1
     """Seconds between batches from then on; up to six times that while many talk."""
 
-    after_wait: float = 2.0
+    causal_wait: float = 2.0
     """Seconds that a new line waits for those that it answers. 0: none."""
 
-    max_held_runs: int = 512
+    max_held_batches: int = 512
     """Batches that wait so; above it the oldest is shown."""
 
     say_rate: float = field(default=5.0, metadata={"least": 0})

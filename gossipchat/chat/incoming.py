@@ -83,7 +83,7 @@ class CausalBuffer:
     """
 
     def __init__(self, config: ChatConfig, holds: EntryPredicate) -> None:
-        self._wait, self._max_held = config.after_wait, config.max_held_runs
+        self._wait, self._max_held = config.causal_wait, config.max_held_batches
         self._holds = holds
         self._held: OrderedDict[IncomingBatch, float] = OrderedDict()
         """Those that wait, and until when."""

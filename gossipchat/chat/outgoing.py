@@ -81,7 +81,7 @@ class LocalFeed:
         self._state, self._rooms = state, rooms
         self._author, self._config = state.author, state.config
         self.signing_limiter = TokenBucket(
-            state.config.seal_burst, state.config.seal_interval
+            state.config.signing_burst, state.config.signing_interval
         )
         """How often a run may be signed."""
         self.needs_introduction = state.introduction.last is None

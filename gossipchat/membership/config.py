@@ -36,32 +36,32 @@ class MembershipConfig:
     suspicion_max_mult: int = 6
     """It has so many times as long while nobody confirms. 1: no longer."""
 
-    even_probing: bool = True
+    ring_probing: bool = True
     """Probe along a ring too, so that nobody waits over two periods for a probe."""
 
-    path_timeout_least: float = 0.05
+    min_ack_timeout: float = 0.05
     """Helpers are asked after two round trips to a member, not before these seconds."""
 
-    path_timeout_most: float = 0.3
+    max_ack_timeout: float = 0.3
     """Nor later than these seconds. 0: after ``probe_timeout``, whoever it is."""
 
     suspect_after: float = 0.5
     """Seconds from a ping to a suspicion, at least. 0: ``probe_interval``."""
 
-    quorum_size: int = 4
+    verifier_count: int = 4
     """Members chosen to check a suspect, ten packets each. 0: timers alone."""
 
-    quorum_window: float = field(default=1.5, metadata={"least": 0.1})
+    verification_window: float = field(default=1.5, metadata={"least": 0.1})
     """Seconds in which a suspect must answer those who check it; more for members that
     stand still at times."""
 
-    quorum_interval: float = 0.2
+    verification_interval: float = 0.2
     """Seconds from one of their pings to the next; three must fail."""
 
-    max_quorums: int = 64
+    max_verifications: int = 64
     """Suspects that this node checks for others at a time."""
 
-    tell_deaths_at_once: bool = True
+    urgent_gossip: bool = True
     """Pass a death on as it comes, instead of at the next gossip tick."""
 
     gossip_interval: float = field(default=0.2, metadata={"least": 0.01})
@@ -97,7 +97,7 @@ class MembershipConfig:
     catch_up: bool = True
     """Exchange at once with members whose view of all differs from ours."""
 
-    proof_of_death: bool = True
+    confirm_crashes: bool = True
     """Look at once whether a process is gone when its link breaks: 0.5 s, not 3."""
 
     dead_timeout: float = field(default=DAY, metadata={"least": 1})
@@ -106,7 +106,7 @@ class MembershipConfig:
     left_timeout: float = field(default=DAY, metadata={"least": 1})
     """Seconds for which a member that left is listed."""
 
-    remember_interval: float = DAY / 4
+    persist_interval: float = DAY / 4
     """Seconds between notes on disk that a member lives."""
 
     leave_linger: float = 0.4
@@ -125,10 +125,12 @@ class MembershipConfig:
         if self.probe_timeout >= self.probe_interval:
             needs = f"must be below probe_interval ({self.probe_interval})"
             raise ConfigError("membership.probe_timeout", self.probe_timeout, needs)
-        least = 3 * self.quorum_interval + self.path_timeout_most
-        if self.quorum_window < least:
+        least = 3 * self.verification_interval + self.max_ack_timeout
+        if self.verification_window < least:
             needs = f"is too short for three pings to fail: {least:.2f} or more"
-            raise ConfigError("membership.quorum_window", self.quorum_window, needs)
+            raise ConfigError(
+                "membership.verification_window", self.verification_window, needs
+            )
 
     @classmethod
     def wan(cls) -> "MembershipConfig":
@@ -138,11 +140,11 @@ class MembershipConfig:
             probe_timeout=3.0,
             tcp_timeout=30.0,
             suspicion_mult=6,
-            path_timeout_least=0.3,
-            path_timeout_most=1.5,
+            min_ack_timeout=0.3,
+            max_ack_timeout=1.5,
             suspect_after=3.0,
-            quorum_window=5.0,
-            quorum_interval=0.7,
+            verification_window=5.0,
+            verification_interval=0.7,
             gossip_interval=0.5,
             gossip_nodes=4,
             gossip_to_the_dead=60.0,
@@ -158,7 +160,7 @@ class MembershipConfig:
             tcp_timeout=1.0,
             indirect_checks=1,
             suspicion_mult=3,
-            path_timeout_most=0.15,
+            max_ack_timeout=0.15,
             gossip_interval=0.1,
             gossip_to_the_dead=15.0,
             push_pull_interval=15.0,

@@ -6,7 +6,7 @@ first declares it dead, and all believe that. Serf's agents are treated so. The 
 a member with an identity is checked instead, which is both faster and surer:
 
 1. **The quorum** (``Verification``). The member whose probe failed and a few chosen ones
-   ping the suspect for ``quorum_window``: directly, indirectly and over TCP. There is
+   ping the suspect for ``verification_window``: directly, indirectly and over TCP. There is
    no majority vote. Any one of them finds the suspect dead if it stays silent, other
    members do answer, and a second member suspects it (``_is_dead``).
    All others run SWIM's timer; at its end they make the same check (``_timed_out``).
@@ -152,13 +152,13 @@ MAX_ACCUSERS = 64
 
 
 def _has_quorum(state: MembershipState, suspect: MemberRecord) -> bool:
-    return suspect.key is not None and state.config.quorum_size > 0
+    return suspect.key is not None and state.config.verifier_count > 0
 
 
 def _quorum_of(state: MembershipState, suspect: MemberRecord) -> list[MemberRecord]:
     """Each suspicion has other members that check it, and all find the same ones."""
     place = ring_position(f"{suspect.name} {suspect.incarnation}")
-    return state.members.in_charge_of(place, state.config.quorum_size, but=suspect)
+    return state.members.in_charge_of(place, state.config.verifier_count, but=suspect)
 
 
 def _begin_quorum_check(
@@ -166,11 +166,17 @@ def _begin_quorum_check(
 ) -> list[Effect]:
     checks = state.quorum_checks
     checks.pop(entry.name, None)
-    if sum(not one.undecided for one in checks.values()) >= state.config.max_quorums:
-        return [Count("quorum.full")]
+    if (
+        sum(not one.undecided for one in checks.values())
+        >= state.config.max_verifications
+    ):
+        return [Count("verifications.skipped")]
     by = dict(entry.suspicion.suspected_by if entry.suspicion else {})
     checks[entry.name] = Verification.of(entry, now, overdue=overdue, suspected_by=by)
-    return [Count("quorum.checks"), *_ping_all(state, checks[entry.name], entry, now)]
+    return [
+        Count("verifications.started"),
+        *_ping_all(state, checks[entry.name], entry, now),
+    ]
 
 
 def _decide(state: MembershipState, check: Verification, now: float) -> list[Effect]:
@@ -183,14 +189,17 @@ def _decide(state: MembershipState, check: Verification, now: float) -> list[Eff
         return []
     if entry is not None:
         lasted = now - check.began + ON_TIME
-        if lasted >= config.quorum_window and _is_dead(state, check):
+        if lasted >= config.verification_window and _is_dead(state, check):
             del checks[check.name]
             claim = state.death_of(entry)
-            return [Count("quorum.dead"), *_begin_death_check(state, entry, claim, now)]
-        if lasted < 2 * config.quorum_window:
+            return [
+                Count("verifications.declared_dead"),
+                *_begin_death_check(state, entry, claim, now),
+            ]
+        if lasted < 2 * config.verification_window:
             return _ping_all(state, check, entry, now)
         check.undecided = True
-        if sum(one.undecided for one in checks.values()) <= config.max_quorums:
+        if sum(one.undecided for one in checks.values()) <= config.max_verifications:
             again = after(config.probe_interval, _decide, check)
             return [ping_suspect(state, entry, check), again]
     del checks[check.name]
@@ -219,8 +228,8 @@ def _ping_all(
     Ping the suspect: from the second try on over TCP and through ever other helpers,
     too. One that has answered but not refuted yet is only pinged.
     """
-    members, wait = state.members, state.config.quorum_interval
-    left = check.began + state.config.quorum_window - now
+    members, wait = state.members, state.config.verification_interval
+    left = check.began + state.config.verification_window - now
     again = after(left if ON_TIME < left < wait else wait, _decide, check)
     effects: list[Effect] = [ping_suspect(state, entry, check), again]
     if check.answered:
@@ -284,7 +293,7 @@ def _reached(
 
 def ping_old_suspect(state: MembershipState, now: float) -> list[Effect]:
     """Once a period: ping a suspect of long, whose refutation we may have missed."""
-    since, suspects = now - 2 * state.config.quorum_window, state.members.suspects
+    since, suspects = now - 2 * state.config.verification_window, state.members.suspects
     for entry in suspects.values():
         is_old = entry.changed <= since and entry.name not in state.quorum_checks
         if is_old and _has_quorum(state, entry):
@@ -324,7 +333,7 @@ def hear_dead(state: MembershipState, claim: Dead, now: float) -> list[Effect]:
         teller = state.members.get(claim.by)
         just_back = state.healing.returned.within(claim.by, DISTRUST_FOR, now)
         if teller and (just_back or not teller.is_live):  # it was cut off itself
-            return [Count("dropped.told-by-dead"), *effects]
+            return [Count("dropped.untrusted_accuser"), *effects]
         suspicion = Suspect(claim.incarnation, claim.node, claim.by)
         effects += apply_suspect(state, suspicion, now)
     check = state.death_checks.get(entry.name)
@@ -333,7 +342,7 @@ def hear_dead(state: MembershipState, claim: Dead, now: float) -> list[Effect]:
     full = check is None and len(state.death_checks) >= MAX_DEATH_CHECKS
     if entry.key is None or full or entry.is_leap(claim.incarnation):
         return effects + apply_dead(state, claim, now)
-    if config.tell_deaths_at_once:
+    if config.urgent_gossip:
         listeners = state.members.choose_alive(config.gossip_nodes)
         effects += [one.packet(claim) for one in listeners]
     return effects + _begin_death_check(state, entry, claim, now)
@@ -363,7 +372,7 @@ def _begin_death_check(
     waited long already. A cut may end meanwhile, so the last ping leaves as late as its
     answer can still come, and one shortly before, in case that is lost.
     """
-    most = state.config.path_timeout_most / 2 or state.config.probe_timeout
+    most = state.config.max_ack_timeout / 2 or state.config.probe_timeout
     lasts = min(probe.ack_timeout(state, entry), most)
     trip = max(probe.round_trip(state, entry, unknown=0.0), SHORTEST_TRIP)
     before_end = {min(left, lasts) for left in (lasts, lasts / 2, 1.5 * trip, trip, 0)}
@@ -371,7 +380,7 @@ def _begin_death_check(
     check = state.death_checks[entry.name] = DeathCheck(
         entry.name, entry.address, claim.incarnation, now, claim=claim, waits=waits
     )
-    return [Count("deaths.checked"), *_ping_or_believe(state, check, now)]
+    return [Count("death_checks.started"), *_ping_or_believe(state, check, now)]
 
 
 def _ping_or_believe(
@@ -385,8 +394,8 @@ def _ping_or_believe(
         return [ping_suspect(state, entry, check), again]
     del state.death_checks[check.name]
     if entry is None or check.answered:
-        return [Count("deaths.denied")] if check.answered else []
-    return [Count("deaths.believed"), *apply_dead(state, check.claim, now)]
+        return [Count("death_checks.rejected")] if check.answered else []
+    return [Count("death_checks.confirmed"), *apply_dead(state, check.claim, now)]
 
 
 # --- 3. The proof. A refused connection is a fact, where silence is a guess (Falcon,
@@ -415,7 +424,7 @@ def process_may_be_gone(
     state: MembershipState, entry: MemberRecord | None, now: float
 ) -> list[Effect]:
     """A hint: the link to *entry* ended without a word, or a TCP ping was refused."""
-    if not (entry and state.config.proof_of_death and _can_be_checked(state, entry)):
+    if not (entry and state.config.confirm_crashes and _can_be_checked(state, entry)):
         return []
     effects = _begin_process_check(state, entry, now)
     check = state.process_checks.get(entry.name)
@@ -435,10 +444,14 @@ def _begin_process_check(
     if entry.name in state.process_checks:
         return []
     if len(state.process_checks) >= MOST_PROCESS_CHECKS:
-        return [Count("proof.full")]
+        return [Count("crash_checks.skipped")]
     check = state.process_checks[entry.name] = CrashCheck.of(entry, now)
     pinged = _find_gone(state, check, now)
-    return [Count("proof.tests"), *pinged, probe.ping_by_tcp(state, check, OTHERS_TAKE)]
+    return [
+        Count("crash_checks.started"),
+        *pinged,
+        probe.ping_by_tcp(state, check, OTHERS_TAKE),
+    ]
 
 
 def _find_gone(state: MembershipState, check: CrashCheck, now: float) -> list[Effect]:
@@ -525,7 +538,11 @@ def _conclude(
         return []
     claim = state.death_of(entry)
     told = SendOverLinks(Claims((encode(claim),)))
-    return [Count("proof.dead"), *apply_dead(state, claim, now, proven=True), told]
+    return [
+        Count("crash_checks.confirmed"),
+        *apply_dead(state, claim, now, proven=True),
+        told,
+    ]
 
 
 def _no_proof(state: MembershipState, check: CrashCheck) -> list[Effect]:

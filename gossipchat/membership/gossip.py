@@ -18,7 +18,7 @@ def begin_to_tell(state: MembershipState, urgent: bool, now: float) -> list[Effe
     once, between the ticks: most of a cluster hears it within a few round trips, and
     the ticks reach the rest. In memberlist each hop waits for a tick.
     """
-    if urgent and state.config.tell_deaths_at_once:
+    if urgent and state.config.urgent_gossip:
         return _tell_a_few(state, now)
     if state.gossiping or not state.broadcasts or not _listeners(state, 1, now):
         return []

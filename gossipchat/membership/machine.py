@@ -217,7 +217,7 @@ class Membership:
         state, running = self.state, self.state.probing.round
         match message:
             case Ping(node=node) if node and node != state.local.name:
-                return [Count("dropped.ping-for-another")]
+                return [Count("dropped.misdirected_ping")]
             case Ping():
                 digest = push_pull.digest_for(state, message.source_node, now)
                 ack = probe.answer_ping(state, message, source, digest, now)
@@ -282,7 +282,7 @@ class Membership:
                 if purpose is Purpose.JOIN:
                     return push_pull.join_answered(state, address, answer, now)
                 if not isinstance(answer, PushPull):
-                    return [Count("exchanges.refused")]
+                    return [Count("push_pulls.refused")]
                 if purpose is Purpose.HEAL:
                     return heal.compared(state, answer, now)
                 if purpose is Purpose.FOLLOW_UP:
@@ -334,7 +334,7 @@ class Membership:
             *refutation.announce(state),
             state.local.show(None, "started"),
             after(period, _each_period, now),
-            *(probe.watch_predecessor(state, now) if config.even_probing else ()),
+            *(probe.watch_predecessor(state, now) if config.ring_probing else ()),
             after(exchange, push_pull.run_periodic_push_pull),
             after(chance.uniform(0, config.reconnect_interval), heal.reconnect),
             after(config.reap_interval, updates.reap),

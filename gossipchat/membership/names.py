@@ -89,7 +89,7 @@ def _check_key(state: MembershipState, claim: Alive, now: float) -> list[Effect]
     if names.failed_handshakes.within(place, SILENT_PATIENCE, now):
         return []
     if len(names.handshakes) >= MAX_CHECKS and not under_way:
-        return [Count("dropped.handshakes")]
+        return [Count("dropped.identity_check_limit")]
     names.handshakes[place] = claim
     return [] if under_way else [CheckIdentity(*place)]
 
@@ -135,10 +135,10 @@ def check_name(
     if at == state.local.address:  # where we are, nobody else is
         return _is_free(state, check, now)
     if len(names.checks) >= MAX_CHECKS:
-        return [Count("dropped.names")]
+        return [Count("dropped.name_check_limit")]
     names.checks[name, at] = check
-    stream = ping_by_tcp(state, check, state.config.quorum_window)
-    return [Count("names.asked"), stream, *_ping(state, check, now)]
+    stream = ping_by_tcp(state, check, state.config.verification_window)
+    return [Count("name_checks.started"), stream, *_ping(state, check, now)]
 
 
 def _ping(state: MembershipState, check: NameCheck, now: float) -> list[Effect]:
@@ -148,12 +148,14 @@ def _ping(state: MembershipState, check: NameCheck, now: float) -> list[Effect]:
     config, members, entry = state.config, state.members, state.members.get(check.name)
     lives = entry is not None and entry is not state.local and entry.is_live
     if check.pings >= PINGS and (
-        not lives or now - check.began >= config.quorum_window
+        not lives or now - check.began >= config.verification_window
     ):
         del state.names.checks[check.name, check.address]
         return _is_free(state, check, now)
     helpers = members.choose_alive(HELPERS, lambda one: one.address != check.address)
-    again = after(max(config.quorum_interval, config.path_timeout_most), _ping, check)
+    again = after(
+        max(config.verification_interval, config.max_ack_timeout), _ping, check
+    )
     return [ping_directly(state, check), *ping_through(state, check, helpers), again]
 
 
@@ -168,7 +170,7 @@ def name_answered(state: MembershipState, check: NameCheck, now: float) -> list[
         case NameCheckReason.MEMBER_MOVED:
             what = f"{claim.address} claims this name, which lives at {check.address}"
             told = state.warn_once(claim.node, f"{what}: it stays there")
-            return [Count("dropped.conflict"), *told]
+            return [Count("dropped.name_conflict"), *told]
         case NameCheckReason.RIVAL_CLAIM:
             return _meet_rival(state, claim, now)
         case NameCheckReason.VOTE_LOST:

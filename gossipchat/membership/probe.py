@@ -77,7 +77,7 @@ def _next_target(state: MembershipState, now: float) -> MemberRecord | None:
     if silent is not None and silent.state is State.ALIVE:
         return silent
     probing.turns += 1
-    on_ring = state.config.even_probing and probing.turns % 2
+    on_ring = state.config.ring_probing and probing.turns % 2
     if on_ring and (successor := members.neighbour(+1)):
         return successor
     return members.next_to_probe(now - state.config.gossip_to_the_dead)
@@ -85,7 +85,7 @@ def _next_target(state: MembershipState, now: float) -> MemberRecord | None:
 
 def ack_timeout(state: MembershipState, entry: MemberRecord) -> float:
     """Seconds that *entry* gets to answer a ping. Agents get memberlist's time."""
-    least, most = state.config.path_timeout_least, state.config.path_timeout_most
+    least, most = state.config.min_ack_timeout, state.config.max_ack_timeout
     if entry.key is None or not most:
         return state.config.probe_timeout
     return min(max(2 * round_trip(state, entry, unknown=most), least), most)
@@ -171,7 +171,7 @@ def watch_predecessor(state: MembershipState, now: float) -> list[Effect]:
     often if it lives but keeps missing us. Agents know no ring, and are not waited for.
     """
     probing, entry = state.probing, state.members.neighbour(-1)
-    two_periods = 2 * (state.config.probe_interval + state.config.path_timeout_least)
+    two_periods = 2 * (state.config.probe_interval + state.config.min_ack_timeout)
     name = entry.name if entry and entry.key else None
     if name is None or name != probing.predecessor:
         probing.predecessor = name
@@ -184,7 +184,11 @@ def watch_predecessor(state: MembershipState, now: float) -> list[Effect]:
     probing.predecessor_heard, probing.out_of_turn = now, name
     probing.predecessor_missed += 1
     probed = probe_next(state, now)
-    return [Count("probes.missed"), *probed, after(wait, watch_predecessor)]
+    return [
+        Count("probes.predecessor_overdue"),
+        *probed,
+        after(wait, watch_predecessor),
+    ]
 
 
 # --- answering pings, and relaying them -----------------------------------------------
@@ -205,7 +209,7 @@ def relay_ping(
 ) -> list[Effect]:
     """Ping the target; its ack, or a nack, goes to whoever asked."""
     if state.probing.relayed >= state.config.max_relays:
-        return [Count("dropped.relays-full")]
+        return [Count("dropped.relay_limit")]
     state.probing.relayed += 1
     back, wait = request.source or source, state.config.probe_timeout
     asker, target = map(state.members.get, (request.source_node, request.node))

@@ -155,7 +155,7 @@ def merge(
         what = f"a full exchange was refused: {fault}"
         return [Count("dropped.versions"), *state.warn_once(state.local.name, what)]
     if not state.work.has_room(_cost(theirs)):
-        return [Count("dropped.exchanges")]
+        return [Count("dropped.push_pull_limit")]
 
     def steps() -> Iterator[Step]:
         for node in theirs.nodes:
@@ -165,7 +165,7 @@ def merge(
         yield from merge_remote_state(state, theirs.user_state)
         yield from then
 
-    dropped = [Count("dropped.node-state", theirs.rejected)] if theirs.rejected else []
+    dropped = [Count("dropped.node_state", theirs.rejected)] if theirs.rejected else []
     return [*dropped, *state.work.submit(steps(), _cost(theirs), now)]
 
 
@@ -240,7 +240,7 @@ def run_periodic_push_pull(state: MembershipState, now: float) -> list[Effect]:
     agreed = any(one.key for one in partners) and told == {current_digest(state)}
     if agreed and state.push_pull.spared < MAX_SPARED:
         state.push_pull.spared += 1
-        return [Count("exchanges.spared"), again]
+        return [Count("push_pulls.skipped"), again]
     state.push_pull.spared = 0
     return [*(exchange(state, one.address, Purpose.ROUTINE) for one in partners), again]
 
@@ -263,7 +263,7 @@ def catch_up(state: MembershipState, now: float) -> list[Effect]:
         return []
     exchanging.caught_up = (*lately, now)
     begun = exchange(state, last[0].address, Purpose.ROUTINE)
-    return [Count("exchanges.behind"), begun]
+    return [Count("push_pulls.catch_up"), begun]
 
 
 def _told_digest_since(entry: MemberRecord, since: float) -> bool:

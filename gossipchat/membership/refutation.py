@@ -78,7 +78,7 @@ def refute_suspicion(
 
 def _refute(state: MembershipState, claim: Alive | Suspect | Dead) -> list[Effect]:
     if state.local.is_leap(claim.incarnation):
-        return [Count("dropped.leap")]
+        return [Count("dropped.implausible_incarnation")]
     state.doubt_ourselves(+1)
     effects = [*raise_incarnation(state, claim.incarnation), Count("refuted")]
     if state.local.incarnation > MAX_FIRST_INCARNATION:

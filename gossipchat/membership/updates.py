@@ -70,12 +70,12 @@ def apply_alive(
         if claim.address == entry.address:
             is_news = supersedes(claim.incarnation, State.ALIVE, entry)
     if leaps or not is_news:
-        return [Count("dropped.leap")] if leaps else []
+        return [Count("dropped.implausible_incarnation")] if leaps else []
     effects: list[Effect] = []
     if entry is None and state.members.count >= state.config.max_members:
         gone = state.members.longest_dead(now)
         if gone is None:
-            return [Count("dropped.members-full")]
+            return [Count("dropped.member_limit")]
         effects += _forget(state, gone.name)
     tags, key = read_tags(claim.meta), verified_key(claim.meta, name, state.label)
     if tags is None:
@@ -152,7 +152,7 @@ def apply_suspect(state: MembershipState, claim: Suspect, now: float) -> list[Ef
     if entry is None or not entry.in_table:
         return []
     if entry.is_leap(claim.incarnation):
-        return [Count("dropped.leap")]
+        return [Count("dropped.implausible_incarnation")]
     if entry.suspicion and claim.incarnation == entry.incarnation:
         if not entry.suspicion.confirm(state.config, claim.by):
             return [events.Suspected(claim, moves_deadline=False)]
@@ -183,7 +183,7 @@ def apply_dead(
     if entry is None or not entry.in_table:
         return []
     if entry.is_leap(claim.incarnation):
-        return [Count("dropped.leap")]
+        return [Count("dropped.implausible_incarnation")]
     was, lived, suspicion = entry.status, entry.is_live, entry.suspicion
     claimed = State.LEFT if claim.by == claim.node else State.DEAD
     if not supersedes(claim.incarnation, claimed, entry):
@@ -254,7 +254,7 @@ def reap(state: MembershipState, now: float) -> list[Effect]:
         )
         kept = config.left_timeout if left else config.dead_timeout
         if entry.is_live:
-            if now - entry.stored >= config.remember_interval:
+            if now - entry.stored >= config.persist_interval:
                 effects.append(_store(entry, now))
         elif now - entry.changed > (min(kept, GUEST_TIMEOUT) if guest else kept):
             if not left and not guest:  # it may live beyond a cut

@@ -73,7 +73,7 @@ class StoreMaintenance(Struct):
 
     async def trim(self, config: StoreConfig) -> None:
         """Remove what is too old or too much, for ever."""
-        reactor, store, quota = self.reactor, self.store, config.author_bytes_a_day
+        reactor, store, quota = self.reactor, self.store, config.author_bytes_per_day
         delay = min(config.trim_interval, FIRST_CHECK_DELAY)
         while True:
             due = reactor.seconds() + delay
@@ -93,7 +93,7 @@ class StoreMaintenance(Struct):
                 self.warnings["quota"] = (
                     f"this node has said {said / 2**20:.0f} MiB today: others keep the"
                     f" newest {quota / 2**20:.0f} MiB of that, unless"
-                    " author_bytes_a_day in their settings is more"
+                    " author_bytes_per_day in their settings is more"
                 )
 
     async def salvage(self, aside: Path, holds: Callable[[EntryId], bool]) -> None:

@@ -545,7 +545,7 @@ class RunningMember:
         if self.peer.replication.limit_reached:
             yield (
                 "more authors (or starts of them) than this node may know have spoken,"
-                " and what they say is not taken: raise max_authors, max_vouched and"
+                " and what they say is not taken: raise max_authors, max_unknown_authors and"
                 " max_feeds in [replication] of its --config FILE"
             )
         for author in self.peer.replication.blocked_authors[:MAX_SILENCED]:

@@ -39,7 +39,7 @@ log = Logger()
 CRASHED = "the node ends because of a mistake in gossipchat; what was said is on disk"
 NETWORK_TIMEOUT = 60.0
 """Seconds that a start waits for this machine's own address."""
-IDLE_TIMEOUT_VARIABLE = "GOSSIPCHAT_ENDS_UNUSED"
+IDLE_TIMEOUT_VARIABLE = "GOSSIPCHAT_IDLE_TIMEOUT"
 """In the environment: after so many seconds without a user this node ends. A terminal
 that starts a node says so, and waits for what becomes of the start."""
 

@@ -24,7 +24,7 @@ TIMER_TOLERANCE = 1e-6
 class ReplicationConfig:
     """Sizes in bytes, durations in seconds."""
 
-    mesh_members: int = 5
+    full_mesh_size: int = 5
     """Up to so many members everyone links to everyone."""
 
     min_links: int = field(default=3, metadata={"least": 1})
@@ -33,7 +33,7 @@ class ReplicationConfig:
     dial_delay: float = 0.1
     """Seconds for which new members are collected before any is dialled."""
 
-    settled_after: float = 5.0
+    min_link_lifetime: float = 5.0
     """A link that broke within these seconds counts as a failed dial."""
 
     flush_bytes: int = 64 * 1024
@@ -53,19 +53,19 @@ class ReplicationConfig:
     announce_delay: float = 0.02
     """Seconds until lazy links hear of what was said after a silence."""
 
-    announce_pause: float = 0.5
+    announce_interval: float = 0.5
     """Seconds between two announcements: waking a node costs more than they say."""
 
-    graft_longest: float = 3.0
+    max_graft_delay: float = 3.0
     """Seconds that what was announced is waited for, at most."""
 
-    max_unkept_bytes: int = 32 * MIB
+    max_pending_bytes: int = 32 * MIB
     """Waiting for the disk; above it what comes is dropped, and fetched later."""
 
     max_authors: int = field(default=4096, metadata={"least": 1})
     """Authors whose entries are taken."""
 
-    max_vouched: int = field(default=3072, metadata={"least": 1})
+    max_unknown_authors: int = field(default=3072, metadata={"least": 1})
     """Of these, at most so many that this node never met."""
 
     max_epochs: int = 16384
@@ -83,7 +83,7 @@ class ReplicationConfig:
 
     def links_for(self, members: int) -> int:
         """How many links a node seeks in a cluster of *members*, itself included."""
-        if members <= self.mesh_members:
+        if members <= self.full_mesh_size:
             return members - 1
         return max(self.min_links, ceil(log2(members)))
 

@@ -58,7 +58,7 @@ class Intake:
         if run.feed.epoch not in REGISTERS:
             if not self._holdings.has_room_for(run.feed):
                 return [Count("dropped.feed_limit")]
-            if cache.pending_bytes > self._state.config.max_unkept_bytes:
+            if cache.pending_bytes > self._state.config.max_pending_bytes:
                 self._seen(EncodedBatch.of(run))
                 return [Count("dropped.busy")]
         verify_batch(run)
@@ -110,7 +110,7 @@ class Intake:
         if self._link is not None:
             if author and author.feed == run.signed:  # a copy of us, or a thief
                 effects.append(self._forked(run.signed, run.first, run.tip))
-            return [*effects, Count("runs.taken"), BatchesArrived((run,))]
+            return [*effects, Count("batches.accepted"), BatchesArrived((run,))]
         self._holdings.cache.mark_persisted(run.encoded)
         if run.feed != run.signed:
             effects.insert(0, self._rename(run.signed, run.feed, _root(run), run.tip))
@@ -150,7 +150,7 @@ class Intake:
     def _repeated(self, run: EncodedBatch) -> list[Effect]:
         if self._seen(run) and self._near:
             push.came_twice(self._state, self._near, run.feed.author, self._now)
-        return [] if run.feed.epoch in REGISTERS else [Count("runs.duplicate")]
+        return [] if run.feed.epoch in REGISTERS else [Count("batches.duplicate")]
 
     def _refuse(self, run: Batch, why: str) -> list[Effect]:
         self._seen(sealed := EncodedBatch.of(run))
@@ -187,7 +187,7 @@ class Intake:
                 return self._load(run, feed.id)
             if _root(ours) == _root(run):
                 if ours.tip == run.tip:
-                    return [Count("runs.duplicate")]
+                    return [Count("batches.duplicate")]
                 return self._part(run, feed, _root(run), ours.tip)
         return self._search_below(run)
 

@@ -121,7 +121,7 @@ class Inventory:
         config, epochs = self._config, self.authors[feed.author]
         most = config.max_authors
         if feed.author not in self.members and feed.author != self._me:
-            most = min(most, config.max_vouched)
+            most = min(most, config.max_unknown_authors)
         fits = epochs < config.max_epochs if epochs else len(self.authors) < most
         fits &= len(self.feeds) - len(self._registers) < config.max_feeds
         self.limit_reached |= not fits

@@ -246,7 +246,7 @@ class Replication:
                     try:
                         effects += Intake(state, FROM_DISK, now).receive(encoded)
                     except DecodeError:  # that says nothing of the others
-                        effects.append(Count("dropped.run"))
+                        effects.append(Count("dropped.invalid_batch"))
             case shared.BackfillRequest(holes):
                 pull.ask_out_of_turn(state, holes, now)
             case shared.Started():
@@ -270,7 +270,7 @@ class Replication:
                     for encoded in runs:
                         effects += Intake(state, near.link, now).receive(encoded)
                 except DecodeError:
-                    effects += [Count("dropped.run"), Count("links.faulty")]
+                    effects += [Count("dropped.invalid_batch"), Count("links.faulty")]
                     return effects + self._overlay.end(near, "bad run", now)
             case frames.Have(holdings, fresh):
                 for one in filter(partial(pull.receive_have, state, near), holdings):
@@ -356,7 +356,7 @@ class Replication:
             room -= len(run.encoded)
             sent += run.feed.epoch not in REGISTERS
         batch += [frames.Batches(tuple(part)) for part in parts]
-        effects: list[Effect] = [Count("runs.sent", sent)] if sent else []
+        effects: list[Effect] = [Count("batches.sent", sent)] if sent else []
         if load := near.outbox.next_load():
             effects.append(Load(near.link, *load, self.state.config.flush_bytes))
         if batch:

@@ -178,7 +178,7 @@ class Overlay:
         return self._state.start_timer(Due.DIAL, self._config.dial_delay, spread=0.5)
 
     def _is_mesh(self) -> bool:
-        return len(self.members) < self._config.mesh_members
+        return len(self.members) < self._config.full_mesh_size
 
     def _successor(self) -> AuthorKey:
         """The member with the next larger key; after the largest the smallest."""
@@ -225,7 +225,7 @@ class Overlay:
             # When both sides dialled at once, the smaller key keeps the one it dialled.
             # Else the other side has lost the older one; or another process has its
             # key, and each must have its turn.
-            at_once = new.since - old.since < config.settled_after
+            at_once = new.since - old.since < config.min_link_lifetime
             stays = (
                 new.dialed in (old.dialed, state.local_key < new.peer) or not at_once
             )
@@ -263,7 +263,7 @@ class Overlay:
             return effects + self.member_down(peer)
         if reason not in HARMLESS:
             effects += self._back_off(peer, MAX_REDIAL_DELAY)
-        elif now - near.since < self._config.settled_after:
+        elif now - near.since < self._config.min_link_lifetime:
             effects += self._back_off(peer)
         else:
             self.members[peer] = Candidate(self.members[peer].address)

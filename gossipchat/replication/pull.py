@@ -134,7 +134,7 @@ def _ask_for_registers(state: ReplicationState, near: Neighbor, now: float) -> N
 def _fill_window(state: ReplicationState, near: Neighbor, now: float) -> None:
     """Ask for more when half of what was asked has come, and the disk keeps up."""
     config, unkept = state.config, state.inventory.cache.pending_bytes
-    if now < state.paused_until or 2 * unkept > config.max_unkept_bytes:
+    if now < state.paused_until or 2 * unkept > config.max_pending_bytes:
         return
     most = min(
         MAX_REQUESTED_ENTRIES, max(1, int(config.max_wanted_bytes / state.entry_bytes))

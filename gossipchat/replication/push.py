@@ -64,7 +64,7 @@ def announce(state: ReplicationState, now: float) -> list[Effect]:
     While talk goes on, the end that was dialled waits for one more tick. By then the
     other end has mostly told it the same, which spares half of the frames.
     """
-    goes_on = now < state.announced_at + 2 * state.config.announce_pause
+    goes_on = now < state.announced_at + 2 * state.config.announce_interval
     state.announced_at = now
     for near in state.neighbors:
         ripe, near.deferred = list(near.deferred.items()), {}
@@ -81,7 +81,7 @@ def announce(state: ReplicationState, now: float) -> list[Effect]:
 
 
 def _next_tick(state: ReplicationState, now: float) -> list[Effect]:
-    rest = state.announced_at + state.config.announce_pause - now
+    rest = state.announced_at + state.config.announce_interval - now
     return state.start_timer(Due.ANNOUNCE, max(state.config.announce_delay, rest))
 
 
@@ -94,7 +94,7 @@ def expect(
     """
     *near* has announced entries of *feed*: wait for them, or graft it.
 
-    While the parent brings other runs the wait begins anew, ``graft_longest`` in all:
+    While the parent brings other runs the wait begins anew, ``max_graft_delay`` in all:
     a parent with a queue is slow, not broken.
     """
     missing = state.inventory.missing(feed, near.knows(feed))
@@ -109,7 +109,9 @@ def expect(
     parent = state.parents.get(feed.author)
     if parent is not None and parent.neighbor is not near:
         patience = GRAFT_HOPS * max(HOP_DELAY, state.round_trips.get(near.peer, 0.0))
-        due = min(max(since, parent.at) + patience, since + state.config.graft_longest)
+        due = min(
+            max(since, parent.at) + patience, since + state.config.max_graft_delay
+        )
         if now + TIMER_TOLERANCE < due:
             near.awaited[feed] = up_to, since
             return state.start_timer(Due.GRAFT, HOP_DELAY)

@@ -15,7 +15,7 @@ class StoreConfig:
     """Above it those who have said most lose their oldest lines here; the file itself
     never shrinks. 0: no limit."""
 
-    author_bytes_a_day: int = field(default=64 << 20, metadata={"least": 0})
+    author_bytes_per_day: int = field(default=64 << 20, metadata={"least": 0})
     """What is kept of one author's day; beyond it, its oldest goes."""
 
     trim_interval: float = field(default=600.0, metadata={"least": 0.01})

@@ -96,7 +96,7 @@ class Retention:
         """Remove ``STEP`` runs at most; the floors that have risen. None: done."""
         self._left, self.removed, self._floors = STEP, 0, {}
         for (author, day), size in self.daily_bytes.items():
-            if author is not None and 0 < (quota := config.author_bytes_a_day) < size:
+            if author is not None and 0 < (quota := config.author_bytes_per_day) < size:
                 self.add(author, -self._remove(author, size - quota), day * DAY_MS)
         if config.max_age:
             self._remove(None, before_ms=wall_ms - int(config.max_age * 1000))

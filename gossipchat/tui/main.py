@@ -26,7 +26,7 @@ WRONG_USAGE = 2
 
 LOOK_EVERY = 0.05
 
-ENDS_UNUSED = "GOSSIPCHAT_ENDS_UNUSED"
+ENDS_UNUSED = "GOSSIPCHAT_IDLE_TIMEOUT"
 """Tells a node after how many seconds without a user it ends (``node.process``)."""
 
 UNUSED_FOR = "30"

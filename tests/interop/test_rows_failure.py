@@ -296,5 +296,9 @@ def test_a_firewall_that_rejects_between_two_kills_neither(walled: WalledLab) ->
     walled.assert_holds(
         lambda: not any(one.names("dead") for one in seen), "nobody is called dead", 5
     )
-    walled.wait_for_each(nodes[:2], lambda node: node.counter("proof.tests") > 0)
-    assert [node.counter("proof.dead") for node in nodes] == [0] * len(nodes)
+    walled.wait_for_each(
+        nodes[:2], lambda node: node.counter("crash_checks.started") > 0
+    )
+    assert [node.counter("crash_checks.confirmed") for node in nodes] == [0] * len(
+        nodes
+    )

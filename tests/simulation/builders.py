@@ -86,4 +86,4 @@ def send_messages(
 def duplicate_ratio(nodes: Iterable[SimulatedNode]) -> float:
     """Runs that came and were known, for each one that was not."""
     counts = sum((node.counters for node in nodes), Counter[str]())
-    return counts["runs.duplicate"] / counts["runs.taken"]
+    return counts["batches.duplicate"] / counts["batches.accepted"]

@@ -118,7 +118,7 @@ def hear_response(
     which, sender = (response.ltime, response.id), response.sender
     running = state.serf.running.get(which)
     if running is None:
-        return [Count("dropped.response-unasked")]
+        return [Count("dropped.unexpected_response")]
     is_ack = bool(response.flags & wire.ACK_FLAG)
     known = running.acked if is_ack else running.responded
     if sender in known or len(known) >= state.config.max_members:
@@ -212,7 +212,7 @@ def _answer(state: MembershipState, query: Query, now: float) -> list[Effect]:
     if query.name in OPERATION_OF:
         return _begin_key_task(state, query)
     if query.name.startswith(INTERNAL):  # of a ping the ack says all
-        return [] if query.name == PING else [Count("dropped.query-unknown")]
+        return [] if query.name == PING else [Count("dropped.unknown_query")]
     which, deadline = (query.ltime, query.id), now + query.timeout_ns / 1e9
     state.serf.open.put(which, (query, deadline))
     payload, asker = query.payload or b"", query.source_node
@@ -225,7 +225,7 @@ def program_answered(
     """The first answer in time is sent."""
     query, deadline = state.serf.open.pop(which, (None, 0.0))
     if query is None or now > deadline:
-        return [Count("dropped.answer-late")]
+        return [Count("dropped.late_response")]
     return _respond(state, query, payload)
 
 
@@ -343,7 +343,7 @@ def _begin_key_task(state: MembershipState, query: Query) -> list[Effect]:
     ours, operation = state.serf, OPERATION_OF[query.name]
     request = wire.decode_as(wire.KeyRequest, query.payload)
     if len(ours.key_tasks) >= MAX_KEY_TASKS or not (request or operation == "list"):
-        return [Count("dropped.key-request")]
+        return [Count("dropped.key_request")]
     ours.key_tasks[query.ltime, query.id] = query
     key = request.key if request and operation != "list" else None
     return [events.KeyTask((query.ltime, query.id), operation, key)]

@@ -128,7 +128,7 @@ def _hear_event(
     if not ring.is_news(event.ltime, said):
         return effects
     if not ring.keep(event.ltime, said, EVENT_BYTES + len(event.name) + len(payload)):
-        return [*effects, Count("dropped.events-full")]
+        return [*effects, Count("dropped.event_limit")]
     effects += ring.advance(event.ltime)
     if body is not None:
         effects += state.broadcasts.put(state.broadcasts.events, user_message(body))
@@ -176,7 +176,7 @@ def merge_remote_state(state: MembershipState, user_state: bytes) -> Iterator[St
         for implied in batched(_implied_by(theirs), CHUNK):
             yield partial(_merge, state, implied)
     elif user_state:
-        yield lambda now: [Count("dropped.user-state")]
+        yield lambda now: [Count("dropped.user_state")]
 
 
 def _merge_clocks(

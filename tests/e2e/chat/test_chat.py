@@ -20,7 +20,7 @@ def friend(lab: Lab) -> NodeProcess:
 def screen(lab: Lab, friend: NodeProcess) -> Iterator[PtyProcess]:
     """Somebody in `gossipchat chat` with a node of their own, linked to the friend."""
     command = (
-        *("env", "GOSSIPCHAT_ENDS_UNUSED=1"),
+        *("env", "GOSSIPCHAT_IDLE_TIMEOUT=1"),
         *("gossipchat", "chat", "--data", str(lab.home / "me"), "--name", "me"),
         *("--nick", "mia", "--listen", f"{lab.host}:0", "--seed", friend.address),
         *NO_FRONTENDS,

@@ -101,7 +101,7 @@ def runs_bytes(node: NodeProcess, before: int) -> list[int]:
 
 
 def duplicates(nodes: list[NodeProcess]) -> int:
-    return sum(node.counter("runs.duplicate") for node in nodes)
+    return sum(node.counter("batches.duplicate") for node in nodes)
 
 
 def fewest(nodes: list[NodeProcess]) -> int:

@@ -233,7 +233,7 @@ def test_a_one_way_firewall_keeps_nobody_apart(seed: int) -> None:
 @seeds(2)
 def test_what_links_have_lost_is_found_out_by_digests(seed: int) -> None:
     """Few links, and those between two parts carry nothing that is said meanwhile."""
-    sparse = ReplicationConfig(mesh_members=1, min_links=1)
+    sparse = ReplicationConfig(full_mesh_size=1, min_links=1)
     world = start_cluster(seed, replication_config=sparse)
     world.run(5)
     here = {"n0", "n1", "n2", "n3"}

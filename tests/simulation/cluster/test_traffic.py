@@ -69,7 +69,9 @@ def counting() -> Iterator[Counter[str]]:
 
 def talking(lines: int, speakers: int, batch: int) -> Counter[str]:
     """*speakers* say *lines* in turn, *batch* at a time; what that took everywhere."""
-    world = SimulatedCluster(1, chat_config=ChatConfig(say_rate=0, seal_burst=speakers))
+    world = SimulatedCluster(
+        1, chat_config=ChatConfig(say_rate=0, signing_burst=speakers)
+    )
     names = world.start_all(NODES)
     assert world.run_until(world.membership_converged, 20)
     for _ in range(3):

@@ -46,7 +46,7 @@ def test_three_that_vanish_at_once_are_all_found(seed: int) -> None:
 
 @seeds(2)
 def test_who_pauses_for_two_seconds_is_not_buried(seed: int) -> None:
-    """``suspect_after`` and ``quorum_window`` together are no less."""
+    """``suspect_after`` and ``verification_window`` together are no less."""
     world = arena(seed)
     for name in ("n1", "n6", "n9"):
         world.pause([name], 1.98)

@@ -312,7 +312,7 @@ class EndsWithoutAWord(SimulatedLinks):
             self._in_order(end, 0.0, lambda: self._lose(end.other, None))
 
 
-ASLEEP = MembershipConfig(probe_interval=1e6, proof_of_death=False)
+ASLEEP = MembershipConfig(probe_interval=1e6, confirm_crashes=False)
 
 MUTANTS = {
     "never refutes": Mutant(Components(membership=NeverRefutes), caught=23),

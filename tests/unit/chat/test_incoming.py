@@ -109,7 +109,7 @@ def test_a_run_that_can_not_be_read_takes_no_other_with_it() -> None:
 )
 def test_an_answer_waits_for_its_question_but_not_long(comes: str, shown: str) -> None:
     """Those with a + come in one frame; at ``full:`` the disk fails."""
-    ann = World(max_held_runs=2)
+    ann = World(max_held_batches=2)
     for step in comes.split():
         if step == "2s":
             assert ann.wait() and ann.now == 2
@@ -131,7 +131,7 @@ def test_the_newest_of_a_long_past_do_not_wait_for_the_rest(count: int) -> None:
 
 @pytest.mark.parametrize(("lost", "then"), [("question", "answer"), ("answer", "more")])
 def test_what_was_right_behind_a_failed_batch_is_marked(lost: str, then: str) -> None:
-    ann = World(after_wait=0)
+    ann = World(causal_wait=0)
     first, second = ann.begin(RUNS[lost]), ann.begin(RUNS[then])
     ann.fail(first)
     ann.write(second)
@@ -161,7 +161,7 @@ def test_no_receipt_is_given_for_what_waits_for_its_question_or_the_disk() -> No
 
 
 def test_what_is_remembered_of_made_up_feeds_is_bounded() -> None:
-    ann = World(max_held_runs=2)
+    ann = World(max_held_batches=2)
     for epoch in range(5):
         ann.fail(ann.begin(run_of(Author(BOB, epoch), "hi")))
     assert len(ann.chat._buffer._failed_writes) == 2

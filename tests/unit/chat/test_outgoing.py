@@ -56,7 +56,7 @@ def test_a_batch_that_cannot_be_written_is_refused_with_all_that_waits() -> None
 
 
 def test_an_author_signs_at_once_when_idle_and_in_batches_when_fast() -> None:
-    ann = World(seal_burst=3)
+    ann = World(signing_burst=3)
     at_once = [len(only(effects.Publish, ann.feed(say(text)))) for text in "abcde"]
     assert at_once == [1, 1, 1, 0, 0]
     (batch,) = only(Persist, ann.wait())
@@ -66,7 +66,7 @@ def test_an_author_signs_at_once_when_idle_and_in_batches_when_fast() -> None:
 
 @pytest.mark.parametrize("size", [1, 8000])
 def test_a_burst_is_cut_into_runs_that_keep_their_bounds(size: int) -> None:
-    ann = World(seal_burst=1000, say_rate=0)
+    ann = World(signing_burst=1000, say_rate=0)
     first = ann.begin(say("x", ask=0))
     ann.feed(*(say("x" * size, ask=ask) for ask in range(1, 300)))
     ann.write(first)

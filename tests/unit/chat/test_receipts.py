@@ -16,7 +16,7 @@ MINE = FeedId(KEYS[0], 7)
 
 def among(members: int, me: int = 0) -> World:
     """Members are called by their numbers."""
-    world = World(SIGNING[me], name=str(me), say_rate=0, seal_interval=0)
+    world = World(SIGNING[me], name=str(me), say_rate=0, signing_interval=0)
     world.feed(*(member(n) for n in range(members)[:: -1 if me else 1]))
     return world
 

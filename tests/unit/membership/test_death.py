@@ -97,7 +97,7 @@ def test_a_stall_gives_suspects_their_time_again() -> None:
 
 # --- The quorum.
 
-QUORUM = b.quiet(b.LAN, probe_interval=900.0, even_probing=False)
+QUORUM = b.quiet(b.LAN, probe_interval=900.0, ring_probing=False)
 """No probes come between."""
 OTHERS = (EVE, "ann", "joe")
 """With us they are four, so each of them is of the quorum."""
@@ -242,7 +242,7 @@ def test_four_check_each_suspicion_and_the_others_ask_only_when_it_is_old() -> N
 
 def test_old_suspects_are_pinged_in_turn() -> None:
     names = b.crowd(3)
-    node = Driven(replace(QUORUM, probe_interval=1, max_quorums=0), answered=True)
+    node = Driven(replace(QUORUM, probe_interval=1, max_verifications=0), answered=True)
     node.start().meet(*b.crowd(100)).hear(*map(suspect, names))
     node.advance(4)
     told = node.advance(6)
@@ -250,9 +250,13 @@ def test_old_suspects_are_pinged_in_turn() -> None:
 
 
 def test_quorum_checks_are_bounded() -> None:
-    node = Checking(ME, config=replace(QUORUM, max_quorums=2))
+    node = Checking(ME, config=replace(QUORUM, max_verifications=2))
     effects = node.hear(*(suspect(name, by=ME) for name in OTHERS))
-    assert effects.counted() == ["quorum.checks", "quorum.full", "quorum.full"]
+    assert effects.counted() == [
+        "verifications.started",
+        "verifications.skipped",
+        "verifications.skipped",
+    ]
 
 
 def test_not_all_are_told_in_whose_names_somebody_suspects() -> None:
@@ -269,7 +273,7 @@ def test_not_all_are_told_in_whose_names_somebody_suspects() -> None:
 
 
 def knowing(*names: str) -> Driven:
-    return Driven(replace(QUORUM, quorum_size=0)).start().meet(*names, *OTHERS)
+    return Driven(replace(QUORUM, verifier_count=0)).start().meet(*names, *OTHERS)
 
 
 def test_a_death_is_passed_on_at_once_and_believed_after_our_own_pings() -> None:
@@ -312,7 +316,7 @@ def test_the_word_of_the_dead_counts_for_nothing() -> None:
     node.hear(dead(EVE, by=BOB))
     effects = node.hear(dead(BOB))
     assert node.status(BOB) is b.ALIVE
-    assert "dropped.told-by-dead" in effects.counted()
+    assert "dropped.untrusted_accuser" in effects.counted()
     node.hear(alive(EVE, 2))
     node.hear(dead(BOB), dead(BOB))
     assert node.status(BOB) is b.ALIVE
@@ -344,7 +348,7 @@ def test_who_is_dead_in_a_push_pull_is_only_asked(incarnation: int, asked: int) 
 
 # --- The proof.
 
-PROOF = b.quiet(proof_of_death=True, tell_deaths_at_once=True)
+PROOF = b.quiet(confirm_crashes=True, urgent_gossip=True)
 KEYS = {name: b.key_of(b.secret_of(name)) for name in (BOB, *OTHERS)}
 NONCE = b"12345678"
 ENDED = Claims((encode(dead()),))

@@ -96,7 +96,9 @@ def test_checks_of_names_and_keys_are_bounded() -> None:
     names = b.crowd(65)
     node = Driven(b.quiet()).start().meet(*names)
     moved = node.hear(*(alive(name, address=NEW) for name in names))
-    assert moved.counted() == ["names.asked"] * 64 + ["dropped.names"]
+    assert moved.counted() == ["name_checks.started"] * 64 + [
+        "dropped.name_check_limit"
+    ]
     keyless = node.hear(*(alive(name, 2) for name in names))
     assert len(keyless.of(events.CheckIdentity)) == 64
 

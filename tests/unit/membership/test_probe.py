@@ -191,7 +191,7 @@ def test_each_pass_visits_each_member_once_whoever_comes_or_goes(seed: int) -> N
 def test_timeouts_follow_the_round_trips(
     rtts: tuple[float, ...], target: str, helpers_after: float, suspect_after: float
 ) -> None:
-    config = b.quiet(path_timeout_most=0.3, suspect_after=0.5)
+    config = b.quiet(max_ack_timeout=0.3, suspect_after=0.5)
     node = Driven(config).start().meet(BOB)
     for rtt in rtts:
         ping = node.next_sent(Ping)
@@ -231,14 +231,14 @@ def test_a_helper_tells_once_what_came_of_its_ping(
 def test_relayed_pings_are_bounded() -> None:
     node = Driven(b.quiet(MembershipConfig(max_relays=2))).start()
     asked = IndirectPing(77, b.address_of(BOB), BOB, True, b.address_of(EVE), EVE)
-    assert node.hear(asked, asked, asked).counted() == ["dropped.relays-full"]
+    assert node.hear(asked, asked, asked).counted() == ["dropped.relay_limit"]
     node.advance(0.6)
     assert node.hear(asked).sent(Ping)
 
 
 # --- The ring: we probe who comes after us, and expect that of who comes before.
 
-EVEN = b.quiet(even_probing=True)
+EVEN = b.quiet(ring_probing=True)
 RING = sorted(
     b.crowd(40), key=lambda name: (ring_position(name) - ring_position(ME)) % 2**64
 )
@@ -267,7 +267,7 @@ def watching() -> Driven:
 def test_a_silent_predecessor_is_probed_at_once_and_then_less_and_less() -> None:
     node = watching()
     for wait in (2.1, 2.1, 4.2, 8.4, 8.4):
-        assert "probes.missed" not in node.advance(wait - 0.001).counted()
+        assert "probes.predecessor_overdue" not in node.advance(wait - 0.001).counted()
         assert probed(node, 0.001) == [RING[-1]]
 
 

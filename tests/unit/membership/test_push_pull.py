@@ -79,10 +79,10 @@ def test_the_answer_of_an_exchange_is_merged_and_told_to_all() -> None:
     stream = node.advance(30).pushed()[0][0].stream
     assert node.feed(StreamFailed(stream, "timed out")) == []
     refused = node.feed(StreamResponseReceived(stream, Err("no")))
-    assert refused.counted() == ["exchanges.refused"]
+    assert refused.counted() == ["push_pulls.refused"]
     theirs = PushPull(False, (b.listed(EVE),), b"", rejected=2)
     assert node.feed(StreamResponseReceived(stream, theirs)).counted() == [
-        "dropped.node-state"
+        "dropped.node_state"
     ]
     assert alive(EVE) in node.advance(1).sent(memberlist.Alive)
 
@@ -167,7 +167,7 @@ def test_news_is_taken_in_a_few_at_a_time_and_one_exchange_after_the_other() -> 
 def test_what_waits_is_bounded() -> None:
     node, vast = Driven().start(), bytes(MAX_WAITING_BYTES)
     node.push(*map(b.listed, b.crowd(2 * STEPS_PER_SLICE)))
-    assert node.push(b.listed(EVE), state=vast).counted() == ["dropped.exchanges"]
+    assert node.push(b.listed(EVE), state=vast).counted() == ["dropped.push_pull_limit"]
     (failed,) = join(node, PushPull(True, (), vast)).notified(events.JoinFailed)
     assert "too much" in failed.reason
     node.advance(0)
@@ -245,7 +245,7 @@ def test_an_unreadable_user_state_costs_only_itself(junk: bytes) -> None:
     """The members were merged before."""
     node = Driven().start()
     effects = node.push(b.listed(BOB), state=junk)
-    assert effects.counted() == ["dropped.user-state"]
+    assert effects.counted() == ["dropped.user_state"]
     assert node.status(BOB) is b.ALIVE
 
 

@@ -34,7 +34,10 @@ def test_the_greater_claim_wins(held: State, told: State) -> None:
     for incarnation in (4, 5, 6, 5 + MAX_INCARNATION_JUMP, 6 + MAX_INCARNATION_JUMP):
         node = Driven().start()
         node.hear(alive(BOB, 5), claim(held, 5))
-        leaps = "dropped.leap" in node.hear(claim(told, incarnation)).counted()
+        leaps = (
+            "dropped.implausible_incarnation"
+            in node.hear(claim(told, incarnation)).counted()
+        )
         assert leaps == (incarnation > 5 + MAX_INCARNATION_JUMP)
         ignored = leaps or (told is State.SUSPECT and held >= State.DEAD)
         number, state = (5, held) if ignored else max((5, held), (incarnation, told))
@@ -49,7 +52,7 @@ def test_no_claim_alone_moves_a_name(held: State, incarnation: int, host: str) -
     node = Driven().start()
     node.hear(alive(BOB, 5), claim(held, 5))
     effects = node.hear(alive(BOB, incarnation, address=Address(host, 7946)))
-    assert effects.counted() == ["names.asked"]
+    assert effects.counted() == ["name_checks.started"]
     assert not node.membership.has_live_member_at(Address(host, 7946))
 
 
@@ -140,7 +143,7 @@ def test_the_list_is_bounded_and_the_longest_dead_give_way() -> None:
     """They are looked for once a second, or each made-up name would cost a search."""
     node = Driven(b.quiet(max_members=4), answered=True).start("a", "b", "c")
     for name in "cb":
-        assert node.hear(alive("d")).counted() == ["dropped.members-full"]
+        assert node.hear(alive("d")).counted() == ["dropped.member_limit"]
         node.hear(dead(name))
         node.advance(0.5)
     forgotten = node.hear(*map(alive, "def")).notified(MemberForgotten)
@@ -186,8 +189,8 @@ def test_after_their_time_the_gone_are_forgotten(how: str, seconds: float) -> No
 
 
 def test_the_disk_hears_now_and_then_who_lives() -> None:
-    """remember_interval; or it would take a long life for a long silence."""
-    config = b.quiet(reap_interval=15.0, remember_interval=100.0)
+    """persist_interval; or it would take a long life for a long silence."""
+    config = b.quiet(reap_interval=15.0, persist_interval=100.0)
     node = Driven(config, answered=True).start(BOB)
     told = node.advance(1000).of(events.PersistMember)
     assert 8 <= len(told) <= 10

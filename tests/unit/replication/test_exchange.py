@@ -113,7 +113,9 @@ def test_a_bad_run_ends_the_link() -> None:
     follows = machine.receive(
         1, Batches((RUNS[0].encoded, RUNS[1].encoded[:-1] + b"!"))
     )
-    assert EndLink(1, "bad run") in follows and Count("dropped.run") in follows
+    assert (
+        EndLink(1, "bad run") in follows and Count("dropped.invalid_batch") in follows
+    )
     assert BatchesArrived((RUNS[0],)) in follows and machine.core.links() == (key(2),)
 
 
@@ -128,8 +130,8 @@ def test_what_was_salvaged_is_taken_and_offered() -> None:
     assert machine.flush() == [(1, have(1, 5))]
     assert not machine.core.state.links[1].requests, "it is not fetched as well"
     assert machine.handle(found) == [
-        Count("dropped.run", 2),
-        Count("runs.duplicate", 5),
+        Count("dropped.invalid_batch", 2),
+        Count("batches.duplicate", 5),
     ]
 
 

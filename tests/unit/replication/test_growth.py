@@ -20,8 +20,8 @@ from tests.unit.replication.builders import (
     next_batch,
 )
 
-SMALL: dict[str, Any] = {"max_authors": 4, "max_vouched": 3, "max_feeds": 8}
-SMALL |= {"max_link_ranges": 32, "max_register_bytes": 2048, "max_unkept_bytes": 2000}
+SMALL: dict[str, Any] = {"max_authors": 4, "max_unknown_authors": 3, "max_feeds": 8}
+SMALL |= {"max_link_ranges": 32, "max_register_bytes": 2048, "max_pending_bytes": 2000}
 RUNS = make_batches(1, 3)
 FLOOD = 400
 """Above the small bounds, and below those that are fixed: they are 4,096 at most."""

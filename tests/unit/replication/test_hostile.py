@@ -55,7 +55,7 @@ anything = st.one_of(
 )
 
 LIMITS: dict[str, Any] = {"cache_bytes": 500, "batch_bytes": 600, "max_wanted_feeds": 2}
-LIMITS |= {"max_unkept_bytes": 2000, "max_authors": 3, "max_feeds": 4}
+LIMITS |= {"max_pending_bytes": 2000, "max_authors": 3, "max_feeds": 4}
 
 
 class Hostile(RuleBasedStateMachine):

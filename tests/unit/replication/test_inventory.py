@@ -71,7 +71,7 @@ def test_the_digest_is_over_what_is_held_however_that_came(
         (AUTHORS, {"max_authors": 2}, "feed_limit"),
         (EPOCHS, {"max_epochs": 2}, "feed_limit"),
         (EPOCHS, {"max_authors": 2, "max_feeds": 2}, "feed_limit"),
-        (RUNS, {"max_unkept_bytes": 300}, "busy"),
+        (RUNS, {"max_pending_bytes": 300}, "busy"),
         (make_batches(1, 22)[::2], {}, "scattered"),
     ],
 )
@@ -87,7 +87,7 @@ def test_authors_epochs_and_feeds_are_bounded(
 
 
 def test_members_have_room_that_strangers_can_not_take() -> None:
-    machine = given_runs(AUTHORS, max_vouched=2)
+    machine = given_runs(AUTHORS, max_unknown_authors=2)
     machine.up(AUTHORS[4].feed.author)
     machine.receive_batches(1, *AUTHORS)
     assert [machine.core.contiguous_end(run.feed) for run in AUTHORS] == [1, 1, 0, 0, 1]
@@ -216,7 +216,7 @@ def test_a_branch_is_not_taken_again_below_its_floor() -> None:
     machine = given_runs([ours, theirs])
     machine.handle(BatchesPersisted((ours, theirs)))
     machine.handle(FloorRaised(name(ours), 2, ours.tip))
-    assert machine.receive_batches(1, ours) == [Count("runs.duplicate")]
+    assert machine.receive_batches(1, ours) == [Count("batches.duplicate")]
 
 
 def test_an_own_feed_that_another_writes_is_left() -> None:

@@ -26,7 +26,7 @@ from tests.unit.replication.builders import (
     make_batches,
 )
 
-SETTLED = ReplicationConfig().settled_after
+SETTLED = ReplicationConfig().min_link_lifetime
 
 
 def among(*members: int) -> ReplicationHarness:

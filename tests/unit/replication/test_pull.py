@@ -149,7 +149,7 @@ def test_while_the_disk_is_full_it_asks_ever_less_often() -> None:
 
 
 def test_a_slow_disk_slows_the_asking() -> None:
-    machine = ReplicationHarness(1, max_unkept_bytes=1000)
+    machine = ReplicationHarness(1, max_pending_bytes=1000)
     waiting = make_batches(2, 2, size=200)
     machine.receive_batches(1, *waiting)
     machine.receive(1, have(1, 10))

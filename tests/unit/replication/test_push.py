@@ -124,7 +124,10 @@ def test_a_lazy_link_is_told_soon_after_a_silence_and_then_with_pauses(
     assert ticks(machine) == (CONFIG.announce_delay, [(2, have(1, 2, True))])
     machine.receive_batches(1, RUNS[2])
     machine.receive_batches(1, RUNS[3])
-    assert ticks(machine) == (pauses * CONFIG.announce_pause, [(2, have(1, 4, True))])
+    assert ticks(machine) == (
+        pauses * CONFIG.announce_interval,
+        [(2, have(1, 4, True))],
+    )
 
 
 def test_who_has_told_us_is_not_told() -> None:
@@ -179,9 +182,9 @@ def test_a_slow_parent_is_waited_for_but_not_for_ever() -> None:
     machine = grown()
     machine.receive(2, have(1, 40, True))
     for run in RUNS[1:30]:
-        assert wait(machine, CONFIG.graft_longest / 30) == []
+        assert wait(machine, CONFIG.max_graft_delay / 30) == []
         machine.receive_batches(1, run)
-    assert wait(machine, CONFIG.graft_longest / 30) == [(2, want(31, 40)), (2, GRAFT)]
+    assert wait(machine, CONFIG.max_graft_delay / 30) == [(2, want(31, 40)), (2, GRAFT)]
 
 
 def test_a_parent_is_not_blamed_for_our_own_sleep() -> None:

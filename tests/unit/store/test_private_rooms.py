@@ -55,7 +55,7 @@ from tests.unit.chat.builders import WALL, at, key_of
 from tests.unit.store.builders import make_entry
 
 ROOM = RoomName("&family")
-CONFIG = ChatConfig(say_rate=0, seal_interval=0, after_wait=0, speaker_linger=0)
+CONFIG = ChatConfig(say_rate=0, signing_interval=0, causal_wait=0, speaker_linger=0)
 TICKS = count(1)
 
 

@@ -39,7 +39,7 @@ def test_a_long_past_that_comes_at_once_is_kept_and_no_flood(
     kept: BlockingStore,
 ) -> None:
     diary(kept, 400)
-    assert kept.trim() == kept.trim(author_bytes_a_day=1000) == []
+    assert kept.trim() == kept.trim(author_bytes_per_day=1000) == []
     assert len(kept.texts()) == 800
 
 
@@ -107,7 +107,7 @@ def test_who_has_most_gives_until_all_have_the_same(
 
 
 @pytest.mark.parametrize(
-    "limit", [{"max_bytes": 300_000}, {"author_bytes_a_day": 100_000}]
+    "limit", [{"max_bytes": 300_000}, {"author_bytes_per_day": 100_000}]
 )
 def test_what_is_oldest_goes_first_though_it_came_last(
     kept: BlockingStore, limit: dict[str, int]
@@ -127,7 +127,7 @@ def test_who_adds_more_than_a_quota_loses_its_own_oldest(kept: BlockingStore) ->
     kept.write("quiet", by=make_author(BOB))
     for day in range(50):
         kept.write(make_entry(f"{day}{LONG}", wall_ms=WALL + day * DAY_MS))
-    floors = kept.trim(author_bytes_a_day=100_000)
+    floors = kept.trim(author_bytes_per_day=100_000)
     assert ({one.feed for one in floors}, kept.store.local_bytes_today) == (
         {make_author().feed},
         0,
@@ -152,7 +152,7 @@ def test_what_a_full_disk_refused_again_and_again_is_no_flood(
             kept.put(run, own=own)
     writer.database.execute("PRAGMA max_page_count = 100000")
     kept.put(run)
-    assert kept.trim(author_bytes_a_day=100_000) == []
+    assert kept.trim(author_bytes_per_day=100_000) == []
     assert kept.store.local_bytes_today == 0
     assert kept.texts()[0] == "long ago"
 
@@ -160,7 +160,7 @@ def test_what_a_full_disk_refused_again_and_again_is_no_flood(
 def test_what_is_said_here_is_counted_and_kept(kept: BlockingStore) -> None:
     """A quota is for others; but they have it, too, so a person is to know."""
     run = kept.write(LONG, own=True)
-    assert kept.trim(author_bytes_a_day=100) == []
+    assert kept.trim(author_bytes_per_day=100) == []
     assert kept.store.local_bytes_today == len(run.encoded)
 
 

@@ -39,7 +39,7 @@ def open_chat(*words: str, term: str = "xterm") -> Screen:
     """`gossipchat chat --plain` with *words*, at a keyboard."""
     screen = Screen()
     line = [*GOSSIPCHAT, "chat", "--plain", *words]
-    environment = {**ENVIRONMENT, "TERM": term, "GOSSIPCHAT_ENDS_UNUSED": "1"}
+    environment = {**ENVIRONMENT, "TERM": term, "GOSSIPCHAT_IDLE_TIMEOUT": "1"}
     reactor.spawnProcess(screen, line[0], line, environment, usePTY=True)
     return screen
 

@@ -251,7 +251,7 @@ def test_a_query_of_ours_brings_each_answer_once_and_an_end() -> None:
         events.QueryReply(BOB, b"1.5", ack=False),
     ]
     assert outcome(node, "q") == events.QueryResult(acks=2, responses=1)
-    assert "dropped.response-unasked" in node.effects.counted()
+    assert "dropped.unexpected_response" in node.effects.counted()
 
 
 def test_filters_and_relays_go_out_with_a_query() -> None:

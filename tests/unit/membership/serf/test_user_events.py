@@ -72,7 +72,7 @@ def test_the_ring_is_bounded_in_bytes() -> None:
     assert heard(node, *(event(1, big, name) for name in "abcde")) == [1, 1, 1]
     node.membership.state.serf.events.limit = 100_000
     assert heard(node, *(event(ltime, big) for ltime in range(2, 15)))[-1] == 9
-    assert set(node.effects.counted()) == {"dropped.events-full"}
+    assert set(node.effects.counted()) == {"dropped.event_limit"}
     assert heard(node, event(513, big)) == [513]
 
 
