@@ -148,7 +148,9 @@ class Driver:
         """
         if self._stopped:
             return fail(RefusedError(STOPPING))
-        asker = self._askers[question.ask] = _Asker(question, Deferred(), on_reply)
+        asker = self._askers[question.request_id] = _Asker(
+            question, Deferred(), on_reply
+        )
         self.feed(question)
         return asker.fires
 

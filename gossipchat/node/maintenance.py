@@ -62,7 +62,7 @@ class StoreMaintenance(Struct):
                     log.warn(
                         "entries {run.first} to {run.last} of author {author} were"
                         " damaged on disk: other members are asked for them",
-                        run=damaged.run,
+                        run=damaged.segment,
                         author=f"{damaged.feed.author.hex()[:8]}/{damaged.feed.epoch}",
                     )
                     self.feed(damaged)

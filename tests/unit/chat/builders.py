@@ -49,7 +49,7 @@ def only(kind: type[Kind], effects: Iterable[object]) -> list[Kind]:
 
 
 def say(text: str, kind: str = "say", room: str = "lobby", **more: Any) -> SayRequest:
-    asked: Any = {"ask": text, "nick": "ann", **more}
+    asked: Any = {"request_id": text, "nick": "ann", **more}
     return SayRequest(kind=kind, room=room, text=text, **asked)
 
 
@@ -76,8 +76,10 @@ class World:
         self.held, self.registers = set[EntryId](), dict[FeedId, Batch]()
         self.effects, self.timers = list[Effect](), dict[Any, float]()
         self.now, self.next_n, self.is_busy = 0.0, 1, False
-        log = SimpleNamespace(holds=self.held.__contains__, named=lambda run: run)
-        log.reach = lambda feed: int((*feed, 1) in self.held)
+        log = SimpleNamespace(
+            holds=self.held.__contains__, with_current_feed=lambda run: run
+        )
+        log.contiguous_end = lambda feed: int((*feed, 1) in self.held)
         log.feeds_of = lambda signed: ()
         log.registers_of = lambda of: [r for f, r in self.registers.items() if of in f]
         config, more = ChatConfig(**{"speaker_linger": 0} | settings), dict(stored)

@@ -210,7 +210,7 @@ def test_a_line_moves_the_clock_unless_it_is_nearly_a_day_ahead(ahead_ms: int) -
 
 @pytest.mark.parametrize("compared", [True, False])
 def test_a_clock_that_was_ahead_and_is_set_holds_nothing_back(compared: bool) -> None:
-    ann = World(stored={"highest_own": WALL + 9600 * HOUR_MS << 16})
+    ann = World(stored={"highest_local_hlc": WALL + 9600 * HOUR_MS << 16})
     if compared:
         ann.feed(events.ClocksCompared(0))
     assert next_ms(ann) == WALL

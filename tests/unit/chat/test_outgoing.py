@@ -67,8 +67,8 @@ def test_an_author_signs_at_once_when_idle_and_in_batches_when_fast() -> None:
 @pytest.mark.parametrize("size", [1, 8000])
 def test_a_burst_is_cut_into_runs_that_keep_their_bounds(size: int) -> None:
     ann = World(signing_burst=1000, say_rate=0)
-    first = ann.begin(say("x", ask=0))
-    ann.feed(*(say("x" * size, ask=ask) for ask in range(1, 300)))
+    first = ann.begin(say("x", request_id=0))
+    ann.feed(*(say("x" * size, request_id=ask) for ask in range(1, 300)))
     ann.write(first)
     assert answers(ann) == {ask: ask + 2 for ask in range(300)}
 

@@ -46,7 +46,7 @@ class Stage:
             self.heard[name].append(event)
             return answers[name](event) if name in answers else []
 
-        self.peer = Peer(*(Mock(me=ME, handle=partial(handle, n)) for n in self.heard))
+        self.peer = Peer(*(Mock(local_key=ME, handle=partial(handle, n)) for n in self.heard))
 
     def members(self, *changed: Member | NodeName) -> None:
         """Membership tells of each; of a mere name that it is forgotten."""
@@ -127,7 +127,7 @@ def test_what_breaks_a_machine_takes_no_other_frame_with_it() -> None:
     frames.append(FrameReceived(2, Digest(bytes(32))))
     effects = stage.peer.handle(FramesReceived(tuple(frames)), NOW)
     broke: Any = [one.event for one in effects if isinstance(one, Notify)]
-    assert [one.what for one in broke] == [frames[1], arrived]
+    assert [one.item for one in broke] == [frames[1], arrived]
     counted = [one.name for one in effects if isinstance(one, Count)]
     assert counted == ["healed 1", "healed 1", "before", "after"]
 

@@ -54,7 +54,7 @@ def test_a_link_gets_one_batch_at_a_time_though_nothing_is_on_disk_or_cached() -
 
 
 def test_floods_take_turns_in_bounded_batches_and_one_line_overtakes_them() -> None:
-    machine = ReplicationHarness(1, 2, batch_bytes=900)
+    machine = ReplicationHarness(1, 2, flush_bytes=900)
     machine.receive_batches(1, *[run for n in range(8) for run in make_batches(n, 30)])
     for batches in range(2, 11):
         machine.drain(2)
@@ -87,7 +87,7 @@ def test_what_is_held_is_sent_as_often_as_it_is_asked_for() -> None:
 def test_what_is_urgent_is_read_first_and_what_the_disk_lacks_is_due_no_more() -> None:
     """One load at a time; the next one while its runs are on their way."""
     machine = ReplicationHarness(
-        1, feeds=[Feed(FEED, [Segment(1, 5, b"", b"")])], batch_bytes=900
+        1, feeds=[Feed(FEED, [Segment(1, 5, b"", b"")])], flush_bytes=900
     )
     hear(machine, (1, want(1, 5)), (1, want(5, 5, urgent=True)))
     for first, last, found in ((5, 5, RUNS[4:]), (1, 4, RUNS[1:2]), (3, 4, [])):

@@ -54,7 +54,7 @@ anything = st.one_of(
     st.builds(Batches, st.lists(encoded | spoilt, max_size=5).map(tuple)),
 )
 
-LIMITS: dict[str, Any] = {"cache_bytes": 500, "batch_bytes": 600, "max_wanted_feeds": 2}
+LIMITS: dict[str, Any] = {"cache_bytes": 500, "flush_bytes": 600, "max_wanted_feeds": 2}
 LIMITS |= {"max_pending_bytes": 2000, "max_authors": 3, "max_feeds": 4}
 
 
@@ -80,7 +80,7 @@ class Hostile(RuleBasedStateMachine):
                     self.under_way[link] = 1
                     assert all(map(frames.encode_frame, sent)), "within bounds"
                     size = sum(len(run.encoded) for run in self.machine.pushed(link))
-                    assert size <= LIMITS["batch_bytes"] + 500 + FEEDS_PER_FRAME * 60
+                    assert size <= LIMITS["flush_bytes"] + 500 + FEEDS_PER_FRAME * 60
                 case effects.BatchesArrived(runs):
                     for run in runs:
                         assert run.encoded not in self.taken, "taken twice"

@@ -124,7 +124,7 @@ class Home:
         asked = self.asked(kind, text, room)
         self.feed(asked)
         _, answer = (
-            e for e in self.effects if getattr(e, "ask", 0) is asked.request_id
+            e for e in self.effects if getattr(e, "request_id", 0) is asked.request_id
         )
         if isinstance(answer, RequestRejected):
             raise RefusedError(answer.reason)

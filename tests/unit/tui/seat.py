@@ -32,7 +32,7 @@ class MemoryClient:
         return 0  # nobody waits for it
 
     @property
-    def unread(self) -> bool:
+    def has_buffered_responses(self) -> bool:
         self._waiting += self._talker.receive()
         return bool(self._waiting)
 
@@ -44,13 +44,13 @@ class MemoryClient:
         self._waiting += self._talker.request(number, do, **said)
         return number
 
-    def received(self) -> list[JsonObject]:
+    def receive(self) -> list[JsonObject]:
         if self.is_down:
             raise NodeStoppedError("gone")
         answers, self._waiting = [*self._waiting, *self._talker.receive()], []
         return answers
 
-    def newest(self) -> int:
+    def latest_message_number(self) -> int:
         return max((line.n for line in self.node.stored_messages), default=0)
 
 

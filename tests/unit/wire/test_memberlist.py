@@ -85,7 +85,11 @@ REFUSED = {
     "Meta": [alive(Meta=bytes(513))],
     "frame": [own({}), own([]), own(["0", ANNA])],
     "datagram": [own([0]), own([0, b"short", HASH]), own([99, ANNA, bytes(2000)])],
-    "DigestTold": [own([0, ANNA]), own([0, ANNA, HASH[1:]]), own([0, ANNA, HASH, 1])],
+    "DigestDatagram": [
+        own([0, ANNA]),
+        own([0, ANNA, HASH[1:]]),
+        own([0, ANNA, HASH, 1]),
+    ],
 }
 
 
