@@ -115,7 +115,7 @@ def measure(folder: Path, sign: str, count: int, lines: int) -> dict[str, float]
         for room in rooms:
             anna.client.request("room", room=room, private=sign == "&")
             for who in NAMES[1:] if sign == "&" else ():
-                anna.client.request("invite_to", room=room, who=who)
+                anna.client.request("invite_to", room=room, user=who)
         began, used = time.monotonic(), sum(node.processor_s() for node in nodes)
         say_all(anna.client, rooms, lines)
         all_have("say", lines)

@@ -84,13 +84,13 @@ def displayed_message_object(node: ChatNode, line: ChatMessage) -> JsonObject:
     shown = node.display_nick(line.id.author, line.nick)
     seen = message_object(line)
     if shown != line.nick:
-        seen["shown"] = shown
+        seen["display_nick"] = shown
     if (
         line.peer
         and line.room
         and (place := node.exact_conversation(line.peer, line.room[1:]))
     ):
-        seen["place"] = place
+        seen["conversation"] = place
     if muted := node.muted.muted_by(line, shown):
         seen["muted"] = muted
     return seen
@@ -101,7 +101,7 @@ def member_object(node: ChatNode, member: Member) -> JsonObject:
     One member; ``id`` null unless it is gossipchat, ``rtt_ms`` null if unknown, ``how``
     null unless it is dead.
     """
-    how = "ended" if member.crash_confirmed else "silent"
+    how = "crashed" if member.crash_confirmed else "unresponsive"
     return {
         "name": member.name,
         "id": None if member.key is None else member.key.hex(),
@@ -111,7 +111,7 @@ def member_object(node: ChatNode, member: Member) -> JsonObject:
         "rtt_ms": None if member.rtt is None else round(member.rtt * 1000, 3),
         "tags": dict(member.tags),
         "since": iso_time(node.changed_ms(member)),
-        "how": how if member.status is Status.DEAD else None,
+        "cause": how if member.status is Status.DEAD else None,
     }
 
 
@@ -133,8 +133,8 @@ def private_room_object(room: PrivateRoom) -> JsonObject:
         "state": room.state,
         "invited_by": _reader_object(room.invited_by),
         "members": list(map(_reader_object, room.members)),
-        "not_invited": list(map(_reader_object, room.not_invited)),
-        "not_removed": list(map(_reader_object, room.not_removed)),
+        "voided_invites": list(map(_reader_object, room.not_invited)),
+        "voided_removals": list(map(_reader_object, room.not_removed)),
     }
 
 
@@ -144,7 +144,7 @@ def _reader_object(member: RoomMember) -> JsonObject:
         "nick": member.nick,
         "node": member.node,
         "id": member.id.author.hex(),
-        "who": member.qualified_nick,
+        "user": member.qualified_nick,
         "rank": "founder" if member.founder else rank,
         "joined": member.joined,
     }
@@ -201,10 +201,10 @@ def user_object(node: ChatNode, user: User) -> JsonObject:
         "reachable": user.reachable,
         "id": user.author.hex(),
         "account": user.account,
-        "real": user.real or None,
+        "real_name": user.real or None,
         "bot": user.bot,
         "since": iso_time(user.since_ms),
-        **({"place": place} if place else {}),
+        **({"conversation": place} if place else {}),
     }
 
 
@@ -215,8 +215,8 @@ def status_object(node: ChatNode, status: NodeStatus) -> JsonObject:
         "refused_name": status.refused_name,
         "id": node.key.hex(),
         "members": {one.value: status.members.get(one, 0) for one in Status},
-        "whole": status.healthy,
-        "cut": list(status.unreachable),
+        "healthy": status.healthy,
+        "unreachable": list(status.unreachable),
         "silent_seeds": list(status.silent_seeds),
         "links": len(status.linked),
         "linked": list(status.linked),
@@ -224,9 +224,9 @@ def status_object(node: ChatNode, status: NodeStatus) -> JsonObject:
         "behind": {key.hex(): missing for key, missing in status.behind.items()},
         "store": {"ok": status.store_ok, "bytes": status.store_bytes},
         "warnings": [
-            {"member": one.member, "what": one.text} for one in status.warnings
+            {"member": one.member, "text": one.text} for one in status.warnings
         ],
-        "faces": dict(node.frontends),
+        "frontends": dict(node.frontends),
         "uptime_s": round(status.uptime_s, 3),
         "counts": status.counts,
     }
@@ -258,14 +258,14 @@ def keys_object(outcome: KeysResult) -> JsonObject:
         "primary": outcome.primary,
         "keys": dict(outcome.keys),
         "members": outcome.members,
-        "answered": outcome.answered,
-        "problems": dict(outcome.problems),
+        "responded": outcome.answered,
+        "errors": dict(outcome.problems),
     }
 
 
 def reachability_object(found: Reachability) -> JsonObject:
     """Who has acked, and who of the living has not."""
-    return {"acked": list(found.acked), "silent": list(found.unresponsive)}
+    return {"acked": list(found.acked), "unresponsive": list(found.unresponsive)}
 
 
 def iso_time(wall_ms: int) -> str:

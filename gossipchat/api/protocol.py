@@ -19,7 +19,7 @@ JsonObject = dict[str, Any]
 
 ERROR_KINDS: dict[str, type[GossipChatError]] = {
     "unknown": UnsupportedError,
-    "too fast": RateLimitError,
+    "rate_limited": RateLimitError,
     "refused": RefusedError,
     "usage": UsageError,
     "store": StoreError,

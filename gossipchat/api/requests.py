@@ -226,28 +226,28 @@ class ClientRequests:
     def do_kick(
         self,
         room: ConversationName,
-        who: Text,
+        user: Text,
         text: Text = "",
         nick: Text | None = None,
         token: Text | None = None,
     ) -> Response:
         """Put *who* out of *room*."""
-        words = f"{who} {text}".rstrip()
+        words = f"{user} {text}".rstrip()
         said = self._node.say(room, words, "kick", self._speaker(nick), token)
         return said.addCallback(id_object)
 
     def do_invite_to(
         self,
         room: ConversationName,
-        who: Text,
+        user: Text,
         nick: Text | None = None,
         token: Text | None = None,
         history: Flag = False,
     ) -> Response:
         """Let *who* into *room*; *history*: with the older keys of a private one."""
-        if " " in who:
-            raise UsageError(f"{who!r}: name one user, by their nick")
-        words = f"{who} history" if history else who
+        if " " in user:
+            raise UsageError(f"{user!r}: name one user, by their nick")
+        words = f"{user} history" if history else user
         said = self._node.say(room, words, "invite", self._speaker(nick), token)
         return said.addCallback(id_object)
 
@@ -273,15 +273,15 @@ class ClientRequests:
         topic: Text | None = None,
         join: Flag = False,
         leave: Flag = False,
-        again: TextList | None = None,
+        recreate: TextList | None = None,
     ) -> Response:
         """
         Make *room*; or *join*, *leave* or look at a private one, or make it *again*
         with those of its members.
         """
-        wishes = private + join + leave + (again is not None)
+        wishes = private + join + leave + (recreate is not None)
         if wishes > 1:
-            raise UsageError("say one of private, join, leave and again")
+            raise UsageError("say one of private, join, leave and recreate")
         name: str = new_private_room_name(room) if private else any_room_name(room)
         if room.startswith("@") or (wishes and not name.startswith("&")):
             raise UsageError(f"{room} is no private room: those are written &NAME")
@@ -295,8 +295,8 @@ class ClientRequests:
                         f"you have a room {name} already: take another name"
                     )
                 name = await node.create_private_room(name, nick)
-            elif again is not None:
-                name = await self._make_again(name, again)
+            elif recreate is not None:
+                name = await self._make_again(name, recreate)
             elif join or leave:
                 await node.say(name, "", "join" if join else "leave", nick, None)
             elif name.startswith("&"):
@@ -352,7 +352,7 @@ class ClientRequests:
         found = self._node.private_room(room, self._who()[0])
         if found is None:  # it goes on for another account of this node
             nobody: JsonObject = dict.fromkeys(
-                ("members", "not_invited", "not_removed"), ()
+                ("members", "voided_invites", "voided_removals"), ()
             )
             return {"room": room, "state": "removed", **nobody}
         return private_room_object(found)
@@ -390,15 +390,15 @@ class ClientRequests:
         after: MessageId | None = None,
         limit: Limit = 50,
         all: Flag = False,
-        shown: Flag = False,
-        also: TextList = (),
+        display: Flag = False,
+        extra_rooms: TextList = (),
     ) -> ItemStream:
-        """A page in the one order that all nodes show; *also*: of more rooms in one."""
+        """A page in the one order that all nodes show; *extra_rooms*: of more rooms in one."""
         if before is not None and after is not None:
             raise UsageError("say before or after, not both")
-        if len(also) > MAX_EXTRA_ROOMS:
-            raise UsageError(f"also takes {MAX_EXTRA_ROOMS} rooms at most")
-        places = [room, *map(conversation_name, also)]
+        if len(extra_rooms) > MAX_EXTRA_ROOMS:
+            raise UsageError(f"extra_rooms takes {MAX_EXTRA_ROOMS} rooms at most")
+        places = [room, *map(conversation_name, extra_rooms)]
         for place in places:
             self._check_reader(place)
 
@@ -406,19 +406,19 @@ class ClientRequests:
             lines: list[ChatMessage] = []
             for place in places:
                 lines += await self._node.history(place, before, limit, all, after)
-            if also:
+            if extra_rooms:
                 once = {(line.hlc, line.id): line for line in lines}
                 lines = [once[key] for key in sorted(once)]
             return lines[:limit] if after else lines[-limit:]
 
-        return Listing(lambda: Deferred.fromCoroutine(fetch()), self._line(shown))
+        return Listing(lambda: Deferred.fromCoroutine(fetch()), self._line(display))
 
     def do_search(
         self,
         words: Text,
         room: ConversationName | None = None,
         limit: Limit = 50,
-        shown: Flag = False,
+        display: Flag = False,
     ) -> ItemStream:
         """The newest lines that hold all *words*."""
 
@@ -427,7 +427,7 @@ class ClientRequests:
                 lambda lines: self._readable(lines)
             )
 
-        return Listing(fetch, self._line(shown))
+        return Listing(fetch, self._line(display))
 
     def _line(self, shown: bool) -> Callable[[ChatMessage], JsonObject]:
         """How a line is put: alike on all nodes, or (*shown*) as this one shows it."""
@@ -498,19 +498,19 @@ class ClientRequests:
         self,
         nick: Text | None = None,
         account: Text | None = None,
-        real: Text | None = None,
+        real_name: Text | None = None,
         bot: Flag | None = None,
     ) -> Response:
         """Be here until the connection ends; again: be renamed, or described anew."""
         if self._session is None:
-            self._session = self._node.login(nick, account, real or "", bool(bot))
+            self._session = self._node.login(nick, account, real_name or "", bool(bot))
             return {"nick": self._session.nick}
         if account not in (None, self._session.account):
             raise RefusedError("somebody else is logged in here: log out first")
         if nick is not None:
             self._session.rename(nick)
-        if real is not None or bot is not None:
-            self._session.describe(real, bot)
+        if real_name is not None or bot is not None:
+            self._session.describe(real_name, bot)
         return {"nick": self._session.nick}
 
     def do_logout(self, text: Text | None = None) -> Response:
@@ -541,7 +541,7 @@ class ClientRequests:
 
     def do_users(self, follow: Flag = False) -> ItemStream:
         def changed(user: User) -> JsonObject:
-            news = {"here": user.here, "reason": user.reason}
+            news = {"online": user.here, "reason": user.reason}
             return self._now(show(user) | news)
 
         def key(user: User) -> Hashable:
@@ -616,13 +616,13 @@ class ClientRequests:
         invitations = self._node.invites
         if open and not invitations.is_open:
             invitations.open()
-            return {"line": None, "restarts": True}
-        return {"line": invitations.create(self._node.name), "restarts": False}
+            return {"code": None, "restarting": True}
+        return {"code": invitations.create(self._node.name), "restarting": False}
 
-    def do_accept(self, line: Text) -> Response:
+    def do_accept(self, code: Text) -> Response:
         """Join the cluster of that line: the node restarts."""
-        self._node.invites.accept(line)
-        return {"restarts": True}
+        self._node.invites.accept(code)
+        return {"restarting": True}
 
     def do_leave(self) -> Response:
         return self._node.leave().addCallback(lambda _: {})
@@ -696,8 +696,8 @@ class ClientRequests:
     def do_version(self) -> Response:
         return {"gossipchat": __version__, "v": API_VERSION}
 
-    def do_stop(self, which: Number) -> Response:
-        return {"stopped": self._stop_stream(which)}
+    def do_stop(self, stream: Number) -> Response:
+        return {"stopped": self._stop_stream(stream)}
 
 
 def _nothing() -> list[Any]:

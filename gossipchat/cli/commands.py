@@ -288,7 +288,10 @@ speaking(
     click.option("--join", is_flag=True, help="Take an invitation to a private room."),
     click.option("--leave", is_flag=True, help="Decline it, or be a member no more."),
     click.option(
-        "--again", is_flag=True, help="Leave it for a new one with the NICKs."
+        "--recreate",
+        "again",
+        is_flag=True,
+        help="Leave it for a new one with the NICKs.",
     ),
 )
 def room(session: Session, nicks: tuple[str, ...], again: bool, **given: Any) -> None:
@@ -302,7 +305,7 @@ def room(session: Session, nicks: tuple[str, ...], again: bool, **given: Any) ->
         members = session.client.request("room", room=given["room"]).get("members", [])
         names = " ".join(shlex.quote(format_room_member(one)) for one in members)
         raise click.UsageError(f"--again needs those who come along, of: {names}")
-    answer = session.client.request("room", again=nicks if again else None, **given)
+    answer = session.client.request("room", recreate=nicks if again else None, **given)
     name = shlex.quote(escape_controls(answer["room"]))
     commands = {
         "join": f"gossipchat room {name} --join",
@@ -337,7 +340,7 @@ def mode(session: Session, room: str, modes: str, nick: str | None) -> None:
     session.show(answer, "\n".join(format_room_modes(answer)))
 
 
-WHO = click.argument("who", metavar="NICK", callback=_proper, shell_complete=nicks)
+WHO = click.argument("user", metavar="NICK", callback=_proper, shell_complete=nicks)
 
 
 @asking(
@@ -401,7 +404,7 @@ def history(session: Session, **given: Any) -> None:
 
     In the one order that all nodes show, oldest first.
     """
-    session.lines("history", format_message, shown=not session.as_json, **given)
+    session.lines("history", format_message, display=not session.as_json, **given)
 
 
 @asking(
@@ -418,7 +421,7 @@ def history(session: Session, **given: Any) -> None:
 def search(session: Session, room: str | None, **given: Any) -> None:
     """The newest lines that hold all WORDS, oldest first."""
     line = functools.partial(format_message, show_room=room is None)
-    session.lines("search", line, room=room, shown=not session.as_json, **given)
+    session.lines("search", line, room=room, display=not session.as_json, **given)
 
 
 @asking("rooms")
@@ -582,7 +585,7 @@ def status(session: Session, check: bool) -> None:
     answer = session.client.request("status")
     if not check:
         session.show(answer, "\n".join(format_status(answer)))
-    elif answer["whole"]:
+    elif answer["healthy"]:
         session.show(answer, f"whole: {answer['members']['alive']} alive")
     else:
         session.show(answer, None)
@@ -726,9 +729,9 @@ def keys(session: Session, operation: str, key: str | None) -> None:
     session.show(outcome, "\n".join(keys_table(outcome)))
     if operation == "install":
         print(TOLD_UNDER_THE_OLD, file=sys.stderr)
-    silent = outcome["members"] - outcome["answered"]
+    silent = outcome["members"] - outcome["responded"]
     problems = [
-        f"{escape_invisible(one)}: {what}" for one, what in outcome["problems"].items()
+        f"{escape_invisible(one)}: {what}" for one, what in outcome["errors"].items()
     ]
     if silent > 0:
         problems.append(f"{silent} of {outcome['members']} members did not answer")
@@ -763,7 +766,7 @@ def reachability(session: Session) -> None:
     """
     found = session.client.request("reachability")
     acked, silent = (
-        list(map(escape_invisible, found[how])) for how in ("acked", "silent")
+        list(map(escape_invisible, found[how])) for how in ("acked", "unresponsive")
     )
     lines = [f"{name} has acked" for name in acked]
     session.show(found, "\n".join([*lines, *(f"{name} has not" for name in silent)]))
@@ -877,7 +880,7 @@ def invite(session: Session, yes: bool) -> None:
     answer = invite(session.client, yes)
     if not session.as_json and sys.stderr.isatty():
         click.echo(INVITED, err=True)
-    session.show(answer, answer["line"])
+    session.show(answer, answer["code"])
 
 
 INVITED = """On the other machine say `gossipchat accept`, and paste this line there.

@@ -45,7 +45,7 @@ def accept(data: Path, options: Sequence[str], line: str, plainly: bool) -> None
     except NodeNotRunningError:
         client = OwnNode(data, options).wait_until_up()
     with client:
-        client.request("accept", line=line)
+        client.request("accept", code=line)
         wait_for_restart(client)
     chat_on(data, (), plainly)
 

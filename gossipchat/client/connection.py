@@ -258,7 +258,7 @@ class Client:
         except GeneratorExit:
             if self._socket.fileno() >= 0:
                 with contextlib.suppress(GossipChatError):
-                    self.send("stop", which=number)
+                    self.send("stop", stream=number)
             raise
 
     def _next(self, within: float | None) -> JsonObject:
@@ -341,7 +341,7 @@ def unwrap_response(message: JsonObject) -> JsonObject:
 def error_from_response(message: JsonObject) -> GossipChatError:
     """The error that *message* brings, in the class that says whose fault it is."""
     error = message["error"]
-    if error["kind"] == "too fast":
+    if error["kind"] == "rate_limited":
         return RateLimitError(error["text"], float(error.get("retry_after", 1.0)))
     return ERROR_KINDS.get(error["kind"], GossipChatError)(error["text"])
 

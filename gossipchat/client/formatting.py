@@ -98,7 +98,7 @@ def format_voided_changes(room: JsonObject, commands: Mapping[str, str]) -> list
         f"{format_room_member(one)} was {done} by somebody who had lost that right; to repeat"
         f" it: {commands[do]} {shlex.quote(format_room_member(one))}"
         for do, done in (("invite", "invited"), ("kick", "removed"))
-        for one in room[f"not_{done}"]
+        for one in room["voided_invites" if do == "invite" else "voided_removals"]
     ]
 
 
@@ -115,7 +115,7 @@ def format_message(
     *room*: with the room's name in front of the nick. *about*: the line that it is
     about, in short, where that is known.
     """
-    nick = escape_invisible(message.get("shown") or message["nick"])
+    nick = escape_invisible(message.get("display_nick") or message["nick"])
     words = message.get("edited") or message["text"]
     text = _in_rows(words)
     match message["kind"]:
@@ -268,7 +268,7 @@ def users_table(users: list[JsonObject]) -> list[str]:
 def format_user_change(user: JsonObject) -> str:
     """One user's news, as ``users --follow`` tells it."""
     who = f"{_when(user)}{escape_invisible(user['nick'])} at {escape_invisible(user['node'])}"
-    if not user.get("here", True):
+    if not user.get("online", True):
         return f"{who} is gone{format_quit_reason(user)}"
     rooms = escape_controls(" ".join(user["rooms"])) or "no room"
     return f"{who} is in {rooms} {escape_controls(format_availability(user))}".rstrip()
@@ -326,23 +326,23 @@ def format_status(status: JsonObject) -> list[str]:
         ("disk", f"{'ok' if store['ok'] else 'FAILING'}, {_size(store['bytes'])}"),
     ]
     names = {"web": "page", "irc": "IRC"}
-    rows += [(names[one], status["faces"][one]) for one in names]
-    if "metrics" in status["faces"]:
-        rows.append(("metrics", status["faces"]["metrics"]))
-    if status["cut"]:
-        rows.append(("cut off", f"from {', '.join(status['cut'])}"))
-    if status["whole"]:
+    rows += [(names[one], status["frontends"][one]) for one in names]
+    if "metrics" in status["frontends"]:
+        rows.append(("metrics", status["frontends"]["metrics"]))
+    if status["unreachable"]:
+        rows.append(("cut off", f"from {', '.join(status['unreachable'])}"))
+    if status["healthy"]:
         rows.append(("whole", "everyone known is here, and nothing is missing"))
     for warning in status["warnings"]:
         about = f"{escape_invisible(warning['member'])}: " if warning["member"] else ""
-        rows.append(("warning", about + warning["what"]))
+        rows.append(("warning", about + warning["text"]))
     up = f"{escape_controls(status['name'])} is up for {_duration(status['uptime_s'])}"
     return [up, *(f"{what:<12} {escape_controls(how)}" for what, how in rows)]
 
 
 def format_health_problems(status: JsonObject) -> str:
     """Why *status* is not whole, in one line."""
-    cut, missing = status["cut"], sum(status["behind"].values())
+    cut, missing = status["unreachable"], sum(status["behind"].values())
     more = f" and {len(cut) - 5} more" if len(cut) > 5 else ""
     seeds = status["silent_seeds"]
     reasons = {

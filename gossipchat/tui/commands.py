@@ -293,7 +293,7 @@ class Talk:
         )
 
     def again(self, nicks: str) -> list[str]:
-        fields = {"room": self._view.room, "again": nicks.split()}
+        fields = {"room": self._view.room, "recreate": nicks.split()}
         return self._requests.ask(
             "room", "there is no new room", self._founded, **fields
         )
@@ -320,7 +320,7 @@ class Talk:
             text = format_message(line, show_room=True)
             return [text] if text else []
 
-        fields = {"words": words, "limit": FOUND_LINES, "shown": True}
+        fields = {"words": words, "limit": FOUND_LINES, "display": True}
         self._requests.fetch("search", "can't search", found, lambda _: [], **fields)
         return []
 
@@ -372,7 +372,7 @@ class Talk:
     def kick(self, words: str) -> list[str]:
         who, _, why = words.partition(" ")
         room, problem = self._view.room, f"{who} stays"
-        return self._requests.ask("kick", problem, room=room, who=who, text=why)
+        return self._requests.ask("kick", problem, room=room, user=who, text=why)
 
     def invite(self, words: str) -> list[str]:
         who, *more = words.split()
@@ -384,7 +384,7 @@ class Talk:
             problem,
             None,
             room=self._view.room,
-            who=who,
+            user=who,
             **dict.fromkeys(more, True),
         )
 

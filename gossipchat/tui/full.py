@@ -100,7 +100,7 @@ class FullTalk(Talk):
             self._requests.follow("marks", self.open_rooms.marked, follow=True)
             return []
 
-        fields = {"words": nick, "limit": FOUND_LINES, "shown": True}
+        fields = {"words": nick, "limit": FOUND_LINES, "display": True}
         problem = "who has named you is unknown"
         self._requests.fetch("search", problem, self.open_rooms.called, then, **fields)
 
@@ -119,7 +119,7 @@ class FullTalk(Talk):
         self._status = status
         return [
             Problem(
-                f"-- {escape_invisible(one['member'] or 'this node')}: {escape_controls(one['what'])}"
+                f"-- {escape_invisible(one['member'] or 'this node')}: {escape_controls(one['text'])}"
             )
             for one in status["warnings"]
             if one not in before
@@ -343,7 +343,7 @@ class FullTalk(Talk):
                 return []
 
             if typed.strip():
-                fields = {"words": typed, "limit": FOUND_LINES, "shown": True}
+                fields = {"words": typed, "limit": FOUND_LINES, "display": True}
                 problem = "can't search"
                 self._requests.fetch("search", problem, item, _nothing, **fields)
 

@@ -568,7 +568,7 @@ class OpenRooms:
     def last_of(self, nick: str) -> JsonObject | None:
         """What *nick* said last here, or anybody if that is empty."""
         for line in self._here(REACTED):
-            if nick in ("", line["nick"], line.get("shown")):
+            if nick in ("", line["nick"], line.get("display_nick")):
                 return line
         return None
 
@@ -686,9 +686,14 @@ class OpenRooms:
                 came(len(ids))
             return []
 
-        fields: JsonObject = {"room": room.name, "limit": limit, "shown": True, **side}
+        fields: JsonObject = {
+            "room": room.name,
+            "limit": limit,
+            "display": True,
+            **side,
+        }
         if room.former:
-            fields["also"] = room.former
+            fields["extra_rooms"] = room.former
         problem = f"what was said in {escape_controls(room.name)} is missing"
         return self._requests.fetch("history", problem, item, end, **fields)
 

@@ -148,7 +148,7 @@ def _drawn(entry: RoomEntry, rooms: OpenRooms, columns: int, today: str) -> Draw
     text = f"{when[-HOUR:]}{said[len(when) :]}"
     reached = f"  {entry.reached}" if entry.reached else ""
     first, *rest = wrap_text(text + reached, columns).split("\n")
-    nick = escape_invisible(line.get("shown") or line["nick"])
+    nick = escape_invisible(line.get("display_nick") or line["nick"])
     begin = first.find(nick, HOUR)
     end = begin + len(nick) if begin >= 0 else HOUR
     begin = max(begin, HOUR)
@@ -269,7 +269,7 @@ def _health(member: JsonObject, is_me: bool, is_linked: bool) -> str:
             return "well, linked" if is_linked else "well"
         case "suspect":
             return "slow to answer"
-        case "dead" if member["how"] == "ended":
+        case "dead" if member["cause"] == "crashed":
             return f"ended {since}"
         case "dead":
             return f"no contact since {since}"

@@ -166,7 +166,7 @@ class RoomView:
     def last_of(self, nick: str) -> JsonObject | None:
         """What *nick* said last, or anybody if that is empty."""
         for line in reversed(self._shown):
-            names = ("", line["nick"], line.get("shown"))
+            names = ("", line["nick"], line.get("display_nick"))
             if line["kind"] in REACTED and nick in names:
                 return line
         return None
@@ -174,7 +174,7 @@ class RoomView:
 
 def place_of_line(line: JsonObject) -> str:
     """Where *line* stands: two people of one nick have a conversation each."""
-    return str(line.get("place") or line["room"] or "")
+    return str(line.get("conversation") or line["room"] or "")
 
 
 def user_of(line: JsonObject) -> tuple[str | None, str]:
@@ -188,7 +188,7 @@ def _quoted(line: JsonObject | None) -> str | None:
         return None
     text = line.get("edited") or line["text"]
     short = text if len(text) <= MAX_QUOTED else f"{text[:MAX_QUOTED]}…"
-    return f"<{escape_controls(line.get('shown') or line['nick'])}> {escape_controls(short)}"
+    return f"<{escape_controls(line.get('display_nick') or line['nick'])}> {escape_controls(short)}"
 
 
 class UsersView:
@@ -264,12 +264,12 @@ class UsersView:
         key = user["id"], user["account"]
         was = self._users.pop(key, None)
         if (
-            "place" in user and "time" in user
+            "conversation" in user and "time" in user
         ):  # its nick is not enough for others either
             nick = _speaker(user)[1]
             for other in self._called(nick):
-                other.setdefault("place", f"@{nick}@{other['node']}".casefold())
-        if user.get("here", True):
+                other.setdefault("conversation", f"@{nick}@{other['node']}".casefold())
+        if user.get("online", True):
             self._users[key] = user
             if was is not None and _speaker(was) == self.me != _speaker(user):
                 self.former.append(self.me)
@@ -283,7 +283,7 @@ class UsersView:
 
 def place_of_user(user: JsonObject) -> str:
     """The conversation with *user*."""
-    return str(user.get("place") or f"@{_speaker(user)[1]}".casefold())
+    return str(user.get("conversation") or f"@{_speaker(user)[1]}".casefold())
 
 
 def _speaker(user: JsonObject) -> tuple[str, str]:
@@ -295,7 +295,7 @@ def _news(was: JsonObject | None, user: JsonObject, room: str) -> str | None:
     was_here = was is not None and room in was["rooms"]
     if was and was["nick"] != user["nick"] and room == place_of_user(user):
         return f"was called {escape_invisible(was['nick'])}"
-    if not user.get("here", True):
+    if not user.get("online", True):
         gone = "has left" if user["reachable"] else "is gone with that node"
         return gone + format_quit_reason(user) if was_here else None
     if room not in user["rooms"]:
@@ -385,7 +385,9 @@ class MembersView:
         if name == self._me or "time" not in member:
             return []
         here = "is back" if told else "is here"
-        gone = "can't be reached" if member.get("how") == "silent" else "is gone"
+        gone = (
+            "can't be reached" if member.get("cause") == "unresponsive" else "is gone"
+        )
         news = {DEAD: gone, LEFT: "has left"}.get(status, here)
         return [NewsNote(member, (escape_invisible(name),), news)]
 
@@ -418,7 +420,7 @@ class PrivateRoomsView:
             return [invitation] if room["state"] == "invited" else []
         old, new = (
             {
-                one["who"].rpartition("=")[2]: format_room_member(one)
+                one["user"].rpartition("=")[2]: format_room_member(one)
                 for one in each["members"]
             }
             for each in (was, room)
@@ -633,7 +635,7 @@ class PendingRequests:
         if not request.endless:
             del self._open[number]
         error = message.get("error", {})
-        if error.get("kind") == "too fast":
+        if error.get("kind") == "rate_limited":
             self._too_fast, self.retry_after = request, error["retry_after"]
             return []
         if request.speaks and self._unsaid:

@@ -146,7 +146,10 @@ def test_who_is_still_catching_up_waits_before_removing(lab: Lab) -> None:
 def test_what_is_typed_after_a_removal_does_not_overtake_it(lab: Lab) -> None:
     anna, bert = nodes = people(lab, 2)
     found(anna, bert)
-    typed = ({"do": "kick", "who": "bert", "token": "t"}, {"do": "say", "text": "phew"})
+    typed = (
+        {"do": "kick", "user": "bert", "token": "t"},
+        {"do": "say", "text": "phew"},
+    )
     lines = [{"v": 1, "id": id, "room": ROOM, **one} for id, one in enumerate(typed, 1)]
     with socket.socket(socket.AF_UNIX) as client:
         client.connect(str(anna.data_dir / "api.sock"))
@@ -185,7 +188,7 @@ def test_all_of_chat_works_in_a_private_room(lab: Lab) -> None:
 
     bert.run_json("invite-to", ROOM, "cleo")
     lab.wait_for(lambda: readers(cleo), "the old room comes first")
-    (new,) = bert.run_json("room", ROOM, "--again", "cleo")
+    (new,) = bert.run_json("room", ROOM, "--recreate", "cleo")
     assert (new["room"][:8], new["topic"]) == ("&family~", "Sunday")
     ranks = {"bert": "founder", "cleo": "member"}
     lab.wait_for(lambda: readers(cleo, new["room"]) == ranks, "the new room")

@@ -58,13 +58,13 @@ def test_what_a_user_does_is_seen_at_once_here_and_soon_elsewhere(lab: Lab) -> N
             (row,) = [row for row in other.stream("users") if row["nick"] == "zoe"]
             return row
 
-        zoe.request("login", nick="zoe", real="Zoe Lee", bot=True)
+        zoe.request("login", nick="zoe", real_name="Zoe Lee", bot=True)
         assert seen()["nick"] == "zoe"
         zoe.request("join", room="lobby")
         zoe.request("away", text="tea")
         assert (seen()["rooms"], seen()["away"]) == (["#lobby"], "tea")
         lab.wait_for(lambda: bob.run_json("users") == [seen()], "bob sees the same")
-        assert (seen()["real"], seen()["bot"]) == ("Zoe Lee", True)
+        assert (seen()["real_name"], seen()["bot"]) == ("Zoe Lee", True)
         lab.wait_for(
             lambda: (
                 bob.run_in_process("say", "@zoe", "psst", "--nick=b").returncode == 0

@@ -41,7 +41,7 @@ HTTP = r'exec 3<>/dev/tcp/127.0.0.1/$0; printf "$1 HTTP/1.0\r\n\r\n" >&3; cat <&
 
 
 def port_of(node: NodeProcess) -> int:
-    return int(urlsplit(node.status()["faces"]["metrics"]).port)
+    return int(urlsplit(node.status()["frontends"]["metrics"]).port)
 
 
 def get(node: NodeProcess, path: str, method: str = "GET") -> tuple[int, str]:
@@ -102,7 +102,9 @@ class Recording:
 
     def calm_down(self, minutes: int) -> None:
         """All get whole, and so many *minutes* later nothing fires."""
-        self._lab.wait_for_each(self._nodes, lambda n: n.status()["whole"], "whole", 90)
+        self._lab.wait_for_each(
+            self._nodes, lambda n: n.status()["healthy"], "whole", 90
+        )
         self._lab.wait_for_all_alive(self._nodes)
         self.record(minutes)
         self.fire()

@@ -21,9 +21,9 @@ def test_a_wrong_clock_is_named_and_keeps_nobody_from_talking(lab: Lab) -> None:
     lab.wait_for_each(others, lambda node: node.links() == 1, "both are linked")
     carl = lab.start("carl", seeds=others)
     off = "its clock is 2 hours ahead of most members' clocks: set it"
-    warned = [{"member": "carl", "what": off}]
+    warned = [{"member": "carl", "text": off}]
     lab.wait_for_each(others, lambda node: node.status()["warnings"] == warned)
-    own = [{"member": "carl", "what": off.replace("its", "this machine's")}]
+    own = [{"member": "carl", "text": off.replace("its", "this machine's")}]
     lab.wait_for(lambda: carl.status()["warnings"] == own, "carl names its own")
     lab.wait_for_each(others, lambda node: node.output().count(off) == 1, "logged once")
     carl.say("what time?")

@@ -59,7 +59,7 @@ class Browser:
     def open(self) -> None:
         """Go to the page, as it says where it is."""
         (status,) = self.node.run_json("status")
-        self.driver.get(status["faces"]["web"])
+        self.driver.get(status["frontends"]["web"])
         self.wait_for(
             lambda: self.messages is not None and self.composer, "the page is there"
         )

@@ -121,7 +121,7 @@ def test_keys_are_rotated_from_either_side_while_chat_goes_on(lab: Lab) -> None:
 
     def by_a_node(step: str, key: str) -> bool:
         rows = anna.run_in_process("keys", step, key, "--json").rows
-        return [(row["members"], row["problems"]) for row in rows] == [(3, {})]
+        return [(row["members"], row["errors"]) for row in rows] == [(3, {})]
 
     def by_the_agent(step: str, key: str) -> bool:
         return agent.run_cli("keys", f"-{step}", key).returncode == 0
@@ -172,7 +172,7 @@ def test_tags_are_seen_and_changed_at_run_time(lab: Lab) -> None:
 def test_reachability_and_round_trips_are_answered_on_both_sides(mixed: Mixed) -> None:
     """Coordinates are learnt from probes, so they take a moment."""
     lab, agent, anna, ben = mixed
-    all_three = {"acked": ["anna", "ben", "serf"], "silent": []}
+    all_three = {"acked": ["anna", "ben", "serf"], "unresponsive": []}
     lab.wait_for(
         lambda: anna.run_in_process("reachability", "--json").rows == [all_three]
     )

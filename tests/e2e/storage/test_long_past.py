@@ -57,7 +57,7 @@ def test_a_node_that_keeps_seconds_among_nodes_that_keep_all(lab: Lab) -> None:
     new = ben.say("new")
     lab.wait_for(lambda: new in anna.ids(), "anna hears ben")
     assert set(old) < set(anna.ids())
-    lab.wait_for(lambda: ben.status()["whole"], "nothing is missing to ben")
+    lab.wait_for(lambda: ben.status()["healthy"], "nothing is missing to ben")
     ben.kill()
     ben.restart()
     lab.wait_for_all_alive([anna, ben])

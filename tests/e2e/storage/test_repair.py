@@ -44,7 +44,7 @@ def damage(node: NodeProcess, pages: slice, said: list[str]) -> list[str]:
     (aside,) = node.data_dir.glob("gossipchat.db.damaged-*")
     assert aside.read_bytes() == content
     node.lab.wait_for(lambda: node.ids() == said, "all is there again")
-    assert any(str(aside) in one["what"] for one in node.status()["warnings"])
+    assert any(str(aside) in one["text"] for one in node.status()["warnings"])
     assert min(arrived(node))[0] > last
     return [id for _, id in arrived(node)]
 

@@ -115,7 +115,7 @@ def test_what_strangers_write_is_text_wherever_it_is_shown(lab: Lab) -> None:
             lambda: TRICK in page.texts(".cluster p.soft")[0], "its tag is shown"
         )
         with evil.connect() as client:
-            client.request("login", nick="<img>", real=TRICK)
+            client.request("login", nick="<img>", real_name=TRICK)
             client.request("away", text=TRICK + TURNED)
             line = client.request("say", room="@anna", text="psst")["id"]
             client.request("edit", target=line, text=TRICK + TURNED)

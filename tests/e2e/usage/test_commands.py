@@ -79,12 +79,12 @@ def test_status_has_the_fields_that_scripts_read(lab: Lab) -> None:
     """A healthy pair is whole."""
     anna, _ben = lab.cluster("anna", "ben")
     anna.say("hello")
-    lab.wait_for(lambda: anna.run_json("status")[0]["whole"], "the pair is whole")
+    lab.wait_for(lambda: anna.run_json("status")[0]["healthy"], "the pair is whole")
     (status,) = anna.run_json("status")
     assert status["name"] == "anna"
     assert re.fullmatch("[0-9a-f]{64}", status["id"])
     assert status["members"] == {"alive": 2, "suspect": 0, "dead": 0, "left": 0}
-    assert status["cut"] == []
+    assert status["unreachable"] == []
     assert status["store"]["ok"] is True
     assert status["entries"] >= 1
     assert {"links", "behind", "warnings", "uptime_s", "counts"} <= set(status)

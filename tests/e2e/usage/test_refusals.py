@@ -185,7 +185,7 @@ def test_a_seed_that_has_no_key_is_told(lab: Lab) -> None:
 def status_speaks_of_the_key(node: NodeProcess) -> bool:
     """Whether the one warning in `gossipchat status` is about it."""
     (status,) = node.run_json("status")
-    return ["key" in warning["what"] for warning in status["warnings"]] == [True]
+    return ["key" in warning["text"] for warning in status["warnings"]] == [True]
 
 
 def complaints(node: NodeProcess, seed: NodeProcess) -> str:

@@ -20,4 +20,4 @@ def test_a_seed_that_starts_late_is_found(lab: Lab) -> None:
     )
     late.restart()
     lab.wait_for_all_alive([early, late])
-    lab.wait_for(lambda: early.status()["whole"], "it is whole")
+    lab.wait_for(lambda: early.status()["healthy"], "it is whole")

@@ -97,7 +97,7 @@ async def test_reachability_fails_when_somebody_is_silent(served: ServedNode) ->
     assert (await run("reachability", *data(served))).lines == ["alice has acked"]
     served.node.update_member(FakeNode.member("bob", Status.SUSPECT))
     silent = await run("reachability", "--json", *data(served))
-    assert silent.rows == [{"acked": ["alice"], "silent": ["bob"]}]
+    assert silent.rows == [{"acked": ["alice"], "unresponsive": ["bob"]}]
     assert silent.status == 1
     assert "1 of 2 living members did not ack: bob" in silent.error_line
 

@@ -99,7 +99,7 @@ async def test_members_are_a_table_for_people(served: ServedNode) -> None:
         "bartholomew  alive   127.0.0.1:2212  12.5 ms  role=web",
     ]
     as_json = await run("members", "--json", *data(served))
-    fields = "name id address status incarnation rtt_ms tags since how"
+    fields = "name id address status incarnation rtt_ms tags since cause"
     assert all(set(row) == set(fields.split()) for row in as_json.rows)
 
 
@@ -141,8 +141,8 @@ async def test_rooms_and_status_print_what_is_promised(served: ServedNode) -> No
     rooms = await run("rooms", "--json", *data(served))
     assert [set(row) for row in rooms.rows] == [{"room", "users", "topic", "last"}]
     status = await run("status", "--json", *data(served))
-    fields = "name id members whole cut links entries behind store warnings"
-    more = {"refused_name", "silent_seeds", "linked", "faces", "uptime_s", "counts"}
+    fields = "name id members healthy unreachable links entries behind store warnings"
+    more = {"refused_name", "silent_seeds", "linked", "frontends", "uptime_s", "counts"}
     assert set(status.rows[0]) == {*fields.split(), *more}
     assert set(status.rows[0]["members"]) == {"alive", "suspect", "dead", "left"}
     assert set(status.rows[0]["store"]) == {"ok", "bytes"}
@@ -228,7 +228,7 @@ async def test_users_are_listed_with_what_is_promised(served: ServedNode) -> Non
     """Fields for scripts, lines for people."""
     served.node.add_user("bob", "b", "garden", away="tea")
     users = await run("users", "--json", *data(served))
-    fields = "nick node rooms away reachable id account real bot since"
+    fields = "nick node rooms away reachable id account real_name bot since"
     assert [set(row) for row in users.rows] == [set(fields.split())]
     listed = await run("users", *data(served))
     assert listed.lines[1].split() == ["bob", "b", "#garden", "away:", "tea"]

@@ -46,7 +46,9 @@ class Stage:
             self.heard[name].append(event)
             return answers[name](event) if name in answers else []
 
-        self.peer = Peer(*(Mock(local_key=ME, handle=partial(handle, n)) for n in self.heard))
+        self.peer = Peer(
+            *(Mock(local_key=ME, handle=partial(handle, n)) for n in self.heard)
+        )
 
     def members(self, *changed: Member | NodeName) -> None:
         """Membership tells of each; of a mere name that it is forgotten."""

@@ -68,7 +68,7 @@ class Conversation:
             "rooms": list(rooms),
             "away": None,
         }
-        item |= {"reachable": True, "id": "b0b", "account": "bob", "here": True}
+        item |= {"reachable": True, "id": "b0b", "account": "bob", "online": True}
         if new:
             item["time"] = "2023-11-14T22:13:20.000Z"
         return self.talk.answered({"id": USERS, "item": {**item, **more}})

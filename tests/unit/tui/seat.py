@@ -11,7 +11,7 @@ from gossipchat.errors import NodeStoppedError
 from gossipchat.tui.display import Display
 from gossipchat.tui.full import FullTalk
 from tests.fakes import FakeNode
-from tests.unit.frontends.builders import InMemoryClient
+from tests.unit.api.builders import InMemoryClient
 
 
 class MemoryClient:

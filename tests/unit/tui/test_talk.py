@@ -64,7 +64,7 @@ def test_lines_of_other_rooms_say_so() -> None:
         ('/topic ""', ("topic", {"room": "#lobby", "text": ""})),
         ("/topic", ("rooms", {})),
         ("/rooms", ("rooms", {})),
-        ("/lastlog a b", ("search", {"words": "a b", "limit": 20, "shown": True})),
+        ("/lastlog a b", ("search", {"words": "a b", "limit": 20, "display": True})),
         ("/msg bob psst", ("say", {"room": "@bob", "text": "psst"})),
         ("/msg @bob@n  psst", ("say", {"room": "@bob@n", "text": "psst"})),
         ("/edit right", ("edit", {"target": "id-3", "text": "right"})),
@@ -78,7 +78,7 @@ def test_what_is_typed_is_asked(typed: str, asked: tuple[str, object]) -> None:
     """Text is said, a slash begins a command, two slashes say one."""
     chat = Conversation()
     chat.line_comes(LIVE, 1, "one")
-    shown = {**line(2, "two", "#lobby"), "shown": "bob~b0b0"}
+    shown = {**line(2, "two", "#lobby"), "display_nick": "bob~b0b0"}
     chat.talk.answered({"id": LIVE, "item": shown})
     chat.own(3, "wrong")
     chat.line_comes(LIVE, 4, "four")
@@ -178,7 +178,7 @@ def test_what_came_too_fast_is_said_again() -> None:
     """Once, and nothing is told; until then it counts as unanswered."""
     chat = Conversation()
     chat.type("hello")
-    error = {"kind": "too fast", "text": "wait", "retry_after": 0.2}
+    error = {"kind": "rate_limited", "text": "wait", "retry_after": 0.2}
     assert chat.talk.answered({"id": BEGUN + 1, "error": error}) == []
     assert (chat.talk.retry_after, chat.talk.unanswered) == (0.2, 1)
     chat.talk.retry()

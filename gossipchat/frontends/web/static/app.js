@@ -158,7 +158,7 @@ class App {
 
   /** Until these are here nothing counts as read, or nobody would know what is new. */
   async readMarks() {
-    const search = { words: this.chat.me.nick, limit: 100, shown: true };
+    const search = { words: this.chat.me.nick, limit: 100, display: true };
     const found = await this.connection.ask("search", search).catch(() => []);
     for (const mark of await this.ask("marks", {}, [])) this.chat.marked(mark, found);
     const room = this.chat.room(this.room);

@@ -47,7 +47,7 @@ export function notify(app, line, room) {
   if (app.memory.recall("sound")) beep();
   if (!app.memory.recall("notify")) return;
   const where = isPrivate(room) ? "" : ` in ${nameOf(room)}`;
-  const title = nameOf(line.shown ?? line.nick) + where;
+  const title = nameOf(line.display_nick ?? line.nick) + where;
   const note = new Notification(title, { body: plain(line.text), tag: room });
   note.onclick = () => {
     window.focus();

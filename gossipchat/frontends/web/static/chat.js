@@ -185,7 +185,7 @@ const USER_IDS = /=[0-9a-f]{64}\/\S*/gu;
 class Line extends Pure {
   render({ app, id, line, receipt, isSame, isMine, isChosen, isLast, isOpen }) {
     const { kind, late, redacted, reactions, edited, fork, gap } = line;
-    const nick = nameOf(line.shown ?? line.nick);
+    const nick = nameOf(line.display_nick ?? line.nick);
     const call = app.chat.namesMe(line) ? " call" : "";
     const notes = [
       edited && "edited",
@@ -285,7 +285,7 @@ function Menu({ app, line, isMine, nick }) {
       ${EMOJI.map(react)}
       ${isMine && act("Edit", () => speaker.edit(line))}
       ${isMine && act("Take back", () => speaker.refer("redact", line))}
-      ${!isMine && act(`Write to ${nick}`, () => app.go(`@${line.shown ?? line.nick}`))}
+      ${!isMine && act(`Write to ${nick}`, () => app.go(`@${line.display_nick ?? line.nick}`))}
       ${act("Who has it?", () => app.choose(line))}
     </div>
   `;

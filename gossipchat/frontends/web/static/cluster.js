@@ -41,8 +41,8 @@ export function ClusterView({ app }) {
   `;
 }
 
-const warning = ({ member, what }) =>
-  html`<p class="warning">${nameOf(member ? `${member}: ${what}` : what)}</p>`;
+const warning = ({ member, text }) =>
+  html`<p class="warning">${nameOf(member ? `${member}: ${text}` : text)}</p>`;
 
 /** The picture. Its label is one sentence; the table says the same in words. */
 class Picture extends Pure {

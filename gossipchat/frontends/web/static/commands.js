@@ -77,14 +77,14 @@ export const COMMANDS = {
   "/invite": {
     needs: "NICK",
     what: "let somebody into the room",
-    run: (app, who) => app.ask("invite_to", { room: app.room, who }),
+    run: (app, who) => app.ask("invite_to", { room: app.room, user: who }),
   },
   "/kick": {
     needs: "NICK [WHY]",
     what: "put somebody out of the room",
     run(app, rest) {
       const [who, ...why] = rest.split(" ");
-      return app.ask("kick", { room: app.room, who, text: why.join(" ") });
+      return app.ask("kick", { room: app.room, user: who, text: why.join(" ") });
     },
   },
   "/mute": {

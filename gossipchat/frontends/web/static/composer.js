@@ -54,7 +54,7 @@ export class Composer extends Component {
     const { chat, room } = this.props.app;
     const before = box.value.slice(0, box.selectionStart);
     const begun = before.match(/\S+$/u)?.[0].toLowerCase();
-    const spoke = chat.room(room).lines.map(({ shown, nick }) => shown ?? nick);
+    const spoke = chat.room(room).lines.map(({ display_nick, nick }) => display_nick ?? nick);
     const nicks = [...spoke.reverse(), ...chat.people.map(({ nick }) => nick)];
     const others = [...chat.listed.map(({ name }) => name), ...Object.keys(COMMANDS)];
     const isIt = (name) =>

@@ -21,7 +21,7 @@ export class History {
   }
 
   page = (room, fields) =>
-    this.app.ask("history", { room: room.name, also: room.former, shown: true, ...fields });
+    this.app.ask("history", { room: room.name, extra_rooms: room.former, display: true, ...fields });
 
   /** Fetch what is "older" or "newer" than what is held, or "all" for a beginning. */
   async fetch(room, side) {

@@ -19,7 +19,7 @@ export class Invite extends Component {
   async ask(what, fields) {
     const { connection } = this.props.app;
     try {
-      const { line, restarts } = await connection.ask(what, fields);
+      const { code: line, restarting: restarts } = await connection.ask(what, fields);
       if (what === "accept") return this.props.app.set({ dialog: null });
       this.setState({ line, isClosed: false, why: restarts && "The node starts again …" });
       if (restarts) setTimeout(() => this.ask("invite"), 2 * LOOK_MS);
@@ -32,7 +32,7 @@ export class Invite extends Component {
 
   join(event) {
     event.preventDefault();
-    this.ask("accept", { line: event.target.elements.line.value });
+    this.ask("accept", { code: event.target.elements.line.value });
   }
 
   render({ app }, { line, why, isClosed, isCopied, refused }) {

@@ -11,10 +11,10 @@ const MOST_GROUPS = 3;
 const MOST_NEWS = 50;
 
 /** How a member is, as seen from here: "well", "slow", "lost" or "ended". */
-export function health({ status, how }) {
+export function health({ status, cause }) {
   if (status === "alive") return "well";
   if (status === "suspect") return "slow";
-  return status === "left" || how === "ended" ? "ended" : "lost";
+  return status === "left" || cause === "crashed" ? "ended" : "lost";
 }
 
 const byName = (a, b) => (a.name < b.name ? -1 : 1);

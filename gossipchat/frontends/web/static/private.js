@@ -14,9 +14,9 @@ const called = ({ nick, node }) =>
   nick === node ? nameOf(nick) : `${nameOf(nick)} at ${nameOf(node)}`;
 
 /** In the head of a room. */
-export function Lock({ app, readers: { members, not_invited, not_removed } }) {
+export function Lock({ app, readers: { members, voided_invites, voided_removals } }) {
   if (!members.length) return null;
-  const undone = not_invited.length + not_removed.length;
+  const undone = voided_invites.length + voided_removals.length;
   return html`<button class="lock" title=${LOCK} onClick=${() => app.set({ dialog: "readers" })}>
     🔒 ${count(members.length, "member")}${undone > 0 && `, ${count(undone, "change")} undone`}
   </button>`;
@@ -78,14 +78,14 @@ export class Readers extends Asking {
   async invite(event, room) {
     event.preventDefault();
     const { who, past } = event.target.elements;
-    const fields = { room, who: who.value.trim(), history: past.checked };
+    const fields = { room, user: who.value.trim(), history: past.checked };
     if (await this.ask("invite_to", fields)) who.value = "";
   }
 
   async again(event, room) {
     event.preventDefault();
     const again = new FormData(event.target).getAll("along");
-    this.props.app.founded(await this.ask("room", { room, again }));
+    this.props.app.founded(await this.ask("room", { room, recreate: again }));
   }
 
   async leave(room) {
@@ -93,7 +93,7 @@ export class Readers extends Asking {
   }
 
   member(room, me, one) {
-    const { who, rank, joined } = one;
+    const { user: who, rank, joined } = one;
     const isBelow = me?.rank === "founder" ? one !== me : me?.rank === "operator" && rank === "member";
     const [title, sign] = rank === "member" ? ["Make operator", "+"] : ["No operator", "-"];
     const promote = () => this.ask("mode", { room, text: `${sign}o ${who}` });
@@ -101,23 +101,23 @@ export class Readers extends Asking {
       <bdi>${called(one)}</bdi>
       <small>${[rank !== "member" && rank, !joined && "invited"].filter(Boolean).join(", ")}</small>
       ${isBelow && me.rank === "founder" && button(title, promote)}
-      ${isBelow && button("Remove", () => this.ask("kick", { room, who }), "link remove")}
+      ${isBelow && button("Remove", () => this.ask("kick", { room, user: who }), "link remove")}
     </li>`;
   }
 
   render({ app }) {
     const { readers } = app.chat.room(app.room);
     if (!readers) return null;
-    const { room, members, not_invited, not_removed } = readers;
+    const { room, members, voided_invites, voided_removals } = readers;
     const me = members.find(app.chat.isMe);
     const undone = (done, what) => (one) =>
       html`<li>
         <bdi>${called(one)}</bdi>
         <small>was ${done} by somebody who had lost that right</small>
-        ${button("Repeat", () => this.ask(what, { room, who: one.who }))}
+        ${button("Repeat", () => this.ask(what, { room, user: one.user }))}
       </li>`;
     const along = (one) =>
-      html`<label><input type="checkbox" name="along" value=${one.who} /> ${called(one)}</label>`;
+      html`<label><input type="checkbox" name="along" value=${one.user} /> ${called(one)}</label>`;
     const others = app.chat.people.filter(({ nick }) => !members.some((one) => one.nick === nick));
     return html`
       <${Dialog} app=${app} name="private" label="Who can read this room">
@@ -125,10 +125,10 @@ export class Readers extends Asking {
         <h2>🔒 Who can read <bdi>${nameOf(room)}</bdi></h2>
         <p>${LOCK}</p>
         <ul>${members.map((one) => this.member(room, me, one))}</ul>
-        ${not_invited.length + not_removed.length > 0 && html`<h2>Changes that don't count</h2>`}
+        ${voided_invites.length + voided_removals.length > 0 && html`<h2>Changes that don't count</h2>`}
         <ul>
-          ${not_invited.map(undone("invited", "invite_to"))}
-          ${not_removed.map(undone("removed", "kick"))}
+          ${voided_invites.map(undone("invited", "invite_to"))}
+          ${voided_removals.map(undone("removed", "kick"))}
         </ul>
         ${this.refusal}
         <form onSubmit=${(event) => this.invite(event, room)}>

@@ -77,7 +77,7 @@ export class Finder extends Component {
     clearTimeout(this.timer);
     if (!isSearching) return;
     const look = async () => {
-      const fields = { words, limit: 40, shown: true };
+      const fields = { words, limit: 40, display: true };
       const lines = await this.props.app.ask("search", fields, []);
       if (this.state.words === words)
         this.setState({ lines: lines.reverse(), isSearching: false });
@@ -101,7 +101,7 @@ export class Finder extends Component {
         <small>
           ${`${nameOf(line.room)}, ${day(line.time, Date.now())}, ${clock(line.time)} `}
         </small>
-        <b class=${colour(line.nick)}>${nameOf(line.shown ?? line.nick)}</b>
+        <b class=${colour(line.nick)}>${nameOf(line.display_nick ?? line.nick)}</b>
         ${` ${plain(line.edited ?? line.text).slice(0, 200)}`}
       `,
       open: () => app.history.show(line),

@@ -74,7 +74,7 @@ export class Speaker {
         chat.written(one, (await connection.ask(kind, { room, text, token })).id);
       } catch (refusal) {
         if (refusal.kind === "lost") break;
-        if (refusal.kind === "too fast") {
+        if (refusal.kind === "rate_limited") {
           await new Promise((done) => setTimeout(done, refusal.seconds * 1000));
           continue;
         }

@@ -166,7 +166,7 @@ export class Chat {
 
   /** The room that *line* stands in: two people of one nick have two conversations. */
   placeOf = (line) => {
-    const name = line.place ?? line.room;
+    const name = line.conversation ?? line.room;
     const renamed = line.peer && !this.rooms.has(name) && this.onceCalled(name);
     return renamed && renamed.peer === line.peer ? renamed.name : name;
   };
@@ -328,16 +328,16 @@ export class Chat {
       this.me = { ...this.me, nick: unmarked(user.nick) }; // renamed anywhere
     if (this.isMe(user)) this.away = user.away;
     const short = place(`@${unmarked(user.nick)}`);
-    if (user.place)
+    if (user.conversation)
       for (const other of this.users.values())
-        if (other.short === short) other.place ??= place(`${short}@${other.node}`);
-    if (user.here === false) this.users.delete(key);
+        if (other.short === short) other.conversation ??= place(`${short}@${other.node}`);
+    if (user.online === false) this.users.delete(key);
     else this.users.set(key, { ...user, short });
     if (before?.short === short) return null;
-    const to = user.place ?? short;
+    const to = user.conversation ?? short;
     const had = this.onceCalled(short) ?? this.onceCalled(to); // it is this user's now
     if (had) had.former = had.former.filter((name) => name !== short && name !== to);
-    const room = before && this.rooms.get(before.place ?? before.short);
+    const room = before && this.rooms.get(before.conversation ?? before.short);
     return room?.peer === user.id ? this.rename(room, to) : null;
   }
 
@@ -372,7 +372,7 @@ export class Chat {
       if (isPrivate(name) && (room.newest || room.lines.length))
         people.set(name, { name, nick: name.slice(1), room });
     for (const user of this.users.values()) {
-      const name = user.place ?? user.short;
+      const name = user.conversation ?? user.short;
       if (!this.isMe(user))
         people.set(name, { ...people.get(name), name, nick: user.nick, user });
     }

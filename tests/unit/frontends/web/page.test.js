@@ -158,7 +158,7 @@ test("who has a later line has the earlier ones", () => {
 
 const member = (name, status = "alive", more = {}) => ({
   ...{ name, status, id: name, address: "10.0.0.1:7946", rtt_ms: 1, tags: {} },
-  ...{ since: at(0), how: status === "dead" ? "silent" : null, ...more },
+  ...{ since: at(0), cause: status === "dead" ? "unresponsive" : null, ...more },
 });
 
 function cluster(...members) {
@@ -180,7 +180,7 @@ test("a split is told once, by the names of whom it took, and so is its end", ()
 });
 
 test("a process that has ended is offline, not cut off", () => {
-  const one = cluster(member("bert"), member("clara", "dead", { how: "ended" }));
+  const one = cluster(member("bert"), member("clara", "dead", { cause: "crashed" }));
   assert.deepEqual(one.summary(NOON), {
     isBad: false,
     text: "2 of 3 members are here; clara is offline",
@@ -236,7 +236,7 @@ test("two of one nick have a conversation each, and the bare nick is neither", (
   const { chat } = chatting();
   chat.userChanged({ id: OTHER, nick: "Bob", node: "desk" });
   assert.equal(chat.named("@bob@desk"), "@bob");
-  chat.userChanged({ id: "cccc", nick: "bob~cccc", node: "pi", place: "@bob@pi" });
+  chat.userChanged({ id: "cccc", nick: "bob~cccc", node: "pi", conversation: "@bob@pi" });
   const names = ["@bob@desk", "@bob~cccc", "@bob"].map((text) => chat.named(text));
   assert.deepEqual(names, ["@bob@desk", "@bob@pi", "@bob"]);
 });

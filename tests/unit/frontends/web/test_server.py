@@ -35,7 +35,7 @@ from gossipchat.frontends.web.site import (
 )
 from gossipchat.net.addresses import source_address_for
 from tests.fakes import FakeNode
-from tests.unit.frontends.builders import InMemoryClient
+from tests.unit.api.builders import InMemoryClient
 from tests.unit.frontends.web.pages import WebSocketClient, answer, with_websocket
 
 
@@ -132,7 +132,7 @@ async def test_only_the_page_itself_may_connect(shown: Shown) -> None:
 
 AS_NOBODY = """
 import encodings.idna, json, os, sys
-from tests.unit.frontends.builders import Talker
+from tests.unit.api.builders import Talker
 from tests.unit.frontends.web.pages import PageClient
 os.setuid(65534)
 port, key = int(sys.argv[1]), sys.argv[2]

@@ -6,7 +6,7 @@ from gossipchat.chat.events import Receipt, ReceiptChanged
 from gossipchat.membership.events import Status
 from gossipchat.types import EntryId, NodeName
 from tests.fakes import FakeNode
-from tests.unit.frontends.builders import InMemoryClient, Message
+from tests.unit.api.builders import InMemoryClient, Message
 
 
 def users(node: FakeNode) -> list[tuple[str, tuple[str, ...], str | None]]:
@@ -39,17 +39,17 @@ def test_people_tell_of_themselves_and_why_they_leave() -> None:
     node = FakeNode()
     talker, reader = InMemoryClient(node), InMemoryClient(node)
     reader.request(1, "users", follow=True)
-    talker.request(1, "login", nick="zoe", real="Zoe Lee")
+    talker.request(1, "login", nick="zoe", real_name="Zoe Lee")
     talker.request(2, "join", room="lobby")
     talker.request(3, "login", bot=True)
     (listed,) = items(talker.request(6, "users"))
-    told = {"real": "Zoe Lee", "bot": True, "since": "2023-11-14T22:13:20.000Z"}
+    told = {"real_name": "Zoe Lee", "bot": True, "since": "2023-11-14T22:13:20.000Z"}
     assert told.items() <= listed.items()
     assert "reason" not in listed
     talker.request(4, "part", room="lobby", text="too loud")
     talker.request(5, "logout", text="good night")
     changes = items(reader.receive())
-    assert [(one["here"], one["reason"]) for one in changes[-2:]] == [
+    assert [(one["online"], one["reason"]) for one in changes[-2:]] == [
         (True, "too loud"),
         (False, "good night"),
     ]
@@ -96,7 +96,7 @@ def test_users_are_listed_and_then_followed() -> None:
     node.add_user("bob", "b", "garden")
     node.update_user(replace(bob, here=False))
     (change,) = items(talker.resume_reading())
-    assert (change["here"], change["time"]) == (False, "2023-11-14T22:13:20.000Z")
+    assert (change["online"], change["time"]) == (False, "2023-11-14T22:13:20.000Z")
     talker.disconnect()
     assert node.watchers == 0
 
@@ -125,10 +125,10 @@ def test_lines_say_how_a_nick_is_shown_where_that_differs() -> None:
     shown = f"bob~{line.id.author.hex()[:4]}"
     (tailed,) = items(talker.request(1, "tail"))
     (plain,) = items(talker.request(2, "history", room="lobby"))
-    (asked,) = items(talker.request(3, "history", room="lobby", shown=True))
-    assert (tailed["nick"], tailed["shown"]) == ("bob", shown)
-    assert "shown" not in plain
-    assert asked["shown"] == shown
+    (asked,) = items(talker.request(3, "history", room="lobby", display=True))
+    assert (tailed["nick"], tailed["display_nick"]) == ("bob", shown)
+    assert "display_nick" not in plain
+    assert asked["display_nick"] == shown
 
 
 def test_all_programs_of_a_user_agree_on_what_was_read() -> None:
@@ -160,9 +160,9 @@ def test_status_can_be_followed() -> None:
     node = FakeNode()
     talker = InMemoryClient(node)
     (first,) = items(talker.request(1, "status", follow=True))
-    assert (first["whole"], first["linked"]) == (True, [])
+    assert (first["healthy"], first["linked"]) == (True, [])
     talker.pause_reading()
     node.update_member(FakeNode.member("bob"))
     node.update_member(FakeNode.member("bob", Status.DEAD))
     (later,) = items(talker.resume_reading())
-    assert later["cut"] == ["bob"]
+    assert later["unreachable"] == ["bob"]

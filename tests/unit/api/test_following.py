@@ -12,7 +12,7 @@ from gossipchat.chat.events import ChatMessage
 from gossipchat.errors import StoreError
 from gossipchat.membership.events import Status
 from tests.fakes import FakeNode
-from tests.unit.frontends.builders import (
+from tests.unit.api.builders import (
     InMemoryClient,
     node_with_messages,
     numbered_texts,
@@ -43,10 +43,10 @@ def test_a_stream_ends_when_it_is_stopped() -> None:
     node = FakeNode()
     talker = InMemoryClient(node)
     talker.request(1, "tail", follow=True)
-    got = talker.request(2, "stop", which=1)
+    got = talker.request(2, "stop", stream=1)
     assert got == [{"id": 1, "end": True}, {"id": 2, "ok": {"stopped": True}}]
     assert node.watchers == 0
-    assert talker.request(3, "stop", which=1)[0]["ok"] == {"stopped": False}
+    assert talker.request(3, "stop", stream=1)[0]["ok"] == {"stopped": False}
 
 
 def test_a_client_that_goes_leaves_nothing_behind() -> None:

@@ -10,7 +10,7 @@ from gossipchat.membership.events import Status
 from gossipchat.node.api import QueryReply
 from gossipchat.types import NodeName
 from tests.fakes import FakeNode
-from tests.unit.frontends.builders import InMemoryClient
+from tests.unit.api.builders import InMemoryClient
 
 KEY = base64.b64encode(bytes(range(16))).decode()
 FIRST = base64.b64encode(bytes(16)).decode()
@@ -83,8 +83,8 @@ def test_keys_are_changed_and_listed() -> None:
         "primary": KEY,
         "keys": {KEY: 1, FIRST: 1},
         "members": 1,
-        "answered": 1,
-        "problems": {},
+        "responded": 1,
+        "errors": {},
     }
     (refused,) = talker.request(3, "keys", operation="remove", key=KEY)
     assert refused["error"]["kind"] == "refused"
@@ -105,7 +105,7 @@ def test_who_acks_and_how_far_they_are() -> None:
     node.update_member(FakeNode.member("carl", Status.SUSPECT))
     talker = InMemoryClient(node)
     (found,) = talker.request(1, "reachability")
-    assert found["ok"] == {"acked": ["alice", "bob"], "silent": ["carl"]}
+    assert found["ok"] == {"acked": ["alice", "bob"], "unresponsive": ["carl"]}
     (near,) = talker.request(2, "rtt", a="bob")
     assert near["ok"] == {"from": "bob", "to": "alice", "ms": 12.5}
     (nobody,) = talker.request(3, "rtt", a="bob", b="dora")

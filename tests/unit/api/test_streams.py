@@ -6,7 +6,7 @@ from gossipchat.api.connection import ITEMS_PER_TURN
 from gossipchat.api.streams import PAGE_SIZE, Listing
 from gossipchat.membership.events import Status
 from tests.fakes import FakeNode
-from tests.unit.frontends.builders import (
+from tests.unit.api.builders import (
     InMemoryClient,
     node_with_messages,
     numbered_texts,
@@ -16,7 +16,7 @@ from tests.unit.frontends.builders import (
 LINE_FIELDS = ["n", "id", "author", "epoch", "seq", "room", "nick", "kind", "text"]
 LINE_FIELDS += ["time", "arrived", "late", "order"]
 MEMBER_FIELDS = ["name", "id", "address", "status", "incarnation", "rtt_ms", "tags"]
-MEMBER_FIELDS += ["since", "how"]
+MEMBER_FIELDS += ["since", "cause"]
 
 
 def test_tail_brings_the_last_20() -> None:

@@ -11,7 +11,7 @@ from zope.interface import directlyProvides
 
 from gossipchat.errors import RateLimitError, RefusedError, StoreError
 from tests.fakes import FakeNode
-from tests.unit.frontends.builders import InMemoryClient, StalledNode
+from tests.unit.api.builders import InMemoryClient, StalledNode
 
 AUTHOR = bytes(31).hex() + "01"
 
@@ -62,7 +62,7 @@ def test_the_first_line_says_who_is_here() -> None:
             "not both",
         ),
         (b'{"v":1,"id":5,"do":"forget"}', 5, "name"),
-        (b'{"v":1,"id":5,"do":"stop","which":"x"}', 5, "which"),
+        (b'{"v":1,"id":5,"do":"stop","stream":"x"}', 5, "stream"),
     ],
 )
 def test_a_line_that_is_no_request_is_told_why(
@@ -93,7 +93,7 @@ JSON = st.recursive(
     ),
     max_leaves=5,
 )
-FIELDS = "room text nick token since last follow before limit all name which"
+FIELDS = "room text nick token since last follow before limit all name stream"
 NAMES = st.sampled_from(FIELDS.split())
 WANTED = st.sampled_from(["say", "tail", "history", "members", "forget", "stop", "x"])
 
@@ -157,7 +157,11 @@ def test_who_speaks_too_fast_is_told_when_to_go_on() -> None:
     talker = InMemoryClient(node)
     node.next_error = RateLimitError("too fast", 0.2)
     (slow,) = talker.request(1, "say", room="lobby", text="one", chain=1)
-    assert slow["error"] == {"kind": "too fast", "text": "too fast", "retry_after": 0.2}
+    assert slow["error"] == {
+        "kind": "rate_limited",
+        "text": "too fast",
+        "retry_after": 0.2,
+    }
     (behind,) = talker.request(2, "say", room="lobby", text="two", chain=1)
     assert behind["error"]["kind"] == "refused"
     (again,) = talker.request(3, "say", room="lobby", text="one", chain=2)
