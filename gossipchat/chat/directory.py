@@ -21,6 +21,11 @@ def disambiguated_nick(nick: str, author: AuthorKey) -> str:
     return f"{nick}~{author.hex()[:4]}"
 
 
+UNKNOWN_RECIPIENT = "nobody called"
+"""The start of the error for a direct message to an unknown name. The IRC frontend
+recognizes that error by this prefix."""
+
+
 class Directory:
     """Authors, their names, and the nicks heard there; all bounded."""
 
@@ -160,8 +165,8 @@ class Directory:
             raise RefusedError(f"{place} could be several: write one of {listed}")
         if not found:
             raise RefusedError(
-                f"nobody called {place} has been heard of; `gossipchat members` lists"
-                " the nodes: write @NODE or @NICK@NODE"
+                f"{UNKNOWN_RECIPIENT} {place} has been heard of; `gossipchat members`"
+                " lists the nodes: write @NODE or @NICK@NODE"
             )
         (author,) = found
         if author not in self._introductions:

@@ -10,6 +10,7 @@ from typing import Any
 from twisted.internet.error import CannotListenError
 from twisted.python.failure import Failure
 
+from gossipchat.chat.directory import UNKNOWN_RECIPIENT as UNKNOWN_RECIPIENT
 from gossipchat.chat.events import ChatMessage as ChatMessage
 from gossipchat.chat.events import PrivateRoom as PrivateRoom
 from gossipchat.chat.events import PrivateRoomChanged as PrivateRoomChanged

@@ -23,7 +23,7 @@ from gossipchat.frontends.irc.registration import (
 )
 from gossipchat.frontends.irc.rooms import exists, room_called
 from gossipchat.frontends.irc.status import STATUS, answer
-from gossipchat.node.api import EntryId, User, casefold_name
+from gossipchat.node.api import UNKNOWN_RECIPIENT, EntryId, User, casefold_name
 
 MAX_TARGETS = 4
 
@@ -187,7 +187,7 @@ async def _speak(call: Call, saying: Saying) -> None:
 def _numeric(saying: Saying, why: str) -> tuple[str, str, str]:
     if saying.user:
         # many clients show their own words for 401
-        is_unknown = why.startswith("nobody called")
+        is_unknown = why.startswith(UNKNOWN_RECIPIENT)
         return "401" if is_unknown else "531", saying.user, why
     place = saying.place or "*"
     return "404", place, why.removeprefix(f"{place}: ")
