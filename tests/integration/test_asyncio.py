@@ -13,10 +13,10 @@ SPARE_FILE = "ignore:unclosed file <_io.TextIOWrapper name='/dev/null'"
 
 PROGRAM = """
 import asyncio
-from gossipchat import Asked, Cluster, News
+from gossipchat import IncomingQuery, Cluster, ChangeKind
 from gossipchat.errors import UsageError
 
-async def upper(asked: Asked) -> bytes:
+async def upper(asked: IncomingQuery) -> bytes:
     await asyncio.sleep(0.01)
     return asked.payload.upper()
 
@@ -42,8 +42,8 @@ async def main() -> None:
         await taken.leave()
         await two.leave()
         async for change in changes:
-            print(change.member.name, change.news.value)
-            if change.news is News.LEFT:
+            print(change.member.name, change.kind.value)
+            if change.kind is ChangeKind.LEFT:
                 break
 
 asyncio.run(main())

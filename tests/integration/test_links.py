@@ -402,7 +402,7 @@ def test_one_answer_counts_unless_it_took_long_or_our_clock_was_set(
     question = caller.frames()[1]
     net.advance(took)
     bob.ahead = set_by
-    answer = Clock(question.asked, question.wall_ms + 5000, is_response=True)
+    answer = Clock(question.request_id, question.wall_ms + 5000, is_response=True)
     caller.say(Clock(77, 0, is_response=True), answer, answer, SMALL)
     bob.frames(1)
     assert [each.offset for each in bob.told(ClockOffsetMeasured, 0)] == read
@@ -416,5 +416,5 @@ def test_who_asks_for_the_time_on_and_on_is_answered_once_a_second(
         caller.say(Clock(asked, 0), SMALL)
         bob.frames(asked + 1)
         net.advance(0.25)
-    net.until(lambda: caller.frames()[-1].asked == 8)
-    assert [each.asked for each in caller.frames()[2:]] == [0, 4, 8]
+    net.until(lambda: caller.frames()[-1].request_id == 8)
+    assert [each.request_id for each in caller.frames()[2:]] == [0, 4, 8]

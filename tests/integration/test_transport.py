@@ -39,7 +39,7 @@ def push_pull(members: int) -> PushPull:
 def ask(one: Node, other: Node, question: Message, answer: Message | None) -> Any:
     """What *one* gets when *other* gives that *answer*."""
     if answer is not None:
-        other.on[StreamReceived] = lambda asked: asked.stream.answer(answer)
+        other.on[StreamReceived] = lambda asked: asked.stream.respond(answer)
     got: list[object] = []
     one.on[events.StreamResponseReceived] = lambda told: got.append(told.message)
     one.on[events.StreamFailed] = lambda told: got.append(told.reason)
@@ -263,7 +263,7 @@ def test_answers_for_callers_who_have_gone_do_not_pile_up(net: ManualReactor) ->
     """A question of a few bytes may be answered with all members."""
     bob, answer = Node(net), push_pull(600)
     bob.large_message_lock.acquire()  # the thread has much to do
-    bob.on[StreamReceived] = lambda one: one.stream.answer(answer)
+    bob.on[StreamReceived] = lambda one: one.stream.respond(answer)
     before = sys.getrefcount(answer)
     caller = Raw(bob, encode_stream(push_pull(1), None, b"", is_response=False))
     net.until(lambda: sys.getrefcount(answer) > before)
