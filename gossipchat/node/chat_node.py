@@ -348,7 +348,7 @@ class ChatNode(RunningMember):
 
         def look(reader: Reader) -> tuple[list[ChatMessage], list[Gap]]:
             lines = reader.history(name, after, before, limit, bool(after), kinds, peer)
-            return lines, reader.holes_in(lines, before, limit, holes, after)
+            return lines, reader.gaps_in(lines, before, limit, holes, after)
 
         began = changed = self._reactor.seconds()
         lacking: list[Gap] = []

@@ -60,13 +60,13 @@ class DirectConversation(NamedTuple):
 
     peer: AuthorKey
     """The node at the other end; our own, if both are here."""
-    one: str
-    other: str
+    nick: str
+    other_nick: str
 
 
 _BETWEEN_TWO = """(
-    nick = :one COLLATE NOCASE AND addressee = :other COLLATE NOCASE
-    OR nick = :other COLLATE NOCASE AND addressee = :one COLLATE NOCASE
+    nick = :nick COLLATE NOCASE AND addressee = :other_nick COLLATE NOCASE
+    OR nick = :other_nick COLLATE NOCASE AND addressee = :nick COLLATE NOCASE
 )"""
 
 
@@ -162,7 +162,7 @@ class Reader:
             (DirectConversation(peer, nick, to), last) for peer, to, last in rows if to
         ]
 
-    def holes_in(
+    def gaps_in(
         self,
         page: Sequence[ChatMessage],
         before: EntryId | None,

@@ -118,7 +118,8 @@ async def conversation(
         return DirectConversation(other.author, own, other.nick.partition("~")[0])
     had = await network.node.direct_conversations(own)
     return next(
-        (one for one, _ in had if casefold_name(one.other) == casefold_name(nick)), None
+        (one for one, _ in had if casefold_name(one.other_nick) == casefold_name(nick)),
+        None,
     )
 
 
@@ -213,7 +214,7 @@ async def _targets(call: Call, bounds: Sequence[Bound], most: int) -> None:
         found += [(line.wall_ms, room) for line in lines]
     for one, last_ms in await network.node.direct_conversations(user.session.nick):
         if last_ms >= call.client.reads_from_ms:
-            found.append((last_ms, one.other))
+            found.append((last_ms, one.other_nick))
     client, server, name = call.client, network.server, call.client.next_batch()
     some = sorted(one for one in found if low < one[0] < high)
     del some[_page_size([last_ms for last_ms, _ in some], most) :]
@@ -329,7 +330,7 @@ class Replay:
             lines += [
                 line
                 for line in await node.span(one, None, None, PUSHED + 1, False, TALK)
-                if line.nick != one.one and line.wall_ms >= call.client.reads_from_ms
+                if line.nick != one.nick and line.wall_ms >= call.client.reads_from_ms
             ]
         self._push(call, call.client.shown_nick, lines, missed)
 

@@ -50,7 +50,7 @@ class Node(ChatNode):
 
     def ask(self, question: Any, answered: Any) -> None:
         self.looks += 1
-        reader = MagicMock(span=lambda *_: [], holes_in=lambda *_: self.holes)
+        reader = MagicMock(span=lambda *_: [], gaps_in=lambda *_: self.holes)
         reader.token = lambda author, token: {"kept": "its id"}.get(token)
         answered(question(reader))
 

@@ -118,7 +118,7 @@ def test_a_page_lacks_the_holes_that_reach_into_its_time(kept: BlockingStore) ->
     runs = [kept.ann.compose([make_entry(hlc=seq)]) for seq in range(1, 8)]
     kept.put(runs[0], *runs[2:5], runs[6])
     holes = [Gap(ANNS.feed, *ends) for ends in ((2, 2), (6, 6), (8, 2**63 - 1))]
-    lines, lacks = kept.messages(), kept.reader.holes_in
+    lines, lacks = kept.messages(), kept.reader.gaps_in
     assert lacks(lines[-2:], None, 2, holes) == holes[1:]
     assert lacks(lines[:2], lines[2].id, 9, holes) == holes[:1]
     assert lacks(lines[3:4], None, 1, holes, after=lines[2].id) == holes[1:2]
