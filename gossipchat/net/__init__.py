@@ -1,1 +1,1 @@
-"""Sockets: UDP, one TCP port for streams and links, TLS, addresses."""
+"""Network I/O: UDP packets, TCP streams, TLS links, LAN discovery and addresses."""

@@ -1,4 +1,9 @@
-"""Names to addresses, which of its own a machine tells others, and who uses one."""
+"""
+Resolve host names, inspect the local interfaces and choose an address to advertise.
+
+This module also identifies the local user behind a loopback connection. That lookup and
+the list of network interfaces use netlink, so they work only on Linux.
+"""
 
 import fcntl
 import ipaddress
@@ -17,33 +22,70 @@ from gossipchat.errors import AddressUnavailableError, UsageError
 from gossipchat.types import Address
 
 DOCUMENTATION_ADDRESSES = {4: "192.0.2.1", 6: "2001:db8::1"}
-"""Addresses of nobody (RFC 5737, RFC 3849): by which way would they be reached?"""
+"""An address reserved for documentation in each IP version (RFC 5737, RFC 3849). No
+real network uses these, so looking up the route to one finds the default route."""
 
 VIRTUAL_INTERFACE_PREFIXES = ("docker", "br-", "podman", "virbr", "lxcbr", "lxdbr")
-"""How the names of those begin that lead to this machine's own guests only."""
+"""Name prefixes of the bridges that lead only to this host's containers and VMs."""
+
+DISCARD_PORT = 9
+"""Placeholder port for route lookups, which never send a packet."""
+
+# Constants from the Linux headers that the socket module does not provide.
+NLM_F_REQUEST = 0x1
+NLM_F_DUMP = 0x300
+NLMSG_HEADER_SIZE = 16
+RTM_NEWADDR = 20
+RTM_GETADDR = 22
+IFA_ADDRESS = 1
+IFA_LOCAL = 2
+IFA_F_TENTATIVE = 0x40
+SIOCGIFFLAGS = 0x8913
+IFF_RUNNING = 0x40
+NETLINK_SOCK_DIAG = 4
+SOCK_DIAG_BY_FAMILY = 20
+INET_DIAG_NOCOOKIE = -1
+ALL_TCP_STATES = -1
+TCP_LISTEN = 10
+
+
+class NetworkInterface(Struct, frozen=True):
+    """A network interface, together with one of its IP addresses."""
+
+    index: int
+    name: str
+    host: str
+
+
+# --- Parsing and resolving ------------------------------------------------------------
 
 
 def canonical_ip(host: str) -> str | None:
     """
-    The canonical text of an IP literal; None when *host* is a name.
+    Return the canonical form of an IP literal, or None if the host is a DNS name.
 
-    A v4-mapped address becomes IPv4: two spellings of one address would be two
-    members' addresses to memberlist, which compares bytes.
+    An IPv4-mapped IPv6 address is converted to IPv4. memberlist compares addresses byte
+    by byte, so it would treat the two forms as different addresses.
     """
     try:
         address = ipaddress.ip_address(host)
     except ValueError:
         return None
-    return str(getattr(address, "ipv4_mapped", None) or address)
+    if isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped:
+        return str(address.ipv4_mapped)
+    return str(address)
 
 
 def canonical_address(host: str, port: int) -> Address:
-    """What a socket says of its peer, in the spelling that members use."""
-    return Address((canonical_ip(host) or host) if ":" in host else host, port)
+    """Convert an address reported by a socket to the form used in the member list."""
+    # This runs for every packet, and IPv4 addresses are already canonical.
+    if ":" in host:
+        host = canonical_ip(host) or host
+    return Address(host, port)
 
 
 def udp_socket(host: str) -> socket.socket:
-    """A new one of the family of *host*."""
+    """Create an unbound UDP socket in the address family of the given IP address."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     return socket.socket(family, socket.SOCK_DGRAM)
 
@@ -52,68 +94,86 @@ def resolve(
     reactor: IReactorFromThreads, host: str, port: int
 ) -> Deferred[tuple[Address, ...]]:
     """
-    Like ``resolve_blocking``, without holding up the reactor.
+    Resolve a host name without blocking the reactor. See ``resolve_blocking``.
 
-    A name service that is silent takes half a minute and more to give up, and nothing
-    can call it back. In the reactor's pool such look-ups would hold up all else that
-    needs a thread, and the end of the process. So each has a thread of its own that
-    dies with the process; don't ask for the same name again before it has answered.
+    A lookup can take 30 seconds or more if the DNS server does not respond, and it
+    cannot be canceled. In the reactor's thread pool, such lookups would starve other
+    work and delay shutdown, so each one gets its own daemon thread. To keep the number
+    of threads bounded, wait for the result before resolving the same name again.
     """
     if canonical_ip(host):
         return execute(resolve_blocking, host, port)
-    fires: Deferred[tuple[Address, ...]] = Deferred()
+    result: Deferred[tuple[Address, ...]] = Deferred()
 
-    def work() -> None:
-        found = execute(resolve_blocking, host, port)
-        reactor.callFromThread(found.chainDeferred, fires)
+    def look_up() -> None:
+        lookup = execute(resolve_blocking, host, port)
+        reactor.callFromThread(lookup.chainDeferred, result)
 
     try:
-        Thread(target=work, name="look-up", daemon=True).start()
-    except RuntimeError:  # the system has no thread for us now
-        return fail(UsageError(f"{host!r} can't be looked up: there is no thread"))
-    return fires
+        Thread(target=look_up, name="dns-lookup", daemon=True).start()
+    except RuntimeError:
+        return fail(UsageError(f"cannot resolve {host!r}: unable to start a thread"))
+    return result
 
 
 def resolve_blocking(host: str, port: int) -> tuple[Address, ...]:
     """
-    The addresses of *host*, in the system's order, without repeats. Blocks, unless it
-    is an IP literal. Raises UsageError when it has none that others could reach.
+    Resolve a host name or IP literal. Only a host name causes a blocking lookup.
+
+    Returns:
+        The addresses in the resolver's order, without duplicates. Link-local IPv6
+        addresses are omitted.
+
+    Raises:
+        UsageError: The host is a link-local IPv6 literal.
+        AddressUnavailableError: The name does not resolve to a usable address.
     """
     literal = canonical_ip(host)
-    if literal and _is_link_local(literal):
+    if literal is None:
+        return tuple(Address(ip, port) for ip in _look_up(host, port))
+    if _is_ipv6_link_local(literal):
         raise UsageError(
-            f"{literal} is link-local: it counts only with the name of a network card,"
-            " which members can't tell each other; take another address of that"
-            " machine, or give it one of fd00::/8"
+            f"{literal} is link-local, so it is valid only with an interface name that"
+            " other members do not know; use another address of that host, or assign"
+            " it one from fd00::/8"
         )
-    if literal:
-        return (Address(literal, port),)
-    with suppress(Exception):  # whatever is wrong with the name, it leads nowhere
-        known = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-        found = (canonical_ip(str(where[0])) for *_, where in known)
-        if hosts := [one for one in found if one and not _is_link_local(one)]:
-            return tuple(Address(one, port) for one in dict.fromkeys(hosts))
-    raise AddressUnavailableError(
-        f"no address is known for {host!r}: check the spelling and the name service,"
-        " or write an IP address"
-    )
+    return (Address(literal, port),)
 
 
-def _is_link_local(host: str) -> bool:
-    """Of IPv6. Those of IPv4 (169.254.0.0/16) need no card's name, and will do."""
+def _look_up(host: str, port: int) -> list[str]:
+    usable = []
+    # Malformed names raise several types of exception, not only OSError.
+    with suppress(Exception):
+        for *_, sockaddr in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM):
+            ip = canonical_ip(str(sockaddr[0]))
+            if ip and not _is_ipv6_link_local(ip):
+                usable.append(ip)
+    if not usable:
+        raise AddressUnavailableError(
+            f"cannot resolve {host!r}: check the spelling and your DNS settings, or use"
+            " an IP address"
+        )
+    return list(dict.fromkeys(usable))
+
+
+def _is_ipv6_link_local(host: str) -> bool:
+    # IPv4 link-local addresses (169.254.0.0/16) need no scope ID, so they are usable.
     return ":" in host and ipaddress.ip_address(host).is_link_local
 
 
+# --- Local addresses ------------------------------------------------------------------
+
+
 def not_local_error(host: str) -> AddressUnavailableError:
-    """What a person reads who wants to listen on *host*, which is not here."""
+    """Build the error for an attempt to listen on an address of some other host."""
     return AddressUnavailableError(
-        f"{host} is not an address of this machine: choose one that is with --listen"
-        " HOST:PORT, or 0.0.0.0 for all"
+        f"{host} is not an address of this host: choose a local address, or 0.0.0.0 for"
+        " all interfaces, with --listen HOST:PORT"
     )
 
 
 def is_local_address(host: str) -> bool:
-    """Whether *host*, an IP address, is one of this machine's now."""
+    """Return whether an IP address is currently assigned to this host."""
     with suppress(OSError), udp_socket(host) as probe:
         probe.bind((host, 0))
         return True
@@ -121,80 +181,112 @@ def is_local_address(host: str) -> bool:
 
 
 def source_address_for(host: str) -> str | None:
-    """The own address from which the system would reach *host*; nothing is sent."""
+    """
+    Return the local address from which packets to an IP address would be sent.
+
+    Connecting a UDP socket only consults the routing table, so no packet is sent. The
+    result is None if there is no route, or if the source is a link-local IPv6 address.
+    """
     with suppress(OSError), udp_socket(host) as probe:
-        probe.connect((host, 9))
-        if not _is_link_local(own := probe.getsockname()[0]):
-            return canonical_ip(own)
+        probe.connect((host, DISCARD_PORT))
+        source = probe.getsockname()[0]
+        if not _is_ipv6_link_local(source):
+            return canonical_ip(source)
     return None
-
-
-class NetworkInterface(Struct, frozen=True):
-    """A network card, by the system's number and name, and one address of it."""
-
-    index: int
-    name: str
-    host: str
 
 
 def interfaces_for(bound: str) -> list[NetworkInterface]:
     """
-    The cards that are up and lead to who listens on *bound*. If that is all addresses:
-    the first address of each card in each family, but for loopback and link-local ones.
-    None where the system does not tell, as only Linux does.
+    Return the running interfaces through which a listening socket can be reached.
+
+    Args:
+        bound: The IP address that the socket is bound to.
+
+    Returns:
+        For a specific address, the interface that has it. For a wildcard address, the
+        first address of each interface in each IP version that the socket accepts,
+        excluding loopback and link-local IPv6 addresses. The list is always empty on
+        systems other than Linux.
     """
-    address = ipaddress.ip_address(bound)
-    found: dict[tuple[int, int], NetworkInterface] = {}
+    bound_ip = ipaddress.ip_address(bound)
+    interfaces: dict[tuple[int, int], NetworkInterface] = {}
     with suppress(OSError):
-        for card in _own_addresses():
-            own = ipaddress.ip_address(card.host)
-            if own == address or (own.is_loopback and address.is_loopback):
-                return [NetworkInterface(card.index, card.name, bound)]
-            is_local = own.is_loopback or _is_link_local(card.host)
-            is_heard = address.is_unspecified and own.version <= address.version
-            if is_heard and not is_local:
-                found.setdefault((card.index, own.version), card)
-    return list(found.values())
+        for interface in _running_interfaces():
+            ip = ipaddress.ip_address(interface.host)
+            if ip == bound_ip or (ip.is_loopback and bound_ip.is_loopback):
+                return [
+                    NetworkInterface(
+                        index=interface.index, name=interface.name, host=bound
+                    )
+                ]
+            is_usable = not ip.is_loopback and not _is_ipv6_link_local(interface.host)
+            # A socket bound to "::" accepts IPv4 as well.
+            is_accepted = bound_ip.is_unspecified and ip.version <= bound_ip.version
+            if is_accepted and is_usable:
+                interfaces.setdefault((interface.index, ip.version), interface)
+    return list(interfaces.values())
 
 
-RTM_NEWADDR, RTM_GETADDR, NLM_F_REQUEST_DUMP = 20, 22, 0x301
-IFA_ADDRESS, IFA_LOCAL, IFA_F_TENTATIVE = 1, 2, 0x40
-SIOCGIFFLAGS, IFF_RUNNING = 0x8913, 0x40
+def _running_interfaces() -> Iterator[NetworkInterface]:
+    """
+    Yield every address of every running interface, using rtnetlink(7).
 
-
-def _own_addresses() -> Iterator[NetworkInterface]:
-    """What ``ip address`` lists of cards that run (rtnetlink(7)). Raises OSError."""
+    Raises:
+        OSError: The kernel rejected a request.
+    """
     if not hasattr(socket, "AF_NETLINK"):
         return
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW) as kernel:
-        kernel.send(struct.pack("=IHH16x", 24, RTM_GETADDR, NLM_F_REQUEST_DUMP))
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW) as netlink:
+        empty_ifaddrmsg = bytes(8)
+        flags = NLM_F_REQUEST | NLM_F_DUMP
+        netlink.send(_netlink_request(RTM_GETADDR, flags, empty_ifaddrmsg))
         while True:
-            for kind, message in _records(kernel.recv(32768), "=IH10x"):
-                if kind != RTM_NEWADDR:  # the end, or an error
-                    return
-                flags, number = struct.unpack_from("=2xBxI", message)
-                told = dict(_records(message[8:], "=HH"))
-                packed = told.get(IFA_LOCAL) or told.get(IFA_ADDRESS, b"")
-                is_ready = len(packed) in (4, 16) and not flags & IFA_F_TENTATIVE
-                if is_ready and _runs(kernel, name := socket.if_indextoname(number)):
-                    yield NetworkInterface(
-                        number, name, str(ipaddress.ip_address(packed))
-                    )
+            for kind, message in _netlink_records(netlink.recv(32768), "=IH10x"):
+                if kind != RTM_NEWADDR:
+                    return  # This is the end of the dump, or an error.
+                interface = _parse_address_message(message)
+                if interface is not None and _is_running(netlink, interface.name):
+                    yield interface
 
 
-def _records(data: bytes, head: str) -> Iterator[tuple[int, bytes]]:
-    """Kind and body of netlink's messages or attributes, which begin with *head*."""
+def _parse_address_message(message: bytes) -> NetworkInterface | None:
+    """Parse an RTM_NEWADDR message. Return None if its address cannot be used yet."""
+    flags, index = struct.unpack_from("=2xBxI", message)
+    attributes = dict(_netlink_records(message[8:], "=HH"))
+    # On a point-to-point interface, IFA_ADDRESS is the address of the remote end.
+    packed = attributes.get(IFA_LOCAL) or attributes.get(IFA_ADDRESS, b"")
+    if len(packed) not in (4, 16) or flags & IFA_F_TENTATIVE:
+        return None
+    return NetworkInterface(
+        index=index,
+        name=socket.if_indextoname(index),
+        host=str(ipaddress.ip_address(packed)),
+    )
+
+
+def _netlink_request(kind: int, flags: int, body: bytes) -> bytes:
+    return struct.pack("=IHH8x", NLMSG_HEADER_SIZE + len(body), kind, flags) + body
+
+
+def _netlink_records(data: bytes, header_format: str) -> Iterator[tuple[int, bytes]]:
+    """Yield the type and body of each netlink message or attribute in a buffer."""
+    header_size = struct.calcsize(header_format)
     while data:
-        length, kind = struct.unpack_from(head, data)
-        yield kind, data[struct.calcsize(head) : length]
-        data = data[length + -length % 4 :]
+        length, kind = struct.unpack_from(header_format, data)
+        yield kind, data[header_size:length]
+        padding = -length % 4
+        data = data[length + padding :]
 
 
-def _runs(kernel: socket.socket, card: str) -> bool:
-    """Whether *card* is up, and its cable plugged in (netdevice(7))."""
-    request = struct.pack("40s", os.fsencode(card))
-    (flags,) = struct.unpack_from("=16xH", fcntl.ioctl(kernel, SIOCGIFFLAGS, request))
+def _is_running(any_socket: socket.socket, name: str) -> bool:
+    """Return whether an interface is up and has a carrier. See netdevice(7)."""
+    request = struct.pack("40s", os.fsencode(name))
+    response = fcntl.ioctl(any_socket, SIOCGIFFLAGS, request)
+    (flags,) = struct.unpack_from("=16xH", response)
     return bool(flags & IFF_RUNNING)
+
+
+# --- The advertise address ------------------------------------------------------------
 
 
 def choose_advertise_address(
@@ -204,94 +296,139 @@ def choose_advertise_address(
     interfaces: Callable[[str], Sequence[NetworkInterface]] = interfaces_for,
 ) -> Address:
     """
-    The address to tell others.
+    Choose the address at which other members should contact this node.
 
-    *wanted* if given (its port 0 means the bound one); else *bound*, unless that is
-    all addresses (``0.0.0.0``, ``::``): then the one by which this machine reaches
-    the outside or, on a network without a router, the only one that it has. Raises
-    AddressUnavailableError when there is no such.
+    In order of preference, this is the requested address, the bound address unless it
+    is a wildcard, the source address of the default route, or the address of the only
+    external interface. The last case covers networks that have no router.
+
+    Args:
+        bound: The address that the node listens on.
+        requested: The value of ``--advertise``, if any. Port 0 means the bound port.
+        route: Returns the source address for a destination.
+        interfaces: Returns the interfaces that lead to a bound address.
+
+    Raises:
+        UsageError: The requested address is a wildcard.
+        AddressUnavailableError: There is no suitable address, or there are several.
     """
     if requested is not None:
-        host, port = requested.host, requested.port or bound.port
-        if ipaddress.ip_address(host).is_unspecified:
+        if ipaddress.ip_address(requested.host).is_unspecified:
             raise UsageError(
-                f"--advertise {requested}: others can't reach {host}:"
-                " name the one address by which they reach this machine"
+                f"--advertise {requested}: other members cannot connect to"
+                f" {requested.host}; specify an address at which they can reach this"
+                " host"
             )
-        return Address(host, port)
+        return Address(requested.host, requested.port or bound.port)
     if not ipaddress.ip_address(bound.host).is_unspecified:
         return bound
-    for version in (6, 4) if ":" in bound.host else (4,):
-        own = route(DOCUMENTATION_ADDRESSES[version])
-        if own is not None and not ipaddress.ip_address(own).is_loopback:
-            return Address(own, bound.port)
-    outer: dict[int, str] = {}
-    for card in interfaces(bound.host):
-        if not card.name.startswith(VIRTUAL_INTERFACE_PREFIXES):
-            outer.setdefault(card.index, card.host)
-    if len(hosts := list(outer.values())) == 1:
-        return Address(hosts[0], bound.port)
+
+    ip_versions = (6, 4) if ":" in bound.host else (4,)
+    for version in ip_versions:
+        source = route(DOCUMENTATION_ADDRESSES[version])
+        if source is not None and not ipaddress.ip_address(source).is_loopback:
+            return Address(source, bound.port)
+    return _only_external_address(bound, interfaces(bound.host))
+
+
+def _only_external_address(
+    bound: Address, interfaces: Sequence[NetworkInterface]
+) -> Address:
+    """Return the address of the only interface that leads to other hosts."""
+    host_by_index: dict[int, str] = {}
+    for interface in interfaces:
+        if not interface.name.startswith(VIRTUAL_INTERFACE_PREFIXES):
+            host_by_index.setdefault(interface.index, interface.host)
+    hosts = list(host_by_index.values())
     if not hosts:
         raise AddressUnavailableError(
-            f"listening on {bound}, but this machine has no address that others can"
-            " reach (link-local IPv6 won't do): connect it, or name one with"
-            f" --advertise HOST:{bound.port}"
+            f"listening on {bound}, but this host has no address that other members can"
+            " reach (link-local IPv6 is not supported): connect it to a network, or"
+            f" specify an address with --advertise HOST:{bound.port}"
         )
-    raise AddressUnavailableError(
-        f"listening on {bound}, and it is not obvious whether others reach"
-        f" {' or '.join(hosts)}: say which with --advertise HOST:{bound.port}"
-    )
+    if len(hosts) > 1:
+        raise AddressUnavailableError(
+            f"listening on {bound}, but cannot tell whether to advertise"
+            f" {' or '.join(hosts)}: choose one with --advertise HOST:{bound.port}"
+        )
+    return Address(hosts[0], bound.port)
 
 
 def resolve_local_addresses(
     listen: tuple[str, int], advertise: tuple[str, int] | None
 ) -> tuple[Address, Address | None]:
     """
-    Both as addresses, for the start. Raises AddressUnavailableError when this machine does not have
-    them (yet), UsageError when others could never reach them.
+    Resolve and validate the listen and advertise addresses at startup. This blocks.
+
+    Raises:
+        AddressUnavailableError: This host does not have the address, or does not have
+            it yet, so a later attempt may succeed.
+        UsageError: Other members could never connect to the address.
     """
-    bound, wanted = (
-        resolve_blocking(*listen)[0],
-        advertise and resolve_blocking(*advertise)[0],
-    )
+    bound = resolve_blocking(*listen)[0]
+    requested = None if advertise is None else resolve_blocking(*advertise)[0]
     if not is_local_address(bound.host):
         raise not_local_error(bound.host)
-    choose_advertise_address(bound, wanted)
-    return bound, wanted
+    # Fail early if there is no address to advertise.
+    choose_advertise_address(bound, requested)
+    return bound, requested
 
 
-NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST = 4, 20, 1
-ANY, TCP_LISTEN = -1, 10
+# --- The owner of a loopback connection -----------------------------------------------
 
 
 def connection_uid(client: tuple[str, int], server: tuple[str, int]) -> int | None:
     """
-    The user id behind the end *client* of a connection with *server*, looked up in
-    the kernel (sock_diag(7)): that takes a tenth of a millisecond, and no rights.
+    Return the ID of the user that owns the client end of a loopback TCP connection.
 
-    None: *client* is no address of loopback, the client has closed, or the kernel
-    does not say (in a container, the client is outside of it).
+    The lookup uses sock_diag(7). It takes about 0.1 ms and needs no privileges.
+
+    Returns:
+        The user ID, or None if the connection is not over loopback, the client has
+        closed it, or the kernel does not know the client. The last case occurs when the
+        node runs in a container and the client is outside it.
     """
-    # A client that speaks IPv4 is listed so, though the server takes both.
-    one = ipaddress.ip_address(canonical_address(*client).host)
-    other = ipaddress.ip_address(canonical_address(*server).host)
-    if not (one.is_loopback and other.is_loopback and one.version == other.version):
+    # The kernel lists an IPv4 client under IPv4, even if the server is dual-stack.
+    client_address = canonical_address(*client)
+    server_address = canonical_address(*server)
+    client_ip = ipaddress.ip_address(client_address.host)
+    server_ip = ipaddress.ip_address(server_address.host)
+    is_loopback = client_ip.is_loopback and server_ip.is_loopback
+    if not is_loopback or client_ip.version != server_ip.version:
         return None
-    family = socket.AF_INET if one.version == 4 else socket.AF_INET6
-    ends = struct.pack(">HH16s16s", client[1], server[1], one.packed, other.packed)
-    # struct inet_diag_req_v2: in any state, with any cookie
-    body = struct.pack("=BB2xi36s4xq", family, socket.IPPROTO_TCP, ANY, ends, ANY)
-    head = struct.pack("=IHH8x", 16 + len(body), SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST)
+
     try:
-        raw = socket.SOCK_RAW | socket.SOCK_NONBLOCK
-        with socket.socket(socket.AF_NETLINK, raw, NETLINK_SOCK_DIAG) as kernel:
-            kernel.send(head + body)  # it answers before this returns
-            # the kind in netlink's header, the rest in struct inet_diag_msg
-            answer = kernel.recv(4096)
-            kind, state, user, inode = struct.unpack_from("=4xH11xB62xII", answer)
+        socket_type = socket.SOCK_RAW | socket.SOCK_NONBLOCK
+        with socket.socket(
+            socket.AF_NETLINK, socket_type, NETLINK_SOCK_DIAG
+        ) as netlink:
+            # The kernel queues its response before send() returns.
+            netlink.send(_sock_diag_request(client_address, server_address))
+            response = netlink.recv(4096)
+        # The type is in the netlink header. The rest is in struct inet_diag_msg.
+        kind, state, uid, inode = struct.unpack_from("=4xH11xB62xII", response)
     except (OSError, struct.error):
         return None
-    # A socket that its process has closed is listed as root's, without an inode; and in
-    # the place of one that is gone, whoever listens on its port.
-    is_open = kind == SOCK_DIAG_BY_FAMILY and inode and state != TCP_LISTEN
-    return int(user) if is_open else None
+
+    # A socket that its process has closed has no inode and is listed as owned by root.
+    # If the socket is gone, the kernel returns any listener on the same port instead.
+    if kind != SOCK_DIAG_BY_FAMILY or not inode or state == TCP_LISTEN:
+        return None
+    return int(uid)
+
+
+def _sock_diag_request(client: Address, server: Address) -> bytes:
+    """Build a request (struct inet_diag_req_v2) for the client end of a connection."""
+    family = socket.AF_INET6 if ":" in client.host else socket.AF_INET
+    endpoints = struct.pack(
+        ">HH16s16s", client.port, server.port, client.packed, server.packed
+    )
+    body = struct.pack(
+        "=BB2xi36s4xq",
+        family,
+        socket.IPPROTO_TCP,
+        ALL_TCP_STATES,
+        endpoints,
+        INET_DIAG_NOCOOKIE,
+    )
+    return _netlink_request(SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST, body)

@@ -57,12 +57,12 @@ def test_without_a_way_outside_a_person_must_say(own: list[NetworkInterface]) ->
 
 def test_an_address_that_will_not_do_is_told() -> None:
     for listen, advertise, why in (
-        ("x" * 70 + ".invalid", None, "no address is known for"),
+        ("x" * 70 + ".invalid", None, "cannot resolve"),
         ("fe80::1%eth0", None, "is link-local"),
         ("localhost", ("fe80::1", 1), "is link-local"),
-        ("192.0.2.1", None, "is not an address of this machine"),
-        ("2001:db8::1", None, "is not an address of this machine"),
-        (ALL, (ALL, 1), "can't reach"),
+        ("192.0.2.1", None, "is not an address of this host"),
+        ("2001:db8::1", None, "is not an address of this host"),
+        (ALL, (ALL, 1), "cannot connect to"),
     ):
         with pytest.raises(UsageError, match=why):
             resolve_local_addresses((listen, 1), advertise)
@@ -87,7 +87,7 @@ def test_names_that_hang_keep_no_other_from_its_answer(
     found = net.outcome(resolve(net, "quick", 7))
     assert found == (("10.0.0.2", 7), ("10.0.0.1", 7))
     enough.set()
-    assert all("known for 'slow'" in str(net.outcome(each)) for each in slow)
+    assert all("resolve 'slow'" in str(net.outcome(each)) for each in slow)
 
 
 @pytest.mark.parametrize("at", [V4, V6], ids=str)

@@ -197,7 +197,7 @@ async def test_a_start_that_fails_names_arguments(start: Start, tmp_path: Path) 
     one = await start("one", data=(folder := tmp_path / ("x" * 110)))
     for two, advice in (
         (Cluster(str(one.address)), "taken: choose another with listen=HOST:PORT"),
-        (Cluster(advertise="0.0.0.0:1"), "^advertise=0.0.0.0:1: others can't"),
+        (Cluster(advertise="0.0.0.0:1"), "^advertise=0.0.0.0:1: other members"),
         (Cluster(data=folder), "leave --data DIR`. or choose another with data=DIR"),
         (Cluster("0.0.0.0:0", data=tmp_path / ("x" * 300)), "can't use the data dir"),
     ):

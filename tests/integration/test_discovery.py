@@ -39,7 +39,10 @@ class Lan:
         (card,) = interfaces_for("127.0.0.1")
         self.other = UdpPort(self.reactor, discovery.join_group(card), self._hear)
         net: Any = SimpleNamespace(reactor=self.reactor, key=ANNA.key, label=b"")
-        net.call_later, ways = self.reactor.callLater, (self.living.copy, self.joined.append)
+        net.call_later, ways = (
+            self.reactor.callLater,
+            (self.living.copy, self.joined.append),
+        )
         anna = Discovery(net, self.ring, ANNA.address, None, *ways)
         self.anna = Deferred.fromCoroutine(anna.run())
 

@@ -59,7 +59,7 @@ def test_a_port_that_is_taken_for_tcp_or_udp_is_told(
 def test_each_other_reason_not_to_listen_has_its_remedy() -> None:
     for code, text in (
         (errno.EACCES, "choose a port above 1023"),
-        (errno.EADDRNOTAVAIL, "not an address of this machine: choose one that is"),
+        (errno.EADDRNOTAVAIL, "a local address, or 0.0.0.0 for all interfaces,"),
         (errno.EMFILE, "192.0.2.1:80: Too many open files; choose another"),
     ):
         told = listen_error(Address("192.0.2.1", 80), OSError(code, os.strerror(code)))
