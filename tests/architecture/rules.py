@@ -1,7 +1,7 @@
 """
-Who may import what: the layers of docs/explanation/architecture.md, and what pure code is.
+The import rules described in docs/explanation/architecture.md.
 
-Each rule is a function that takes a source file and yields its complaints.
+Each rule takes parsed source files and yields one message per violation.
 """
 
 import ast
@@ -9,59 +9,76 @@ import sys
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from functools import cached_property
+from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 
 LAYERS = (
-    "types errors",
-    "wire log",
-    "effects",
-    "membership replication chat",
-    "peer",
-    "store sim",
-    "net",
-    "node",
-    "api",
-    "cluster frontends client cli tui demo",
-    "tap __main__",
+    ("types", "errors"),
+    ("wire", "log"),
+    ("effects",),
+    ("membership", "replication", "chat"),
+    ("peer",),
+    ("store",),
+    ("net",),
+    ("node",),
+    ("api",),
+    ("cluster", "frontends", "client"),
+    ("tap",),
+    ("cli", "tui", "demo"),
 )
-"""The lowest first. A part is a folder or a file right in the package."""
+"""The components of the package (its direct children), from the lowest layer up."""
 
-LAYER = {part: n for n, parts in enumerate(LAYERS) for part in parts.split()}
-LOWEST = 0
+LAYER_OF = {name: layer for layer, names in enumerate(LAYERS) for name in names}
 
-PURE = {part for part in LAYER if LAYER[part] <= LAYER["peer"]} | {"sim"}
-PURE_OUTSIDERS = {"cryptography", "msgpack", "msgspec", "nacl", "re2"}
-"""What pure parts may import that is not Python's."""
+SHARED = ("gossipchat.types", "gossipchat.errors", "gossipchat.__version__")
+"""Modules that every component may import."""
 
-IMPURE = {
+RESTRICTED_IMPORTS = {
+    "api": ("gossipchat.node.api",),
+    "frontends": ("gossipchat.node.api", "gossipchat.api"),
+    "client": ("gossipchat.api.protocol",),
+    "tui": ("gossipchat.client",),
+    "demo": ("gossipchat.client",),
+    "cli": (
+        "gossipchat.client",
+        "gossipchat.tui",
+        "gossipchat.demo",
+        # `gossipchat node` runs the twistd plugin.
+        "gossipchat.tap",
+        # `gossipchat account` edits a file, so it works while the node is stopped.
+        "gossipchat.node.user_files.Accounts",
+    ),
+}
+"""Components that may import only the listed names instead of every lower layer."""
+
+SANS_IO = {name for name, layer in LAYER_OF.items() if layer <= LAYER_OF["peer"]}
+SANS_IO.add("simulator")
+
+SANS_IO_DEPENDENCIES = {
+    *("gossipchat", "simulator"),
+    *("cryptography", "msgpack", "msgspec", "nacl", "re2"),
+}
+"""Packages outside the standard library that sans-I/O code may import."""
+
+IO_MODULES = {
     *("asyncio", "asyncore", "concurrent", "ctypes", "datetime", "fcntl", "getpass"),
     *("glob", "io", "locale", "logging", "mmap", "multiprocessing", "os", "pathlib"),
     *("platform", "queue", "sched", "secrets", "select", "selectors", "shutil"),
     *("signal", "socket", "socketserver", "sqlite3", "ssl", "subprocess", "sys"),
     *("tempfile", "threading", "time", "urllib", "uuid", "warnings", "_thread"),
 }
-"""Python's own modules that know a clock, a file, a socket, the machine or chance."""
+"""Standard modules that expose clocks, files, sockets, the host or randomness."""
 
-IMPURE_CALLS = {"open", "print", "input", "exec", "eval", "__import__"}
+IO_BUILTINS = {"open", "print", "input", "exec", "eval", "__import__"}
 
-REACTOR = "twisted.internet.reactor"
-CLIENT = (
-    "gossipchat.client.connection",
-    "gossipchat.client.formatting",
-    "gossipchat.node.user_files.Accounts",
-)
-"""All of gossipchat that the programs (``PROGRAMS``) may import: what asks a node, and
-a file that needs none."""
-PROGRAMS = ("cli", "tui", "demo")
-NODE_API = "gossipchat.node.api"
-"""All of the node that a face, or the lines that faces share, may import."""
+GLOBAL_REACTOR = "twisted.internet.reactor"
 
 
 @dataclass(frozen=True)
 class Source:
-    """A Python file: its path from the root, with slashes, and its text."""
+    """A Python file. The path is relative to the repository root."""
 
     path: str
     text: str
@@ -71,102 +88,139 @@ class Source:
         return ast.parse(self.text, self.path)
 
     @property
-    def part(self) -> str:
-        """``wire`` for all of gossipchat/wire, ``types`` for gossipchat/types.py."""
-        return self.path.removesuffix(".py").split("/")[1]
+    def module(self) -> str:
+        """The dotted module name."""
+        return self.path.removesuffix(".py").removesuffix("/__init__").replace("/", ".")
+
+    @property
+    def component(self) -> str:
+        return component_of(self.module)
 
     @cached_property
     def imports(self) -> list[tuple[int, str]]:
-        """Line and dotted name of all that is imported, inside functions too."""
-        found = []
+        """
+        The line number and dotted name of every import.
+
+        Imports inside functions and ``TYPE_CHECKING`` blocks are included.
+        """
+        imports = []
         for node in ast.walk(self.tree):
             if isinstance(node, ast.Import):
-                found += [(node.lineno, alias.name) for alias in node.names]
+                imports += [(node.lineno, alias.name) for alias in node.names]
             elif isinstance(node, ast.ImportFrom):
-                above = self.path.split("/")[: -node.level] if node.level else []
-                base = ".".join([*above, *([node.module] if node.module else [])])
-                found += [(node.lineno, f"{base}.{each.name}") for each in node.names]
-        return found
+                base = self._absolute_module(node)
+                imports += [(node.lineno, f"{base}.{item.name}") for item in node.names]
+        return imports
+
+    def _absolute_module(self, node: ast.ImportFrom) -> str:
+        parts = self.path.split("/")[: -node.level] if node.level else []
+        if node.module:
+            parts.append(node.module)
+        return ".".join(parts)
 
 
-def read(folder: str) -> list[Source]:
-    """Every Python file below *folder*, a path from the root."""
-    paths = sorted((ROOT / folder).rglob("*.py"))
+def read_sources(directory: str) -> list[Source]:
+    """Read every Python file in a directory of the repository, recursively."""
     return [
-        Source(str(path.relative_to(ROOT)), path.read_text("utf-8")) for path in paths
+        Source(path=str(path.relative_to(ROOT)), text=path.read_text("utf-8"))
+        for path in sorted((ROOT / directory).rglob("*.py"))
     ]
 
 
-def within(name: str, module: str) -> bool:
-    """Whether *name* is *module* or something in it."""
+def component_of(name: str) -> str:
+    """Return ``wire`` for ``gossipchat.wire.frames``, or the top-level package."""
+    return name.removeprefix("gossipchat.").partition(".")[0]
+
+
+def is_within(name: str, module: str) -> bool:
+    """Return whether a dotted name refers to the module or to something inside it."""
     return name == module or name.startswith(module + ".")
 
 
-def import_complaints(source: Source) -> Iterator[str]:
-    """An import stays in its part or goes to a lower layer, never to one beside it."""
-    if source.path == "gossipchat/__init__.py":
-        return  # names, lazily, what embedding programs import
-    if source.part not in LAYER:
-        yield f"{source.path}: {source.part!r} has no layer"
+def layer_violations(source: Source) -> Iterator[str]:
+    """Report imports of a higher layer, or of another component in the same layer."""
+    if source.module == "gossipchat":
+        return  # The package root only re-exports the library.
+    if source.component not in LAYER_OF:
+        yield f"{source.path}: {source.component!r} is not assigned to a layer"
         return
     for line, name in source.imports:
-        if not within(name, "gossipchat") or name == "gossipchat.__version__":
-            continue
-        if not _may_import(source, name):
-            yield f"{source.path}, line {line}: must not import {name}"
+        if is_within(name, "gossipchat") and not _may_import(source, name):
+            yield f"{source.path}:{line}: must not import {name}"
 
 
 def _may_import(source: Source, name: str) -> bool:
-    own, part = source.part, f"{name}.".split(".")[1]
-    if part not in LAYER:
-        return False
-    if LAYER[part] == LOWEST:
+    # Frontends are independent of each other, so each counts as a component.
+    depth = 3 if source.component == "frontends" else 2
+    own_package = ".".join(source.module.split(".")[:depth])
+    if any(is_within(name, module) for module in (own_package, *SHARED)):
         return True
-    if own in PROGRAMS:
-        asks_a_node = any(within(name, module) for module in CLIENT)
-        return part == own or asks_a_node or (own == "cli" and part in PROGRAMS)
-    if own == "api":
-        return part == own or within(name, NODE_API)
-    if own == "frontends":
-        face = ".".join(source.path.removesuffix(".py").split("/")[:3])
-        return within(name, face) or part == "api" or within(name, NODE_API)
-    return part == own or LAYER[part] < LAYER[own]
+    if source.component in RESTRICTED_IMPORTS:
+        allowed = RESTRICTED_IMPORTS[source.component]
+        return any(is_within(name, module) for module in allowed)
+    imported = component_of(name)
+    return imported in LAYER_OF and LAYER_OF[imported] < LAYER_OF[source.component]
 
 
-def purity_complaints(source: Source) -> Iterator[str]:
-    """
-    Pure code knows no Twisted, clock, socket or file, and is handed its random
-    numbers. Below the node, reactor and clock are arguments.
-    """
-    pure = source.part in PURE
+def find_import_cycle(sources: Iterable[Source]) -> list[str]:
+    """Return the modules in one import cycle, or an empty list if there is none."""
+    by_module = {source.module: source for source in sources}
+    graph: dict[str, set[str]] = {}
+    for module, source in by_module.items():
+        graph[module] = set()
+        for _, name in source.imports:
+            # The version is read from a file; it does not load the library.
+            if name == "gossipchat.__version__":
+                continue
+            imported = name if name in by_module else name.rpartition(".")[0]
+            if imported in by_module and imported != module:
+                graph[module].add(imported)
+    try:
+        TopologicalSorter(graph).prepare()
+    except CycleError as exc:
+        return sorted(set(exc.args[1]))
+    return []
+
+
+def io_violations(source: Source) -> Iterator[str]:
+    """Report imports and calls that would give sans-I/O code access to the host."""
+    if source.component not in SANS_IO:
+        return
     for line, name in source.imports:
-        if pure and not _is_pure(name):
-            yield f"{source.path}, line {line}: is pure, yet imports {name}"
-        elif within(name, REACTOR) and LAYER.get(source.part, 0) < LAYER["node"]:
-            yield f"{source.path}, line {line}: takes the global reactor"
-    for call in ast.walk(source.tree):
-        if pure and isinstance(call, ast.Call):
-            # Built-ins by bare names, for a link may be opened; and KEY.generate().
-            name = ast.unparse(call.func)
-            if name in IMPURE_CALLS or name.endswith(".generate"):
-                yield f"{source.path}, line {call.lineno}: is pure, yet calls {name}()"
+        if not _is_sans_io(name):
+            yield f"{source.path}:{line}: sans-I/O code must not import {name}"
+    for node in ast.walk(source.tree):
+        if isinstance(node, ast.Call):
+            # Key classes have a generate() method that uses the system's randomness.
+            name = ast.unparse(node.func)
+            if name in IO_BUILTINS or name.endswith(".generate"):
+                yield f"{source.path}:{node.lineno}: sans-I/O code must not call {name}"
 
 
-def _is_pure(name: str) -> bool:
-    top = name.partition(".")[0]
-    if top == "random":
+def _is_sans_io(name: str) -> bool:
+    package = name.partition(".")[0]
+    if package == "random":
         return name == "random.Random"
-    if top in sys.stdlib_module_names:
-        return top not in IMPURE
-    return top in {"gossipchat", "tests"} | PURE_OUTSIDERS
+    if package in sys.stdlib_module_names:
+        return package not in IO_MODULES
+    return package in SANS_IO_DEPENDENCIES
 
 
-def names_used_twice(sources: Iterable[Source]) -> Iterator[str]:
-    """A public class is the only one of its name: a search for it finds one thing."""
-    first: dict[str, str] = {}
+def reactor_violations(source: Source) -> Iterator[str]:
+    """Report uses of the global reactor below the node, where it must be passed in."""
+    if LAYER_OF.get(source.component, 0) >= LAYER_OF["node"]:
+        return
+    for line, name in source.imports:
+        if is_within(name, GLOBAL_REACTOR):
+            yield f"{source.path}:{line}: must not import the global reactor"
+
+
+def duplicate_class_names(sources: Iterable[Source]) -> Iterator[str]:
+    """Report public classes that share a name, which makes them hard to search for."""
+    first_path: dict[str, str] = {}
     for source in sources:
         for node in source.tree.body:
             if isinstance(node, ast.ClassDef) and not node.name.startswith("_"):
-                where = first.setdefault(node.name, source.path)
-                if where != source.path:
-                    yield f"{node.name} is in {where} and in {source.path}"
+                path = first_path.setdefault(node.name, source.path)
+                if path != source.path:
+                    yield f"{node.name} is defined in both {path} and {source.path}"

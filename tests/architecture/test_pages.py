@@ -1,48 +1,85 @@
-"""The docs say what the code says, and name nothing that is not there."""
+"""Check that the files, tests, settings and links mentioned in the docs exist."""
 
 import re
+from pathlib import Path
+
+import pytest
 
 from tests.architecture.rules import ROOT
-from tests.architecture.settings_page import page
+from tests.architecture.settings_page import render_settings_page
 
 PACKAGE = ROOT / "gossipchat"
-PAGES = {
-    path.name: path.read_text(encoding="utf-8")
-    for path in sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
-}
-ALL = "\n".join(PAGES.values())
+DOCS = ROOT / "docs"
+PAGES = sorted([*ROOT.glob("*.md"), *DOCS.rglob("*.md"), ROOT / "bench" / "README.md"])
 
 
-def test_the_settings_page_is_made_from_the_code() -> None:
-    """To renew it: python -m tests.architecture.settings_page > docs/reference/settings.md"""
-    assert PAGES["settings.md"] == page()
+def read(page: Path) -> str:
+    return page.read_text(encoding="utf-8")
 
 
-def test_the_architecture_page_names_every_part_of_the_package() -> None:
-    folders = [f"{init.parent.name}/" for init in PACKAGE.rglob("*/__init__.py")]
-    files = [path.name for path in PACKAGE.glob("*.py") if path.stem != "__init__"]
-    parts = [*folders, *files]
-    assert [part for part in parts if part not in PAGES["architecture.md"]] == []
+def find_in_pages(pattern: str) -> set[str]:
+    return {match for page in PAGES for match in re.findall(pattern, read(page))}
 
 
-def test_every_setting_that_the_protocol_page_names_is_there() -> None:
-    """It stands in brackets there, and is explained on the page of settings."""
-    named = set(re.findall(r"\[`([a-z_]+)`\]", PAGES["protocol.md"]))
-    assert named
-    assert {name for name in named if f"`{name}`" not in PAGES["settings.md"]} == set()
+def heading_anchors(page: Path) -> set[str]:
+    """Return the anchors that GitHub generates for the headings of a page."""
+    headings = re.findall(r"^#+ (.+)$", read(page), re.MULTILINE)
+    return {
+        re.sub(r"[^\w\- ]", "", text.lower()).replace(" ", "-") for text in headings
+    }
 
 
-def test_every_test_that_a_page_names_is_there() -> None:
-    """docs/explanation/fault-tolerance.md claims nothing that no test shows."""
-    tests = [path.read_text("utf-8") for path in (ROOT / "tests").rglob("test_*.py")]
-    defined = {name for each in tests for name in re.findall(r"def (test_\w+)", each)}
-    named = set(re.findall(r"`(test_\w+)`", ALL))
-    assert len(named) > 50
-    assert named - defined == set()
+def link_is_valid(page: Path, link: str) -> bool:
+    path, _, anchor = link.partition("#")
+    target = page.parent / path if path else page
+    if not target.exists():
+        return False
+    return not anchor or anchor in heading_anchors(target)
 
 
-def test_every_file_that_a_page_names_is_there() -> None:
-    """Paths begin at the root, or in gossipchat/."""
-    named = set(re.findall(r"`([a-z0-9_/]+/[a-z0-9_]+\.(?:py|md))`", ALL))
-    there = {name for name in named for top in (ROOT, PACKAGE) if (top / name).exists()}
-    assert named - there == set()
+def test_settings_page_matches_the_code() -> None:
+    """If this fails, regenerate the page as described in settings_page.py."""
+    assert read(DOCS / "reference" / "settings.md") == render_settings_page()
+
+
+def test_architecture_page_lists_every_component() -> None:
+    packages = [f"{init.parent.name}/" for init in PACKAGE.rglob("*/__init__.py")]
+    modules = [path.name for path in PACKAGE.glob("*.py") if path.stem != "__init__"]
+    page = read(DOCS / "explanation" / "architecture.md")
+    assert [name for name in [*packages, *modules] if name not in page] == []
+
+
+def test_settings_cited_in_the_docs_exist() -> None:
+    cited = find_in_pages(r"\[`([a-z_]+)`\](?!\()")
+    cited -= set(re.findall(r"\[`([a-z_]+)`\]", read(DOCS / "reference" / "api.md")))
+    settings_page = render_settings_page()
+    assert cited
+    assert {name for name in cited if f"`{name}`" not in settings_page} == set()
+
+
+def test_tests_cited_in_the_docs_exist() -> None:
+    defined = set()
+    for path in (ROOT / "tests").rglob("test_*.py"):
+        defined.update(re.findall(r"def (test_\w+)", read(path)))
+    cited = find_in_pages(r"`(test_\w+)`")
+    assert len(cited) > 50
+    assert cited - defined == set()
+
+
+def test_files_cited_in_the_docs_exist() -> None:
+    """A path may be relative to the repository root or to the package."""
+    cited = find_in_pages(r"`([a-z0-9_/]+/[a-z0-9_]+\.(?:py|md))`")
+    missing = {
+        path
+        for path in cited
+        if not (ROOT / path).exists() and not (PACKAGE / path).exists()
+    }
+    assert missing == set()
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+def test_relative_links_point_to_existing_files_and_headings(page: Path) -> None:
+    inline_links = re.findall(r"\]\(([^)\s]+)\)", read(page))
+    link_definitions = re.findall(r"^\[[^\]]+\]: (\S+)$", read(page), re.MULTILINE)
+    links = [link for link in inline_links + link_definitions if "://" not in link]
+    assert [link for link in links if not link_is_valid(page, link)] == []

@@ -1,48 +1,69 @@
-"""The package keeps to its layers, and the rules notice what does not."""
+"""Check that the code follows the import rules, and that the rules catch violations."""
 
 import subprocess
 import sys
+from collections.abc import Callable, Iterable
 
 import pytest
 
 from tests.architecture.rules import (
     Source,
-    import_complaints,
-    names_used_twice,
-    purity_complaints,
-    read,
+    duplicate_class_names,
+    find_import_cycle,
+    io_violations,
+    layer_violations,
+    reactor_violations,
+    read_sources,
 )
 
-PACKAGE = read("gossipchat")
+PACKAGE = read_sources("gossipchat")
+SIMULATOR = read_sources("simulator")
 
 
-def test_an_import_goes_down_the_layers() -> None:
-    assert [said for source in PACKAGE for said in import_complaints(source)] == []
+def violations(rule: Callable[[Source], Iterable[str]], *sources: Source) -> list[str]:
+    return [message for source in sources for message in rule(source)]
 
 
-def test_what_is_pure_stays_pure() -> None:
-    """The simulator too, or no seed would replay."""
-    sources = [*PACKAGE, *read("simulator")]
-    assert [said for source in sources for said in purity_complaints(source)] == []
+def module(path: str, text: str) -> Source:
+    return Source(path=f"gossipchat/{path}", text=text)
 
 
-def test_a_public_class_has_its_name_for_itself() -> None:
-    assert list(names_used_twice(PACKAGE)) == []
+def test_imports_only_go_down_the_layers() -> None:
+    assert violations(layer_violations, *PACKAGE) == []
 
 
-def test_the_only_plugin_is_light() -> None:
-    """twistd reads it at each start. With an __init__.py it would hide Twisted."""
-    (plugin,) = read("twisted")
-    assert [name for _, name in plugin.imports] == [
-        "twisted.application.service.ServiceMaker"
-    ]
+def test_package_and_simulator_have_no_import_cycles() -> None:
+    assert find_import_cycle([*PACKAGE, *SIMULATOR]) == []
 
 
-def test_the_command_starts_without_twisted() -> None:
-    """Scripts poll `gossipchat`; importing Twisted alone costs 0.3 s."""
+def test_protocol_core_and_simulator_do_no_io() -> None:
+    """A seed replays only if nothing reads a real clock, file or random source."""
+    assert violations(io_violations, *PACKAGE, *SIMULATOR) == []
+
+
+def test_layers_below_the_node_do_not_use_the_global_reactor() -> None:
+    assert violations(reactor_violations, *PACKAGE) == []
+
+
+def test_public_class_names_are_unique() -> None:
+    assert list(duplicate_class_names(PACKAGE)) == []
+
+
+def test_twistd_plugin_is_one_file_that_imports_only_service_maker() -> None:
+    """
+    Every run of twistd loads the plugin, so it must be cheap to import. An
+    ``__init__.py`` next to it would shadow the real twisted package.
+    """
+    (plugin,) = read_sources("twisted")
+    imported = [name for _, name in plugin.imports]
+    assert imported == ["twisted.application.service.ServiceMaker"]
+
+
+def test_command_line_starts_without_importing_twisted() -> None:
+    """Scripts run `gossipchat` in loops, and importing Twisted takes 0.3 seconds."""
     code = "import sys, gossipchat.cli.main; print('twisted' in sys.modules)"
-    ran = subprocess.run([sys.executable, "-c", code], capture_output=True, check=True)
-    assert ran.stdout == b"False\n"
+    output = subprocess.check_output([sys.executable, "-c", code])
+    assert output == b"False\n"
 
 
 @pytest.mark.parametrize(
@@ -50,23 +71,25 @@ def test_the_command_starts_without_twisted() -> None:
     [
         ("wire/memberlist.py", "from gossipchat.membership import events"),
         ("wire/memberlist.py", "import gossipchat.node.api"),
-        ("membership/machine.py", "from gossipchat.chat.events import Line"),
+        ("membership/machine.py", "from gossipchat.chat.events import ChatMessage"),
         ("membership/machine.py", "from ..replication import events"),
         ("wire/go_codec.py", "def f():\n    from gossipchat import peer"),
         ("frontends/socket.py", "from gossipchat.node import driver"),
-        ("frontends/irc/server.py", "from gossipchat.client import server"),
+        ("frontends/irc/server.py", "from gossipchat.frontends.web import server"),
         ("api/requests.py", "from gossipchat.node import driver"),
-        ("api/requests.py", "from gossipchat.client import client"),
+        ("api/requests.py", "from gossipchat.client import connection"),
+        ("client/connection.py", "from gossipchat.node import api"),
         ("cli/main.py", "from gossipchat.api import requests"),
         ("cli/main.py", "from gossipchat.node import api"),
-        ("terminal/chat.py", "from gossipchat.cli import main"),
+        ("tui/main.py", "from gossipchat.cli import main"),
+        ("tap.py", "from gossipchat.cli import node"),
         ("node/service.py", "from gossipchat.tap import Options"),
-        ("attic/old.py", "import json"),
-        ("wire/memberlist.py", "from gossipchat import attic"),
+        ("unknown/module.py", "import json"),
+        ("wire/memberlist.py", "from gossipchat import unknown"),
     ],
 )
-def test_an_import_up_or_sideways_is_noticed(path: str, text: str) -> None:
-    assert len(list(import_complaints(Source(f"gossipchat/{path}", text)))) == 1
+def test_layer_rule_rejects_upward_and_sideways_imports(path: str, text: str) -> None:
+    assert len(violations(layer_violations, module(path, text))) == 1
 
 
 @pytest.mark.parametrize(
@@ -77,17 +100,39 @@ def test_an_import_up_or_sideways_is_noticed(path: str, text: str) -> None:
         ("types.py", "from gossipchat.errors import UsageError"),
         ("frontends/irc/server.py", "from gossipchat.node.api import ChatNode"),
         ("frontends/web/server.py", "from gossipchat.api.connection import Connection"),
-        ("cli/main.py", "from gossipchat.client.connection import call"),
+        ("cli/main.py", "from gossipchat.client.connection import Client"),
         ("cli/main.py", "from gossipchat import __version__"),
         ("__init__.py", "from gossipchat.cluster import Cluster"),
     ],
 )
-def test_an_import_downwards_is_welcome(path: str, text: str) -> None:
-    assert list(import_complaints(Source(f"gossipchat/{path}", text))) == []
+def test_layer_rule_allows_downward_imports(path: str, text: str) -> None:
+    assert violations(layer_violations, module(path, text)) == []
 
 
 @pytest.mark.parametrize(
-    ("text", "complaints"),
+    "closing_import",
+    [
+        "from gossipchat.chat.a import A",
+        "from . import a",
+        "import gossipchat.chat.a",
+        "if TYPE_CHECKING:\n    from gossipchat.chat.a import A",
+        "def f():\n    from gossipchat.chat import a",
+    ],
+)
+def test_cycle_is_found_however_its_last_import_is_written(closing_import: str) -> None:
+    chain = [
+        module("chat/a.py", "from gossipchat.chat.b import B"),
+        module("chat/b.py", "from gossipchat.chat import c"),
+    ]
+    assert find_import_cycle([*chain, module("chat/c.py", "")]) == []
+
+    cycle = find_import_cycle([*chain, module("chat/c.py", closing_import)])
+
+    assert cycle == ["gossipchat.chat.a", "gossipchat.chat.b", "gossipchat.chat.c"]
+
+
+@pytest.mark.parametrize(
+    ("text", "expected_count"),
     [
         ("import time", 1),
         ("from os import urandom", 1),
@@ -100,18 +145,22 @@ def test_an_import_downwards_is_welcome(path: str, text: str) -> None:
         ("import heapq, msgpack\nfrom random import Random\nlink.open()", 0),
     ],
 )
-def test_what_is_impure_is_noticed_in_pure_code(text: str, complaints: int) -> None:
-    pure = Source("gossipchat/membership/machine.py", text)
-    assert len(list(purity_complaints(pure))) == complaints
-    assert list(purity_complaints(Source("gossipchat/store/reader.py", text))) == []
+def test_io_is_rejected_only_in_sans_io_code(text: str, expected_count: int) -> None:
+    core = module("membership/machine.py", text)
+    simulator = Source(path="simulator/network.py", text=text)
+    store = module("store/reader.py", text)
+
+    assert len(violations(io_violations, core)) == expected_count
+    assert len(violations(io_violations, simulator)) == expected_count
+    assert violations(io_violations, store) == []
 
 
-def test_the_global_reactor_is_noticed_below_the_node() -> None:
+def test_global_reactor_is_rejected_only_below_the_node() -> None:
     text = "from twisted.internet import reactor"
-    assert len(list(purity_complaints(Source("gossipchat/net/udp.py", text)))) == 1
-    assert list(purity_complaints(Source("gossipchat/tap.py", text))) == []
+    assert len(violations(reactor_violations, module("net/transport.py", text))) == 1
+    assert violations(reactor_violations, module("tap.py", text)) == []
 
 
-def test_a_second_class_of_one_name_is_noticed() -> None:
-    sources = [Source(f"gossipchat/{part}.py", "class Link: ...") for part in "ab"]
-    assert len(list(names_used_twice(sources))) == 1
+def test_two_public_classes_with_the_same_name_are_reported() -> None:
+    sources = [module("a.py", "class Link: ..."), module("b.py", "class Link: ...")]
+    assert len(list(duplicate_class_names(sources))) == 1
