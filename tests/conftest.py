@@ -1,9 +1,9 @@
 """
-What every test gets: a time limit, and a clean reactor; and what a run prints.
+Configuration shared by all tests: timeouts, a clean reactor and compact output.
 
-pytest-twisted runs each test, plain ones too, in the reactor's greenlet. It has
-neither trial's time-out nor its check for what a test left behind, so both are
-here. (pytest-timeout kills that greenlet, and every later test with it.)
+pytest-twisted runs every test in the reactor's greenlet. Unlike trial, it has no
+timeout and does not check for leaked sockets or timers, so this module adds both.
+pytest-timeout is not an option: it kills the greenlet, which fails all later tests.
 """
 
 import functools
@@ -20,118 +20,124 @@ from twisted.internet import defer, reactor
 from twisted.logger import ILogObserver, LogEvent, globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
 
-PASSED = pytest.StashKey[int]()
-"""How many tests have passed, for the progress of a quiet run."""
+ASYNC_TEST_TIMEOUT = 120.0
+"""Seconds after which the Deferred of an ``async def`` test is canceled."""
 
-ASYNC_LIMIT_S = 120.0
-"""What an ``async def`` test may take before its Deferred is cancelled."""
+REACTOR_TEST_PATHS = (
+    "tests/integration/",
+    "tests/unit/api/",
+    "tests/unit/client/",
+    "tests/unit/frontends/",
+    "tests/unit/node/",
+    "tests/unit/test_cluster.py",
+    "tests/unit/test_tap.py",
+)
+"""Tests that are checked for leaks. Checking the thousands of others would be slow."""
 
-# A shell that runs us in the background ignores Ctrl-C, and so would all we start.
+TESTS_PER_DOT = 50
+PASSED_COUNT = pytest.StashKey[int]()
+
+# A shell ignores SIGINT in background jobs, and our child processes would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
-# Machines differ and are shared: no test may fail for being slow on one example.
-settings.register_profile("house", deadline=None)
+# Hosts are shared and vary in speed, so a slow example must not fail a test.
+settings.register_profile("dev", deadline=None)
 settings.register_profile("ci", deadline=None, derandomize=True, print_blob=True)
 settings.register_profile("brief", settings.get_profile("ci"), max_examples=20)
-settings.load_profile("ci" if os.environ.get("CI") else "house")
+settings.load_profile("ci" if os.environ.get("CI") else "dev")
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Tests on processes first, the longest before all; limits for async ones."""
-    first = [item for item in items if item.get_closest_marker("minute")]
-    second = [item for item in items if item.get_closest_marker("processes")]
-    items[:] = dict.fromkeys([*first, *second, *items])
+    """Start the slowest tests first, and give every async test a timeout."""
+    slowest = [item for item in items if item.get_closest_marker("minute")]
+    slow = [item for item in items if item.get_closest_marker("processes")]
+    items[:] = dict.fromkeys([*slowest, *slow, *items])
+
     for item in items:
-        run = getattr(item, "obj", None)
-        if isinstance(item, pytest.Function) and inspect.iscoroutinefunction(run):
-            item.obj = limited(run)
+        if not isinstance(item, pytest.Function) or is_trial_test(item):
+            continue
+        if inspect.iscoroutinefunction(item.obj):
+            item.obj = with_timeout(item.obj)
 
 
-def limited(run: Any) -> Any:
-    """*run*, a coroutine function, as one that gives a Deferred with a time-out."""
+def is_trial_test(item: pytest.Function) -> bool:
+    return item.cls is not None and issubclass(item.cls, SynchronousTestCase)
 
-    @functools.wraps(run)
-    def started(*args: Any, **named: Any) -> "defer.Deferred[Any]":
-        fired = defer.Deferred.fromCoroutine(run(*args, **named))
-        return fired.addTimeout(ASYNC_LIMIT_S, reactor)
 
-    return started
+def with_timeout(test: Any) -> Any:
+    """Wrap a coroutine function so that it returns a Deferred that can time out."""
+
+    @functools.wraps(test)
+    def run(*args: Any, **kwargs: Any) -> "defer.Deferred[Any]":
+        result = defer.Deferred.fromCoroutine(test(*args, **kwargs))
+        return result.addTimeout(ASYNC_TEST_TIMEOUT, reactor)
+
+    return run
 
 
 @pytest.fixture(autouse=True)
 def clean_reactor(request: pytest.FixtureRequest) -> Iterator[None]:
-    """No test leaves a socket, a timer or a failure that nobody handled."""
-    if not request.node.nodeid.startswith(
-        (
-            "tests/unit/node/",
-            "tests/unit/frontends/",
-            "tests/unit/api/",
-            "tests/unit/client/",
-            "tests/unit/test_cluster",
-            "tests/unit/test_tap",
-            "tests/integration/",
-        )
-    ):
-        yield  # knows no reactor, and there are thousands
+    """Fail a test that leaks a socket or a timer, or that logs an unhandled failure."""
+    if not request.node.nodeid.startswith(REACTOR_TEST_PATHS):
+        yield
         return
     failures: list[LogEvent] = []
 
-    def observe(event: LogEvent) -> None:
-        if "log_failure" in event:
+    def record_failure(event: LogEvent) -> None:
+        if "log_failure" in event and "expected" not in event:
             failures.append(event)
 
-    readers, timers = left_open()
-    observer = cast(ILogObserver, observe)
+    readers_before, timers_before = reactor_resources()
+    observer = cast(ILogObserver, record_failure)
     globalLogPublisher.addObserver(observer)
     yield
-    # An unhandled failure shows when its Deferred is collected. The test's own are
-    # young; looking through all there is would take longer than most tests.
+    # An unhandled failure is logged when its Deferred is collected. The test's objects
+    # are in the young generations, and a full collection takes longer than most tests.
     gc.collect(1)
     globalLogPublisher.removeObserver(observer)
-    readers_after, timers_after = left_open()
-    assert readers_after <= readers, "sockets left open"
-    assert timers_after <= timers, "timers left running"
-    if isinstance(request.instance, SynchronousTestCase):
-        return  # trial has looked, and knows which failures were flushed
-    texts = [e["log_failure"].getTraceback() for e in failures if "expected" not in e]
-    assert not texts, "failures that nobody handled:\n" + "\n".join(texts)
+
+    readers, timers = reactor_resources()
+    assert readers <= readers_before, "the test left sockets open"
+    assert timers <= timers_before, "the test left timers running"
+    if is_trial_test(request.node):
+        return  # Trial checks for failures itself, and knows which ones were flushed.
+    tracebacks = [event["log_failure"].getTraceback() for event in failures]
+    assert not tracebacks, "unhandled failures:\n" + "\n".join(tracebacks)
 
 
-def left_open() -> tuple[set[Any], set[Any]]:
-    """What the real reactor reads from and waits for, its own wakers left out."""
-    loop: Any = reactor
-    readers = set(loop.getReaders()) - set(getattr(loop, "_internalReaders", ()))
-    return readers, set(loop.getDelayedCalls())
-
-
-TESTS_A_DOT = 50
+def reactor_resources() -> tuple[set[Any], set[Any]]:
+    """Return the reactor's readers, except for its own wakers, and its timers."""
+    running: Any = reactor
+    readers = set(running.getReaders()) - set(getattr(running, "_internalReaders", ()))
+    return readers, set(running.getDelayedCalls())
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_report_teststatus(
     report: pytest.TestReport, config: pytest.Config
 ) -> tuple[str, str, str] | None:
-    """Quiet runs show a dot for every fifty tests that passed, and each that didn't."""
+    """With -q, print one dot per ``TESTS_PER_DOT`` passed tests instead of one each."""
     if config.get_verbosity() >= 0 or report.when != "call" or not report.passed:
         return None
-    passed = config.stash.get(PASSED, 0) + 1
-    config.stash[PASSED] = passed
-    return "passed", "" if passed % TESTS_A_DOT else ".", "PASSED"
+    passed = config.stash.get(PASSED_COUNT, 0) + 1
+    config.stash[PASSED_COUNT] = passed
+    return "passed", "" if passed % TESTS_PER_DOT else ".", "PASSED"
 
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
-    """With -v, how long the things took that tests waited for."""
+    """With -v, print the measurements that tests recorded, such as waiting times."""
     if config.get_verbosity() <= 0:
         return
-    lines = [
-        f"{report.nodeid.rpartition('::')[2]}: {value}"
-        for reports in terminalreporter.stats.values()
-        for report in reports
-        if getattr(report, "when", None) == "teardown"
-        for name, value in report.user_properties
-        if name == "figure"
-    ]
+    lines: list[str] = []
+    for reports in terminalreporter.stats.values():
+        for report in reports:
+            if getattr(report, "when", None) != "teardown":
+                continue
+            test_name = report.nodeid.rpartition("::")[2]
+            for name, value in report.user_properties:
+                if name == "figure":
+                    lines.append(f"{test_name}: {value}")
     if lines:
-        terminalreporter.section("figures (seconds, unless it says otherwise)")
+        terminalreporter.section("measurements (in seconds unless stated otherwise)")
         for line in sorted(lines):
             terminalreporter.line(line)

@@ -1,15 +1,16 @@
 """
-Tell a flaky test from a fault: ``python -m tests.flaky test test-full``.
+Run make targets and tell flaky tests from real failures.
 
-Runs these targets of make. When at most five tests fail, each runs once more, with
-nothing beside it. One that passes then is called flaky, and does not fail the run. But
-a test that tests/flaky.txt lists already, or that docs/explanation/fault-tolerance.md names as the proof of
-a claim, has to pass at once.
+    python -m tests.flaky test test-full
 
-As a pytest plugin (``-p tests.flaky``) this file writes down which tests failed.
+If at most five tests fail, they are run again, one at a time. A test that then passes
+is reported as flaky and does not fail the run. There are two exceptions, which must
+pass on the first attempt: tests listed in tests/flaky.txt, and tests that the docs cite
+as evidence for a guarantee.
+
+This module is also a pytest plugin (``-p tests.flaky``) that records failed tests.
 """
 
-import json
 import os
 import re
 import subprocess
@@ -24,120 +25,129 @@ import msgspec
 import pytest
 
 ROOT = Path(__file__).parents[1]
-MOST = 5
-"""When more tests than these fail, it is not by chance."""
 
-RECORD = "GOSSIPCHAT_FAILED_TESTS"
-"""The environment variable that names the file for what failed."""
+NO_RETRY_LISTS = (
+    ROOT / "tests" / "flaky.txt",
+    ROOT / "docs" / "explanation" / "fault-tolerance.md",
+    ROOT / "docs" / "explanation" / "threat-model.md",
+)
+"""Files that name tests that must pass on the first attempt."""
+
+MAX_RETRIED_TESTS = 5
+"""If more tests than this fail, the cause is unlikely to be flakiness."""
+
+OUTCOME_PATH_VARIABLE = "GOSSIPCHAT_FAILED_TESTS"
+"""The environment variable that tells the plugin where to write its ``Outcome``."""
 
 
 class Outcome(msgspec.Struct, frozen=True):
-    """How one run of pytest ended."""
+    """The result of one pytest run."""
 
     complete: bool
-    """Whether all tests ran, well or not."""
+    """Whether every test ran, regardless of its result."""
     failed: tuple[str, ...] = ()
-    """The ids of tests that failed, as pytest takes them."""
+    """The pytest node IDs of the failed tests."""
 
 
 class Verdict(msgspec.Struct, frozen=True):
-    """What several runs mean together."""
+    """The combined result of all runs and retries."""
 
     flaky: tuple[str, ...] = ()
-    """Failed once, then passed."""
-    faults: tuple[str, ...] = ()
-    """Why the whole run fails, a line each."""
+    """Tests that failed once and then passed."""
+    failures: tuple[str, ...] = ()
+    """The reasons why the run fails. Empty if it passes."""
 
 
-def judge(
+def evaluate(
     outcomes: Sequence[Outcome],
-    run_again: Callable[[Sequence[str]], Outcome],
-    must_pass: Callable[[str], bool],
+    retry: Callable[[Sequence[str]], Outcome],
+    must_pass_first_time: Callable[[str], bool],
 ) -> Verdict:
-    """Whether failures in *outcomes* count, after the few that failed ran again."""
-    failed = tuple(dict.fromkeys(test for one in outcomes for test in one.failed))
-    if not all(one.complete for one in outcomes):
-        return Verdict(faults=("not all tests ran", *failed))
-    if len(failed) > MOST:
-        return Verdict(faults=failed)
-    again = run_again(failed) if failed else Outcome(True)
-    if not again.complete:
-        return Verdict(faults=("not all tests ran again", *failed))
-    passed = [test for test in failed if test not in again.failed]
-    known = [test for test in passed if must_pass(test)]
-    return Verdict(
-        flaky=tuple(test for test in passed if test not in known),
-        faults=(*again.failed, *(f"{test} (has to pass at once)" for test in known)),
-    )
+    """Retry the failed tests if there are only a few, and classify each of them."""
+    failed = tuple(dict.fromkeys(test for run in outcomes for test in run.failed))
+    if not all(outcome.complete for outcome in outcomes):
+        return Verdict(failures=("the test run was incomplete", *failed))
+    if not failed or len(failed) > MAX_RETRIED_TESTS:
+        return Verdict(failures=failed)
+
+    retried = retry(failed)
+    if not retried.complete:
+        return Verdict(failures=("the retry was incomplete", *failed))
+
+    flaky = []
+    failures = []
+    for test in failed:
+        if test in retried.failed:
+            failures.append(test)
+        elif must_pass_first_time(test):
+            failures.append(f"{test} (must pass on the first attempt)")
+        else:
+            flaky.append(test)
+    return Verdict(flaky=tuple(flaky), failures=tuple(failures))
 
 
 def named_in(*texts: str) -> Callable[[str], bool]:
-    """Whether one of *texts* names a test or its file; parameters don't count."""
+    """Build a predicate for whether the texts mention a test or the file it is in."""
     names = set(re.findall(r"tests/[\w/]+\.py(?:::\w+)*|\btest_\w+", "\n".join(texts)))
 
     def is_named(test: str) -> bool:
-        whole = test.partition("[")[0]
-        return not names.isdisjoint(
-            {whole, whole.split("::")[0], whole.split("::")[-1]}
-        )
+        without_parameters = test.partition("[")[0]
+        parts = without_parameters.split("::")
+        return not names.isdisjoint({without_parameters, parts[0], parts[-1]})
 
     return is_named
 
 
-def run(command: Sequence[str]) -> Outcome:
-    """Let *command* run pytest, with this file as a plugin."""
-    with tempfile.TemporaryDirectory() as folder:
-        record = Path(folder, "failed.json")
-        options = f"{os.environ.get('PYTEST_ADDOPTS', '')} -p tests.flaky"
-        began = time.monotonic()
+def run_tests(command: Sequence[str]) -> Outcome:
+    """Run a command that invokes pytest, with this module enabled as a plugin."""
+    with tempfile.TemporaryDirectory() as directory:
+        outcome_path = Path(directory, "outcome.json")
+        environment = os.environ | {
+            OUTCOME_PATH_VARIABLE: str(outcome_path),
+            "PYTEST_ADDOPTS": f"{os.environ.get('PYTEST_ADDOPTS', '')} -p tests.flaky",
+        }
+        started_at = time.monotonic()
         print(f"== {' '.join(command)} ==", flush=True)
-        subprocess.run(
-            command,
-            cwd=ROOT,
-            env=os.environ | {RECORD: str(record), "PYTEST_ADDOPTS": options},
-        )
-        print(f"== {time.monotonic() - began:.0f} s ==", flush=True)
-        if not record.exists():
+        subprocess.run(command, cwd=ROOT, env=environment)
+        print(f"== {time.monotonic() - started_at:.0f} s ==", flush=True)
+        if not outcome_path.exists():
             return Outcome(complete=False)
-        return msgspec.json.decode(record.read_bytes(), type=Outcome)
+        return msgspec.json.decode(outcome_path.read_bytes(), type=Outcome)
 
 
-def run_again(tests: Sequence[str]) -> Outcome:
-    """Run *tests* one after the other, whatever marks they have."""
-    return run(
+def retry_tests(tests: Sequence[str]) -> Outcome:
+    """Run the given tests one at a time, regardless of their markers."""
+    return run_tests(
         ["scripts/as-root", sys.executable, "-m", "pytest", "-q", "-m", "", *tests]
     )
 
 
 @pytest.hookimpl(trylast=True)
 def pytest_sessionfinish(session: pytest.Session, exitstatus: int) -> None:
-    """Write down what failed, once for all of pytest-xdist's workers."""
+    """Write the outcome of the run. With pytest-xdist, only the controller does so."""
     if hasattr(session.config, "workerinput"):
         return
     reporter: Any = session.config.pluginmanager.get_plugin("terminalreporter")
     reports = [*reporter.stats.get("failed", ()), *reporter.stats.get("error", ())]
-    # pytest-xdist adds @GROUP to a test's id.
-    failed = [re.sub(r"@[^\]]*$", "", report.nodeid) for report in reports]
-    complete = exitstatus in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED)
-    text = json.dumps({"complete": complete, "failed": failed})
-    Path(os.environ[RECORD]).write_text(text, encoding="utf-8")
+    outcome = Outcome(
+        complete=exitstatus in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED),
+        # pytest-xdist appends @GROUP to a test's ID.
+        failed=tuple(re.sub(r"@[^\]]*$", "", report.nodeid) for report in reports),
+    )
+    Path(os.environ[OUTCOME_PATH_VARIABLE]).write_bytes(msgspec.json.encode(outcome))
 
 
 def main(targets: Sequence[str]) -> int:
-    """0 if all is well, or flaky for the first time."""
-    pages = [
-        ROOT / "tests" / "flaky.txt",
-        ROOT / "docs" / "explanation" / "fault-tolerance.md",
-    ]
-    must_pass = named_in(*(page.read_text(encoding="utf-8") for page in pages))
-    outcomes = [run(["make", "--no-print-directory", target]) for target in targets]
-    verdict = judge(outcomes, run_again, must_pass)
-    if verdict.faults:
-        print("== failed ==", *verdict.faults, sep="\n")
+    """Run the make targets and return the exit status."""
+    texts = [path.read_text(encoding="utf-8") for path in NO_RETRY_LISTS]
+    outcomes = [run_tests(["make", "--no-print-directory", name]) for name in targets]
+    verdict = evaluate(outcomes, retry_tests, named_in(*texts))
+    if verdict.failures:
+        print("== failed ==", *verdict.failures, sep="\n")
     if verdict.flaky:
         print("== flaky ==", *verdict.flaky, sep="\n")
-        print("Each passed when run again. Add it to tests/flaky.txt, with the cause.")
-    return 1 if verdict.faults else 0
+        print("These passed on retry. Fix the cause and list them in tests/flaky.txt.")
+    return 1 if verdict.failures else 0
 
 
 if __name__ == "__main__":

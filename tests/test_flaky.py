@@ -1,40 +1,45 @@
-"""CI forgives a few tests that fail once, and nothing else."""
+"""Tests for the policy that decides which failed tests CI retries and tolerates."""
 
 from collections.abc import Sequence
 
 import pytest
 
-from tests.flaky import Outcome, Verdict, judge, named_in
+from tests.flaky import Outcome, Verdict, evaluate, named_in
 
-FAULTS = "| killed | goes on | `test_kill`, `tests/simulation/test_cuts.py` |"
-FLAKY = "tests/unit/test_links.py::test_pace  the peer was slower than its timeout"
+DOCS_PAGE = "A node is killed. `test_kill`, `tests/simulation/test_partitions.py`"
+FLAKY_LIST = "tests/unit/test_links.py::test_pace  the peer was slower than its timeout"
 A, B, C = (f"tests/unit/test_log.py::test_{name}" for name in "abc")
 
 
-def verdict(
-    *failed: str, again: Sequence[str] = (), complete: bool = True, whole: bool = True
+def verdict_for(
+    *failed: str,
+    failed_again: Sequence[str] = (),
+    run_complete: bool = True,
+    retry_complete: bool = True,
 ) -> Verdict:
-    """After two runs, in the second of which *failed* did, and *again* once more."""
-    outcomes = [Outcome(True), Outcome(complete, failed)]
-    return judge(
-        outcomes,
-        lambda tests: Outcome(whole, tuple(test for test in tests if test in again)),
-        named_in(FLAKY, FAULTS),
-    )
+    """Evaluate one passing run and one run in which the given tests failed."""
+
+    def retry(tests: Sequence[str]) -> Outcome:
+        still_failing = tuple(test for test in tests if test in failed_again)
+        return Outcome(complete=retry_complete, failed=still_failing)
+
+    outcomes = [Outcome(complete=True), Outcome(complete=run_complete, failed=failed)]
+    return evaluate(outcomes, retry, named_in(FLAKY_LIST, DOCS_PAGE))
 
 
-def test_when_all_pass_nothing_is_told() -> None:
-    assert verdict() == Verdict()
+def test_passing_run_reports_nothing() -> None:
+    assert verdict_for() == Verdict()
 
 
-def test_what_passes_when_run_again_is_flaky_and_the_rest_fails() -> None:
-    assert verdict(A, B, C, again=[B]) == Verdict(flaky=(A, C), faults=(B,))
+def test_only_tests_that_pass_on_retry_are_flaky() -> None:
+    verdict = verdict_for(A, B, C, failed_again=[B])
+    assert verdict == Verdict(flaky=(A, C), failures=(B,))
 
 
-def test_of_many_that_fail_none_runs_again() -> None:
-    many = [f"{A}[{number}]" for number in range(6)]
-    assert verdict(*many) == Verdict(faults=tuple(many))
-    assert verdict(*many[:5]) == Verdict(flaky=tuple(many[:5]))
+def test_more_than_five_failures_are_not_retried() -> None:
+    tests = tuple(f"{A}[{number}]" for number in range(6))
+    assert verdict_for(*tests) == Verdict(failures=tests)
+    assert verdict_for(*tests[:5]) == Verdict(flaky=tests[:5])
 
 
 @pytest.mark.parametrize(
@@ -43,15 +48,15 @@ def test_of_many_that_fail_none_runs_again() -> None:
         "tests/unit/test_links.py::test_pace",
         "tests/unit/test_links.py::test_pace[1-a::b]",
         "tests/e2e/test_faults.py::test_kill",
-        "tests/simulation/test_cuts.py::TestCuts::test_any",
+        "tests/simulation/test_partitions.py::PartitionTests::test_any",
     ],
 )
-def test_who_is_known_to_be_flaky_or_proves_a_claim_has_to_pass(test: str) -> None:
-    (fault,) = verdict(test).faults
-    assert fault.startswith(test)
+def test_listed_or_cited_test_must_pass_on_the_first_attempt(test: str) -> None:
+    (failure,) = verdict_for(test).failures
+    assert failure.startswith(test)
 
 
-def test_a_run_that_did_not_end_fails_whatever_passed() -> None:
-    assert verdict(complete=False).faults
-    assert verdict(A, complete=False).faults
-    assert verdict(A, whole=False).faults
+def test_incomplete_run_or_retry_always_fails() -> None:
+    assert verdict_for(run_complete=False).failures
+    assert verdict_for(A, run_complete=False).failures
+    assert verdict_for(A, retry_complete=False).failures
