@@ -1,37 +1,38 @@
-# What can be made here; each needs only make and Python 3.11 or newer.
+# Every target sets up .venv on first use, and needs only make and Python 3.11 or newer.
 #
-#   make run ARGS="--seed HOST:PORT"   a node in the foreground
-#   make test                          what keeps the promises, in five minutes
-#   make test-full                     the other tests that gate a change
-#   make test-all                      pure and shell tests on the other Pythons here
-#   make lint                          ruff, mypy
-#   make soak                          the long versions of tests
-#   make chaos SEEDS=10000             random disasters in the simulator, new ones
-#   make bench                         what it costs, in minutes: bench/results/short
-#   make bench-full                    the same in hours, to be kept: bench/results
-#   make clean                         forget everything made here
+#   make run ARGS="--seed HOST:PORT"   run a node in the foreground
+#   make test                          run the main test suite (about five minutes)
+#   make test-full                     run the slower tests that CI also requires
+#   make test-trial                    run the integration tests under trial
+#   make test-all                      run the unit tests on other Python versions
+#   make lint                          run ruff and mypy
+#   make soak                          run the long versions of the fault tests
+#   make chaos SEEDS=10000             simulate new random fault scenarios
+#   make bench                         run short benchmarks (in bench/results/short)
+#   make bench-full                    run all benchmarks (hours; in bench/results)
+#   make clean                         delete everything that make has created
 
-# How many disasters `make chaos` plays.
+# Number of scenarios that `make chaos` simulates.
 SEEDS ?= 1000
-# Tests on real processes wait more than they work, so more of them than processors.
+# Tests on real processes mostly wait, so it pays to have more workers than CPUs.
 WORKERS ?= 4
-# Extra options for pytest, as in: make test PYTEST_ARGS="-k serf -s"
+# Extra options for pytest, for example: make test PYTEST_ARGS="-k serf -s"
 PYTEST_ARGS ?=
 
-.PHONY: run test test-full test-all lint soak chaos bench bench-full clean
+.PHONY: run test test-full test-trial test-all lint soak chaos bench bench-full clean
 .DELETE_ON_ERROR:
 
 BIN := .venv/bin
-# As root, if only in namespaces of our own: networks are cut, and small disks filled.
+# Some tests need privileges to partition networks and to mount small file systems.
 PYTEST := scripts/as-root $(BIN)/python -m pytest -q -n $(WORKERS) --dist loadgroup
-# Of the tests on real processes, a few are run each time.
-DAILY := (daily or not (processes or full))
+# The main suite has the fast tests and a selection of the tests on real processes.
+MAIN_SUITE := (daily or not (processes or full))
 BENCH := $(BIN)/python bench
 # Real members are on machines of their own (network namespaces), or on loopback.
 REAL := scripts/on-machines $(BENCH)
 SERF := $(if $(shell command -v serf),--with serf)
 
-# An environment knows its folder by heart: one that was moved is made anew.
+# A virtual environment contains absolute paths, so recreate it if the checkout moved.
 ifneq ($(shell cat .venv/made-in 2>/dev/null),$(CURDIR))
 $(shell rm -rf .venv)
 endif
@@ -40,10 +41,15 @@ run: .venv/installed
 	@exec $(BIN)/gossipchat node $(ARGS)
 
 test: .venv/tested
-	@$(PYTEST) -m "not soak and $(DAILY)" $(PYTEST_ARGS)
+	@$(PYTEST) -m "not soak and $(MAIN_SUITE)" $(PYTEST_ARGS)
 
 test-full: .venv/tested
-	@$(PYTEST) -m "not soak and not $(DAILY)" $(PYTEST_ARGS)
+	@$(PYTEST) -m "not soak and not $(MAIN_SUITE)" $(PYTEST_ARGS)
+
+# Trial reports success when it finds no tests, so check that some of them ran.
+test-trial: .venv/tested
+	$(BIN)/trial --temp-directory=.venv/trial tests.integration | tee .venv/trial.log
+	@grep -qE '^PASSED \(.*successes=[1-9]' .venv/trial.log
 
 test-all: .venv/tested
 	scripts/test-all $(PYTEST_ARGS)
@@ -106,13 +112,13 @@ clean:
 	@printf %s "$(CURDIR)" > .venv/made-in
 	@touch $@
 
-# The versions that the tests ran with are the ones a run gets.
+# Install the same versions of the dependencies that the tests run with.
 .venv/installed: .venv/made setup.py pyproject.toml gossipchat/VERSION requirements/test.txt
 	$(BIN)/python -m pip install -q -c requirements/test.txt -e .
 	@touch $@
 
-# Fetched once and kept: the packaging tests install from here, offline. Of Dask one test
-# needs a part, which compiles itself.
+# The wheels are kept so that the packaging tests can install offline. Dask is large and
+# only one test imports it, so it is not byte-compiled.
 .venv/tested: .venv/installed requirements/test.txt requirements/dask.txt
 	$(BIN)/python -m pip wheel -q -w .venv/wheels -r requirements/test.txt
 	$(BIN)/python -m pip install -q --no-index -f .venv/wheels -r requirements/test.txt
@@ -123,7 +129,7 @@ clean:
 	$(BIN)/python -m pip install -q -r requirements/lint.txt
 	@touch $@
 
-# The IRC clients that come from npm; without them, tests take those of Debian alone.
+# Optional IRC clients from npm. Without them, the tests use only Debian's clients.
 .venv/irc-clients/installed: .venv/made requirements/irc-clients.json
 	mkdir -p $(@D) && cp requirements/irc-clients.json $(@D)/package.json
 	cd $(@D) && npm install --loglevel=error --ignore-scripts --omit=optional --no-audit

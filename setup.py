@@ -5,7 +5,7 @@ import re
 import subprocess
 import sys
 import sysconfig
-from distutils.command.install_data import install_data  # setuptools' own
+from distutils.command.install_data import install_data  # Provided by setuptools.
 from pathlib import Path
 
 from setuptools import find_packages, setup
@@ -16,27 +16,30 @@ VERSION = (HERE / "gossipchat" / "VERSION").read_text(encoding="ascii").strip()
 
 def has_re2_wheel() -> bool:
     """
-    Whether google-re2 comes compiled for this Python. Elsewhere (Alpine, 32 bits) it
-    would fail the install, and is left out; no marker can tell musl from glibc.
+    Return whether google-re2 has a binary wheel for this Python.
+
+    On other platforms (Alpine, 32-bit), building it would fail the install, so it is
+    left out. An environment marker cannot do this: none distinguishes musl from glibc.
     """
     abi = sysconfig.get_config_var("SOABI") or ""
-    built = re.fullmatch(r"cpython-31[1-4]-(x86_64|aarch64)-linux-gnu", abi)
+    has_wheel_abi = re.fullmatch(r"cpython-31[1-4]-(x86_64|aarch64)-linux-gnu", abi)
     glibc = [int(part) for part in re.findall(r"\d+", platform.libc_ver()[1])]
-    return bool(built) and glibc >= [2, 28]
+    return bool(has_wheel_abi) and glibc >= [2, 28]
 
 
-class WithManPage(install_data):
-    """Makes the man page of the commands as they are."""
+class InstallManPage(install_data):
+    """Generate the man page from the command definitions, and install it."""
 
     def run(self) -> None:
+        """Build the page, then install it as a data file."""
         page = Path(self.get_finalized_command("build").build_base) / "gossipchat.1"
-        made = subprocess.run(  # noqa: S603
+        generator = subprocess.run(  # noqa: S603
             [sys.executable, HERE / "scripts" / "man_page.py"],
             check=True,
             capture_output=True,
         )
         page.parent.mkdir(parents=True, exist_ok=True)
-        page.write_bytes(made.stdout)
+        page.write_bytes(generator.stdout)
         self.data_files = [("share/man/man1", [str(page)])]
         super().run()
 
@@ -44,7 +47,7 @@ class WithManPage(install_data):
 setup(
     name="gossipchat",
     version=VERSION,
-    description="Chat and cluster membership without a server, on memberlist's wire",
+    description="Serverless team chat and SWIM cluster membership, built on Twisted",
     long_description=(HERE / "README.md").read_text(encoding="utf-8"),
     long_description_content_type="text/markdown",
     license="MIT",
@@ -52,11 +55,11 @@ setup(
     python_requires=">=3.11",
     zip_safe=False,
     # Without this line an editable install hides the twistd plugin: setuptools
-    # would map `twisted.plugins` with an import hook that Twisted never asks.
+    # would map `twisted.plugins` with an import hook that Twisted does not consult.
     package_dir={"": "."},
     packages=[*find_packages(include=["gossipchat*"]), "twisted.plugins"],
     data_files=[("share/man/man1", [])],
-    cmdclass={"install_data": WithManPage},
+    cmdclass={"install_data": InstallManPage},
     package_data={
         "gossipchat": [
             "py.typed",
