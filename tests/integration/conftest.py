@@ -1,8 +1,46 @@
+"""Allow pytest to run this package's trial test cases alongside other tests."""
+
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
+import pytest_twisted
+from twisted.internet.task import deferLater
+from twisted.trial.unittest import TestCase
 
 from tests.integration.net import ManualReactor
+from tests.integration.support import reactor
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Add markers here, so that the test modules do not have to import pytest."""
+    for item in items:
+        if item.path.parent != Path(__file__).parent:
+            continue
+        item.add_marker(pytest.mark.loopback)
+        if item.path.name == "test_discovery.py":
+            # These tests share a multicast group, so they must not run concurrently.
+            item.add_marker(pytest.mark.xdist_group("discovery"))
+
+
+@pytest.fixture(autouse=True)
+def lend_reactor_to_trial(request: pytest.FixtureRequest) -> Iterator[None]:
+    """
+    Take the reactor away from pytest-twisted for the duration of a trial test case.
+
+    pytest-twisted keeps the reactor running in a greenlet for the whole session,
+    whereas trial starts it for each test and fails if it is already running.
+    """
+    if not isinstance(request.instance, TestCase):
+        yield
+        return
+    # Suspend the greenlet inside a timer callback. If it were suspended while handling
+    # I/O or a call from a thread, trial's run of the reactor would handle that again.
+    pytest_twisted.blockon(deferLater(reactor, 0))
+    reactor.crash()
+    yield
+    reactor.startRunning()
 
 
 @pytest.fixture

@@ -22,7 +22,7 @@ from gossipchat import (
     UserEvent,
 )
 from gossipchat.errors import GossipChatError, RefusedError, UsageError
-from tests.integration.net import wait_until
+from tests.integration.support import wait_until
 
 pytestmark = pytest.mark.loopback
 

@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred
 
 from gossipchat.frontends.socket import SocketFrontend
 from tests.e2e.harness import child_pids, is_running
-from tests.integration.net import wait_until
+from tests.integration.support import wait_until
 from tests.unit.cli.builders import ENVIRONMENT, GOSSIPCHAT, Command, run
 from tests.unit.frontends.conftest import ServedNode
 
