@@ -171,7 +171,7 @@ def ack_case(bench: Bench) -> Iterator[tuple[Feed, int]]:
 
     def feed() -> int:
         for _ in range(200):
-            (asked,) = bench.fire("_each_period")
+            (asked,) = bench.fire("_run_probe_period")
             ping = next(
                 message
                 for message in bench.wire.unpack(asked).messages
@@ -179,7 +179,7 @@ def ack_case(bench: Bench) -> Iterator[tuple[Feed, int]]:
             )
             bench.now += 0.001
             bench.take(bench.wire.pack([encode(Ack(ping.seq_no, payload))]))
-            for kind in ("_ask_helpers", "_time_is_up"):
+            for kind in ("_send_indirect_pings", "_handle_probe_timeout"):
                 bench.drop_timers(kind)
             bench.now += 1.0
         return 200

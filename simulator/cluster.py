@@ -787,17 +787,17 @@ def introduce(nodes: Sequence[SimulatedNode], now: float) -> None:
     """
     peers = [node.running_peer for node in nodes]
     states = [peer.membership.state for peer in peers]
-    records = [state.members.us for state in states]
+    records = [state.local for state in states]
     for state in states:
         for other in records:
-            if other is not state.members.us:
-                copy = replace(other, changed=now, stored=now, in_table=False)
+            if other is not state.local:
+                copy = replace(other, changed_at=now, persisted_at=now, in_table=False)
                 state.members.put_in_table(copy)
         state.broadcasts.claims.drop(state.local.name)
     for state in states:
         digest = current_digest(state)
         for entry in state.members:
-            entry.digest, entry.acked = digest, now
+            entry.digest, entry.acked_at = digest, now
     facts = [membership.PersistMember(us.name, us.address, us.key) for us in records]
     members = [us.as_member() for us in records]
     for node, peer in zip(nodes, peers, strict=True):

@@ -1,20 +1,25 @@
 """
-Who is here: SWIM with Lifeguard, on memberlist's wire, and Serf's layer on top.
+Cluster membership: SWIM with Lifeguard on memberlist's wire format, plus Serf's layer.
 
-``machine`` says what follows from each event, ``state`` is all that a node keeps.
+Start with ``machine``, which dispatches each event to its handler. The handlers are
+plain functions that update one ``MembershipState`` (see ``state``) and return effects.
 
-- How a member dies: it misses a ``probe`` and is suspected; unless it refutes that
-  (``refutation``), ``death`` decides.
-- How it comes back: ``heal`` finds the dead that live, and lets all know.
-- How news travels: ``updates`` applies claims to the list in ``members``, ``gossip``
-  and ``push_pull`` spread them.
+- **Failure detection.** A member that misses a ``probe`` becomes a suspect. Unless it
+  refutes the suspicion (``refutation``), ``death`` decides whether it is dead.
+- **Recovery.** ``heal`` finds members that were declared dead but are still running,
+  and brings them back into the cluster.
+- **Dissemination.** ``updates`` applies incoming claims to the member list
+  (``members``). ``gossip`` and ``push_pull`` spread them to other nodes.
 
-A *claim* is SWIM's alive, suspect or confirm message; as memberlist does, we call the
-last one "dead". A *confirmation* is Lifeguard's: one more member suspects the same one.
-A *proof* shows that a process has ended. A *helper* relays SWIM's ping-req.
+The package uses a few terms of its own:
 
-A member *with an identity* is a gossipchat node; an *agent* is Serf's own. A *link* is
-a TLS connection between two such nodes, of which replication keeps a few. A *cut* is a
-network partition. The *ring* is the alive members in the order of their names' hashes.
-A member *lives* while it is alive or suspected.
+- A *claim* is an alive, suspect or dead message about one member.
+- A member is *live* if it is either alive or suspect.
+- A gossipchat node has an *identity*, an Ed25519 key. A Serf *agent* has none.
+- A *link* is a TLS connection between two gossipchat nodes. The replication layer opens
+  the links, and membership also sends a few frames over them.
+- The *ring* is the list of alive members, ordered by the hashes of their names.
+- A *helper* is a member that relays an indirect ping (SWIM's ping-req).
+
+See docs/explanation/membership.md for the design.
 """

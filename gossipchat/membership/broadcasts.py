@@ -1,8 +1,8 @@
 """
-What is to be told, and how often: queues that ride on packets until all is stale.
+Queues of messages that are waiting to be gossiped or piggybacked on other packets.
 
-Order and counts are memberlist's (its ``TransmitLimitedQueue``); budgets are exact to
-the byte: a packet is never longer than asked.
+The order and the number of transmissions follow memberlist's ``TransmitLimitedQueue``.
+Sizes are computed exactly, so a packet never exceeds its budget.
 """
 
 from bisect import bisect_left, insort
@@ -17,159 +17,194 @@ from gossipchat.types import NodeName
 from gossipchat.wire.memberlist import Alive, Dead, Suspect, decode, encode
 from gossipchat.wire.packets import MAX_PARTS
 
-COMPOUND_BYTES = 2
-"""A compound's own cost: its type and its count."""
+COMPOUND_HEADER_BYTES = 2
+"""Size of a compound message's header, which holds its type and its number of parts."""
+
 LENGTH_BYTES = 2
-"""Each part's cost in a compound beside itself."""
-MAX_QUEUE = 4096
-"""Messages waiting in each queue; those sent most often go first."""
+"""Size of the length field that each part adds to a compound message."""
+
+MAX_QUEUE_LENGTH = 4096
+"""Maximum number of messages in each queue."""
 
 
 class Broadcast(NamedTuple):
-    """An encoded message on its way; they sort in the order in which they are sent."""
+    """An encoded message in a queue. Instances sort by sending priority."""
 
-    sends: int
-    minus_length: int
-    minus_serial: int
+    transmits: int
+    negative_length: int
+    negative_serial: int
     body: bytes
     about: NodeName | None
 
 
 class BroadcastQueue:
     """
-    Messages by how often they were sent; those sent least go first.
+    A priority queue that favors the messages that have been sent the fewest times.
 
-    Among equals the longest that fits goes first, then the newest. Messages about
-    the same member replace each other, others never do. At most *limit* wait.
+    Ties go to the longest message that fits, and then to the newest.
+
+    Args:
+        limit: The maximum number of messages. When the queue overflows, it drops the
+            message with the lowest priority.
     """
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
-        self._waiting: list[Broadcast] = []
+        self._items: list[Broadcast] = []
         self._by_name: dict[NodeName, Broadcast] = {}
         self._serial = 0
 
     def __len__(self) -> int:
-        return len(self._waiting)
+        """Return the number of queued messages."""
+        return len(self._items)
 
     def __repr__(self) -> str:
-        return f"Queue({self._waiting})"
+        """Show the queued messages, for debugging."""
+        return f"BroadcastQueue({self._items})"
 
     def put(self, body: bytes, about: NodeName | None = None) -> None:
-        """Tell *body*, instead of what waits *about* the same member."""
+        """Queue a message, replacing any queued message about the same member."""
         self._serial += 1
         self.drop(about)
-        self._add(Broadcast(0, -len(body), -self._serial, body, about))
-        if len(self._waiting) > self._limit:
-            self._remove(self._waiting[-1])
+        item = Broadcast(
+            transmits=0,
+            negative_length=-len(body),
+            negative_serial=-self._serial,
+            body=body,
+            about=about,
+        )
+        self._add(item)
+        if len(self._items) > self._limit:
+            self._remove(self._items[-1])
 
     def drop(self, about: NodeName | None) -> None:
-        """Tell no more of what waits *about* that member."""
+        """Discard the queued message about a member, if there is one."""
         if about in self._by_name:
             self._remove(self._by_name[about])
 
     def drop_suspicions(self) -> None:
-        """Tell no more of suspicions, and of deaths that others declared."""
-        for item in list(self._waiting):
-            told = decode(item.body)
-            if type(told) is Suspect or (type(told) is Dead and told.node != told.by):
+        """Discard all suspect and dead messages, except for members' leave messages."""
+        for item in list(self._items):
+            claim = decode(item.body)
+            is_death = isinstance(claim, Dead) and claim.node != claim.by
+            if is_death or isinstance(claim, Suspect):
                 self._remove(item)
 
-    def tells(self, about: NodeName) -> bool:
-        """Whether a message about that member has still to be sent."""
-        return about in self._by_name
+    def has_message_about(self, name: NodeName) -> bool:
+        """Return whether a message about the member is still queued."""
+        return name in self._by_name
 
     def take(self, room: int, max_messages: int, max_transmits: int) -> list[bytes]:
         """
-        At most *most* messages that cost at most *room* bytes, lengths included.
+        Select the messages for one packet, and count each of them as sent once more.
 
-        Each counts as sent once; what was sent *quota* times is done.
+        Args:
+            room: The number of bytes available, including each part's length field.
+            max_messages: The maximum number of messages to return.
+            max_transmits: A message leaves the queue once it has been sent this often.
         """
         chosen: list[Broadcast] = []
-        spot = 0
-        while len(chosen) < max_messages and spot < len(self._waiting):
-            item = self._waiting[spot]
-            if LENGTH_BYTES + len(item.body) <= room:
-                room -= LENGTH_BYTES + len(item.body)
+        index = 0
+        while len(chosen) < max_messages and index < len(self._items):
+            item = self._items[index]
+            size = LENGTH_BYTES + len(item.body)
+            if size <= room:
+                room -= size
                 chosen.append(item)
                 self._remove(item)
-            else:  # skip all that were sent as often and are too long
-                spot = bisect_left(self._waiting, (item.sends, LENGTH_BYTES - room))
+            else:
+                # Skip the other messages with this transmit count that are too long.
+                max_length = room - LENGTH_BYTES
+                index = bisect_left(self._items, (item.transmits, -max_length))
         for item in chosen:
-            if item.sends + 1 < max_transmits:
-                self._add(Broadcast(item.sends + 1, *item[1:]))
+            if item.transmits + 1 < max_transmits:
+                self._add(item._replace(transmits=item.transmits + 1))
         return [item.body for item in chosen]
 
     def _add(self, item: Broadcast) -> None:
-        insort(self._waiting, item)
+        insort(self._items, item)
         if item.about is not None:
             self._by_name[item.about] = item
 
     def _remove(self, item: Broadcast) -> None:
-        del self._waiting[bisect_left(self._waiting, item)]
+        del self._items[bisect_left(self._items, item)]
         if item.about is not None:
             del self._by_name[item.about]
 
 
 class Broadcasts:
     """
-    All that is to be told: claims first, then Serf's intents, queries and events.
+    The four gossip queues, in priority order: claims, intents, queries and user events.
 
-    *budget*: bytes of a packet that are left for parts, after label and encryption.
-    Whoever puts something in returns the ``Queued`` that it gets, or nobody gossips.
+    The methods that queue a message return ``BroadcastQueued``. The caller must include
+    it in its effects, because that is what starts the gossip timer.
+
+    Args:
+        config: The membership settings.
+        members: The member list, whose size determines how often messages are sent.
+        budget: The bytes available for messages in a packet, after subtracting the
+            label and the encryption overhead.
     """
 
     def __init__(self, config: MembershipConfig, members: Members, budget: int) -> None:
-        self._mult = config.retransmit_mult
+        self._retransmit_mult = config.retransmit_mult
         self._members = members
         self._budget = budget
-        self.longest = self._room([b""])
-        """Bytes of the longest message that one packet takes."""
-        self.claims = BroadcastQueue(max(MAX_QUEUE, config.max_members))
-        self.intents = BroadcastQueue(MAX_QUEUE)
-        self.queries = BroadcastQueue(MAX_QUEUE)
-        self.events = BroadcastQueue(MAX_QUEUE)
-        self.claimed = 0
-        """How many claims were ever told here: one for each change of a member."""
-        self._in_order = (self.claims, self.intents, self.queries, self.events)
+        self.max_message_bytes = self._room_after([b""])
+        """The size of the longest message that fits in a packet."""
+        self.claims = BroadcastQueue(max(MAX_QUEUE_LENGTH, config.max_members))
+        self.intents = BroadcastQueue(MAX_QUEUE_LENGTH)
+        self.queries = BroadcastQueue(MAX_QUEUE_LENGTH)
+        self.events = BroadcastQueue(MAX_QUEUE_LENGTH)
+        self.total_claims = 0
+        """The number of claims ever queued. It grows whenever a member changes."""
+        self._queues = (self.claims, self.intents, self.queries, self.events)
 
     def __bool__(self) -> bool:
-        """Whether anything waits to be told."""
-        return any(self._in_order)
+        """Return whether any message is waiting to be sent."""
+        return any(self._queues)
 
     def __repr__(self) -> str:
-        return f"Broadcasts{self._in_order}"
+        """Show all four queues, for debugging."""
+        return f"Broadcasts{self._queues}"
 
     def fits(self, *parts: bytes) -> bool:
-        """Whether one packet takes all *parts*."""
-        return self._room(parts) >= 0
+        """Return whether the encoded messages fit in one packet."""
+        return self._room_after(parts) >= 0
 
-    def claim(
-        self, claim: Alive | Suspect | Dead, urgent: bool = False
+    def put_claim(
+        self, claim: Alive | Suspect | Dead, *, urgent: bool = False
     ) -> BroadcastQueued:
-        """Tell *claim* instead of older ones of its member; at once, if *urgent*."""
-        self.claimed += 1
-        self.put(self.claims, encode(claim), claim.node)
-        return BroadcastQueued(claim.node, urgent)
+        """Queue a claim, replacing any older claim about the same member."""
+        self.total_claims += 1
+        self.put(self.claims, encode(claim), about=claim.node)
+        return BroadcastQueued(about=claim.node, urgent=urgent)
 
     def put(
         self, queue: BroadcastQueue, body: bytes, about: NodeName | None = None
     ) -> list[BroadcastQueued]:
-        """Tell *body* by *queue*, unless no packet could ever take it."""
+        """Add a message to one of the queues, unless it is too long for any packet."""
         if not self.fits(body):
             return []
         queue.put(body, about)
         return [BroadcastQueued()]
 
     def fill(self, *first: bytes) -> tuple[bytes, ...]:
-        """The parts of one packet: *first*, and as much of the queues as still fits."""
-        parts = [*first]
-        for queue in filter(None, self._in_order):
-            # each message is sent often enough to reach all, with a margin
-            quota = self._mult * ceil(log10(len(self._members) + 1))
-            parts += queue.take(self._room(parts), MAX_PARTS - len(parts), quota)
+        """Return the given messages, plus as much gossip as fits in the packet."""
+        parts = list(first)
+        for queue in self._queues:
+            if queue:
+                parts += queue.take(
+                    room=self._room_after(parts),
+                    max_messages=MAX_PARTS - len(parts),
+                    max_transmits=self._max_transmits(),
+                )
         return tuple(parts)
 
-    def _room(self, parts: Sequence[bytes]) -> int:
-        used = COMPOUND_BYTES + LENGTH_BYTES * len(parts) + sum(map(len, parts))
-        return self._budget - used
+    def _max_transmits(self) -> int:
+        """Return how often to send a message so that it reaches all members."""
+        return self._retransmit_mult * ceil(log10(len(self._members) + 1))
+
+    def _room_after(self, parts: Sequence[bytes]) -> int:
+        overhead = COMPOUND_HEADER_BYTES + LENGTH_BYTES * len(parts)
+        return self._budget - overhead - sum(map(len, parts))

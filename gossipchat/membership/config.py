@@ -1,4 +1,4 @@
-"""How eager, patient and frugal we are: memberlist's, Serf's and our figures."""
+"""Settings for failure detection, gossip and partition recovery."""
 
 from dataclasses import dataclass, field
 
@@ -10,131 +10,158 @@ DAY = 86_400.0
 @dataclass(frozen=True, slots=True)
 class MembershipConfig:
     """
-    The defaults are memberlist's for a local network, so that mixed clusters agree.
+    Settings for membership. All durations are in seconds.
 
-    ``wan()`` and ``local()`` are its two other sets. Durations are seconds.
+    Settings shared with memberlist default to its LAN profile, so that gossipchat nodes
+    and Serf agents agree on timing. ``wan()`` and ``local()`` return the other two
+    profiles.
     """
 
     probe_interval: float = field(default=1.0, metadata={"least": 0.01})
-    """Seconds from one probe to the next, for two packets a member each."""
+    """Seconds between probes. Each probe costs one ping and one ack."""
 
     probe_timeout: float = field(default=0.5, metadata={"least": 0.001})
-    """Seconds to wait for an ack before helpers are asked; below ``probe_interval``."""
+    """Seconds to wait for a Serf agent's ack before sending indirect pings. Must be
+    less than ``probe_interval``."""
 
     indirect_checks: int = field(default=3, metadata={"least": 0})
-    """Helpers that ping a silent member for us, for four packets each."""
+    """Number of members that are asked to ping an unresponsive member on this node's
+    behalf. Each indirect ping costs up to four packets."""
 
     tcp_pings: bool = field(default=True, metadata={"least": False})
-    """Ping silent members over TCP too: keeps those whose UDP is blocked."""
+    """Also ping unresponsive members over TCP, so that a member is not declared dead
+    just because its UDP traffic is blocked."""
 
     tcp_timeout: float = field(default=10.0, metadata={"least": 0.1})
-    """Seconds that a push/pull may take."""
+    """Seconds to wait for a push/pull to complete."""
 
     suspicion_mult: int = field(default=4, metadata={"least": 1})
-    """A suspect has this * max(1, log10 n) * ``probe_interval`` to refute, at least."""
+    """Multiplier for the minimum suspicion timeout. In a cluster of n members, that
+    timeout is this value * max(1, log10 n) * ``probe_interval``."""
 
     suspicion_max_mult: int = 6
-    """It has so many times as long while nobody confirms. 1: no longer."""
+    """Factor by which the suspicion timeout exceeds its minimum as long as no other
+    member confirms the suspicion. Set it to 1 for a fixed timeout."""
 
     ring_probing: bool = True
-    """Probe along a ring too, so that nobody waits over two periods for a probe."""
+    """Send every other probe to this node's successor on the ring, so that each member
+    is probed at least once every two probe intervals."""
 
     min_ack_timeout: float = 0.05
-    """Helpers are asked after two round trips to a member, not before these seconds."""
+    """Minimum seconds to wait for a gossipchat node's ack before sending indirect
+    pings. The timeout is normally twice that member's round-trip time."""
 
     max_ack_timeout: float = 0.3
-    """Nor later than these seconds. 0: after ``probe_timeout``, whoever it is."""
+    """Maximum seconds to wait for a gossipchat node's ack before sending indirect
+    pings. Set it to 0 to use ``probe_timeout`` for every member."""
 
     suspect_after: float = 0.5
-    """Seconds from a ping to a suspicion, at least. 0: ``probe_interval``."""
+    """Minimum seconds from an unanswered ping until a gossipchat node is suspected. Set
+    it to 0 to wait for the whole ``probe_interval``."""
 
     verifier_count: int = 4
-    """Members chosen to check a suspect, ten packets each. 0: timers alone."""
+    """Number of members that are chosen to verify each suspicion. Set it to 0 to rely
+    only on the suspicion timeout, as memberlist does."""
 
     verification_window: float = field(default=1.5, metadata={"least": 0.1})
-    """Seconds in which a suspect must answer those who check it; more for members that
-    stand still at times."""
+    """Seconds that a suspect has to respond to its verifiers before they declare it
+    dead. Increase it if your nodes sometimes pause for longer than this."""
 
     verification_interval: float = 0.2
-    """Seconds from one of their pings to the next; three must fail."""
+    """Seconds between a verifier's pings to a suspect. At least three pings must fail
+    before the suspect is declared dead."""
 
     max_verifications: int = 64
-    """Suspects that this node checks for others at a time."""
+    """Maximum number of suspicions that this node verifies at the same time."""
 
     urgent_gossip: bool = True
-    """Pass a death on as it comes, instead of at the next gossip tick."""
+    """Forward deaths and refutations immediately instead of waiting for the next round
+    of gossip."""
 
     gossip_interval: float = field(default=0.2, metadata={"least": 0.01})
-    """Seconds from one gossip tick to the next, while there is something to tell."""
+    """Seconds between rounds of gossip. Nothing is sent while there are no updates."""
 
     gossip_nodes: int = field(default=3, metadata={"least": 1})
-    """Members that each gossip tick tells, for a packet each."""
+    """Number of random members that receive a packet in each round of gossip."""
 
     gossip_to_the_dead: float = 30.0
-    """Seconds for which the dead get gossip, so that they can refute."""
+    """Seconds for which a dead member still receives gossip, so that it can refute its
+    death."""
 
     retransmit_mult: int = field(default=4, metadata={"least": 1})
-    """News is sent this * log10 n times: more survives more loss."""
+    """Multiplier for retransmissions. In a cluster of n members, each update is sent
+    this value * ceil(log10(n + 1)) times. Higher values tolerate more packet loss."""
 
     push_pull_interval: float = field(default=30.0, metadata={"least": 0.1})
-    """Seconds between full exchanges with a random member; longer above 32 members."""
+    """Seconds between full state exchanges with a random member. The interval is scaled
+    up in clusters of more than 32 members."""
 
     reconnect_interval: float = field(default=30.0, metadata={"least": 0.1})
-    """Seconds from one connection to a dead member to the next, as Serf's."""
+    """Seconds between attempts to reconnect to a dead member over TCP, as in Serf."""
 
     reap_interval: float = 15.0
-    """Seconds from one look for members to be forgotten to the next."""
+    """Seconds between checks for dead or departed members that are due to be removed
+    from the member list."""
 
     reconnect_pings: float = 1.25
-    """Pings a period to the dead, by all together: finds the other side of a cut."""
+    """Number of pings that the whole cluster sends to dead members per probe interval.
+    These pings detect the end of a partition."""
 
     heal: bool = True
-    """After a cut all say at once that they live, instead of refuting one by one."""
+    """After a partition, ask all affected members to refute their deaths at the same
+    time, instead of leaving them to find out one by one."""
 
     check_deaths: bool = True
-    """Ping a member ourselves before we believe others that it is dead."""
+    """Ping a member before accepting another node's report that it is dead."""
 
     catch_up: bool = True
-    """Exchange at once with members whose view of all differs from ours."""
+    """Start a push/pull immediately when acks show that this node has missed an
+    update."""
 
     confirm_crashes: bool = True
-    """Look at once whether a process is gone when its link breaks: 0.5 s, not 3."""
+    """When the link to a member breaks, check immediately whether its process has
+    exited. This detects a crash in about 0.5 seconds instead of 3."""
 
     dead_timeout: float = field(default=DAY, metadata={"least": 1})
-    """Seconds for which a dead member is listed."""
+    """Seconds for which a dead member stays in the member list."""
 
     left_timeout: float = field(default=DAY, metadata={"least": 1})
-    """Seconds for which a member that left is listed."""
+    """Seconds for which a member that has left stays in the member list."""
 
     persist_interval: float = DAY / 4
-    """Seconds between notes on disk that a member lives."""
+    """Seconds between updates of each live member's last-seen time on disk."""
 
     leave_linger: float = 0.4
-    """Seconds that we still answer after our goodbye, so that nobody suspects us."""
+    """Seconds for which this node keeps acking pings after it announces that it has
+    left, so that it is not suspected while the announcement spreads."""
 
     max_members: int = field(default=10_000, metadata={"least": 2})
-    """Members known, a kilobyte each; new ones take the place of the longest dead."""
+    """Maximum size of the member list. Each member takes about 1 kB of memory. When the
+    list is full, a new member replaces the one that has been dead the longest."""
 
     max_intents: int = 1024
-    """Joins and leaves of unknown members that are kept."""
+    """Maximum number of join and leave intents that are buffered for members that this
+    node does not know yet."""
 
     max_relays: int = 512
-    """Pings under way for others; further requests are dropped."""
+    """Maximum number of indirect pings that this node relays at the same time. Further
+    requests are dropped."""
 
     def __post_init__(self) -> None:
+        """Reject combinations of settings that cannot work."""
         if self.probe_timeout >= self.probe_interval:
-            needs = f"must be below probe_interval ({self.probe_interval})"
-            raise ConfigError("membership.probe_timeout", self.probe_timeout, needs)
-        least = 3 * self.verification_interval + self.max_ack_timeout
-        if self.verification_window < least:
-            needs = f"is too short for three pings to fail: {least:.2f} or more"
+            problem = f"must be below probe_interval ({self.probe_interval})"
+            raise ConfigError("membership.probe_timeout", self.probe_timeout, problem)
+        min_window = 3 * self.verification_interval + self.max_ack_timeout
+        if self.verification_window < min_window:
+            problem = f"is too short for three pings to fail: {min_window:.2f} or more"
             raise ConfigError(
-                "membership.verification_window", self.verification_window, needs
+                "membership.verification_window", self.verification_window, problem
             )
 
     @classmethod
     def wan(cls) -> "MembershipConfig":
-        """For members that are far apart: patient, and so slower to see a death."""
+        """Return settings for high-latency networks. Failures take longer to detect."""
         return cls(
             probe_interval=5.0,
             probe_timeout=3.0,
@@ -154,7 +181,7 @@ class MembershipConfig:
 
     @classmethod
     def local(cls) -> "MembershipConfig":
-        """For one machine: loopback only."""
+        """Return settings for a cluster that runs on a single host, over loopback."""
         return cls(
             probe_timeout=0.2,
             tcp_timeout=1.0,

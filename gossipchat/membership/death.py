@@ -1,31 +1,32 @@
 """
-How a member dies. (How it comes back is in ``heal``.)
+Decide whether a suspect is dead. See ``heal`` for how a dead member comes back.
 
-In SWIM a member that misses a probe is suspected (``probe``), whoever's timer runs out
-first declares it dead, and all believe that. Serf's agents are treated so. The death of
-a member with an identity is checked instead, which is both faster and surer:
+In SWIM, a member that misses a probe becomes a suspect. The first node whose suspicion
+timer expires declares it dead, and every other node accepts that verdict. Serf agents
+are still treated that way. For a gossipchat node, this module gathers evidence instead,
+which is both faster and less prone to false positives. There are three kinds of check:
 
-1. **The quorum** (``Verification``). The member whose probe failed and a few chosen ones
-   ping the suspect for ``verification_window``: directly, indirectly and over TCP. There is
-   no majority vote. Any one of them finds the suspect dead if it stays silent, other
-   members do answer, and a second member suspects it (``_is_dead``).
-   All others run SWIM's timer; at its end they make the same check (``_timed_out``).
-2. **The death check** (``DeathCheck``). A node that finds or hears that the suspect is
-   dead pings it a moment longer: the silence may have been a cut that has just ended.
-3. **The proof** (``CrashCheck``) skips both. Where a process has ended, its machine
-   refuses connections; when several members see that, it is dead at once.
+1. **Verification.** The node whose probe failed and a few chosen *verifiers* ping the
+   suspect for ``verification_window`` seconds: directly, indirectly and over TCP. There
+   is no vote. Any one verifier can declare the suspect dead (see ``_verifies_death``).
+   All nodes also run SWIM's timer, and verify the suspect themselves if it expires.
+2. **Death check.** A node that concludes or is told that a suspect is dead pings it for
+   a moment longer, in case the cause was a partition that has just ended.
+3. **Crash check.** When a process exits, its host starts refusing connections. If
+   several members observe that, the member is declared dead without the other checks.
 
-Each of the three is a ``Check``: pings to one member, of which one answer saves it.
-The pings of the first two tell it that it is suspected, so that it refutes.
+Each of these is a ``Check``: a series of pings in which a single ack prevents the
+verdict. The pings of the first two kinds also carry the suspicion, so that a suspect
+that is still running refutes it.
 """
 
 from itertools import pairwise
 
-from gossipchat.effects import Count, SendOverLinks
+from gossipchat.effects import Count, LinkLost, SendOverLinks
 from gossipchat.membership import probe
-from gossipchat.membership.events import Effect
+from gossipchat.membership.events import Effect, Suspected
 from gossipchat.membership.members import MemberRecord, ring_position
-from gossipchat.membership.probe import ON_TIME, ping_suspect
+from gossipchat.membership.probe import MIN_TCP_TIMEOUT, TIMER_TOLERANCE, ping_suspect
 from gossipchat.membership.state import (
     Check,
     CrashCheck,
@@ -40,532 +41,783 @@ from gossipchat.types import AuthorKey, NodeName
 from gossipchat.wire.frames import NONCE_BYTES, Claims, Verified, Verify
 from gossipchat.wire.memberlist import Dead, State, Suspect, encode
 
+MIN_ATTEMPTS = 3
+"""Number of pings that must fail before a verifier confirms a suspicion or declares the
+suspect dead."""
 
-def suspected(
-    state: MembershipState, suspicion: Suspect, moves_deadline: bool, now: float
+MIN_MEMBERS_REACHED = 2
+"""Number of other members that must respond to a verifier before it declares a suspect
+dead. This shows that the verifier's own network is working."""
+
+HELPERS_PER_ATTEMPT = 2
+"""Number of members that are asked to ping the suspect on each attempt after the
+first."""
+
+MAX_ACCUSERS = 64
+"""Maximum number of accusers recorded per suspect. Bounded because a malicious member
+can invent names."""
+
+DISTRUST_PERIOD = 30.0
+"""Seconds after a dead member returns during which its death reports are not
+trusted."""
+
+MAX_ACCUSED_PINGS = 20
+"""Maximum number of members pinged per second because another node reported them
+dead."""
+
+MAX_DEATH_CHECKS = 64
+"""Maximum number of concurrent death checks. Further deaths are accepted unchecked."""
+
+MIN_RTT = 0.005
+"""Minimum round-trip time, in seconds, that a death check allows for. Timers are not
+more precise than this."""
+
+CRASH_PING_COUNT = 2
+"""Number of UDP pings that a crash check sends."""
+
+CRASH_PING_WINDOW = 0.15
+"""Seconds that a crash check waits for an ack or a refused connection. A member that is
+too far away to respond in this time is left to the verifiers."""
+
+CRASH_CHECK_TIMEOUT = 0.5
+"""Seconds from the start of a crash check until the witnesses must have responded."""
+
+MAX_WITNESSES = 4
+"""Maximum number of linked peers that are asked to repeat a crash check. Every witness
+that responds must agree."""
+
+MIN_CONFIRMATIONS = 2
+"""Number of witnesses that must confirm a crash if the others do not respond in
+time."""
+
+CRASH_CHECK_HELPERS = 12
+"""Number of additional members that are asked for an indirect ping during a crash
+check. If a firewall is rejecting connections, one of these members may still get
+through."""
+
+MAX_CRASH_CHECKS = 16
+"""Maximum number of concurrent crash checks. Regular probes detect any other
+crashes."""
+
+
+# --- Suspicion timers, and events that concern all checks -----------------------------
+
+
+def handle_suspected(
+    state: MembershipState, event: Suspected, now: float
 ) -> list[Effect]:
-    """Set the suspect's timer. Check it if we suspect it, or are of its quorum."""
-    entry = state.members.suspects.get(suspicion.node)
-    if entry is None:
+    """Update a suspect's timer, and start verifying it if this node is a verifier."""
+    suspect = state.members.suspects.get(event.suspicion.node)
+    if suspect is None:
         return []
-    effects = _set_timer(state, entry, now) if moves_deadline else []
-    if not _has_quorum(state, entry):
+    effects: list[Effect] = []
+    if event.moves_deadline:
+        effects += _start_suspicion_timer(state, suspect, now)
+    if not _needs_verification(state, suspect):
         return effects
-    check = state.quorum_checks.get(entry.name)
-    if check and _suspect_of(state, check) and not check.undecided:
-        if len(check.suspected_by) < MAX_ACCUSERS:
-            check.suspected_by[suspicion.by] = None
-    elif suspicion.by == state.local.name or state.local in _quorum_of(state, entry):
-        effects += _begin_quorum_check(state, entry, now)
+
+    accuser = event.suspicion.by
+    check = state.verifications.get(suspect.name)
+    if check and _current_suspect(state, check) and not check.inconclusive:
+        if len(check.accusers) < MAX_ACCUSERS:
+            check.accusers[accuser] = None
+    elif accuser == state.local.name or state.local in _verifiers(state, suspect):
+        effects += _start_verification(state, suspect, now, overdue=False)
     return effects
-
-
-def _set_timer(state: MembershipState, entry: MemberRecord, now: float) -> list[Effect]:
-    if entry.suspicion is None:
-        return []
-    due = entry.suspicion.due = entry.suspicion.deadline(state.config)
-    return [after(max(0.0, due - now), _timed_out, entry.name, due)]
-
-
-def _timed_out(
-    state: MembershipState, name: NodeName, due: float, now: float
-) -> list[Effect]:
-    """
-    A suspect has not refuted in memberlist's time: it is dead. One with an identity
-    must fail a quorum check of ours first; if it does not, its time begins again.
-    """
-    entry = state.members.get(name)
-    if not (entry and entry.suspicion and entry.suspicion.due == due):
-        return []
-    if entry.suspicion.deadline(state.config) > due:
-        return _set_timer(state, entry, now)
-    if not _has_quorum(state, entry):
-        return apply_dead(state, state.death_of(entry), now)
-    entry.suspicion.began = now
-    again = _set_timer(state, entry, now)
-    check = state.quorum_checks.get(name)
-    if check and check.overdue and not check.undecided:
-        return again
-    return again + _begin_quorum_check(state, entry, now, overdue=True)
 
 
 def restart_suspicions(state: MembershipState, now: float) -> None:
     """
-    We may have missed refutations: every suspect gets its time again. The timers stay:
-    to set thousands anew after a stall would cause the next one.
+    Give every suspect its full timeout again, because we may have missed a refutation.
+
+    The running timers are left alone and reschedule themselves when they fire. Starting
+    thousands of new timers after a stall could cause another stall.
     """
-    for entry in state.members.suspects.values():
-        if entry.suspicion:
-            entry.suspicion.began = now
+    for suspect in state.members.suspects.values():
+        if suspect.suspicion:
+            suspect.suspicion.started_at = now
 
 
 def restart_checks(state: MembershipState, now: float) -> list[Effect]:
-    """This process stood still, and may have missed answers: wait for all anew."""
-    state.probing.round, state.probing.predecessor_heard = None, now
+    """Restart failure detection after a stall, during which we may have missed acks."""
+    state.probing.round = None
+    state.probing.predecessor_seen_at = now
     restart_suspicions(state, now)
+
     effects: list[Effect] = []
-    for old in list(state.quorum_checks.values()):
-        if not old.undecided and (entry := _suspect_of(state, old)):
-            effects += _begin_quorum_check(state, entry, now, old.overdue)
+    for verification in list(state.verifications.values()):
+        suspect = _current_suspect(state, verification)
+        if suspect is not None and not verification.inconclusive:
+            overdue = verification.overdue
+            effects += _start_verification(state, suspect, now, overdue=overdue)
     for check in list(state.death_checks.values()):
-        if not check.answered and (entry := _suspect_of(state, check)):
-            effects += _begin_death_check(state, entry, check.claim, now)
+        suspect = _current_suspect(state, check)
+        if suspect is not None and not check.answered:
+            effects += _start_death_check(state, suspect, check.claim, now)
     return effects
 
 
-def check_answered(state: MembershipState, check: Check) -> list[Effect]:
-    """The member has answered: directly, through a helper or over TCP."""
+def handle_check_answered(state: MembershipState, check: Check) -> list[Effect]:
+    """Record that the target of a check acked: directly, indirectly or over TCP."""
     check.answered = True
-    return _no_proof(state, check) if isinstance(check, CrashCheck) else []
-
-
-def tcp_failed(state: MembershipState, check: Check, refused: bool) -> list[Effect]:
-    """The TCP ping of *check* got no ack; *refused*: nothing listens there."""
-    if isinstance(check, Verification):
-        check.silent_by_tcp = True
-    if not isinstance(check, CrashCheck):
-        return []
-    check.refused = refused
-    return _ask_others(state, check) if refused else _no_proof(state, check)
-
-
-def _suspect_of(state: MembershipState, check: Check) -> MemberRecord | None:
-    """The suspect that *check* is about; None: that suspicion is over."""
-    entry = state.members.suspects.get(check.name)
-    if entry is None or entry.incarnation > check.incarnation:
-        return None
-    return entry if entry.address == check.address else None
-
-
-# --- 1. The quorum. In memberlist everyone runs a timer of its own, and the unluckiest
-# one is the false alarm, so all must be patient. Here a few look closely; all others
-# keep memberlist's timer in case those fail.
-
-TRIES = 3
-"""Own pings that must fail before we suspect a member too, or declare it dead."""
-MUST_REACH = 2
-"""Other members that must have answered us: else we may be cut off ourselves."""
-HELPERS = 2
-"""Members that ping the suspect for us, at each try but the first."""
-MAX_ACCUSERS = 64
-"""Of those who suspect the same member so many are kept: anyone may make up names."""
-
-
-def _has_quorum(state: MembershipState, suspect: MemberRecord) -> bool:
-    return suspect.key is not None and state.config.verifier_count > 0
-
-
-def _quorum_of(state: MembershipState, suspect: MemberRecord) -> list[MemberRecord]:
-    """Each suspicion has other members that check it, and all find the same ones."""
-    place = ring_position(f"{suspect.name} {suspect.incarnation}")
-    return state.members.in_charge_of(place, state.config.verifier_count, but=suspect)
-
-
-def _begin_quorum_check(
-    state: MembershipState, entry: MemberRecord, now: float, overdue: bool = False
-) -> list[Effect]:
-    checks = state.quorum_checks
-    checks.pop(entry.name, None)
-    if (
-        sum(not one.undecided for one in checks.values())
-        >= state.config.max_verifications
-    ):
-        return [Count("verifications.skipped")]
-    by = dict(entry.suspicion.suspected_by if entry.suspicion else {})
-    checks[entry.name] = Verification.of(entry, now, overdue=overdue, suspected_by=by)
-    return [
-        Count("verifications.started"),
-        *_ping_all(state, checks[entry.name], entry, now),
-    ]
-
-
-def _decide(state: MembershipState, check: Verification, now: float) -> list[Effect]:
-    """
-    Try until the suspect is found dead, for two windows at most. Undecided after that,
-    ping it once a period until it refutes: nobody else may tell it to.
-    """
-    config, checks, entry = state.config, state.quorum_checks, _suspect_of(state, check)
-    if checks.get(check.name) is not check:
-        return []
-    if entry is not None:
-        lasted = now - check.began + ON_TIME
-        if lasted >= config.verification_window and _is_dead(state, check):
-            del checks[check.name]
-            claim = state.death_of(entry)
-            return [
-                Count("verifications.declared_dead"),
-                *_begin_death_check(state, entry, claim, now),
-            ]
-        if lasted < 2 * config.verification_window:
-            return _ping_all(state, check, entry, now)
-        check.undecided = True
-        if sum(one.undecided for one in checks.values()) <= config.max_verifications:
-            again = after(config.probe_interval, _decide, check)
-            return [ping_suspect(state, entry, check), again]
-    del checks[check.name]
+    if isinstance(check, CrashCheck):
+        return _abandon_crash_check(state, check)
     return []
 
 
-def _is_dead(state: MembershipState, check: Verification) -> bool:
-    """
-    The suspect is dead when it has answered neither pings, nor helpers, nor TCP, while
-    other members have answered us; and when another member suspects it, too, or its
-    time to refute is over. If we suspect all other members too, silence is enough.
-    """
-    tried = check.pings >= TRIES and (check.silent_by_tcp or not state.config.tcp_pings)
-    if check.answered or not tried:
-        return False
-    others = state.members.choose_alive(MUST_REACH)
-    connected = len(check.reached) >= len(others) and not check.undecided
-    confirmed = any(name != state.local.name for name in check.suspected_by)
-    return not others or (connected and (confirmed or check.overdue))
+def handle_tcp_failure(
+    state: MembershipState, check: Check, *, refused: bool
+) -> list[Effect]:
+    """Record that a check's TCP ping failed, and whether the connection was refused."""
+    if isinstance(check, Verification):
+        check.tcp_failed = True
+    if not isinstance(check, CrashCheck):
+        return []
+    check.refused = refused
+    if refused:
+        return _ask_witnesses(state, check)
+    return _abandon_crash_check(state, check)
 
 
-def _ping_all(
-    state: MembershipState, check: Verification, entry: MemberRecord, now: float
+def _start_suspicion_timer(
+    state: MembershipState, suspect: MemberRecord, now: float
+) -> list[Effect]:
+    if suspect.suspicion is None:
+        return []
+    due = suspect.suspicion.deadline(state.config)
+    suspect.suspicion.timer_due = due
+    return [after(max(0.0, due - now), _handle_suspicion_timeout, suspect.name, due)]
+
+
+def _handle_suspicion_timeout(
+    state: MembershipState, name: NodeName, due: float, now: float
 ) -> list[Effect]:
     """
-    Ping the suspect: from the second try on over TCP and through ever other helpers,
-    too. One that has answered but not refuted yet is only pinged.
+    Handle a suspect that did not refute before memberlist's timeout expired.
+
+    A Serf agent is declared dead. A gossipchat node must also fail a verification by
+    this node, and its timeout starts again in case it passes.
     """
-    members, wait = state.members, state.config.verification_interval
-    left = check.began + state.config.verification_window - now
-    again = after(left if ON_TIME < left < wait else wait, _decide, check)
-    effects: list[Effect] = [ping_suspect(state, entry, check), again]
-    if check.answered:
+    suspect = state.members.get(name)
+    if suspect is None or suspect.suspicion is None:
+        return []
+    suspicion = suspect.suspicion
+    if suspicion.timer_due != due:
+        # A newer timer has replaced this one.
+        return []
+    if suspicion.deadline(state.config) > due:
+        # ``restart_suspicions`` has postponed the deadline.
+        return _start_suspicion_timer(state, suspect, now)
+    if not _needs_verification(state, suspect):
+        return apply_dead(state, state.death_of(suspect), now)
+
+    suspicion.started_at = now
+    effects = _start_suspicion_timer(state, suspect, now)
+    check = state.verifications.get(name)
+    if check and check.overdue and not check.inconclusive:
         return effects
+    return effects + _start_verification(state, suspect, now, overdue=True)
+
+
+def _current_suspect(state: MembershipState, check: Check) -> MemberRecord | None:
+    """Return the target of a check, or None if the suspicion being checked is over."""
+    suspect = state.members.suspects.get(check.name)
+    if suspect is None or suspect.incarnation > check.incarnation:
+        return None
+    return suspect if suspect.address == check.address else None
+
+
+# --- 1. Verification ------------------------------------------------------------------
+#
+# In memberlist, every node runs its own timer, and the node with the worst connectivity
+# causes the false positives. Timeouts must be long enough to allow for that. Here a few
+# nodes test the suspect thoroughly, and memberlist's timer is only the fallback.
+
+
+def ping_old_suspect(state: MembershipState, now: float) -> list[Effect]:
+    """
+    Ping one long-standing suspect, in case we missed its refutation.
+
+    Call this once per probe period. The suspects are pinged round-robin.
+    """
+    cutoff = now - 2 * state.config.verification_window
+    suspects = state.members.suspects
+    for suspect in suspects.values():
+        if suspect.changed_at > cutoff or suspect.name in state.verifications:
+            continue
+        if _needs_verification(state, suspect):
+            # Move the suspect to the end of the dict, so that the others come first.
+            suspects[suspect.name] = suspects.pop(suspect.name)
+            return [ping_suspect(state, suspect)]
+    return []
+
+
+def _needs_verification(state: MembershipState, suspect: MemberRecord) -> bool:
+    return suspect.key is not None and state.config.verifier_count > 0
+
+
+def _verifiers(state: MembershipState, suspect: MemberRecord) -> list[MemberRecord]:
+    """
+    Return the members that are chosen to verify a suspicion.
+
+    Nodes with the same member list choose the same verifiers. Including the incarnation
+    in the hash gives each new suspicion of a member a different set.
+    """
+    position = ring_position(f"{suspect.name} {suspect.incarnation}")
+    count = state.config.verifier_count
+    return state.members.successors(position, count, exclude=suspect)
+
+
+def _start_verification(
+    state: MembershipState, suspect: MemberRecord, now: float, *, overdue: bool
+) -> list[Effect]:
+    """Start verifying a suspicion, replacing any earlier verification of the member."""
+    state.verifications.pop(suspect.name, None)
+    active = sum(not check.inconclusive for check in state.verifications.values())
+    if active >= state.config.max_verifications:
+        return [Count("verifications.skipped")]
+
+    check = Verification(
+        name=suspect.name,
+        address=suspect.address,
+        incarnation=suspect.incarnation,
+        started_at=now,
+        accusers=dict(suspect.suspicion.accusers) if suspect.suspicion else {},
+        overdue=overdue,
+    )
+    state.verifications[suspect.name] = check
+    return [Count("verifications.started"), *_attempt(state, check, suspect, now)]
+
+
+def _continue_verification(
+    state: MembershipState, check: Verification, now: float
+) -> list[Effect]:
+    """Reach a verdict if possible. Otherwise keep trying, for up to two windows."""
+    if state.verifications.get(check.name) is not check:
+        return []
+    suspect = _current_suspect(state, check)
+    if suspect is None:
+        del state.verifications[check.name]
+        return []
+
+    window = state.config.verification_window
+    elapsed = now - check.started_at + TIMER_TOLERANCE
+    if elapsed >= window and _verifies_death(state, check):
+        del state.verifications[check.name]
+        effects = _start_death_check(state, suspect, state.death_of(suspect), now)
+        return [Count("verifications.declared_dead"), *effects]
+    if elapsed < 2 * window:
+        return _attempt(state, check, suspect, now)
+    return _continue_inconclusive(state, check, suspect)
+
+
+def _continue_inconclusive(
+    state: MembershipState, check: Verification, suspect: MemberRecord
+) -> list[Effect]:
+    """Ping the suspect once per period, since no other node may prompt it to refute."""
+    check.inconclusive = True
+    inconclusive = sum(other.inconclusive for other in state.verifications.values())
+    if inconclusive > state.config.max_verifications:
+        del state.verifications[check.name]
+        return []
+    timer = after(state.config.probe_interval, _continue_verification, check)
+    return [ping_suspect(state, suspect, check), timer]
+
+
+def _verifies_death(state: MembershipState, check: Verification) -> bool:
+    """
+    Return whether a verification has found enough evidence that the suspect is dead.
+
+    The suspect must have failed to respond on every path. Unless no other member is
+    alive, two more conditions apply: other members must have responded to us, and
+    either a second member must suspect it or its suspicion timeout must have expired.
+    """
+    tcp_done = check.tcp_failed or not state.config.tcp_pings
+    if check.answered or check.pings < MIN_ATTEMPTS or not tcp_done:
+        return False
+    alive_members = state.members.choose_alive(MIN_MEMBERS_REACHED)
+    if not alive_members:
+        return True
+    if len(check.reached) < len(alive_members) or check.inconclusive:
+        return False
+    is_confirmed = any(name != state.local.name for name in check.accusers)
+    return is_confirmed or check.overdue
+
+
+def _attempt(
+    state: MembershipState, check: Verification, suspect: MemberRecord, now: float
+) -> list[Effect]:
+    """Make one attempt to reach the suspect, and schedule the next."""
+    config = state.config
+    remaining = check.started_at + config.verification_window - now
+    delay = config.verification_interval
+    if TIMER_TOLERANCE < remaining < delay:
+        # Reach the verdict exactly at the end of the window.
+        delay = remaining
+    effects: list[Effect] = [
+        ping_suspect(state, suspect, check),
+        after(delay, _continue_verification, check),
+    ]
+    if check.answered:
+        # The suspect is reachable. The direct pings continue only until it refutes.
+        return effects
+
     check.pings += 1
-    if check.pings == 2 and state.config.tcp_pings:
-        effects.append(probe.ping_by_tcp(state, check, max(0.001, left - ON_TIME)))
+    if check.pings == 2 and config.tcp_pings:
+        timeout = max(MIN_TCP_TIMEOUT, remaining - TIMER_TOLERANCE)
+        effects.append(probe.ping_over_tcp(state, check, timeout))
     if check.pings >= 2:
-        new = members.choose_alive(HELPERS, lambda one: one.name not in check.helpers)
-        check.helpers.update(one.name for one in new)
-        effects += probe.ping_through(state, check, new)
-    if check.pings == TRIES + 1:
-        check.suspected_by[state.local.name] = None
-        effects += apply_suspect(state, state.suspicion_of(entry), now)
-    if state.local.name in check.suspected_by:
-        effects += _tell_quorum(state, check, entry, now)
+        helpers = state.members.choose_alive(
+            HELPERS_PER_ATTEMPT, lambda member: member.name not in check.helpers
+        )
+        check.helpers.update(helper.name for helper in helpers)
+        effects += probe.ping_indirectly(state, check, helpers)
+    if check.pings == MIN_ATTEMPTS + 1:
+        # Enough pings have failed for this node to confirm the suspicion.
+        check.accusers[state.local.name] = None
+        effects += apply_suspect(state, state.suspicion_of(suspect), now)
+    if state.local.name in check.accusers:
+        effects += _detect_isolation(state, check, now)
+        effects += _ping_other_verifiers(state, check, suspect)
     return effects
 
 
-def _tell_quorum(
-    state: MembershipState, check: Verification, entry: MemberRecord, now: float
+def _detect_isolation(
+    state: MembershipState, check: Verification, now: float
 ) -> list[Effect]:
     """
-    Ping the others of the quorum with our suspicion until each has acked. That also
-    shows that we are not cut off; where they are too few, other members stand in.
+    Suspect the other members that we pinged, if none of them has responded.
 
-    While none at all answers, they become suspects too, so that a node that is cut off
-    notices within seconds. It does not spread these suspicions: they would reach the
-    others when the cut ends, and all would be busy checking and refuting them.
+    This lets an isolated node notice its isolation within seconds. It does not gossip
+    these suspicions. They would spread when the partition ends, and the whole cluster
+    would have to verify and refute them.
     """
-    members, effects = state.members, list[Effect]()
-    for one in members.named(check.pinged):
-        is_silent = check.pinged[one.name] > TRIES and one.state is State.ALIVE
-        if is_silent and not check.reached:
-            effects += apply_suspect(state, state.suspicion_of(one), now)
-            state.broadcasts.claims.drop(one.name)
-            state.cut_off = True
-    checking = [one for one in members.named(check.suspected_by) if one.key]
-    checking += _quorum_of(state, entry)
-    others = {one.name: one for one in checking if one is not state.local}
-    if len(others.keys() | check.reached) < MUST_REACH:
-        others |= {one.name: one for one in members.choose_alive(MUST_REACH)}
-    suspicion = () if state.cut_off else (state.suspicion_of(entry),)
-    for name, one in others.items():
-        if name not in check.informed:
-            check.pinged[name] += 1
-            ping = state.ping(name, on_ack(_reached, check, name, bool(suspicion)))
-            effects.append(one.packet(ping, *suspicion))
+    if check.reached:
+        return []
+    effects: list[Effect] = []
+    for member in state.members.named(check.pinged):
+        if check.pinged[member.name] > MIN_ATTEMPTS and member.state is State.ALIVE:
+            effects += apply_suspect(state, state.suspicion_of(member), now)
+            state.broadcasts.claims.drop(member.name)
+            state.isolated = True
     return effects
 
 
-def _reached(
-    state: MembershipState, check: Verification, name: NodeName, told: bool, now: float
+def _ping_other_verifiers(
+    state: MembershipState, check: Verification, suspect: MemberRecord
 ) -> list[Effect]:
-    state.cut_off = False
+    """
+    Send a ping and our suspicion to each of the other verifiers until it acks.
+
+    The acks also show that our own network is working. If there are too few verifiers
+    for that, random members are pinged as well.
+    """
+    members = state.members
+    accusers = [member for member in members.named(check.accusers) if member.key]
+    targets = {
+        member.name: member
+        for member in [*accusers, *_verifiers(state, suspect)]
+        if member is not state.local
+    }
+    if len(targets.keys() | check.reached) < MIN_MEMBERS_REACHED:
+        for member in members.choose_alive(MIN_MEMBERS_REACHED):
+            targets[member.name] = member
+
+    include_suspicion = not state.isolated
+    effects: list[Effect] = []
+    for name, member in targets.items():
+        if name in check.informed:
+            continue
+        check.pinged[name] += 1
+        callback = on_ack(_handle_verifier_ack, check, name, include_suspicion)
+        ping = state.ping(name, callback)
+        if include_suspicion:
+            effects.append(member.packet(ping, state.suspicion_of(suspect)))
+        else:
+            effects.append(member.packet(ping))
+    return effects
+
+
+def _handle_verifier_ack(
+    state: MembershipState,
+    check: Verification,
+    name: NodeName,
+    included_suspicion: bool,
+    now: float,
+) -> list[Effect]:
+    state.isolated = False
     check.reached.add(name)
-    if told:
+    if included_suspicion:
         check.informed.add(name)
     return []
 
 
-def ping_old_suspect(state: MembershipState, now: float) -> list[Effect]:
-    """Once a period: ping a suspect of long, whose refutation we may have missed."""
-    since, suspects = now - 2 * state.config.verification_window, state.members.suspects
-    for entry in suspects.values():
-        is_old = entry.changed <= since and entry.name not in state.quorum_checks
-        if is_old and _has_quorum(state, entry):
-            suspects[entry.name] = suspects.pop(entry.name)  # its next turn comes last
-            return [ping_suspect(state, entry)]
-    return []
+# --- 2. Death check -------------------------------------------------------------------
+#
+# memberlist accepts any report that a member is dead. But the report may be left over
+# from a partition that has ended, or come from the only node that cannot reach the
+# member.
 
 
-# --- 2. The death check. memberlist believes whoever says that a member is dead. But
-# such news may be left over from a cut that has healed, or come from the only one who
-# can't reach the member.
-
-DISTRUST_FOR = 30.0
-"""For so many seconds after a member's return its word on deaths is not believed."""
-MAX_ACCUSED_PINGS = 20
-"""Members that are pinged in one second because others say that they are dead."""
-MAX_DEATH_CHECKS = 64
-"""Deaths that are looked into at a time; more are believed at once."""
-SHORTEST_TRIP = 0.005
-"""Seconds that a ping gets however near its member is: timers are no more exact."""
-
-
-def hear_dead(state: MembershipState, claim: Dead, now: float) -> list[Effect]:
+def handle_dead(state: MembershipState, claim: Dead, now: float) -> list[Effect]:
     """
-    Somebody declares a member dead. We suspect it, pass the news on at once, and
-    believe it after our own death check. Goodbyes and Serf agents get no such check.
+    Handle a dead message that arrived in a packet.
+
+    The node suspects the member and forwards the message immediately, but marks the
+    member as dead only after a death check of its own. Leave messages and reports about
+    Serf agents are not checked.
     """
-    entry, config = state.members.get(claim.node), state.config
-    believed = claim.by in (claim.node, state.local.name) or not config.check_deaths
-    if believed or entry is None or entry is state.local or not entry.is_live:
+    member = state.members.get(claim.node)
+    is_trusted = claim.by in (claim.node, state.local.name)
+    if is_trusted or not state.config.check_deaths:
         return apply_dead(state, claim, now)
-    if claim.incarnation < entry.incarnation:
+    if member is None or member is state.local or not member.is_live:
+        return apply_dead(state, claim, now)
+    if claim.incarnation < member.incarnation:
         return []
+
     effects: list[Effect] = []
-    if entry.state is State.ALIVE:
-        effects += ping_accused(state, entry, claim.incarnation, now)
-        teller = state.members.get(claim.by)
-        just_back = state.healing.returned.within(claim.by, DISTRUST_FOR, now)
-        if teller and (just_back or not teller.is_live):  # it was cut off itself
+    if member.state is State.ALIVE:
+        effects += ping_accused(state, member, claim.incarnation, now)
+        if _was_recently_unreachable(state, claim.by, now):
             return [Count("dropped.untrusted_accuser"), *effects]
-        suspicion = Suspect(claim.incarnation, claim.node, claim.by)
+        suspicion = Suspect(incarnation=claim.incarnation, node=claim.node, by=claim.by)
         effects += apply_suspect(state, suspicion, now)
-    check = state.death_checks.get(entry.name)
-    if check is not None and check.incarnation >= claim.incarnation:
-        return effects
-    full = check is None and len(state.death_checks) >= MAX_DEATH_CHECKS
-    if entry.key is None or full or entry.is_leap(claim.incarnation):
-        return effects + apply_dead(state, claim, now)
-    if config.urgent_gossip:
-        listeners = state.members.choose_alive(config.gossip_nodes)
-        effects += [one.packet(claim) for one in listeners]
-    return effects + _begin_death_check(state, entry, claim, now)
+    return effects + _check_reported_death(state, member, claim, now)
 
 
 def ping_accused(
-    state: MembershipState, entry: MemberRecord, incarnation: int, now: float
-) -> list[Effect]:
-    """*entry* is alive to us, and said to be dead at *incarnation*: let it refute."""
-    is_over = incarnation < entry.incarnation
-    if is_over or not state.lately.allows(("asked", entry.name), 1.0, now):
-        return []
-    state.accused_pinged = [at for at in state.accused_pinged if now - at < 1.0]
-    if len(state.accused_pinged) >= MAX_ACCUSED_PINGS:
-        return []
-    state.accused_pinged.append(now)
-    state.members.probe_soon(entry.name)
-    suspicion = Suspect(incarnation, entry.name, state.local.name)
-    return [entry.packet(state.ping(entry.name), suspicion)]
-
-
-def _begin_death_check(
-    state: MembershipState, entry: MemberRecord, claim: Dead, now: float
+    state: MembershipState, member: MemberRecord, incarnation: int, now: float
 ) -> list[Effect]:
     """
-    It lasts as long as an ack may take, but half the longest at most: the quorum has
-    waited long already. A cut may end meanwhile, so the last ping leaves as late as its
-    answer can still come, and one shortly before, in case that is lost.
+    Prompt a live member to refute another node's report that it is dead or suspect.
+
+    Each member is pinged at most once per second, and the total rate is also limited.
+
+    Args:
+        state: The membership state.
+        member: The member that the report is about.
+        incarnation: The incarnation in the report, which the member must exceed.
+        now: The current time in seconds.
     """
-    most = state.config.max_ack_timeout / 2 or state.config.probe_timeout
-    lasts = min(probe.ack_timeout(state, entry), most)
-    trip = max(probe.round_trip(state, entry, unknown=0.0), SHORTEST_TRIP)
-    before_end = {min(left, lasts) for left in (lasts, lasts / 2, 1.5 * trip, trip, 0)}
-    waits = [more - less for more, less in pairwise(sorted(before_end, reverse=True))]
-    check = state.death_checks[entry.name] = DeathCheck(
-        entry.name, entry.address, claim.incarnation, now, claim=claim, waits=waits
+    if incarnation < member.incarnation:
+        return []
+    if not state.cooldowns.allows(("accused", member.name), 1.0, now):
+        return []
+    state.accused_ping_times = [
+        sent_at for sent_at in state.accused_ping_times if now - sent_at < 1.0
+    ]
+    if len(state.accused_ping_times) >= MAX_ACCUSED_PINGS:
+        return []
+    state.accused_ping_times.append(now)
+    state.members.probe_soon(member.name)
+    suspicion = Suspect(incarnation=incarnation, node=member.name, by=state.local.name)
+    return [member.packet(state.ping(member.name), suspicion)]
+
+
+def _was_recently_unreachable(
+    state: MembershipState, name: NodeName, now: float
+) -> bool:
+    """Return whether a member's reports may come from the far side of a partition."""
+    member = state.members.get(name)
+    if member is None:
+        return False
+    just_returned = state.healing.returned.happened_within(name, DISTRUST_PERIOD, now)
+    return just_returned or not member.is_live
+
+
+def _check_reported_death(
+    state: MembershipState, member: MemberRecord, claim: Dead, now: float
+) -> list[Effect]:
+    """Forward a death report and start a death check, or accept it unchecked."""
+    running = state.death_checks.get(member.name)
+    if running is not None and running.incarnation >= claim.incarnation:
+        return []
+    at_limit = running is None and len(state.death_checks) >= MAX_DEATH_CHECKS
+    if member.key is None or at_limit or member.is_implausible(claim.incarnation):
+        # ``apply_dead`` drops and counts a claim with an implausible incarnation.
+        return apply_dead(state, claim, now)
+
+    effects: list[Effect] = []
+    if state.config.urgent_gossip:
+        recipients = state.members.choose_alive(state.config.gossip_nodes)
+        effects += [recipient.packet(claim) for recipient in recipients]
+    return effects + _start_death_check(state, member, claim, now)
+
+
+def _start_death_check(
+    state: MembershipState, suspect: MemberRecord, claim: Dead, now: float
+) -> list[Effect]:
+    check = DeathCheck(
+        name=suspect.name,
+        address=suspect.address,
+        incarnation=claim.incarnation,
+        started_at=now,
+        claim=claim,
+        delays=_death_check_delays(state, suspect),
     )
-    return [Count("death_checks.started"), *_ping_or_believe(state, check, now)]
+    state.death_checks[suspect.name] = check
+    return [Count("death_checks.started"), *_continue_death_check(state, check, now)]
 
 
-def _ping_or_believe(
+def _death_check_delays(state: MembershipState, suspect: MemberRecord) -> list[float]:
+    """
+    Return the seconds to wait after each ping of a death check.
+
+    The check lasts for one ack timeout, capped at half the maximum because the
+    verifiers have already waited. Pings are sent at the start and halfway through. A
+    partition could end at any moment, so another ping is sent one round trip before the
+    end, and one more just before that in case of packet loss.
+    """
+    config = state.config
+    if config.max_ack_timeout:
+        max_duration = config.max_ack_timeout / 2
+    else:
+        max_duration = config.probe_timeout
+    duration = min(probe.ack_timeout(state, suspect), max_duration)
+    rtt = max(probe.worst_recent_rtt(state, suspect, default=0.0), MIN_RTT)
+
+    schedule = (duration, duration / 2, 1.5 * rtt, rtt, 0)
+    times_left = sorted({min(left, duration) for left in schedule}, reverse=True)
+    return [earlier - later for earlier, later in pairwise(times_left)]
+
+
+def _continue_death_check(
     state: MembershipState, check: DeathCheck, now: float
 ) -> list[Effect]:
+    """Send the next ping, or accept the death if all pings have gone unanswered."""
     if state.death_checks.get(check.name) is not check:
         return []
-    entry = _suspect_of(state, check)
-    if entry is not None and check.waits and not check.answered:
-        again = after(check.waits.pop(0), _ping_or_believe, check)
-        return [ping_suspect(state, entry, check), again]
+    suspect = _current_suspect(state, check)
+    if suspect is not None and check.delays and not check.answered:
+        timer = after(check.delays.pop(0), _continue_death_check, check)
+        return [ping_suspect(state, suspect, check), timer]
+
     del state.death_checks[check.name]
-    if entry is None or check.answered:
-        return [Count("death_checks.rejected")] if check.answered else []
+    if check.answered:
+        return [Count("death_checks.rejected")]
+    if suspect is None:
+        return []
     return [Count("death_checks.confirmed"), *apply_dead(state, check.claim, now)]
 
 
-# --- 3. The proof. A refused connection is a fact, where silence is a guess (Falcon,
-# SOSP 2011). A node whose link to a member breaks, or whose TCP ping is refused, pings
-# it twice and connects to it. If the connection is refused and no ack comes, the node
-# asks others over links to check the same (``Verify``).
+# --- 3. Crash check -------------------------------------------------------------------
 #
-# There is no proof if anybody gets an answer, a time-out or "unreachable", or if nobody
-# can be asked. A firewall that rejects between two members must kill neither.
-
-PINGS_TAKE = 0.15
-"""Seconds for an ack or a refusal. Members farther away are left to the quorum."""
-OTHERS_TAKE = 0.5
-"""Seconds from the hint until those who were asked must have answered."""
-WITNESSES = 4
-"""Others who are asked to check the same; all who answer must agree."""
-NEEDED = 2
-"""How many of them must have answered, unless there are fewer."""
-PROOF_HELPERS = 12
-"""Members beside those that ping it for us: a firewall may let one of them through."""
-MOST_PROCESS_CHECKS = 16
-"""Processes that are checked at a time; more hints are left to the probes."""
+# A timeout is ambiguous, but a refused connection is direct evidence that the process
+# is gone (the idea comes from Falcon, SOSP 2011). When the link to a member breaks or a
+# TCP ping is refused, the node pings the member twice and connects to it. If the
+# connection is refused and no ack arrives, it asks linked peers, the *witnesses*, to
+# repeat the test.
+#
+# The crash is not confirmed if any node gets an ack, a timeout or an "unreachable"
+# error, or if there are no witnesses. A firewall that rejects connections between two
+# members must not get either of them declared dead.
 
 
-def process_may_be_gone(
-    state: MembershipState, entry: MemberRecord | None, now: float
+def handle_link_lost(
+    state: MembershipState, event: LinkLost, now: float
 ) -> list[Effect]:
-    """A hint: the link to *entry* ended without a word, or a TCP ping was refused."""
-    if not (entry and state.config.confirm_crashes and _can_be_checked(state, entry)):
+    """Record that a link closed, and check for a crash if the peer gave no reason."""
+    state.links.discard(event.peer)
+    if event.reason is not None:
         return []
-    effects = _begin_process_check(state, entry, now)
-    check = state.process_checks.get(entry.name)
-    if check is None or check.nonce:
-        return effects
-    check.nonce = state.rng.randbytes(NONCE_BYTES)
-    return _ask_others(state, check) if check.refused else effects
-
-
-def _can_be_checked(state: MembershipState, entry: MemberRecord) -> bool:
-    return entry.key is not None and entry is not state.local and entry.is_live
-
-
-def _begin_process_check(
-    state: MembershipState, entry: MemberRecord, now: float
-) -> list[Effect]:
-    if entry.name in state.process_checks:
-        return []
-    if len(state.process_checks) >= MOST_PROCESS_CHECKS:
-        return [Count("crash_checks.skipped")]
-    check = state.process_checks[entry.name] = CrashCheck.of(entry, now)
-    pinged = _find_gone(state, check, now)
-    return [
-        Count("crash_checks.started"),
-        *pinged,
-        probe.ping_by_tcp(state, check, OTHERS_TAKE),
-    ]
-
-
-def _find_gone(state: MembershipState, check: CrashCheck, now: float) -> list[Effect]:
-    """Ping twice. If no ack comes and we were refused, we have found it gone."""
-    if state.process_checks.get(check.name) is not check:
-        return []
-    if check.pings < 2:
-        again = after(PINGS_TAKE / 2, _find_gone, check)
-        return [probe.ping_directly(state, check), again]
-    if not check.refused:
-        return _no_proof(state, check)
-    answers = _answer(check.askers, gone=True)
-    check.gone, check.askers = True, {}
-    waited = after(OTHERS_TAKE - PINGS_TAKE, _end_wait, check)
-    return [*answers, *_conclude(state, check, len(check.asked), now), waited]
-
-
-def _end_wait(state: MembershipState, check: CrashCheck, now: float) -> list[Effect]:
-    """Not all whom we asked have answered in time: ``NEEDED`` will do."""
-    if state.process_checks.get(check.name) is not check:
-        return []
-    return _conclude(state, check, NEEDED, now) or _no_proof(state, check)
-
-
-def _ask_others(state: MembershipState, check: CrashCheck) -> list[Effect]:
-    """Our connection was refused. Who only checks for another asks nobody."""
-    if not check.nonce or state.process_checks.get(check.name) is not check:
-        return []
-    linked = state.members.choose_alive(WITNESSES, lambda one: one.key in state.links)
-    check.asked = {one.key: False for one in linked if one.key}
-    if not check.asked:
-        return []
-    helpers = state.members.choose_alive(
-        PROOF_HELPERS, lambda one: one.name != check.name and one.key not in check.asked
-    )
-    asked = Verify(check.nonce, check.name, check.incarnation)
-    pings = probe.ping_through(state, check, helpers)
-    return [SendOverLinks(asked, tuple(check.asked)), *pings]
-
-
-def hear_verify(
-    state: MembershipState, peer: AuthorKey, asked: Verify, now: float
-) -> list[Effect]:
-    """*peer* wants to know whether we find that member gone, too."""
-    entry, asker = state.members.get(asked.name), {peer: asked.nonce}
-    if entry is None or entry.incarnation != asked.incarnation:
-        return _answer(asker, gone=False)
-    if not _can_be_checked(state, entry):
-        return _answer(asker, gone=entry.ended)
-    effects = _begin_process_check(state, entry, now)
-    check = state.process_checks.get(entry.name)
-    if check is None or check.gone:
-        return effects + _answer(asker, gone=check is not None)
-    check.askers |= asker
-    return effects
-
-
-def _answer(askers: dict[AuthorKey, bytes], gone: bool) -> list[Effect]:
-    return [SendOverLinks(Verified(nonce, gone), (to,)) for to, nonce in askers.items()]
-
-
-def hear_verified(
-    state: MembershipState, peer: AuthorKey, found: Verified, now: float
-) -> list[Effect]:
-    """One of those whom we asked says what it found."""
-    for check in state.process_checks.values():
-        if check.nonce == found.nonce and peer in check.asked:
-            if not found.gone:
-                return _no_proof(state, check)
-            check.asked[peer] = True
-            return _conclude(state, check, len(check.asked), now)
+    # A member that changed its name also has a dead record with the same key.
+    for member in state.members:
+        if member.key == event.peer and member.is_live:
+            return check_for_crash(state, member, now)
     return []
 
 
-def _conclude(
-    state: MembershipState, check: CrashCheck, needed: int, now: float
+def check_for_crash(
+    state: MembershipState, member: MemberRecord | None, now: float
 ) -> list[Effect]:
-    """It is dead, if we and *needed* others, one at least, have found it gone."""
-    if not check.gone or sum(check.asked.values()) < max(1, needed):
+    """Start a crash check after a member's link broke or it refused a TCP ping."""
+    if member is None or not state.config.confirm_crashes:
         return []
-    del state.process_checks[check.name]
-    entry, checked = state.members.get(check.name), (check.address, check.incarnation)
-    if not (entry and entry.is_live and (entry.address, entry.incarnation) == checked):
+    if not _can_check_for_crash(state, member):
         return []
-    claim = state.death_of(entry)
-    told = SendOverLinks(Claims((encode(claim),)))
-    return [
-        Count("crash_checks.confirmed"),
-        *apply_dead(state, claim, now, proven=True),
-        told,
-    ]
+    effects = _start_crash_check(state, member, now)
+    check = state.crash_checks.get(member.name)
+    if check is None or check.nonce:
+        return effects
+    check.nonce = state.rng.randbytes(NONCE_BYTES)
+    if check.refused:
+        # We were already checking this member as a witness, and have the TCP result.
+        return _ask_witnesses(state, check)
+    return effects
 
 
-def _no_proof(state: MembershipState, check: CrashCheck) -> list[Effect]:
-    """End *check*. If the member was silent, it is probed soon."""
-    if state.process_checks.get(check.name) is not check:
-        return []
-    del state.process_checks[check.name]
-    if not check.answered:
-        state.members.probe_soon(check.name)
-    return _answer(check.askers, gone=False)
+def handle_witness_request(
+    state: MembershipState, peer: AuthorKey, request: Verify, now: float
+) -> list[Effect]:
+    """Act as a witness: test whether a member has crashed, and report to the peer."""
+    requester = {peer: request.nonce}
+    member = state.members.get(request.name)
+    if member is None or member.incarnation != request.incarnation:
+        return _report_result(requester, gone=False)
+    if not _can_check_for_crash(state, member):
+        return _report_result(requester, gone=member.crash_confirmed)
+
+    effects = _start_crash_check(state, member, now)
+    check = state.crash_checks.get(member.name)
+    if check is None:
+        # Too many crash checks are already running.
+        return effects + _report_result(requester, gone=False)
+    if check.gone:
+        return effects + _report_result(requester, gone=True)
+    check.requesters |= requester
+    return effects
 
 
-def hear_proven(
+def handle_witness_response(
+    state: MembershipState, peer: AuthorKey, response: Verified, now: float
+) -> list[Effect]:
+    """Record a witness's result, and declare the member dead once all have agreed."""
+    for check in state.crash_checks.values():
+        if check.nonce == response.nonce and peer in check.witnesses:
+            if not response.gone:
+                return _abandon_crash_check(state, check)
+            check.witnesses[peer] = True
+            return _confirm_crash(state, check, len(check.witnesses), now)
+    return []
+
+
+def handle_confirmed_crash(
     state: MembershipState, peer: AuthorKey, claim: Dead, now: float
 ) -> list[Effect]:
     """
-    A death that was proven elsewhere is told over a link. We believe it and pass it on,
-    unless we have a link to the member ourselves: that would have ended.
+    Apply and forward a crash confirmation that arrived over a link.
+
+    The confirmation is not trusted if this node still has its own link to the member,
+    because a crash would have closed that link.
     """
-    entry = state.members.get(claim.node)
-    if entry is not None and entry.key in state.links and entry.is_live:
-        return ping_accused(state, entry, claim.incarnation, now)
-    effects = apply_dead(state, claim, now, proven=True)
-    if effects and entry and entry.ended and entry.incarnation == claim.incarnation:
-        effects.append(SendOverLinks(Claims((encode(claim),)), exclude=peer))
+    member = state.members.get(claim.node)
+    if member is not None and member.key in state.links and member.is_live:
+        return ping_accused(state, member, claim.incarnation, now)
+
+    effects = apply_dead(state, claim, now, crash_confirmed=True)
+    # Forward only a confirmation that was new and was applied, so that the flood ends.
+    if not effects or member is None:
+        return effects
+    if member.crash_confirmed and member.incarnation == claim.incarnation:
+        frame = Claims(messages=(encode(claim),))
+        effects.append(SendOverLinks(frame, exclude=peer))
     return effects
+
+
+def _can_check_for_crash(state: MembershipState, member: MemberRecord) -> bool:
+    return member.key is not None and member is not state.local and member.is_live
+
+
+def _start_crash_check(
+    state: MembershipState, member: MemberRecord, now: float
+) -> list[Effect]:
+    if member.name in state.crash_checks:
+        return []
+    if len(state.crash_checks) >= MAX_CRASH_CHECKS:
+        return [Count("crash_checks.skipped")]
+    check = CrashCheck(
+        name=member.name,
+        address=member.address,
+        incarnation=member.incarnation,
+        started_at=now,
+    )
+    state.crash_checks[member.name] = check
+    return [
+        Count("crash_checks.started"),
+        *_continue_crash_check(state, check, now),
+        probe.ping_over_tcp(state, check, CRASH_CHECK_TIMEOUT),
+    ]
+
+
+def _continue_crash_check(
+    state: MembershipState, check: CrashCheck, now: float
+) -> list[Effect]:
+    """Send the next UDP ping, or evaluate this node's own test once all have failed."""
+    if state.crash_checks.get(check.name) is not check:
+        return []
+    if check.pings < CRASH_PING_COUNT:
+        delay = CRASH_PING_WINDOW / CRASH_PING_COUNT
+        timer = after(delay, _continue_crash_check, check)
+        return [probe.ping_directly(state, check), timer]
+    if not check.refused:
+        return _abandon_crash_check(state, check)
+
+    check.gone = True
+    effects = _report_result(check.requesters, gone=True)
+    check.requesters = {}
+    effects += _confirm_crash(state, check, len(check.witnesses), now)
+    remaining = CRASH_CHECK_TIMEOUT - CRASH_PING_WINDOW
+    effects.append(after(remaining, _handle_witness_timeout, check))
+    return effects
+
+
+def _ask_witnesses(state: MembershipState, check: CrashCheck) -> list[Effect]:
+    """Ask linked peers to repeat the test, unless this node is only a witness."""
+    if not check.nonce or state.crash_checks.get(check.name) is not check:
+        return []
+    linked = state.members.choose_alive(
+        MAX_WITNESSES, lambda member: member.key in state.links
+    )
+    check.witnesses = {member.key: False for member in linked if member.key}
+    if not check.witnesses:
+        return []
+    helpers = state.members.choose_alive(
+        CRASH_CHECK_HELPERS,
+        lambda member: member.name != check.name and member.key not in check.witnesses,
+    )
+    request = Verify(nonce=check.nonce, name=check.name, incarnation=check.incarnation)
+    return [
+        SendOverLinks(request, to=tuple(check.witnesses)),
+        *probe.ping_indirectly(state, check, helpers),
+    ]
+
+
+def _handle_witness_timeout(
+    state: MembershipState, check: CrashCheck, now: float
+) -> list[Effect]:
+    """Decide on the basis of the witnesses that responded in time."""
+    if state.crash_checks.get(check.name) is not check:
+        return []
+    effects = _confirm_crash(state, check, MIN_CONFIRMATIONS, now)
+    return effects or _abandon_crash_check(state, check)
+
+
+def _confirm_crash(
+    state: MembershipState, check: CrashCheck, required: int, now: float
+) -> list[Effect]:
+    """Declare the member dead if our own test and enough witnesses agree."""
+    confirmations = sum(check.witnesses.values())
+    if not check.gone or confirmations < max(1, required):
+        return []
+    del state.crash_checks[check.name]
+
+    member = state.members.get(check.name)
+    if member is None or not member.is_live:
+        return []
+    if member.address != check.address or member.incarnation != check.incarnation:
+        # The member has restarted or moved since the check began.
+        return []
+    claim = state.death_of(member)
+    return [
+        Count("crash_checks.confirmed"),
+        *apply_dead(state, claim, now, crash_confirmed=True),
+        SendOverLinks(Claims(messages=(encode(claim),))),
+    ]
+
+
+def _abandon_crash_check(state: MembershipState, check: CrashCheck) -> list[Effect]:
+    """End a crash check without a verdict. If the member did not ack, probe it soon."""
+    if state.crash_checks.get(check.name) is not check:
+        return []
+    del state.crash_checks[check.name]
+    if not check.answered:
+        state.members.probe_soon(check.name)
+    return _report_result(check.requesters, gone=False)
+
+
+def _report_result(requesters: dict[AuthorKey, bytes], *, gone: bool) -> list[Effect]:
+    return [
+        SendOverLinks(Verified(nonce=nonce, gone=gone), to=(peer,))
+        for peer, nonce in requesters.items()
+    ]

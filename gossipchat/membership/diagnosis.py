@@ -1,116 +1,169 @@
 """
-What people are told about the network: once when it begins, and when it is over.
+Detect common network problems and warn the user about them.
 
-A member's UDP is blocked, or it seals with a key that we don't have; others don't reach
-our address; nobody else is alive.
+Each warning is raised once when the problem begins and cleared when it ends. There are
+four kinds:
+
+- ``udp``: a member responds over TCP but not over UDP.
+- ``key``: a member encrypts its packets with a key that is not in our keyring.
+- ``address``: other members seem unable to reach our advertised address.
+- ``alone``: no other member is live.
 """
 
 from gossipchat.effects import Notify, WarningCleared, WarningRaised
 from gossipchat.membership.events import Effect
-from gossipchat.membership.members import SerfStatus
+from gossipchat.membership.members import MemberRecord, SerfStatus
 from gossipchat.membership.state import MembershipState
 from gossipchat.types import Address, NodeName
 
-SIGNS = 3
-"""A trouble is told at the third sign: one may be loss, damage, or a change of keys."""
-SEALED_WITHIN = 300.0
-"""Seconds within which the unreadable packets must come."""
-HELD_DEAD_WITHIN = 90.0
-"""The same for our own deaths; who looks for a seed is back every 15 seconds."""
-MOST_TOLD = 256
-"""Members that are named for an unknown key at a time."""
+WARNING_THRESHOLD = 3
+"""Number of occurrences of a symptom that trigger a warning. A single one could be due
+to packet loss, corruption or a key rotation in progress."""
+
+UNKNOWN_KEY_WINDOW = 300.0
+"""Seconds within which the undecryptable packets from one host are counted together."""
+
+OWN_DEATH_WINDOW = 90.0
+"""Seconds within which reports of this node's own death are counted together. This
+covers several attempts by a node that retries its seed every 15 seconds."""
+
+SENDER_LOOKUP_INTERVAL = 0.1
+"""Minimum seconds between searches for the sender of an undecryptable packet. Without a
+limit, a flood of packets would cause a scan of the member list for each one."""
+
+MAX_KEY_WARNINGS = 256
+"""Maximum number of members that have an active warning about an unknown key."""
 
 
-def answered_by_tcp_only(state: MembershipState, name: NodeName) -> list[Effect]:
-    """*name* got our ping over TCP; over UDP, neither we nor a helper reach it."""
-    entry, rounds = state.members.get(name), state.symptoms.tcp_only
-    if not (entry and entry.serf_status is state.local.serf_status is SerfStatus.ALIVE):
-        return []  # who leaves closes its ports one after the other
-    rounds.put(name, rounds.get(name, 0) + 1)
-    what = (
+def record_tcp_only_ack(state: MembershipState, name: NodeName) -> list[Effect]:
+    """Record that a member acked a probe over TCP, but that all UDP pings failed."""
+    member = state.members.get(name)
+    # A leaving node closes its UDP and TCP ports at slightly different times.
+    if member is None or member.serf_status is not SerfStatus.ALIVE:
+        return []
+    if state.local.serf_status is not SerfStatus.ALIVE:
+        return []
+
+    count = state.symptoms.tcp_only_probes.get(name, 0) + 1
+    state.symptoms.tcp_only_probes.put(name, count)
+    if count != WARNING_THRESHOLD:
+        return []
+    message = (
         "answers over TCP but not over UDP: a firewall, a NAT or a proxy between us"
         " drops its datagrams"
     )
-    return [Notify(WarningRaised(name, what, "udp"))] if rounds[name] == SIGNS else []
+    return [Notify(WarningRaised(member=name, message=message, kind="udp"))]
 
 
-def answered_by_udp(state: MembershipState, name: NodeName) -> list[Effect]:
-    """An ack of *name* came."""
-    was_told = state.symptoms.tcp_only.pop(name, 0) >= SIGNS
-    return [Notify(WarningCleared(name, "udp"))] if was_told else []
-
-
-def unreadable(state: MembershipState, source: Address, now: float) -> list[Effect]:
-    """Something from *source* was sealed with a key that we don't have."""
-    counts, told = state.symptoms.unreadable, state.symptoms.other_key
-    count, since = counts.get(source.host, (0, now))
-    if now - since > SEALED_WITHIN:
-        count, since = 0, now
-    counts.put(source.host, (count + 1, since))
-    # a flood must not have all members searched for each packet
-    if len(told) >= MOST_TOLD or not state.lately.allows("sought sender", 0.1, now):
+def record_udp_ack(state: MembershipState, name: NodeName) -> list[Effect]:
+    """Record that a member acked a probe over UDP, and clear its ``udp`` warning."""
+    count = state.symptoms.tcp_only_probes.pop(name, 0)
+    if count < WARNING_THRESHOLD:
         return []
-    there = [one for one in state.members.others() if one.address.host == source.host]
-    exact = [one for one in there if one.address == source]
-    # a stream's port tells nothing, but one stream is enough
-    is_sure = count + 1 >= SIGNS if exact else len(there) == 1
-    if not is_sure or (member := (exact or there)[0]).address in told:
+    return [Notify(WarningCleared(member=name, kind="udp"))]
+
+
+def record_unknown_key(
+    state: MembershipState, source: Address, now: float
+) -> list[Effect]:
+    """Record that a packet or stream was encrypted with a key that we do not have."""
+    symptoms = state.symptoms
+    count, since = symptoms.undecryptable.get(source.host, (0, now))
+    if now - since > UNKNOWN_KEY_WINDOW:
+        count = 0
+        since = now
+    count += 1
+    symptoms.undecryptable.put(source.host, (count, since))
+
+    if len(symptoms.key_warnings) >= MAX_KEY_WARNINGS:
         return []
-    told[member.address] = member.name
-    what = (
+    if not state.cooldowns.allows("find sender", SENDER_LOOKUP_INTERVAL, now):
+        return []
+    sender = _identify_sender(state, source, count)
+    if sender is None or sender.address in symptoms.key_warnings:
+        return []
+    symptoms.key_warnings[sender.address] = sender.name
+    message = (
         f"packets from {source.host} are sealed with a key that we don't have: one of"
         " us has missed a change of keys (compare `gossipchat keys list`, and the key"
         " ring files)"
     )
-    return [Notify(WarningRaised(member.name, what, "key"))]
+    return [Notify(WarningRaised(member=sender.name, message=message, kind="key"))]
 
 
-def readable(state: MembershipState, source: Address) -> list[Effect]:
-    """A packet from *source* could be read."""
-    if source not in state.symptoms.other_key:
+def record_valid_packet(state: MembershipState, source: Address) -> list[Effect]:
+    """Record that a packet was decrypted, and clear its sender's ``key`` warning."""
+    name = state.symptoms.key_warnings.pop(source, None)
+    if name is None:
         return []
-    state.symptoms.unreadable.pop(source.host, None)
-    return [Notify(WarningCleared(state.symptoms.other_key.pop(source), "key"))]
+    state.symptoms.undecryptable.pop(source.host, None)
+    return [Notify(WarningCleared(member=name, kind="key"))]
 
 
-def held_dead(state: MembershipState, now: float) -> list[Effect]:
-    """We have refuted our death. If that recurs, others hear us but don't reach us."""
+def record_own_death(state: MembershipState, now: float) -> list[Effect]:
+    """
+    Record that this node had to refute its own death.
+
+    If that keeps happening, other members receive our packets but cannot reach us. The
+    usual cause is a wrong advertised address.
+    """
     symptoms = state.symptoms
-    times = symptoms.held_dead = (*symptoms.held_dead, now)[-SIGNS:]
-    if symptoms.unreached or len(times) < SIGNS or now - times[0] > HELD_DEAD_WITHIN:
+    times = (*symptoms.own_death_times, now)[-WARNING_THRESHOLD:]
+    symptoms.own_death_times = times
+    is_recurring = (
+        len(times) == WARNING_THRESHOLD and now - times[0] <= OWN_DEATH_WINDOW
+    )
+    if symptoms.address_warning or not is_recurring:
         return []
-    symptoms.unreached = True
-    what = (
-        f"others hold it dead again and again: can they reach {state.local.address}, by"
+    symptoms.address_warning = True
+    local = state.local
+    message = (
+        f"others hold it dead again and again: can they reach {local.address}, by"
         " UDP and TCP? If that is not its address for them, start it with --advertise"
         " HOST:PORT"
     )
-    return [Notify(WarningRaised(state.local.name, what, "address"))]
+    return [Notify(WarningRaised(member=local.name, message=message, kind="address"))]
 
 
-def trust_address_again(state: MembershipState, now: float) -> list[Effect]:
-    """End that warning if nobody has held us dead for a while."""
+def expire_address_warning(state: MembershipState, now: float) -> list[Effect]:
+    """Clear the ``address`` warning if this node has not been declared dead lately."""
     symptoms = state.symptoms
-    if not symptoms.unreached or now - symptoms.held_dead[-1] <= HELD_DEAD_WITHIN:
+    if not symptoms.address_warning:
         return []
-    symptoms.unreached = False
-    return [Notify(WarningCleared(state.local.name, "address"))]
+    if now - symptoms.own_death_times[-1] <= OWN_DEATH_WINDOW:
+        return []
+    symptoms.address_warning = False
+    return [Notify(WarningCleared(member=state.local.name, kind="address"))]
 
 
-def tell_if_alone(state: MembershipState) -> list[Effect]:
-    """Say so when nobody else is alive any more, and when somebody is again."""
-    name, alone = state.local.name, state.members.live_count == 1
-    if alone is state.symptoms.alone:
+def update_alone_warning(state: MembershipState) -> list[Effect]:
+    """Raise or clear the ``alone`` warning after the number of live members changes."""
+    is_alone = state.members.live_count == 1
+    if is_alone == state.symptoms.alone_warning:
         return []
-    state.symptoms.alone = alone
-    what = (
+    state.symptoms.alone_warning = is_alone
+    name = state.local.name
+    if not is_alone:
+        return [Notify(WarningCleared(member=name, kind="alone"))]
+    message = (
         "is alone: no other member answers. Either this machine is cut off from the"
         " network, or all the others are"
     )
-    return [
-        Notify(
-            WarningRaised(name, what, "alone")
-            if alone
-            else WarningCleared(name, "alone")
-        )
+    return [Notify(WarningRaised(member=name, message=message, kind="alone"))]
+
+
+def _identify_sender(
+    state: MembershipState, source: Address, count: int
+) -> MemberRecord | None:
+    """Return the member that is using an unknown key, if the evidence is sufficient."""
+    on_host = [
+        member
+        for member in state.members.others()
+        if member.address.host == source.host
     ]
+    for member in on_host:
+        if member.address == source:
+            return member if count >= WARNING_THRESHOLD else None
+    # A TCP stream comes from an ephemeral port, so only its host identifies the sender.
+    # One failed stream is evidence enough.
+    return on_host[0] if len(on_host) == 1 else None

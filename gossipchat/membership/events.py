@@ -1,8 +1,8 @@
 """
-What goes into membership and what comes out of it: frozen values.
+The inputs and outputs of the membership state machine, as frozen structs.
 
-``Event`` lists all that goes in, ``Effect`` all that comes out; both unions are at the
-end. What the other machines know too is in ``gossipchat.effects``.
+The ``Event`` union at the end of the module lists the inputs, and ``Effect`` lists the
+outputs. Types that are shared with replication and chat are in ``gossipchat.effects``.
 """
 
 from collections.abc import Hashable, Mapping
@@ -15,11 +15,11 @@ from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.frames import MembershipFrame
 from gossipchat.wire.memberlist import Alive, Message, Suspect
 
-# --- members --------------------------------------------------------------------------
+# --- Members --------------------------------------------------------------------------
 
 
 class Status(Enum):
-    """A member's health as people are told it."""
+    """A member's status, as shown to users."""
 
     ALIVE = "alive"
     SUSPECT = "suspect"
@@ -28,38 +28,36 @@ class Status(Enum):
 
 
 class Member(Struct, frozen=True):
-    """What this node holds true of one member."""
+    """A snapshot of what this node knows about one member."""
 
     name: NodeName
     address: Address
     status: Status
     incarnation: int
     key: AuthorKey | None = None
-    """Its identity; None for members that are not gossipchat."""
+    """The member's identity key, or None if it is not a gossipchat node."""
     tags: dict[str, str] = field(default_factory=dict)
     rtt: float | None = None
-    """The last measured round trip in seconds; None when unmeasured."""
+    """The most recent round-trip time in seconds, or None if none was measured."""
     changed_at: float = 0.0
-    """When its status changed last, on the clock of those who handed in the events."""
+    """When the status last changed, on the clock that drives the state machine."""
     crash_confirmed: bool = False
-    """It is dead, and its process is proven to have ended: others are only silent."""
+    """Whether the member's process is known to have exited. If this is false, a dead
+    member may only be unreachable."""
 
 
-# --- events ---------------------------------------------------------------------------
+# --- Events ---------------------------------------------------------------------------
 
 
 class MembershipFrameReceived(Struct, frozen=True):
-    """
-    *peer* said *frame* over a link. Links are replication's; without them membership
-    gets along, slower.
-    """
+    """A peer sent a membership frame over a link."""
 
     peer: AuthorKey
     frame: MembershipFrame
 
 
 class PacketReceived(Struct, frozen=True):
-    """One datagram came from *source*, decoded (a compound brings several)."""
+    """A UDP packet was received and decoded. A compound packet has several messages."""
 
     source: Address
     messages: tuple[Message, ...]
@@ -67,10 +65,10 @@ class PacketReceived(Struct, frozen=True):
 
 class StreamReceived(Struct, frozen=True):
     """
-    Somebody opened a stream and said *message* (Ping, PushPull or User).
+    Another node opened a TCP stream and sent a ping, a push/pull or a user message.
 
-    Answer with ``RespondOnStream(stream, …)`` in the same call, or not at all: the
-    driver closes the stream after this event's effects.
+    Any ``RespondOnStream`` must be among the effects of this event, because the driver
+    closes the stream once it has carried them out.
     """
 
     stream: Hashable
@@ -79,131 +77,139 @@ class StreamReceived(Struct, frozen=True):
 
 
 class StreamResponseReceived(Struct, frozen=True):
-    """The stream that ``OpenStream(stream, …)`` opened brought its answer."""
+    """A response arrived on a stream that this node opened with ``OpenStream``."""
 
     stream: Hashable
     message: Message
 
 
 class StreamFailed(Struct, frozen=True):
-    """It brought none. *refused*: nothing listens there."""
+    """A stream that this node opened with ``OpenStream`` ended without a response."""
 
     stream: Hashable
     reason: str
     refused: bool = False
+    """Whether the connection was refused, which suggests that nothing is listening."""
 
 
 class JoinClusterRequest(Struct, frozen=True):
-    """Push/pull with whoever is at *address*, to join."""
+    """Join a cluster by starting a push/pull with the node at the given address."""
 
     address: Address
 
 
 class ForgetMemberRequest(Struct, frozen=True):
-    """Forget a dead member, everywhere."""
+    """Remove a dead or departed member from every node's member list."""
 
     name: NodeName
 
 
 class PacketRejected(Struct, frozen=True):
-    """A datagram from *source* could not be read; *why* is a sentence for people."""
+    """An incoming packet could not be decrypted or decoded."""
 
     source: Address
     reason: str
+    """A human-readable description of the problem."""
     unknown_key: bool = False
-    """Whether it was sealed with a key that we don't have."""
+    """Whether the packet was encrypted with a key that is not in our keyring."""
 
 
 class AddressChanged(Struct, frozen=True):
-    """This machine has another address: we are reached at *address* from now on."""
+    """The host's address has changed, so this node must advertise the new one."""
 
     address: Address
 
 
 class IdentityChecked(Struct, frozen=True):
-    """A TLS handshake has *found* the owner of *key* at *address*, or has not."""
+    """The TLS handshake that was requested with ``CheckIdentity`` has finished."""
 
     key: AuthorKey
     address: Address
     found: bool
+    """Whether the node at the address proved that it holds the private key."""
 
 
-# --- requests: what the node's own people and programs ask, as Serf's users do.
+# --- Requests from local clients ------------------------------------------------------
 #
-# Each carries *ask*, and is answered by exactly one ``Answered`` or ``Declined`` with
-# the same; a query's replies come before it as ``QueryReplyReceived``.
+# Every request that has a ``request_id`` gets exactly one ``RequestCompleted`` or
+# ``RequestRejected`` with the same ID. The replies to a query arrive before that, as
+# ``QueryReplyReceived`` effects.
 
 
 class UserEventRequest(Struct, frozen=True):
     """
-    Tell all members of a user event.
+    Broadcast a Serf user event to all members.
 
-    ``Answered(ask, ltime)``; ``Declined`` when it is too long for one packet.
+    The result is the event's Lamport time. The request is rejected if the event does
+    not fit in one packet.
     """
 
     request_id: Hashable
     name: str
     payload: bytes
     coalesce: bool = True
-    """Whether receivers may drop all but the newest of that name."""
+    """Whether receivers may drop all but the newest event with this name."""
 
 
 class QueryRequest(Struct, frozen=True):
     """
-    Ask all members, or those that pass the filters.
+    Send a Serf query to all members, or to those that match the filters.
 
-    ``Answered(ask, QueryResult(…))`` comes after *timeout* seconds (None: Serf's
-    default for the size of the cluster).
+    The result is a ``QueryResult``, which is returned when the query times out.
     """
 
     request_id: Hashable
     name: str
     payload: bytes
     timeout: float | None = None
+    """Seconds to wait for replies, or None to use Serf's default for this cluster
+    size."""
     names: tuple[NodeName, ...] = ()
-    """Only these members answer; empty: all."""
+    """The members that should respond. If this is empty, names are not filtered."""
     tags: tuple[tuple[str, str], ...] = ()
-    """(tag, regular expression): only members whose tags match all of them."""
+    """Pairs of a tag name and a regular expression. A member responds only if it
+    matches all of them."""
     acks: bool = False
+    """Whether members should acknowledge the query as soon as they receive it."""
     relay_factor: int = 0
-    """Each answer also comes through so many other members."""
+    """Number of other members through which each reply is also relayed."""
 
 
 class LocalQueryResponse(Struct, frozen=True):
-    """A local program answers the query that ``QueryReceived`` told of; once at most."""
+    """A local handler's response to a query. Only the first response is sent."""
 
     query: tuple[int, int]
     payload: bytes
 
 
 class KeysRequest(Struct, frozen=True):
-    """
-    Change or list the keys of all members: ``Answered(ask, KeysResult(…))``.
-
-    *operation*: ``list``, ``install``, ``use`` or ``remove``; *key*: None to list.
-    """
+    """List or change the encryption keys of all members, producing a ``KeysResult``."""
 
     request_id: Hashable
     operation: str
+    """One of ``list``, ``install``, ``use`` and ``remove``."""
     key: bytes | None = None
+    """The key to install, use or remove, or None for ``list``."""
 
 
 class KeyTaskDone(Struct, frozen=True):
-    """The driver has carried out ``KeyTask(task, …)``, or could not: *message*."""
+    """The driver has finished a ``KeyTask``, successfully or not."""
 
     task: Hashable
     ok: bool
     message: str = ""
+    """The error message, if the task failed."""
     keys: tuple[str, ...] = ()
-    """All keys in the ring, base64, the primary first."""
+    """Every key in the keyring, base64-encoded, starting with the primary key."""
     primary: str = ""
 
 
 class TagsRequest(Struct, frozen=True):
     """
-    Change our tags: ``Answered(ask, tags)`` with all of them, ``gc`` included.
+    Set or delete some of this node's tags.
 
-    ``Declined`` above 512 bytes, and for the tag ``gc``, which is not for people.
+    The result is the complete set of tags, including ``gc``. The request is rejected if
+    it changes a reserved tag or if the encoded tags would exceed 512 bytes.
     """
 
     request_id: Hashable
@@ -212,40 +218,38 @@ class TagsRequest(Struct, frozen=True):
 
 
 class ReachabilityRequest(Struct, frozen=True):
-    """Whom does a query reach? ``Answered(ask, Reachability(…))``."""
+    """Test which live members acknowledge a query, producing a ``Reachability``."""
 
     request_id: Hashable
     timeout: float | None = None
 
 
-_Asked = (
+ClientRequest = (
     UserEventRequest | QueryRequest | KeysRequest | TagsRequest | ReachabilityRequest
 )
-SerfRequest = _Asked | LocalQueryResponse | KeyTaskDone
+SerfRequest = ClientRequest | LocalQueryResponse | KeyTaskDone
 
 
-# --- effects --------------------------------------------------------------------------
+# --- Effects --------------------------------------------------------------------------
 
 
 class SendPacket(Struct, frozen=True):
-    """
-    Send *parts* (encoded messages, most important first) to *to* as one datagram.
-
-    They are kept within the budget that label and encryption leave of 1400 bytes.
-    *crc*: put a checksum in front (memberlist does so on gossip only).
-    """
+    """Send one or more messages as a single UDP packet."""
 
     to: Address
     parts: tuple[bytes, ...]
+    """The encoded messages, most important first. They fit in a 1400-byte packet
+    together with the label and the encryption overhead."""
     crc: bool = False
+    """Whether to prepend a checksum."""
 
 
 class OpenStream(Struct, frozen=True):
     """
-    Dial *to*, send *message* (Ping or PushPull), wait for one answer.
+    Open a TCP stream, send a ping or a push/pull, and wait for one response.
 
-    Exactly one ``StreamResponseReceived`` or ``StreamFailed`` with the same *stream*
-    follows, within *timeout* seconds.
+    Within ``timeout`` seconds, the driver must report exactly one
+    ``StreamResponseReceived`` or ``StreamFailed`` with the same ``stream``.
     """
 
     stream: Hashable
@@ -255,51 +259,52 @@ class OpenStream(Struct, frozen=True):
 
 
 class RespondOnStream(Struct, frozen=True):
-    """Send *message* (Ack or PushPull) on the stream, then close it."""
+    """Send an ack or a push/pull on an incoming stream, then close the stream."""
 
     stream: Hashable
     message: Message
 
 
 class PersistMember(Struct, frozen=True):
-    """Keep on disk where *name* lives and (when tagged) which key it has."""
+    """Write a member's address and identity key to disk, for use after a restart."""
 
     name: NodeName
     address: Address
     key: AuthorKey | None = None
     wall_ms: int = 0
-    """When it was last alive; the driver fills it in."""
+    """When the member was last seen, in Unix milliseconds. The driver fills this in."""
     left: bool = False
-    """It said goodbye: there is nobody to look for at *address*."""
+    """Whether the member left gracefully, in which case we do not try to reconnect."""
 
 
 class ForgetMember(Struct, frozen=True):
-    """Remove what ``PersistMember`` kept of *name*."""
+    """Delete the record that ``PersistMember`` wrote for a member."""
 
     name: NodeName
 
 
 class PersistCounter(Struct, frozen=True):
-    """
-    Keep *value* under *what* on disk, and raise it above that at the next start.
-
-    *what* is ``incarnation``, ``clock``, ``event-clock``, ``event-heard`` or
-    ``query-heard``.
-    """
+    """Write a counter to disk so that it does not go backward after a restart."""
 
     what: str
+    """The counter's name: ``incarnation``, ``clock``, ``event-clock``, ``event-heard``
+    or ``query-heard``."""
     value: int
 
 
 class CheckIdentity(Struct, frozen=True):
-    """Dial *address* to see whether *key* is there; one ``IdentityChecked`` follows."""
+    """
+    Use a TLS handshake to test whether the node at an address holds an identity key.
+
+    The driver must report exactly one ``IdentityChecked``.
+    """
 
     key: AuthorKey
     address: Address
 
 
 class QueryReply(Struct, frozen=True):
-    """One member's answer; an *ack* says that the query came, and has no payload."""
+    """One member's reply to a query: either a response or an ack with no payload."""
 
     sender: NodeName
     payload: bytes | None
@@ -307,7 +312,7 @@ class QueryReply(Struct, frozen=True):
 
 
 class QueryReplyReceived(Struct, frozen=True):
-    """The query *ask* was answered once more."""
+    """Deliver one reply to the client that made a ``QueryRequest``."""
 
     request_id: Hashable
     reply: QueryReply
@@ -315,8 +320,9 @@ class QueryReplyReceived(Struct, frozen=True):
 
 class KeyTask(Struct, frozen=True):
     """
-    Change the key ring as *operation* says (see ``KeysRequest``), in memory and on
-    disk, and answer with ``KeyTaskDone(task, …)``.
+    Apply an operation from a ``KeysRequest`` to the local keyring, and persist it.
+
+    The driver must report a ``KeyTaskDone`` with the same ``task``.
     """
 
     task: Hashable
@@ -329,78 +335,83 @@ SerfEffect = (
 )
 
 
-# --- outcomes (inside Answered) -------------------------------------------------------
+# --- Results, wrapped in RequestCompleted ---------------------------------------------
 
 
 class QueryResult(Struct, frozen=True):
-    """Nobody's answer counts any more."""
+    """The number of acks and responses that a query received before it timed out."""
 
     acks: int
     responses: int
 
 
 class KeysResult(Struct, frozen=True):
-    """What became of the keys."""
+    """A summary of the members' responses to a ``KeysRequest``."""
 
     primary: str
-    """The key that most members seal with, base64; empty when nobody says."""
+    """The primary key of most members, base64-encoded, or empty if none reported
+    one."""
     keys: dict[str, int]
-    """How many members have each key, base64."""
+    """The number of members that have each key. The keys are base64-encoded."""
     members: int
-    """Members that were asked."""
+    """The number of live members when the query was sent."""
     answered: int
+    """The number of members that responded."""
     problems: dict[NodeName, str]
-    """Those that could not, and why; those that said nothing are not among them."""
+    """Errors and warnings, by member. Members that did not respond are not included."""
 
 
 class Reachability(Struct, frozen=True):
-    """Who has acked, and which living member has not."""
+    """The members that acknowledged a test query, and the live members that did not."""
 
     acked: tuple[NodeName, ...]
     unresponsive: tuple[NodeName, ...]
 
 
-# --- happenings (inside Notify) -------------------------------------------------------
+# --- Notifications, wrapped in Notify -------------------------------------------------
 
 
 class MemberChanged(Struct, frozen=True):
-    """A member's status, address, key or tags changed; *was* None: it is new."""
+    """A member was added, or its status, address, identity key or tags changed."""
 
     member: Member
     previous_status: Status | None
+    """The status before the change, or None if the member is new."""
     reason: str = ""
-    """For people, where the status does not say it all: ``declared by bob``."""
+    """An optional human-readable explanation, such as ``declared by bob``."""
 
 
 class Joined(Struct, frozen=True):
-    """The push/pull with *address* worked; *members* came with it."""
+    """This node joined a cluster through the seed at the given address."""
 
     address: Address
     members: int
+    """The number of members that the seed listed."""
 
 
 class JoinFailed(Struct, frozen=True):
-    """It did not; *why* is a sentence for people."""
+    """An attempt to join through the seed at the given address failed."""
 
     address: Address
     reason: str
+    """A human-readable description of the problem."""
 
 
 class NameChanged(Struct, frozen=True):
-    """This node is called *name* from now on, no longer *before*."""
+    """This node switched to or from its fallback name because of a name conflict."""
 
     name: NodeName
     previous_name: NodeName
     preferred_name: NodeName | None
-    """Its own name, while another member has that; None: it is *name*."""
+    """The name that this node is waiting to reclaim, or None if it just did so."""
 
 
 class LeaveDone(Struct, frozen=True):
-    """Our leaving has been passed on as often as it needs."""
+    """This node has finished announcing its departure and can shut down."""
 
 
 class UserEventReceived(Struct, frozen=True):
-    """A user event, somebody's or our own, each once."""
+    """A new user event was received. This includes events that this node sent."""
 
     ltime: int
     name: str
@@ -409,53 +420,55 @@ class UserEventReceived(Struct, frozen=True):
 
 
 class QueryReceived(Struct, frozen=True):
-    """
-    A query that local programs may answer (``LocalQueryResponse``) before *deadline*, a
-    moment on the clock of ``handle``.
-    """
+    """A query arrived. A local handler may answer it with ``LocalQueryResponse``."""
 
     query: tuple[int, int]
-    """Its Lamport time and number."""
+    """The query's Lamport time and ID."""
     name: str
     payload: bytes
     source: NodeName
     deadline: float
+    """The latest time to respond, on the clock that drives the state machine."""
 
 
-# --- What one rule tells the others: ``Membership.handle`` hands it on before it
-# returns, so none of this ever leaves the machine.
+# --- Internal follow-ups --------------------------------------------------------------
+#
+# A handler returns one of these to trigger a handler in another module without
+# importing it. ``Membership.handle`` processes them before it returns, so callers never
+# see them.
 
 
 class BroadcastQueued(Struct, frozen=True):
-    """Something new waits to be gossiped; *about* a member, if it is a claim."""
+    """A message was added to the gossip queues."""
 
     about: NodeName | None = None
+    """The member that the message is about, if the message is a claim."""
     urgent: bool = False
-    """Whether it should not wait for the next gossip tick."""
+    """Whether to send the message without waiting for the next round of gossip."""
 
 
 class Suspected(Struct, frozen=True):
-    """*suspicion* of a member was believed, or confirms an earlier one."""
+    """A suspicion was accepted, either as a new one or as a confirmation."""
 
     suspicion: Suspect
     moves_deadline: bool = True
-    """Whether the suspect's time begins with it, or gets shorter."""
+    """Whether the suspicion starts or shortens the suspect's timeout."""
 
 
 class MemberReturned(Struct, frozen=True):
-    """*name*, which was shown dead, is alive again."""
+    """A member that was considered dead is alive again."""
 
     name: NodeName
 
 
 class NameClaimed(Struct, frozen=True):
-    """*claim* gives a known name, perhaps ours, another address or key."""
+    """An alive message gives a known name, possibly ours, a new address or key."""
 
     claim: Alive
 
 
 class NameVoteLost(Struct, frozen=True):
-    """Most members hold *rival* to be the one of our name."""
+    """The cluster voted that our name belongs to a rival node."""
 
     rival: Alive
 
@@ -465,13 +478,8 @@ FollowUp = BroadcastQueued | Suspected | MemberReturned | NameClaimed | NameVote
 SharedEvent = (
     effects.Started | effects.TimerFired | effects.Stalled | effects.LeaveRequest
 )
-NetworkEvent = (
-    PacketReceived
-    | PacketRejected
-    | StreamReceived
-    | StreamResponseReceived
-    | StreamFailed
-)
+StreamEvent = StreamReceived | StreamResponseReceived | StreamFailed
+NetworkEvent = PacketReceived | PacketRejected | StreamEvent
 LinkEvent = effects.LinkMade | effects.LinkLost | MembershipFrameReceived
 AddressEvent = AddressChanged | IdentityChecked
 Event = (

@@ -1,53 +1,64 @@
 """
-Gossip: what waits in ``broadcasts`` goes to a few members at each tick. The ticks stop
-when there is nothing to tell, or nobody to tell it to.
+Send the queued broadcasts to a few random members at regular intervals.
+
+The gossip timer runs only while there are queued messages and members to send them to.
 """
 
 from gossipchat.membership.events import Effect, SendPacket
 from gossipchat.membership.members import MemberRecord
-from gossipchat.membership.serf.intents import go_on_leaving
+from gossipchat.membership.serf.intents import continue_leave
 from gossipchat.membership.state import MembershipState, after
 from gossipchat.wire.memberlist import State
 
 
-def begin_to_tell(state: MembershipState, urgent: bool, now: float) -> list[Effect]:
+def start_gossip(state: MembershipState, now: float, *, urgent: bool) -> list[Effect]:
     """
-    Something new is queued: begin to tick, not in step with others.
+    Make sure that newly queued messages get gossiped.
 
-    What is *urgent*, that another member has died or refuted a suspicion, is told at
-    once, between the ticks: most of a cluster hears it within a few round trips, and
-    the ticks reach the rest. In memberlist each hop waits for a tick.
+    Normally this starts the gossip timer after a random delay, so that nodes do not
+    gossip in lockstep. An urgent update, which is another member's death or refutation,
+    is sent immediately. Most of the cluster then learns of it within a few round trips,
+    whereas in memberlist each hop waits for the next round of gossip.
     """
     if urgent and state.config.urgent_gossip:
-        return _tell_a_few(state, now)
-    if state.gossiping or not state.broadcasts or not _listeners(state, 1, now):
+        return _send_gossip(state, now)
+    if state.gossip_scheduled or not state.broadcasts:
         return []
-    state.gossiping = True
-    return [after(state.rng.uniform(0, state.config.gossip_interval), _tick)]
+    if not _choose_recipients(state, 1, now):
+        return []
+    state.gossip_scheduled = True
+    delay = state.rng.uniform(0, state.config.gossip_interval)
+    return [after(delay, _tick)]
 
 
 def _tick(state: MembershipState, now: float) -> list[Effect]:
-    state.gossiping = False
-    return _tell_a_few(state, now) + go_on_leaving(state, now)
+    state.gossip_scheduled = False
+    return _send_gossip(state, now) + continue_leave(state, now)
 
 
-def _tell_a_few(state: MembershipState, now: float) -> list[Effect]:
-    """Send each its own packet of the queues. A tick follows if anything is left."""
-    effects: list[Effect] = [
-        SendPacket(listener.address, parts, listener.takes_checksums)
-        for listener in _listeners(state, state.config.gossip_nodes, now)
-        if (parts := state.broadcasts.fill())
-    ]
-    if effects and state.broadcasts and not state.gossiping:
-        state.gossiping = True
+def _send_gossip(state: MembershipState, now: float) -> list[Effect]:
+    """Send one round of gossip, and schedule another if messages remain queued."""
+    effects: list[Effect] = []
+    for member in _choose_recipients(state, state.config.gossip_nodes, now):
+        parts = state.broadcasts.fill()
+        if parts:
+            crc = member.supports_checksums
+            effects.append(SendPacket(to=member.address, parts=parts, crc=crc))
+    if effects and state.broadcasts and not state.gossip_scheduled:
+        state.gossip_scheduled = True
         effects.append(after(state.config.gossip_interval, _tick))
     return effects
 
 
-def _listeners(state: MembershipState, wanted: int, now: float) -> list[MemberRecord]:
-    """The living, and the lately dead, who may be neither dead nor know of it."""
-    lately = now - state.config.gossip_to_the_dead
-    return state.members.choose(
-        wanted,
-        lambda one: one.is_live or (one.state is State.DEAD and one.changed >= lately),
-    )
+def _choose_recipients(
+    state: MembershipState, count: int, now: float
+) -> list[MemberRecord]:
+    """Choose among live members and recently dead ones, which may still refute."""
+    cutoff = now - state.config.gossip_to_the_dead
+
+    def is_recipient(member: MemberRecord) -> bool:
+        if member.is_live:
+            return True
+        return member.state is State.DEAD and member.changed_at >= cutoff
+
+    return state.members.choose(count, is_recipient)

@@ -1,38 +1,49 @@
 """
-How the dead come back, as after a cut. (How they died is in ``death``.)
+Bring members that were declared dead back into the cluster, usually after a partition.
 
-In the SWIM paper a death is final. Here, as in memberlist, a member undoes its own by
-raising its incarnation, which it also does at every restart (``MemberRecord.of``).
-After a cut each side believes the whole other side dead. memberlist lets the members
-find that out one by one. Here they are told all at once:
+See ``death`` for how a member is declared dead in the first place.
 
-1. **Contact.** The dead are pinged now and then. When one answers, or pings us, we tell
-   it that it is suspected, so that it refutes, and ask for a link to it.
-2. **Comparison.** One push/pull with it shows who is alive to one side only.
-3. **Naming.** Those are named in a ``Heal``, which floods over the links of both sides.
-   Each one named raises its incarnation.
-4. **Claims.** The new incarnations flood over the links too, in ``Claims``: a hundred
-   to a frame, where a packet of gossip has five.
+In the SWIM paper, death is final. Here, as in memberlist, a member can refute its own
+death by incrementing its incarnation, which it also does on every restart
+(``MemberRecord.from_local_node``). After a partition, each side believes that every
+member on the other side is dead. memberlist leaves those members to find out one at a
+time. This module notifies all of them together, in four steps that make up a *heal*:
 
-Both floods end as gossip does: a node passes on only what is news to it. So it does not
-matter how many members make contact in the same moment.
+1. **Contact.** Nodes ping dead members periodically. When a dead member responds, or
+   pings us, we send it a suspicion so that it refutes, and we open a link to it.
+2. **Compare.** One push/pull with that member shows which members are alive on only one
+   side.
+3. **Request refutations.** Those members are listed in a ``Heal`` frame, which is
+   flooded over the links of both sides. Each listed member increments its incarnation.
+4. **Flood the refutations.** The new alive messages are also flooded over the links, in
+   ``Claims`` frames. A frame holds over a hundred of them; a gossip packet holds five.
+
+Both floods stop the way gossip does: a node forwards only what is new to it. It is
+therefore safe for many members to make contact at the same time.
 """
 
 from collections.abc import Iterable
 from heapq import nlargest
 from itertools import islice
+from typing import NamedTuple
 
 from gossipchat.effects import Count, SendOverLinks, WantLink
 from gossipchat.errors import DecodeError
+from gossipchat.membership.config import DAY
 from gossipchat.membership.death import (
     MAX_ACCUSED_PINGS,
-    hear_proven,
+    handle_confirmed_crash,
     restart_suspicions,
 )
 from gossipchat.membership.events import Effect, SendPacket, Status
 from gossipchat.membership.members import MemberRecord
 from gossipchat.membership.probe import ping_suspect
-from gossipchat.membership.push_pull import Purpose, exchange, merge, versions_fault
+from gossipchat.membership.push_pull import (
+    Purpose,
+    find_version_conflict,
+    merge,
+    start_push_pull,
+)
 from gossipchat.membership.refutation import raise_incarnation
 from gossipchat.membership.state import MembershipState, after, on_ack
 from gossipchat.membership.updates import apply_alive
@@ -41,326 +52,581 @@ from gossipchat.wire import frames, memberlist
 from gossipchat.wire.frames import Claims, Heal
 from gossipchat.wire.memberlist import NO_NAME, Ping, PushPull, State, encode
 
-NEWLY_DEAD = 16
-"""Every second ping to the dead goes to one of so many who died last."""
+RECENTLY_DEAD_COUNT = 16
+"""Number of most recently dead members that share half of the pings to dead members."""
+
+DEAD_ADDRESS_RETENTION = 30 * DAY
+"""Seconds for which a dead member is pinged, even after it leaves the member list."""
+
 RETRY_INTERVAL = 1.0
-"""Seconds until a step is taken again: greeting the same member, a comparison, a new
-start for suspects. A heal takes some round trips, so the last has worked by then."""
-HEALING = 30.0
-"""Seconds after a cut's end in which claims go over links, too."""
+"""Minimum seconds between repeats of a step: contacting the same member, comparing
+member lists or starting a heal. A step takes only a few round trips, so the previous
+attempt has finished by then."""
+
+HEAL_DURATION = 30.0
+"""Seconds after the start of a heal during which alive messages are flooded over links
+as well as gossiped."""
+
 HEAL_REQUEST_TTL = 10.0
-"""Seconds for which it is no news that a member was named, and new links hear of it."""
-SEARCH_AFTER = 0.3
-"""Seconds after which whoever is still dead was not reached by the flood."""
-SMALL_CLUSTER = 8
-"""Among so many members it takes 16 pings at most if each looks for all the dead."""
+"""Seconds for which a node remembers that a member was listed in a ``Heal`` frame.
+During that time it ignores duplicates and repeats the request on every new link."""
+
 FLOOD_INTERVAL = 0.01
-"""Seconds from one frame of news to the next: with a frame for each claim, n members at
-k links would send n * n * k."""
-MOST_INTRODUCED = 1024
-"""Members of which a new link hears, in some 200 kB; a push/pull brings the rest."""
-AT_ONCE = 256
-"""Members that one search looks at: some milliseconds' work."""
-RECONNECT_MEMORY = 30 * 86_400.0
-"""Seconds for which the dead are looked for, even when no longer listed."""
+"""Seconds for which updates are collected between two rounds of flooding. With one
+frame per update, n members with k links each would send n * n * k frames."""
+
+MAX_MEMBERS_PER_NEW_LINK = 1024
+"""Maximum number of members announced on a link that opens during a heal. This is
+about 200 kB; the peer learns about any others from a push/pull."""
+
+SWEEP_DELAY = 0.3
+"""Seconds after the start of a heal until members that are still dead are pinged."""
+
+MAX_SWEEP_CANDIDATES = 256
+"""Maximum number of dead members that a sweep considers. This limits a sweep to a few
+milliseconds of CPU time."""
+
+SMALL_CLUSTER_SIZE = 8
+"""Largest cluster in which every node pings every dead member during a sweep. The worst
+case, four live and four dead members, takes 16 pings."""
 
 
-# --- 1. contact -----------------------------------------------------------------------
+class _DeadMember(NamedTuple):
+    """A dead member that can be pinged. Instances sort by time of death."""
+
+    died_at: float
+    name: NodeName
+    address: Address
 
 
-def ping_a_dead_member(state: MembershipState, now: float) -> list[Effect]:
+# --- Step 1: contact ------------------------------------------------------------------
+
+
+def ping_next_dead_member(state: MembershipState, now: float) -> list[Effect]:
     """
-    In some periods, so that all the living together ping ``reconnect_pings`` of the
-    dead in each. It goes by turns: by chance, one would now and then wait for long.
-    As most stay dead, the ping omits even the name.
+    Ping one dead member if this node is due to. Call this once per probe period.
+
+    The live members share the work, so that the cluster as a whole sends about
+    ``reconnect_pings`` pings per period. Targets are chosen round-robin, because a
+    random choice would occasionally leave a member waiting for a long time.
     """
-    config, healing, turn = state.config, state.healing, int(state.healing.turns)
-    healing.turns += min(1.0, config.reconnect_pings / state.members.live_count)
+    healing = state.healing
+    our_share = min(1.0, state.config.reconnect_pings / state.members.live_count)
+    turn = int(healing.turns)
+    healing.turns += our_share
     if int(healing.turns) == turn:
         return []
-    dead = [(one.changed, one.name, one.address) for one in _dead_members(state)]
-    for name, (address, since) in state.last_addresses.items():
-        unknown = state.members.get(name) is None and address != state.local.address
-        if unknown and now - since <= RECONNECT_MEMORY:
-            dead.append((since, name, address))
-    if not dead:
+
+    candidates = _ping_candidates(state, now)
+    if not candidates:
         return []
-    if len(dead) > NEWLY_DEAD:
-        dead, turn = nlargest(NEWLY_DEAD, dead) if turn % 2 else dead, turn // 2
-    _, name, address = dead[turn % len(dead)]
-    return [_ping_dead(state, name, address, by_name=False)]
+    target = _choose_ping_target(candidates, turn)
+    # Most dead members never return, so omit the name to keep the packet small.
+    return [_ping_dead_member(state, target.name, target.address, include_name=False)]
 
 
 def reconnect(state: MembershipState, now: float) -> list[Effect]:
-    """Serf's way, over TCP: all the living together try as many as there are dead."""
-    again = after(state.config.reconnect_interval, reconnect)
-    dead = _dead_members(state)
-    if not dead or state.rng.random() > len(dead) / state.members.live_count:
-        return [again]
-    address = state.rng.choice(dead).address
-    return [exchange(state, address, Purpose.RECONNECT), again]
+    """
+    Try to rejoin a random dead member over TCP, and schedule the next attempt.
+
+    This is Serf's reconnect loop. Each node makes an attempt with probability
+    dead / alive, so the cluster makes about one attempt per dead member per interval.
+    """
+    timer = after(state.config.reconnect_interval, reconnect)
+    dead_members = _dead_members(state)
+    if not dead_members:
+        return [timer]
+    probability = len(dead_members) / state.members.live_count
+    if state.rng.random() > probability:
+        return [timer]
+    target = state.rng.choice(dead_members)
+    return [start_push_pull(state, target.address, Purpose.RECONNECT), timer]
+
+
+def handle_ping(
+    state: MembershipState, name: NodeName, address: Address, now: float
+) -> list[Effect]:
+    """
+    Treat a ping as evidence that its sender is alive. The caller sends the ack.
+
+    Args:
+        state: The membership state.
+        name: The sender's name, which is empty if the ping did not include one.
+        address: The sender's address.
+        now: The current time in seconds.
+    """
+    member = state.members.get(name)
+    if not name or member is state.local or not state.config.heal:
+        return []
+    if member is None:
+        return _rejoin_if_alone(state, address, now)
+    if member.is_live:
+        if member.address != address:
+            # The member may have moved. Check whether its old address still responds.
+            state.members.probe_soon(name)
+        return []
+    if member.status is Status.DEAD and member.address == address:
+        return _make_contact(state, name, address, now)
+    return _prompt_refutation(state, member, address, now)
+
+
+def handle_member_returned(
+    state: MembershipState, name: NodeName, now: float
+) -> list[Effect]:
+    """
+    Start a heal with a member that was dead and is alive again.
+
+    The member may have restarted, or it may be the first sign that a partition has
+    ended. Every node sees it return, but only the node that is responsible for it
+    compares member lists with it.
+    """
+    if not state.config.heal or _compared_recently(state, now):
+        return []
+    member = state.members.get(name)
+    if member is None or not member.key or not _is_responsible_for(state, member):
+        return []
+    effects = _start_heal(state, now)
+    effects.append(WantLink(peer=member.key, address=member.address))
+    effects += _request_member_list(state, member.address, Purpose.HEAL, now)
+    return effects
 
 
 def _dead_members(state: MembershipState) -> list[MemberRecord]:
-    """All the dead, but for those whose address is ours now: only we would answer."""
-    dead = (entry for entry in state.members if entry.status is Status.DEAD)
-    return [entry for entry in dead if entry.address != state.local.address]
+    """Return the dead members, except for any whose address this node now uses."""
+    return [
+        member
+        for member in state.members
+        if member.status is Status.DEAD and member.address != state.local.address
+    ]
 
 
-def _ping_dead(
-    state: MembershipState, name: NodeName, address: Address, by_name: bool = True
+def _ping_candidates(state: MembershipState, now: float) -> list[_DeadMember]:
+    """Return the dead members, including those that are no longer in the list."""
+    candidates = [
+        _DeadMember(died_at=member.changed_at, name=member.name, address=member.address)
+        for member in _dead_members(state)
+    ]
+    for name, (address, died_at) in state.last_addresses.items():
+        is_listed = state.members.get(name) is not None
+        is_expired = now - died_at > DEAD_ADDRESS_RETENTION
+        if not is_listed and not is_expired and address != state.local.address:
+            candidates.append(_DeadMember(died_at=died_at, name=name, address=address))
+    return candidates
+
+
+def _choose_ping_target(candidates: list[_DeadMember], turn: int) -> _DeadMember:
+    """
+    Choose the dead member to ping on the given turn.
+
+    A long-running cluster accumulates members that will never return. To keep them
+    from delaying a heal, every other turn is reserved for the most recent deaths.
+    """
+    if len(candidates) <= RECENTLY_DEAD_COUNT:
+        return candidates[turn % len(candidates)]
+    if turn % 2 == 1:
+        candidates = nlargest(RECENTLY_DEAD_COUNT, candidates)
+    return candidates[(turn // 2) % len(candidates)]
+
+
+def _ping_dead_member(
+    state: MembershipState, name: NodeName, address: Address, *, include_name: bool
 ) -> SendPacket:
-    ping = state.ping(name, on_ack(_dead_acked, name, address, by_name))
-    ping = ping if by_name else Ping(ping.seq_no, NO_NAME)
-    return SendPacket(address, (encode(ping),))
+    if include_name:
+        ping = state.ping(name, on_ack(_handle_named_ack, name, address))
+    else:
+        seq_no = state.ping(name, on_ack(_handle_anonymous_ack, name, address)).seq_no
+        ping = Ping(seq_no=seq_no, node=NO_NAME)
+    return SendPacket(to=address, parts=(encode(ping),))
 
 
-def _dead_acked(
-    state: MembershipState, name: NodeName, at: Address, by_name: bool, now: float
-) -> list[Effect]:
-    """
-    Anybody at that address answers a ping without a name: ask again, with it. Even if
-    it is alive to us by now, for only that ping says who we are (``pinged_by``).
-    """
-    if not by_name:
-        return [_ping_dead(state, name, at)]
-    entry = state.members.get(name)
-    is_dead = entry is None or entry.status is Status.DEAD
-    return _contact(state, name, at, now) if is_dead else []
-
-
-def pinged_by(
+def _handle_anonymous_ack(
     state: MembershipState, name: NodeName, address: Address, now: float
 ) -> list[Effect]:
     """
-    A member that pings us is alive, even if it is dead to us.
+    Ping again by name, because any node at the address acks an anonymous ping.
 
-    If it pings from a new address, or is said to have left, it is only told that it is
-    suspected. Then it refutes, unless it really is leaving. If we know nobody at all,
-    we have lost our memory of the cluster, and join by it.
+    The second ping is needed even if the member has been marked alive in the meantime.
+    It may still consider us dead, and only a named ping tells it who we are (see
+    ``handle_ping``).
     """
-    entry = state.members.get(name)
-    if not name or entry is state.local or not state.config.heal:
-        return []
-    if entry is None:
-        knows_nobody = len(state.members) == 1
-        return _compare(state, address, Purpose.RECONNECT, now) if knows_nobody else []
-    if entry.is_live:
-        if entry.address != address:  # is it still where we know it?
-            state.members.probe_soon(name)
-        return []
-    if entry.address == address and entry.status is Status.DEAD:
-        return _contact(state, name, address, now)
-    if entry.key is None or not state.healing.greeted.allows(name, RETRY_INTERVAL, now):
-        return []
-    return [SendPacket(address, (encode(state.suspicion_of(entry)),))]
+    return [_ping_dead_member(state, name, address, include_name=True)]
 
 
-def returned(state: MembershipState, name: NodeName, now: float) -> list[Effect]:
-    """*name* is alive again, after a restart or a cut: one member compares with it."""
-    entry = state.members.get(name)
-    is_due = state.config.heal and now >= state.healing.compared + RETRY_INTERVAL
-    if not (is_due and entry and entry.key and _is_ours(state, entry)):
-        return []
-    effects = [*_cut_may_be_over(state, now), WantLink(entry.key, entry.address)]
-    return effects + _compare(state, entry.address, Purpose.HEAL, now)
-
-
-def _is_ours(state: MembershipState, entry: MemberRecord) -> bool:
-    """Whether we are the one to look after *entry*; all members find the same one."""
-    return state.members.in_charge_of(entry.place, 1, but=entry) in ([], [state.local])
-
-
-def _contact(
+def _handle_named_ack(
     state: MembershipState, name: NodeName, address: Address, now: float
 ) -> list[Effect]:
-    """Greet it: with a ping, our suspicion of it, and a refutation of our own death."""
-    healing, us, entry = state.healing, state.local, state.members.get(name)
+    member = state.members.get(name)
+    if member is None or member.status is Status.DEAD:
+        return _make_contact(state, name, address, now)
+    return []
+
+
+def _rejoin_if_alone(
+    state: MembershipState, address: Address, now: float
+) -> list[Effect]:
+    """Join through an unknown sender if this node has lost its member list."""
+    if len(state.members) != 1:
+        return []
+    return _request_member_list(state, address, Purpose.RECONNECT, now)
+
+
+def _prompt_refutation(
+    state: MembershipState, member: MemberRecord, address: Address, now: float
+) -> list[Effect]:
+    """
+    Send a suspicion to a member that pinged us after leaving, or from a new address.
+
+    Neither case is evidence of a partition, so no heal is started. The member refutes
+    the suspicion unless it really is leaving.
+    """
+    if member.key is None:
+        # A Serf agent has no identity key, so it could not prove that it has moved.
+        return []
+    if not state.healing.greeted.allows(member.name, RETRY_INTERVAL, now):
+        return []
+    suspicion = encode(state.suspicion_of(member))
+    return [SendPacket(to=address, parts=(suspicion,))]
+
+
+def _make_contact(
+    state: MembershipState, name: NodeName, address: Address, now: float
+) -> list[Effect]:
+    """Start a heal with a member that we consider dead but that is responding."""
+    healing = state.healing
     if not healing.greeted.allows((name, address), RETRY_INTERVAL, now):
         return []
     if not state.config.heal:
-        return [exchange(state, address, Purpose.RECONNECT)]
-    effects: list[Effect] = [Count("heals.contacts"), *_cut_may_be_over(state, now)]
-    if entry is None or healing.raised <= entry.changed:  # once for each cut
-        healing.raised = now
+        return [start_push_pull(state, address, Purpose.RECONNECT)]
+
+    effects: list[Effect] = [Count("heals.contacts")]
+    effects += _start_heal(state, now)
+
+    # The other side has probably declared us dead too, so refute that in advance. Once
+    # per partition is enough: skip this if we have done it since the member died.
+    member = state.members.get(name)
+    if member is None or healing.refuted_at <= member.changed_at:
+        healing.refuted_at = now
         effects += raise_incarnation(state)
+
+    effects += _send_greeting(state, name, address)
+    if member is not None and member.key is not None:
+        effects.append(WantLink(peer=member.key, address=address))
+    effects += _request_member_list(state, address, Purpose.HEAL, now)
+    return effects
+
+
+def _send_greeting(
+    state: MembershipState, name: NodeName, address: Address
+) -> list[Effect]:
+    """Send a dead member a ping, a suspicion for it to refute and our alive message."""
     parts = [encode(state.ping(name))]
-    if entry is not None and entry.incarnation:
-        parts.append(encode(state.suspicion_of(entry)))
-    parts.append(encode(us.as_alive()))
-    if not state.broadcasts.fits(*parts):  # names and tags are very long
-        effects.append(SendPacket(address, (parts.pop(),)))
-    effects.append(SendPacket(address, tuple(parts)))
-    if entry is not None and entry.key is not None:
-        effects.append(WantLink(entry.key, address))
-    return effects + _compare(state, address, Purpose.HEAL, now)
+    member = state.members.get(name)
+    # A member restored from disk has incarnation 0, so there is nothing to refute.
+    if member is not None and member.incarnation > 0:
+        parts.append(encode(state.suspicion_of(member)))
+
+    alive = encode(state.local.as_alive())
+    if state.broadcasts.fits(*parts, alive):
+        return [SendPacket(to=address, parts=(*parts, alive))]
+    # Very long names and tags do not fit in a single packet.
+    return [
+        SendPacket(to=address, parts=(alive,)),
+        SendPacket(to=address, parts=tuple(parts)),
+    ]
 
 
-def _cut_may_be_over(state: MembershipState, now: float) -> list[Effect]:
+def _start_heal(state: MembershipState, now: float) -> list[Effect]:
     """
-    Suspicions and deaths that wait to be gossiped are dropped, and SWIM's timers begin
-    anew. Running checks go on: their pings get through now. Some suspects are pinged.
+    Discard pending verdicts, because a partition may have just ended.
+
+    Suspicions and deaths in the gossip queue would now reach healthy members on the
+    other side, so they are dropped, and the suspicion timers restart. Verifications in
+    progress continue, since their pings will now get through.
     """
-    if now < state.healing.began + RETRY_INTERVAL:
+    if now < state.healing.started_at + RETRY_INTERVAL:
         return []
-    state.healing.began = now
+    state.healing.started_at = now
     state.broadcasts.claims.drop_suspicions()
     suspects = state.members.choose(
-        MAX_ACCUSED_PINGS, lambda one: one.state is State.SUSPECT
+        MAX_ACCUSED_PINGS, lambda member: member.state is State.SUSPECT
     )
-    pings = [ping_suspect(state, entry) for entry in suspects]
+    pings = [ping_suspect(state, suspect) for suspect in suspects]
     restart_suspicions(state, now)
-    return [*pings, after(SEARCH_AFTER, _search)]
+    return [*pings, after(SWEEP_DELAY, _sweep_dead_members)]
 
 
-def _search(state: MembershipState, now: float) -> list[Effect]:
+def _sweep_dead_members(state: MembershipState, now: float) -> list[Effect]:
     """
-    Ping our share of the dead: the flood misses agents and third partitions.
+    Ping the members that are still dead shortly after the start of a heal.
 
-    A small cluster does not share the work. There we may be the only one who knows of a
-    death, and then nobody else would tell that member to refute it.
+    The flood travels over links, so it misses Serf agents and any third side of the
+    partition. Each node normally pings only the members that it is responsible for. In
+    a small cluster it pings all of them: it may be the only node that knows of a death,
+    in which case no other node would prompt the member to refute.
     """
-    members, dead = state.members, _dead_members(state)
-    some = state.rng.sample(dead, min(len(dead), AT_ONCE))
-    is_small = members.live_count - len(members.suspects) + len(dead) <= SMALL_CLUSTER
-    ours = [entry for entry in some if is_small or _is_ours(state, entry)]
+    dead_members = _dead_members(state)
+    sample_size = min(len(dead_members), MAX_SWEEP_CANDIDATES)
+    targets = state.rng.sample(dead_members, sample_size)
+
+    alive_count = state.members.live_count - len(state.members.suspects)
+    if alive_count + len(dead_members) > SMALL_CLUSTER_SIZE:
+        targets = [member for member in targets if _is_responsible_for(state, member)]
     return [
-        _ping_dead(state, one.name, one.address) for one in ours[:MAX_ACCUSED_PINGS]
+        _ping_dead_member(state, member.name, member.address, include_name=True)
+        for member in targets[:MAX_ACCUSED_PINGS]
     ]
 
 
-# --- 2. comparison --------------------------------------------------------------------
+def _is_responsible_for(state: MembershipState, member: MemberRecord) -> bool:
+    """
+    Return whether this node is the member's successor on the ring, or there is none.
+
+    Nodes with the same member list agree on the successor without coordination.
+    """
+    successors = state.members.successors(member.position, count=1, exclude=member)
+    return not successors or successors[0] is state.local
 
 
-def _compare(
+# --- Step 2: compare ------------------------------------------------------------------
+
+
+def handle_member_list(
+    state: MembershipState, response: PushPull, now: float
+) -> list[Effect]:
+    """
+    Handle the push/pull response of a heal: request refutations, then merge it.
+
+    The peer responds before it merges our list, so the response shows the other side's
+    view of the cluster from before the heal.
+    """
+    if find_version_conflict(state, response):
+        return [Count("dropped.versions")]
+    disputed = _find_disputed_members(state, response)
+    effects = handle_heal(state, peer=None, requests=disputed, now=now)
+    return effects + merge(state, response, now)
+
+
+def _compared_recently(state: MembershipState, now: float) -> bool:
+    return now < state.healing.compared_at + RETRY_INTERVAL
+
+
+def _request_member_list(
     state: MembershipState, address: Address, purpose: Purpose, now: float
 ) -> list[Effect]:
-    if now < state.healing.compared + RETRY_INTERVAL:
+    """Start a push/pull, unless member lists were compared only a moment ago."""
+    if _compared_recently(state, now):
         return []
-    state.healing.compared = now
-    return [exchange(state, address, purpose)]
+    state.healing.compared_at = now
+    return [start_push_pull(state, address, purpose)]
 
 
-def compared(state: MembershipState, answer: PushPull, now: float) -> list[Effect]:
+def _find_disputed_members(
+    state: MembershipState, response: PushPull
+) -> list[tuple[NodeName, int]]:
     """
-    The other side has told its list, before it has merged ours. Whoever is alive to one
-    side only must beat the incarnation at which the other side has it.
+    Find the members that are alive on exactly one side.
+
+    Returns:
+        Each member's name and the incarnation that it must exceed. That is its
+        incarnation on the side that does not consider it alive, or on our side if the
+        other side does not list it at all.
     """
-    if versions_fault(state, answer):
-        return [Count("dropped.versions")]
-    theirs = {node.name: node for node in answer.nodes}
-    differing = []
-    for entry in state.members.others():
-        node = theirs.get(entry.name)
-        alive_there = node is not None and node.state is State.ALIVE
-        if alive_there != (entry.state is State.ALIVE):
-            to_beat = entry if alive_there or node is None else node
-            differing.append((entry.name, to_beat.incarnation))
-    return hear_heal(state, None, differing, now) + merge(state, answer, now)
+    remote_members = {node.name: node for node in response.nodes}
+    disputed = []
+    for member in state.members.others():
+        remote = remote_members.get(member.name)
+        alive_here = member.state is State.ALIVE
+        alive_there = remote is not None and remote.state is State.ALIVE
+        if alive_here == alive_there:
+            continue
+        if alive_here and remote is not None:
+            disputed.append((member.name, remote.incarnation))
+        else:
+            disputed.append((member.name, member.incarnation))
+    return disputed
 
 
-# --- 3. naming ------------------------------------------------------------------------
+# --- Step 3: request refutations ------------------------------------------------------
 
 
-def hear_heal(
+def handle_heal(
     state: MembershipState,
     peer: AuthorKey | None,
-    named: Iterable[tuple[NodeName, int]],
+    requests: Iterable[tuple[NodeName, int]],
     now: float,
 ) -> list[Effect]:
-    """*peer* (None: we) names members, each with the incarnation that it must beat."""
-    healing, news = state.healing, dict[NodeName, int]()
-    for name, above in named:
-        entry = state.members.get(name)
-        if entry is None or entry.is_leap(above):
-            continue
-        if above > entry.must_beat or now >= entry.named_at + HEAL_REQUEST_TTL:
-            entry.must_beat, entry.named_at = above, now
-            news[name] = above
-    if not news or not state.config.heal:
-        return []
-    healing.compared = now  # one member's comparison serves all
-    effects: list[Effect] = [Count("heals", len(news)), *_cut_may_be_over(state, now)]
-    healing.names_to_tell |= dict.fromkeys(news, peer)
-    for entry in state.members.named(news):
-        if entry.incarnation > entry.must_beat:  # already raised: repeat its claim
-            healing.claims_to_tell[entry.name] = None
-        elif entry is state.local:
-            healing.raised = now
-            effects += raise_incarnation(state, entry.must_beat)
-    return effects if healing.gathering else effects + _flood(state, now)
-
-
-def link_made(state: MembershipState, peer: AuthorKey, now: float) -> list[Effect]:
     """
-    A link shows that *peer* lives: if it is dead to us, it is pinged. During a
-    heal it may lead to the other side: it hears who was named, and who lives.
+    Forward the new requests in a ``Heal`` frame, and refute if this node is listed.
+
+    Args:
+        state: The membership state.
+        peer: The peer that sent the frame, or None if the requests come from our own
+            comparison of member lists.
+        requests: Pairs of a member's name and the incarnation that it must exceed.
+        now: The current time in seconds.
+    """
+    names = _record_heal_requests(state, requests, now)
+    if not names or not state.config.heal:
+        return []
+
+    healing = state.healing
+    # One comparison serves the whole cluster, so this node need not start another.
+    healing.compared_at = now
+    effects: list[Effect] = [Count("heals", amount=len(names))]
+    effects += _start_heal(state, now)
+
+    healing.pending_requests |= dict.fromkeys(names, peer)
+    for member in state.members.named(names):
+        if member.incarnation > member.must_exceed:
+            # The member has already refuted, so repeat its alive message on its behalf.
+            healing.pending_claims[member.name] = None
+        elif member is state.local:
+            healing.refuted_at = now
+            effects += raise_incarnation(state, above=member.must_exceed)
+    return effects + _flood_unless_scheduled(state, now)
+
+
+def handle_link_opened(
+    state: MembershipState, peer: AuthorKey, now: float
+) -> list[Effect]:
+    """
+    Record a new link, and ping the peer if this node considers it dead.
+
+    A link that opens during a heal may be the first to cross the partition. The peer is
+    therefore sent the recent heal requests and the alive messages of the live members.
     """
     state.links.add(peer)
-    its = [one for one in state.members if one.key == peer]
-    dead = [one for one in its if one.status is Status.DEAD][-1:]
-    pings: list[Effect] = [_ping_dead(state, one.name, one.address) for one in dead]
-    if now >= state.healing.began + HEALING:
-        return pings
-    named = [
-        entry for entry in state.members if now < entry.named_at + HEAL_REQUEST_TTL
+    effects: list[Effect] = []
+
+    # A member that changed its name has several records. Use the newest dead one.
+    dead_records = [
+        member
+        for member in state.members
+        if member.key == peer and member.status is Status.DEAD
     ]
-    news = _frames(named, islice(state.members, MOST_INTRODUCED))
-    return pings + [SendOverLinks(frame, (peer,)) for frame in news]
+    if dead_records:
+        newest = dead_records[-1]
+        ping = _ping_dead_member(state, newest.name, newest.address, include_name=True)
+        effects.append(ping)
+
+    if _is_healing(state, now):
+        listed = [member for member in state.members if _was_listed(member, now)]
+        announced = islice(state.members, MAX_MEMBERS_PER_NEW_LINK)
+        for frame in [*_heal_frames(listed), *_claims_frames(announced)]:
+            effects.append(SendOverLinks(frame, to=(peer,)))
+    return effects
 
 
-def _flood(state: MembershipState, now: float) -> list[Effect]:
-    """Send all that was gathered over all links, but not to who told us all of it."""
-    healing, members = state.healing, state.members
-    names, healing.names_to_tell = healing.names_to_tell, {}
-    claims, healing.claims_to_tell = healing.claims_to_tell, {}
-    healing.gathering = bool(names or claims)
-    if not healing.gathering:
-        return []
-    sources = {*names.values(), *claims.values()}
-    but = sources.pop() if len(sources) == 1 else None
-    news = _frames(members.named(names), members.named(claims))
-    return [
-        *(SendOverLinks(one, exclude=but) for one in news),
-        after(FLOOD_INTERVAL, _flood),
-    ]
+def _record_heal_requests(
+    state: MembershipState, requests: Iterable[tuple[NodeName, int]], now: float
+) -> list[NodeName]:
+    """Record heal requests, and return the members for which the request is new."""
+    names = []
+    for name, incarnation in requests:
+        member = state.members.get(name)
+        # A malicious peer could invent names, or use a huge incarnation to exhaust a
+        # member's 32-bit counter. Such requests are never forwarded.
+        if member is None or member.is_implausible(incarnation):
+            continue
+        if incarnation > member.must_exceed or not _was_listed(member, now):
+            member.must_exceed = incarnation
+            member.heal_requested_at = now
+            names.append(name)
+    # A frame can list the same member more than once.
+    return list(dict.fromkeys(names))
 
 
-def _frames(
-    named: Iterable[MemberRecord], claiming: Iterable[MemberRecord]
-) -> list[Heal | Claims]:
-    rows = [(entry.name, entry.must_beat) for entry in named]
-    claims = [encode(one.as_alive()) for one in claiming if one.state is State.ALIVE]
-    heals = map(Heal, batched(rows, frames.MAX_HEAL_MEMBERS))
-    return [*heals, *map(Claims, batched(claims, frames.MAX_CLAIMS))]
+def _was_listed(member: MemberRecord, now: float) -> bool:
+    """Return whether the member was listed in a recent ``Heal`` frame."""
+    return now < member.heal_requested_at + HEAL_REQUEST_TTL
 
 
-# --- 4. claims ------------------------------------------------------------------------
+def _is_healing(state: MembershipState, now: float) -> bool:
+    return now < state.healing.started_at + HEAL_DURATION
 
 
-def pass_claims_on(
+# --- Step 4: flood the refutations ----------------------------------------------------
+
+
+def forward_claims(
     state: MembershipState, names: list[NodeName], source: AuthorKey | None, now: float
 ) -> list[Effect]:
-    """There is news of *names*, from the link to *source*: flood it, during a heal."""
-    healing = state.healing
-    if not names or now >= healing.began + HEALING:
+    """
+    Flood the alive messages of updated members over the links, if a heal is under way.
+
+    Args:
+        state: The membership state.
+        names: The members whose state has changed.
+        source: The peer whose ``Claims`` frame carried the updates, if any.
+        now: The current time in seconds.
+    """
+    if not names or not _is_healing(state, now):
         return []
-    healing.claims_to_tell |= dict.fromkeys(names, source)
-    return [] if healing.gathering else _flood(state, now)
+    state.healing.pending_claims |= dict.fromkeys(names, source)
+    return _flood_unless_scheduled(state, now)
 
 
-def hear_claims(
+def handle_claims(
     state: MembershipState, peer: AuthorKey, frame: Claims, now: float
 ) -> list[Effect]:
-    """*peer* says what it knows: who lives, or that a death is proven."""
+    """
+    Apply the alive messages and crash confirmations in a ``Claims`` frame.
+
+    A malformed message is counted and skipped. The rest of the frame still applies.
+    """
     effects: list[Effect] = []
-    for body in frame.messages:
+    for encoded in frame.messages:
         try:
-            match memberlist.decode(body):
+            match memberlist.decode(encoded):
                 case memberlist.Alive() as alive:
                     effects += apply_alive(state, alive, now)
                 case memberlist.Dead() as dead:
-                    effects += hear_proven(state, peer, dead, now)
+                    effects += handle_confirmed_crash(state, peer, dead, now)
         except DecodeError:
             effects.append(Count("dropped.claim"))
     return effects
+
+
+def _flood_unless_scheduled(state: MembershipState, now: float) -> list[Effect]:
+    """Flood the queued updates immediately, unless a timer is about to do so."""
+    if state.healing.flood_scheduled:
+        return []
+    return _flood(state, now)
+
+
+def _flood(state: MembershipState, now: float) -> list[Effect]:
+    """Send the queued heal requests and alive messages over every link."""
+    healing = state.healing
+    requests = healing.pending_requests
+    claims = healing.pending_claims
+    healing.pending_requests = {}
+    healing.pending_claims = {}
+    healing.flood_scheduled = bool(requests or claims)
+    if not healing.flood_scheduled:
+        return []
+
+    # Every link gets the same frames, so a peer can be skipped only if it was the
+    # source of every update in them.
+    sources = {*requests.values(), *claims.values()}
+    skipped_peer = sources.pop() if len(sources) == 1 else None
+
+    heal_frames = _heal_frames(state.members.named(requests))
+    claims_frames = _claims_frames(state.members.named(claims))
+    effects: list[Effect] = []
+    for frame in [*heal_frames, *claims_frames]:
+        effects.append(SendOverLinks(frame, exclude=skipped_peer))
+    effects.append(after(FLOOD_INTERVAL, _flood))
+    return effects
+
+
+def _heal_frames(members: Iterable[MemberRecord]) -> list[frames.MembershipFrame]:
+    requests = [(member.name, member.must_exceed) for member in members]
+    return [Heal(members=chunk) for chunk in batched(requests, frames.MAX_HEAL_MEMBERS)]
+
+
+def _claims_frames(members: Iterable[MemberRecord]) -> list[frames.MembershipFrame]:
+    """Pack the alive messages of the given members, skipping any that are not alive."""
+    messages = [
+        encode(member.as_alive()) for member in members if member.state is State.ALIVE
+    ]
+    return [Claims(messages=chunk) for chunk in batched(messages, frames.MAX_CLAIMS)]

@@ -1,8 +1,9 @@
 """
-The tag ``gc``: a member's key, and its signature that the key goes with the name.
+The identity tag, which binds a member's name to its Ed25519 key.
 
-The tag's value is ``1.`` and, in base64url without padding, the Ed25519 public key
-(32 bytes) with its signature (64) over the domain, the name and the cluster's label.
+Every gossipchat node has a Serf tag named ``gc``. Its value is ``1.`` followed by the
+public key (32 bytes) and a signature (64 bytes), in base64url without padding. The
+signature covers a domain separator, the member's name and the cluster's label.
 """
 
 import re
@@ -18,57 +19,79 @@ from gossipchat.types import AuthorKey, NodeName
 from gossipchat.wire.serf import decode_tags
 
 IDENTITY_TAG = "gc"
+
 KIND_TAG = "gc-kind"
-"""Only members without chat have it: ``MEMBER``, or ``GUEST``."""
+"""The tag that marks a node without chat. It is ``MEMBER_KIND`` or ``GUEST_KIND``."""
+
 MEMBER_KIND = "member"
+
 GUEST_KIND = "guest"
-"""It has neither a name nor a folder, so it never comes back."""
+"""The kind of a node with no configured name and no data directory. A guest has a new
+identity each time it starts, so it never returns after it stops."""
+
 RESERVED_TAGS = (IDENTITY_TAG, KIND_TAG)
-"""Not for people to change."""
+"""The tags that gossipchat sets itself and that users cannot change."""
 
 MAX_NAME_BYTES = 128
-VERSION = "1."
+VERSION_PREFIX = "1."
 DOMAIN = b"gossipchat identity 1\0"
 KEY_BYTES = 32
 
-FORM = re.compile(re.escape(VERSION) + "[A-Za-z0-9_-]{128}")
+TAG_PATTERN = re.compile(re.escape(VERSION_PREFIX) + "[A-Za-z0-9_-]{128}")
 
 
 def identity_tag(signing_key: Ed25519PrivateKey, name: NodeName, label: bytes) -> str:
-    """The value of the tag ``gc`` of the member *name* in the cluster *label*."""
+    """Return the value of the ``gc`` tag for a member name and a cluster label."""
     key = signing_key.public_key().public_bytes_raw()
-    signature = signing_key.sign(_statement(name, label))
-    return VERSION + urlsafe_b64encode(key + signature).decode()
+    signature = signing_key.sign(_signed_data(name, label))
+    return VERSION_PREFIX + urlsafe_b64encode(key + signature).decode()
 
 
 def fallback_name(name: str, key: AuthorKey) -> NodeName:
-    """Under which a node goes on while another member has *name*: ``web-91c0``."""
+    """
+    Return the name that a node uses while another member has its preferred name.
+
+    The result is the name plus the first hex digits of the key, as in ``web-91c0``.
+    """
     digits = key.hex()
-    ending = "-" + (digits[:8] if name.endswith(digits[:4]) else digits[:4])
-    room = MAX_NAME_BYTES - len(ending)
-    return NodeName(name.encode()[:room].decode(errors="ignore") + ending)
+    digit_count = 8 if name.endswith(digits[:4]) else 4
+    suffix = "-" + digits[:digit_count]
+    prefix = name.encode()[: MAX_NAME_BYTES - len(suffix)]
+    return NodeName(prefix.decode(errors="ignore") + suffix)
 
 
-@lru_cache(4096)
+@lru_cache(maxsize=4096)
 def read_tags(meta: bytes) -> Mapping[str, str] | None:
-    """Serf's tags in a member's *meta*; None when they can't be read."""
+    """Decode the Serf tags in a member's metadata, or return None if malformed."""
     try:
         return decode_tags(meta)
     except DecodeError:
         return None
 
 
-@lru_cache(16_384)  # a check takes 100 µs, and in a heal all members claim anew
+# Verifying a signature takes about 100 µs, and during a heal every member sends a new
+# alive message. The cache is therefore large enough for the default ``max_members``.
+@lru_cache(maxsize=16_384)
 def verified_key(meta: bytes, name: NodeName, label: bytes) -> AuthorKey | None:
-    """The key in a member's *meta*; None unless it has signed *name* and *label*."""
-    value = (read_tags(meta) or {}).get(IDENTITY_TAG, "")
-    if not FORM.fullmatch(value):
+    """
+    Extract the identity key from a member's metadata.
+
+    Returns:
+        The key, or None if the ``gc`` tag is missing, is malformed, or was not signed
+        for this name and cluster label.
+    """
+    tags = read_tags(meta) or {}
+    value = tags.get(IDENTITY_TAG, "")
+    if not TAG_PATTERN.fullmatch(value):
         return None
-    raw = urlsafe_b64decode(value.removeprefix(VERSION))
-    key, signature = AuthorKey(raw[:KEY_BYTES]), raw[KEY_BYTES:]
-    return key if is_valid_signature(key, signature, _statement(name, label)) else None
+    decoded = urlsafe_b64decode(value.removeprefix(VERSION_PREFIX))
+    key = AuthorKey(decoded[:KEY_BYTES])
+    signature = decoded[KEY_BYTES:]
+    if not is_valid_signature(key, signature, _signed_data(name, label)):
+        return None
+    return key
 
 
-def _statement(name: NodeName, label: bytes) -> bytes:
-    raw = name.encode(errors="surrogateescape")
-    return DOMAIN + len(raw).to_bytes(2, "big") + raw + label
+def _signed_data(name: NodeName, label: bytes) -> bytes:
+    encoded_name = name.encode(errors="surrogateescape")
+    return DOMAIN + len(encoded_name).to_bytes(2, "big") + encoded_name + label

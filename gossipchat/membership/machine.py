@@ -1,14 +1,13 @@
 """
-Membership as one machine: events in, effects out.
+The membership state machine, which turns events into effects.
 
-Read it from top to bottom to find what follows from what. Each rule is a function on
-the one ``MembershipState``, in the file that its call names. A timer names its own
-rule where it is started (``after``).
+This module only dispatches events, so it also serves as an index of the package. The
+handlers are functions in the other modules that update the shared ``MembershipState``.
+Timers are not listed here, because each one carries its own callback (see ``after``).
 """
 
 from collections import deque
 from collections.abc import Hashable, Sequence
-from functools import partial
 from random import Random
 
 from gossipchat import effects as shared
@@ -29,7 +28,7 @@ from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.events import Effect, Event, Member, Status
 from gossipchat.membership.members import LocalNode, MemberRecord, SerfStatus
 from gossipchat.membership.pacing import WorkDue
-from gossipchat.membership.push_pull import ExchangeStream, Purpose
+from gossipchat.membership.push_pull import Purpose, PushPullStream
 from gossipchat.membership.serf import intents, serf
 from gossipchat.membership.state import (
     Callback,
@@ -37,7 +36,6 @@ from gossipchat.membership.state import (
     LeavePhase,
     MembershipState,
     NameCheck,
-    NameCheckReason,
     ProbeRound,
     after,
 )
@@ -48,13 +46,21 @@ from gossipchat.wire.memberlist import Ack, Message, Ping, PushPull
 
 class Membership:
     """
-    One node's view of the members, and its part in everyone else's.
+    One node's implementation of the membership protocol, with no I/O of its own.
 
-    All randomness comes from *chance*. *label* is the cluster's, and *budget* the bytes
-    of a packet that are left for parts, 1,100 at least. *remembered* are the members of
-    before, which are looked for; the last alive comes first.
+    Pass events to ``handle`` and carry out the effects that it returns.
 
-    Raises UsageError when the tags are too long.
+    Args:
+        local_node: This node's name, address, tags and persisted counters.
+        config: The membership settings.
+        rng: The source of all randomness.
+        label: The cluster's label, which identity tags are signed for.
+        budget: The bytes available for messages in a packet. Must be at least 1,100.
+        stored_members: The members that were persisted before the last restart, most
+            recently seen first. The node tries to reconnect to them.
+
+    Raises:
+        UsageError: The encoded tags exceed 512 bytes.
     """
 
     def __init__(
@@ -66,38 +72,41 @@ class Membership:
         budget: int = 1400,
         stored_members: Sequence[events.PersistMember] = (),
     ) -> None:
-        self.state = MembershipState(local_node, config, rng, label, budget)
-        """All that it knows and has under way. For others to look at only."""
-        self._remembered = [
-            one for one in stored_members if one.name != local_node.name
+        self.state = MembershipState(
+            local_node=local_node, config=config, rng=rng, label=label, budget=budget
+        )
+        """The complete state. Code outside this package must treat it as read-only."""
+        self._stored_members = [
+            stored for stored in stored_members if stored.name != local_node.name
         ]
 
     @property
     def name(self) -> NodeName:
-        """What this node is called now."""
+        """This node's current name, which can change during a name conflict."""
         return self.state.local.name
 
     def members(self) -> list[Member]:
-        """All that are known or remembered, this node included, sorted by name."""
-        entries = sorted(self.state.members, key=lambda entry: entry.name)
-        return [entry.as_member() for entry in entries]
+        """Return all known members, including this node, sorted by name."""
+        records = sorted(self.state.members, key=lambda member: member.name)
+        return [record.as_member() for record in records]
 
     def names(self) -> list[NodeName]:
-        """The names of all ``members``, sorted."""
-        return sorted(entry.name for entry in self.state.members)
+        """Return the sorted names of all known members, including this node."""
+        return sorted(member.name for member in self.state.members)
 
     def statuses(self) -> dict[NodeName, Status]:
-        """The status of each member, in the order in which they came."""
-        return {entry.name: entry.status for entry in self.state.members}
+        """Return each member's status, in the order in which the members were added."""
+        return {member.name: member.status for member in self.state.members}
 
     def member(self, name: NodeName) -> Member | None:
-        """The member of that name; None: none is known."""
-        entry = self.state.members.get(name)
-        return entry.as_member() if entry is not None else None
+        """Return the member with the given name, or None if it is unknown."""
+        record = self.state.members.get(name)
+        return record.as_member() if record is not None else None
 
     def stats(self) -> dict[str, int]:
-        """Members, clocks and queues, by the names of `serf info`."""
-        state, statuses = self.state, list(self.statuses().values())
+        """Return member counts, clocks and queue lengths, named as in ``serf info``."""
+        state = self.state
+        statuses = list(self.statuses().values())
         return {
             "members": len(statuses),
             "failed": statuses.count(Status.DEAD),
@@ -112,123 +121,112 @@ class Membership:
         }
 
     def live_keys(self) -> list[AuthorKey | None]:
-        """Of the others that are alive or suspected; None for each Serf agent."""
-        return [one.key for one in self.state.members.others() if one.is_live]
+        """Return the other live members' identity keys, with None for Serf agents."""
+        return [member.key for member in self.state.members.others() if member.is_live]
 
     def has_live_member_at(self, address: Address) -> bool:
-        """Whether a member there, or this node itself, is alive or suspected."""
-        return any(one.address == address and one.is_live for one in self.state.members)
+        """Return whether a live member, possibly this node, has the given address."""
+        return any(
+            member.address == address and member.is_live
+            for member in self.state.members
+        )
 
     def handle(self, event: Event, now: float) -> list[Effect]:
         """
-        All that follows from *event*, which came to pass at *now* (seconds, any zero).
+        Process one event, and return the effects for the caller to carry out in order.
 
-        What is new to tell comes last, so that one round of gossip takes all of it.
+        Args:
+            event: The event to process.
+            now: The current time in seconds, on a monotonic clock.
         """
-        state, effects, told = (
-            self.state,
-            list[Effect](),
-            list[events.BroadcastQueued](),
-        )
-        follows = deque(self._react(event, now))
-        while follows:
-            match follows.popleft():
+        state = self.state
+        effects: list[Effect] = []
+        broadcasts: list[events.BroadcastQueued] = []
+        pending = deque(self._dispatch(event, now))
+        while pending:
+            match pending.popleft():
                 case events.BroadcastQueued() as queued:
-                    told.append(queued)
-                case events.Suspected(suspicion, moves_deadline):
-                    follows += death.suspected(state, suspicion, moves_deadline, now)
+                    broadcasts.append(queued)
+                case events.Suspected() as suspected:
+                    pending += death.handle_suspected(state, suspected, now)
                 case events.MemberReturned(name):
-                    follows += heal.returned(state, name, now)
+                    pending += heal.handle_member_returned(state, name, now)
                 case events.NameClaimed(claim):
-                    follows += names.claimed(state, claim, now)
+                    pending += names.handle_name_claimed(state, claim, now)
                 case events.NameVoteLost(rival):
-                    why = NameCheckReason.VOTE_LOST
-                    follows += names.check_name(state, why, rival, rival.address, now)
+                    pending += names.handle_vote_lost(state, rival, now)
                 case effect:
                     effects.append(effect)
-        return effects + self._tell(told, event, now) if told else effects
+        # Gossip last, so that a single round carries everything that was queued.
+        if broadcasts:
+            effects += self._spread(broadcasts, event, now)
+        return effects
 
-    def _tell(
-        self, told: list[events.BroadcastQueued], event: Event, now: float
+    def _spread(
+        self, broadcasts: list[events.BroadcastQueued], cause: Event, now: float
     ) -> list[Effect]:
-        """Gossip what is *told*, and send it over links, but not back to its source."""
-        source, urgent = None, any(queued.urgent for queued in told)
-        match event:
+        """Gossip newly queued messages. During a heal, flood them over links too."""
+        source = None
+        match cause:
             case events.MembershipFrameReceived(peer, frames.Claims()):
                 source = peer
-        about = [queued.about for queued in told if queued.about is not None]
-        flooded = heal.pass_claims_on(self.state, about, source, now)
-        return flooded + gossip.begin_to_tell(self.state, urgent, now)
+        updated = [queued.about for queued in broadcasts if queued.about is not None]
+        urgent = any(queued.urgent for queued in broadcasts)
+        effects = heal.forward_claims(self.state, updated, source, now)
+        return effects + gossip.start_gossip(self.state, now, urgent=urgent)
 
-    def _react(self, event: Event, now: float) -> list[Effect]:
+    def _dispatch(self, event: Event, now: float) -> list[Effect]:
+        # Packets and timers are by far the most frequent events, so test for them
+        # first.
+        if isinstance(event, events.PacketReceived):
+            return self._handle_packet(event, now)
+        if isinstance(event, shared.TimerFired):
+            if self.state.leave_phase is LeavePhase.GONE:
+                return []
+            return self._resume(event.key, now)
+        if isinstance(event, events.StreamEvent):
+            return self._handle_stream_event(event, now)
+        if isinstance(event, events.LinkEvent):
+            return self._handle_link_event(event, now)
+        if isinstance(event, events.SerfRequest):
+            return serf.handle_request(self.state, event, now)
+        return self._handle_node_event(event, now)
+
+    def _resume(self, waiter: Hashable, now: float) -> list[Effect]:
+        """Continue the work that was waiting for a timer or for an ack."""
         state = self.state
-        match event:
-            case events.PacketReceived(source, messages):
-                effects = diagnosis.readable(state, source)
-                # pings come last, so that their acks can carry our answers to the rest
-                for message in sorted(messages, key=lambda one: type(one) is Ping):
-                    effects += self._message(message, source, now)
-                return effects
-            case shared.TimerFired(key):
-                gone = state.leave_phase is LeavePhase.GONE
-                return [] if gone else self._follow(key, now)
-            case events.StreamReceived():
-                return self._stream_received(event, now)
-            case events.StreamResponseReceived(stream, answer):
-                return self._stream_answered(stream, answer, now)
-            case events.StreamFailed():
-                return self._stream_failed(event, now)
-            case events.MembershipFrameReceived():
-                return self._frame(event, now)
-            case shared.LinkMade(peer):
-                return heal.link_made(state, peer, now)
-            case shared.LinkLost(peer, reason):
-                state.links.discard(peer)
-                # a node that was renamed is also a dead member, under its old name
-                living = (
-                    one for one in state.members if one.key == peer and one.is_live
-                )
-                entry = next(living, None) if reason is None else None
-                return death.process_may_be_gone(state, entry, now)
-            case shared.Started():
-                return self._start(now)
-            case shared.Stalled():
-                return death.restart_checks(state, now)
-            case events.JoinClusterRequest(address):
-                return [push_pull.exchange(state, address, Purpose.JOIN)]
-            case shared.LeaveRequest():
-                return intents.leave(state, now)
-            case events.ForgetMemberRequest(name):
-                return self._forget(name)
-            case events.PacketRejected(source):
-                return (
-                    diagnosis.unreadable(state, source, now)
-                    if event.unknown_key
-                    else []
-                )
-            case events.AddressChanged(address):
-                return refutation.change_address(state, address)
-            case events.IdentityChecked(key, address, found):
-                return names.key_checked(state, key, address, found, now)
-            case request:
-                return serf.carry_out(state, request, now)
+        match waiter:
+            case Callback(function, args):
+                return function(state, *args, now)
+            case NameCheck():
+                return names.handle_name_in_use(state, waiter, now)
+            case Check():
+                return death.handle_check_answered(state, waiter)
+            case WorkDue():
+                return state.work.run_slice(now)
+        return []
 
-    def _message(self, message: Message, source: Address, now: float) -> list[Effect]:
-        state, running = self.state, self.state.probing.round
+    # --- Packets ----------------------------------------------------------------------
+
+    def _handle_packet(self, packet: events.PacketReceived, now: float) -> list[Effect]:
+        effects = diagnosis.record_valid_packet(self.state, packet.source)
+        # Handle pings last, so that their acks can carry any refutation that the other
+        # messages in the packet provoke.
+        for message in sorted(packet.messages, key=_is_ping):
+            effects += self._handle_message(message, packet.source, now)
+        return effects
+
+    def _handle_message(
+        self, message: Message, source: Address, now: float
+    ) -> list[Effect]:
+        state = self.state
         match message:
-            case Ping(node=node) if node and node != state.local.name:
-                return [Count("dropped.misdirected_ping")]
             case Ping():
-                digest = push_pull.digest_for(state, message.source_node, now)
-                ack = probe.answer_ping(state, message, source, digest, now)
-                return [ack, *heal.pinged_by(state, message.source_node, ack.to, now)]
-            case Ack(seq_no):
-                purpose = state.pings.pop(seq_no, None)
-                if isinstance(purpose, ProbeRound):
-                    return probe.probe_acked(state, purpose, message, source, now)
-                return self._follow(purpose, now)
-            case memberlist.Nack(seq_no) if running and running.seq_no == seq_no:
-                running.nacks_heard += 1
+                return self._handle_ping(message, source, now)
+            case Ack():
+                return self._handle_ack(message, source, now)
+            case memberlist.Nack():
+                probe.handle_nack(state, message)
             case memberlist.IndirectPing():
                 return probe.relay_ping(state, message, source)
             case memberlist.Alive():
@@ -236,129 +234,210 @@ class Membership:
             case memberlist.Suspect():
                 return updates.apply_suspect(state, message, now)
             case memberlist.Dead():
-                return death.hear_dead(state, message, now)
+                return death.handle_dead(state, message, now)
             case memberlist.UserMessage(body):
-                return serf.hear(state, body, source, now)
+                return serf.handle_message(state, body, source, now)
         return []
 
-    def _follow(self, purpose: Hashable, now: float) -> list[Effect]:
-        """A timer has fired, or a ping was answered, that had this *purpose*."""
+    def _handle_ping(self, ping: Ping, source: Address, now: float) -> list[Effect]:
         state = self.state
-        match purpose:
-            case Callback(rule, args):
-                return rule(state, *args, now)
-            case NameCheck():
-                return names.name_answered(state, purpose, now)
-            case Check():
-                return death.check_answered(state, purpose)
-            case WorkDue():
-                return state.work.due(now)
-        return []
+        if ping.node and ping.node != state.local.name:
+            return [Count("dropped.misdirected_ping")]
+        digest = push_pull.digest_for(state, ping.source_node, now)
+        ack = probe.ack_ping(state, ping, source, digest, now)
+        return [ack, *heal.handle_ping(state, ping.source_node, ack.to, now)]
 
-    def _stream_received(
+    def _handle_ack(self, ack: Ack, source: Address, now: float) -> list[Effect]:
+        waiter = self.state.pending_pings.pop(ack.seq_no, None)
+        if isinstance(waiter, ProbeRound):
+            return probe.handle_probe_ack(self.state, waiter, ack, source, now)
+        return self._resume(waiter, now)
+
+    # --- Streams ----------------------------------------------------------------------
+
+    def _handle_stream_event(
+        self, event: events.StreamEvent, now: float
+    ) -> list[Effect]:
+        match event:
+            case events.StreamReceived():
+                return self._handle_incoming_stream(event, now)
+            case events.StreamResponseReceived(stream, response):
+                return self._handle_stream_response(stream, response, now)
+            case events.StreamFailed():
+                return self._handle_stream_failure(event, now)
+
+    def _handle_incoming_stream(
         self, event: events.StreamReceived, now: float
     ) -> list[Effect]:
         match event.message:
-            case Ping(seq_no, node) if not node or node == self.name:
+            case Ping(seq_no, target) if not target or target == self.name:
                 return [events.RespondOnStream(event.stream, Ack(seq_no))]
-            case PushPull() as theirs:
-                return push_pull.answer_push_pull(self.state, event.stream, theirs, now)
+            case PushPull() as remote:
+                return push_pull.handle_request(self.state, event.stream, remote, now)
             case Ping() | memberlist.UserMessage():
-                return self._message(event.message, event.source, now)
+                return self._handle_message(event.message, event.source, now)
         return []
 
-    def _stream_answered(
-        self, stream: Hashable, answer: Message, now: float
+    def _handle_stream_response(
+        self, stream: Hashable, response: Message, now: float
+    ) -> list[Effect]:
+        match stream:
+            case ProbeRound():
+                probe.handle_tcp_response(stream, response)
+            case Check() if isinstance(response, Ack):
+                return self._resume(stream, now)
+            case Check():
+                return death.handle_tcp_failure(self.state, stream, refused=False)
+            case PushPullStream():
+                return self._handle_push_pull_response(stream, response, now)
+        return []
+
+    def _handle_push_pull_response(
+        self, stream: PushPullStream, response: Message, now: float
     ) -> list[Effect]:
         state = self.state
-        match stream:
-            case ProbeRound(seq_no=seq_no):  # it counts if UDP brings no ack
-                stream.answered = isinstance(answer, Ack) and answer.seq_no == seq_no
-            case Check() if isinstance(answer, Ack):
-                return self._follow(stream, now)
-            case Check():
-                return death.tcp_failed(state, stream, refused=False)
-            case ExchangeStream(purpose, address):
-                if purpose is Purpose.JOIN:
-                    return push_pull.join_answered(state, address, answer, now)
-                if not isinstance(answer, PushPull):
-                    return [Count("push_pulls.refused")]
-                if purpose is Purpose.HEAL:
-                    return heal.compared(state, answer, now)
-                if purpose is Purpose.FOLLOW_UP:
-                    then = partial(push_pull.look_again, state, state.members.count)
-                    return push_pull.merge(state, answer, now, then)
-                return push_pull.merge(state, answer, now)
-        return []
+        if stream.purpose is Purpose.JOIN:
+            return push_pull.handle_join_response(state, stream.address, response, now)
+        if not isinstance(response, PushPull):
+            return [Count("push_pulls.refused")]
+        if stream.purpose is Purpose.HEAL:
+            return heal.handle_member_list(state, response, now)
+        if stream.purpose is Purpose.FOLLOW_UP:
+            return push_pull.handle_follow_up_response(state, response, now)
+        return push_pull.merge(state, response, now)
 
-    def _stream_failed(self, event: events.StreamFailed, now: float) -> list[Effect]:
+    def _handle_stream_failure(
+        self, event: events.StreamFailed, now: float
+    ) -> list[Effect]:
         state = self.state
-        match stream := event.stream:
+        stream = event.stream
+        match stream:
             case Check(name) if event.refused and stream is state.probing.round:
-                return death.process_may_be_gone(state, state.members.get(name), now)
+                return death.check_for_crash(state, state.members.get(name), now)
             case Check():
-                return death.tcp_failed(state, stream, event.refused)
-            case ExchangeStream(Purpose.JOIN, address):
-                return [Notify(events.JoinFailed(address, event.reason))]
+                return death.handle_tcp_failure(state, stream, refused=event.refused)
+            case PushPullStream(Purpose.JOIN, address):
+                return [Notify(events.JoinFailed(address=address, reason=event.reason))]
         return []
 
-    def _frame(self, event: events.MembershipFrameReceived, now: float) -> list[Effect]:
-        state, peer, frame = self.state, event.peer, event.frame
+    # --- Links ------------------------------------------------------------------------
+
+    def _handle_link_event(self, event: events.LinkEvent, now: float) -> list[Effect]:
+        match event:
+            case events.MembershipFrameReceived(peer, frame):
+                return self._handle_frame(peer, frame, now)
+            case shared.LinkMade(peer):
+                return heal.handle_link_opened(self.state, peer, now)
+            case shared.LinkLost():
+                return death.handle_link_lost(self.state, event, now)
+
+    def _handle_frame(
+        self, peer: AuthorKey, frame: frames.MembershipFrame, now: float
+    ) -> list[Effect]:
+        state = self.state
         match frame:
             case frames.Heal():
-                return heal.hear_heal(state, peer, frame.members, now)
+                return heal.handle_heal(state, peer, frame.members, now)
             case frames.Claims():
-                return heal.hear_claims(state, peer, frame, now)
+                return heal.handle_claims(state, peer, frame, now)
             case frames.Verify():
-                return death.hear_verify(state, peer, frame, now)
+                return death.handle_witness_request(state, peer, frame, now)
             case frames.Verified():
-                return death.hear_verified(state, peer, frame, now)
+                return death.handle_witness_response(state, peer, frame, now)
+
+    # --- Lifecycle and local requests -------------------------------------------------
+
+    def _handle_node_event(self, event: Event, now: float) -> list[Effect]:
+        state = self.state
+        match event:
+            case shared.Started():
+                return self._start(now)
+            case shared.Stalled():
+                return death.restart_checks(state, now)
+            case events.JoinClusterRequest(address):
+                return [push_pull.start_push_pull(state, address, Purpose.JOIN)]
+            case shared.LeaveRequest():
+                return intents.start_leave(state, now)
+            case events.ForgetMemberRequest(name):
+                return self._forget(name)
+            case events.PacketRejected(source, unknown_key=True):
+                return diagnosis.record_unknown_key(state, source, now)
+            case events.AddressChanged(address):
+                return refutation.change_address(state, address)
+            case events.IdentityChecked():
+                return names.handle_identity_checked(state, event, now)
+        return []
 
     def _start(self, now: float) -> list[Effect]:
-        """Timers begin at a random part of their interval, not in step with others."""
-        state, config, chance = self.state, self.state.config, self.state.rng
-        for old in self._remembered[: config.max_members - 1]:  # dead until heard of
-            entry = MemberRecord(old.name, old.address, key=old.key)
-            silent_for = max(0, state.local_node.started_ms - old.wall_ms) / 1000
-            entry.changed = entry.stored = now - silent_for
-            entry.serf_status = SerfStatus.LEFT if old.left else SerfStatus.FAILED
-            state.members.remember(entry)
-        state.local.changed = now
+        """Restore the stored members, announce this node and start the timers."""
+        state = self.state
+        config = state.config
+        self._restore_members(now)
+        state.local.changed_at = now
         state.serf.set_wall_time(state.local_node.started_ms)
-        period = chance.uniform(0, config.probe_interval)
-        exchange = chance.uniform(0, config.push_pull_interval)
-        state.healing.turns = chance.uniform(0, config.max_members)
-        return [
-            *state.serf.clock.witness(0),
-            *state.serf.event_clock.witness(0),
-            *refutation.announce(state),
-            state.local.show(None, "started"),
-            after(period, _each_period, now),
-            *(probe.watch_predecessor(state, now) if config.ring_probing else ()),
-            after(exchange, push_pull.run_periodic_push_pull),
-            after(chance.uniform(0, config.reconnect_interval), heal.reconnect),
-            after(config.reap_interval, updates.reap),
-        ]
+
+        # Use random offsets, so that nodes that start together do not act in lockstep.
+        probe_delay = state.rng.uniform(0, config.probe_interval)
+        push_pull_delay = state.rng.uniform(0, config.push_pull_interval)
+        state.healing.turns = state.rng.uniform(0, config.max_members)
+        reconnect_delay = state.rng.uniform(0, config.reconnect_interval)
+
+        # Witnessing time 0 leaves a clock unchanged, but reserves its next values on
+        # disk.
+        effects = state.serf.clock.witness(0)
+        effects += state.serf.event_clock.witness(0)
+        effects += refutation.announce(state)
+        effects.append(state.local.notify_changed(None, "started"))
+        effects.append(after(probe_delay, _run_probe_period, now))
+        if config.ring_probing:
+            effects += probe.watch_predecessor(state, now)
+        effects.append(after(push_pull_delay, push_pull.run_periodic_push_pull))
+        effects.append(after(reconnect_delay, heal.reconnect))
+        effects.append(after(config.reap_interval, updates.reap))
+        return effects
+
+    def _restore_members(self, now: float) -> None:
+        """List the members from disk as dead or left, until we hear from them again."""
+        state = self.state
+        for stored in self._stored_members[: state.config.max_members - 1]:
+            age_ms = max(0, state.local_node.started_ms - stored.wall_ms)
+            last_seen_at = now - age_ms / 1000
+            record = MemberRecord(
+                name=stored.name,
+                address=stored.address,
+                key=stored.key,
+                changed_at=last_seen_at,
+                persisted_at=last_seen_at,
+                serf_status=SerfStatus.LEFT if stored.left else SerfStatus.FAILED,
+            )
+            state.members.restore(record)
 
     def _forget(self, name: NodeName) -> list[Effect]:
-        state, entry = self.state, self.state.members.get(name)
-        if entry is not None and entry.is_live:
-            return [
-                Notify(WarningRaised(name, "is alive: only the dead can be forgotten"))
-            ]
-        if entry is state.local:
+        state = self.state
+        member = state.members.get(name)
+        if member is not None and member.is_live:
+            message = "is alive: only the dead can be forgotten"
+            return [Notify(WarningRaised(member=name, message=message))]
+        if member is state.local:
             return []
-        return [*intents.tell_gone(state, name), *updates.remove_member(state, name)]
+        return intents.broadcast_prune(state, name) + updates.remove_member(state, name)
 
 
-def _each_period(state: MembershipState, started: float, now: float) -> list[Effect]:
-    """SWIM's protocol period: the next probe, and what else is done as often."""
-    state.serf.set_wall_time(state.local_node.started_ms + 1000 * (now - started))
+def _is_ping(message: Message) -> bool:
+    return type(message) is Ping
+
+
+def _run_probe_period(
+    state: MembershipState, started_at: float, now: float
+) -> list[Effect]:
+    """Run one SWIM protocol period: the next probe and the other per-period tasks."""
+    uptime_ms = 1000 * (now - started_at)
+    state.serf.set_wall_time(state.local_node.started_ms + uptime_ms)
     return [
-        *probe.probe_next(state, now),
-        after(state.config.probe_interval, _each_period, started),
+        *probe.start_next_probe(state, now),
+        after(state.config.probe_interval, _run_probe_period, started_at),
         *death.ping_old_suspect(state, now),
-        *updates.retry_waiting_claim(state, now),
-        *heal.ping_a_dead_member(state, now),
+        *updates.retry_deferred_claim(state, now),
+        *heal.ping_next_dead_member(state, now),
         *push_pull.catch_up(state, now),
     ]

@@ -1,4 +1,4 @@
-"""The member list (``Members``), one row of it (``MemberRecord``), and this node."""
+"""The member list, its records, and the description of the local node."""
 
 from __future__ import annotations
 
@@ -22,22 +22,35 @@ from gossipchat.wire import memberlist
 from gossipchat.wire.memberlist import OUR_VSN, Alive, NodeState, State, Vsn
 from gossipchat.wire.serf import Coordinate, encode_tags
 
-FEW = 16
-"""Below this many members, a random choice looks at each instead of drawing."""
-MOST_DRAWS = 64
-"""Random members that are looked at; if too few of them fit, each is."""
-MOST_SEEN = 256
-"""Members on the ring that are searched for some with an identity among agents."""
-MAX_INCARNATION_JUMP = 1_000_000
-"""No member is suspected that often; who claims so would exhaust its 32 bits."""
-MAX_FIRST_INCARNATION = 2**31
-"""What is believed of a member never heard of: it must have room to refute."""
+SMALL_TABLE_SIZE = 16
+"""Largest member table that ``Members.choose`` scans instead of sampling at random."""
 
-_place = attrgetter("place")
+MAX_RANDOM_DRAWS = 64
+"""Number of random draws after which ``Members.choose`` falls back to a full scan."""
+
+MAX_EXTRA_PROBES = 16
+"""Maximum number of members that can be waiting for an out-of-turn probe."""
+
+MAX_RING_SCAN = 256
+"""Maximum number of ring positions that are searched for members with an identity. This
+bounds the cost in a cluster that consists mostly of Serf agents."""
+
+MAX_INCARNATION_JUMP = 1_000_000
+"""Largest increase in a member's incarnation that is accepted from one claim. Without a
+limit, one forged claim could exhaust the 32-bit counter and prevent all refutations."""
+
+MAX_FIRST_INCARNATION = 2**31
+"""Largest incarnation that is accepted for a new member. This leaves it room to
+refute."""
+
+CHECKSUM_PROTOCOL = 5
+"""First version of the memberlist protocol that supports packet checksums."""
+
+_by_position = attrgetter("position")
 
 
 class SerfStatus(Enum):
-    """Where Serf, which knows intents, sees a member; the numbers are its wire's."""
+    """A member's status in Serf, which reflects intents. The values go on the wire."""
 
     ALIVE = 1
     LEAVING = 2
@@ -47,15 +60,41 @@ class SerfStatus(Enum):
 
 @lru_cache(maxsize=16_384)
 def ring_position(name: str) -> int:
-    """A fair place for *name* among 2^64, the same on every node."""
-    spelled = name.encode("utf-8", "surrogateescape")
-    return int.from_bytes(blake2b(spelled, digest_size=8).digest())
+    """Hash a name to a 64-bit position on the ring. All nodes get the same result."""
+    encoded = name.encode("utf-8", "surrogateescape")
+    return int.from_bytes(blake2b(encoded, digest_size=8).digest())
+
+
+class LocalNode(Struct, frozen=True):
+    """The description of this node that membership needs at startup."""
+
+    name: NodeName
+    address: Address
+    """The address that this node advertises, for both UDP and TCP."""
+    key: AuthorKey
+    tags: dict[str, str] = field(default_factory=dict)
+    """All of this node's tags, including the identity tag ``gc``."""
+    counters: Mapping[str, int] = field(default_factory=dict)
+    """The values that ``PersistCounter`` stored before the last restart."""
+    fallback: tuple[NodeName, str] | None = None
+    """The name to use while another member has ours, and the identity tag for it."""
+    started_ms: int = 0
+    """The wall-clock time at startup, in Unix milliseconds."""
+
+    def with_default_port(self, address: Address) -> Address:
+        """Replace port 0 in an address with this node's port, as memberlist does."""
+        if address.port:
+            return address
+        return Address(host=address.host, port=self.address.port)
 
 
 class MemberRecord(Struct, eq=False):
     """
-    One member as the rules see and change it; others see ``Member``. *state* is SWIM's
-    view of it, *serf_status* adds whether it meant to go, and people see ``status``.
+    The mutable record of one member. Code outside this package sees ``Member`` instead.
+
+    A record has three related fields. ``state`` is SWIM's view of the member,
+    ``serf_status`` adds whether the member intended to leave, and ``status`` combines
+    the two for display.
     """
 
     name: NodeName
@@ -64,333 +103,404 @@ class MemberRecord(Struct, eq=False):
     vsn: Vsn = OUR_VSN
     incarnation: int = 0
     state: State = State.DEAD
-    changed: float = 0.0
-    """When *state* last changed."""
+    changed_at: float = 0.0
+    """When ``state`` last changed."""
     tags: Mapping[str, str] = field(default_factory=dict)
     key: AuthorKey | None = None
     rtt: float | None = None
     coordinate: Coordinate | None = None
-    """Where it is in Serf's network space, as its last ack said."""
-    acked: float = NEVER
-    """When its last ack to a probe of ours came."""
+    """The network coordinate from the member's most recent ack."""
+    acked_at: float = NEVER
+    """When the member last acked one of our probes directly."""
     digest: bytes = b""
-    """The digest of all members it knows that this ack brought (``push_pull``)."""
+    """The digest of the member's own member list, from its most recent ack."""
     rtts: tuple[float, ...] = ()
-    """The last few round trips that moved our own coordinate."""
+    """The last few round-trip times that were used to update our coordinate."""
     suspicion: Suspicion | None = None
     serf_status: SerfStatus = SerfStatus.FAILED
     status_ltime: int = 0
-    """Lamport time of the newest intent about it."""
+    """The Lamport time of the newest join or leave intent about the member."""
     in_table: bool = False
-    """Whether SWIM's table has it; otherwise it is only remembered, as dead."""
-    met: float = NEVER
-    """When it was first heard of; ``NEVER``: before this process started."""
-    stored: float = 0.0
-    """When ``PersistMember`` was last said of it."""
-    ended: bool = False
-    """Its death is proven (see ``death``)."""
-    must_beat: int = 0
-    """The incarnation that a ``Heal`` last told it to beat (see ``heal``)."""
-    named_at: float = NEVER
-    """When that was."""
-    place: int = 0
-    """Where its name falls on the ring of all names, 0 to 2^64 - 1."""
+    """Whether the member is in the SWIM table (see ``Members``)."""
+    first_seen_at: float = NEVER
+    """When this node first learned of the member, or ``NEVER`` if it did so before the
+    last restart."""
+    persisted_at: float = 0.0
+    """When the member was last written to disk."""
+    crash_confirmed: bool = False
+    """Whether the member's process is known to have exited (see ``death``)."""
+    must_exceed: int = 0
+    """The incarnation that the latest ``Heal`` frame asked the member to exceed."""
+    heal_requested_at: float = NEVER
+    """When the member was last listed in a ``Heal`` frame."""
+    position: int = 0
+    """The member's position on the ring, derived from its name."""
 
     def __post_init__(self) -> None:
-        self.place = ring_position(self.name)
+        """Compute the ring position."""
+        self.position = ring_position(self.name)
+
+    @classmethod
+    def from_local_node(cls, node: LocalNode) -> MemberRecord:
+        """
+        Create this node's own record, with a higher incarnation than on its last run.
+
+        If an attacker has driven the incarnation so high that new members would reject
+        it, the node starts again at 1.
+        """
+        previous = node.counters.get("incarnation", 0)
+        return cls(
+            name=node.name,
+            address=node.address,
+            meta=encode_tags(node.tags),
+            incarnation=previous + 1 if previous < MAX_FIRST_INCARNATION else 1,
+            state=State.ALIVE,
+            tags=dict(node.tags),
+            key=node.key,
+            serf_status=SerfStatus.ALIVE,
+        )
 
     @property
     def is_live(self) -> bool:
-        """Whether it is alive or suspected, rather than dead or left."""
+        """Whether the member is alive or suspect, as opposed to dead or left."""
         return self.state <= State.SUSPECT
 
     @property
     def status(self) -> Status:
         """
-        As people are told: one that is about to leave is alive until it has.
+        The status that users see. A member that is about to leave is still alive.
 
-        Its own goodbye counts as leaving even where its intent got lost; Serf calls
-        that failed until the intent comes after all, and so does ``serf_status``.
+        A member that sent its own leave message counts as left even if its leave intent
+        was lost. Serf, and ``serf_status``, call it failed until the intent arrives.
         """
-        if self.is_live:
-            return Status.ALIVE if self.state is State.ALIVE else Status.SUSPECT
-        left = self.state is State.LEFT or self.serf_status is SerfStatus.LEFT
-        return Status.LEFT if left else Status.DEAD
+        if self.state is State.ALIVE:
+            return Status.ALIVE
+        if self.state is State.SUSPECT:
+            return Status.SUSPECT
+        if self.state is State.LEFT or self.serf_status is SerfStatus.LEFT:
+            return Status.LEFT
+        return Status.DEAD
 
     @property
-    def takes_checksums(self) -> bool:
-        return self.vsn[1] >= 5
+    def max_protocol(self) -> int:
+        """The highest version of the memberlist protocol that the member supports."""
+        return self.vsn[1]
+
+    @property
+    def supports_checksums(self) -> bool:
+        """Whether the member accepts packets that start with a checksum."""
+        return self.max_protocol >= CHECKSUM_PROTOCOL
 
     def as_member(self) -> Member:
-        """As people and faces are told of it."""
+        """Return an immutable snapshot of the record, for use outside this package."""
         return Member(
-            self.name,
-            self.address,
-            self.status,
-            self.incarnation,
-            self.key,
-            dict(self.tags),
-            self.rtt,
-            self.changed,
-            self.ended,
+            name=self.name,
+            address=self.address,
+            status=self.status,
+            incarnation=self.incarnation,
+            key=self.key,
+            tags=dict(self.tags),
+            rtt=self.rtt,
+            changed_at=self.changed_at,
+            crash_confirmed=self.crash_confirmed,
         )
 
     def as_alive(self) -> Alive:
-        """The claim that it lives, as gossip tells it."""
-        return Alive(self.incarnation, self.name, self.address, self.meta, self.vsn)
+        """Build an alive message for the member at its current incarnation."""
+        return Alive(
+            incarnation=self.incarnation,
+            node=self.name,
+            address=self.address,
+            meta=self.meta,
+            vsn=self.vsn,
+        )
 
-    def show(self, was: Status | None, why: str = "") -> Notify:
-        """Tell people that it has changed."""
-        return Notify(MemberChanged(self.as_member(), was, why))
+    def as_node_state(self) -> NodeState:
+        """Build the description of the member that is sent in a push/pull."""
+        return NodeState(
+            name=self.name,
+            address=self.address,
+            meta=self.meta,
+            incarnation=self.incarnation,
+            state=self.state,
+            vsn=self.vsn,
+        )
+
+    def notify_changed(self, previous: Status | None, reason: str = "") -> Notify:
+        """Return an effect that reports a change to this member."""
+        change = MemberChanged(
+            member=self.as_member(), previous_status=previous, reason=reason
+        )
+        return Notify(change)
 
     def packet(self, *messages: memberlist.Message) -> SendPacket:
-        """Send it *messages* in one packet, without gossip."""
+        """Return an effect that sends messages to the member, with no gossip added."""
         parts = tuple(map(memberlist.encode, messages))
-        return SendPacket(self.address, parts, self.takes_checksums)
+        return SendPacket(to=self.address, parts=parts, crc=self.supports_checksums)
 
-    def is_leap(self, incarnation: int) -> bool:
-        """Whether it can't honestly have got to *incarnation*."""
+    def is_implausible(self, incarnation: int) -> bool:
+        """Return whether an incarnation is too far ahead of ours to be genuine."""
         return incarnation > self.incarnation + MAX_INCARNATION_JUMP
 
-    def holds(self, node: NodeState) -> bool:
-        """Whether *node*, from a push/pull, is alive and says nothing new."""
-        old = node.state is State.ALIVE and node.incarnation <= self.incarnation
-        same = self.address == node.address and self.vsn == node.vsn
-        return old and same and self.in_table
-
-    @classmethod
-    def of(cls, me: LocalNode) -> MemberRecord:
-        """
-        This node as a member, at an incarnation above its last. One to which only an
-        enemy can have driven it begins anew: newcomers would not believe it.
-        """
-        us = cls(me.name, me.address, encode_tags(me.tags))
-        last = me.counters.get("incarnation", 0)
-        us.incarnation = last + 1 if last < MAX_FIRST_INCARNATION else 1
-        us.state, us.serf_status = State.ALIVE, SerfStatus.ALIVE
-        us.tags, us.key = dict(me.tags), me.key
-        return us
+    def is_up_to_date_with(self, node: NodeState) -> bool:
+        """Return whether a push/pull lists the member as alive and adds nothing new."""
+        return (
+            self.in_table
+            and node.state is State.ALIVE
+            and node.incarnation <= self.incarnation
+            and node.address == self.address
+            and node.vsn == self.vsn
+        )
 
 
-Fits = Callable[[MemberRecord], bool]
+MemberFilter = Callable[[MemberRecord], bool]
 
 
 class Members:
     """
-    All members by name, this node included, and whose turn it is to be probed.
+    The member list, including this node, along with the probe order and the ring.
 
-    Those in SWIM's *table* are counted, probed and exchanged. The others are dead
-    for so long that SWIM has forgotten them, and are remembered for Serf's day.
-    After that only their addresses are kept (``MembershipState.last_addresses``).
+    Most members are in the *SWIM table*, the equivalent of memberlist's node list. Only
+    those are probed, sent in push/pulls and counted in the cluster size. A member
+    leaves the table shortly after it dies, but stays in the list for a day, as it does
+    in Serf. After that, only its address is retained
+    (``MembershipState.last_addresses``).
+
+    Args:
+        local: This node's own record.
+        rng: The source of randomness for the probe order and for random choices.
     """
 
-    def __init__(self, us: MemberRecord, chance: Random) -> None:
-        self.us = us
-        self._chance = chance
-        self._all = {us.name: us}
-        self._in_turn = [us]
-        self._next = 0
-        self._alive = [us]
-        """The ring: who is alive and no suspect, by the places of their names."""
-        self._soon: dict[NodeName, None] = {}
-        self._long_dead: list[MemberRecord] = []
-        self._sorted_dead = NEVER
+    def __init__(self, local: MemberRecord, rng: Random) -> None:
+        local.in_table = True
+        self.local = local
         self.suspects: dict[NodeName, MemberRecord] = {}
-        """All who are suspected."""
-        us.in_table = True
+        """The members that are currently suspect, by name."""
+        self._rng = rng
+        self._by_name = {local.name: local}
+        self._table = [local]
+        """The SWIM table, in probe order."""
+        self._probe_index = 0
+        self._ring = [local]
+        """The alive members, sorted by position. Suspects are not on the ring."""
+        self._extra_probes: dict[NodeName, None] = {}
+        self._eviction_candidates: list[MemberRecord] = []
+        self._candidates_sorted_at = NEVER
 
     def __len__(self) -> int:
-        """How many are in the table: the n of all formulas."""
-        return len(self._in_turn)
+        """Return the size of the SWIM table, the n in memberlist's formulas."""
+        return len(self._table)
 
     def __iter__(self) -> Iterator[MemberRecord]:
-        """All, in the table or remembered, in the order they came."""
-        return iter(self._all.values())
+        """Iterate over all members, in or out of the table, in insertion order."""
+        return iter(self._by_name.values())
 
     def __repr__(self) -> str:
-        return f"Members({list(self._all.values())})"
+        """Show all records, for debugging."""
+        return f"Members({list(self._by_name.values())})"
 
     @property
     def count(self) -> int:
-        """All, in the table or remembered."""
-        return len(self._all)
+        """The total number of members, including those outside the SWIM table."""
+        return len(self._by_name)
 
     @property
     def live_count(self) -> int:
-        """Those that are alive or suspected, and this node."""
-        return len(self._alive) + len(self.suspects)
+        """The number of members that are alive or suspect, including this node."""
+        return len(self._ring) + len(self.suspects)
 
     def others(self) -> Iterator[MemberRecord]:
-        """All but this node."""
-        return (entry for entry in self._all.values() if entry is not self.us)
+        """Iterate over all members except this node."""
+        return (member for member in self._by_name.values() if member is not self.local)
 
     def get(self, name: NodeName) -> MemberRecord | None:
-        """In the table or remembered."""
-        return self._all.get(name)
+        """Return the member with the given name, or None if it is unknown."""
+        return self._by_name.get(name)
 
     def named(self, names: Iterable[NodeName]) -> list[MemberRecord]:
-        """Those of *names* that are known, in that order."""
-        return [self._all[name] for name in names if name in self._all]
+        """Look up several members in the given order, skipping unknown names."""
+        return [self._by_name[name] for name in names if name in self._by_name]
 
-    def rename_us(self, name: NodeName) -> None:
-        """This node is called *name* now; nobody else is."""
+    def rename_local(self, name: NodeName) -> None:
+        """Rename this node, and forget any other member that has the new name."""
         self.forget(name)
-        del self._all[self.us.name]
-        self.us.name, self.us.place = name, ring_position(name)
-        self._all[name] = self.us
-        self._alive.sort(key=_place)
+        del self._by_name[self.local.name]
+        self.local.name = name
+        self.local.position = ring_position(name)
+        self._by_name[name] = self.local
+        self._ring.sort(key=_by_position)
 
-    def remember(self, entry: MemberRecord) -> None:
-        """Keep a dead member outside the table, unless its name is known already."""
-        self._all.setdefault(entry.name, entry)
+    def restore(self, member: MemberRecord) -> None:
+        """Add a member from disk, outside the table, unless its name is taken."""
+        self._by_name.setdefault(member.name, member)
 
-    def change(
-        self, entry: MemberRecord, incarnation: int, state: State, now: float
+    def set_state(
+        self, member: MemberRecord, incarnation: int, state: State, now: float
     ) -> None:
-        """Give another member, perhaps a new one, that *incarnation* and *state*."""
-        if state is not entry.state and (entry.is_live or state is State.ALIVE):
-            entry.changed = now
-        entry.incarnation, entry.state, entry.suspicion = incarnation, state, None
-        self.put_in_table(entry)
+        """Set another member's incarnation and state, and put it in the table."""
+        # Switching between dead and left does not reset the time of death.
+        if state is not member.state and (member.is_live or state is State.ALIVE):
+            member.changed_at = now
+        member.incarnation = incarnation
+        member.state = state
+        member.suspicion = None
+        self.put_in_table(member)
 
-    def put_in_table(self, entry: MemberRecord) -> None:
-        """
-        Count and probe *entry* from now on. A new one gets a random turn, and nobody
-        who had a turn in this pass gets a second one for its sake.
-        """
-        self._all[entry.name] = entry
-        self._take_from_living(entry)
-        if entry.state is State.ALIVE:
-            insort(self._alive, entry, key=_place)
-        elif entry.state is State.SUSPECT:
-            self.suspects[entry.name] = entry
-        if not entry.in_table:
-            entry.in_table, spot = True, self._chance.randrange(len(self._in_turn) + 1)
-            self._in_turn.insert(spot, entry)
-            self._next += spot < self._next
+    def put_in_table(self, member: MemberRecord) -> None:
+        """Add a record to the list and the SWIM table, and index it by its state."""
+        self._by_name[member.name] = member
+        self._remove_from_live(member)
+        if member.state is State.ALIVE:
+            insort(self._ring, member, key=_by_position)
+        elif member.state is State.SUSPECT:
+            self.suspects[member.name] = member
+        if not member.in_table:
+            self._add_to_probe_order(member)
 
     def forget(self, name: NodeName) -> None:
-        """Keep nothing of *name*."""
-        entry = self._all.pop(name, None)
-        if entry is not None and entry.in_table:
-            self._take_from_living(entry)
-            entry.in_table, spot = False, self._in_turn.index(entry)
-            del self._in_turn[spot]
-            self._next -= spot < self._next
-
-    def _take_from_living(self, entry: MemberRecord) -> None:
-        self.suspects.pop(entry.name, None)
-        spot = bisect_left(self._alive, entry.place, key=_place)
-        if spot < len(self._alive) and self._alive[spot].name == entry.name:
-            del self._alive[spot]
+        """Remove a member from the list. Unknown names are ignored."""
+        member = self._by_name.pop(name, None)
+        if member is None or not member.in_table:
+            return
+        self._remove_from_live(member)
+        member.in_table = False
+        index = self._table.index(member)
+        del self._table[index]
+        if index < self._probe_index:
+            self._probe_index -= 1
 
     def longest_dead(self, now: float) -> MemberRecord | None:
         """
-        Who makes room in a full list. They are sorted once a second at most: a flood of
-        made-up names must not have all members looked at for each.
+        Choose the member to evict from a full list, or return None if there is none.
+
+        The candidates are sorted at most once per second. Otherwise, a flood of
+        invented names would cause a scan of the whole list for each name.
         """
-        if not self._long_dead and now >= self._sorted_dead + 1.0:
-            dead = (entry for entry in self.others() if not entry.is_live)
-            self._long_dead = sorted(dead, key=lambda entry: -entry.changed)
-            self._sorted_dead = now
-        while self._long_dead:
-            entry = self._long_dead.pop()
-            if not entry.is_live and self.get(entry.name) is entry:
-                return entry
+        if not self._eviction_candidates and now >= self._candidates_sorted_at + 1.0:
+            dead = [member for member in self.others() if not member.is_live]
+            dead.sort(key=attrgetter("changed_at"), reverse=True)
+            self._eviction_candidates = dead
+            self._candidates_sorted_at = now
+        while self._eviction_candidates:
+            member = self._eviction_candidates.pop()
+            # The member may have returned or been forgotten since the list was sorted.
+            if not member.is_live and self.get(member.name) is member:
+                return member
         return None
 
     def probe_soon(self, name: NodeName) -> None:
-        """Give *name* an extra turn: ``next_to_probe`` takes these first."""
-        if len(self._soon) < FEW:
-            self._soon[name] = None
+        """Schedule an extra probe of a member, ahead of the regular order."""
+        if len(self._extra_probes) < MAX_EXTRA_PROBES:
+            self._extra_probes[name] = None
 
     def next_to_probe(self, died_by: float) -> MemberRecord | None:
         """
-        The next living member in turn; None when there is none but us.
+        Return the next live member to probe, or None if this node is the only one.
 
-        Each pass visits each member once, in a new random order (SWIM, section 4.3).
-        At its end, members that had *died_by* then leave the table.
+        Each pass visits every member once, in a new random order (SWIM, section 4.3).
+
+        Args:
+            died_by: Members that died at or before this time are dropped from the table
+                at the end of a pass.
         """
-        for name in list(self._soon):
-            del self._soon[name]
-            if (soon := self._all.get(name)) and soon.is_live:
-                return soon
-        for _ in range(2 * len(self._in_turn) + 1):
-            if self._next >= len(self._in_turn):
-                for one in self._in_turn:
-                    one.in_table = (
-                        one.is_live or one is self.us or one.changed > died_by
-                    )
-                self._in_turn = [one for one in self._in_turn if one.in_table]
-                self._chance.shuffle(self._in_turn)
-                self._next = 0
-            entry = self._in_turn[self._next]
-            self._next += 1
-            if entry.is_live and entry is not self.us:
-                return entry
+        for name in list(self._extra_probes):
+            del self._extra_probes[name]
+            member = self._by_name.get(name)
+            if member is not None and member.is_live:
+                return member
+
+        # This is enough steps to finish the current pass and complete another one.
+        for _ in range(2 * len(self._table) + 1):
+            if self._probe_index >= len(self._table):
+                self._start_new_pass(died_by)
+            member = self._table[self._probe_index]
+            self._probe_index += 1
+            if member.is_live and member is not self.local:
+                return member
         return None
 
-    def neighbour(self, step: int) -> MemberRecord | None:
-        """Our successor (+1) or predecessor (-1) on the ring; None if we are alone."""
-        spot = bisect_left(self._alive, self.us.place, key=_place) + step
-        return self._alive[spot % len(self._alive)] if len(self._alive) > 1 else None
+    def ring_neighbor(self, step: int) -> MemberRecord | None:
+        """Return our successor (+1) or predecessor (-1) on the ring, if any."""
+        if len(self._ring) <= 1:
+            return None
+        index = bisect_left(self._ring, self.local.position, key=_by_position)
+        return self._ring[(index + step) % len(self._ring)]
 
-    def in_charge_of(
-        self, place: int, count: int, but: MemberRecord
+    def successors(
+        self, position: int, count: int, exclude: MemberRecord
     ) -> list[MemberRecord]:
         """
-        *count* members with an identity that follow *place* on the ring, without *but*.
-        So all find the same few for a task, without asking (consistent hashing).
-        """
-        ring, first = self._alive, bisect_right(self._alive, place, key=_place)
-        seen = (ring[spot] for spot in range(first - len(ring), first)[:MOST_SEEN])
-        fit = (one for one in seen if one.key and one.is_live and one is not but)
-        return list(islice(fit, count))
+        Return the first ``count`` gossipchat nodes that follow a position on the ring.
 
-    def choose(self, wanted: int, fits: Fits) -> list[MemberRecord]:
-        """Up to *wanted* random members of the table that *fit*, this node never."""
-        return self._choose(self._in_turn, wanted, fits)
+        This is consistent hashing: nodes with the same member list assign a task to the
+        same members without coordinating.
+        """
+        ring = self._ring
+        first = bisect_right(ring, position, key=_by_position)
+        # Starting from a negative index wraps around the end of the ring.
+        indexes = range(first - len(ring), first)[:MAX_RING_SCAN]
+        candidates = (ring[index] for index in indexes)
+        eligible = (
+            member
+            for member in candidates
+            if member.key and member.is_live and member is not exclude
+        )
+        return list(islice(eligible, count))
+
+    def choose(self, count: int, where: MemberFilter) -> list[MemberRecord]:
+        """Choose up to ``count`` other members of the table that match, at random."""
+        return self._choose(self._table, count, where)
 
     def choose_alive(
-        self, wanted: int, fits: Fits = lambda entry: True
+        self, count: int, where: MemberFilter = lambda member: True
     ) -> list[MemberRecord]:
-        """The same of those that are alive and not suspected."""
+        """Choose up to ``count`` other alive members that match, at random."""
         return self._choose(
-            self._alive, wanted, lambda one: one.state is State.ALIVE and fits(one)
+            self._ring,
+            count,
+            lambda member: member.state is State.ALIVE and where(member),
         )
 
     def _choose(
-        self, members: list[MemberRecord], wanted: int, fits: Fits
+        self, candidates: list[MemberRecord], count: int, where: MemberFilter
     ) -> list[MemberRecord]:
-        """Draw from all; if too few of those fit, look at each of *members*."""
-        chosen: list[MemberRecord] = []
-        if len(self._in_turn) > FEW and len(self._in_turn) >= 4 * wanted:
-            for _ in range(MOST_DRAWS):
-                entry = self._chance.choice(self._in_turn)
-                if entry is not self.us and entry not in chosen and fits(entry):
-                    chosen.append(entry)
-                    if len(chosen) == wanted:
+        """Try cheap random draws first, then fall back to scanning the candidates."""
+        table = self._table
+        if len(table) > SMALL_TABLE_SIZE and len(table) >= 4 * count:
+            chosen: list[MemberRecord] = []
+            for _ in range(MAX_RANDOM_DRAWS):
+                member = self._rng.choice(table)
+                if member is not self.local and member not in chosen and where(member):
+                    chosen.append(member)
+                    if len(chosen) == count:
                         return chosen
-        fitting = [one for one in members if one is not self.us and fits(one)]
-        return self._chance.sample(fitting, min(wanted, len(fitting)))
+        matching = [
+            member
+            for member in candidates
+            if member is not self.local and where(member)
+        ]
+        return self._rng.sample(matching, min(count, len(matching)))
 
+    def _add_to_probe_order(self, member: MemberRecord) -> None:
+        """Insert a member at a random point in the probe order."""
+        member.in_table = True
+        index = self._rng.randrange(len(self._table) + 1)
+        self._table.insert(index, member)
+        # Keep pointing at the same member, so that none is probed twice in this pass.
+        if index < self._probe_index:
+            self._probe_index += 1
 
-class LocalNode(Struct, frozen=True):
-    """This node as it starts."""
+    def _remove_from_live(self, member: MemberRecord) -> None:
+        self.suspects.pop(member.name, None)
+        index = bisect_left(self._ring, member.position, key=_by_position)
+        if index < len(self._ring) and self._ring[index].name == member.name:
+            del self._ring[index]
 
-    name: NodeName
-    address: Address
-    """Where others reach us, UDP and TCP."""
-    key: AuthorKey
-    tags: dict[str, str] = field(default_factory=dict)
-    """All of them, ``gc`` (see ``identity``) included."""
-    counters: Mapping[str, int] = field(default_factory=dict)
-    """What ``PersistCounter`` kept in earlier lives; this one begins above them."""
-    fallback: tuple[NodeName, str] | None = None
-    """What it is called while another member has its name, and the ``gc`` for that."""
-    started_ms: int = 0
-    """The time at which it starts, by the clock on the wall."""
-
-    def reached_at(self, address: Address) -> Address:
-        """*address* as it is meant: port 0 is the one that all use, ours."""
-        return address if address.port else Address(address.host, self.address.port)
+    def _start_new_pass(self, died_by: float) -> None:
+        for member in self._table:
+            member.in_table = (
+                member.is_live or member is self.local or member.changed_at > died_by
+            )
+        self._table = [member for member in self._table if member.in_table]
+        self._rng.shuffle(self._table)
+        self._probe_index = 0

@@ -1,16 +1,20 @@
 """
-Whose a name is: it belongs to the member that is alive under it.
+Resolve conflicts over member names. A name belongs to the node that responds to it.
 
-Anybody with the cluster's key can forge a goodbye, an incarnation or a tag. So before a
-name goes to another address, its last address is asked: by ping and TCP, and
-through two others. Who answers there keeps it, whatever was gossiped; when nobody does,
-the name is free. A key counts for a name once a TLS handshake has shown that it is at
-that address: a tag can be copied. Whoever starts at the same address is the
-member: the one of before can't be there.
+Anyone with the cluster key can forge a leave message, an incarnation or a tag. Before a
+name moves to a new address, this node therefore pings the old address: directly, over
+TCP and through two helpers. If a node responds there, it keeps the name regardless of
+what was gossiped. If none does, the name is free.
 
-A node whose own name lives elsewhere goes on under its second one, and takes the first
-when that is free. Who has just come gives way at once; of two that lived through a
-split, the others decide (``serf.queries``).
+An identity tag can be copied, so a member's new key or address is accepted only after a
+TLS handshake shows that the key's owner is at the claimed address. A node that starts
+at a member's current address replaces that member, since both cannot be listening
+there.
+
+If this node finds its own name in use by a *rival*, one of the two switches to its
+fallback name and reclaims its preferred name once that is free. A node that has just
+joined yields immediately. If both have been running for a while, typically on opposite
+sides of a partition, the other members vote (see ``serf.queries``).
 """
 
 from gossipchat.effects import (
@@ -20,12 +24,17 @@ from gossipchat.effects import (
     WarningCleared,
     WarningRaised,
 )
-from gossipchat.membership.events import CheckIdentity, Effect, NameChanged
+from gossipchat.membership.events import (
+    CheckIdentity,
+    Effect,
+    IdentityChecked,
+    NameChanged,
+)
 from gossipchat.membership.identity import IDENTITY_TAG, verified_key
-from gossipchat.membership.probe import ping_by_tcp, ping_directly, ping_through
+from gossipchat.membership.probe import ping_directly, ping_indirectly, ping_over_tcp
 from gossipchat.membership.refutation import raise_incarnation
 from gossipchat.membership.serf import queries
-from gossipchat.membership.serf.intents import tell_gone
+from gossipchat.membership.serf.intents import broadcast_prune
 from gossipchat.membership.state import (
     MembershipState,
     NameCheck,
@@ -37,258 +46,347 @@ from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.memberlist import Alive, State
 from gossipchat.wire.serf import encode_tags
 
-PINGS = 3
-"""Pings that a name's last address gets; more if a member is held alive there."""
-HELPERS = 2
-"""Others that are asked to ping it, each time."""
+MIN_PINGS = 3
+"""Number of pings that must fail before a name is considered free. If the name belongs
+to a live member, the pings continue for the whole verification window."""
+
+HELPERS_PER_PING = 2
+"""Number of members that are asked for an indirect ping along with each direct ping."""
+
 MAX_CHECKS = 64
-"""Checks, and handshakes, at a time; gossip brings the other claims again."""
-PATIENCE = 30.0
-"""Seconds for which the result of a check is trusted."""
-SILENT_PATIENCE = 3.0
-"""The same once the name's owner is suspected or dead, and for a failed handshake."""
-NEWCOMER = 10.0
-"""Seconds after its join in which a node gives way to a rival without a poll."""
-RETRY = 2.0
-"""Seconds between looks whether our name is free, and up to as many more by chance."""
-KIND = "name"
-"""The kind of the warnings about names."""
+"""Maximum number of concurrent name checks, and also of concurrent TLS handshakes.
+Further claims are dropped, and gossip delivers them again later."""
+
+RESULT_TTL = 30.0
+"""Seconds for which the result of a name check is reused."""
+
+SHORT_RESULT_TTL = 3.0
+"""Seconds for which a failed handshake is remembered. This also replaces ``RESULT_TTL``
+when the name's current owner is no longer alive."""
+
+NEWCOMER_PERIOD = 10.0
+"""Seconds after joining during which a node yields its name to a rival without a
+vote."""
+
+RECLAIM_INTERVAL = 2.0
+"""Minimum seconds between attempts to reclaim our preferred name. Random jitter
+stretches each interval to at most twice this value."""
+
+WARNING_KIND = "name"
 
 
-def claimed(state: MembershipState, claim: Alive, now: float) -> list[Effect]:
-    """Somebody says that a known name, perhaps ours, has another address or key."""
-    if claim.node == state.local.name:
-        if claim.address not in state.names.rivals:
-            state.names.rivals.put(claim.address, now)
-        if state.names.silent.within(claim.address, PATIENCE, now):
-            return _outbid(state, claim)
-        if state.names.taken.within((claim.node, claim.address), PATIENCE, now):
-            return _meet_rival(state, claim, now)
-        return check_name(state, NameCheckReason.RIVAL_CLAIM, claim, claim.address, now)
-    entry = state.members.get(claim.node)
-    if entry is None:
-        return apply_alive(state, claim, now)
-    returns = not entry.is_live and _key_of(state, claim) == entry.key is not None
-    if returns or entry.address == claim.address:
-        return _check_key(state, claim, now)
-    return check_name(state, NameCheckReason.MEMBER_MOVED, claim, entry.address, now)
-
-
-def _check_key(state: MembershipState, claim: Alive, now: float) -> list[Effect]:
-    """
-    The claim may have its address. Let a TLS handshake show that its key is there; or,
-    if it has none, that the key of before is there no longer.
-    """
-    entry, key = state.members.get(claim.node), _key_of(state, claim)
-    if key is None and entry is not None and entry.address == claim.address:
-        key = entry.key
-    if key is None:
-        return apply_alive(state, claim, now, checked=True)
-    names, place = state.names, (key, claim.address)
-    under_way = place in names.handshakes
-    if names.failed_handshakes.within(place, SILENT_PATIENCE, now):
-        return []
-    if len(names.handshakes) >= MAX_CHECKS and not under_way:
-        return [Count("dropped.identity_check_limit")]
-    names.handshakes[place] = claim
-    return [] if under_way else [CheckIdentity(*place)]
-
-
-def key_checked(
-    state: MembershipState, key: AuthorKey, address: Address, found: bool, now: float
+def handle_name_claimed(
+    state: MembershipState, claim: Alive, now: float
 ) -> list[Effect]:
-    """The handshake has *found* that *key* at *address*, or has not."""
-    claim = state.names.handshakes.pop((key, address), None)
-    if claim is not None and _key_of(state, claim) == (key if found else None):
-        return apply_alive(state, claim, now, checked=True)
-    if claim is None or found:
+    """Handle an alive message that gives a known name a different address or key."""
+    if claim.node == state.local.name:
+        return _handle_claim_to_our_name(state, claim, now)
+    member = state.members.get(claim.node)
+    if member is None:
+        return apply_alive(state, claim, now)
+
+    has_same_key = member.key is not None and _key_of(state, claim) == member.key
+    is_returning = has_same_key and not member.is_live
+    if is_returning or member.address == claim.address:
+        return _check_identity(state, claim, now)
+    reason = NameCheckReason.MEMBER_MOVED
+    return _start_name_check(state, reason, claim, member.address, now)
+
+
+def handle_vote_lost(state: MembershipState, rival: Alive, now: float) -> list[Effect]:
+    """Give up our name after losing a vote, provided that the rival still responds."""
+    reason = NameCheckReason.VOTE_LOST
+    return _start_name_check(state, reason, rival, rival.address, now)
+
+
+# --- Checking which key is at an address ----------------------------------------------
+
+
+def handle_identity_checked(
+    state: MembershipState, result: IdentityChecked, now: float
+) -> list[Effect]:
+    """Accept or reject the claim that was waiting for a TLS handshake."""
+    target = (result.key, result.address)
+    claim = state.names.handshakes.pop(target, None)
+    if claim is None:
         return []
-    state.names.failed_handshakes.put((key, address), now)
+    # A claim with a key needs that key to be found. A claim without one needs the
+    # member's previous key to be gone.
+    key_at_address = result.key if result.found else None
+    if _key_of(state, claim) == key_at_address:
+        return apply_alive(state, claim, now, verified=True)
+    if result.found:
+        return []
+    state.names.failed_handshakes.put(target, now)
     return [Count("dropped.key")]
+
+
+def _check_identity(state: MembershipState, claim: Alive, now: float) -> list[Effect]:
+    """
+    Start a TLS handshake to verify a claim whose address is not disputed.
+
+    If the claim has a key, the handshake must find that key at the address. If it has
+    none, the handshake must show that the member's previous key is no longer there.
+    """
+    member = state.members.get(claim.node)
+    key = _key_of(state, claim)
+    if key is None and member is not None and member.address == claim.address:
+        key = member.key
+    if key is None:
+        return apply_alive(state, claim, now, verified=True)
+
+    names = state.names
+    target = (key, claim.address)
+    if names.failed_handshakes.happened_within(target, SHORT_RESULT_TTL, now):
+        return []
+    if target in names.handshakes:
+        names.handshakes[target] = claim
+        return []
+    if len(names.handshakes) >= MAX_CHECKS:
+        return [Count("dropped.identity_check_limit")]
+    names.handshakes[target] = claim
+    return [CheckIdentity(key=key, address=claim.address)]
 
 
 def _key_of(state: MembershipState, claim: Alive) -> AuthorKey | None:
     return verified_key(claim.meta, claim.node, state.label)
 
 
-# --- who answers at a name's last address? --------------------------------------------
+# --- Checking whether a name is in use at an address ----------------------------------
 
 
-def check_name(
-    state: MembershipState,
-    wanted: NameCheckReason,
-    claim: Alive,
-    at: Address,
-    now: float,
+def handle_name_in_use(
+    state: MembershipState, check: NameCheck, now: float
 ) -> list[Effect]:
-    """Find out whether anybody answers to the claimed name *at* that address."""
-    names, name, entry = state.names, claim.node, state.members.get(claim.node)
-    if running := names.checks.get((name, at)):
-        if claim.incarnation >= running.claim.incarnation:
-            running.claim = claim
-        return []
-    patience = PATIENCE if entry and entry.state is State.ALIVE else SILENT_PATIENCE
-    is_taken = names.taken.within((name, claim.address), patience, now)
-    if wanted is NameCheckReason.MEMBER_MOVED and is_taken:
-        return []
-    check = NameCheck(name, at, claim.incarnation, now, wanted=wanted, claim=claim)
-    if at == state.local.address:  # where we are, nobody else is
-        return _is_free(state, check, now)
-    if len(names.checks) >= MAX_CHECKS:
-        return [Count("dropped.name_check_limit")]
-    names.checks[name, at] = check
-    stream = ping_by_tcp(state, check, state.config.verification_window)
-    return [Count("name_checks.started"), stream, *_ping(state, check, now)]
-
-
-def _ping(state: MembershipState, check: NameCheck, now: float) -> list[Effect]:
-    """Ping once more, directly and through others; or conclude that nobody is there."""
-    if check.answered:
-        return []
-    config, members, entry = state.config, state.members, state.members.get(check.name)
-    lives = entry is not None and entry is not state.local and entry.is_live
-    if check.pings >= PINGS and (
-        not lives or now - check.began >= config.verification_window
-    ):
-        del state.names.checks[check.name, check.address]
-        return _is_free(state, check, now)
-    helpers = members.choose_alive(HELPERS, lambda one: one.address != check.address)
-    again = after(
-        max(config.verification_interval, config.max_ack_timeout), _ping, check
-    )
-    return [ping_directly(state, check), *ping_through(state, check, helpers), again]
-
-
-def name_answered(state: MembershipState, check: NameCheck, now: float) -> list[Effect]:
-    """The name lives at its last address."""
+    """Finish a name check whose target has acked, showing that the name is taken."""
     if state.names.checks.get((check.name, check.address)) is not check:
         return []
     del state.names.checks[check.name, check.address]
-    check.answered, claim = True, check.claim
-    state.names.taken.put((claim.node, claim.address), now)
-    match check.wanted:
-        case NameCheckReason.MEMBER_MOVED:
-            what = f"{claim.address} claims this name, which lives at {check.address}"
-            told = state.warn_once(claim.node, f"{what}: it stays there")
-            return [Count("dropped.name_conflict"), *told]
-        case NameCheckReason.RIVAL_CLAIM:
-            return _meet_rival(state, claim, now)
-        case NameCheckReason.VOTE_LOST:
-            return _give_way(state, claim, now)
-    return []
-
-
-def _is_free(state: MembershipState, check: NameCheck, now: float) -> list[Effect]:
-    """Nobody answers to the name at its last address."""
+    check.answered = True
     claim = check.claim
-    match check.wanted:
+    state.names.in_use.put((claim.node, claim.address), now)
+
+    match check.reason:
         case NameCheckReason.MEMBER_MOVED:
-            return _check_key(state, claim, now)
+            message = (
+                f"{claim.address} claims this name, which lives at {check.address}"
+                ": it stays there"
+            )
+            warning = state.warn_once(claim.node, message)
+            return [Count("dropped.name_conflict"), *warning]
         case NameCheckReason.RIVAL_CLAIM:
-            state.names.silent.put(claim.address, now)
-            return _outbid(state, claim)
-        case NameCheckReason.RECLAIM:
-            return _take_back(state, now)
+            return _resolve_conflict(state, claim, now)
+        case NameCheckReason.VOTE_LOST:
+            return _switch_to_fallback_name(state, claim, now)
     return []
 
 
-# --- our own name ---------------------------------------------------------------------
-
-
-def _outbid(state: MembershipState, claim: Alive) -> list[Effect]:
-    """Be newer than what is held of our name at an address where nobody has it."""
-    if claim.incarnation < state.local.incarnation or state.local.is_leap(
-        claim.incarnation
-    ):
+def _start_name_check(
+    state: MembershipState,
+    reason: NameCheckReason,
+    claim: Alive,
+    address: Address,
+    now: float,
+) -> list[Effect]:
+    """Start testing whether any node responds to the claimed name at an address."""
+    checks = state.names.checks
+    running = checks.get((claim.node, address))
+    if running is not None:
+        if claim.incarnation >= running.claim.incarnation:
+            running.claim = claim
         return []
-    return raise_incarnation(state, claim.incarnation)
+    if reason is NameCheckReason.MEMBER_MOVED and _recently_rejected(state, claim, now):
+        return []
+
+    check = NameCheck(
+        name=claim.node,
+        address=address,
+        incarnation=claim.incarnation,
+        started_at=now,
+        claim=claim,
+        reason=reason,
+    )
+    if address == state.local.address:
+        # This node is using the address, so the previous owner cannot be there.
+        return _handle_name_free(state, check, now)
+    if len(checks) >= MAX_CHECKS:
+        return [Count("dropped.name_check_limit")]
+    checks[claim.node, address] = check
+    return [
+        Count("name_checks.started"),
+        ping_over_tcp(state, check, state.config.verification_window),
+        *_continue_name_check(state, check, now),
+    ]
 
 
-def _meet_rival(state: MembershipState, rival: Alive, now: float) -> list[Effect]:
-    """Somebody else lives under our name."""
+def _recently_rejected(state: MembershipState, claim: Alive, now: float) -> bool:
+    member = state.members.get(claim.node)
+    is_alive = member is not None and member.state is State.ALIVE
+    ttl = RESULT_TTL if is_alive else SHORT_RESULT_TTL
+    return state.names.in_use.happened_within((claim.node, claim.address), ttl, now)
+
+
+def _continue_name_check(
+    state: MembershipState, check: NameCheck, now: float
+) -> list[Effect]:
+    """Send another round of pings, or conclude that the name is free."""
+    if check.answered:
+        return []
+    config = state.config
+    owner = state.members.get(check.name)
+    has_live_owner = owner is not None and owner is not state.local and owner.is_live
+    window_elapsed = now - check.started_at >= config.verification_window
+    if check.pings >= MIN_PINGS and (window_elapsed or not has_live_owner):
+        del state.names.checks[check.name, check.address]
+        return _handle_name_free(state, check, now)
+
+    helpers = state.members.choose_alive(
+        HELPERS_PER_PING, lambda member: member.address != check.address
+    )
+    delay = max(config.verification_interval, config.max_ack_timeout)
+    return [
+        ping_directly(state, check),
+        *ping_indirectly(state, check, helpers),
+        after(delay, _continue_name_check, check),
+    ]
+
+
+def _handle_name_free(
+    state: MembershipState, check: NameCheck, now: float
+) -> list[Effect]:
+    claim = check.claim
+    match check.reason:
+        case NameCheckReason.MEMBER_MOVED:
+            return _check_identity(state, claim, now)
+        case NameCheckReason.RIVAL_CLAIM:
+            state.names.absent_rivals.put(claim.address, now)
+            return _override_stale_claim(state, claim)
+        case NameCheckReason.RECLAIM:
+            return _reclaim_name(state, now)
+    return []
+
+
+# --- Conflicts over this node's own name ----------------------------------------------
+
+
+def _handle_claim_to_our_name(
+    state: MembershipState, claim: Alive, now: float
+) -> list[Effect]:
+    """Find out whether a rival really exists, reusing a recent result if possible."""
+    names = state.names
+    if claim.address not in names.rivals:
+        names.rivals.put(claim.address, now)
+    if names.absent_rivals.happened_within(claim.address, RESULT_TTL, now):
+        return _override_stale_claim(state, claim)
+    if names.in_use.happened_within((claim.node, claim.address), RESULT_TTL, now):
+        return _resolve_conflict(state, claim, now)
+    reason = NameCheckReason.RIVAL_CLAIM
+    return _start_name_check(state, reason, claim, claim.address, now)
+
+
+def _override_stale_claim(state: MembershipState, claim: Alive) -> list[Effect]:
+    """Supersede a claim that places our name at an address where no node responds."""
+    local = state.local
+    if claim.incarnation < local.incarnation or local.is_implausible(claim.incarnation):
+        return []
+    return raise_incarnation(state, above=claim.incarnation)
+
+
+def _resolve_conflict(state: MembershipState, rival: Alive, now: float) -> list[Effect]:
+    """Decide what to do about another node that responds to our name."""
     if _key_of(state, rival) == state.local.key:
-        what = (
+        message = (
             f"{rival.address} answers with our name and key: this machine at an address"
             " of before, or a copy of our data directory that runs as well"
         )
-        return state.warn_once(state.local.name, what, KIND)
-    if now - state.names.since < NEWCOMER:
-        return _give_way(state, rival, now)
-    return queries.poll(state, rival, now)
+        return state.warn_once(state.local.name, message, WARNING_KIND)
+    if now - state.names.claimed_at < NEWCOMER_PERIOD:
+        return _switch_to_fallback_name(state, rival, now)
+    return queries.start_name_vote(state, rival, now)
 
 
-def _give_way(state: MembershipState, rival: Alive, now: float) -> list[Effect]:
-    """Go on under our second name."""
-    second = state.local_node.fallback
-    if second is None or state.said_goodbye or rival.node != state.local.name:
+def _switch_to_fallback_name(
+    state: MembershipState, rival: Alive, now: float
+) -> list[Effect]:
+    fallback = state.local_node.fallback
+    if fallback is None or state.has_left or rival.node != state.local.name:
         return []
-    wanted, (name, gc) = rival.node, second
-    if wanted == name:  # there is no third
+    new_name, identity_tag = fallback
+    if rival.node == new_name:
+        # The conflict is over the fallback name itself, and there is no third name.
         return []
-    state.names.preferred_name = wanted
-    what = (
-        f"lives at {rival.address}: this node goes on as {name}, and takes its name"
+
+    state.names.preferred_name = rival.node
+    message = (
+        f"lives at {rival.address}: this node goes on as {new_name}, and takes its name"
         " once that is free"
     )
     return [
-        *_rename(state, name, gc, now),
-        Notify(WarningRaised(wanted, what, KIND)),
+        *_rename(state, new_name, identity_tag, now),
+        Notify(WarningRaised(member=rival.node, message=message, kind=WARNING_KIND)),
         *raise_incarnation(state),
         *apply_alive(state, rival, now),
-        _look_later(state),
+        _schedule_reclaim(state),
     ]
 
 
-def _look_if_free(state: MembershipState, now: float) -> list[Effect]:
-    """Look whether the name that we want is free."""
-    wanted = state.names.preferred_name
-    if wanted is None or state.said_goodbye:
+def _schedule_reclaim(state: MembershipState) -> Effect:
+    delay = RECLAIM_INTERVAL * (1 + state.rng.random())
+    return after(delay, _try_to_reclaim_name)
+
+
+def _try_to_reclaim_name(state: MembershipState, now: float) -> list[Effect]:
+    name = state.names.preferred_name
+    if name is None or state.has_left:
         return []
-    entry = state.members.get(wanted)
-    if entry is None:
-        return _take_back(state, now)
-    again = _look_later(state)
-    if entry.is_live:
-        return [again]
-    claim = entry.as_alive()
-    return [
-        again,
-        *check_name(state, NameCheckReason.RECLAIM, claim, entry.address, now),
-    ]
+    owner = state.members.get(name)
+    if owner is None:
+        return _reclaim_name(state, now)
+    effects = [_schedule_reclaim(state)]
+    if not owner.is_live:
+        # The report of its death may be forged, so check the address first.
+        reason = NameCheckReason.RECLAIM
+        effects += _start_name_check(
+            state, reason, owner.as_alive(), owner.address, now
+        )
+    return effects
 
 
-def _take_back(state: MembershipState, now: float) -> list[Effect]:
-    wanted, us = state.names.preferred_name, state.local
-    if wanted is None or state.said_goodbye:
+def _reclaim_name(state: MembershipState, now: float) -> list[Effect]:
+    """Switch back to our preferred name, and have the cluster forget the fallback."""
+    name = state.names.preferred_name
+    if name is None or state.has_left:
         return []
     state.names.preferred_name = None
-    entry, second = state.members.get(wanted), us.name
-    above = entry.incarnation if entry is not None else 0
-    goodbye = state.death_of(us)
+
+    local = state.local
+    fallback_name = local.name
+    leave_message = state.death_of(local)
+    previous_owner = state.members.get(name)
+    must_exceed = 0
+    if previous_owner and not local.is_implausible(previous_owner.incarnation):
+        must_exceed = previous_owner.incarnation
+    identity_tag = state.local_node.tags.get(IDENTITY_TAG, "")
     return [
-        *_rename(state, wanted, state.local_node.tags.get(IDENTITY_TAG, ""), now),
-        state.broadcasts.claim(goodbye),
-        *tell_gone(state, second),
-        Notify(MemberForgotten(second)),
-        Notify(WarningCleared(wanted, KIND)),
-        *raise_incarnation(state, 0 if us.is_leap(above) else above),
+        *_rename(state, name, identity_tag, now),
+        state.broadcasts.put_claim(leave_message),
+        *broadcast_prune(state, fallback_name),
+        Notify(MemberForgotten(fallback_name)),
+        Notify(WarningCleared(member=name, kind=WARNING_KIND)),
+        *raise_incarnation(state, above=must_exceed),
     ]
 
 
 def _rename(
-    state: MembershipState, name: NodeName, gc: str, now: float
+    state: MembershipState, name: NodeName, identity_tag: str, now: float
 ) -> list[Effect]:
-    us, changed = (
-        state.local,
-        NameChanged(name, state.local.name, state.names.preferred_name),
+    local = state.local
+    change = NameChanged(
+        name=name, previous_name=local.name, preferred_name=state.names.preferred_name
     )
-    state.members.rename_us(name)
-    if gc:
-        us.tags = {**us.tags, IDENTITY_TAG: gc}
-        us.meta = encode_tags(us.tags)
-    state.names.since = now
-    return [Notify(changed), us.show(None, "renamed")]
-
-
-def _look_later(state: MembershipState) -> Effect:
-    return after(RETRY * (1 + state.rng.random()), _look_if_free)
+    state.members.rename_local(name)
+    if identity_tag:
+        local.tags = {**local.tags, IDENTITY_TAG: identity_tag}
+        local.meta = encode_tags(local.tags)
+    state.names.claimed_at = now
+    return [Notify(change), local.notify_changed(None, "renamed")]

@@ -1,4 +1,4 @@
-"""Bounds on what is remembered, on what is repeated, and on what is done at once."""
+"""Helpers for rate-limiting actions and for splitting long jobs into short slices."""
 
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Iterator
@@ -12,62 +12,83 @@ from gossipchat.membership.events import Effect
 from gossipchat.types import BoundedDict
 
 NEVER = -inf
-"""The time of what has not happened yet."""
+"""The timestamp of something that has not happened yet."""
+
 STEPS_PER_SLICE = 8
-"""Steps that are made at once; a new member takes 0.2 to 0.4 ms."""
-MAX_WAITING_BYTES = 32 << 20
-"""Bytes of messages that may wait: a member can say more than anyone can take in."""
+"""Number of steps that run before the node handles other events. A step that adds a new
+member takes 0.2 to 0.4 ms."""
+
+MAX_WAITING_BYTES = 32 * 1024 * 1024
+"""Maximum total size of the messages in the work queue. A peer can send push/pulls
+faster than this node can merge them."""
 
 Step = Callable[[float], list[Effect]]
-"""A small piece of work, at the time that it is given."""
+"""A small unit of work. It takes the current time and returns effects."""
 
 
 class Cooldowns(BoundedDict[Hashable, float]):
-    """When each of many things happened last."""
+    """A bounded map from actions to the time at which each one last happened."""
 
-    def within(self, what: Hashable, seconds: float, now: float) -> bool:
-        """Whether *what* happened less than *seconds* ago."""
-        return now - self.get(what, NEVER) < seconds
+    def happened_within(self, action: Hashable, seconds: float, now: float) -> bool:
+        """Return whether the action happened less than the given seconds ago."""
+        return now - self.get(action, NEVER) < seconds
 
-    def allows(self, what: Hashable, every: float = inf, now: float = 0.0) -> bool:
-        """Let *what* happen once in *every* seconds; by default only once."""
-        if self.within(what, every, now):
+    def allows(self, action: Hashable, interval: float = inf, now: float = 0.0) -> bool:
+        """
+        Return whether the action may happen now, and record it if so.
+
+        An action is allowed once per ``interval`` seconds. By default it is allowed
+        only once, or again after it has been evicted from the map.
+        """
+        if self.happened_within(action, interval, now):
             return False
-        self.put(what, now)
+        self.put(action, now)
         return True
 
 
 class WorkDue(Struct, frozen=True):
-    """Timer: the next portion of the ``WorkQueue``."""
+    """The key of the timer that runs the next slice of the ``WorkQueue``."""
 
 
 class WorkQueue(Struct):
     """
-    Long work in portions, between which the node does what else there is to do.
-    Taken in at once, 1,000 new members would hold up pings for a third of a second.
+    A queue of long jobs that run in short slices, so that the node stays responsive.
+
+    Merging 1,000 new members in one call would delay acks by a third of a second.
     """
 
-    works: deque[tuple[Iterator[Step], int]] = field(default_factory=deque)
+    jobs: deque[tuple[Iterator[Step], int]] = field(default_factory=deque)
+    """The remaining steps of each job, and the size of the message behind the job."""
     waiting_bytes: int = 0
 
-    def has_room(self, cost: int) -> bool:
-        """Whether a work that came in *cost* bytes is taken; one always is."""
-        return not self.works or self.waiting_bytes + cost <= MAX_WAITING_BYTES
+    def has_room(self, size: int) -> bool:
+        """Return whether a job of this size fits. An empty queue accepts any job."""
+        return not self.jobs or self.waiting_bytes + size <= MAX_WAITING_BYTES
 
-    def submit(self, steps: Iterable[Step], cost: int, now: float) -> list[Effect]:
-        """Make *steps*, the first of them at once unless others are under way."""
-        self.works.append((iter(steps), cost))
-        self.waiting_bytes += cost
-        return self.due(now) if len(self.works) == 1 else []
+    def submit(self, steps: Iterable[Step], size: int, now: float) -> list[Effect]:
+        """Queue a job, and run its first slice now if no other job is waiting."""
+        self.jobs.append((iter(steps), size))
+        self.waiting_bytes += size
+        return self.run_slice(now) if len(self.jobs) == 1 else []
 
-    def due(self, now: float) -> list[Effect]:
-        """Make the next portion. A step that raises is no reason to end the node."""
+    def run_slice(self, now: float) -> list[Effect]:
+        """
+        Run the next few steps, and schedule another slice if any job remains.
+
+        The steps process untrusted input, so an exception in one of them is reported
+        and the remaining steps still run.
+        """
         effects: list[Effect] = []
-        room = STEPS_PER_SLICE
-        while self.works and room:
-            if step := next(self.works[0][0], None):
-                effects += guarded(WorkDue(), partial(step, now))
-                room -= 1
+        steps_left = STEPS_PER_SLICE
+        while self.jobs and steps_left:
+            steps, size = self.jobs[0]
+            step = next(steps, None)
+            if step is None:
+                self.jobs.popleft()
+                self.waiting_bytes -= size
             else:
-                self.waiting_bytes -= self.works.popleft()[1]
-        return [*effects, StartTimer(WorkDue(), 0.0)] if self.works else effects
+                effects += guarded(WorkDue(), partial(step, now))
+                steps_left -= 1
+        if self.jobs:
+            effects.append(StartTimer(key=WorkDue(), delay=0.0))
+        return effects

@@ -1,14 +1,15 @@
 """
-Probing: one member a period is pinged, by helpers too if it is silent (SWIM, 3.1).
+Probe one member per period, and respond to other members' pings (SWIM, section 3.1).
 
-A round is a few events: ping, ack; or ping, silence, helpers and TCP, and at its end
-the suspicion. One round runs at a time. Members that are near must answer sooner. Pings
-of others are answered and relayed here, too.
+A probe starts with a direct ping. If the ack is late, the node asks helpers to ping the
+target and also pings it over TCP. If all of that fails, the target becomes a suspect.
+Only one probe runs at a time, and its timeouts adapt to the target's round-trip time.
 
-Every second probe goes to the next member on the ring, so that each member has one that
-probes it every other period: a shuffled list alone leaves some unprobed for several
-periods by bad luck. A node that misses the probe of its own predecessor pings that at
-once. So each is looked after from two sides, for no packet more while all is well.
+With a purely random probe order, some members go unprobed for several periods by
+chance. Every other probe therefore goes to this node's successor on the ring, so each
+member is probed at least every second period. A node that does not get the expected
+probe from its predecessor probes the predecessor immediately. Each member is thus
+watched from both sides, at no extra cost while the cluster is healthy.
 """
 
 from gossipchat.effects import Count, RoundTrip
@@ -28,244 +29,380 @@ from gossipchat.wire.memberlist import (
     NO_NAME,
     Ack,
     IndirectPing,
+    Message,
     Nack,
     Ping,
     State,
     encode,
 )
 
-PINGS_BY_TCP = 3
-"""The first protocol version whose members answer pings over TCP."""
-SENDS_NACKS = 4
-"""The first protocol version whose helpers send a nack when the target is silent."""
-ON_TIME = 1e-6
-"""Seconds by which a timer may be early."""
+TCP_PING_PROTOCOL = 3
+"""First version of the memberlist protocol that supports pings over TCP."""
+
+NACK_PROTOCOL = 4
+"""First version of the memberlist protocol in which helpers send nacks."""
+
+TIMER_TOLERANCE = 1e-6
+"""Seconds by which a timer may appear to fire early because of floating-point error."""
+
+MIN_TCP_TIMEOUT = 0.001
+"""Shortest timeout for a TCP ping, in seconds."""
+
+MIN_RTT_SAMPLES = 4
+"""Number of recent acks needed to estimate the round-trip time of an unmeasured
+member."""
 
 
-def probe_next(state: MembershipState, now: float) -> list[Effect]:
+# --- Probing other members ------------------------------------------------------------
+
+
+def start_next_probe(state: MembershipState, now: float) -> list[Effect]:
     """
-    Begin the next round. One that still runs lets it wait, unless its target has
-    refuted or died meanwhile: then its suspicion would count for nothing.
+    Start the next probe, or defer it until the current probe finishes.
+
+    The current probe is abandoned if its target has refuted or died in the meantime,
+    because the suspicion that it could produce would be ignored.
     """
-    if running := state.probing.round:
-        target = state.members.get(running.name)
-        if target and target.is_live and target.incarnation <= running.incarnation:
-            running.next_is_due = True
-            return []
-    state.probing.round, target = None, _next_target(state, now)
+    current = state.probing.round
+    if current is not None and _is_still_relevant(state, current):
+        current.next_is_due = True
+        return []
+    state.probing.round = None
+    target = _choose_target(state, now)
     if target is None:
         return []
-    wait, length = ack_timeout(state, target), state.config.probe_interval
-    if target.key is not None and state.config.suspect_after:
-        # one round trip directly, and two through a helper
-        length = min(length, max(state.config.suspect_after, 3 * wait))
-    length *= state.health_score + 1
-    running = state.probing.round = ProbeRound.of(target, now, length=length)
+
+    timeout = ack_timeout(state, target)
+    probe = ProbeRound(
+        name=target.name,
+        address=target.address,
+        incarnation=target.incarnation,
+        started_at=now,
+        duration=_probe_duration(state, target, timeout),
+    )
+    state.probing.round = probe
     if target.state is State.SUSPECT:
-        packet = ping_suspect(state, target, running)
+        packet = ping_suspect(state, target, probe)
     else:
-        packet = _with_gossip(state, target.address, state.ping(target.name, running))
-    running.seq_no = state.last_seq_no
-    timers = after(wait, _ask_helpers, running), after(length, _time_is_up, running)
-    return [Count("probes"), packet, *timers]
+        packet = _with_gossip(state, target.address, state.ping(target.name, probe))
+    probe.seq_no = state.last_seq_no
+    return [
+        Count("probes"),
+        packet,
+        after(timeout, _send_indirect_pings, probe),
+        after(probe.duration, _handle_probe_timeout, probe),
+    ]
 
 
-def _next_target(state: MembershipState, now: float) -> MemberRecord | None:
-    """In turn our successor on the ring, and the next one of the shuffled list."""
-    probing, members = state.probing, state.members
-    silent, probing.out_of_turn = members.get(probing.out_of_turn), NO_NAME
-    if silent is not None and silent.state is State.ALIVE:
-        return silent
-    probing.turns += 1
-    on_ring = state.config.ring_probing and probing.turns % 2
-    if on_ring and (successor := members.neighbour(+1)):
-        return successor
-    return members.next_to_probe(now - state.config.gossip_to_the_dead)
-
-
-def ack_timeout(state: MembershipState, entry: MemberRecord) -> float:
-    """Seconds that *entry* gets to answer a ping. Agents get memberlist's time."""
-    least, most = state.config.min_ack_timeout, state.config.max_ack_timeout
-    if entry.key is None or not most:
-        return state.config.probe_timeout
-    return min(max(2 * round_trip(state, entry, unknown=most), least), most)
-
-
-def round_trip(state: MembershipState, entry: MemberRecord, unknown: float) -> float:
+def ack_timeout(state: MembershipState, member: MemberRecord) -> float:
     """
-    Its slowest recent round trip, or else anybody's, once a few are known: in a large
-    cluster most who vanish were never measured by the one who asks.
+    Return the seconds to wait for a direct ack from a member.
+
+    For a gossipchat node, this is twice its round-trip time, within the configured
+    bounds. A Serf agent gets memberlist's fixed timeout.
     """
-    if entry.rtt is not None:
-        return max((entry.rtt, *entry.rtts))
-    acks = state.probing.acks
-    return max(rtt for _, rtt in acks) if len(acks) >= 4 else unknown
+    config = state.config
+    if member.key is None or not config.max_ack_timeout:
+        return config.probe_timeout
+    rtt = worst_recent_rtt(state, member, default=config.max_ack_timeout)
+    return min(max(2 * rtt, config.min_ack_timeout), config.max_ack_timeout)
 
 
-def probe_acked(
-    state: MembershipState, running: ProbeRound, ack: Ack, source: Address, now: float
+def worst_recent_rtt(
+    state: MembershipState, member: MemberRecord, default: float
+) -> float:
+    """
+    Return a member's slowest recent round-trip time, in seconds.
+
+    In a large cluster, this node has never measured most members. For those, it uses
+    the slowest recent ack from any member, or ``default`` if there have been too few
+    acks.
+    """
+    if member.rtt is not None:
+        return max((member.rtt, *member.rtts))
+    acks = state.probing.recent_acks
+    if len(acks) < MIN_RTT_SAMPLES:
+        return default
+    return max(rtt for _, rtt in acks)
+
+
+def handle_probe_ack(
+    state: MembershipState, probe: ProbeRound, ack: Ack, source: Address, now: float
 ) -> list[Effect]:
-    """The target has answered, directly or through a helper."""
-    if running is not state.probing.round:
+    """Finish a probe whose target has acked over UDP, directly or through a helper."""
+    if probe is not state.probing.round:
         return []
-    entry, took = state.members.get(running.name), now - running.began
-    effects = diagnosis.answered_by_udp(state, running.name)
-    if entry is not None and (not running.helpers_asked or source == entry.address):
-        entry.acked, entry.rtt = now, took
-        state.coordinates.update(entry, ack.payload, took)
-        state.probing.acks.append((entry.name, took))
-        if entry.key is not None:
-            effects.append(RoundTrip(entry.key, took))
-    state.probing.durations = state.probing.durations.with_sample(took)
-    state.doubt_ourselves(-1)
-    state.probing.round, state.cut_off = None, False
-    return effects + probe_next(state, now) if running.next_is_due else effects
+    elapsed = now - probe.started_at
+    effects = diagnosis.record_udp_ack(state, probe.name)
 
+    # Only a direct ack measures the round-trip time to the target.
+    target = state.members.get(probe.name)
+    if target and (not probe.indirect_pings_sent or source == target.address):
+        target.acked_at = now
+        target.rtt = elapsed
+        state.coordinates.update(target, ack.payload, elapsed)
+        state.probing.recent_acks.append((target.name, elapsed))
+        if target.key is not None:
+            effects.append(RoundTrip(peer=target.key, seconds=elapsed))
 
-def _ask_helpers(
-    state: MembershipState, running: ProbeRound, now: float
-) -> list[Effect]:
-    """The direct ack is late: ask helpers, and ping over TCP beside them."""
-    if running is not state.probing.round:
-        return []
-    running.helpers_asked = True
-    config, us, name, seq_no = state.config, state.local, running.name, running.seq_no
-    choose = state.members.choose_alive
-    effects: list[Effect] = []
-    for helper in choose(config.indirect_checks, lambda one: one.name != name):
-        nack = helper.vsn[1] >= SENDS_NACKS
-        # an agent's nack comes in memberlist's time, too late for a short round
-        in_time = helper.key is not None or running.length >= config.probe_interval
-        running.nacks_wanted += nack and in_time
-        request = IndirectPing(seq_no, running.address, name, nack, us.address, us.name)
-        effects.append(_with_gossip(state, helper.address, request))
-    target = state.members.get(name)
-    if target is not None and config.tcp_pings and target.vsn[1] >= PINGS_BY_TCP:
-        ping = Ping(seq_no, name, us.address, us.name)
-        left = max(0.001, running.began + running.length - now)
-        effects.append(OpenStream(running, running.address, ping, left))
+    state.probing.durations = state.probing.durations.with_sample(elapsed)
+    state.adjust_health_score(-1)
+    state.isolated = False
+    state.probing.round = None
+    if probe.next_is_due:
+        effects += start_next_probe(state, now)
     return effects
 
 
-def _time_is_up(
-    state: MembershipState, running: ProbeRound, now: float
-) -> list[Effect]:
-    """No ack came by UDP: the target is suspected, unless it has answered over TCP."""
-    if running is not state.probing.round:
-        return []
-    state.probing.round = None
-    if running.answered:
-        state.doubt_ourselves(-1)
-        effects = diagnosis.answered_by_tcp_only(state, running.name)
-    else:  # if the helpers' nacks are missing too, the fault may be ours (Lifeguard)
-        missing = max(0, running.nacks_wanted - running.nacks_heard)
-        state.doubt_ourselves(missing if running.nacks_wanted else 1)
-        suspicion = state.suspicion_of(running)
-        effects = [Count("probes.failed"), *apply_suspect(state, suspicion, now)]
-    return effects + probe_next(state, now) if running.next_is_due else effects
+def handle_nack(state: MembershipState, nack: Nack) -> None:
+    """Count a helper's nack, which shows that the helper can reach this node."""
+    probe = state.probing.round
+    if probe is not None and probe.seq_no == nack.seq_no:
+        probe.nacks_received += 1
+
+
+def handle_tcp_response(probe: ProbeRound, response: Message) -> None:
+    """Record the response to a probe's TCP ping. It counts if no UDP ack comes."""
+    probe.answered = isinstance(response, Ack) and response.seq_no == probe.seq_no
 
 
 def watch_predecessor(state: MembershipState, now: float) -> list[Effect]:
     """
-    Probe the member before us on the ring if it has not probed us for two periods; less
-    often if it lives but keeps missing us. Agents know no ring, and are not waited for.
+    Probe our predecessor on the ring if it has not probed us for two periods.
+
+    The interval backs off if the predecessor is alive but keeps skipping us. Serf
+    agents do not probe along the ring, so they are not watched.
     """
-    probing, entry = state.probing, state.members.neighbour(-1)
-    two_periods = 2 * (state.config.probe_interval + state.config.min_ack_timeout)
-    name = entry.name if entry and entry.key else None
+    probing = state.probing
+    interval = 2 * (state.config.probe_interval + state.config.min_ack_timeout)
+    predecessor = state.members.ring_neighbor(-1)
+    name = predecessor.name if predecessor and predecessor.key else None
     if name is None or name != probing.predecessor:
         probing.predecessor = name
-        probing.predecessor_heard, probing.predecessor_missed = now, 0
-        return [after(two_periods, watch_predecessor)]
-    left = probing.predecessor_heard + two_periods - now
-    if left > ON_TIME:
-        return [after(left, watch_predecessor)]
-    wait = two_periods * 2 ** min(probing.predecessor_missed, 2)
-    probing.predecessor_heard, probing.out_of_turn = now, name
-    probing.predecessor_missed += 1
-    probed = probe_next(state, now)
+        probing.predecessor_seen_at = now
+        probing.predecessor_misses = 0
+        return [after(interval, watch_predecessor)]
+
+    remaining = probing.predecessor_seen_at + interval - now
+    if remaining > TIMER_TOLERANCE:
+        return [after(remaining, watch_predecessor)]
+
+    backoff = 2 ** min(probing.predecessor_misses, 2)
+    probing.predecessor_seen_at = now
+    probing.predecessor_misses += 1
+    probing.priority_target = name
     return [
         Count("probes.predecessor_overdue"),
-        *probed,
-        after(wait, watch_predecessor),
+        *start_next_probe(state, now),
+        after(interval * backoff, watch_predecessor),
     ]
 
 
-# --- answering pings, and relaying them -----------------------------------------------
+def _is_still_relevant(state: MembershipState, probe: ProbeRound) -> bool:
+    target = state.members.get(probe.name)
+    if target is None or not target.is_live:
+        return False
+    return target.incarnation <= probe.incarnation
 
 
-def answer_ping(
+def _choose_target(state: MembershipState, now: float) -> MemberRecord | None:
+    """Alternate between our successor on the ring and the shuffled member list."""
+    probing = state.probing
+    priority_target = state.members.get(probing.priority_target)
+    probing.priority_target = NO_NAME
+    if priority_target is not None and priority_target.state is State.ALIVE:
+        return priority_target
+
+    probing.turns += 1
+    if state.config.ring_probing and probing.turns % 2 == 1:
+        successor = state.members.ring_neighbor(+1)
+        if successor is not None:
+            return successor
+    return state.members.next_to_probe(died_by=now - state.config.gossip_to_the_dead)
+
+
+def _probe_duration(
+    state: MembershipState, target: MemberRecord, timeout: float
+) -> float:
+    """Return the seconds from a probe's first ping until its target is suspected."""
+    config = state.config
+    duration = config.probe_interval
+    if target.key is not None and config.suspect_after:
+        # Allow one ack timeout for the direct ping and two for an indirect ping.
+        duration = min(duration, max(config.suspect_after, 3 * timeout))
+    return duration * (state.health_score + 1)
+
+
+def _send_indirect_pings(
+    state: MembershipState, probe: ProbeRound, now: float
+) -> list[Effect]:
+    """Ping the target through helpers and over TCP, because its direct ack is late."""
+    if probe is not state.probing.round:
+        return []
+    probe.indirect_pings_sent = True
+    config = state.config
+    local = state.local
+
+    effects: list[Effect] = []
+    helpers = state.members.choose_alive(
+        config.indirect_checks, lambda member: member.name != probe.name
+    )
+    for helper in helpers:
+        supports_nack = helper.max_protocol >= NACK_PROTOCOL
+        # A Serf agent nacks after memberlist's timeout, too late for a shortened probe.
+        is_in_time = helper.key is not None or probe.duration >= config.probe_interval
+        if supports_nack and is_in_time:
+            probe.nacks_expected += 1
+        request = _indirect_ping(state, probe, probe.seq_no, nack=supports_nack)
+        effects.append(_with_gossip(state, helper.address, request))
+
+    target = state.members.get(probe.name)
+    if target and config.tcp_pings and target.max_protocol >= TCP_PING_PROTOCOL:
+        ping = Ping(
+            seq_no=probe.seq_no,
+            node=probe.name,
+            source=local.address,
+            source_node=local.name,
+        )
+        timeout = max(MIN_TCP_TIMEOUT, probe.started_at + probe.duration - now)
+        effects.append(
+            OpenStream(stream=probe, to=probe.address, message=ping, timeout=timeout)
+        )
+    return effects
+
+
+def _handle_probe_timeout(
+    state: MembershipState, probe: ProbeRound, now: float
+) -> list[Effect]:
+    """Suspect a target that sent no ack over UDP, unless it acked over TCP."""
+    if probe is not state.probing.round:
+        return []
+    state.probing.round = None
+    if probe.answered:
+        state.adjust_health_score(-1)
+        effects = diagnosis.record_tcp_only_ack(state, probe.name)
+    else:
+        # If the helpers' nacks are missing too, the problem may be local (Lifeguard).
+        missing_nacks = max(0, probe.nacks_expected - probe.nacks_received)
+        state.adjust_health_score(missing_nacks if probe.nacks_expected else 1)
+        suspicion = state.suspicion_of(probe)
+        effects = [Count("probes.failed"), *apply_suspect(state, suspicion, now)]
+    if probe.next_is_due:
+        effects += start_next_probe(state, now)
+    return effects
+
+
+# --- Responding to pings and relaying them --------------------------------------------
+
+
+def ack_ping(
     state: MembershipState, ping: Ping, source: Address, digest: bytes, now: float
 ) -> SendPacket:
-    """The ack, with our coordinate and a *digest* of the members that we know."""
+    """Build the ack for a ping. It carries our coordinate, a digest and gossip."""
     if ping.source_node == state.probing.predecessor:
-        state.probing.predecessor_heard, state.probing.predecessor_missed = now, 0
-    ack = Ack(ping.seq_no, state.coordinates.payload(digest))
+        state.probing.predecessor_seen_at = now
+        state.probing.predecessor_misses = 0
+    ack = Ack(seq_no=ping.seq_no, payload=state.coordinates.payload(digest))
     return _with_gossip(state, ping.source or source, ack)
 
 
 def relay_ping(
     state: MembershipState, request: IndirectPing, source: Address
 ) -> list[Effect]:
-    """Ping the target; its ack, or a nack, goes to whoever asked."""
-    if state.probing.relayed >= state.config.max_relays:
+    """Ping a target on another member's behalf, and send back an ack or a nack."""
+    if state.probing.relays >= state.config.max_relays:
         return [Count("dropped.relay_limit")]
-    state.probing.relayed += 1
-    back, wait = request.source or source, state.config.probe_timeout
-    asker, target = map(state.members.get, (request.source_node, request.node))
-    if asker and asker.key and target:  # an agent expects memberlist's time
-        wait = ack_timeout(state, target)
-    ping = state.ping(request.node, on_ack(_relay_ack, back, request.seq_no))
-    packet = _with_gossip(state, state.local_node.reached_at(request.target), ping)
-    return [packet, after(wait, _end_relay, back, request, ping.seq_no)]
+    state.probing.relays += 1
+
+    requester = state.members.get(request.source_node)
+    target = state.members.get(request.node)
+    if requester and requester.key and target:
+        timeout = ack_timeout(state, target)
+    else:
+        # A Serf agent expects the helper to wait for memberlist's full timeout.
+        timeout = state.config.probe_timeout
+
+    reply_to = request.source or source
+    ping = state.ping(request.node, on_ack(_relay_ack, reply_to, request.seq_no))
+    target_address = state.local_node.with_default_port(request.target)
+    return [
+        _with_gossip(state, target_address, ping),
+        after(timeout, _finish_relay, reply_to, request, ping.seq_no),
+    ]
 
 
 def _relay_ack(
-    state: MembershipState, to: Address, seq_no: int, now: float
+    state: MembershipState, reply_to: Address, seq_no: int, now: float
 ) -> list[Effect]:
-    return [_with_gossip(state, to, Ack(seq_no))]
+    return [_with_gossip(state, reply_to, Ack(seq_no=seq_no))]
 
 
-def _end_relay(
-    state: MembershipState, to: Address, request: IndirectPing, seq_no: int, now: float
+def _finish_relay(
+    state: MembershipState,
+    reply_to: Address,
+    request: IndirectPing,
+    our_seq_no: int,
+    now: float,
 ) -> list[Effect]:
-    """Send a nack if our ping *seq_no* is unanswered; a later ack is not passed on."""
-    state.probing.relayed -= 1
-    nack = state.pings.pop(seq_no, None) is not None and request.nack
-    return [_with_gossip(state, to, Nack(request.seq_no))] if nack else []
+    """Stop waiting for the target's ack, and send a nack if one was requested."""
+    state.probing.relays -= 1
+    is_unanswered = state.pending_pings.pop(our_seq_no, None) is not None
+    if is_unanswered and request.nack:
+        return [_with_gossip(state, reply_to, Nack(seq_no=request.seq_no))]
+    return []
 
 
 def _with_gossip(
     state: MembershipState, to: Address, message: Ping | IndirectPing | Ack | Nack
 ) -> SendPacket:
-    return SendPacket(to, state.broadcasts.fill(encode(message)))
+    return SendPacket(to=to, parts=state.broadcasts.fill(encode(message)))
 
 
-# --- pings for other checks -----------------------------------------------------------
+# --- Pings for the checks in other modules --------------------------------------------
 
 
 def ping_suspect(
-    state: MembershipState, to: MemberRecord, check: Check | None = None
+    state: MembershipState, suspect: MemberRecord, check: Check | None = None
 ) -> SendPacket:
-    """Ping *to* and tell it of our suspicion, to refute (Lifeguard's buddy system)."""
-    return to.packet(state.ping(to.name, check), state.suspicion_of(check or to))
+    """
+    Ping a suspect, and include the suspicion so that it can refute immediately.
+
+    This is Lifeguard's "buddy system". If a check is given, the ack counts toward it.
+    """
+    ping = state.ping(suspect.name, check)
+    return suspect.packet(ping, state.suspicion_of(check or suspect))
 
 
 def ping_directly(state: MembershipState, check: Check) -> SendPacket:
-    """One more plain ping for *check*."""
+    """Ping the target of a check over UDP, and count the attempt."""
     check.pings += 1
-    return SendPacket(check.address, (encode(state.ping(check.name, check)),))
+    ping = state.ping(check.name, check)
+    return SendPacket(to=check.address, parts=(encode(ping),))
 
 
-def ping_by_tcp(state: MembershipState, check: Check, timeout: float) -> OpenStream:
-    """A ping for *check* over TCP, which has *timeout* seconds."""
-    return OpenStream(check, check.address, state.ping(check.name), timeout)
+def ping_over_tcp(state: MembershipState, check: Check, timeout: float) -> OpenStream:
+    """Ping the target of a check over TCP, with a timeout in seconds."""
+    ping = state.ping(check.name)
+    return OpenStream(stream=check, to=check.address, message=ping, timeout=timeout)
 
 
-def ping_through(
+def ping_indirectly(
     state: MembershipState, check: Check, helpers: list[MemberRecord]
 ) -> list[Effect]:
-    """Let *helpers* ping the member of *check*, and pass on its ack."""
-    us, seq_no = state.local, state.ping(check.name, check).seq_no
-    asked = IndirectPing(seq_no, check.address, check.name, False, us.address, us.name)
-    return [SendPacket(helper.address, (encode(asked),)) for helper in helpers]
+    """Ask each helper to ping the target of a check and to forward its ack."""
+    seq_no = state.ping(check.name, check).seq_no
+    parts = (encode(_indirect_ping(state, check, seq_no, nack=False)),)
+    return [SendPacket(to=helper.address, parts=parts) for helper in helpers]
+
+
+def _indirect_ping(
+    state: MembershipState, check: Check, seq_no: int, *, nack: bool
+) -> IndirectPing:
+    return IndirectPing(
+        seq_no=seq_no,
+        target=check.address,
+        node=check.name,
+        nack=nack,
+        source=state.local.address,
+        source_node=state.local.name,
+    )

@@ -1,14 +1,16 @@
 """
-Push/pull: two members swap all they know, and each takes what is news to it.
+Push/pull: two members exchange their complete state over TCP, and each merges it.
 
-One is made with a seed to join, and now and then with a random member; seldom, where
-digests say that both know the same. ``heal`` makes some of its own.
+A node joins a cluster through a push/pull with a seed. After that, it starts one with a
+random member periodically, but skips it if digests show that there is nothing to learn.
+``heal`` also starts push/pulls.
 """
 
 from collections.abc import Hashable, Iterator
 from enum import Enum
 from functools import lru_cache, partial
 from hashlib import blake2b
+from itertools import islice
 from math import ceil, log2
 
 from msgspec import Struct
@@ -20,286 +22,450 @@ from gossipchat.membership.events import Effect
 from gossipchat.membership.identity import verified_key
 from gossipchat.membership.members import MemberRecord
 from gossipchat.membership.pacing import Step
-from gossipchat.membership.serf.intents import tell_join
-from gossipchat.membership.serf.queries import KNOWN_BEFORE
+from gossipchat.membership.serf.intents import broadcast_join
+from gossipchat.membership.serf.queries import MIN_VOTER_AGE
 from gossipchat.membership.serf.serf import local_state, merge_remote_state
 from gossipchat.membership.state import MembershipState, after
-from gossipchat.membership.updates import apply_alive, apply_dead, apply_suspect
+from gossipchat.membership.updates import (
+    PROTOCOL_LAYERS,
+    apply_alive,
+    apply_dead,
+    apply_suspect,
+    version_range,
+)
 from gossipchat.types import Address, NodeName
 from gossipchat.wire import memberlist
 from gossipchat.wire.memberlist import Alive, Message, NodeState, PushPull, State
 
-SCALE_ABOVE = 32
-"""Up to so many members, everybody exchanges at the interval; above, less often."""
+SCALE_THRESHOLD = 32
+"""Cluster size above which the push/pull interval is scaled up, as in memberlist."""
+
 MAX_CATCH_UPS = 6
-"""In an interval, so many exchanges at most are made for being the odd one out."""
-MAX_SPARED = 29
-"""Exchanges in a row that equal digests spare: they don't cover Serf's intents."""
-SECOND_LOOK = 1.0
-"""Seconds from a join to another exchange."""
-NODE_BYTES = 700
-"""What one member in a push/pull counts for while it waits; nearly all are shorter."""
+"""Maximum number of extra push/pulls per interval that a node starts to catch up."""
+
+MAX_SKIPPED = 29
+"""Maximum number of consecutive periodic push/pulls that are skipped because the
+digests match. Some are still needed, because digests do not cover Serf's intents."""
+
+FOLLOW_UP_DELAY = 1.0
+"""Seconds between a join and the follow-up push/pull."""
+
+BYTES_PER_NODE = 700
+"""Assumed size of one member in a queued push/pull. Nearly all members are smaller."""
+
+DIGEST_BYTES = 4
+"""Size of a digest. It need not resist forgery, because a forged digest can only delay
+a push/pull by ``MAX_SKIPPED`` intervals."""
+
+DIGEST_REFRESH_INTERVAL = 0.5
+"""Seconds for which acks reuse the same digest, so that a flood of pings is cheap."""
+
+DIGEST_MAX_AGE_PERIODS = 3
+"""Number of probe periods for which a received digest is considered current. The digest
+from our successor on the ring is refreshed every two periods."""
+
+CATCH_UP_ACK_COUNT = 4
+"""Number of recent acks that are searched for two members that agree on a digest."""
 
 
 class Purpose(Enum):
-    """Why a push/pull is made with a member."""
+    """The reason for a push/pull."""
 
     JOIN = "it is a seed"
+    """This node is joining the cluster through a seed."""
     FOLLOW_UP = "we have just joined"
+    """This node has just joined, and may have missed others that joined with it."""
     ROUTINE = "gossip may have missed one of us"
+    """Either node may have missed some gossip."""
     RECONNECT = "it is dead to us, but may be alive"
+    """This node is trying to rejoin through a member that it lost contact with."""
     HEAL = "it was beyond a cut"
+    """The other node was on the far side of a partition."""
 
 
-class ExchangeStream(Struct, frozen=True, eq=False):
-    """A push/pull that we have begun."""
+class PushPullStream(Struct, frozen=True, eq=False):
+    """The handle for the stream of a push/pull that this node started."""
 
     purpose: Purpose
     address: Address
 
 
-def exchange(state: MembershipState, address: Address, purpose: Purpose) -> Effect:
-    """Begin a push/pull. A heal's omits our dead, whom an agent would then suspect."""
-    join = purpose in (Purpose.JOIN, Purpose.RECONNECT)
-    told = _all_we_know(state, join, alive_only=purpose is Purpose.HEAL)
-    stream = ExchangeStream(purpose, address)
-    return events.OpenStream(stream, address, told, state.config.tcp_timeout)
+def start_push_pull(
+    state: MembershipState, address: Address, purpose: Purpose
+) -> Effect:
+    """Return an effect that starts a push/pull with the node at an address."""
+    request = _snapshot(
+        state,
+        join=purpose in (Purpose.JOIN, Purpose.RECONNECT),
+        # During a heal, our dead members are probably alive on the other side. A Serf
+        # agent would start to suspect them if we listed them.
+        alive_only=purpose is Purpose.HEAL,
+    )
+    return events.OpenStream(
+        stream=PushPullStream(purpose=purpose, address=address),
+        to=address,
+        message=request,
+        timeout=state.config.tcp_timeout,
+    )
 
 
-def answer_push_pull(
-    state: MembershipState, stream: Hashable, theirs: PushPull, now: float
+def handle_request(
+    state: MembershipState, stream: Hashable, remote: PushPull, now: float
 ) -> list[Effect]:
-    """Answer before merging, so that nobody hears from us what it said itself."""
-    told = _all_we_know(state, theirs.join, alive_only=False)
-    return [events.RespondOnStream(stream, told), *merge(state, theirs, now)]
+    """Respond to a push/pull, then merge it. This order avoids echoing the request."""
+    response = _snapshot(state, join=remote.join, alive_only=False)
+    return [events.RespondOnStream(stream, response), *merge(state, remote, now)]
 
 
-def _all_we_know(state: MembershipState, join: bool, alive_only: bool) -> PushPull:
+def _snapshot(state: MembershipState, *, join: bool, alive_only: bool) -> PushPull:
     nodes = tuple(
-        NodeState(one.name, one.address, one.meta, one.incarnation, one.state, one.vsn)
-        for one in state.members
-        if one.in_table and (one.state is State.ALIVE or not alive_only)
+        member.as_node_state()
+        for member in state.members
+        if member.in_table and (member.state is State.ALIVE or not alive_only)
     )
-    return PushPull(join, nodes, local_state(state))
+    return PushPull(join=join, nodes=nodes, user_state=local_state(state))
 
 
-def join_answered(
-    state: MembershipState, seed: Address, answer: Message, now: float
+# --- Joining --------------------------------------------------------------------------
+
+
+def handle_join_response(
+    state: MembershipState, seed: Address, response: Message, now: float
 ) -> list[Effect]:
-    """Our *seed* has answered: take in what it knows, then say that we have joined."""
-    if isinstance(answer, memberlist.Err):
-        why = f"it refused us: {answer.error}"
-    elif not isinstance(answer, PushPull):
-        why = f"it answered with {type(answer).__name__}, not with what it knows"
-    elif fault := versions_fault(state, answer):
-        why = f"its cluster can't be ours: {fault}"
-    elif not state.work.has_room(_cost(answer)):
-        why = "it was not heard, for too much of what others told waits to be taken in"
+    """Merge a seed's response and announce our join, or report why the join failed."""
+    if isinstance(response, memberlist.Err):
+        reason = f"it refused us: {response.error}"
+    elif not isinstance(response, PushPull):
+        reason = f"it answered with {type(response).__name__}, not with what it knows"
+    elif conflict := find_version_conflict(state, response):
+        reason = f"its cluster can't be ours: {conflict}"
+    elif not state.work.has_room(_estimate_size(response)):
+        reason = (
+            "it was not heard, for too much of what others told waits to be taken in"
+        )
     else:
-        joined = Notify(events.Joined(seed, len(answer.nodes)))
-        rival = _meet_namesake(state, answer, now)
-        return merge(state, answer, now, partial(_joined, state, joined, rival))
-    return [Notify(events.JoinFailed(seed, why))]
+        joined = events.Joined(address=seed, members=len(response.nodes))
+        rival = _find_rival(state, response, now)
+        if rival is not None:
+            state.names.claimed_at = now
+        finish = partial(_finish_join, state, joined, rival)
+        return merge(state, response, now, then=finish)
+    return [Notify(events.JoinFailed(address=seed, reason=reason))]
 
 
-def _joined(
-    state: MembershipState, joined: Notify, rival: Alive | None, now: float
+def handle_follow_up_response(
+    state: MembershipState, response: PushPull, now: float
 ) -> list[Effect]:
-    asked = (
-        [events.NameClaimed(rival)] if rival and rival.node == state.local.name else []
-    )
-    return [*tell_join(state), joined, *look_again(state, 0, now), *asked]
+    """Merge a follow-up push/pull, and schedule another if it added any members."""
+    repeat = partial(_schedule_follow_up, state, state.members.count)
+    return merge(state, response, now, then=repeat)
 
 
-def _meet_namesake(state: MembershipState, seeds: PushPull, now: float) -> Alive | None:
+def _find_rival(state: MembershipState, response: PushPull, now: float) -> Alive | None:
     """
-    Whom the members know by our name, if we come to them alone; though they hold it
-    gone, for that may be forged. Some may have spoken to us before their answer came.
+    Return the node that already has our name in the cluster that we are joining.
+
+    A rival is returned even if the seed lists it as dead, since that may be forged.
+    This applies only if this node is joining alone. Members that it learned of a moment
+    ago do not count, because their packets may have overtaken the seed's response.
     """
-    if any(
-        one.is_live and one.met < now - KNOWN_BEFORE for one in state.members.others()
-    ):
-        return None
-    for node in seeds.nodes:
-        address = state.local_node.reached_at(node.address)
+    for member in state.members.others():
+        if member.is_live and member.first_seen_at < now - MIN_VOTER_AGE:
+            return None
+    for node in response.nodes:
+        address = state.local_node.with_default_port(node.address)
         if node.name == state.local.name and address != state.local.address:
-            state.names.since = now
-            return Alive(node.incarnation, node.name, address, node.meta, node.vsn)
+            return _as_alive(node, address)
     return None
 
 
-def look_again(state: MembershipState, known: int, now: float) -> list[Effect]:
-    """
-    Make one more push/pull in a moment, if we know more members now than *known*.
+def _finish_join(
+    state: MembershipState, joined: events.Joined, rival: Alive | None, now: float
+) -> list[Effect]:
+    effects = broadcast_join(state)
+    effects.append(Notify(joined))
+    effects += _schedule_follow_up(state, previous_count=0, now=now)
+    if rival is not None and rival.node == state.local.name:
+        effects.append(events.NameClaimed(rival))
+    return effects
 
-    When many join at once, each misses those that come right after it: gossip about
-    them is sent as often as a small cluster needs, and ends before it reaches everyone.
+
+def _schedule_follow_up(
+    state: MembershipState, previous_count: int, now: float
+) -> list[Effect]:
     """
-    if state.push_pull.second_look or state.members.count <= known:
+    Schedule another push/pull if the member list has grown.
+
+    When many nodes join at once, each can miss those that join just after it. The other
+    members still believe that the cluster is small, so they stop gossiping too early.
+    """
+    if state.push_pull.follow_up_scheduled or state.members.count <= previous_count:
         return []
-    state.push_pull.second_look = True
-    return [after(SECOND_LOOK, _second_look)]
+    state.push_pull.follow_up_scheduled = True
+    return [after(FOLLOW_UP_DELAY, _start_follow_up)]
 
 
-def _second_look(state: MembershipState, now: float) -> list[Effect]:
-    state.push_pull.second_look = False
-    partners = state.members.choose_alive(1)
-    return [exchange(state, one.address, Purpose.FOLLOW_UP) for one in partners]
+def _start_follow_up(state: MembershipState, now: float) -> list[Effect]:
+    state.push_pull.follow_up_scheduled = False
+    return [
+        start_push_pull(state, partner.address, Purpose.FOLLOW_UP)
+        for partner in state.members.choose_alive(1)
+    ]
+
+
+# --- Merging --------------------------------------------------------------------------
 
 
 def merge(
-    state: MembershipState, theirs: PushPull, now: float, *then: Step
+    state: MembershipState, remote: PushPull, now: float, then: Step | None = None
 ) -> list[Effect]:
-    """Take what is news, in portions; and *then* make those steps."""
-    if fault := versions_fault(state, theirs):
-        what = f"a full exchange was refused: {fault}"
-        return [Count("dropped.versions"), *state.warn_once(state.local.name, what)]
-    if not state.work.has_room(_cost(theirs)):
+    """
+    Merge another node's state into ours, a few members at a time.
+
+    Args:
+        state: The membership state.
+        remote: The other node's state.
+        now: The current time in seconds.
+        then: A step to run after the merge. It does not run if the merge is rejected.
+    """
+    conflict = find_version_conflict(state, remote)
+    if conflict:
+        message = f"a full exchange was refused: {conflict}"
+        return [Count("dropped.versions"), *state.warn_once(state.local.name, message)]
+    size = _estimate_size(remote)
+    if not state.work.has_room(size):
         return [Count("dropped.push_pull_limit")]
 
-    def steps() -> Iterator[Step]:
-        for node in theirs.nodes:
-            entry = state.members.get(node.name)
-            if entry is None or entry is state.local or not entry.holds(node):  # seldom
-                yield partial(_merge_node, state, node)
-        yield from merge_remote_state(state, theirs.user_state)
-        yield from then
-
-    dropped = [Count("dropped.node_state", theirs.rejected)] if theirs.rejected else []
-    return [*dropped, *state.work.submit(steps(), _cost(theirs), now)]
+    effects: list[Effect] = []
+    if remote.rejected:
+        effects.append(Count("dropped.node_state", amount=remote.rejected))
+    return effects + state.work.submit(_merge_steps(state, remote, then), size, now)
 
 
-def _cost(theirs: PushPull) -> int:
-    return len(theirs.nodes) * NODE_BYTES + len(theirs.user_state)
-
-
-def _merge_node(state: MembershipState, node: NodeState, now: float) -> list[Effect]:
-    """Nobody is dead because it is listed so: it is asked, or else suspected by us."""
-    name, incarnation, entry = node.name, node.incarnation, state.members.get(node.name)
-    if node.state is State.ALIVE:
-        claim = Alive(incarnation, name, node.address, node.meta, node.vsn)
-        return apply_alive(state, claim, now)
-    other = entry if entry is not state.local else None
-    if (
-        other
-        and other.is_live
-        and verified_key(node.meta, name, state.label) != other.key
-    ):
-        return []  # it is said of who had the name before
-    if node.state is State.LEFT or (entry is state.local and node.state is State.DEAD):
-        return apply_dead(state, memberlist.Dead(incarnation, name, name), now)
-    if other and other.state is State.ALIVE and state.config.check_deaths:
-        return ping_accused(state, other, incarnation, now)
-    suspicion = memberlist.Suspect(incarnation, name, state.local.name)
-    return apply_suspect(state, suspicion, now)
-
-
-def versions_fault(state: MembershipState, theirs: PushPull) -> str | None:
+def find_version_conflict(state: MembershipState, remote: PushPull) -> str | None:
     """
-    Why their members and ours can't be in one cluster, in a sentence; or None.
+    Describe why two member lists have incompatible protocol versions, if they do.
 
-    The living span a range of versions that all of them speak; whoever is listed,
-    living or not, must be inside. One member outside fails the whole exchange, as it
-    does in memberlist, which would refuse the same of us.
+    The alive members of both lists must have a range of versions in common, and every
+    listed member must be using a version in that range. As in memberlist, a single
+    incompatible member causes the whole push/pull to be rejected.
+
+    Returns:
+        A human-readable description of the conflict, or None if there is no conflict.
     """
-    known = [one for one in state.members if one.in_table]
-    nodes: list[MemberRecord | NodeState] = [*known, *theirs.nodes]
-    kinds = {(one.vsn, one.state): one.name for one in nodes}
-    living = [vsn for vsn, held in kinds if held is State.ALIVE]
-    for layer, first in (("protocol", 0), ("delegate protocol", 3)):
-        least = max((vsn[first] for vsn in living), default=0)
-        most = min((vsn[first + 1] for vsn in living), default=255)
-        for (vsn, _), name in kinds.items():
-            if not least <= vsn[first + 2] <= most:
-                common = f"the living have {least} to {most} in common"
-                return f"{name} speaks {layer} {vsn[first + 2]}, and {common}"
+    in_table = [member for member in state.members if member.in_table]
+    nodes: list[MemberRecord | NodeState] = [*in_table, *remote.nodes]
+    # Most members have identical versions, so check one example of each combination.
+    examples = {(node.vsn, node.state): node.name for node in nodes}
+    alive_vsns = [vsn for vsn, node_state in examples if node_state is State.ALIVE]
+
+    for layer in PROTOCOL_LAYERS:
+        ranges = [version_range(vsn, layer) for vsn in alive_vsns]
+        lowest = max((versions.minimum for versions in ranges), default=0)
+        highest = min((versions.maximum for versions in ranges), default=255)
+        for (vsn, _), name in examples.items():
+            current = version_range(vsn, layer).current
+            if not lowest <= current <= highest:
+                return (
+                    f"{name} speaks {layer} {current}, and"
+                    f" the living have {lowest} to {highest} in common"
+                )
     return None
 
 
-# --- Digests tell whether a push/pull is needed. An ack to a member with an identity
-# carries a digest of who lives at which incarnation, and of Serf's event clock.
-#
-# One that was told while news was on its way differs for no reason, so only those of
-# the last few periods count. They are enough: each node probes its successor every
-# other period, so where any two differ, two neighbours on the ring see that they do.
+def _estimate_size(remote: PushPull) -> int:
+    return len(remote.nodes) * BYTES_PER_NODE + len(remote.user_state)
 
-DIGEST_BYTES = 4
-"""Who forges a digest delays no more than ``MAX_SPARED`` exchanges with itself."""
-DIGEST_LIFETIME = 0.5
-"""Seconds for which we tell the same, so that a flood of pings costs no hashing."""
-DIGEST_COUNTS_FOR = 3
-"""Periods for which a digest counts: the successor's is never older than two."""
+
+def _merge_steps(
+    state: MembershipState, remote: PushPull, then: Step | None
+) -> Iterator[Step]:
+    for node in remote.nodes:
+        member = state.members.get(node.name)
+        # Usually nearly every member is unchanged. Skip those without using up a step.
+        if (
+            member is None
+            or member is state.local
+            or not member.is_up_to_date_with(node)
+        ):
+            yield partial(_merge_node, state, node)
+    yield from merge_remote_state(state, remote.user_state)
+    if then is not None:
+        yield then
+
+
+def _merge_node(state: MembershipState, node: NodeState, now: float) -> list[Effect]:
+    """
+    Merge one member from a push/pull.
+
+    A member is never marked dead just because the other node lists it as dead. It is
+    pinged or suspected instead, which gives it a chance to refute.
+    """
+    if node.state is State.ALIVE:
+        return apply_alive(state, _as_alive(node, node.address), now)
+
+    member = state.members.get(node.name)
+    is_local = member is state.local
+    other = None if is_local else member
+    if other is not None and other.is_live:
+        remote_key = verified_key(node.meta, node.name, state.label)
+        if remote_key != other.key:
+            # The record describes a previous owner of the name.
+            return []
+
+    if node.state is State.LEFT or (is_local and node.state is State.DEAD):
+        # For this node's own record, ``apply_dead`` refutes the claim.
+        dead = memberlist.Dead(
+            incarnation=node.incarnation, node=node.name, by=node.name
+        )
+        return apply_dead(state, dead, now)
+    if other is not None and other.state is State.ALIVE and state.config.check_deaths:
+        return ping_accused(state, other, node.incarnation, now)
+    suspicion = memberlist.Suspect(
+        incarnation=node.incarnation, node=node.name, by=state.local.name
+    )
+    return apply_suspect(state, suspicion, now)
+
+
+def _as_alive(node: NodeState, address: Address) -> Alive:
+    return Alive(
+        incarnation=node.incarnation,
+        node=node.name,
+        address=address,
+        meta=node.meta,
+        vsn=node.vsn,
+    )
+
+
+# --- Digests --------------------------------------------------------------------------
+#
+# Every ack to a gossipchat node carries a digest of the live members, their
+# incarnations and Serf's event clock. Comparing digests shows whether a push/pull is
+# needed.
+#
+# An old digest may differ only because an update was still spreading at the time, so
+# only those from the last few periods are used. That is enough. Each node probes its
+# successor every other period, and if any two nodes disagree, then so do two neighbors
+# somewhere on the ring.
 
 
 def run_periodic_push_pull(state: MembershipState, now: float) -> list[Effect]:
-    """Make a push/pull with a random member, unless all recent acks had our digest."""
-    again = after(_interval(state), run_periodic_push_pull)
+    """Start a push/pull with a random member, unless all recent digests match ours."""
+    timer = after(_push_pull_interval(state), run_periodic_push_pull)
     partners = state.members.choose_alive(1)
-    oldest = now - DIGEST_COUNTS_FOR * state.config.probe_interval
-    told = {one.digest for one in state.members if _told_digest_since(one, oldest)}
-    agreed = any(one.key for one in partners) and told == {current_digest(state)}
-    if agreed and state.push_pull.spared < MAX_SPARED:
-        state.push_pull.spared += 1
-        return [Count("push_pulls.skipped"), again]
-    state.push_pull.spared = 0
-    return [*(exchange(state, one.address, Purpose.ROUTINE) for one in partners), again]
+
+    cutoff = now - DIGEST_MAX_AGE_PERIODS * state.config.probe_interval
+    recent_digests = {
+        member.digest for member in state.members if _has_digest_since(member, cutoff)
+    }
+    # Serf agents send no digests, so a push/pull with one is never skipped.
+    partner_has_identity = any(partner.key for partner in partners)
+    in_sync = partner_has_identity and recent_digests == {current_digest(state)}
+    if in_sync and state.push_pull.skipped < MAX_SKIPPED:
+        state.push_pull.skipped += 1
+        return [Count("push_pulls.skipped"), timer]
+
+    state.push_pull.skipped = 0
+    effects = [
+        start_push_pull(state, partner.address, Purpose.ROUTINE) for partner in partners
+    ]
+    return [*effects, timer]
 
 
 def catch_up(state: MembershipState, now: float) -> list[Effect]:
     """
-    Once a period: if the two that answered us last have one digest, and we have had
-    another all the while, gossip has passed over us. Make a push/pull with one of them.
+    Start a push/pull if this node seems to have missed an update.
+
+    That is the case when the last two members that acked our probes agree on a digest,
+    and ours has been different and unchanged since before their acks. Call this once
+    per probe period.
     """
-    exchanging, ours = state.push_pull, current_digest(state)
-    if exchanging.settled[0] != ours:
-        exchanging.settled = ours, now
-    since = exchanging.settled[1] + DIGEST_LIFETIME
-    names = dict.fromkeys(name for name, _ in [*reversed(state.probing.acks)][:4])
-    last = state.members.named(names)[:2]
-    told = [one.digest for one in last if _told_digest_since(one, since)]
-    behind = len(told) == 2 and told[0] == told[1] != ours
-    lately = [at for at in exchanging.caught_up if now - at < _interval(state)]
-    if not (behind and state.config.catch_up) or len(lately) >= MAX_CATCH_UPS:
+    push_pull = state.push_pull
+    digest = current_digest(state)
+    if push_pull.stable_digest != digest:
+        push_pull.stable_digest = digest
+        push_pull.stable_since = now
+    if not state.config.catch_up:
         return []
-    exchanging.caught_up = (*lately, now)
-    begun = exchange(state, last[0].address, Purpose.ROUTINE)
-    return [Count("push_pulls.catch_up"), begun]
+
+    partner = _find_member_ahead(state, digest)
+    if partner is None:
+        return []
+    interval = _push_pull_interval(state)
+    recent = [time for time in push_pull.catch_up_times if now - time < interval]
+    if len(recent) >= MAX_CATCH_UPS:
+        return []
+    push_pull.catch_up_times = (*recent, now)
+    return [
+        Count("push_pulls.catch_up"),
+        start_push_pull(state, partner.address, Purpose.ROUTINE),
+    ]
 
 
-def _told_digest_since(entry: MemberRecord, since: float) -> bool:
-    return entry.acked >= since and entry.state is State.ALIVE and bool(entry.digest)
-
-
-def _interval(state: MembershipState) -> float:
-    """Longer in bigger clusters, or the bytes of all push/pulls would grow with n²."""
-    scale = max(0, ceil(log2(len(state.members) / SCALE_ABOVE))) + 1
-    return state.config.push_pull_interval * scale
-
-
-def digest_for(state: MembershipState, asker: NodeName, now: float) -> bytes:
-    """Our digest, ``DIGEST_LIFETIME`` old at most; none for who makes no use of it."""
-    entry = state.members.get(asker)
-    if entry is None or entry.key is None:
+def digest_for(state: MembershipState, recipient: NodeName, now: float) -> bytes:
+    """Return the digest to include in an ack. Only gossipchat nodes are sent one."""
+    member = state.members.get(recipient)
+    if member is None or member.key is None:
         return b""
-    if now - state.push_pull.told[1] >= DIGEST_LIFETIME:
-        state.push_pull.told = current_digest(state), now
-    return state.push_pull.told[0]
+    push_pull = state.push_pull
+    if now - push_pull.advertised_at >= DIGEST_REFRESH_INTERVAL:
+        push_pull.advertised_digest = current_digest(state)
+        push_pull.advertised_at = now
+    return push_pull.advertised_digest
 
 
 def current_digest(state: MembershipState) -> bytes:
-    """The XOR of one hash for each member: nothing is sorted or hashed anew."""
-    ltime = state.serf.event_clock.value
-    counters = (state.broadcasts.claimed, state.members.count, ltime)
-    if counters != state.push_pull.cached_digest[1]:
-        digest = _hash(ltime)
-        for entry in state.members:
-            if entry.is_live:
-                digest ^= _hash(entry.incarnation, entry.name)
-        state.push_pull.cached_digest = digest.to_bytes(DIGEST_BYTES), counters
-    return state.push_pull.cached_digest[0]
+    """
+    Return the digest of the live members and Serf's event clock.
+
+    The digest is the XOR of one cached hash per member, so it needs no sorting and
+    rehashes only the members that have changed.
+    """
+    event_time = state.serf.event_clock.value
+    cache_key = (state.broadcasts.total_claims, state.members.count, event_time)
+    cached_digest, cached_key = state.push_pull.cached_digest
+    if cache_key == cached_key:
+        return cached_digest
+
+    combined = _hash(event_time)
+    for member in state.members:
+        if member.is_live:
+            combined ^= _hash(member.incarnation, member.name)
+    digest = combined.to_bytes(DIGEST_BYTES)
+    state.push_pull.cached_digest = (digest, cache_key)
+    return digest
+
+
+def _find_member_ahead(
+    state: MembershipState, our_digest: bytes
+) -> MemberRecord | None:
+    """Return the last member to ack, if the last two share a digest that is not ours."""
+    acks = islice(reversed(state.probing.recent_acks), CATCH_UP_ACK_COUNT)
+    members = state.members.named(dict.fromkeys(name for name, _ in acks))
+    if len(members) < 2:
+        return None
+    latest, previous = members[:2]
+    # A digest in an ack can be slightly out of date, so allow for that.
+    cutoff = state.push_pull.stable_since + DIGEST_REFRESH_INTERVAL
+    if not (_has_digest_since(latest, cutoff) and _has_digest_since(previous, cutoff)):
+        return None
+    if latest.digest != previous.digest or latest.digest == our_digest:
+        return None
+    return latest
+
+
+def _has_digest_since(member: MemberRecord, cutoff: float) -> bool:
+    is_current = member.acked_at >= cutoff and member.state is State.ALIVE
+    return is_current and bool(member.digest)
+
+
+def _push_pull_interval(state: MembershipState) -> float:
+    """Scale the interval with the cluster size, to slow the growth in total traffic."""
+    doublings = max(0, ceil(log2(len(state.members) / SCALE_THRESHOLD)))
+    return state.config.push_pull_interval * (doublings + 1)
 
 
 @lru_cache(maxsize=16_384)
-def _hash(*words: int | str) -> int:
-    text = " ".join(map(str, words)).encode(errors="surrogateescape")
-    return int.from_bytes(blake2b(text, digest_size=DIGEST_BYTES).digest())
+def _hash(*values: int | str) -> int:
+    encoded = " ".join(map(str, values)).encode(errors="surrogateescape")
+    return int.from_bytes(blake2b(encoded, digest_size=DIGEST_BYTES).digest())

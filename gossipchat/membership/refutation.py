@@ -1,9 +1,9 @@
 """
-What others say of this node, and its answer: nobody may know it better than itself.
+Announce this node's own state, and refute false claims about it.
 
-A member alone raises its own incarnation, to beat what is said of the last one (SWIM,
-section 4.2). It does so when it is suspected, when its tags or address change, and
-after a cut (``heal``).
+Only a member itself may increment its incarnation. Doing so overrides every claim about
+its earlier incarnations (SWIM, section 4.2). This node increments its incarnation when
+it is suspected, when its tags or address change, and after a partition (see ``heal``).
 """
 
 from collections.abc import Collection, Mapping
@@ -15,15 +15,19 @@ from gossipchat.membership.events import Effect, NameClaimed, PersistCounter
 from gossipchat.membership.identity import RESERVED_TAGS
 from gossipchat.membership.members import MAX_FIRST_INCARNATION, SerfStatus
 from gossipchat.membership.state import MembershipState
-from gossipchat.types import Address
+from gossipchat.types import Address, NodeName
 from gossipchat.wire.memberlist import Alive, Dead, State, Suspect
 from gossipchat.wire.serf import encode_tags
 
-LATE_INTERVAL = 0.5
-"""Seconds between two answers to a member that suspects an old incarnation of ours."""
+RESEND_INTERVAL = 0.5
+"""Minimum seconds between direct refutations to an accuser that missed the first
+one."""
+
 MAX_INCARNATION = 2**32 - 1
-"""What fits the wire. An enemy may drive us there, but that does not stop us."""
-WORN_OUT = (
+"""Largest incarnation that the wire format allows. If an attacker drives this node's
+incarnation that high, the node keeps running but cannot increment it any further."""
+
+INCARNATION_EXHAUSTED_WARNING = (
     "was suspected so often that newcomers no longer believe it: somebody who may speak"
     " in this cluster wears it out. Stop this node, wait until the others have held it"
     " dead for some minutes, and start it again"
@@ -31,88 +35,132 @@ WORN_OUT = (
 
 
 def announce(state: MembershipState) -> list[Effect]:
-    """Tell all that we are alive; the disk gets our incarnation first."""
-    stored = PersistCounter("incarnation", state.local.incarnation)
-    return [stored, state.broadcasts.claim(state.local.as_alive())]
+    """Persist this node's incarnation, then gossip an alive message that uses it."""
+    persist = PersistCounter(what="incarnation", value=state.local.incarnation)
+    return [persist, state.broadcasts.put_claim(state.local.as_alive())]
 
 
 def raise_incarnation(state: MembershipState, above: int = 0) -> list[Effect]:
-    """Tell anew that we are alive, beating all that is said of *above* and less."""
-    if state.said_goodbye:
+    """Increment this node's incarnation, past ``above`` if needed, and announce it."""
+    if state.has_left:
         return []
-    state.local.incarnation = min(
-        max(state.local.incarnation, above) + 1, MAX_INCARNATION
-    )
+    highest = max(state.local.incarnation, above)
+    state.local.incarnation = min(highest + 1, MAX_INCARNATION)
     return announce(state)
 
 
 def refute_alive(state: MembershipState, claim: Alive) -> list[Effect]:
-    """Refute an alive message about this node that is wrong, or newer than ours."""
-    us = state.local
-    if state.said_goodbye or claim == us.as_alive():
+    """Handle an alive message about this node, and refute it if it is wrong."""
+    local = state.local
+    if state.has_left or claim == local.as_alive():
         return []
-    if claim.address != us.address:
+    if claim.address != local.address:
+        # Another node may be using our name, which ``names`` has to resolve.
         return [NameClaimed(claim)]
-    return _refute(state, claim) if claim.incarnation >= us.incarnation else []
+    if claim.incarnation < local.incarnation:
+        return []
+    return _refute(state, claim)
 
 
 def refute_suspicion(
     state: MembershipState, claim: Suspect | Dead, now: float
 ) -> list[Effect]:
-    """
-    Somebody calls us suspect or dead. If we have refuted that already, and gossip has
-    missed it, it is told directly; memberlist would wait for their next push/pull.
-    """
-    us, teller = state.local, state.members.get(claim.by)
-    if state.said_goodbye:
+    """Refute a suspect or dead message about this node, unless it has left."""
+    if state.has_left:
         return []
-    if claim.incarnation >= us.incarnation:
-        dead = isinstance(claim, Dead)
-        return _refute(state, claim) + (diagnosis.held_dead(state, now) if dead else [])
-    on_its_way = state.broadcasts.claims.tells(us.name)
-    if on_its_way or teller is None or teller is us or not teller.is_live:
-        return []
-    is_due = state.lately.allows(("refuted", teller.name), LATE_INTERVAL, now)
-    return [teller.packet(us.as_alive())] if is_due else []
-
-
-def _refute(state: MembershipState, claim: Alive | Suspect | Dead) -> list[Effect]:
-    if state.local.is_leap(claim.incarnation):
-        return [Count("dropped.implausible_incarnation")]
-    state.doubt_ourselves(+1)
-    effects = [*raise_incarnation(state, claim.incarnation), Count("refuted")]
-    if state.local.incarnation > MAX_FIRST_INCARNATION:
-        effects += state.warn_once(state.local.name, WORN_OUT)
+    if claim.incarnation < state.local.incarnation:
+        return _resend_refutation(state, claim.by, now)
+    effects = _refute(state, claim)
+    if isinstance(claim, Dead):
+        effects += diagnosis.record_own_death(state, now)
     return effects
 
 
 def change_tags(
     state: MembershipState, put: Mapping[str, str], drop: Collection[str]
 ) -> list[Effect]:
-    """Tell all of new tags. Raises UsageError above 512 bytes and for ``RESERVED_TAGS``."""
+    """
+    Update this node's tags and announce them.
+
+    Args:
+        state: The membership state.
+        put: The tags to set. These take precedence over ``drop``.
+        drop: The names of the tags to delete.
+
+    Raises:
+        UsageError: A tag is reserved, the encoded tags would exceed 512 bytes, or this
+            node has left the cluster.
+    """
     for tag in RESERVED_TAGS:
         if tag in put or tag in drop:
             raise UsageError(f"the tag {tag} says what this node is: it stays")
-    if state.said_goodbye:
+    if state.has_left:
         raise UsageError("this node is leaving")
-    us, gone = state.local, set(drop) - set(put)
-    tags = {tag: value for tag, value in {**us.tags, **put}.items() if tag not in gone}
-    if (meta := encode_tags(tags)) == us.meta:
+
+    local = state.local
+    tags = {**local.tags, **put}
+    for tag in drop:
+        if tag not in put:
+            tags.pop(tag, None)
+    meta = encode_tags(tags)
+    if meta == local.meta:
         return []
-    us.tags, us.meta = tags, meta
-    return [*raise_incarnation(state), us.show(us.status, "tags changed")]
+    local.tags = tags
+    local.meta = meta
+    effects = raise_incarnation(state)
+    effects.append(local.notify_changed(local.status, "tags changed"))
+    return effects
 
 
 def change_address(state: MembershipState, address: Address) -> list[Effect]:
-    """Tell all that we are at *address* now. They check that first (``names``)."""
-    if address == state.local.address or state.said_goodbye:
+    """Announce a new address. Other nodes verify it before accepting it (``names``)."""
+    local = state.local
+    if address == local.address or state.has_left:
         return []
-    state.local.address = address
-    return [*raise_incarnation(state), state.local.show(state.local.status, "moved")]
+    local.address = address
+    effects = raise_incarnation(state)
+    effects.append(local.notify_changed(local.status, "moved"))
+    return effects
 
 
-def say_goodbye(state: MembershipState, now: float) -> list[Effect]:
-    """Declare ourselves dead, so that nobody need suspect us."""
-    us, was = state.local, state.local.status
-    us.state, us.changed, us.serf_status = State.LEFT, now, SerfStatus.LEFT
-    return [state.broadcasts.claim(state.death_of(us)), us.show(was)]
+def announce_leave(state: MembershipState, now: float) -> list[Effect]:
+    """Mark this node as left, and gossip memberlist's leave message."""
+    local = state.local
+    previous_status = local.status
+    local.state = State.LEFT
+    local.serf_status = SerfStatus.LEFT
+    local.changed_at = now
+    queued = state.broadcasts.put_claim(state.death_of(local))
+    return [queued, local.notify_changed(previous_status)]
+
+
+def _refute(state: MembershipState, claim: Alive | Suspect | Dead) -> list[Effect]:
+    if state.local.is_implausible(claim.incarnation):
+        return [Count("dropped.implausible_incarnation")]
+    # Lifeguard treats having to refute as a sign that this node is slow.
+    state.adjust_health_score(+1)
+    effects = raise_incarnation(state, above=claim.incarnation)
+    effects.append(Count("refuted"))
+    if state.local.incarnation > MAX_FIRST_INCARNATION:
+        effects += state.warn_once(state.local.name, INCARNATION_EXHAUSTED_WARNING)
+    return effects
+
+
+def _resend_refutation(
+    state: MembershipState, accuser_name: NodeName, now: float
+) -> list[Effect]:
+    """
+    Send our alive message directly to an accuser that gossip did not reach.
+
+    In memberlist, the accuser would keep suspecting us until its next push/pull.
+    """
+    local = state.local
+    if state.broadcasts.claims.has_message_about(local.name):
+        # The refutation is still being gossiped.
+        return []
+    accuser = state.members.get(accuser_name)
+    if accuser is None or accuser is local or not accuser.is_live:
+        return []
+    if not state.cooldowns.allows(("refuted", accuser.name), RESEND_INTERVAL, now):
+        return []
+    return [accuser.packet(local.as_alive())]

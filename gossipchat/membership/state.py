@@ -1,7 +1,9 @@
 """
-All that one node knows of its cluster and has under way, as one value: print it.
+The complete state of the membership state machine.
 
-The rules are functions on ``MembershipState``, which is at the end of this file.
+``MembershipState``, at the end of the module, holds everything that a node knows about
+its cluster and every check that it has in progress. The other modules of this package
+consist mostly of functions that update it. Print it when debugging.
 """
 
 from collections import Counter, deque
@@ -9,10 +11,10 @@ from collections.abc import Callable
 from dataclasses import InitVar, dataclass, field
 from enum import Enum, IntEnum
 from random import Random
-from typing import Any, Self, TypeVarTuple
+from typing import TypeVarTuple
 
+import msgspec
 from msgspec import Struct
-from msgspec import field as part
 
 from gossipchat.effects import Notify, StartTimer, WarningRaised
 from gossipchat.membership.broadcasts import Broadcasts
@@ -29,263 +31,320 @@ from gossipchat.types import (
     DurationHistogram,
     NodeName,
 )
-from gossipchat.wire.memberlist import Alive, Dead, Ping, Suspect
+from gossipchat.wire.memberlist import NO_NAME, Alive, Dead, Ping, Suspect
 
 Args = TypeVarTuple("Args")
-Rule = Callable[["MembershipState", *Args, float], list[Effect]]
-MAX_AWARENESS = 8
-"""Periods that a probe may take while this node is slow itself."""
+Handler = Callable[["MembershipState", *Args, float], list[Effect]]
+
+MAX_HEALTH_SCORE = 7
+"""Worst local health score. At this score, a probe takes eight times as long."""
+
+MAX_PENDING_PINGS = 4096
+"""Maximum number of unanswered pings for which a late ack is still recognized."""
+
+MAX_COOLDOWNS = 4096
+"""Maximum number of rate-limited actions whose last occurrence is remembered."""
+
+MAX_SEQ_NO = 0xFFFFFFFF
+"""Largest sequence number of a ping. The wire format allows 32 bits."""
+
+RECENT_ACK_COUNT = 12
+"""Number of recent probe acks that are used to estimate unknown round-trip times."""
 
 
 class Callback(Struct, frozen=True):
-    """What a timer or a ping is for: ``rule(state, *args, now)`` follows from it."""
+    """
+    A deferred call to ``function(state, *args, now)``, triggered by a timer or an ack.
+
+    Unlike a closure, a callback can be compared and printed in a simulator trace.
+    """
 
     function: Callable[..., list[Effect]]
     args: tuple[object, ...]
 
     def __repr__(self) -> str:
+        """Format the callback like a function call."""
         return f"{self.function.__name__}{self.args}"
 
 
-def after(seconds: float, rule: Rule[*Args], *args: *Args) -> StartTimer:
-    """Apply *rule* in *seconds*. Nothing cancels that: it may find nothing to do."""
-    return StartTimer(Callback(rule, args), seconds)
+def after(seconds: float, function: Handler[*Args], *args: *Args) -> StartTimer:
+    """
+    Return an effect that calls ``function(state, *args, now)`` after a delay.
+
+    Timers cannot be canceled, so the function must check that it is still needed.
+    """
+    return StartTimer(key=Callback(function=function, args=args), delay=seconds)
 
 
-def on_ack(rule: Rule[*Args], *args: *Args) -> Callback:
-    """The purpose of a ping: apply *rule* if it is answered."""
-    return Callback(rule, args)
+def on_ack(function: Handler[*Args], *args: *Args) -> Callback:
+    """Return a callback for ``MembershipState.ping`` that runs if the ping is acked."""
+    return Callback(function=function, args=args)
 
 
 class Check(Struct, eq=False):
-    """Pings that are under way to find out whether *name* answers at *address*."""
+    """A series of pings that tests whether a member responds at an address."""
 
     name: NodeName
     address: Address
     incarnation: int
-    began: float
+    started_at: float
     pings: int = 0
+    """Number of attempts so far."""
     answered: bool = False
-
-    @classmethod
-    def of(cls, entry: MemberRecord, now: float, **more: Any) -> Self:
-        """A check of *entry* as it is known now."""
-        return cls(entry.name, entry.address, entry.incarnation, now, **more)
 
 
 class ProbeRound(Check, kw_only=True):
-    """SWIM's probe of one member, which is suspected after *length* seconds."""
+    """One SWIM probe: a direct ping, followed by indirect and TCP pings if needed."""
 
-    length: float
+    duration: float
+    """Seconds from the first ping until the target is suspected."""
     seq_no: int = 0
-    helpers_asked: bool = False
-    nacks_wanted: int = 0
-    nacks_heard: int = 0
+    indirect_pings_sent: bool = False
+    nacks_expected: int = 0
+    nacks_received: int = 0
     next_is_due: bool = False
-    """Whether the next round should have begun already."""
+    """Whether the next probe is waiting for this one to finish."""
 
 
 class Verification(Check, kw_only=True):
-    """What this node, as one of a suspect's quorum, has found out so far."""
+    """This node's progress in verifying a suspicion (see ``death``)."""
 
-    suspected_by: dict[NodeName, None]
+    accusers: dict[NodeName, None]
+    """The members that suspect the target, as an ordered set."""
     overdue: bool
-    """Whether the suspect's time is over, so that nobody else need suspect it."""
-    silent_by_tcp: bool = False
-    undecided: bool = False
-    """Whether the check has had its time without a result, and only pings on slowly."""
-    helpers: set[NodeName] = part(default_factory=set)
-    """These were asked to ping the suspect for us."""
-    pinged: Counter[NodeName] = part(default_factory=Counter)
-    """How often we have pinged other members, to see that we are not cut off."""
-    reached: set[NodeName] = part(default_factory=set)
-    """Those of them that have answered."""
-    informed: set[NodeName] = part(default_factory=set)
-    """Those that have answered a ping with our suspicion."""
+    """Whether the suspicion timeout has expired, so that no second accuser is
+    needed."""
+    tcp_failed: bool = False
+    inconclusive: bool = False
+    """Whether the verification ran out of time without a verdict. From then on, it
+    pings the suspect only once per probe period."""
+    helpers: set[NodeName] = msgspec.field(default_factory=set)
+    """The members that have already been asked to ping the suspect."""
+    pinged: Counter[NodeName] = msgspec.field(default_factory=Counter)
+    """How often each other member was pinged to test this node's own connectivity."""
+    reached: set[NodeName] = msgspec.field(default_factory=set)
+    """The other members that acked one of those pings."""
+    informed: set[NodeName] = msgspec.field(default_factory=set)
+    """The other members that acked a packet that also carried our suspicion."""
 
 
 class DeathCheck(Check, kw_only=True):
-    """We ping a suspect a last few times before we believe *claim*, that it is dead."""
+    """The last few pings to a suspect before this node accepts that it is dead."""
 
     claim: Dead
-    waits: list[float]
-    """Seconds to wait after each ping that is still to be sent."""
+    delays: list[float]
+    """Seconds to wait after each of the remaining pings."""
 
 
-class CrashCheck(Check):
-    """What we have found out about a member whose process may have ended."""
+class CrashCheck(Check, kw_only=True):
+    """This node's progress in confirming that a member's process has exited."""
 
     nonce: bytes = b""
-    """It marks our question to others, and is empty if we only check for another."""
+    """Identifies our request to the witnesses. It is empty if this node is only acting
+    as a witness for another node."""
     refused: bool = False
-    """Whether our connection was refused."""
+    """Whether the member's host refused our TCP connection."""
     gone: bool = False
-    """Whether both pings have had their time, too."""
-    askers: dict[AuthorKey, bytes] = part(default_factory=dict)
-    """These want to know what we find, each under its nonce."""
-    asked: dict[AuthorKey, bool] = part(default_factory=dict)
-    """Whom we asked, and whether they have found it gone yet."""
+    """Whether the connection was refused and both UDP pings have also timed out."""
+    requesters: dict[AuthorKey, bytes] = msgspec.field(default_factory=dict)
+    """The peers that are waiting for our result, and the nonce that each one sent."""
+    witnesses: dict[AuthorKey, bool] = msgspec.field(default_factory=dict)
+    """The peers that we asked, and whether each one has confirmed the crash yet."""
 
 
 class NameCheckReason(Enum):
-    """Why we look whether a name is in use."""
+    """The reason for checking whether a name is in use at an address."""
 
     MEMBER_MOVED = "the name of a member is claimed at another address"
+    """Another member's name was claimed at a new address."""
     RIVAL_CLAIM = "our own name is claimed at another address"
+    """Our own name was claimed at a different address."""
     VOTE_LOST = "most members know that rival by our name"
+    """The cluster voted that our name belongs to a rival."""
     RECLAIM = "we want our name back"
+    """We are using our fallback name, and our preferred name may be free again."""
 
 
 class NameCheck(Check, kw_only=True):
-    """Somebody wants a name by *claim*; we look whether it is in use at *address*."""
+    """A test of whether a disputed name is in use at an address (see ``names``)."""
 
     claim: Alive
-    wanted: NameCheckReason
+    reason: NameCheckReason
 
 
 class ProbeState(Struct):
-    """Whom we probe, and who probes us."""
+    """The state of the probe loop, and of the probes that this node expects."""
 
     round: ProbeRound | None = None
+    """The probe in progress, if any."""
     turns: int = 0
-    out_of_turn: NodeName = NodeName("")
-    """This member is probed next, whoever's turn it is."""
-    relayed: int = 0
-    """How many pings for others are under way."""
+    """Number of regular probes so far. Odd turns go to our successor on the ring."""
+    priority_target: NodeName = NO_NAME
+    """A member to probe next, ahead of the regular order."""
+    relays: int = 0
+    """Number of indirect pings that this node is relaying for other members."""
     predecessor: NodeName | None = None
-    """The member before us on the ring has to probe us every other period."""
-    predecessor_heard: float = 0.0
-    predecessor_missed: int = 0
-    acks: deque[tuple[NodeName, float]] = part(default_factory=lambda: deque(maxlen=12))
-    """Who answered the last probes directly, and after how many seconds."""
+    """Our predecessor on the ring, which should probe us every other period."""
+    predecessor_seen_at: float = 0.0
+    predecessor_misses: int = 0
+    recent_acks: deque[tuple[NodeName, float]] = msgspec.field(
+        default_factory=lambda: deque(maxlen=RECENT_ACK_COUNT)
+    )
+    """The senders and round-trip times of the latest direct acks, oldest first."""
     durations: DurationHistogram = DurationHistogram()
-    """How long all answered probes took, for the metrics."""
+    """The durations of all probes that were acked over UDP, for the metrics."""
 
 
 class PushPullState(Struct):
-    """When push/pulls are made, and the digests that say whether they are needed."""
+    """Recent push/pulls, and the digests that show whether another one is needed."""
 
-    spared: int = 0
-    """How many were left out in a row, because all digests were equal to ours."""
-    caught_up: tuple[float, ...] = ()
-    """When we made one because gossip had passed over us."""
-    second_look: bool = False
-    """Whether one more is due in a moment."""
+    skipped: int = 0
+    """Number of consecutive periodic push/pulls skipped because all digests matched."""
+    catch_up_times: tuple[float, ...] = ()
+    """When this node recently started a push/pull because it had missed an update."""
+    follow_up_scheduled: bool = False
+    """Whether a timer is running for another push/pull after a join."""
     cached_digest: tuple[bytes, object] = (b"", None)
-    """Our digest, and counters that change whenever it may."""
-    told: tuple[bytes, float] = (b"", NEVER)
-    """The digest that our acks carry, and since when."""
-    settled: tuple[bytes, float] = (b"", NEVER)
-    """Our digest of a period ago, and since when it has been the same."""
+    """Our digest and its cache key, which changes whenever the digest might."""
+    advertised_digest: bytes = b""
+    """The digest that our acks currently carry."""
+    advertised_at: float = NEVER
+    stable_digest: bytes = b""
+    """Our digest as of the previous probe period."""
+    stable_since: float = NEVER
 
 
 class HealState(Struct):
-    """When each step of a heal was last taken, and what is still to be flooded."""
+    """When each step of a heal last ran, and the updates waiting to be flooded."""
 
     turns: float = 0.0
-    """With each whole one the next of the dead is pinged."""
-    began: float = NEVER
-    compared: float = NEVER
-    raised: float = NEVER
-    greeted: Cooldowns = part(default_factory=Cooldowns)
-    returned: Cooldowns = part(default_factory=Cooldowns)
-    """When dead members were found alive again."""
-    names_to_tell: dict[NodeName, AuthorKey | None] = part(default_factory=dict)
-    """Who is in the next ``Heal``, and from which link we have that."""
-    claims_to_tell: dict[NodeName, AuthorKey | None] = part(default_factory=dict)
-    """Who is in the next ``Claims``, and from which link we have that."""
-    gathering: bool = False
-    """Whether a timer runs that will send both."""
+    """Accumulates this node's share of the pings to dead members. One ping is sent each
+    time the value reaches a new integer."""
+    started_at: float = NEVER
+    compared_at: float = NEVER
+    refuted_at: float = NEVER
+    """When this node last incremented its incarnation as part of a heal."""
+    greeted: Cooldowns = msgspec.field(default_factory=Cooldowns)
+    returned: Cooldowns = msgspec.field(default_factory=Cooldowns)
+    """When each formerly dead member came back."""
+    pending_requests: dict[NodeName, AuthorKey | None] = msgspec.field(
+        default_factory=dict
+    )
+    """The members to list in the next ``Heal`` frame, each with the peer that reported
+    it."""
+    pending_claims: dict[NodeName, AuthorKey | None] = msgspec.field(
+        default_factory=dict
+    )
+    """The members to announce in the next ``Claims`` frame, each with the peer that
+    reported it."""
+    flood_scheduled: bool = False
+    """Whether a timer is running that will send the pending requests and claims."""
 
 
 class NameState(Struct):
-    """What we know of names that are claimed twice, our own included."""
+    """The name conflicts that this node is resolving, including its own."""
 
-    checks: dict[tuple[NodeName, Address], NameCheck] = part(default_factory=dict)
-    taken: Cooldowns = part(default_factory=Cooldowns)
-    """When a check found a name in use, by that name and the claim's address."""
-    waiting: BoundedDict[NodeName, tuple[Alive, float]] = part(
+    checks: dict[tuple[NodeName, Address], NameCheck] = msgspec.field(
+        default_factory=dict
+    )
+    in_use: Cooldowns = msgspec.field(default_factory=Cooldowns)
+    """When a check last found a name in use, by name and claimed address."""
+    deferred_claims: BoundedDict[NodeName, tuple[Alive, float]] = msgspec.field(
         default_factory=BoundedDict
     )
-    """Claims of another address, and when they came: tried when that member fails."""
-    handshakes: dict[tuple[AuthorKey, Address], Alive] = part(default_factory=dict)
-    """These claims wait until TLS shows whether the key is at the address."""
-    failed_handshakes: Cooldowns = part(default_factory=Cooldowns)
-    rivals: BoundedDict[Address, float] = part(default_factory=BoundedDict)
-    """Where else our own name is claimed, and since when we know."""
-    silent: Cooldowns = part(default_factory=Cooldowns)
-    """When nobody answered to our name at one of those addresses."""
-    since: float = NEVER
-    """When we last took a name, or came to members who knew another by ours."""
+    """Claims that a member has moved, with their arrival times. Each is retried if the
+    member becomes suspect or dead at its current address."""
+    handshakes: dict[tuple[AuthorKey, Address], Alive] = msgspec.field(
+        default_factory=dict
+    )
+    """Claims that are waiting for a TLS handshake to show who is at an address."""
+    failed_handshakes: Cooldowns = msgspec.field(default_factory=Cooldowns)
+    rivals: BoundedDict[Address, float] = msgspec.field(default_factory=BoundedDict)
+    """Other addresses that claim our name, and when we first learned of each."""
+    absent_rivals: Cooldowns = msgspec.field(default_factory=Cooldowns)
+    """When a check last found that no node responds to our name at such an address."""
+    claimed_at: float = NEVER
+    """When this node last changed its name, or joined a cluster that already had it."""
     preferred_name: NodeName | None = None
-    """Our own name, while another member has it."""
+    """The name that this node wants back, while it is using its fallback name."""
 
 
 class Symptoms(Struct):
-    """The signs that ``diagnosis`` counts before it warns people."""
+    """The evidence that ``diagnosis`` collects, and the warnings that are active."""
 
-    tcp_only: BoundedDict[NodeName, int] = part(default_factory=BoundedDict)
-    """How many probes in a row each member has answered over TCP only."""
-    unreadable: BoundedDict[str, tuple[int, float]] = part(default_factory=BoundedDict)
-    """How many packets of each host were sealed with an unknown key, and since when."""
-    other_key: dict[Address, NodeName] = part(default_factory=dict)
-    """People were told that these members seal with an unknown key."""
-    held_dead: tuple[float, ...] = ()
-    """When we last had to refute our own death."""
-    unreached: bool = False
-    """Whether people were told that others don't seem to reach our address."""
-    alone: bool = False
-    """Whether people were told that no other member is alive."""
+    tcp_only_probes: BoundedDict[NodeName, int] = msgspec.field(
+        default_factory=BoundedDict
+    )
+    """Number of consecutive probes that each member acked only over TCP."""
+    undecryptable: BoundedDict[str, tuple[int, float]] = msgspec.field(
+        default_factory=BoundedDict
+    )
+    """For each host, the number of packets that were encrypted with an unknown key and
+    the time when counting began."""
+    key_warnings: dict[Address, NodeName] = msgspec.field(default_factory=dict)
+    """The members that have an active warning about an unknown key, by address."""
+    own_death_times: tuple[float, ...] = ()
+    """When this node most recently had to refute its own death."""
+    address_warning: bool = False
+    """Whether the warning that other members cannot reach our address is active."""
+    alone_warning: bool = False
+    """Whether the warning that no other member is live is active."""
 
 
 class LeavePhase(IntEnum):
-    """Where this node stands between living and gone."""
+    """The phases of a graceful leave, in order."""
 
     STAYING = 0
     SENDING_INTENT = 1
-    """Serf's intent is being told."""
+    """The node is gossiping Serf's leave intent."""
     SENDING_LEAVE = 2
-    """memberlist's "dead", by our own word, is being told: we no longer deny it."""
+    """The node is gossiping memberlist's leave message, a dead message about itself."""
     LINGERING = 3
-    """We have told it; others pass it on."""
+    """The node is still acking pings while other members spread the leave message."""
     GONE = 4
 
 
 @dataclass(slots=True)
 class MembershipState:
-    """What ``Membership`` is made of; the rules change it in place."""
+    """The mutable state behind ``Membership``, which the handlers update in place."""
 
     local_node: LocalNode
-    """Who this node was when it started; ``us`` is what it is now."""
+    """This node's name, address and tags at startup. See ``local`` for current
+    values."""
     config: MembershipConfig
     rng: Random
     label: bytes
     budget: InitVar[int]
 
     local: MemberRecord = field(init=False)
+    """This node's own record in the member list."""
     members: Members = field(init=False)
     last_addresses: BoundedDict[NodeName, tuple[Address, float]] = field(init=False)
-    """Where those were who are too long dead to be members, and when they died."""
+    """The address and time of death of each dead member that has been reaped."""
     links: set[AuthorKey] = field(default_factory=set)
+    """The peers to which this node has a link."""
     broadcasts: Broadcasts = field(init=False)
-    gossiping: bool = False
-    """Whether the timer for the next gossip tick runs."""
+    gossip_scheduled: bool = False
+    """Whether a timer is running for the next round of gossip."""
 
     last_seq_no: int = 0
-    pings: BoundedDict[int, Check | Callback] = field(init=False)
-    """What each ping of ours that may still be answered is for, by its number."""
+    pending_pings: BoundedDict[int, Check | Callback] = field(init=False)
+    """The check or callback that is waiting for each ping's ack, by sequence number."""
     health_score: int = 0
-    """Lifeguard's local health: the higher, the longer we wait before we suspect."""
-    cut_off: bool = False
-    """Whether nobody answers us, so that quorum checks spread no suspicions."""
-    quorum_checks: dict[NodeName, Verification] = field(default_factory=dict)
+    """Lifeguard's local health score. Zero is healthy. A higher score makes this node
+    wait longer before it suspects other members."""
+    isolated: bool = False
+    """Whether this node seems unable to reach any other member. While it is isolated,
+    its verifications do not spread suspicions."""
+    verifications: dict[NodeName, Verification] = field(default_factory=dict)
     death_checks: dict[NodeName, DeathCheck] = field(default_factory=dict)
-    process_checks: dict[NodeName, CrashCheck] = field(default_factory=dict)
-    accused_pinged: list[float] = field(default_factory=list)
-    """When members were pinged in the last second because others call them dead."""
-    lately: Cooldowns = field(default_factory=lambda: Cooldowns(4096))
-    """When we last did the things that must not be done too often."""
+    crash_checks: dict[NodeName, CrashCheck] = field(default_factory=dict)
+    accused_ping_times: list[float] = field(default_factory=list)
+    """When this node recently pinged members that other nodes reported as dead."""
+    cooldowns: Cooldowns = field(default_factory=lambda: Cooldowns(MAX_COOLDOWNS))
+    """When each of various rate-limited actions last happened."""
     warned: Cooldowns = field(default_factory=Cooldowns)
+    """The warnings that ``warn_once`` has already issued."""
 
     probing: ProbeState = field(default_factory=ProbeState)
     push_pull: PushPullState = field(default_factory=PushPullState)
@@ -298,39 +357,61 @@ class MembershipState:
     serf: SerfLayer = field(init=False)
 
     def __post_init__(self, budget: int) -> None:
-        self.local = MemberRecord.of(self.local_node)
+        """Create the components that depend on the constructor's arguments."""
+        self.local = MemberRecord.from_local_node(self.local_node)
         self.members = Members(self.local, self.rng)
         self.last_addresses = BoundedDict(self.config.max_members)
         self.broadcasts = Broadcasts(self.config, self.members, budget)
-        self.pings = BoundedDict(4096)
+        self.pending_pings = BoundedDict(MAX_PENDING_PINGS)
         self.coordinates = Coordinates(self.rng)
         self.serf = SerfLayer(self.local_node, self.config)
 
     @property
-    def said_goodbye(self) -> bool:
-        """Whether we no longer deny that we are gone."""
+    def has_left(self) -> bool:
+        """Whether this node has announced that it left, and so no longer refutes."""
         return self.leave_phase >= LeavePhase.SENDING_LEAVE
 
-    def ping(self, name: NodeName, purpose: Check | Callback | None = None) -> Ping:
-        """A ping to *name* under a new number, whose ack will serve *purpose*."""
-        self.last_seq_no = self.last_seq_no % 0xFFFFFFFF + 1  # 32 bits, as on the wire
-        if purpose is not None:
-            self.pings.put(self.last_seq_no, purpose)
-        return Ping(self.last_seq_no, name, self.local.address, self.local.name)
+    def ping(self, name: NodeName, waiter: Check | Callback | None = None) -> Ping:
+        """
+        Build a ping with the next sequence number. The caller must send it.
+
+        Args:
+            name: The member to ping.
+            waiter: The check to update, or the callback to run, if the ping is acked.
+        """
+        self.last_seq_no = self.last_seq_no % MAX_SEQ_NO + 1
+        if waiter is not None:
+            self.pending_pings.put(self.last_seq_no, waiter)
+        return Ping(
+            seq_no=self.last_seq_no,
+            node=name,
+            source=self.local.address,
+            source_node=self.local.name,
+        )
 
     def suspicion_of(self, member: MemberRecord | Check) -> Suspect:
-        """Our claim that *member* is suspected."""
-        return Suspect(member.incarnation, member.name, self.local.name)
+        """Build a suspect message about a member, with this node as the accuser."""
+        return Suspect(
+            incarnation=member.incarnation, node=member.name, by=self.local.name
+        )
 
-    def death_of(self, entry: MemberRecord) -> Dead:
-        """Our claim that *entry* is dead; of ourselves it is a goodbye."""
-        return Dead(entry.incarnation, entry.name, self.local.name)
+    def death_of(self, member: MemberRecord) -> Dead:
+        """Build a dead message about a member, or a leave message for this node."""
+        return Dead(
+            incarnation=member.incarnation, node=member.name, by=self.local.name
+        )
 
-    def doubt_ourselves(self, by: int) -> None:
-        """Change ``health``. A slow node hears acks late, and would blame others."""
-        self.health_score = max(0, min(self.health_score + by, MAX_AWARENESS - 1))
+    def adjust_health_score(self, delta: int) -> None:
+        """
+        Add to the local health score, keeping it within its bounds.
 
-    def warn_once(self, member: NodeName, what: str, kind: str = "") -> list[Effect]:
-        """Tell people *what* is wrong with *member*, unless they were told already."""
-        is_new = self.warned.allows((member, what))
-        return [Notify(WarningRaised(member, what, kind))] if is_new else []
+        A slow node processes acks late and would wrongly blame healthy members, so
+        signs of local trouble raise the score and successful probes lower it.
+        """
+        self.health_score = max(0, min(self.health_score + delta, MAX_HEALTH_SCORE))
+
+    def warn_once(self, member: NodeName, message: str, kind: str = "") -> list[Effect]:
+        """Warn the user about a member, unless the same warning was already issued."""
+        if not self.warned.allows((member, message)):
+            return []
+        return [Notify(WarningRaised(member=member, message=message, kind=kind))]

@@ -1,8 +1,10 @@
 """
-How long a suspect has to refute. (What happens then is in ``death``.)
+Lifeguard's suspicion timeout, which shrinks as other members confirm the suspicion.
 
-Source: Dadgar, Phillips, Currey: Lifeguard (arXiv:1707.00788). Figures are cut to three
-decimals where memberlist cuts them, so that mixed clusters agree on the moment.
+See ``death`` for what happens when the timeout expires. Intermediate values are rounded
+down wherever memberlist rounds them, so that Serf agents compute the same deadline.
+
+Source: Dadgar, Phillips and Currey, "Lifeguard" (arXiv:1707.00788).
 """
 
 from math import floor, log, log10
@@ -14,36 +16,45 @@ from gossipchat.types import NodeName
 
 
 class Suspicion(Struct):
-    """The time of one suspect, which gets shorter with each confirmation."""
+    """The suspicion timeout of one member."""
 
-    members: int
-    """How many members were counted when it was suspected."""
-    began: float
-    suspected_by: dict[NodeName, None]
-    """The first to suspect it, and then those whose confirmation has counted."""
-    due: float = 0.0
-    """When its timer fires. The deadline may have been put off since that was set."""
+    cluster_size: int
+    """The size of the SWIM table when the member was first suspected."""
+    started_at: float
+    accusers: dict[NodeName, None]
+    """The first accuser, followed by the members whose confirmations have counted."""
+    timer_due: float = 0.0
+    """When the current timer fires. The deadline may have been postponed since then."""
 
-    def confirm(self, config: MembershipConfig, by: NodeName) -> bool:
-        """Note that *by* suspects it too; returns whether that counts."""
-        if by in self.suspected_by or len(self.suspected_by) > self._wanted(config):
+    def confirm(self, config: MembershipConfig, accuser: NodeName) -> bool:
+        """Record another accuser, and return whether that shortens the timeout."""
+        confirmations = len(self.accusers) - 1
+        if accuser in self.accusers or confirmations >= self._max_confirmations(config):
             return False
-        self.suspected_by[by] = None
+        self.accusers[accuser] = None
         return True
 
     def deadline(self, config: MembershipConfig) -> float:
-        """When its time is over, unless more confirmations come."""
-        scale = _cut(max(1.0, log10(self.members)))
-        shortest = config.suspicion_mult * scale * config.probe_interval
-        longest, wanted = shortest * config.suspicion_max_mult, self._wanted(config)
-        share = log(len(self.suspected_by)) / log(wanted + 1) if wanted else 1
-        return self.began + max(shortest, _cut(longest - (longest - shortest) * share))
+        """Return when the timeout expires if no more confirmations arrive."""
+        scale = _round_down(max(1.0, log10(self.cluster_size)))
+        min_timeout = config.suspicion_mult * scale * config.probe_interval
+        max_timeout = min_timeout * config.suspicion_max_mult
 
-    def _wanted(self, config: MembershipConfig) -> int:
-        """Confirmations that make the time shortest; 0 if too few could give them."""
-        wanted = config.suspicion_mult - 2
-        return wanted if 0 < wanted <= self.members - 2 else 0
+        expected = self._max_confirmations(config)
+        progress = log(len(self.accusers)) / log(expected + 1) if expected else 1
+        timeout = _round_down(max_timeout - (max_timeout - min_timeout) * progress)
+        return self.started_at + max(min_timeout, timeout)
+
+    def _max_confirmations(self, config: MembershipConfig) -> int:
+        """
+        Return the number of confirmations that reduce the timeout to its minimum.
+
+        This is 0 if the cluster has too few members to provide that many.
+        """
+        count = config.suspicion_mult - 2
+        return count if 0 < count <= self.cluster_size - 2 else 0
 
 
-def _cut(number: float) -> float:
-    return floor(number * 1000 + 1e-6) / 1000  # less than that is float noise
+def _round_down(number: float) -> float:
+    """Round down to three decimal places, allowing for floating-point error."""
+    return floor(number * 1000 + 1e-6) / 1000

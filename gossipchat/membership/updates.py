@@ -1,16 +1,19 @@
 """
-Claims that arrive are applied to the member list, and passed on if they are news.
+Apply incoming claims to the member list, and gossip those that change it.
 
-``apply_alive``, ``apply_suspect`` and ``apply_dead`` are memberlist's ``aliveNode``,
-``suspectNode`` and ``deadNode``. ``refutation`` answers what is said of this node.
+``apply_alive``, ``apply_suspect`` and ``apply_dead`` correspond to memberlist's
+``aliveNode``, ``suspectNode`` and ``deadNode``. Claims about this node itself are
+passed to ``refutation``.
 """
 
 from functools import lru_cache
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from gossipchat.effects import Count, MemberForgotten, Notify
 from gossipchat.membership import diagnosis, events
+from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.events import Effect, Status
 from gossipchat.membership.identity import (
     GUEST_KIND,
@@ -31,242 +34,419 @@ from gossipchat.types import NodeName
 from gossipchat.wire.memberlist import OUR_VSN, Alive, Dead, State, Suspect, Vsn
 from gossipchat.wire.serf import LeaveIntent
 
-CLAIM_KEPT_FOR = 30.0
-"""Seconds for which a claim that a member is at another address stays usable."""
-WHY = {None: "joined", Status.SUSPECT: "refuted", Status.ALIVE: "updated"}
-"""What people are told of a member that is alive, by what it was before."""
+DEFERRED_CLAIM_TTL = 30.0
+"""Seconds for which a claim that a member has moved can still be retried."""
+
 GUEST_TIMEOUT = 300.0
-"""Seconds for which a guest is listed that is gone: it can't come back."""
+"""Seconds for which a guest stays in the member list after it dies or leaves. This is
+short because a guest never returns."""
+
+PROTOCOL_LAYERS = {"protocol": 0, "delegate protocol": 3}
+"""The two protocols that a ``Vsn`` describes, and the offset of each one's fields. The
+first is memberlist's protocol, and the delegate protocol is Serf's."""
 
 
-def supersedes(incarnation: int, state: State, held: MemberRecord) -> bool:
+class VersionRange(NamedTuple):
+    """The versions of one protocol that a member supports, and the one that it uses."""
+
+    minimum: int
+    maximum: int
+    current: int
+
+
+def version_range(vsn: Vsn, layer: str) -> VersionRange:
+    """Extract the versions of one of the ``PROTOCOL_LAYERS`` from a ``Vsn``."""
+    offset = PROTOCOL_LAYERS[layer]
+    return VersionRange(
+        minimum=vsn[offset], maximum=vsn[offset + 1], current=vsn[offset + 2]
+    )
+
+
+def supersedes(incarnation: int, state: State, member: MemberRecord) -> bool:
     """
-    Whether a claim wins: by a higher incarnation, or by a worse state at the same one.
-    So claims may come in any order, and more than once.
+    Return whether a claim overrides what this node knows about a member.
 
-    This is the order of SWIM, section 4.2, except that there "dead" beats every
-    incarnation. Here, as in memberlist, a newer "alive" beats it.
+    A claim wins if it has a higher incarnation, or a worse state at the same
+    incarnation. This is a total order, so claims can arrive in any order and more than
+    once.
+
+    The order is that of SWIM, section 4.2, with one exception. In SWIM, a death
+    overrides every incarnation. Here, as in memberlist, a newer alive message overrides
+    a death.
     """
-    return (incarnation, state) > (held.incarnation, held.state)
+    return (incarnation, state) > (member.incarnation, member.state)
+
+
+# --- Alive messages -------------------------------------------------------------------
 
 
 def apply_alive(
-    state: MembershipState, claim: Alive, now: float, checked: bool = False
+    state: MembershipState, claim: Alive, now: float, *, verified: bool = False
 ) -> list[Effect]:
-    """A member lives. Another address or key counts once ``names`` has *checked* it."""
-    if not claim.address.port:
-        claim = replace(claim, address=state.local_node.reached_at(claim.address))
-    name, entry = claim.node, state.members.get(claim.node)
-    if checked and (entry is None or entry is state.local):
-        return []
-    if entry is state.local:
-        return refute_alive(state, claim)
-    if fault := _vsn_fault(claim.vsn):
-        return [Count("dropped.vsn"), *state.warn_once(name, f"is left out: {fault}")]
-    # of a member that SWIM has forgotten, or at a new address, any incarnation is news
-    leaps, is_news = claim.incarnation > MAX_FIRST_INCARNATION, claim.incarnation > 0
-    if entry is not None and entry.in_table:
-        leaps = entry.is_leap(claim.incarnation)
-        if claim.address == entry.address:
-            is_news = supersedes(claim.incarnation, State.ALIVE, entry)
-    if leaps or not is_news:
-        return [Count("dropped.implausible_incarnation")] if leaps else []
-    effects: list[Effect] = []
-    if entry is None and state.members.count >= state.config.max_members:
-        gone = state.members.longest_dead(now)
-        if gone is None:
-            return [Count("dropped.member_limit")]
-        effects += _forget(state, gone.name)
-    tags, key = read_tags(claim.meta), verified_key(claim.meta, name, state.label)
-    if tags is None:
-        effects.append(Count("dropped.tags"))
-    elif key is None and IDENTITY_TAG in tags:
-        what = "its tag gc is not signed for this name and cluster: ignored"
-        effects += [Count("dropped.identity"), *state.warn_once(name, what)]
-    if entry and not checked and (entry.address, entry.key) != (claim.address, key):
-        state.names.waiting.put(name, (claim, now))
-        return [*effects, events.NameClaimed(claim)]
-    return effects + _adopt(state, entry, claim, now)
-
-
-def _adopt(
-    state: MembershipState, entry: MemberRecord | None, claim: Alive, now: float
-) -> list[Effect]:
-    """Believe *claim* and gossip it; tell people and the disk what is new to them."""
-    was = entry.status if entry else None
-    entry = entry or MemberRecord(claim.node, claim.address, met=now)
-    tags, key = (
-        read_tags(claim.meta) or {},
-        verified_key(claim.meta, claim.node, state.label),
-    )
-    moved = entry.address != claim.address
-    is_new = moved or entry.key != key or not entry.is_live
-    is_shown = is_new or was is Status.SUSPECT or entry.tags != tags
-    if was is Status.DEAD and entry.incarnation:  # not just one that the disk knew
-        state.healing.returned.put(entry.name, now)
-    if not entry.is_live:
-        entry.serf_status = SerfStatus.ALIVE
-        state.last_addresses.pop(entry.name, None)
-    if was is None and (intent := state.serf.recent_intent(entry.name, now)):
-        entry.status_ltime = intent.ltime
-        if isinstance(intent, LeaveIntent):
-            entry.serf_status = SerfStatus.LEAVING
-    if moved:
-        entry.rtt, entry.rtts = None, ()
-    entry.address, entry.meta, entry.vsn = claim.address, claim.meta, claim.vsn
-    entry.tags, entry.key, entry.ended = tags, key, False
-    state.members.change(entry, claim.incarnation, State.ALIVE, now)
-    effects: list[Effect] = [state.broadcasts.claim(claim, was is Status.SUSPECT)]
-    if is_new:
-        effects += [_store(entry, now), *diagnosis.tell_if_alone(state)]
-    if is_shown:
-        why = "moved" if moved and was is Status.ALIVE else WHY.get(was, "returned")
-        effects.append(entry.show(was, why))
-    return (
-        [*effects, events.MemberReturned(entry.name)] if was is Status.DEAD else effects
-    )
-
-
-@lru_cache(256)
-def _vsn_fault(vsn: Vsn) -> str | None:
     """
-    Why a member that speaks these versions can't be one of us, or None. With one such
-    member in our list, memberlist would refuse every push/pull of ours.
+    Apply an alive message.
+
+    Args:
+        state: The membership state.
+        claim: The alive message.
+        now: The current time in seconds.
+        verified: Whether ``names`` has verified the claim's address and key. An
+            unverified claim that changes either of them is sent to ``names`` first.
+    """
+    if not claim.address.port:
+        address = state.local_node.with_default_port(claim.address)
+        claim = replace(claim, address=address)
+    member = state.members.get(claim.node)
+    if verified and (member is None or member is state.local):
+        # The member was forgotten, or this node took its name, during the verification.
+        return []
+    if member is state.local:
+        return refute_alive(state, claim)
+
+    problem = _find_version_problem(claim.vsn)
+    if problem:
+        warning = state.warn_once(claim.node, f"is left out: {problem}")
+        return [Count("dropped.vsn"), *warning]
+    if _has_implausible_incarnation(claim, member):
+        return [Count("dropped.implausible_incarnation")]
+    if not _is_new_information(claim, member):
+        return []
+    if member is None:
+        return _add_member(state, claim, now)
+    return _update_member(state, member, claim, now, verified=verified)
+
+
+def _has_implausible_incarnation(claim: Alive, member: MemberRecord | None) -> bool:
+    if member is not None and member.in_table:
+        return member.is_implausible(claim.incarnation)
+    return claim.incarnation > MAX_FIRST_INCARNATION
+
+
+def _is_new_information(claim: Alive, member: MemberRecord | None) -> bool:
+    if member is not None and member.in_table and claim.address == member.address:
+        return supersedes(claim.incarnation, State.ALIVE, member)
+    # A member that is not in the SWIM table, or that is at a new address, may have
+    # started counting again. Any valid incarnation is accepted.
+    return claim.incarnation > 0
+
+
+@lru_cache(maxsize=256)
+def _find_version_problem(vsn: Vsn) -> str | None:
+    """
+    Describe why a member with these versions cannot join, or return None if it can.
+
+    If our list contained even one such member, Serf agents would reject every push/pull
+    with this node.
     """
     if vsn[0] == 0:
         return "it names no protocol that it speaks"
-    for layer, first in (("protocol", 0), ("delegate protocol", 3)):
-        (least, most, current), ours = vsn[first : first + 3], OUR_VSN[first:]
-        if not (least <= current <= most and least <= ours[2] <= most):
-            return f"its {layer} {least}..{most} ({current}) excludes our {ours[2]}"
-        if not ours[0] <= current <= ours[1]:
-            return f"its {layer} {current} is outside our {ours[0]}..{ours[1]}"
+    for layer in PROTOCOL_LAYERS:
+        minimum, maximum, current = version_range(vsn, layer)
+        ours = version_range(OUR_VSN, layer)
+        if not (minimum <= current <= maximum and minimum <= ours.current <= maximum):
+            return (
+                f"its {layer} {minimum}..{maximum} ({current})"
+                f" excludes our {ours.current}"
+            )
+        if not ours.minimum <= current <= ours.maximum:
+            return (
+                f"its {layer} {current} is outside our {ours.minimum}..{ours.maximum}"
+            )
     return None
 
 
-def apply_suspect(state: MembershipState, claim: Suspect, now: float) -> list[Effect]:
-    """A suspicion begins, or is confirmed. ``death.suspected`` goes on from there."""
-    entry = state.members.get(claim.node)
-    if entry is state.local:
-        return refute_suspicion(state, claim, now)
-    if entry is None or not entry.in_table:
-        return []
-    if entry.is_leap(claim.incarnation):
-        return [Count("dropped.implausible_incarnation")]
-    if entry.suspicion and claim.incarnation == entry.incarnation:
-        if not entry.suspicion.confirm(state.config, claim.by):
-            return [events.Suspected(claim, moves_deadline=False)]
-        return [state.broadcasts.claim(claim), events.Suspected(claim)]
-    # memberlist's exception to the order: no suspicion wakes the dead
-    if not entry.is_live or not supersedes(claim.incarnation, State.SUSPECT, entry):
-        return []
-    effects: list[Effect] = [state.broadcasts.claim(claim), events.Suspected(claim)]
-    was = entry.status
-    state.members.change(entry, claim.incarnation, State.SUSPECT, now)
-    entry.suspicion = Suspicion(len(state.members), now, {claim.by: None})
-    if was is Status.ALIVE:
-        effects.append(entry.show(was, f"suspected by {claim.by}"))
-    return effects + _look_elsewhere(state, entry, now)
+def _add_member(state: MembershipState, claim: Alive, now: float) -> list[Effect]:
+    """Add an unknown member, evicting a dead one if the list is full."""
+    effects: list[Effect] = []
+    if state.members.count >= state.config.max_members:
+        evicted = state.members.longest_dead(now)
+        if evicted is None:
+            return [Count("dropped.member_limit")]
+        effects += _forget(state, evicted.name)
+    effects += _report_invalid_tags(state, claim)
+
+    member = MemberRecord(
+        name=claim.node,
+        address=claim.address,
+        serf_status=SerfStatus.ALIVE,
+        first_seen_at=now,
+    )
+    # A join or leave intent may have overtaken the alive message.
+    intent = state.serf.recent_intent(member.name, now)
+    if intent is not None:
+        member.status_ltime = intent.ltime
+        if isinstance(intent, LeaveIntent):
+            member.serf_status = SerfStatus.LEAVING
+    return effects + _mark_alive(state, member, claim, now, previous_status=None)
 
 
-def apply_dead(
-    state: MembershipState, claim: Dead, now: float, proven: bool = False
+def _update_member(
+    state: MembershipState,
+    member: MemberRecord,
+    claim: Alive,
+    now: float,
+    *,
+    verified: bool,
 ) -> list[Effect]:
-    """
-    A member is dead, or says goodbye. (What others say is first checked in ``death``.)
+    """Apply an alive message to a known member, or defer it for verification."""
+    effects = _report_invalid_tags(state, claim)
+    key = verified_key(claim.meta, claim.node, state.label)
+    if not verified and (member.address != claim.address or member.key != key):
+        state.names.deferred_claims.put(claim.node, (claim, now))
+        return [*effects, events.NameClaimed(claim)]
 
-    *proven*: its process has ended, which may be news even of a member that is dead.
-    """
-    entry = state.members.get(claim.node)
-    if entry is state.local:
-        return refute_suspicion(state, claim, now)
-    if entry is None or not entry.in_table:
-        return []
-    if entry.is_leap(claim.incarnation):
-        return [Count("dropped.implausible_incarnation")]
-    was, lived, suspicion = entry.status, entry.is_live, entry.suspicion
-    claimed = State.LEFT if claim.by == claim.node else State.DEAD
-    if not supersedes(claim.incarnation, claimed, entry):
-        known = entry.state is State.DEAD and entry.incarnation == claim.incarnation
-        if not (known and proven) or entry.ended:
-            return []
-        entry.ended = True
-        return [entry.show(was)]
-    entry.ended, why = proven, ""
-    state.members.change(entry, claim.incarnation, claimed, now)
-    effects: list[Effect] = [state.broadcasts.claim(claim, urgent=lived)]
-    if lived:
-        leaving = entry.serf_status is SerfStatus.LEAVING
-        entry.serf_status = SerfStatus.LEFT if leaving else SerfStatus.FAILED
-    if entry.status is was:
-        return effects
-    if entry.status is Status.DEAD:
-        why = f"declared by {claim.by}"
-        if suspicion is not None and len(suspicion.suspected_by) > 1:
-            why += f", confirmed by {len(suspicion.suspected_by) - 1}"
-        effects += diagnosis.tell_if_alone(state)
-    effects += [_store(entry, now), entry.show(was, why)]
-    return effects + _look_elsewhere(state, entry, now)
+    previous_status = member.status
+    # A member restored from disk has incarnation 0. It was listed as dead only because
+    # this node restarted, which is no reason to distrust its reports.
+    if previous_status is Status.DEAD and member.incarnation > 0:
+        state.healing.returned.put(member.name, now)
+    if not member.is_live:
+        member.serf_status = SerfStatus.ALIVE
+    effects += _mark_alive(state, member, claim, now, previous_status=previous_status)
+    if previous_status is Status.DEAD:
+        effects.append(events.MemberReturned(member.name))
+    return effects
 
 
-def left_by_intent(entry: MemberRecord, now: float) -> list[Effect]:
-    """A dead member turns out to have left on purpose."""
-    was, entry.serf_status = entry.status, SerfStatus.LEFT
-    stored = _store(entry, now)
-    return [stored] if entry.status is was else [stored, entry.show(was)]
-
-
-def retry_waiting_claim(state: MembershipState, now: float) -> list[Effect]:
-    """
-    Once a period: reconsider a claim that was put off, because its member answered at
-    the old address, or not at the new one. If only we refused it, nothing else would.
-    """
-    for entry in state.members.named(state.names.waiting):
-        if entry.state is not State.ALIVE:
-            return _look_elsewhere(state, entry, now)
+def _report_invalid_tags(state: MembershipState, claim: Alive) -> list[Effect]:
+    """Report malformed tags or a bad identity tag. The member is still accepted."""
+    tags = read_tags(claim.meta)
+    if tags is None:
+        return [Count("dropped.tags")]
+    if IDENTITY_TAG in tags and not verified_key(claim.meta, claim.node, state.label):
+        message = "its tag gc is not signed for this name and cluster: ignored"
+        return [Count("dropped.identity"), *state.warn_once(claim.node, message)]
     return []
 
 
-def _look_elsewhere(
-    state: MembershipState, entry: MemberRecord, now: float
+def _mark_alive(
+    state: MembershipState,
+    member: MemberRecord,
+    claim: Alive,
+    now: float,
+    *,
+    previous_status: Status | None,
+) -> list[Effect]:
+    """Record an accepted alive message, then gossip, persist and report the change."""
+    tags = read_tags(claim.meta) or {}
+    key = verified_key(claim.meta, claim.node, state.label)
+    moved = member.address != claim.address
+    refuted = previous_status is Status.SUSPECT
+    should_persist = moved or member.key != key or not member.is_live
+    should_notify = should_persist or refuted or member.tags != tags
+
+    if not member.is_live:
+        state.last_addresses.pop(member.name, None)
+    if moved:
+        member.rtt = None
+        member.rtts = ()
+    member.address = claim.address
+    member.meta = claim.meta
+    member.vsn = claim.vsn
+    member.tags = tags
+    member.key = key
+    member.crash_confirmed = False
+    state.members.set_state(member, claim.incarnation, State.ALIVE, now)
+
+    effects: list[Effect] = [state.broadcasts.put_claim(claim, urgent=refuted)]
+    if should_persist:
+        effects.append(_persist(member, now))
+        effects += diagnosis.update_alone_warning(state)
+    if should_notify:
+        reason = _describe_alive(previous_status, moved=moved)
+        effects.append(member.notify_changed(previous_status, reason))
+    return effects
+
+
+def _describe_alive(previous_status: Status | None, *, moved: bool) -> str:
+    match previous_status:
+        case None:
+            return "joined"
+        case Status.ALIVE:
+            return "moved" if moved else "updated"
+        case Status.SUSPECT:
+            return "refuted"
+        case _:
+            return "returned"
+
+
+# --- Suspect and dead messages --------------------------------------------------------
+
+
+def apply_suspect(state: MembershipState, claim: Suspect, now: float) -> list[Effect]:
+    """Start or confirm a suspicion. ``death.handle_suspected`` takes it from there."""
+    member = state.members.get(claim.node)
+    if member is state.local:
+        return refute_suspicion(state, claim, now)
+    if member is None or not member.in_table:
+        return []
+    if member.is_implausible(claim.incarnation):
+        return [Count("dropped.implausible_incarnation")]
+
+    if member.suspicion and claim.incarnation == member.incarnation:
+        if member.suspicion.confirm(state.config, claim.by):
+            return [state.broadcasts.put_claim(claim), events.Suspected(claim)]
+        return [events.Suspected(claim, moves_deadline=False)]
+    # As in memberlist, a suspicion never revives a dead member, even if it is newer.
+    if not member.is_live or not supersedes(claim.incarnation, State.SUSPECT, member):
+        return []
+
+    effects: list[Effect] = [state.broadcasts.put_claim(claim), events.Suspected(claim)]
+    previous_status = member.status
+    state.members.set_state(member, claim.incarnation, State.SUSPECT, now)
+    member.suspicion = Suspicion(
+        cluster_size=len(state.members), started_at=now, accusers={claim.by: None}
+    )
+    if previous_status is Status.ALIVE:
+        reason = f"suspected by {claim.by}"
+        effects.append(member.notify_changed(previous_status, reason))
+    return effects + _retry_claim_for(state, member, now)
+
+
+def apply_dead(
+    state: MembershipState, claim: Dead, now: float, *, crash_confirmed: bool = False
 ) -> list[Effect]:
     """
-    *entry* is suspected or dead: reconsider a recent claim that it has another address.
-    That claim might never be gossiped again, if all others have accepted it.
+    Mark a member as dead, or as left if it sent the message itself.
+
+    Reports from other nodes should go through ``death.handle_dead``, which checks them.
+
+    Args:
+        state: The membership state.
+        claim: The dead message.
+        now: The current time in seconds.
+        crash_confirmed: Whether the member's process is known to have exited. This is
+            recorded even if the member is already dead.
     """
-    claim, heard = state.names.waiting.pop(entry.name, (None, 0.0))
-    if claim is None or now - heard > CLAIM_KEPT_FOR or claim.address == entry.address:
+    member = state.members.get(claim.node)
+    if member is state.local:
+        return refute_suspicion(state, claim, now)
+    if member is None or not member.in_table:
         return []
-    state.names.waiting.put(entry.name, (claim, heard))  # this try may fail, too
+    if member.is_implausible(claim.incarnation):
+        return [Count("dropped.implausible_incarnation")]
+
+    new_state = State.LEFT if claim.by == claim.node else State.DEAD
+    if supersedes(claim.incarnation, new_state, member):
+        member.crash_confirmed = crash_confirmed
+        return _mark_dead(state, member, claim, new_state, now)
+
+    is_same_death = (
+        member.state is State.DEAD and member.incarnation == claim.incarnation
+    )
+    if is_same_death and crash_confirmed and not member.crash_confirmed:
+        member.crash_confirmed = True
+        return [member.notify_changed(member.status)]
+    return []
+
+
+def mark_left(member: MemberRecord, now: float) -> list[Effect]:
+    """Record that a member that seemed to have failed actually left on purpose."""
+    previous_status = member.status
+    member.serf_status = SerfStatus.LEFT
+    effects = [_persist(member, now)]
+    if member.status is not previous_status:
+        effects.append(member.notify_changed(previous_status))
+    return effects
+
+
+def _mark_dead(
+    state: MembershipState,
+    member: MemberRecord,
+    claim: Dead,
+    new_state: State,
+    now: float,
+) -> list[Effect]:
+    previous_status = member.status
+    was_live = member.is_live
+    confirmations = len(member.suspicion.accusers) - 1 if member.suspicion else 0
+
+    state.members.set_state(member, claim.incarnation, new_state, now)
+    if was_live:
+        was_leaving = member.serf_status is SerfStatus.LEAVING
+        member.serf_status = SerfStatus.LEFT if was_leaving else SerfStatus.FAILED
+    effects: list[Effect] = [state.broadcasts.put_claim(claim, urgent=was_live)]
+    if member.status is previous_status:
+        return effects
+
+    reason = ""
+    if member.status is Status.DEAD:
+        reason = f"declared by {claim.by}"
+        if confirmations:
+            reason += f", confirmed by {confirmations}"
+        effects += diagnosis.update_alone_warning(state)
+    effects.append(_persist(member, now))
+    effects.append(member.notify_changed(previous_status, reason))
+    return effects + _retry_claim_for(state, member, now)
+
+
+# --- Deferred claims ------------------------------------------------------------------
+
+
+def retry_deferred_claim(state: MembershipState, now: float) -> list[Effect]:
+    """
+    Retry one claim that a member has moved, if that member is no longer alive.
+
+    Such a claim is rejected if the member responds at its old address, or does not
+    respond at its new one. If every other node accepted the claim, it will not be
+    gossiped again, so this node has to retry it. Call this once per probe period.
+    """
+    for member in state.members.named(state.names.deferred_claims):
+        if member.state is not State.ALIVE:
+            return _retry_claim_for(state, member, now)
+    return []
+
+
+def _retry_claim_for(
+    state: MembershipState, member: MemberRecord, now: float
+) -> list[Effect]:
+    """Retry a recent claim that a suspect or dead member has a different address."""
+    deferred = state.names.deferred_claims.pop(member.name, None)
+    if deferred is None:
+        return []
+    claim, received_at = deferred
+    if now - received_at > DEFERRED_CLAIM_TTL or claim.address == member.address:
+        return []
+    # Put the claim back at the end of the queue, in case this attempt also fails.
+    state.names.deferred_claims.put(member.name, deferred)
     return [events.NameClaimed(claim)]
 
 
-# --- remembering and forgetting -------------------------------------------------------
+# --- Persisting and forgetting members ------------------------------------------------
 
 
 def reap(state: MembershipState, now: float) -> list[Effect]:
-    """Forget who has been gone for long, and tell the disk now and then who lives."""
-    config, effects = state.config, diagnosis.trust_address_again(state, now)
-    for entry in list(state.members.others()):
-        left, guest = (
-            entry.status is Status.LEFT,
-            entry.tags.get(KIND_TAG) == GUEST_KIND,
-        )
-        kept = config.left_timeout if left else config.dead_timeout
-        if entry.is_live:
-            if now - entry.stored >= config.persist_interval:
-                effects.append(_store(entry, now))
-        elif now - entry.changed > (min(kept, GUEST_TIMEOUT) if guest else kept):
-            if not left and not guest:  # it may live beyond a cut
-                state.last_addresses.put(entry.name, (entry.address, entry.changed))
-            effects += _forget(state, entry.name)
+    """Forget members that are long gone, and refresh the live members on disk."""
+    config = state.config
+    effects = diagnosis.expire_address_warning(state, now)
+    for member in list(state.members.others()):
+        if member.is_live:
+            if now - member.persisted_at >= config.persist_interval:
+                effects.append(_persist(member, now))
+        elif now - member.changed_at > _retention(config, member):
+            if member.status is Status.DEAD and not _is_guest(member):
+                # The member may still be running on the other side of a partition.
+                last_seen = (member.address, member.changed_at)
+                state.last_addresses.put(member.name, last_seen)
+            effects += _forget(state, member.name)
     return [*effects, after(config.reap_interval, reap)]
 
 
 def remove_member(state: MembershipState, name: NodeName) -> list[Effect]:
-    """Somebody wants *name* gone for good: from the disk as well."""
+    """Forget a member permanently: delete it from disk and stop trying to reach it."""
     state.last_addresses.pop(name, None)
     return [*_forget(state, name), events.ForgetMember(name)]
+
+
+def _retention(config: MembershipConfig, member: MemberRecord) -> float:
+    """Return the seconds for which a dead or departed member stays in the list."""
+    has_left = member.status is Status.LEFT
+    timeout = config.left_timeout if has_left else config.dead_timeout
+    return min(timeout, GUEST_TIMEOUT) if _is_guest(member) else timeout
+
+
+def _is_guest(member: MemberRecord) -> bool:
+    return member.tags.get(KIND_TAG) == GUEST_KIND
 
 
 def _forget(state: MembershipState, name: NodeName) -> list[Effect]:
@@ -274,6 +454,11 @@ def _forget(state: MembershipState, name: NodeName) -> list[Effect]:
     return [Notify(MemberForgotten(name))]
 
 
-def _store(entry: MemberRecord, now: float) -> Effect:
-    entry.stored, left = now, entry.status is Status.LEFT
-    return events.PersistMember(entry.name, entry.address, entry.key, left=left)
+def _persist(member: MemberRecord, now: float) -> Effect:
+    member.persisted_at = now
+    return events.PersistMember(
+        name=member.name,
+        address=member.address,
+        key=member.key,
+        left=member.status is Status.LEFT,
+    )

@@ -1,1 +1,1 @@
-"""Serf's layer: intents, events, queries, keys, coordinates, leaving."""
+"""Serf's layer on memberlist: intents, user events, queries, keys and coordinates."""

@@ -1,12 +1,12 @@
 """
-Network coordinates: where members are in a space in which distance is round trip.
+Vivaldi network coordinates, in which distance approximates round-trip time.
 
-Each ack of a direct ping brings its sender's coordinate, and each measured round
-trip pulls ours a little to where it should be. From any two coordinates the round
-trip between their members can be estimated, though they never met.
+Every ack to a direct ping carries its sender's coordinate, and every measured round
+trip nudges our own coordinate toward a better fit. The round-trip time between any two
+members can then be estimated, even if they have never pinged each other.
 
-Source: Dabek et al., Vivaldi (SIGCOMM 2004); height, adjustment and gravity as Serf
-has them, after Ledlie, Gardner and Seltzer (NSDI 2007).
+Source: Dabek et al., "Vivaldi" (SIGCOMM 2004). The height, adjustment and gravity terms
+follow Serf, which draws on Ledlie, Gardner and Seltzer (NSDI 2007).
 """
 
 from collections import deque
@@ -21,84 +21,130 @@ from gossipchat.membership.members import MemberRecord
 from gossipchat.wire.serf import Coordinate, decode_as, encode_serf
 
 ORIGIN = Coordinate()
-"""Where a node begins: with the largest error and the least height that there are."""
-ERROR_WEIGHT = FORCE_WEIGHT = 0.25
+"""The initial coordinate, which has the maximum error and the minimum height."""
+
+ERROR_WEIGHT = 0.25
+"""Maximum weight of one sample in the error estimate (c_e in the Vivaldi paper)."""
+
+FORCE_WEIGHT = 0.25
+"""Maximum fraction of one sample's error that is corrected (c_c in the Vivaldi
+paper)."""
+
 GRAVITY_RHO = 150.0
-ADJUSTMENTS = 20
-"""Round trips over which the adjustment is an average (of half their error)."""
-RTTS = 3
-"""Of the last so many of a member the median counts."""
+"""Distance scale, in seconds, of the pull toward the origin that prevents drift."""
+
+ADJUSTMENT_WINDOW = 20
+"""Number of recent samples whose average residual determines the adjustment term."""
+
+RTT_FILTER_SIZE = 3
+"""Number of round-trip times per member whose median is used, to filter out spikes."""
+
 MAX_RTT = 10.0
-ZERO = 1e-6
-"""Seconds below which two places are one."""
-FARTHEST = 60.0
-"""Seconds. A place beyond that is a lie, which would throw ours off as well."""
-_encode = lru_cache(16)(encode_serf)
+"""Longest round-trip time, in seconds, that is accepted as a sample."""
+
+EPSILON = 1e-6
+"""Distance, in seconds, below which two coordinates are considered identical."""
+
+MAX_COMPONENT = 60.0
+"""Largest plausible component of a coordinate, in seconds. A forged coordinate beyond
+this would drag ours away with it."""
+
+_encode_cached = lru_cache(maxsize=16)(encode_serf)
 
 
 class Coordinates:
-    """Our own place; the others' are kept with the members."""
+    """
+    This node's own coordinate. Other members' coordinates are in their records.
 
-    def __init__(self, chance: Random) -> None:
-        self._chance = chance
+    Args:
+        rng: Chooses a direction to move in when two coordinates coincide.
+    """
+
+    def __init__(self, rng: Random) -> None:
+        self._rng = rng
         self.local = ORIGIN
-        self._misses = deque[float](maxlen=ADJUSTMENTS)
+        self._residuals = deque[float](maxlen=ADJUSTMENT_WINDOW)
 
     def payload(self, digest: bytes = b"") -> bytes:
-        """Our place, for acks, and the *digest* of what we know (``push_pull``)."""
-        return _encode(replace(self.local, digest=digest))
+        """Encode our coordinate and a member list digest as the payload of an ack."""
+        return _encode_cached(replace(self.local, digest=digest))
 
-    def update(self, entry: MemberRecord, payload: bytes | None, rtt: float) -> None:
-        """*entry* has answered a direct ping within *rtt* seconds, with its place."""
-        there = decode_as(Coordinate, payload) if payload else None
-        if not (there and is_plausible(there) and 0 <= rtt <= MAX_RTT):
+    def update(self, member: MemberRecord, payload: bytes | None, rtt: float) -> None:
+        """
+        Update our coordinate from a direct ack. Invalid samples are ignored.
+
+        Args:
+            member: The sender, whose coordinate and digest are also recorded.
+            payload: The ack's payload.
+            rtt: The measured round-trip time in seconds.
+        """
+        remote = decode_as(Coordinate, payload) if payload else None
+        if remote is None or not is_plausible(remote) or not 0 <= rtt <= MAX_RTT:
             return
-        entry.coordinate, entry.digest = there, there.digest
-        entry.rtts = (*entry.rtts[1 - RTTS :], rtt)
-        self._move(there, max(ZERO, sorted(entry.rtts)[len(entry.rtts) // 2]))
+        member.coordinate = remote
+        member.digest = remote.digest
+        member.rtts = (*member.rtts, rtt)[-RTT_FILTER_SIZE:]
+        median_rtt = sorted(member.rtts)[len(member.rtts) // 2]
+        self._apply_sample(remote, max(EPSILON, median_rtt))
         if not is_plausible(self.local):
             self.local = ORIGIN
-            self._misses.clear()
+            self._residuals.clear()
 
-    def _move(self, there: Coordinate, rtt: float) -> None:
-        here, apart = self.local, distance(self.local, there)
-        both = here.error + there.error
-        weight = here.error / both if both > 0 else 0.5
-        miss, share = abs(apart - rtt) / rtt, ERROR_WEIGHT * weight
-        error = min(ORIGIN.error, share * miss + here.error * (1 - share))
-        self._push(there, FORCE_WEIGHT * weight * (rtt - apart))
-        self._misses.append(rtt - _raw_distance(self.local, there))
-        adjustment = sum(self._misses) / (2 * ADJUSTMENTS)
-        self.local = replace(self.local, error=error, adjustment=adjustment)
-        self._push(ORIGIN, -((distance(ORIGIN, self.local) / GRAVITY_RHO) ** 2))
+    def _apply_sample(self, remote: Coordinate, rtt: float) -> None:
+        """Run one step of Vivaldi, then update the adjustment and apply gravity."""
+        estimate = distance(self.local, remote)
+        # The less certain we are compared with the other node, the further we move.
+        total_error = self.local.error + remote.error
+        weight = self.local.error / total_error if total_error > 0 else 0.5
+        sample_error = abs(estimate - rtt) / rtt
+        error_weight = ERROR_WEIGHT * weight
+        error = error_weight * sample_error + self.local.error * (1 - error_weight)
+        self._apply_force(remote, FORCE_WEIGHT * weight * (rtt - estimate))
 
-    def _push(self, there: Coordinate, force: float) -> None:
-        """Move by *force* seconds away from *there*; towards it, if negative."""
-        vec, height = self.local.vec, self.local.height
-        way = list(map(sub, vec, there.vec))
-        if (length := hypot(*way)) > ZERO:
-            height += (height + there.height) * force / length
-        while length <= ZERO:  # both are in one place: any direction will do
-            way = [self._chance.random() - 0.5 for _ in vec]
-            length = hypot(*way)
-        moved = [at + force * (to / length) for at, to in zip(vec, way, strict=True)]
-        height = max(ORIGIN.height, height)
-        self.local = replace(self.local, vec=tuple(moved), height=height)
+        # A distance includes both nodes' adjustments, so each covers half the residual.
+        self._residuals.append(rtt - _raw_distance(self.local, remote))
+        adjustment = sum(self._residuals) / (2 * ADJUSTMENT_WINDOW)
+        self.local = replace(
+            self.local, error=min(ORIGIN.error, error), adjustment=adjustment
+        )
+
+        gravity = (distance(ORIGIN, self.local) / GRAVITY_RHO) ** 2
+        self._apply_force(ORIGIN, -gravity)
+
+    def _apply_force(self, remote: Coordinate, force: float) -> None:
+        """Move ``force`` seconds away from a coordinate, or toward it if negative."""
+        vec = self.local.vec
+        height = self.local.height
+        direction = list(map(sub, vec, remote.vec))
+        length = hypot(*direction)
+        if length > EPSILON:
+            height += (height + remote.height) * force / length
+        while length <= EPSILON:
+            # The coordinates coincide, so any direction will do.
+            direction = [self._rng.random() - 0.5 for _ in vec]
+            length = hypot(*direction)
+        moved = tuple(
+            component + force * (offset / length)
+            for component, offset in zip(vec, direction, strict=True)
+        )
+        self.local = replace(self.local, vec=moved, height=max(ORIGIN.height, height))
 
 
-def distance(one: Coordinate, other: Coordinate) -> float:
-    """The round trip between two places, in seconds."""
-    raw = _raw_distance(one, other)
-    adjusted = raw + one.adjustment + other.adjustment
+def distance(first: Coordinate, second: Coordinate) -> float:
+    """Estimate the round-trip time between two coordinates, in seconds."""
+    raw = _raw_distance(first, second)
+    adjusted = raw + first.adjustment + second.adjustment
     return adjusted if adjusted > 0 else raw
 
 
-def _raw_distance(one: Coordinate, other: Coordinate) -> float:
-    return dist(one.vec, other.vec) + one.height + other.height
+def is_plausible(coordinate: Coordinate) -> bool:
+    """Return whether all components of a coordinate are within reasonable bounds."""
+    if coordinate.height < 0 or coordinate.error < 0:
+        return False
+    scalars = (coordinate.height, coordinate.adjustment, coordinate.error)
+    # This comparison also rejects NaN.
+    return all(abs(value) <= MAX_COMPONENT for value in (*coordinate.vec, *scalars))
 
 
-def is_plausible(place: Coordinate) -> bool:
-    """Whether anything could be there."""
-    numbers = (*place.vec, place.height, place.adjustment, place.error)
-    near = all(abs(number) <= FARTHEST for number in numbers)  # which no NaN is
-    return near and place.height >= 0 and place.error >= 0
+def _raw_distance(first: Coordinate, second: Coordinate) -> float:
+    return dist(first.vec, second.vec) + first.height + second.height

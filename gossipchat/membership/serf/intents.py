@@ -1,164 +1,245 @@
 """
-Intents: members say that they join and that they are about to leave.
+Serf's join and leave intents, and the steps of a graceful leave.
 
-SWIM sees a member vanish; the intent says that it was meant. Intents carry Lamport
-times, so that the newer one wins in whatever order they come.
+SWIM only sees that a member has gone. A leave intent tells the cluster that the
+departure was deliberate. Intents carry Lamport times, so the newest wins in whatever
+order they arrive.
 
-A node that leaves tells its intent first, so that it shows as meant, then memberlist's
-"dead" by its own word: each as often as any other message, or for ``LEAVE_TIMEOUT``
-seconds. Pings are answered meanwhile, or a suspicion would overtake the news.
+A leaving node first gossips its leave intent, and then memberlist's leave message,
+which is a dead message about itself. Each phase lasts until the message has been sent
+the usual number of times, or for ``LEAVE_PHASE_TIMEOUT`` at most. The node keeps acking
+pings throughout, so that it is not suspected before the cluster learns that it left.
 """
 
 from gossipchat.effects import Count, Notify
 from gossipchat.membership.events import Effect, ForgetMember, LeaveDone
 from gossipchat.membership.members import MemberRecord, SerfStatus
-from gossipchat.membership.refutation import say_goodbye
+from gossipchat.membership.refutation import announce_leave
 from gossipchat.membership.state import LeavePhase, MembershipState, after
-from gossipchat.membership.updates import left_by_intent, remove_member
+from gossipchat.membership.updates import mark_left, remove_member
 from gossipchat.types import NodeName
-from gossipchat.wire import serf as wire
 from gossipchat.wire.memberlist import UserMessage
-from gossipchat.wire.serf import Intent, JoinIntent, LeaveIntent, user_message
+from gossipchat.wire.serf import (
+    Intent,
+    JoinIntent,
+    LeaveIntent,
+    encode_serf,
+    user_message,
+)
 
 RECENT_INTENT_TIMEOUT = 300.0
-"""Seconds for which a join or leave waits for its member to be known."""
-PRUNE_WAIT = 6.0
-"""Seconds that a member gets to leave when it is told to."""
-LEAVE_TIMEOUT = 1.8
-"""Seconds for each of the two steps of leaving, at most."""
+"""Seconds for which an intent about an unknown member is buffered."""
+
+PRUNE_DELAY = 6.0
+"""Seconds that a live member has to finish leaving before a prune request is
+applied."""
+
+LEAVE_PHASE_TIMEOUT = 1.8
+"""Maximum seconds spent gossiping each of the two messages of a graceful leave."""
 
 
-def tell_join(state: MembershipState) -> list[Effect]:
-    """Say that we are here, after whatever was said of us so far."""
-    return _tell(state, JoinIntent(state.serf.clock.value, state.local.name))
+# --- Sending and receiving intents ----------------------------------------------------
 
 
-def tell_gone(state: MembershipState, name: NodeName) -> list[Effect]:
-    """Say that *name* is to be forgotten by all, as Serf's force-leave does."""
-    return _tell(state, LeaveIntent(state.serf.clock.value, name, prune=True))
+def broadcast_join(state: MembershipState) -> list[Effect]:
+    """Gossip a join intent for this node, superseding earlier intents about it."""
+    intent = JoinIntent(ltime=state.serf.clock.value, node=state.local.name)
+    return _broadcast(state, intent)
 
 
-def _tell(state: MembershipState, intent: Intent) -> list[Effect]:
-    if entry := state.members.get(intent.node):
-        entry.status_ltime = intent.ltime
-    message = user_message(wire.encode_serf(intent))
-    queued = state.broadcasts.put(state.broadcasts.intents, message, intent.node)
-    return [*state.serf.clock.witness(intent.ltime), *queued]
+def broadcast_prune(state: MembershipState, name: NodeName) -> list[Effect]:
+    """Ask every node to forget a member, like ``serf force-leave -prune``."""
+    intent = LeaveIntent(ltime=state.serf.clock.value, node=name, prune=True)
+    return _broadcast(state, intent)
 
 
-def hear_intent(
+def handle_intent(
     state: MembershipState, intent: Intent, body: bytes | None, now: float
 ) -> list[Effect]:
     """
-    A member has come (back), or is about to go; or somebody wants it gone.
+    Apply a join or leave intent, and gossip it if it is new.
 
-    *body* is the message as it came, to be passed on; None: a push/pull implied it.
+    Args:
+        state: The membership state.
+        intent: The decoded intent.
+        body: The original bytes to forward, or None if the intent was inferred from a
+            push/pull and should not be gossiped.
+        now: The current time in seconds.
     """
-    if intent.ltime > state.serf.clock.latest:
+    if intent.ltime > state.serf.clock.limit:
         return [Count("dropped.ltime")]
     effects = state.serf.clock.witness(intent.ltime)
-    entry = state.members.get(intent.node)
-    if entry is None:
-        prunes = isinstance(intent, LeaveIntent) and intent.prune
-        if prunes and intent.node in state.last_addresses:  # we still looked for it
-            del state.last_addresses[intent.node]
-            effects.append(ForgetMember(intent.node))
-        if not _keep_for_later(state, intent, now):
+
+    member = state.members.get(intent.node)
+    is_staying = state.leave_phase is LeavePhase.STAYING
+    if member is None:
+        effects += _prune_reaped_member(state, intent)
+        if not _buffer_intent(state, intent, now):
             return effects
-    elif intent.ltime <= entry.status_ltime:
+    elif intent.ltime <= member.status_ltime:
         return effects
     elif isinstance(intent, JoinIntent):
-        entry.status_ltime = intent.ltime
-        if entry.serf_status is SerfStatus.LEAVING and entry is not state.local:
-            entry.serf_status = SerfStatus.ALIVE
-    elif entry is state.local and state.leave_phase is LeavePhase.STAYING:
-        return effects + tell_join(state)  # whoever says so is wrong
+        _apply_join_intent(state, member, intent)
+    elif member is state.local and is_staying:
+        # This node is not leaving, so refute the intent.
+        return effects + broadcast_join(state)
     else:
-        entry.status_ltime = intent.ltime
-        effects += _leave(state, entry, intent.prune, now)
+        effects += _apply_leave_intent(state, member, intent, now)
+
     if body is not None:
         effects += state.broadcasts.put(state.broadcasts.intents, user_message(body))
     return effects
 
 
-def _keep_for_later(state: MembershipState, intent: Intent, now: float) -> bool:
+def _broadcast(state: MembershipState, intent: Intent) -> list[Effect]:
+    member = state.members.get(intent.node)
+    if member is not None:
+        member.status_ltime = intent.ltime
+    body = user_message(encode_serf(intent))
+    queued = state.broadcasts.put(state.broadcasts.intents, body, about=intent.node)
+    return [*state.serf.clock.witness(intent.ltime), *queued]
+
+
+def _prune_reaped_member(state: MembershipState, intent: Intent) -> list[Effect]:
+    """Stop trying to reach a pruned member that has already left the member list."""
+    is_prune = isinstance(intent, LeaveIntent) and intent.prune
+    if not is_prune or intent.node not in state.last_addresses:
+        return []
+    del state.last_addresses[intent.node]
+    return [ForgetMember(intent.node)]
+
+
+def _buffer_intent(state: MembershipState, intent: Intent, now: float) -> bool:
     """
-    Whether it is news, and so worth passing on; not if one that still counts had to go
-    for it: were more under way than are remembered, they would go round for ever.
+    Buffer an intent about an unknown member, and return whether to gossip it.
+
+    An intent is not gossiped if it evicts another that has not expired. If more intents
+    were circulating than the buffer can hold, each would look new every time it came
+    back, and they would circulate forever.
     """
-    kept, known = state.serf.intents, state.serf.recent_intent(intent.node, now)
-    if known is not None and intent.ltime <= known.ltime:
+    serf = state.serf
+    previous = serf.recent_intent(intent.node, now)
+    if previous is not None and intent.ltime <= previous.ltime:
         return False
-    full = intent.node not in kept and len(kept) >= state.config.max_intents
-    crowded = full and state.serf.recent_intent(next(iter(kept)), now)
-    kept.put(intent.node, (intent, now + RECENT_INTENT_TIMEOUT))
-    return not crowded
+    evicts_unexpired = False
+    if (
+        intent.node not in serf.intents
+        and len(serf.intents) >= state.config.max_intents
+    ):
+        oldest = next(iter(serf.intents))
+        evicts_unexpired = serf.recent_intent(oldest, now) is not None
+    serf.intents.put(intent.node, (intent, now + RECENT_INTENT_TIMEOUT))
+    return not evicts_unexpired
 
 
-def _leave(
-    state: MembershipState, entry: MemberRecord, prune: bool, now: float
+def _apply_join_intent(
+    state: MembershipState, member: MemberRecord, intent: JoinIntent
+) -> None:
+    member.status_ltime = intent.ltime
+    if member.serf_status is SerfStatus.LEAVING and member is not state.local:
+        member.serf_status = SerfStatus.ALIVE
+
+
+def _apply_leave_intent(
+    state: MembershipState, member: MemberRecord, intent: LeaveIntent, now: float
 ) -> list[Effect]:
+    member.status_ltime = intent.ltime
     effects: list[Effect] = []
-    if entry.serf_status is SerfStatus.ALIVE:
-        entry.serf_status = SerfStatus.LEAVING
-    elif entry.serf_status is SerfStatus.FAILED:
-        effects += left_by_intent(entry, now)
-    if not prune or entry is state.local:
+    if member.serf_status is SerfStatus.ALIVE:
+        member.serf_status = SerfStatus.LEAVING
+    elif member.serf_status is SerfStatus.FAILED:
+        effects += mark_left(member, now)
+
+    if not intent.prune or member is state.local:
         return effects
-    if not entry.is_live:
-        return effects + remove_member(state, entry.name)
-    prune_later = after(PRUNE_WAIT, _prune, entry.name, entry.status_ltime)
-    return [*effects, prune_later]
+    if member.is_live:
+        return [*effects, after(PRUNE_DELAY, _prune, member.name, intent.ltime)]
+    return effects + remove_member(state, member.name)
 
 
 def _prune(
     state: MembershipState, name: NodeName, ltime: int, now: float
 ) -> list[Effect]:
-    """It has had time to leave: forget it, unless it came back or said it stays."""
-    entry = state.members.get(name)
-    if entry is None or entry.is_live or entry.status_ltime != ltime:
+    """Forget a pruned member, unless it is still live or a newer intent has arrived."""
+    member = state.members.get(name)
+    if member is None or member.is_live or member.status_ltime != ltime:
         return []
     return remove_member(state, name)
 
 
-def leave(state: MembershipState, now: float) -> list[Effect]:
-    """Begin to leave. ``LeaveDone`` follows; at once, if nobody is there to be told."""
+# --- Leaving --------------------------------------------------------------------------
+
+
+def start_leave(state: MembershipState, now: float) -> list[Effect]:
+    """
+    Start leaving the cluster gracefully.
+
+    A ``LeaveDone`` notification follows, immediately if no other member is live.
+    """
     if state.leave_phase is LeavePhase.GONE:
         return [Notify(LeaveDone())]
-    return _end_phase(state, LeavePhase.STAYING, now)
+    return _finish_phase(state, LeavePhase.STAYING, now)
 
 
-def go_on_leaving(state: MembershipState, now: float) -> list[Effect]:
-    """After each tick of gossip: the message that we wait for may have been told."""
-    phase, queues = state.leave_phase, state.broadcasts
-    if phase not in (LeavePhase.SENDING_INTENT, LeavePhase.SENDING_LEAVE):
+def continue_leave(state: MembershipState, now: float) -> list[Effect]:
+    """Start the next phase of a leave once the current message has been gossiped."""
+    phase = state.leave_phase
+    if phase is LeavePhase.SENDING_INTENT:
+        queue = state.broadcasts.intents
+    elif phase is LeavePhase.SENDING_LEAVE:
+        queue = state.broadcasts.claims
+    else:
         return []
-    queue = queues.intents if phase is LeavePhase.SENDING_INTENT else queues.claims
-    waits = queue.tells(state.local.name) and _living(state, 1)
-    return [] if waits else _end_phase(state, phase, now)
+    if queue.has_message_about(state.local.name) and _choose_live(state, 1):
+        return []
+    return _finish_phase(state, phase, now)
 
 
-def _end_phase(state: MembershipState, phase: LeavePhase, now: float) -> list[Effect]:
-    """Go on to the next one, unless that was done. A timer ends each at the latest."""
+def _finish_phase(
+    state: MembershipState, phase: LeavePhase, now: float
+) -> list[Effect]:
+    """Start the phase that follows ``phase``, unless the node has already moved on."""
     if phase is not state.leave_phase:
         return []
-    us, few, wait = state.local, state.config.gossip_nodes, LEAVE_TIMEOUT
+    timeout = LEAVE_PHASE_TIMEOUT
     if phase is LeavePhase.STAYING:
-        us.serf_status = SerfStatus.LEAVING
-        told = _tell(state, LeaveIntent(state.serf.clock.value, us.name))
+        state.local.serf_status = SerfStatus.LEAVING
+        intent = LeaveIntent(ltime=state.serf.clock.value, node=state.local.name)
+        effects = _broadcast(state, intent)
     elif phase is LeavePhase.SENDING_INTENT:
-        # directly, too: in a small cluster all gossip may go to the lately dead
-        intent = UserMessage(wire.encode_serf(LeaveIntent(us.status_ltime, us.name)))
-        told = say_goodbye(state, now)
-        told += [one.packet(intent, state.death_of(us)) for one in _living(state, few)]
-    elif phase is LeavePhase.SENDING_LEAVE and len(_living(state, few + 1)) > few:
-        told, wait = [], state.config.leave_linger
+        effects = _send_leave_message(state, now)
+    elif phase is LeavePhase.SENDING_LEAVE and _should_linger(state):
+        effects = []
+        timeout = state.config.leave_linger
     else:
         state.leave_phase = LeavePhase.GONE
         return [Notify(LeaveDone())]
-    state.leave_phase = phase = LeavePhase(phase + 1)
-    return [*told, after(wait, _end_phase, phase), *go_on_leaving(state, now)]
+
+    state.leave_phase = LeavePhase(phase + 1)
+    effects.append(after(timeout, _finish_phase, state.leave_phase))
+    return effects + continue_leave(state, now)
 
 
-def _living(state: MembershipState, most: int) -> list[MemberRecord]:
-    return state.members.choose(most, lambda entry: entry.is_live)
+def _send_leave_message(state: MembershipState, now: float) -> list[Effect]:
+    """
+    Gossip the leave message, and also send it directly to a few live members.
+
+    In a small cluster, all of the gossip could happen to go to recently dead members.
+    """
+    local = state.local
+    intent = LeaveIntent(ltime=local.status_ltime, node=local.name)
+    intent_message = UserMessage(encode_serf(intent))
+    effects = announce_leave(state, now)
+    for member in _choose_live(state, state.config.gossip_nodes):
+        effects.append(member.packet(intent_message, state.death_of(local)))
+    return effects
+
+
+def _should_linger(state: MembershipState) -> bool:
+    """Return whether there are more live members than were notified directly."""
+    notified = state.config.gossip_nodes
+    return len(_choose_live(state, notified + 1)) > notified
+
+
+def _choose_live(state: MembershipState, count: int) -> list[MemberRecord]:
+    return state.members.choose(count, lambda member: member.is_live)

@@ -1,25 +1,28 @@
 """
-Serf's queries: a question to all members, or to those whom its filters mean.
+Serf queries: requests that are gossiped to the cluster and answered by each member.
 
-A query is gossip, and passed on once. Whoever it means acknowledges it, if that is
-wanted, and answers: straight to whoever asked, and through relays if these are wanted.
-Serf's own queries, about the cluster's keys and about a name, are answered at the end
-of this file, all others by local programs.
+Every node forwards a query once. A node that matches the query's filters acks it if
+that was requested, and sends its response directly to the origin and through any
+relays. This module answers Serf's internal queries, which manage encryption keys and
+resolve name conflicts. Local handlers answer all other queries.
 
-Gossip misses a member now and then, which is bad news for a change of keys. So those
-who are known to be silent after each quarter of the time are asked straight.
+Gossip occasionally misses a member, which would be serious during a key rotation. After
+each quarter of the timeout, the origin therefore sends the query directly to the
+members that it is still waiting for.
 """
 
-import re
+from collections import Counter
+from collections.abc import Iterable
+from itertools import islice
 from math import ceil, log10
-from typing import Any
 
 from gossipchat.effects import Count, Notify, RequestCompleted
 from gossipchat.errors import RefusedError, UsageError
 from gossipchat.membership import events
 from gossipchat.membership.events import Effect, QueryRequest, SendPacket
 from gossipchat.membership.identity import verified_key
-from gossipchat.membership.serf.state import KeyCount, Poll, QueryId, RunningQuery
+from gossipchat.membership.serf import filters
+from gossipchat.membership.serf.state import KeyTally, NameVote, QueryId, RunningQuery
 from gossipchat.membership.state import MembershipState, after
 from gossipchat.types import Address, NodeName
 from gossipchat.wire import serf as wire
@@ -27,412 +30,578 @@ from gossipchat.wire.keyring import KEY_BYTES
 from gossipchat.wire.memberlist import Alive
 from gossipchat.wire.serf import Query, QueryResponse, encode_serf, user_message
 
-INTERNAL, PING, CONFLICT = "_serf_", "_serf_ping", "_serf_conflict"
+INTERNAL_PREFIX = "_serf_"
+PING_QUERY = "_serf_ping"
+CONFLICT_QUERY = "_serf_conflict"
+QUERY_BY_KEY_OPERATION = {**wire.KEY_QUERIES, "list": "_serf_list-keys"}
+KEY_OPERATION_BY_QUERY = {
+    query: operation for operation, query in QUERY_BY_KEY_OPERATION.items()
+}
+
 TIMEOUT_MULT = 16
-"""Serf's: in gossip intervals, for up to nine members."""
-MAX_SECONDS = 3600
-MAX_QUERY_BYTES = MAX_RESPONSE_BYTES = 1024
-"""Serf's limits, a relay's wrapping included."""
-MAX_RUNNING = 64
-"""Queries of ours at a time; each holds the names of those who have answered."""
-MAX_REMINDED = 64
-"""Members that are asked straight; a packet each."""
+"""Serf's default query timeout in gossip intervals, for a cluster of up to nine
+members."""
+
+MAX_TIMEOUT = 3600
+"""Longest timeout, in seconds, that a local client may request."""
+
+MAX_QUERY_BYTES = 1024
+"""Serf's limit on the size of an encoded query."""
+
+MAX_RESPONSE_BYTES = 1024
+"""Serf's limit on the size of an encoded response, including any relay header."""
+
+MAX_RUNNING_QUERIES = 64
+"""Maximum number of this node's own queries in progress. Each one stores the names of
+the members that have replied."""
+
+MAX_RESENDS = 64
+"""Maximum number of members to which a query is resent directly in each round."""
+
+MAX_RELAY_FACTOR = 255
+"""Largest relay factor that the wire format allows."""
+
 MAX_RELAYS = 16
-"""Whoever wants more relays than that would have us multiply packets."""
-READS_RELAYS = 5
-"""From this protocol version on, a member passes answers on."""
+"""Maximum number of relays that this node uses for one response, whatever the query
+asks for. This limits traffic amplification."""
+
+RELAY_PROTOCOL = 5
+"""First protocol version in which members relay query responses."""
+
+MAX_KEY_TASKS = 64
+"""Maximum number of key queries that can be waiting for the driver."""
+
+MAX_KEYS_COUNTED = 1024
+"""Maximum number of distinct keys in a tally. A real keyring has at most 64, but a
+malicious member can invent more."""
+
+MAX_KEY_CHARACTERS = 64
+"""Maximum length of a key in a response. Real keys take up to 44 characters in
+base64."""
+
+MAX_PROBLEM_CHARACTERS = 200
+"""Length to which a member's error message is truncated."""
+
+NAME_VOTE_INTERVAL = 60.0
+"""Minimum seconds between votes on our name, however often a rival claims it."""
+
+MIN_VOTER_AGE = 1.0
+"""Seconds by which a voter must predate the rival in our member list. A rival could
+otherwise invent voters and introduce them in the same push/pull as itself."""
 
 
-# --- asking; all raise UsageError for what can't be asked, or not now -----------------
+# --- Sending queries ------------------------------------------------------------------
 
 
-def ask_programs(
-    state: MembershipState, asked: QueryRequest, now: float
+def start_user_query(
+    state: MembershipState, request: QueryRequest, now: float
 ) -> list[Effect]:
-    """Each answer is handed to whoever asked. Only acks are awaited."""
-    if not asked.name or asked.name.startswith(INTERNAL):
-        raise UsageError(f"a query needs a name that does not begin with {INTERNAL}")
-    if not 0 <= asked.relay_factor <= 255:
+    """
+    Send a query for a local client, which receives each reply as it arrives.
+
+    Raises:
+        UsageError: The query is invalid, or too many queries are in progress.
+    """
+    if not request.name or request.name.startswith(INTERNAL_PREFIX):
+        raise UsageError(
+            f"a query needs a name that does not begin with {INTERNAL_PREFIX}"
+        )
+    if not 0 <= request.relay_factor <= MAX_RELAY_FACTOR:
         raise UsageError("a query has 0 to 255 relays")
-    for _, expression in asked.tags:
-        search(expression, "")  # what nobody could read would silently match nobody
-    awaited = (asked.names or _living(state)) if asked.acks and not asked.tags else ()
-    return _ask(state, asked, RunningQuery(asked, dict.fromkeys(awaited)), now)
+    for _, expression in request.tags:
+        # Validate the expression now. If it is invalid, no member would ever respond.
+        filters.search(expression, "")
+
+    # Responses are optional, so only acks can be expected, and only from a known set.
+    awaited: dict[NodeName, None] = {}
+    if request.acks and not request.tags:
+        awaited = dict.fromkeys(request.names or _live_names(state))
+    running = RunningQuery(purpose=request, awaited=awaited)
+    return _start_query(state, request, running, now)
 
 
-def ask_for_acks(
-    state: MembershipState, asked: events.ReachabilityRequest, now: float
+def start_reachability_test(
+    state: MembershipState, request: events.ReachabilityRequest, now: float
 ) -> list[Effect]:
-    ping = QueryRequest(None, PING, b"", timeout=asked.timeout, acks=True)
-    return _ask(state, ping, RunningQuery(asked, _living(state)), now)
+    """
+    Send a ping query that every live member should ack, like ``serf reachability``.
 
-
-def _living(state: MembershipState) -> dict[NodeName, None]:
-    return dict.fromkeys(entry.name for entry in state.members if entry.is_live)
-
-
-def _ask(
-    state: MembershipState, asked: QueryRequest, running: RunningQuery, now: float
-) -> list[Effect]:
-    """Ask all members, ourselves included."""
-    if (timeout := asked.timeout) is None:
-        mult = TIMEOUT_MULT * ceil(log10(len(state.members) + 1))
-        timeout = state.config.gossip_interval * mult
-    elif not 0 < timeout <= MAX_SECONDS:
-        raise UsageError(f"a query takes up to {MAX_SECONDS} seconds")
-    if len(state.serf.running) >= MAX_RUNNING:
-        raise RefusedError("too many queries are under way: wait for one to end")
-    by_name = [wire.NodeFilter(asked.names)] if asked.names else []
-    query = Query(
-        ltime=state.serf.query_clock.value,
-        id=state.rng.getrandbits(32),
-        source=state.local.address,
-        source_node=state.local.name,
-        filters=(*by_name, *(wire.TagFilter(*pair) for pair in asked.tags)),
-        flags=wire.ACK_FLAG if asked.acks else 0,
-        relay_factor=asked.relay_factor,
-        timeout_ns=round(timeout * 1e9),
-        name=asked.name,
-        payload=asked.payload or None,
+    Raises:
+        UsageError: The timeout is invalid, or too many queries are in progress.
+    """
+    ping = QueryRequest(
+        request_id=None,
+        name=PING_QUERY,
+        payload=b"",
+        timeout=request.timeout,
+        acks=True,
     )
+    running = RunningQuery(purpose=request, awaited=_live_names(state))
+    return _start_query(state, ping, running, now)
+
+
+def handle_response(
+    state: MembershipState, response: QueryResponse, source: Address | None
+) -> list[Effect]:
+    """
+    Handle an ack or a response to one of this node's queries.
+
+    Args:
+        state: The membership state.
+        response: The ack or response.
+        source: The address that it came from, or None if it is this node's own.
+    """
+    query_id = (response.ltime, response.id)
+    running = state.serf.running.get(query_id)
+    if running is None:
+        return [Count("dropped.unexpected_response")]
+    is_ack = bool(response.flags & wire.ACK_FLAG)
+    if not _record_sender(state, running, response.sender, is_ack=is_ack):
+        return []
+
+    match running.purpose:
+        case QueryRequest(request_id):
+            payload = None if is_ack else (response.payload or b"")
+            reply = events.QueryReply(
+                sender=response.sender, payload=payload, ack=is_ack
+            )
+            return [events.QueryReplyReceived(request_id=request_id, reply=reply)]
+        case NameVote() as vote:
+            if not is_ack:
+                _count_vote(state, vote, response, source)
+            return []
+        case KeyTally() as tally if not is_ack:
+            _count_keys(tally, response)
+    # Key queries and reachability tests finish as soon as every member has replied.
+    return [] if running.awaited else _finish_query(state, query_id)
+
+
+def _live_names(state: MembershipState) -> dict[NodeName, None]:
+    return dict.fromkeys(member.name for member in state.members if member.is_live)
+
+
+def _start_query(
+    state: MembershipState, request: QueryRequest, running: RunningQuery, now: float
+) -> list[Effect]:
+    """Gossip a query, and also deliver it to this node like any other member."""
+    timeout = _query_timeout(state, request.timeout)
+    if len(state.serf.running) >= MAX_RUNNING_QUERIES:
+        raise RefusedError("too many queries are under way: wait for one to end")
+    query = _build_query(state, request, timeout)
     body = encode_serf(query)
     if len(body) > MAX_QUERY_BYTES:
         raise UsageError(
             f"the query takes {len(body)} bytes, name, payload and filters"
             f" included, but {MAX_QUERY_BYTES} is Serf's limit"
         )
-    which = (query.ltime, query.id)
-    state.serf.running[which], running.body = running, body
-    return [
-        *(after(timeout * quarters / 4, _remind, which) for quarters in (1, 2, 3)),
-        after(timeout, _end, which),
-        *state.serf.queries.begin_after(0),
-        *hear_query(state, query, body, now),
+
+    query_id = (query.ltime, query.id)
+    running.body = body
+    state.serf.running[query_id] = running
+    effects: list[Effect] = [
+        after(timeout * quarter / 4, _resend_query, query_id) for quarter in (1, 2, 3)
     ]
+    effects.append(after(timeout, _handle_query_timeout, query_id))
+    # A new node that has not had a push/pull yet must still accept its own query.
+    effects += state.serf.queries.initialize(cutoff=0)
+    return effects + handle_query(state, query, body, now)
 
 
-def hear_response(
-    state: MembershipState, response: QueryResponse, source: Address | None
-) -> list[Effect]:
-    """Somebody answers a query of ours; *source* None: we do."""
-    which, sender = (response.ltime, response.id), response.sender
-    running = state.serf.running.get(which)
-    if running is None:
-        return [Count("dropped.unexpected_response")]
-    is_ack = bool(response.flags & wire.ACK_FLAG)
-    known = running.acked if is_ack else running.responded
-    if sender in known or len(known) >= state.config.max_members:
-        return []  # relays bring it twice
-    known.add(sender)
-    if is_ack != isinstance(running.purpose, KeyCount):  # the others await acks
+def _query_timeout(state: MembershipState, requested: float | None) -> float:
+    if requested is None:
+        intervals = TIMEOUT_MULT * ceil(log10(len(state.members) + 1))
+        return state.config.gossip_interval * intervals
+    if not 0 < requested <= MAX_TIMEOUT:
+        raise UsageError(f"a query takes up to {MAX_TIMEOUT} seconds")
+    return requested
+
+
+def _build_query(
+    state: MembershipState, request: QueryRequest, timeout: float
+) -> Query:
+    query_filters: list[wire.Filter] = []
+    if request.names:
+        query_filters.append(wire.NodeFilter(names=request.names))
+    for tag, expression in request.tags:
+        query_filters.append(wire.TagFilter(tag=tag, expression=expression))
+    return Query(
+        ltime=state.serf.query_clock.value,
+        id=state.rng.getrandbits(32),
+        source=state.local.address,
+        source_node=state.local.name,
+        filters=tuple(query_filters),
+        flags=wire.ACK_FLAG if request.acks else 0,
+        relay_factor=request.relay_factor,
+        timeout_ns=round(timeout * 1e9),
+        name=request.name,
+        payload=request.payload or None,
+    )
+
+
+def _record_sender(
+    state: MembershipState, running: RunningQuery, sender: NodeName, *, is_ack: bool
+) -> bool:
+    """Record that a member has replied, and return whether the reply should be used."""
+    senders = running.acked if is_ack else running.responded
+    # Relays deliver duplicates, and a malicious member could invent senders.
+    if sender in senders or len(senders) >= state.config.max_members:
+        return False
+    senders.add(sender)
+    # A key query waits for responses. Every other kind of query waits for acks.
+    awaits_acks = not isinstance(running.purpose, KeyTally)
+    if is_ack == awaits_acks:
         running.awaited.pop(sender, None)
-    match running.purpose:
-        case QueryRequest(ask):
-            payload = None if is_ack else response.payload or b""
-            return [
-                events.QueryReplyReceived(
-                    ask, events.QueryReply(sender, payload, is_ack)
-                )
-            ]
-        case Poll() as poll:
-            if not is_ack:
-                _count_vote(state, poll, response, source)
-            return []
-        case KeyCount() as count if not is_ack:
-            _count_keys(count, response)
-    return [] if running.awaited else _end(state, which)
+    return True
 
 
-def _remind(state: MembershipState, which: QueryId, now: float) -> list[Effect]:
-    """Ask those who are silent once more."""
-    if (running := state.serf.running.get(which)) is None:
+def _resend_query(
+    state: MembershipState, query_id: QueryId, now: float
+) -> list[Effect]:
+    running = state.serf.running.get(query_id)
+    if running is None:
         return []
+    parts = (user_message(running.body),)
     return [
-        SendPacket(entry.address, (user_message(running.body),))
-        for entry in state.members.named(list(running.awaited)[:MAX_REMINDED])
-        if entry.is_live and entry is not state.local
+        SendPacket(to=member.address, parts=parts)
+        for member in state.members.named(islice(running.awaited, MAX_RESENDS))
+        if member.is_live and member is not state.local
     ]
 
 
-def _end(state: MembershipState, which: QueryId, now: float = 0.0) -> list[Effect]:
-    if (ended := state.serf.running.pop(which, None)) is None:
-        return []  # all had answered before its time was over
-    acks, responses = len(ended.acked), len(ended.responded)
-    match ended.purpose:
-        case QueryRequest(ask):
-            return [RequestCompleted(ask, events.QueryResult(acks, responses))]
-        case events.ReachabilityRequest(ask):
-            acked, silent = tuple(sorted(ended.acked)), tuple(sorted(ended.awaited))
-            return [RequestCompleted(ask, events.Reachability(acked, silent))]
-        case KeyCount(asked, members, keys, primaries, problems):
-            outcome = events.KeysResult(
-                primary=primaries.most_common(1)[0][0] if primaries else "",
-                keys=dict(sorted(keys.items())),
-                members=members,
-                answered=responses,
-                problems=dict(sorted(problems.items())),
+def _handle_query_timeout(
+    state: MembershipState, query_id: QueryId, now: float
+) -> list[Effect]:
+    if query_id not in state.serf.running:
+        # Every member replied before the timeout.
+        return []
+    return _finish_query(state, query_id)
+
+
+def _finish_query(state: MembershipState, query_id: QueryId) -> list[Effect]:
+    query = state.serf.running.pop(query_id)
+    match query.purpose:
+        case QueryRequest(request_id):
+            totals = events.QueryResult(
+                acks=len(query.acked), responses=len(query.responded)
             )
-            return [RequestCompleted(asked.request_id, outcome)]
-        case Poll() as poll:
-            return [events.NameVoteLost(poll.rival)] if _is_lost(state, poll) else []
+            return [RequestCompleted(request_id=request_id, result=totals)]
+        case events.ReachabilityRequest(request_id):
+            reachability = events.Reachability(
+                acked=tuple(sorted(query.acked)),
+                unresponsive=tuple(sorted(query.awaited)),
+            )
+            return [RequestCompleted(request_id=request_id, result=reachability)]
+        case KeyTally(request) as tally:
+            summary = _summarize_keys(tally, responses=len(query.responded))
+            return [RequestCompleted(request_id=request.request_id, result=summary)]
+        case NameVote(rival) as vote:
+            return [events.NameVoteLost(rival)] if _is_vote_lost(state, vote) else []
 
 
-# --- answering ------------------------------------------------------------------------
+# --- Responding to queries ------------------------------------------------------------
 
 
-def hear_query(
+def handle_query(
     state: MembershipState, query: Query, body: bytes, now: float
 ) -> list[Effect]:
-    """Pass it on, the first time; and answer it, if it means us."""
-    clock, ring = state.serf.query_clock, state.serf.queries
-    which, for_all = (query.ltime, query.id), not query.flags & wire.NO_BROADCAST_FLAG
-    if query.ltime > clock.latest:
+    """Forward a query that is new to this node, and respond if the filters match."""
+    clock = state.serf.query_clock
+    seen = state.serf.queries
+    if query.ltime > clock.limit:
         return [Count("dropped.ltime")]
-    if not for_all and query.ltime > (ring.newest or 0) + wire.EVENT_SLOTS:
-        return []  # it would hold its slot against the queries that all get
-    if not (ring.is_news(*which) and ring.keep(*which)):
+    is_broadcast = not query.flags & wire.NO_BROADCAST_FLAG
+    if not is_broadcast and query.ltime > (seen.newest or 0) + wire.EVENT_SLOTS:
+        # This query would occupy a slot that later broadcast queries still need.
         return []
+    if not seen.is_new(query.ltime, query.id) or not seen.add(query.ltime, query.id):
+        return []
+
     effects: list[Effect] = []
-    if for_all:
-        effects += clock.witness(query.ltime) + ring.advance(query.ltime)
+    if is_broadcast:
+        effects += clock.witness(query.ltime)
+        effects += seen.advance(query.ltime)
         effects += state.broadcasts.put(state.broadcasts.queries, user_message(body))
     try:
-        if not all(_means_us(state, wanted, now) for wanted in query.filters):
-            return effects
+        is_match = all(
+            filters.matches_local_node(state, query_filter, now)
+            for query_filter in query.filters
+        )
     except UsageError:
         return [*effects, Count("dropped.filter")]
+    if not is_match:
+        return effects
     if query.flags & wire.ACK_FLAG:
-        effects += _respond(state, query, None, wire.ACK_FLAG)
-    return effects + _answer(state, query, now)
+        effects += _send_response(state, query, None, flags=wire.ACK_FLAG)
+    return effects + _dispatch_query(state, query, now)
 
 
-def _answer(state: MembershipState, query: Query, now: float) -> list[Effect]:
-    if query.name == CONFLICT:
-        return _answer_poll(state, query)
-    if query.name in OPERATION_OF:
-        return _begin_key_task(state, query)
-    if query.name.startswith(INTERNAL):  # of a ping the ack says all
-        return [] if query.name == PING else [Count("dropped.unknown_query")]
-    which, deadline = (query.ltime, query.id), now + query.timeout_ns / 1e9
-    state.serf.open.put(which, (query, deadline))
-    payload, asker = query.payload or b"", query.source_node
-    return [Notify(events.QueryReceived(which, query.name, payload, asker, deadline))]
-
-
-def program_answered(
-    state: MembershipState, which: QueryId, payload: bytes, now: float
+def handle_local_response(
+    state: MembershipState, query_id: QueryId, payload: bytes, now: float
 ) -> list[Effect]:
-    """The first answer in time is sent."""
-    query, deadline = state.serf.open.pop(which, (None, 0.0))
+    """Send a local handler's response, unless it is late or is not the first."""
+    query, deadline = state.serf.unanswered.pop(query_id, (None, 0.0))
     if query is None or now > deadline:
         return [Count("dropped.late_response")]
-    return _respond(state, query, payload)
+    return _send_response(state, query, payload)
 
 
-def _respond(
+def _dispatch_query(state: MembershipState, query: Query, now: float) -> list[Effect]:
+    """Answer one of Serf's internal queries, or pass the query to local handlers."""
+    if query.name == CONFLICT_QUERY:
+        return _cast_vote(state, query)
+    if query.name in KEY_OPERATION_BY_QUERY:
+        return _start_key_task(state, query)
+    if query.name == PING_QUERY:
+        # The ack is the only reply to a ping.
+        return []
+    if query.name.startswith(INTERNAL_PREFIX):
+        return [Count("dropped.unknown_query")]
+
+    query_id = (query.ltime, query.id)
+    deadline = now + query.timeout_ns / 1e9
+    state.serf.unanswered.put(query_id, (query, deadline))
+    received = events.QueryReceived(
+        query=query_id,
+        name=query.name,
+        payload=query.payload or b"",
+        source=query.source_node,
+        deadline=deadline,
+    )
+    return [Notify(received)]
+
+
+def _build_response(
+    state: MembershipState, query: Query, payload: bytes | None, flags: int = 0
+) -> QueryResponse:
+    return QueryResponse(
+        ltime=query.ltime,
+        id=query.id,
+        sender=state.local.name,
+        flags=flags,
+        payload=payload,
+    )
+
+
+def _send_response(
     state: MembershipState, query: Query, payload: bytes | None, flags: int = 0
 ) -> list[Effect]:
-    response = QueryResponse(query.ltime, query.id, state.local.name, flags, payload)
+    """Send a response to the query's origin, directly and through any relays."""
+    response = _build_response(state, query, payload, flags)
     if (query.ltime, query.id) in state.serf.running:
-        return hear_response(state, response, None)
+        # This node is the origin.
+        return handle_response(state, response, source=None)
     body = encode_serf(response)
     if len(body) > MAX_RESPONSE_BYTES:
         return [Count("dropped.response")]
-    asker, name = state.local_node.reached_at(query.source), query.source_node
-    sent: list[Effect] = [SendPacket(asker, (user_message(body),))]
-    relay = encode_serf(wire.Relay(asker, name, body))
-    if 0 < query.relay_factor < len(state.members) and len(relay) <= MAX_RESPONSE_BYTES:
+
+    origin = state.local_node.with_default_port(query.source)
+    effects: list[Effect] = [SendPacket(to=origin, parts=(user_message(body),))]
+    relayed = encode_serf(
+        wire.Relay(address=origin, node=query.source_node, inner=body)
+    )
+    if (
+        0 < query.relay_factor < len(state.members)
+        and len(relayed) <= MAX_RESPONSE_BYTES
+    ):
         relays = state.members.choose_alive(
             min(query.relay_factor, MAX_RELAYS),
-            lambda other: other.vsn[1] >= READS_RELAYS and other.name != name,
+            lambda member: (
+                member.max_protocol >= RELAY_PROTOCOL
+                and member.name != query.source_node
+            ),
         )
-        sent += [SendPacket(each.address, (user_message(relay),)) for each in relays]
-    return sent
+        parts = (user_message(relayed),)
+        effects += [SendPacket(to=relay.address, parts=parts) for relay in relays]
+    return effects
 
 
-# --- filters: anybody in the cluster can send them, so they have a price --------------
-
-FILTER_BUDGET = 50_000
-"""Microseconds a second for all filters together. Beyond it nobody is meant."""
-MAX_PRICE = 4_000
-"""Microseconds to compile one expression, and as many to search with it."""
+# --- Key queries ----------------------------------------------------------------------
+#
+# The keyring belongs to the driver, so each operation on it is a ``KeyTask`` effect.
 
 
-def _means_us(state: MembershipState, wanted: wire.Filter, now: float) -> bool:
-    if not isinstance(wanted, wire.TagFilter):
-        return isinstance(wanted, wire.NodeFilter) and state.local.name in wanted.names
-    ours = state.serf
-    if now - ours.filter_second >= 1.0:
-        ours.filter_second, ours.filter_budget = now, FILTER_BUDGET
-    if ours.filter_budget <= 0:
-        raise RefusedError("filters have had their share of this second")
-    ours.filter_budget -= MAX_PRICE  # stays paid if it is refused: that takes time, too
-    found, price = search(wanted.expression, state.local.tags.get(wanted.tag, ""))
-    ours.filter_budget += MAX_PRICE - price
-    return found
-
-
-def search(expression: str, value: str) -> tuple[bool, int]:
-    """
-    Whether *expression*, in RE2's syntax as in Go, matches a part of *value*; and the
-    most microseconds that this took. Raises UsageError for a wrong or costly one.
-
-    The prices are measured. RE2 searches in linear time, but it builds a table for each
-    Unicode class, and writes each ``{n,m}`` out, before it looks at its memory limit.
-    """
-    price = 50 + 3 * len(expression)
-    price += 500 * expression.lower().count("\\p") + 100 * expression.count("{")
-    price += 3 * sum(map(int, re.findall(r",([0-9]{1,4})\}", expression)))
-    if price <= MAX_PRICE:
-        pattern, size = _compile(expression)
-        text = value.encode(errors="surrogateescape")
-        if (steps := size * len(text) // 150) <= MAX_PRICE:
-            subject = text.decode(errors="replace")  # as Go reads what is no UTF-8
-            return bool(pattern.search(subject)), price + size + steps
-    raise UsageError("this expression would take too long")
-
-
-def _compile(expression: str) -> tuple[Any, int]:
-    """A pattern, and the number of its instructions."""
-    if not re.search(r"[*+?{()\[\\]", expression):  # then Python's can't run away
-        return re.compile(expression.replace("$", r"\Z")), len(expression)
-    try:
-        import re2  # 2.6 MB that few nodes need; setup.py says who has it
-    except ImportError:
-        raise UsageError(
-            f"{expression!r} needs the package google-re2, which is not installed here:"
-            " without it a filter is plain text with . ^ $ and |"
-        ) from None
-    options = re2.Options()
-    options.max_mem, options.log_errors, options.never_capture = 48 << 10, False, True
-    re2.purge()  # or it keeps 128 patterns
-    try:
-        pattern = re2.compile(expression, options)
-    except (re2.error, UnicodeError) as problem:
-        why = problem.args[0]
-        why = why.decode(errors="replace") if isinstance(why, bytes) else problem
-        raise UsageError(f"{expression!r} is no regular expression: {why}") from None
-    return pattern, pattern.programsize
-
-
-# --- the cluster's keys: the ring is the node's, which does each ``KeyTask`` ----------
-
-QUERY_OF = {**wire.KEY_QUERIES, "list": "_serf_list-keys"}
-OPERATION_OF = {query: operation for operation, query in QUERY_OF.items()}
-MAX_KEY_TASKS = 64
-MAX_KEYS_COUNTED, MAX_KEY_CHARACTERS, MAX_PROBLEM_CHARACTERS = 1024, 64, 200
-"""Whoever answers may make them up. A ring has up to 64 keys of 44 characters."""
-
-
-def ask_for_keys(
-    state: MembershipState, asked: events.KeysRequest, now: float
+def start_key_query(
+    state: MembershipState, request: events.KeysRequest, now: float
 ) -> list[Effect]:
-    """Ask all members to change or to list their keys. Raises UsageError."""
-    if asked.operation not in QUERY_OF:
-        raise UsageError(f"{asked.operation}: keys are {', '.join(QUERY_OF)} only")
-    payload, living = b"", _living(state)
-    if asked.operation != "list":
-        if asked.key is None or len(asked.key) not in KEY_BYTES:
+    """
+    Ask every member to list its keys, or to install, use or remove a key.
+
+    Raises:
+        UsageError: The operation or key is invalid, or too many queries are in
+            progress.
+    """
+    if request.operation not in QUERY_BY_KEY_OPERATION:
+        operations = ", ".join(QUERY_BY_KEY_OPERATION)
+        raise UsageError(f"{request.operation}: keys are {operations} only")
+    payload = b""
+    if request.operation != "list":
+        if request.key is None or len(request.key) not in KEY_BYTES:
             raise UsageError("a key has 16, 24 or 32 bytes")
-        payload = encode_serf(wire.KeyRequest(asked.key))
-    query = QueryRequest(None, QUERY_OF[asked.operation], payload)
-    return _ask(state, query, RunningQuery(KeyCount(asked, len(living)), living), now)
+        payload = encode_serf(wire.KeyRequest(key=request.key))
+
+    name = QUERY_BY_KEY_OPERATION[request.operation]
+    query = QueryRequest(request_id=None, name=name, payload=payload)
+    awaited = _live_names(state)
+    tally = KeyTally(request=request, members=len(awaited))
+    return _start_query(state, query, RunningQuery(purpose=tally, awaited=awaited), now)
 
 
-def _begin_key_task(state: MembershipState, query: Query) -> list[Effect]:
-    ours, operation = state.serf, OPERATION_OF[query.name]
-    request = wire.decode_as(wire.KeyRequest, query.payload)
-    if len(ours.key_tasks) >= MAX_KEY_TASKS or not (request or operation == "list"):
-        return [Count("dropped.key_request")]
-    ours.key_tasks[query.ltime, query.id] = query
-    key = request.key if request and operation != "list" else None
-    return [events.KeyTask((query.ltime, query.id), operation, key)]
-
-
-def key_task_done(state: MembershipState, done: events.KeyTaskDone) -> list[Effect]:
-    """Tell whoever asked how it went: all keys, or as many as fit, said so."""
-    query = state.serf.key_tasks.pop(done.task, None)
+def handle_key_task_done(
+    state: MembershipState, result: events.KeyTaskDone
+) -> list[Effect]:
+    """Respond to a key query once the driver has carried out the operation."""
+    query = state.serf.key_tasks.pop(result.task, None)
     if query is None:
         return []
-    if query.name != QUERY_OF["list"] or not done.ok:
-        answer = wire.KeyResponse(done.ok, done.message, None, "")
-        return _respond(state, query, encode_serf(answer))
-    total, message = len(done.keys), done.message
-    for shown in range(total, -1, -1):
-        if shown < total:
-            message = f"only the first {shown} of {total} keys fit into this answer"
-        answer = wire.KeyResponse(True, message, done.keys[:shown], done.primary)
-        payload = encode_serf(answer)
-        response = QueryResponse(query.ltime, query.id, state.local.name, 0, payload)
-        if len(encode_serf(response)) <= MAX_RESPONSE_BYTES:
+    if result.ok and KEY_OPERATION_BY_QUERY[query.name] == "list":
+        payload = _encode_key_list(state, query, result)
+    else:
+        response = wire.KeyResponse(
+            result=result.ok, message=result.message, keys=None, primary=""
+        )
+        payload = encode_serf(response)
+    return _send_response(state, query, payload)
+
+
+def _start_key_task(state: MembershipState, query: Query) -> list[Effect]:
+    if len(state.serf.key_tasks) >= MAX_KEY_TASKS:
+        return [Count("dropped.key_request")]
+    operation = KEY_OPERATION_BY_QUERY[query.name]
+    key = None
+    if operation != "list":
+        request = wire.decode_as(wire.KeyRequest, query.payload)
+        if request is None:
+            return [Count("dropped.key_request")]
+        key = request.key
+    query_id = (query.ltime, query.id)
+    state.serf.key_tasks[query_id] = query
+    return [events.KeyTask(task=query_id, operation=operation, key=key)]
+
+
+def _encode_key_list(
+    state: MembershipState, query: Query, result: events.KeyTaskDone
+) -> bytes:
+    """Encode as many keys as fit in a response, with a warning if some are omitted."""
+    total = len(result.keys)
+    message = result.message
+    for count in range(total, -1, -1):
+        if count < total:
+            message = f"only the first {count} of {total} keys fit into this answer"
+        key_list = wire.KeyResponse(
+            result=True,
+            message=message,
+            keys=result.keys[:count],
+            primary=result.primary,
+        )
+        payload = encode_serf(key_list)
+        if (
+            len(encode_serf(_build_response(state, query, payload)))
+            <= MAX_RESPONSE_BYTES
+        ):
             break
-    return _respond(state, query, payload)
+    return payload
 
 
-def _count_keys(count: KeyCount, response: QueryResponse) -> None:
-    unread = wire.KeyResponse(False, "its answer could not be read", None, "")
-    answer = wire.decode_as(wire.KeyResponse, response.payload) or unread
-    if not answer.result or answer.message:
-        said = answer.message or "it could not"
-        count.problems[response.sender] = said[:MAX_PROBLEM_CHARACTERS]
-    for tally, keys in ((count.keys, answer.keys), (count.primaries, [answer.primary])):
-        for key in dict.fromkeys(keys or ()):
-            fits = key in tally or len(tally) < MAX_KEYS_COUNTED
-            if fits and 0 < len(key) <= MAX_KEY_CHARACTERS:
-                tally[key] += 1
+def _count_keys(tally: KeyTally, response: QueryResponse) -> None:
+    report = wire.decode_as(wire.KeyResponse, response.payload)
+    if report is None:
+        tally.problems[response.sender] = "its answer could not be read"
+        return
+    if not report.result or report.message:
+        problem = report.message or "it could not"
+        tally.problems[response.sender] = problem[:MAX_PROBLEM_CHARACTERS]
+    _add_keys(tally.keys, report.keys or ())
+    _add_keys(tally.primaries, [report.primary])
 
 
-# --- two nodes of one name that both lived through a split: whom do the others mean? --
+def _add_keys(counts: Counter[str], keys: Iterable[str]) -> None:
+    """Count each distinct key once, within the limits on their number and length."""
+    for key in dict.fromkeys(keys):
+        has_room = key in counts or len(counts) < MAX_KEYS_COUNTED
+        if has_room and 0 < len(key) <= MAX_KEY_CHARACTERS:
+            counts[key] += 1
 
-POLL_INTERVAL = 60.0
-"""Seconds from one poll to the next, however often our name is claimed."""
-KNOWN_BEFORE = 1.0
-"""Seconds that a member must have been known before the rival, to have a vote: members
-can be made up, and one push/pull may bring both."""
 
-
-def poll(state: MembershipState, rival: Alive, now: float) -> list[Effect]:
-    """*rival* lives under our name, as we do: ask all whom they hold for it."""
-    if state.said_goodbye or now - state.serf.last_poll < POLL_INTERVAL:
-        return []
-    state.serf.last_poll = now
-    query = QueryRequest(
-        None, CONFLICT, state.local.name.encode(errors="surrogateescape")
+def _summarize_keys(tally: KeyTally, responses: int) -> events.KeysResult:
+    primary = ""
+    if tally.primaries:
+        primary, _ = tally.primaries.most_common(1)[0]
+    return events.KeysResult(
+        primary=primary,
+        keys=dict(sorted(tally.keys.items())),
+        members=tally.members,
+        answered=responses,
+        problems=dict(sorted(tally.problems.items())),
     )
-    known_before = state.names.rivals.get(rival.address, now) - KNOWN_BEFORE
+
+
+# --- Name votes -----------------------------------------------------------------------
+#
+# When two established nodes have the same name, typically after a partition, each asks
+# the other members which address they have for that name.
+
+
+def start_name_vote(state: MembershipState, rival: Alive, now: float) -> list[Effect]:
+    """Ask the cluster whether our name belongs to this node or to a rival."""
+    if state.has_left or now - state.serf.last_vote_at < NAME_VOTE_INTERVAL:
+        return []
+    state.serf.last_vote_at = now
+    payload = state.local.name.encode(errors="surrogateescape")
+    query = QueryRequest(request_id=None, name=CONFLICT_QUERY, payload=payload)
+    rival_seen_at = state.names.rivals.get(rival.address, now)
+    vote = NameVote(rival=rival, voter_cutoff=rival_seen_at - MIN_VOTER_AGE)
     try:
-        return _ask(state, query, RunningQuery(Poll(rival, known_before), {}), now)
+        return _start_query(state, query, RunningQuery(purpose=vote, awaited={}), now)
     except UsageError:
+        # Too many queries are in progress. A later claim by the rival starts a new
+        # vote.
         return []
 
 
-def _answer_poll(state: MembershipState, query: Query) -> list[Effect]:
+def _cast_vote(state: MembershipState, query: Query) -> list[Effect]:
     name = NodeName((query.payload or b"").decode(errors="surrogateescape"))
     if not name or name == state.local.name:
-        return []  # we are a party
-    if (entry := state.members.get(name)) is None:
-        return _respond(state, query, wire.EMPTY_CONFLICT_RESPONSE)
-    status = entry.serf_status.value
-    held = wire.ConflictMember(name, entry.address, entry.tags, status, entry.vsn)
-    return _respond(state, query, encode_serf(held))
+        # The two nodes that claim the name do not vote.
+        return []
+    member = state.members.get(name)
+    if member is None:
+        return _send_response(state, query, wire.EMPTY_CONFLICT_RESPONSE)
+    owner = wire.ConflictMember(
+        name=name,
+        address=member.address,
+        tags=member.tags,
+        status=member.serf_status.value,
+        vsn=member.vsn,
+    )
+    return _send_response(state, query, encode_serf(owner))
 
 
 def _count_vote(
-    state: MembershipState, poll: Poll, response: QueryResponse, source: Address | None
+    state: MembershipState,
+    vote: NameVote,
+    response: QueryResponse,
+    source: Address | None,
 ) -> None:
-    """Only members that we hold alive have a vote, given from their own address."""
+    """Count a vote, provided that it comes from a live member's own address."""
     voter = state.members.get(response.sender)
-    answer = wire.decode_as(wire.ConflictMember, response.payload)
-    if voter and voter.is_live and voter.address == source and answer:
-        votes = poll.votes if voter.met < poll.known_before else poll.late_votes
-        votes[answer.address] += 1
+    if voter is None or not voter.is_live or voter.address != source:
+        return
+    owner = wire.decode_as(wire.ConflictMember, response.payload)
+    if owner is None:
+        return
+    if voter.first_seen_at < vote.voter_cutoff:
+        vote.votes[owner.address] += 1
+    else:
+        vote.newcomer_votes[owner.address] += 1
 
 
-def _is_lost(state: MembershipState, poll: Poll) -> bool:
-    """By the majority; on a tie the smaller key keeps the name."""
-    votes = poll.votes or poll.late_votes
-    for_us = votes.pop(state.local.address, 0)
-    if for_us != votes.total():
-        return for_us < votes.total()
-    key = verified_key(poll.rival.meta, poll.rival.node, state.label)
-    return key is not None and state.local.key is not None and key < state.local.key
+def _is_vote_lost(state: MembershipState, vote: NameVote) -> bool:
+    """Decide by majority. In a tie, the node with the smaller key keeps the name."""
+    votes = vote.votes or vote.newcomer_votes
+    for_us = votes[state.local.address]
+    against_us = votes.total() - for_us
+    if for_us != against_us:
+        return for_us < against_us
+    our_key = state.local.key
+    rival_key = verified_key(vote.rival.meta, vote.rival.node, state.label)
+    return rival_key is not None and our_key is not None and rival_key < our_key

@@ -1,109 +1,146 @@
 """
-What Serf's layer remembers: three Lamport clocks, what was heard lately, and the
-queries under way. ``SerfLayer``, at the end, holds all of it.
+The state of the Serf layer: Lamport clocks, recently seen messages and running queries.
+
+``SerfLayer``, at the end of the module, holds all of it.
 """
 
 from collections import Counter
 from dataclasses import dataclass, field
+from math import inf
 from typing import Generic, TypeVar
 
 from gossipchat.membership import events
 from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.events import Effect, PersistCounter
 from gossipchat.membership.members import LocalNode
+from gossipchat.membership.pacing import NEVER
 from gossipchat.types import Address, BoundedDict, NodeName
 from gossipchat.wire.memberlist import Alive
 from gossipchat.wire.serf import EVENT_SLOTS, Intent, Query
 
 CLOCK_RESERVE = 64
-"""Times stored ahead, so that few ticks write. A restart skips as many, and must stay
-far below Serf's window of 512, or it would make others' events too old."""
+"""Number of Lamport times that are reserved with each write to disk, so that most ticks
+need no write. A restart skips the unused ones. This must stay well below Serf's window
+of 512, or the jump would make other members' events look too old."""
+
 MIN_LTIME_LIMIT = 2**40
-"""Times up to this one are always taken: some clocks on the wall are wrong."""
+"""Lamport times up to this value are always accepted, even if the wall clock is
+wrong."""
+
 MAX_SLOT_BYTES = 32_768
-"""Events of one time: 512 at most, and receivers of our push/pulls take 1,024."""
+"""Maximum total size of the user events with the same Lamport time. This allows at most
+512 events, well within the 1,024 that receivers accept in a push/pull."""
+
+MAX_EVENT_BYTES = 4 * 1024 * 1024
+"""Maximum total size of all buffered user events."""
+
 MAX_SLOT_QUERIES = 64
+"""Maximum number of queries with the same Lamport time."""
+
+MAX_UNANSWERED_QUERIES = 512
+"""Maximum number of incoming queries that can be waiting for a local handler."""
 
 Item = TypeVar("Item")
-Content = tuple[str, bytes | None]
-"""An event's name and payload."""
+
+EventContent = tuple[str, bytes | None]
+"""A user event's name and payload."""
+
 QueryId = tuple[int, int]
-"""A query's Lamport time, and its random number."""
-MAX_EVENT_BYTES = 4 << 20
-"""Recent user events that are kept to be passed on."""
+"""A query's Lamport time and random ID."""
 
 
 @dataclass
 class LamportClock:
-    """Order without wall clocks: Lamport, Time, Clocks, and the Ordering of Events."""
+    """
+    A logical clock that never goes backward, optionally even across restarts.
+
+    Source: Lamport, "Time, Clocks, and the Ordering of Events in a Distributed System".
+    """
 
     counter: str
-    """Its name on disk, so that it does not go back at a start; empty: not kept."""
+    """The name under which the clock is persisted, or empty if it is not persisted."""
     value: int
-    """The time that our next message gets: which we witness, then, as any."""
-    latest: int = MIN_LTIME_LIMIT
-    """Whatever bears a later time is dropped (``SerfLayer.set_wall_time``)."""
-    stored: int = 0
+    """The time for our next message. Witnessing that message advances the clock."""
+    limit: int = MIN_LTIME_LIMIT
+    """The latest time that is accepted (see ``SerfLayer.set_wall_time``)."""
+    persisted: int = 0
+    """The value on disk, which is kept ahead of ``value``."""
 
-    def witness(self, seen: int) -> list[Effect]:
-        """Somebody was at *seen* already: be later from now on."""
-        if self.value <= seen <= self.latest:
-            self.value = seen + 1
-        # half a block early, for the disk takes its time
-        if not self.counter or self.value + CLOCK_RESERVE // 2 <= self.stored:
+    def witness(self, ltime: int) -> list[Effect]:
+        """Advance the clock past an observed time, and persist it if necessary."""
+        if self.value <= ltime <= self.limit:
+            self.value = ltime + 1
+        # Writes are asynchronous, so renew the reserve when half of it is left.
+        if not self.counter or self.value + CLOCK_RESERVE // 2 <= self.persisted:
             return []
-        self.stored = self.value + CLOCK_RESERVE
-        return [PersistCounter(self.counter, self.stored)]
+        self.persisted = self.value + CLOCK_RESERVE
+        return [PersistCounter(what=self.counter, value=self.persisted)]
 
 
 @dataclass
 class LamportRing(Generic[Item]):
-    """The events or queries of the last 512 Lamport times, to obey each only once."""
+    """A ring buffer that deduplicates events or queries over 512 Lamport times."""
 
     counter: str
-    """The name of ``newest`` on disk, so that our next life obeys nothing twice."""
+    """The name under which ``newest`` is persisted, to prevent replays after a
+    restart."""
     newest: int | None
-    """Of what went to all; the ring ends here, not at our clock, which somebody may
-    have moved alone. None: we are new, and don't know yet what is past."""
+    """The latest time of any broadcast item, or None if this node is new and has no
+    starting point yet. The window ends here and not at our clock, because an attacker
+    could advance the clock of this node alone."""
     slot_limit: int
-    limit: float = float("inf")
-    """For the sizes of the items of one time, and of all."""
+    """The maximum total size of the items with the same Lamport time."""
+    limit: float = inf
+    """The maximum total size of all items."""
     size: int = 0
     slots: dict[int, tuple[int, dict[Item, int]]] = field(default_factory=dict)
-    """By slot: a time, and its items with their sizes."""
+    """For each slot, the Lamport time that occupies it and the size of each item."""
+    cutoff: int = field(init=False)
+    """Items at or before this time predate this node's join or restart, and are
+    ignored."""
 
     def __post_init__(self) -> None:
-        self.past = self.newest or 0
-        """Up to this time, things were said before we came or started."""
+        """Ignore everything that was already seen before the restart."""
+        self.cutoff = self.newest or 0
 
-    def begin_after(self, past: int) -> list[Effect]:
-        """If we are new, leave to others what was said up to the time *past*."""
+    def initialize(self, cutoff: int) -> list[Effect]:
+        """Start accepting items after ``cutoff``, unless already initialized."""
         if self.newest is not None:
             return []
-        self.past = max(0, past)
-        return self.advance(self.past)
+        self.cutoff = max(0, cutoff)
+        return self.advance(self.cutoff)
 
     def advance(self, ltime: int) -> list[Effect]:
+        """Move the end of the window forward to the given time, and persist it."""
         if self.newest is not None and ltime <= self.newest:
             return []
         self.newest = ltime
-        return [PersistCounter(self.counter, ltime)]
+        return [PersistCounter(what=self.counter, value=ltime)]
 
-    def is_news(self, ltime: int, item: Item) -> bool:
-        """Whether it is neither known, nor too old to tell."""
-        if self.newest is None or ltime < max(self.past + 1, self.newest - EVENT_SLOTS):
+    def is_new(self, ltime: int, item: Item) -> bool:
+        """Return whether an item is recent enough to track and is not a duplicate."""
+        if self.newest is None or ltime <= self.cutoff:
             return False
-        held, items = self.slots.get(ltime % EVENT_SLOTS, (0, {}))
-        return ltime > held or (ltime == held and item not in items)
+        if ltime < self.newest - EVENT_SLOTS:
+            return False
+        slot_time, items = self.slots.get(ltime % EVENT_SLOTS, (0, {}))
+        return ltime > slot_time or (ltime == slot_time and item not in items)
 
-    def keep(self, ltime: int, item: Item, size: int = 1) -> bool:
-        """Whether the news fits. If not, drop it: a second copy would not be known."""
-        held, items = self.slots.get(ltime % EVENT_SLOTS, (0, {}))
-        if held < ltime:
+    def add(self, ltime: int, item: Item, size: int = 1) -> bool:
+        """
+        Record a new item, and return whether there was room for it.
+
+        If there was not, the caller must drop the item, because a second copy of it
+        would not be recognized as a duplicate.
+        """
+        slot = ltime % EVENT_SLOTS
+        slot_time, items = self.slots.get(slot, (0, {}))
+        if slot_time < ltime:
             self.size -= sum(items.values())
             items = {}
-            self.slots[ltime % EVENT_SLOTS] = (ltime, items)
-        if size > min(self.limit - self.size, self.slot_limit - sum(items.values())):
+            self.slots[slot] = (ltime, items)
+        room = min(self.limit - self.size, self.slot_limit - sum(items.values()))
+        if size > room:
             return False
         items[item] = size
         self.size += size
@@ -111,70 +148,102 @@ class LamportRing(Generic[Item]):
 
 
 @dataclass
-class KeyCount:
-    """The answers to a key query: how many of *members* have which key."""
+class KeyTally:
+    """The responses to a key query so far."""
 
-    asked: events.KeysRequest
+    request: events.KeysRequest
     members: int
+    """The number of members that are expected to respond."""
     keys: Counter[str] = field(default_factory=Counter)
     primaries: Counter[str] = field(default_factory=Counter)
     problems: dict[NodeName, str] = field(default_factory=dict)
 
 
 @dataclass
-class Poll:
-    """The answers about our name: the address that each member holds for it."""
+class NameVote:
+    """The votes in a conflict over our name, counted per address."""
 
     rival: Alive
-    known_before: float
+    voter_cutoff: float
+    """Members that this node first saw at or after this time count as newcomers."""
     votes: Counter[Address] = field(default_factory=Counter)
-    late_votes: Counter[Address] = field(default_factory=Counter)
-    """Of those who came with the rival: where nobody else is, they decide."""
+    newcomer_votes: Counter[Address] = field(default_factory=Counter)
+    """Votes by members that appeared along with the rival. They count only if there are
+    no other votes."""
 
 
 @dataclass
 class RunningQuery:
-    """One of ours that may still be answered."""
+    """A query that this node sent and that is still accepting replies."""
 
-    purpose: events.QueryRequest | events.ReachabilityRequest | KeyCount | Poll
+    purpose: events.QueryRequest | events.ReachabilityRequest | KeyTally | NameVote
     awaited: dict[NodeName, None]
-    """Who should answer and has not, as far as that is known."""
+    """The members that are expected to reply and have not done so, as an ordered
+    set."""
     body: bytes = b""
+    """The encoded query, for resending."""
     acked: set[NodeName] = field(default_factory=set)
     responded: set[NodeName] = field(default_factory=set)
 
 
 class SerfLayer:
-    """Serf's part of ``MembershipState``, from where the last life of *me* ended."""
+    """
+    Serf's part of ``MembershipState``.
 
-    def __init__(self, me: LocalNode, config: MembershipConfig) -> None:
-        last, limits = me.counters.get, (MAX_SLOT_BYTES, MAX_EVENT_BYTES)
-        self.clock = LamportClock("clock", last("clock", 0) + 1)
-        """Of intents."""
+    Args:
+        local_node: Supplies the counters that were persisted before the last restart.
+        config: The membership settings.
+    """
+
+    def __init__(self, local_node: LocalNode, config: MembershipConfig) -> None:
+        counters = local_node.counters
+
+        self.clock = LamportClock(counter="clock", value=counters.get("clock", 0) + 1)
+        """The clock for join and leave intents."""
         self.intents = BoundedDict[NodeName, tuple[Intent, float]](config.max_intents)
-        """The newest one of each unknown member, and until when it waits for that."""
-        self.event_clock = LamportClock("event-clock", last("event-clock", 0) + 1)
-        self.events = LamportRing[Content]("event-heard", last("event-heard"), *limits)
-        heard = last("query-heard")
-        self.query_clock = LamportClock("", (heard or 0) + 1)
-        self.queries = LamportRing[int]("query-heard", heard, MAX_SLOT_QUERIES)
-        self.open = BoundedDict[QueryId, tuple[Query, float]](512)
-        """Queries that mean us, and until when local programs may answer them."""
+        """The newest intent about each unknown member, and the time when it expires."""
+
+        self.event_clock = LamportClock(
+            counter="event-clock", value=counters.get("event-clock", 0) + 1
+        )
+        self.events = LamportRing[EventContent](
+            counter="event-heard",
+            newest=counters.get("event-heard"),
+            slot_limit=MAX_SLOT_BYTES,
+            limit=MAX_EVENT_BYTES,
+        )
+
+        newest_query = counters.get("query-heard")
+        self.query_clock = LamportClock(counter="", value=(newest_query or 0) + 1)
+        self.queries = LamportRing[int](
+            counter="query-heard", newest=newest_query, slot_limit=MAX_SLOT_QUERIES
+        )
+        self.unanswered = BoundedDict[QueryId, tuple[Query, float]](
+            MAX_UNANSWERED_QUERIES
+        )
+        """Incoming queries that a local handler may still answer, with their
+        deadlines."""
         self.running: dict[QueryId, RunningQuery] = {}
         self.key_tasks: dict[object, Query] = {}
-        """Queries that wait until the node has changed or listed its keys, by id."""
+        """Key queries that are waiting for the driver to finish a ``KeyTask``."""
+
         self.filter_budget = 0
-        """Microseconds left for tag filters in the second ``filter_second``."""
-        self.filter_second = self.last_poll = float("-inf")
+        """Microseconds left for evaluating tag filters in the current second."""
+        self.filter_budget_reset_at = NEVER
+        self.last_vote_at = NEVER
 
     def set_wall_time(self, wall_ms: float) -> None:
         """
-        No clock gets beyond it, so none is worn out by leaps. It is the same for all:
-        whatever one node's clock was moved to, the others take.
+        Limit the Lamport clocks to the current Unix time in milliseconds.
+
+        A limit stops an attacker from exhausting a clock. Because this limit is about
+        the same on every node, a time that one node accepts is also accepted by the
+        others.
         """
         for clock in (self.clock, self.event_clock, self.query_clock):
-            clock.latest = max(MIN_LTIME_LIMIT, int(wall_ms))
+            clock.limit = max(MIN_LTIME_LIMIT, int(wall_ms))
 
     def recent_intent(self, name: NodeName, now: float) -> Intent | None:
-        intent, until = self.intents.get(name, (None, now))
-        return intent if now <= until else None
+        """Return the buffered intent about an unknown member, unless it has expired."""
+        intent, expires_at = self.intents.get(name, (None, now))
+        return intent if now <= expires_at else None

@@ -114,7 +114,7 @@ def test_no_liar_moves_us_out_of_this_world(
 
 def test_the_ack_of_a_probe_tells_how_far_away_a_member_is() -> None:
     node, there = Driven(b.quiet()).start(BOB), Coordinate((0.02, *EIGHT[1:]))
-    for name, why in ((BOB, "no coordinate yet"), ("joe", "nobody here is called joe")):
+    for name, why in ((BOB, "no coordinate yet"), ("joe", "no member named joe")):
         with pytest.raises(RefusedError, match=why):
             estimate_rtt(node.membership.state, name, ME)
     ping = node.next_sent(Ping)

@@ -8,7 +8,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from gossipchat.errors import UsageError
-from gossipchat.membership.serf.queries import search
+from gossipchat.membership.serf.filters import search
 
 
 def test_an_expression_finds_what_it_finds_in_go() -> None:
