@@ -150,11 +150,11 @@ class MembershipConfig:
     def __post_init__(self) -> None:
         """Reject combinations of settings that cannot work."""
         if self.probe_timeout >= self.probe_interval:
-            problem = f"must be below probe_interval ({self.probe_interval})"
+            problem = f"must be less than probe_interval ({self.probe_interval})"
             raise ConfigError("membership.probe_timeout", self.probe_timeout, problem)
         min_window = 3 * self.verification_interval + self.max_ack_timeout
         if self.verification_window < min_window:
-            problem = f"is too short for three pings to fail: {min_window:.2f} or more"
+            problem = f"must be at least {min_window:.2f} to allow for three pings"
             raise ConfigError(
                 "membership.verification_window", self.verification_window, problem
             )

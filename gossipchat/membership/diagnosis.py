@@ -49,8 +49,8 @@ def record_tcp_only_ack(state: MembershipState, name: NodeName) -> list[Effect]:
     if count != WARNING_THRESHOLD:
         return []
     message = (
-        "answers over TCP but not over UDP: a firewall, a NAT or a proxy between us"
-        " drops its datagrams"
+        "responds over TCP but not over UDP; check whether a firewall, NAT or proxy is"
+        " dropping its UDP packets"
     )
     return [Notify(WarningRaised(member=name, message=message, kind="udp"))]
 
@@ -84,9 +84,9 @@ def record_unknown_key(
         return []
     symptoms.key_warnings[sender.address] = sender.name
     message = (
-        f"packets from {source.host} are sealed with a key that we don't have: one of"
-        " us has missed a change of keys (compare `gossipchat keys list`, and the key"
-        " ring files)"
+        f"packets from {source.host} are encrypted with an unknown key; one of the"
+        " two nodes may have missed a key rotation (run `gossipchat keys list` and"
+        " compare their keyring files)"
     )
     return [Notify(WarningRaised(member=sender.name, message=message, kind="key"))]
 
@@ -118,9 +118,9 @@ def record_own_death(state: MembershipState, now: float) -> list[Effect]:
     symptoms.address_warning = True
     local = state.local
     message = (
-        f"others hold it dead again and again: can they reach {local.address}, by"
-        " UDP and TCP? If that is not its address for them, start it with --advertise"
-        " HOST:PORT"
+        "other members keep declaring this node dead; check that they can reach"
+        f" {local.address} over UDP and TCP, or restart with --advertise HOST:PORT if"
+        " that address is wrong"
     )
     return [Notify(WarningRaised(member=local.name, message=message, kind="address"))]
 
@@ -146,8 +146,8 @@ def update_alone_warning(state: MembershipState) -> list[Effect]:
     if not is_alone:
         return [Notify(WarningCleared(member=name, kind="alone"))]
     message = (
-        "is alone: no other member answers. Either this machine is cut off from the"
-        " network, or all the others are"
+        "this node is alone: no other member is responding. Check this host's network"
+        " connection and whether the other nodes are running"
     )
     return [Notify(WarningRaised(member=name, message=message, kind="alone"))]
 

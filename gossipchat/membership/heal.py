@@ -583,7 +583,7 @@ def handle_claims(
                 case memberlist.Dead() as dead:
                     effects += handle_confirmed_crash(state, peer, dead, now)
         except DecodeError:
-            effects.append(Count("dropped.claim"))
+            effects.append(Count("dropped.malformed_claim"))
     return effects
 
 

@@ -416,7 +416,7 @@ class Membership:
         state = self.state
         member = state.members.get(name)
         if member is not None and member.is_live:
-            message = "is alive: only the dead can be forgotten"
+            message = "is still alive; only dead or departed members can be forgotten"
             return [Notify(WarningRaised(member=name, message=message))]
         if member is state.local:
             return []

@@ -118,7 +118,7 @@ def handle_identity_checked(
     if result.found:
         return []
     state.names.failed_handshakes.put(target, now)
-    return [Count("dropped.key")]
+    return [Count("dropped.identity_check_failed")]
 
 
 def _check_identity(state: MembershipState, claim: Alive, now: float) -> list[Effect]:
@@ -169,8 +169,8 @@ def handle_name_in_use(
     match check.reason:
         case NameCheckReason.MEMBER_MOVED:
             message = (
-                f"{claim.address} claims this name, which lives at {check.address}"
-                ": it stays there"
+                f"{claim.address} claims this name, but it is still in use at"
+                f" {check.address}; ignoring the claim"
             )
             warning = state.warn_once(claim.node, message)
             return [Count("dropped.name_conflict"), *warning]
@@ -296,8 +296,9 @@ def _resolve_conflict(state: MembershipState, rival: Alive, now: float) -> list[
     """Decide what to do about another node that responds to our name."""
     if _key_of(state, rival) == state.local.key:
         message = (
-            f"{rival.address} answers with our name and key: this machine at an address"
-            " of before, or a copy of our data directory that runs as well"
+            f"{rival.address} responds with this node's name and key; it is either a"
+            " previous address of this host or a node running from a copy of this"
+            " data directory"
         )
         return state.warn_once(state.local.name, message, WARNING_KIND)
     if now - state.names.claimed_at < NEWCOMER_PERIOD:
@@ -318,8 +319,8 @@ def _switch_to_fallback_name(
 
     state.names.preferred_name = rival.node
     message = (
-        f"lives at {rival.address}: this node goes on as {new_name}, and takes its name"
-        " once that is free"
+        f"this name is in use at {rival.address}; this node continues as {new_name},"
+        " and will reclaim the name once it is free"
     )
     return [
         *_rename(state, new_name, identity_tag, now),

@@ -7,7 +7,7 @@ random member periodically, but skips it if digests show that there is nothing t
 """
 
 from collections.abc import Hashable, Iterator
-from enum import Enum
+from enum import Enum, auto
 from functools import lru_cache, partial
 from hashlib import blake2b
 from itertools import islice
@@ -71,15 +71,15 @@ CATCH_UP_ACK_COUNT = 4
 class Purpose(Enum):
     """The reason for a push/pull."""
 
-    JOIN = "it is a seed"
+    JOIN = auto()
     """This node is joining the cluster through a seed."""
-    FOLLOW_UP = "we have just joined"
+    FOLLOW_UP = auto()
     """This node has just joined, and may have missed others that joined with it."""
-    ROUTINE = "gossip may have missed one of us"
+    ROUTINE = auto()
     """Either node may have missed some gossip."""
-    RECONNECT = "it is dead to us, but may be alive"
+    RECONNECT = auto()
     """This node is trying to rejoin through a member that it lost contact with."""
-    HEAL = "it was beyond a cut"
+    HEAL = auto()
     """The other node was on the far side of a partition."""
 
 
@@ -134,15 +134,13 @@ def handle_join_response(
 ) -> list[Effect]:
     """Merge a seed's response and announce our join, or report why the join failed."""
     if isinstance(response, memberlist.Err):
-        reason = f"it refused us: {response.error}"
+        reason = f"the seed rejected the join: {response.error}"
     elif not isinstance(response, PushPull):
-        reason = f"it answered with {type(response).__name__}, not with what it knows"
+        reason = f"the seed responded with {type(response).__name__}, not a member list"
     elif conflict := find_version_conflict(state, response):
-        reason = f"its cluster can't be ours: {conflict}"
+        reason = f"the seed's cluster is incompatible: {conflict}"
     elif not state.work.has_room(_estimate_size(response)):
-        reason = (
-            "it was not heard, for too much of what others told waits to be taken in"
-        )
+        reason = "this node is busy merging other member lists; try again shortly"
     else:
         joined = events.Joined(address=seed, members=len(response.nodes))
         rival = _find_rival(state, response, now)
@@ -230,7 +228,7 @@ def merge(
     """
     conflict = find_version_conflict(state, remote)
     if conflict:
-        message = f"a full exchange was refused: {conflict}"
+        message = f"rejected a push/pull: {conflict}"
         return [Count("dropped.versions"), *state.warn_once(state.local.name, message)]
     size = _estimate_size(remote)
     if not state.work.has_room(size):
@@ -267,8 +265,8 @@ def find_version_conflict(state: MembershipState, remote: PushPull) -> str | Non
             current = version_range(vsn, layer).current
             if not lowest <= current <= highest:
                 return (
-                    f"{name} speaks {layer} {current}, and"
-                    f" the living have {lowest} to {highest} in common"
+                    f"{name} uses {layer} version {current}, but the alive members"
+                    f" share only versions {lowest} to {highest}"
                 )
     return None
 
@@ -439,7 +437,7 @@ def current_digest(state: MembershipState) -> bytes:
 def _find_member_ahead(
     state: MembershipState, our_digest: bytes
 ) -> MemberRecord | None:
-    """Return the last member to ack, if the last two share a digest that is not ours."""
+    """Return the last member to ack, if the last two agree on a different digest."""
     acks = islice(reversed(state.probing.recent_acks), CATCH_UP_ACK_COUNT)
     members = state.members.named(dict.fromkeys(name for name, _ in acks))
     if len(members) < 2:

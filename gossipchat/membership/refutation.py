@@ -28,9 +28,9 @@ MAX_INCARNATION = 2**32 - 1
 incarnation that high, the node keeps running but cannot increment it any further."""
 
 INCARNATION_EXHAUSTED_WARNING = (
-    "was suspected so often that newcomers no longer believe it: somebody who may speak"
-    " in this cluster wears it out. Stop this node, wait until the others have held it"
-    " dead for some minutes, and start it again"
+    "this node's incarnation number is so high that new members will reject it; a"
+    " cluster member may be forging suspicions. Stop this node, wait until the other"
+    " members have listed it as dead for a few minutes, then start it again"
 )
 
 
@@ -93,9 +93,9 @@ def change_tags(
     """
     for tag in RESERVED_TAGS:
         if tag in put or tag in drop:
-            raise UsageError(f"the tag {tag} says what this node is: it stays")
+            raise UsageError(f"the tag {tag!r} is reserved and cannot be changed")
     if state.has_left:
-        raise UsageError("this node is leaving")
+        raise UsageError("cannot change tags: this node is leaving the cluster")
 
     local = state.local
     tags = {**local.tags, **put}

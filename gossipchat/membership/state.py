@@ -9,7 +9,7 @@ consist mostly of functions that update it. Print it when debugging.
 from collections import Counter, deque
 from collections.abc import Callable
 from dataclasses import InitVar, dataclass, field
-from enum import Enum, IntEnum
+from enum import Enum, IntEnum, auto
 from random import Random
 from typing import TypeVarTuple
 
@@ -155,13 +155,13 @@ class CrashCheck(Check, kw_only=True):
 class NameCheckReason(Enum):
     """The reason for checking whether a name is in use at an address."""
 
-    MEMBER_MOVED = "the name of a member is claimed at another address"
+    MEMBER_MOVED = auto()
     """Another member's name was claimed at a new address."""
-    RIVAL_CLAIM = "our own name is claimed at another address"
+    RIVAL_CLAIM = auto()
     """Our own name was claimed at a different address."""
-    VOTE_LOST = "most members know that rival by our name"
+    VOTE_LOST = auto()
     """The cluster voted that our name belongs to a rival."""
-    RECLAIM = "we want our name back"
+    RECLAIM = auto()
     """We are using our fallback name, and our preferred name may be free again."""
 
 

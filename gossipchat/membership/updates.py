@@ -105,7 +105,7 @@ def apply_alive(
 
     problem = _find_version_problem(claim.vsn)
     if problem:
-        warning = state.warn_once(claim.node, f"is left out: {problem}")
+        warning = state.warn_once(claim.node, f"ignored because {problem}")
         return [Count("dropped.vsn"), *warning]
     if _has_implausible_incarnation(claim, member):
         return [Count("dropped.implausible_incarnation")]
@@ -139,18 +139,19 @@ def _find_version_problem(vsn: Vsn) -> str | None:
     with this node.
     """
     if vsn[0] == 0:
-        return "it names no protocol that it speaks"
+        return "it advertises no protocol version"
     for layer in PROTOCOL_LAYERS:
         minimum, maximum, current = version_range(vsn, layer)
         ours = version_range(OUR_VSN, layer)
         if not (minimum <= current <= maximum and minimum <= ours.current <= maximum):
             return (
-                f"its {layer} {minimum}..{maximum} ({current})"
-                f" excludes our {ours.current}"
+                f"it supports {layer} versions {minimum} to {maximum} and uses"
+                f" {current}, which is incompatible with our version {ours.current}"
             )
         if not ours.minimum <= current <= ours.maximum:
             return (
-                f"its {layer} {current} is outside our {ours.minimum}..{ours.maximum}"
+                f"it uses {layer} version {current}, but this node supports only"
+                f" versions {ours.minimum} to {ours.maximum}"
             )
     return None
 
@@ -214,7 +215,7 @@ def _report_invalid_tags(state: MembershipState, claim: Alive) -> list[Effect]:
     if tags is None:
         return [Count("dropped.tags")]
     if IDENTITY_TAG in tags and not verified_key(claim.meta, claim.node, state.label):
-        message = "its tag gc is not signed for this name and cluster: ignored"
+        message = "ignoring its gc tag, which is not signed for this name and cluster"
         return [Count("dropped.identity"), *state.warn_once(claim.node, message)]
     return []
 

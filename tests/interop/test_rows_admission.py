@@ -104,7 +104,7 @@ def test_a_second_node_of_one_name_is_taken_by_nobody(lab: Lab) -> None:
     witness = lab.start("witness", seeds=[agent])
     wait_until_converged(agent, first, witness)
     second = lab.start("twin", "--data", str(lab.home / "second"), seeds=[witness])
-    told = re.compile(r"this node goes on as (twin-[0-9a-f]{4}),")
+    told = re.compile(r"this node continues as (twin-[0-9a-f]{4}),")
     other = lab.wait_for(lambda: told.search(second.output()), "the second says so")[1]
     agent.wait_for_status(other, "alive", PUSH_PULL_TIMEOUT)
     lab.wait_for_member([witness], "twin", address=first.address)

@@ -260,7 +260,7 @@ def test_who_is_muted_is_kept_by_tcp_and_then_suspected_and_refutes(
     everyone = dict.fromkeys(wait_until_converged(one, two, node, witness), "alive")
     seen = witness.follow_members()
     walled.mute(node, "udp")
-    blocked = "answers over TCP but not over UDP"
+    blocked = "responds over TCP but not over UDP"
     walled.wait_for(lambda: blocked in witness.output(), "the witness says why", 90)
     walled.assert_holds(
         lambda: all(agent.members() == everyone for agent in (one, two)),

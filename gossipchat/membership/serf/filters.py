@@ -75,7 +75,7 @@ def search(expression: str, value: str) -> tuple[bool, int]:
             # Go treats invalid UTF-8 as the replacement character.
             is_match = bool(pattern.search(encoded.decode(errors="replace")))
             return is_match, compile_cost + program_size + match_cost
-    raise UsageError("this expression would take too long")
+    raise UsageError("this regular expression would take too long to evaluate")
 
 
 def _estimate_compile_cost(expression: str) -> int:
@@ -110,8 +110,8 @@ def _compile(expression: str) -> tuple[Any, int]:
         import re2
     except ImportError:
         raise UsageError(
-            f"{expression!r} needs the package google-re2, which is not installed here:"
-            " without it a filter is plain text with . ^ $ and |"
+            f"{expression!r} requires the google-re2 package, which is not installed;"
+            " without it, filters support only plain text and . ^ $ |"
         ) from None
 
     options = re2.Options()
@@ -125,5 +125,7 @@ def _compile(expression: str) -> tuple[Any, int]:
     except (re2.error, UnicodeError) as exc:
         detail = exc.args[0]
         reason = detail.decode(errors="replace") if isinstance(detail, bytes) else exc
-        raise UsageError(f"{expression!r} is no regular expression: {reason}") from None
+        raise UsageError(
+            f"invalid regular expression {expression!r}: {reason}"
+        ) from None
     return pattern, pattern.programsize

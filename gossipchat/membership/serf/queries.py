@@ -104,10 +104,13 @@ def start_user_query(
     """
     if not request.name or request.name.startswith(INTERNAL_PREFIX):
         raise UsageError(
-            f"a query needs a name that does not begin with {INTERNAL_PREFIX}"
+            f"a query needs a name that does not start with {INTERNAL_PREFIX}"
         )
     if not 0 <= request.relay_factor <= MAX_RELAY_FACTOR:
-        raise UsageError("a query has 0 to 255 relays")
+        raise UsageError(
+            f"the relay factor must be between 0 and {MAX_RELAY_FACTOR},"
+            f" got {request.relay_factor}"
+        )
     for _, expression in request.tags:
         # Validate the expression now. If it is invalid, no member would ever respond.
         filters.search(expression, "")
@@ -186,13 +189,13 @@ def _start_query(
     """Gossip a query, and also deliver it to this node like any other member."""
     timeout = _query_timeout(state, request.timeout)
     if len(state.serf.running) >= MAX_RUNNING_QUERIES:
-        raise RefusedError("too many queries are under way: wait for one to end")
+        raise RefusedError("too many queries in progress; wait for one to finish")
     query = _build_query(state, request, timeout)
     body = encode_serf(query)
     if len(body) > MAX_QUERY_BYTES:
         raise UsageError(
-            f"the query takes {len(body)} bytes, name, payload and filters"
-            f" included, but {MAX_QUERY_BYTES} is Serf's limit"
+            f"the query is too large: {len(body)} bytes including its name, payload"
+            f" and filters (Serf's limit is {MAX_QUERY_BYTES} bytes)"
         )
 
     query_id = (query.ltime, query.id)
@@ -212,7 +215,10 @@ def _query_timeout(state: MembershipState, requested: float | None) -> float:
         intervals = TIMEOUT_MULT * ceil(log10(len(state.members) + 1))
         return state.config.gossip_interval * intervals
     if not 0 < requested <= MAX_TIMEOUT:
-        raise UsageError(f"a query takes up to {MAX_TIMEOUT} seconds")
+        raise UsageError(
+            f"the query timeout must be positive and at most {MAX_TIMEOUT} seconds,"
+            f" got {requested}"
+        )
     return requested
 
 
@@ -392,7 +398,7 @@ def _send_response(
         return handle_response(state, response, source=None)
     body = encode_serf(response)
     if len(body) > MAX_RESPONSE_BYTES:
-        return [Count("dropped.response")]
+        return [Count("dropped.response_too_long")]
 
     origin = state.local_node.with_default_port(query.source)
     effects: list[Effect] = [SendPacket(to=origin, parts=(user_message(body),))]
@@ -432,11 +438,13 @@ def start_key_query(
     """
     if request.operation not in QUERY_BY_KEY_OPERATION:
         operations = ", ".join(QUERY_BY_KEY_OPERATION)
-        raise UsageError(f"{request.operation}: keys are {operations} only")
+        raise UsageError(
+            f"unknown key operation {request.operation!r}; expected one of {operations}"
+        )
     payload = b""
     if request.operation != "list":
         if request.key is None or len(request.key) not in KEY_BYTES:
-            raise UsageError("a key has 16, 24 or 32 bytes")
+            raise UsageError("the key must be 16, 24 or 32 bytes long")
         payload = encode_serf(wire.KeyRequest(key=request.key))
 
     name = QUERY_BY_KEY_OPERATION[request.operation]
@@ -486,7 +494,7 @@ def _encode_key_list(
     message = result.message
     for count in range(total, -1, -1):
         if count < total:
-            message = f"only the first {count} of {total} keys fit into this answer"
+            message = f"key list truncated to the first {count} of {total} keys"
         key_list = wire.KeyResponse(
             result=True,
             message=message,
@@ -505,10 +513,10 @@ def _encode_key_list(
 def _count_keys(tally: KeyTally, response: QueryResponse) -> None:
     report = wire.decode_as(wire.KeyResponse, response.payload)
     if report is None:
-        tally.problems[response.sender] = "its answer could not be read"
+        tally.problems[response.sender] = "invalid response"
         return
     if not report.result or report.message:
-        problem = report.message or "it could not"
+        problem = report.message or "the operation failed"
         tally.problems[response.sender] = problem[:MAX_PROBLEM_CHARACTERS]
     _add_keys(tally.keys, report.keys or ())
     _add_keys(tally.primaries, [report.primary])

@@ -105,7 +105,7 @@ def _dispatch_request(
 def _relay_response(state: MembershipState, relay: wire.Relay) -> list[Effect]:
     response = user_message(relay.inner)
     if not state.broadcasts.fits(response):
-        return [Count("dropped.too-long")]
+        return [Count("dropped.relay_too_long")]
     origin = state.local_node.with_default_port(relay.address)
     return [events.SendPacket(to=origin, parts=(response,))]
 
@@ -142,8 +142,8 @@ def _send_user_event(
     limit = state.broadcasts.max_message_bytes
     if size > limit:
         raise UsageError(
-            f"the event takes {size} bytes, name and payload included, but {limit} is"
-            " the most that fits one packet"
+            f"the event is too large: {size} bytes including its name and payload"
+            f" (at most {limit} bytes fit in a packet)"
         )
 
     # A new node that has not had a push/pull yet must still accept its own event.
@@ -153,7 +153,7 @@ def _send_user_event(
     was_delivered = any(isinstance(effect, Notify) for effect in effects)
     if was_delivered:
         return [*effects, RequestCompleted(request_id=request_id, result=event.ltime)]
-    reason = "too many events are being told: wait"
+    reason = "too many recent events; try again later"
     return [*effects, RequestRejected(request_id=request_id, reason=reason)]
 
 

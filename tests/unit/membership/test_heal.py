@@ -287,4 +287,7 @@ def test_rubbish_among_claims_is_skipped() -> None:
     effects = node.feed(
         MembershipFrameReceived(PEER, Claims((b"\xff\xff", *whole.messages)))
     )
-    assert (node.status(EVE), effects.counted()) == (b.ALIVE, ["dropped.claim"])
+    assert (node.status(EVE), effects.counted()) == (
+        b.ALIVE,
+        ["dropped.malformed_claim"],
+    )

@@ -55,9 +55,12 @@ def test_a_join_is_told_when_all_its_members_are_known() -> None:
     ("answer", "says"),
     [
         (None, "connection refused"),
-        (Err("wrong key"), "it refused us: wrong key"),
-        (Ack(1), "it answered with Ack"),
-        (PushPull(True, (b.listed(BOB, vsn="152244"),)), "its cluster can't be ours"),
+        (Err("wrong key"), "the seed rejected the join: wrong key"),
+        (Ack(1), "the seed responded with Ack"),
+        (
+            PushPull(True, (b.listed(BOB, vsn="152244"),)),
+            "the seed's cluster is incompatible",
+        ),
     ],
 )
 def test_a_join_that_fails_says_why(answer: Message | None, says: str) -> None:
@@ -169,7 +172,7 @@ def test_what_waits_is_bounded() -> None:
     node.push(*map(b.listed, b.crowd(2 * STEPS_PER_SLICE)))
     assert node.push(b.listed(EVE), state=vast).counted() == ["dropped.push_pull_limit"]
     (failed,) = join(node, PushPull(True, (), vast)).notified(events.JoinFailed)
-    assert "too much" in failed.reason
+    assert "busy merging" in failed.reason
     node.advance(0)
     assert node.push(b.listed(EVE), state=vast).changes() == [(EVE, b.ALIVE)]
 

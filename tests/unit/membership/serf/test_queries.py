@@ -81,7 +81,7 @@ def test_a_relayed_answer_is_handed_on_as_it_is_if_a_packet_takes_it() -> None:
     relays = [b.serf(wire.Relay(ASKER, EVE, inner)) for inner in (b"yes", bytes(1400))]
     effects = b.idle(BOB).hear(*relays)
     assert effects.sent_to() == [(ASKER, UserMessage(b"yes"))]
-    assert effects.counted() == ["dropped.too-long"]
+    assert effects.counted() == ["dropped.relay_too_long"]
 
 
 @pytest.mark.parametrize(
@@ -161,20 +161,23 @@ def test_nobody_can_move_one_clock_so_far_that_it_heeds_the_others_no_more() -> 
         (UserEventRequest(1, "", b""), "needs a name"),
         (
             UserEventRequest(1, "deploy", bytes(1400)),
-            "is the most that fits one packet",
+            "bytes fit in a packet",
         ),
         (QueryRequest(1, "", b""), "needs a name"),
-        (QueryRequest(1, "_serf_x", b""), "does not begin with _serf_"),
-        (QueryRequest(1, "load", bytes(1024)), "1024 is Serf's limit"),
-        (QueryRequest(1, "load", b"", timeout=0.0), "up to 3600 seconds"),
-        (QueryRequest(1, "load", b"", timeout=float("nan")), "up to 3600 seconds"),
-        (QueryRequest(1, "load", b"", tags=(("role", "("),)), "no regular expression"),
-        (QueryRequest(1, "load", b"", relay_factor=256), "0 to 255 relays"),
-        (events.KeysRequest(1, "burn"), "keys are install, use, remove, list only"),
+        (QueryRequest(1, "_serf_x", b""), "does not start with _serf_"),
+        (QueryRequest(1, "load", bytes(1024)), "Serf's limit is 1024 bytes"),
+        (QueryRequest(1, "load", b"", timeout=0.0), "at most 3600 seconds"),
+        (QueryRequest(1, "load", b"", timeout=float("nan")), "at most 3600 seconds"),
+        (
+            QueryRequest(1, "load", b"", tags=(("role", "("),)),
+            "invalid regular expression",
+        ),
+        (QueryRequest(1, "load", b"", relay_factor=256), "between 0 and 255"),
+        (events.KeysRequest(1, "burn"), "one of install, use, remove, list"),
         (events.KeysRequest(1, "install", b"short"), "16, 24 or 32 bytes"),
         (events.KeysRequest(1, "use"), "16, 24 or 32 bytes"),
-        (events.TagsRequest(1, {IDENTITY_TAG: "x"}), "it stays"),
-        (events.TagsRequest(1, {}, (KIND_TAG,)), "it stays"),
+        (events.TagsRequest(1, {IDENTITY_TAG: "x"}), "is reserved"),
+        (events.TagsRequest(1, {}, (KIND_TAG,)), "is reserved"),
         (events.TagsRequest(1, {"big": "x" * 512}), "512 is the most"),
     ],
 )
@@ -342,7 +345,7 @@ def test_keys_are_counted_over_all_answers() -> None:
         respond(node, query, who, encode_serf(answer))
     respond(node, query, CAROL, b"nonsense")
     assert outcome(node, "k") == events.KeysResult(
-        "new", {"new": 2, "old": 3}, 4, 4, {CAROL: "its answer could not be read"}
+        "new", {"new": 2, "old": 3}, 4, 4, {CAROL: "invalid response"}
     )
 
 
