@@ -1,9 +1,14 @@
 """
-Events and effects that membership, replication and chat share.
+Events and effects that are shared by membership, replication and chat.
 
-Each of them is a machine: ``handle(event, now) -> list[Effect]``. What only one of them
-knows is in its own ``events`` file. Here is what all need, and what they say to each
-other: an effect of one that ``gossipchat.peer`` hands to another as an event.
+Each of the three is a state machine that performs no I/O. Its ``handle`` method takes
+an *event*, which describes something that happened, and returns *effects*, which
+describe what the caller should do in response.
+
+This module defines the types that all three use, and the messages that they exchange.
+Such a message is an effect of one state machine, and ``gossipchat.peer`` passes it to
+another as an event. Types that belong to a single state machine are in its own
+``events`` module.
 """
 
 from collections.abc import Callable, Hashable
@@ -15,198 +20,213 @@ from gossipchat.log.batch import Batch
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName
 from gossipchat.wire.frames import MembershipFrame
 
-Follows = TypeVar("Follows")
+EffectT = TypeVar("EffectT")
 
 
 class Moment(NamedTuple):
-    """When something happened, on both clocks."""
+    """A point in time on both the monotonic clock and the wall clock."""
 
     now: float
-    """Seconds on a clock that only goes forward (monotonic; no zero point)."""
+    """Seconds on the monotonic clock, which has an arbitrary starting point."""
     wall_ms: int
-    """Milliseconds since 1970 UTC by the machine's clock, right or wrong."""
+    """Milliseconds since the Unix epoch on the host's clock, which may be wrong."""
+
+
+# --- Effects for the driver -----------------------------------------------------------
 
 
 class StartTimer(Struct, frozen=True):
     """
-    Effect: answer with ``TimerFired(key)`` in *delay* seconds.
+    Ask the driver to deliver ``TimerFired(key)`` after ``delay`` seconds.
 
-    Timers are not cancelled: *key* says what the timer was for (a sequence
-    number, an incarnation), so a late one finds nothing to do.
+    Timers cannot be canceled. Instead, the key identifies what the timer was started
+    for, such as a sequence number, so that the handler can ignore a stale timer.
     """
 
     key: Hashable
     delay: float
 
 
-class TimerFired(Struct, frozen=True):
-    """Event: the timer *key* is due."""
-
-    key: Hashable
-
-
-class Stalled(Struct, frozen=True):
-    """Event: this process did not run for *gap* seconds; its sockets are empty now."""
-
-    gap: float
-
-
 class Notify(Struct, frozen=True):
-    """Effect: tell those who watch that *happening* came to pass (a frozen value)."""
+    """Ask the driver to report an event, which must be immutable, to its observers."""
 
     event: object
 
 
 class RequestCompleted(Struct, frozen=True):
-    """Effect: what came of the request *ask*. Each gets this once, or ``Declined``."""
+    """Return the result of a request. Each request is completed or rejected once."""
 
     request_id: Hashable
     result: Any
 
 
 class RequestRejected(Struct, frozen=True):
-    """Effect: nothing came of it; *why* is a sentence for people."""
+    """Report that a request failed."""
 
     request_id: Hashable
     reason: str
+    """An explanation that can be shown to the user."""
     retry_after: float | None = None
-    """Seconds after which it would be taken; None: nobody knows."""
+    """Seconds after which a retry would be accepted, if that is known."""
+
+
+class Count(Struct, frozen=True):
+    """Increment a counter, such as ``probes.failed``."""
+
+    name: str
+    amount: int = 1
 
 
 class HandlingFailed(Struct, frozen=True):
     """
-    Happening: handling *what*, one of several things that the network brought together,
-    raised *problem*. It is dropped; what follows from the others stands.
+    A notification that one of several items received together raised an exception.
+
+    The item is dropped, and the others are still processed. See ``guarded``.
     """
 
     item: object
     exc: Exception
 
 
-class Count(Struct, frozen=True):
-    """Effect: add *by* to the counter *what* (``dropped.vsn``, ``probes.failed``)."""
-
-    name: str
-    amount: int = 1
-
-
-# --- for all three machines -----------------------------------------------------------
+# --- Events from the driver -----------------------------------------------------------
 
 
 class Started(Struct, frozen=True):
-    """Event: the store is open and the ports are bound."""
+    """The node has opened its store and bound its ports."""
+
+
+class TimerFired(Struct, frozen=True):
+    """A timer that was requested with ``StartTimer`` has expired."""
+
+    key: Hashable
+
+
+class Stalled(Struct, frozen=True):
+    """
+    This process was paused for ``gap`` seconds.
+
+    The driver delivers this event after reading the input that arrived in the meantime.
+    """
+
+    gap: float
 
 
 class LeaveRequest(Struct, frozen=True):
-    """Event: this node leaves, on purpose."""
+    """A request for this node to leave the cluster gracefully."""
 
 
-# --- what membership says to the others -----------------------------------------------
+# --- Messages from membership ---------------------------------------------------------
 
 
 class MemberIdentified(Struct, frozen=True):
-    """
-    The member *name* has the identity *key*, or is otherwise than before.
-
-    *reachable*: it lives, as far as is known. *left*: it is gone on purpose. *has_log*:
-    it keeps what people say.
-    """
+    """A member's identity key has become known, or that member's state has changed."""
 
     name: NodeName
     key: AuthorKey
     address: Address
     reachable: bool = True
+    """Whether the member is alive or suspect."""
     left: bool = False
+    """Whether the member left the cluster gracefully."""
     has_log: bool = True
+    """Whether the member has chat enabled and therefore stores logs."""
 
 
 class MemberForgotten(Struct, frozen=True):
-    """The member *name* is remembered no more."""
+    """A member has been removed from the member list."""
 
     name: NodeName
 
 
 class WarningRaised(Struct, frozen=True):
-    """Something about *member* that a person should know, in one sentence."""
+    """A warning about a member that should be shown to the operator."""
 
     member: NodeName
     message: str
     kind: str = ""
-    """Which warning; empty: it is never over."""
+    """Identifies the warning for ``WarningCleared``. Empty if it is never cleared."""
 
 
 class WarningCleared(Struct, frozen=True):
-    """What ``Warned`` with that *kind* said of *member* is no longer so."""
+    """An earlier ``WarningRaised`` with the same member and kind no longer applies."""
 
     member: NodeName
     kind: str
 
 
 class RoundTrip(Struct, frozen=True):
-    """The member *peer* has answered a ping within so many *seconds*."""
+    """The round-trip time to a member, as measured by a ping."""
 
     peer: AuthorKey
     seconds: float
 
 
 class WantLink(Struct, frozen=True):
-    """Make a link to *peer* at once, if there is none; ``LinkMade`` may follow."""
+    """Open a link to a peer immediately, unless there already is one."""
 
     peer: AuthorKey
     address: Address
 
 
 class SendOverLinks(Struct, frozen=True):
-    """Say *frame* over the links to *to* (empty: all of them) but not to *but*."""
+    """Send a membership frame over existing links."""
 
     frame: MembershipFrame
     to: tuple[AuthorKey, ...] = ()
+    """The recipients. If this is empty, the frame is sent to all linked peers."""
     exclude: AuthorKey | None = None
+    """A peer to skip, usually the one that the frame came from."""
 
 
-# --- what replication says to the others ----------------------------------------------
+# --- Messages from replication --------------------------------------------------------
 
 
 class LinkMade(Struct, frozen=True):
-    """There is a link to *peer*, a first or a newer one."""
+    """A link to a peer has opened, possibly replacing an older one."""
 
     peer: AuthorKey
 
 
 class LinkLost(Struct, frozen=True):
-    """
-    The link to *peer* ended. *reason*: of its CLOSE frame; None: it ended without a
-    word, so the process at its far end may be gone.
-    """
+    """The link to a peer has closed."""
 
     peer: AuthorKey
     reason: str | None = None
+    """The reason in the ``Close`` frame. None means that the connection ended without
+    one, which suggests that the peer has crashed."""
 
 
 class BatchesArrived(Struct, frozen=True):
     """
-    Runs of others, their seals checked, their place in the chain known to be free.
+    New batches from other nodes have been verified and assigned to their feeds.
 
-    Chat writes them, and answers with ``Kept`` or ``BatchesNotPersisted``.
+    Chat persists them, then responds with ``BatchesPersisted`` or
+    ``BatchesNotPersisted``.
     """
 
     batches: tuple[Batch, ...]
 
 
 class RegisterChanged(Struct, frozen=True):
-    """The last run of a register (``log.feed``); or one of ours that we don't hold."""
+    """
+    A register has a new value, or has been evicted.
+
+    This is also sent when a neighbor returns an outdated value of one of our own
+    registers. See ``gossipchat.log.feed`` for what a register is.
+    """
 
     feed: FeedId
     batch: Batch | None
-    """None: it had to make room."""
+    """The value, or None if the register was evicted to free up space."""
 
 
 class Rename(Struct, frozen=True):
     """
-    What is kept of *old* from entry *first* on, up to the next gap, is *new* now.
+    Move stored entries to another feed ID because a fork was discovered.
 
-    Only if the run that begins there ends with the hash *tip* or, where that is not
-    given, comes after *prev*: otherwise nothing is to be done.
+    The entries of ``old`` from ``first`` up to the next gap move to ``new``. The move
+    applies only if the stored batch that starts at ``first`` ends with the hash
+    ``tip``. If ``tip`` is None, that batch must chain to the hash ``prev`` instead.
     """
 
     old: FeedId
@@ -216,17 +236,17 @@ class Rename(Struct, frozen=True):
     tip: bytes | None = None
 
 
-# --- what chat says to replication ----------------------------------------------------
+# --- Messages from chat ---------------------------------------------------------------
 
 
 class Publish(Struct, frozen=True):
-    """An own run is on disk, or is a register: let it travel."""
+    """Replicate a local batch, which must already be on disk or be a register value."""
 
     batch: Batch
 
 
 class Gap(NamedTuple):
-    """Entries *first* to *last* of *feed* are lacking here, and others have them."""
+    """An inclusive range of entries that this node is missing and a neighbor has."""
 
     feed: FeedId
     first: int
@@ -234,28 +254,33 @@ class Gap(NamedTuple):
 
 
 class BackfillRequest(Struct, frozen=True):
-    """Somebody waits to read what stands at the newer end of each of *holes*."""
+    """Fetch the newest entries of each gap first, because a user is waiting."""
 
     gaps: tuple[Gap, ...]
 
 
 class BatchesPersisted(Struct, frozen=True):
-    """Runs that ``BatchesArrived`` brought are on disk."""
+    """Batches from an earlier ``BatchesArrived`` have been written to disk."""
 
     batches: tuple[Batch, ...]
 
 
 class BatchesNotPersisted(Struct, frozen=True):
-    """They are not (the disk is full or failing): as if they had never come."""
+    """Batches could not be written to disk, so replication must fetch them again."""
 
     batches: tuple[Batch, ...]
 
 
 def guarded(
-    what: object, follow: Callable[[], list[Follows]]
-) -> list[Follows | Notify]:
-    """What follows from *what*, one of several; or that *follow* has raised."""
+    item: object, handler: Callable[[], list[EffectT]]
+) -> list[EffectT | Notify]:
+    """
+    Call the handler for one of several items, so that a bug affects only that item.
+
+    Returns:
+        The handler's effects, or a ``HandlingFailed`` notification if it raises.
+    """
     try:
-        return [*follow()]
-    except Exception as problem:
-        return [Notify(HandlingFailed(what, problem))]
+        return [*handler()]
+    except Exception as exc:
+        return [Notify(HandlingFailed(item=item, exc=exc))]

@@ -1,112 +1,148 @@
 """
-Every error this package raises on purpose: our caller's (``UsageError``), a peer's
-(``PeerError``) or the disk's (``StoreError``).
+The exceptions that gossipchat raises.
 
-The text of each is what a person reads: where, what came, what would do.
+They are grouped by what is at fault: the caller (``UsageError``), another node
+(``PeerError``) or the disk (``StoreError``). Their messages are written to be shown to
+users.
 """
 
 import reprlib
 
 
 class GossipChatError(Exception):
-    """Base of all errors raised on purpose; its text is made for people."""
+    """Base class for all expected errors. The message can be shown to a user."""
 
 
 class UsageError(GossipChatError):
-    """Our caller's mistake; nothing has changed."""
+    """The caller made an invalid request. No state was changed."""
 
 
 class ConfigError(UsageError):
-    """A setting outside its range: *where* = *what*, but it *needs*."""
+    """A setting has an invalid value."""
 
-    def __init__(self, where: str, what: object, needs: str) -> None:
-        super().__init__(f"{where} = {what!r}, but it {needs}")
+    def __init__(self, setting: str, value: object, requirement: str) -> None:
+        """
+        Build the error message.
+
+        Args:
+            setting: The name of the setting.
+            value: The invalid value.
+            requirement: A phrase that follows "but it", such as "must be positive".
+        """
+        super().__init__(f"{setting} = {value!r}, but it {requirement}")
 
 
 class AddressUnavailableError(UsageError):
-    """An address that this machine does not have; when it starts, perhaps not yet."""
+    """This host does not have the given address. During boot, it may appear later."""
 
 
 class RefusedError(UsageError):
-    """A request that can't be granted now; nothing has changed."""
+    """A well-formed request cannot be carried out now. No state was changed."""
 
 
 class NodeNotRunningError(RefusedError):
-    """No node runs on the data directory that was named."""
+    """No node is running in the given data directory."""
 
 
 class NodeStoppedError(RefusedError):
-    """The node has closed the connection."""
+    """The node closed the connection to this client."""
 
 
 class UnsupportedError(RefusedError):
-    """This version can't do that: it is promised for later, or unknown."""
+    """The request is unknown or is not implemented in this version."""
 
 
 class NotAdmittedError(RefusedError):
-    """A rule of a room keeps its user out."""
+    """
+    A room mode prevents the user from entering the room.
 
-    def __init__(self, what: str, mode: str) -> None:
+    Attributes:
+        mode: The IRC letter of the mode: b (ban), i (invite only), k (key) or l (user
+            limit).
+    """
+
+    def __init__(self, message: str, mode: str) -> None:
+        """Record the mode that caused the error."""
+        super().__init__(message)
         self.mode = mode
-        """The letter of that rule: b, i, k or l."""
-        super().__init__(what)
 
 
 class RateLimitError(RefusedError):
-    """Said faster than one user may."""
+    """
+    A user is sending messages faster than the rate limit allows.
 
-    def __init__(self, what: str, retry_after: float) -> None:
+    Attributes:
+        retry_after: Seconds until the next message will be accepted.
+    """
+
+    def __init__(self, message: str, retry_after: float) -> None:
+        """Record how long the user has to wait."""
+        super().__init__(message)
         self.retry_after = retry_after
-        """Seconds until the next one will be taken."""
-        super().__init__(what)
 
 
 class SlowConsumerError(UsageError):
-    """A reader left unread more than is held for it: some of it is lost to it."""
+    """A subscriber read too slowly, so its buffer overflowed and it missed events."""
 
 
 class PeerError(GossipChatError):
-    """A peer's mistake; its input is dropped and counted, nothing changes."""
+    """Another node misbehaved or could not be reached. Its input is dropped."""
 
 
 class DecodeError(PeerError):
-    """Bytes that are not what they should be: *where*: got *what*, want *wants*."""
+    """
+    Input is malformed, exceeds a limit or fails authentication.
 
-    def __init__(self, where: str, what: object, wants: str) -> None:
+    Attributes:
+        where: The field or protocol layer that could not be decoded.
+    """
+
+    def __init__(self, where: str, actual: object, expected: str) -> None:
+        """Build a message of the form "where: got actual, expected ..."."""
+        super().__init__(f"{where}: got {short_repr(actual)}, expected {expected}")
         self.where = where
-        super().__init__(f"{where}: got {short_repr(what)}, want {wants}")
 
 
 class UnreachableError(PeerError):
-    """A connection that could not be made, or brought nothing; in a sentence."""
+    """
+    A connection could not be established, or it ended without a response.
 
-    def __init__(self, what: str, *, refused: bool = False) -> None:
+    Attributes:
+        refused: Whether the remote host refused the connection, which shows that no
+            process is listening on the port.
+    """
+
+    def __init__(self, message: str, *, refused: bool = False) -> None:
+        """Record whether the connection was refused."""
+        super().__init__(message)
         self.refused = refused
-        """Nothing listens there: its machine said so."""
-        super().__init__(what)
 
 
 class StoreError(GossipChatError):
-    """The disk is full, failing, locked or of a newer version."""
+    """The disk is full or failing, or the database is locked or too new to read."""
 
 
 class StoreCorruptError(StoreError):
-    """The database does not hold any more what was written to it."""
+    """The database is corrupt."""
 
 
 class StoreOutdatedError(StoreCorruptError):
-    """The database is sound, but of an older release, whose tables were others."""
+    """The database is intact, but it has the schema of an older release."""
 
 
 class _ShortRepr(reprlib.Repr):
+    # By default, reprlib builds the full repr of a bytes object before truncating it.
     repr_bytes = reprlib.Repr.repr_str
 
 
-def short_repr(what: object, limit: int = 80) -> str:
-    """*what* as it would print, cut to about *limit* characters."""
-    # Cut before repr(): hostile input may be megabytes, or too deep for Python's stack.
-    if type(what) in (list, tuple, dict):
-        text = _ShortRepr().repr1(what, level=2)
+def short_repr(value: object, limit: int = 80) -> str:
+    """Return the repr of a value, truncated to about ``limit`` characters."""
+    # Truncate before calling repr(). Malicious input can be megabytes long, or nested
+    # deeply enough to overflow the stack.
+    if type(value) in (list, tuple, dict):
+        text = _ShortRepr().repr1(value, level=2)
+    elif isinstance(value, bytes | bytearray | str):
+        text = repr(value[:limit])
     else:
-        text = repr(what[:limit] if isinstance(what, bytes | bytearray | str) else what)
+        text = repr(value)
     return text if len(text) <= limit else text[:limit] + "…"

@@ -1,6 +1,7 @@
 """
-What things are called: members, addresses, authors, feeds, entries, rooms.
-At the end, two helpers that keep collections small.
+Basic types shared by all layers: names, addresses and IDs, with their validation.
+
+The module also has a few small utilities, including ``BoundedDict``.
 """
 
 import ipaddress
@@ -18,79 +19,120 @@ Key = TypeVar("Key", bound=Hashable)
 Value = TypeVar("Value")
 
 NodeName = NewType("NodeName", str)
-"""A member's name, unique in the cluster. May hold any bytes (surrogateescape)."""
+"""A member's name, which is unique in the cluster. Names from the network can contain
+arbitrary bytes, so they are decoded with ``surrogateescape``."""
 
 AuthorKey = NewType("AuthorKey", bytes)
-"""A node's identity: its Ed25519 public key, 32 bytes. In text, 64 hex digits."""
+"""A node's identity: its 32-byte Ed25519 public key, displayed as 64 hex digits."""
 
 RoomName = NewType("RoomName", str)
-"""A room's canonical name, with its ``#``, ``&`` or ``@``: see :func:`conversation_name`."""
-
-_UNSEEN = ("Cc", "Cf", "Cs", "Zl", "Zp", "Zs")
-"""Categories of spaces, controls and marks of format."""
-
-_BLANK = frozenset(
-    chr(point)
-    for first, last in (
-        *((0x034F, 0x034F), (0x115F, 0x1160), (0x17B4, 0x17B5), (0x180B, 0x180F)),
-        *((0x2065, 0x2065), (0x2800, 0x2800), (0x3164, 0x3164), (0xFE00, 0xFE0F)),
-        *((0xFFA0, 0xFFA0), (0xFFF0, 0xFFF8), (0x16FE4, 0x16FE4), (0x1D159, 0x1D159)),
-    )
-    for point in range(first, last + 1)
-)
-"""Letters, marks and symbols that are drawn as nothing: those of Unicode's
-Default_Ignorable_Code_Point that are not ``_UNSEEN`` anyway, and blank symbols."""
+"""The canonical name of a conversation. It starts with ``#`` for a public room, ``&``
+for a private room or ``@`` for a direct message. See ``conversation_name``."""
 
 MAX_ROOM_CHARACTERS = 64
 MAX_NEW_PRIVATE_ROOM_CHARACTERS = 48
 MAX_DIRECT_NAME_CHARACTERS = 200
 MAX_EPOCH = 2**64 - 1
+MAX_PORT = 65535
+
+_INVISIBLE_CATEGORIES = ("Cc", "Cf", "Cs", "Zl", "Zp", "Zs")
+"""Unicode categories of control, format, surrogate and separator characters."""
+
+_BLANK_RANGES = (
+    (0x034F, 0x034F),  # combining grapheme joiner
+    (0x115F, 0x1160),  # Hangul fillers
+    (0x17B4, 0x17B5),  # Khmer inherent vowels
+    (0x180B, 0x180F),  # Mongolian variation selectors
+    (0x2065, 0x2065),  # reserved
+    (0x2800, 0x2800),  # blank Braille pattern
+    (0x3164, 0x3164),  # Hangul filler
+    (0xFE00, 0xFE0F),  # variation selectors
+    (0xFFA0, 0xFFA0),  # halfwidth Hangul filler
+    (0xFFF0, 0xFFF8),  # reserved
+    (0x16FE4, 0x16FE4),  # Khitan small script filler
+    (0x1D159, 0x1D159),  # null notehead
+)
+"""Code points that render as nothing but are not in ``_INVISIBLE_CATEGORIES``: the rest
+of Unicode's Default_Ignorable_Code_Point property, and a few blank symbols."""
+
+_BLANK_CHARACTERS = frozenset(
+    chr(code_point)
+    for first, last in _BLANK_RANGES
+    for code_point in range(first, last + 1)
+)
+
+
+# --- Addresses ------------------------------------------------------------------------
 
 
 class Address(NamedTuple):
-    """An IP address and a port. *host* is canonical text, never a DNS name."""
+    """An IP address and port. ``host`` is in canonical form and is never a DNS name."""
 
     host: str
     port: int
 
     @property
-    @lru_cache(4096)  # noqa: B019
     def packed(self) -> bytes:
-        """4 bytes for IPv4, 16 for IPv6; a v4-mapped address stays 16 bytes."""
-        return ipaddress.ip_address(self.host).packed
+        """The IP address as 4 bytes for IPv4, or 16 for IPv6 (even if IPv4-mapped)."""
+        return _pack_host(self.host)
 
     def __str__(self) -> str:
+        """Format the address as ``host:port``, with brackets around an IPv6 host."""
         host = f"[{self.host}]" if ":" in self.host else self.host
         return f"{host}:{self.port}"
 
 
+@lru_cache(maxsize=4096)
+def _pack_host(host: str) -> bytes:
+    return ipaddress.ip_address(host).packed
+
+
 def split_host_port(text: str) -> tuple[str, int]:
     """
-    ``host:port`` or ``[v6]:port`` in two; the host may be a DNS name.
+    Split ``host:port`` or ``[ipv6]:port`` into a host and a port.
 
-    Raises UsageError with the form that is wanted.
+    The host may be a DNS name. It is not resolved or validated.
+
+    Raises:
+        UsageError: The text is not in either form, or the port is out of range.
     """
     host, colon, port = text.rpartition(":")
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
     elif ":" in host:
-        raise UsageError(f"{text!r}: write an IPv6 address as [::1]:7946")
-    if not colon or not host or not (port.isascii() and port.isdigit()):
-        raise UsageError(f"{text!r} is no HOST:PORT, as in 127.0.0.1:7946")
-    if len(port) > 20 or int(port) > 65535:
-        raise UsageError(f"{text!r}: a port is at most 65535")
+        raise UsageError(
+            f"invalid address {text!r}: put an IPv6 address in brackets,"
+            " as in [::1]:7946"
+        )
+    is_numeric_port = port.isascii() and port.isdigit()
+    if not colon or not host or not is_numeric_port:
+        raise UsageError(
+            f"invalid address {text!r}: expected HOST:PORT, as in 127.0.0.1:7946"
+        )
+    # Check the length first, because int() raises ValueError for very long numbers.
+    if len(port) > 20 or int(port) > MAX_PORT:
+        raise UsageError(
+            f"invalid address {text!r}: the port must be at most {MAX_PORT}"
+        )
     return host, int(port)
 
 
+# --- IDs ------------------------------------------------------------------------------
+
+
 class FeedId(NamedTuple):
-    """What one author wrote in one epoch (64 random bits, drawn at each start)."""
+    """
+    The ID of a feed, which is the log that one author writes during one epoch.
+
+    The epoch is a random 64-bit number that a node chooses each time it starts.
+    """
 
     author: AuthorKey
     epoch: int
 
 
 class EntryId(NamedTuple):
-    """One entry for ever: never used twice, by nobody."""
+    """The globally unique ID of a log entry: its feed and its sequence number."""
 
     author: AuthorKey
     epoch: int
@@ -98,179 +140,260 @@ class EntryId(NamedTuple):
 
     @property
     def feed(self) -> FeedId:
+        """The ID of the feed that contains the entry."""
         return FeedId(self.author, self.epoch)
 
     def __str__(self) -> str:
+        """Format the ID as ``AUTHOR/EPOCH/SEQ``, with the author in hex."""
         return f"{self.author.hex()}/{self.epoch}/{self.seq}"
 
     @classmethod
     def parse(cls, text: str) -> "EntryId":
-        """AUTHOR/EPOCH/SEQ. Raises UsageError with the form that is wanted."""
-        found = re.fullmatch("([0-9a-fA-F]{64})/([0-9]{1,20})/([0-9]{1,20})", text)
-        if not found or int(found[2]) > MAX_EPOCH or int(found[3]) < 1:
-            raise UsageError(
-                f"{text!r} is no message id: write AUTHOR/EPOCH/SEQ,"
-                " 64 hex digits and two numbers, as `say` printed it"
-            )
-        return cls(AuthorKey(bytes.fromhex(found[1])), int(found[2]), int(found[3]))
+        """
+        Parse an ID of the form ``AUTHOR/EPOCH/SEQ``.
+
+        Raises:
+            UsageError: The text is not a valid ID.
+        """
+        match = re.fullmatch("([0-9a-fA-F]{64})/([0-9]{1,20})/([0-9]{1,20})", text)
+        if match:
+            author = AuthorKey(bytes.fromhex(match[1]))
+            entry_id = cls(author=author, epoch=int(match[2]), seq=int(match[3]))
+            if entry_id.epoch <= MAX_EPOCH and entry_id.seq >= 1:
+                return entry_id
+        raise UsageError(
+            f"invalid message ID {text!r}: expected AUTHOR/EPOCH/SEQ"
+            " (64 hex digits and two numbers), as printed by `say --json`"
+        )
 
 
 class Reference(NamedTuple):
-    """An entry that another one is about."""
+    """A reference from one entry to another, such as from an edit to its message."""
 
     id: EntryId
-    """As it was called where the reference was made."""
+    """The target's ID on the node that created the reference."""
     hlc: int | None = None
-    """Its hybrid time: what tells it from others that bore this id before their
-    feed was found to have forked. None: its author did not say."""
+    """The target's hybrid timestamp, or None if the reference omits it. If the target's
+    feed has forked, this distinguishes entries that originally had the same ID."""
+
+
+# --- Invisible characters -------------------------------------------------------------
 
 
 def is_invisible(character: str) -> bool:
     """
-    Whether nobody sees *character*: two names that differ by it alone look the same,
-    and a text of nothing else is empty.
+    Return whether a character is whitespace or renders as nothing.
+
+    Such characters can make two different names look the same.
     """
     return (
-        character in _BLANK
-        or "\U000e0000" <= character <= "\U000e0fff"  # blank, too; half a MB as a set
-        or unicodedata.category(character) in _UNSEEN
+        character in _BLANK_CHARACTERS
+        # Tags and variation selectors. As a set, this range would take 0.5 MB.
+        or "\U000e0000" <= character <= "\U000e0fff"
+        or unicodedata.category(character) in _INVISIBLE_CATEGORIES
     )
 
 
 def is_blank(text: str) -> bool:
-    """Whether there is nothing to see in *text*."""
+    """Return whether a string has no visible characters."""
     return all(map(is_invisible, text))
 
 
 def escape_invisible(name: str) -> str:
-    """*name* with all that nobody sees, but for single spaces, as ``\\ufe0f``."""
+    r"""Replace invisible characters, except spaces, with escapes such as ``\ufe0f``."""
     if name.isascii() and name.isprintable():
         return name
-    return "".join(
-        character.encode("unicode_escape").decode()
-        if character != " " and is_invisible(character)
-        else character
-        for character in name
-    )
+    return "".join(map(_escape_if_invisible, name))
 
 
-@lru_cache(4096)  # the same few come with every line
+def _escape_if_invisible(character: str) -> str:
+    if character != " " and is_invisible(character):
+        return character.encode("unicode_escape").decode()
+    return character
+
+
+# --- Conversation names ---------------------------------------------------------------
+
+
+def conversation_name(text: str) -> RoomName:
+    """
+    Return the canonical name of a public room, private room or direct message.
+
+    Raises:
+        UsageError: The name is invalid.
+    """
+    if text.startswith("@"):
+        return direct_conversation_name(text)
+    return any_room_name(text)
+
+
+# Cached because every message names its room, and few rooms are active at a time.
+@lru_cache(maxsize=4096)
 def room_name(text: str) -> RoomName:
     """
-    The canonical room: ``lobby``, ``#Lobby`` and ``#lobby`` are one, ``#lobby``.
+    Return the canonical name of a public room.
 
-    NFC, case-folded, 1 to 64 characters without comma or anything invisible. Raises
-    UsageError otherwise.
+    The name is casefolded and normalized to NFC, so ``lobby``, ``#Lobby`` and
+    ``#lobby`` all become ``#lobby``.
+
+    Raises:
+        UsageError: The name starts with ``&``, is empty or too long, or contains a
+            comma, a second ``#`` or an invisible character.
     """
     if text.startswith("&"):
-        raise UsageError(f"{escape_invisible(text)} is a private room, not an open one")
-    bare = unicodedata.normalize("NFC", text.removeprefix("#"))
-    bare = unicodedata.normalize("NFC", bare.casefold())
-    if not 1 <= len(bare) <= MAX_ROOM_CHARACTERS:
-        raise UsageError(f"room {text!r}: a room's name has 1 to 64 characters")
-    if any(character in ",#" or is_invisible(character) for character in bare):
         raise UsageError(
-            f"room '{escape_invisible(text)}': no space, comma, # or invisible character"
-            " inside a name"
+            f"{escape_invisible(text)} is a private room; a public room is required"
         )
-    return RoomName("#" + bare)
+    name = _normalize(text.removeprefix("#"))
+    if not 1 <= len(name) <= MAX_ROOM_CHARACTERS:
+        raise UsageError(
+            f"invalid room name {text!r}:"
+            f" it must have 1 to {MAX_ROOM_CHARACTERS} characters"
+        )
+    if any(character in ",#" or is_invisible(character) for character in name):
+        raise UsageError(
+            f"invalid room name '{escape_invisible(text)}':"
+            " it cannot contain spaces, commas, # or invisible characters"
+        )
+    return RoomName("#" + name)
 
 
 def any_room_name(text: str) -> RoomName:
-    """The same of an open room, or with ``&`` in front of a private one."""
+    """
+    Return the canonical name of a room, which is private if it starts with ``&``.
+
+    Raises:
+        UsageError: The name is invalid. See ``room_name`` for the rules.
+    """
     if text.startswith("&"):
-        return RoomName("&" + room_name("#" + text[1:])[1:])
+        public_name = room_name("#" + text.removeprefix("&"))
+        return RoomName("&" + public_name.removeprefix("#"))
     return room_name(text)
 
 
 def new_private_room_name(text: str) -> RoomName:
     """
-    ``&family``, for ``family`` too. Raises UsageError unless ``~abcd`` can be put
-    behind it, by which two of one name are told apart.
+    Return the canonical name for a private room that is about to be created.
+
+    The leading ``&`` is optional. Private rooms with the same name are distinguished by
+    a suffix such as ``~abcd``, so a new name has to leave space for one.
+
+    Raises:
+        UsageError: The name is invalid, too long, starts with ``#`` or contains ``~``.
     """
     if text.startswith("#"):
-        raise UsageError(f"{text} is an open room, and can't become private")
+        raise UsageError(f"{text} is a public room and cannot be made private")
     name = any_room_name("&" + text.removeprefix("&"))
-    if "~" in name or len(name[1:]) > MAX_NEW_PRIVATE_ROOM_CHARACTERS:
-        most = MAX_NEW_PRIVATE_ROOM_CHARACTERS
+    if "~" in name or len(name.removeprefix("&")) > MAX_NEW_PRIVATE_ROOM_CHARACTERS:
         raise UsageError(
-            f"{name}: a private room's name has 1 to {most} characters, no ~"
+            f"invalid private room name {name}: it must have 1 to"
+            f" {MAX_NEW_PRIVATE_ROOM_CHARACTERS} characters and cannot contain ~"
         )
     return name
 
 
 def direct_conversation_name(text: str) -> RoomName:
     """
-    The canonical name of a private conversation: ``@bob``, or ``@bob@node``.
+    Return the canonical name of a direct message: ``@bob`` or ``@bob@node``.
 
-    NFC and case-folded, as rooms are. A node's name may hold spaces. Raises UsageError
-    otherwise.
+    The name is normalized like a room name, but it can contain spaces and commas
+    because node names can.
+
+    Raises:
+        UsageError: The name is empty or too long, or contains an invisible character.
     """
-    bare = unicodedata.normalize("NFC", text.removeprefix("@"))
-    bare = unicodedata.normalize("NFC", bare.casefold())
-    if not 1 <= len(bare) <= MAX_DIRECT_NAME_CHARACTERS:
-        raise UsageError(f"{text!r} is nobody: write @NICK, @NODE or @NICK@NODE")
-    if escape_invisible(bare) != bare:
+    name = _normalize(text.removeprefix("@"))
+    if not 1 <= len(name) <= MAX_DIRECT_NAME_CHARACTERS:
         raise UsageError(
-            f"'{escape_invisible(text)}': no invisible character in a name"
+            f"invalid recipient {text!r}: expected @NICK, @NODE or @NICK@NODE"
         )
-    return RoomName("@" + bare)
+    if escape_invisible(name) != name:
+        raise UsageError(
+            f"invalid recipient '{escape_invisible(text)}':"
+            " a name cannot contain invisible characters"
+        )
+    return RoomName("@" + name)
 
 
-def conversation_name(text: str) -> RoomName:
-    """A room's canonical name, or with ``@`` in front a private conversation's."""
-    return (
-        direct_conversation_name(text) if text.startswith("@") else any_room_name(text)
-    )
+def _normalize(name: str) -> str:
+    # Casefolding can decompose characters, so normalize again afterward.
+    casefolded = unicodedata.normalize("NFC", name).casefold()
+    return unicodedata.normalize("NFC", casefolded)
 
+
+# --- Logging and metrics --------------------------------------------------------------
 
 LOG_LEVELS = {"debug": 7, "info": 6, "warn": 4, "error": 3, "critical": 2}
-"""Twisted's levels, each with syslog's priority: the smaller, the graver."""
+"""Twisted's log levels and their syslog priorities. Lower numbers are more severe."""
+
+_LOG_LEVEL_ALIASES = {"trace": "debug", "warning": "warn", "err": "error"}
 
 
 def log_level(text: str) -> str:
-    """The level that *text* means; Serf's words do, too. Raises UsageError."""
+    """
+    Convert a log level name, including one of Serf's, to a key of ``LOG_LEVELS``.
+
+    Raises:
+        UsageError: The level is unknown.
+    """
     level = text.lower()
-    level = {"trace": "debug", "warning": "warn", "err": "error"}.get(level, level)
+    level = _LOG_LEVEL_ALIASES.get(level, level)
     if level not in LOG_LEVELS:
-        raise UsageError(f"{text!r} is no log level; there are {', '.join(LOG_LEVELS)}")
+        choices = ", ".join(LOG_LEVELS)
+        raise UsageError(f"unknown log level {text!r}; choose one of {choices}")
     return level
 
 
 DURATION_BOUNDS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0)
+"""Upper bounds of the buckets of a ``DurationHistogram``, in seconds."""
 
 
 class DurationHistogram(NamedTuple):
-    """A histogram of how long something took."""
+    """An immutable histogram of durations."""
 
     counts: tuple[int, ...] = (0,) * (len(DURATION_BOUNDS) + 1)
-    """How many fell into the span up to each of ``DURATION_BOUNDS``, and beyond."""
+    """Number of samples in each bucket. The last bucket has no upper bound."""
     seconds: float = 0.0
-    """The sum of all."""
+    """The sum of all samples."""
 
     def with_sample(self, seconds: float) -> "DurationHistogram":
-        """With one more."""
+        """Return a copy of the histogram with one more sample."""
         counts = list(self.counts)
         counts[bisect_left(DURATION_BOUNDS, seconds)] += 1
-        return DurationHistogram(tuple(counts), self.seconds + seconds)
+        return DurationHistogram(counts=tuple(counts), seconds=self.seconds + seconds)
+
+
+# --- Collections ----------------------------------------------------------------------
 
 
 def batched(items: Iterable[Value], size: int) -> Iterator[tuple[Value, ...]]:
-    """*many* in tuples of *size* at most, as ``itertools.batched`` of Python 3.12."""
-    left = iter(items)
-    while batch := tuple(islice(left, size)):
-        yield batch
+    """Yield tuples of up to ``size`` items, like Python 3.12's itertools.batched."""
+    iterator = iter(items)
+    while chunk := tuple(islice(iterator, size)):
+        yield chunk
 
 
 class BoundedDict(dict[Key, Value]):
-    """A dict of at most *most* things; for a new one the oldest gives way."""
+    """
+    A dict that evicts its oldest items to stay within a size limit.
+
+    Add items with ``put``. Ordinary item assignment does not enforce the limit, so use
+    it only to update an existing item without making it the newest.
+    """
 
     def __init__(self, max_size: int = 1024) -> None:
-        self._most = max_size
+        """Create an empty dict that holds at most ``max_size`` items."""
+        super().__init__()
+        self.max_size = max_size
 
     def put(self, key: Key, value: Value) -> None:
-        """Keep *value* under *key*, as the newest."""
+        """Store a value as the newest item, evicting the oldest if the dict is full."""
         self.pop(key, None)
-        while len(self) >= self._most:
-            del self[next(iter(self))]
+        while len(self) >= self.max_size:
+            self.pop_oldest()
         self[key] = value
+
+    def pop_oldest(self) -> tuple[Key, Value]:
+        """Remove the oldest item of a non-empty dict, and return its key and value."""
+        key = next(iter(self))
+        return key, self.pop(key)

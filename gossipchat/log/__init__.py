@@ -1,1 +1,1 @@
-"""Signed append-only logs, one for each author: entries, runs, ranges."""
+"""Signed, append-only logs: entries, batches, feeds and the hybrid logical clock."""

@@ -1,10 +1,12 @@
 """
-Runs: entries that follow each other, closed by one signature, the seal.
+Batches: consecutive log entries under one signature.
 
-A run travels and is stored as its author made it, byte for byte. The seal covers
-where the run begins and ends and, through the chain of hashes, all it holds and
-all that came before; nobody but the author can cut a run shorter, or in two.
-docs/reference/wire-format.md gives the format byte by byte.
+A batch is sent and stored exactly as its author encoded it. The signature covers the
+first and last sequence numbers and the hash of the last entry. Through the hash chain,
+it therefore covers every entry in the batch and all earlier entries in the feed. Only
+the author can truncate or split a batch.
+
+The format is described in docs/reference/wire-format.md.
 """
 
 from __future__ import annotations
@@ -27,111 +29,151 @@ from gossipchat.types import AuthorKey, FeedId
 VERSION = 1
 MAX_BATCH_ENTRIES = 256
 MAX_BATCH_BYTES = 262144
-"""Of the whole encoding."""
+"""Maximum size of an encoded batch, including its header."""
 SIGNATURE_BYTES = 64
 PREV_OFFSET = 51
-"""Where the hash before stands in the encoding."""
+"""Byte offset of the ``prev`` hash in an encoded batch."""
+
+_LENGTH_BYTES = 4
 
 _HEADER = struct.Struct(">B32sQQH32s64s")
-_HASHED = struct.Struct(">19s32sQQ32s32s")
+"""Version, author, epoch, first sequence number, entry count, prev and signature."""
+
+_HASH_INPUT = struct.Struct(">19s32sQQ32s32s")
+"""Domain, author, epoch, sequence number, previous hash and hash of the content."""
 _HASH_DOMAIN = b"gossipchat entry 1\0"
-_SEALED = struct.Struct(">18s32sQQQ32s")
-_SEAL_DOMAIN = b"gossipchat seal 1\0"
+
+_SIGNATURE_INPUT = struct.Struct(">18s32sQQQ32s")
+"""Domain, author, epoch, first and last sequence numbers, and tip."""
+_SIGNATURE_DOMAIN = b"gossipchat seal 1\0"
 
 
 class Batch(Struct, frozen=True, eq=False, dict=True):
     """
-    Entries *first*, *first* + 1, … of *feed*; made by ``parse`` or ``sign_batch`` only.
+    Consecutive entries of a feed, with their author's signature.
 
-    Two runs are equal when their encodings are.
+    Create instances with ``Batch.parse`` or ``sign_batch``. Two batches are equal if
+    their encodings are equal, even if they are assigned to different feeds.
     """
 
     feed: FeedId
-    """What it is kept under: ``signed``, or a branch of that (``feed``)."""
+    """The feed that the batch is stored under: ``signed`` or one of its branches."""
     first: int
+    """The sequence number of the first entry."""
     prev: bytes
-    """The hash of the entry before *first*, 32 bytes; ``GENESIS`` when that is 1."""
+    """The hash of the entry before ``first``, or ``GENESIS`` if ``first`` is 1."""
     contents: tuple[bytes, ...]
+    """The encoded entries."""
     signature: bytes
     encoded: bytes
-    """As it was received: relayed and stored unchanged."""
+    """The complete original encoding, which is stored and forwarded unchanged."""
     signed: FeedId
-    """What its author sealed it for."""
+    """The feed that the author signed the batch for."""
     _entries: tuple[Entry, ...] | None = None
 
     def __eq__(self, other: object) -> bool:
+        """Compare batches by their encodings."""
         return isinstance(other, Batch) and self.encoded == other.encoded
 
-    __ne__ = object.__ne__  # the opposite; that of Struct compares identities
+    def __ne__(self, other: object) -> bool:
+        """Negate ``__eq__``. The method inherited from Struct compares identities."""
+        return not self == other
 
     def __hash__(self) -> int:
+        """Hash the encoding."""
         return hash(self.encoded)
 
     def __repr__(self) -> str:
-        return f"Run({self.feed}, {self.first}..{self.last})"
+        """Show the feed and the sequence numbers, but not the entries."""
+        return f"Batch({self.feed}, {self.first}..{self.last})"
 
     def with_feed(self, feed: FeedId) -> Batch:
-        """This run as one of *feed*, a branch of what it was sealed for."""
+        """Return the batch assigned to another feed ID, such as that of a branch."""
         return self if feed == self.feed else replace(self, feed=feed)
 
     @property
     def count(self) -> int:
+        """The number of entries."""
         return len(self.contents)
 
     @property
     def last(self) -> int:
+        """The sequence number of the last entry."""
         return self.first + len(self.contents) - 1
 
     @cached_property
     def tip(self) -> bytes:
-        """The hash of its last entry."""
-        return _tip(self.signed, self.first, self.prev, self.contents)
+        """The hash of the last entry."""
+        return _compute_tip(self.signed, self.first, self.prev, self.contents)
 
     def entries(self) -> tuple[Entry, ...]:
-        """The contents, decoded once for all who ask. Raises DecodeError."""
-        entries = self._entries or tuple(map(Entry.decode, self.contents))
-        force_setattr(self, "_entries", entries)
+        """
+        Decode the entries. The result is cached.
+
+        Raises:
+            DecodeError: An entry is malformed.
+        """
+        entries = self._entries
+        if entries is None:
+            entries = tuple(map(Entry.decode, self.contents))
+            # The cache is a field so that the copies made by with_feed() inherit it.
+            force_setattr(self, "_entries", entries)
         return entries
 
     @classmethod
     def parse(cls, encoded: bytes) -> Batch:
-        """Read the structure alone (see ``check``). Raises DecodeError."""
+        """
+        Parse the structure of a batch without checking its entries or signature.
+
+        Call ``verify_batch`` before trusting the result.
+
+        Raises:
+            DecodeError: The batch is malformed or exceeds a limit.
+        """
         if not _HEADER.size <= len(encoded) <= MAX_BATCH_BYTES:
-            wants = f"{_HEADER.size} to {MAX_BATCH_BYTES} bytes"
-            raise DecodeError("run", len(encoded), wants)
-        version, author, epoch, first, count, prev, seal = _HEADER.unpack_from(encoded)
+            expected = f"{_HEADER.size} to {MAX_BATCH_BYTES} bytes"
+            raise DecodeError("batch", len(encoded), expected)
+
+        header = _HEADER.unpack_from(encoded)
+        version, author, epoch, first, count, prev, signature = header
         if version != VERSION:
-            raise DecodeError("run.version", version, f"{VERSION}")
+            raise DecodeError("batch.version", version, f"{VERSION}")
         if not 1 <= count <= MAX_BATCH_ENTRIES:
-            raise DecodeError("run.count", count, f"1 to {MAX_BATCH_ENTRIES}")
+            raise DecodeError("batch.count", count, f"1 to {MAX_BATCH_ENTRIES}")
         if not 1 <= first <= MAX_SEQ - count + 1:
-            raise DecodeError("run.first", first, "1 to 2**63 - 1, the last one too")
+            raise DecodeError("batch.first", first, f"1 to {MAX_SEQ - count + 1}")
         if (first == 1) != (prev == GENESIS):
-            raise DecodeError("run.prev", prev, "zeros before the first entry only")
-        contents, end = [], _HEADER.size
-        for _ in range(count):
-            length = int.from_bytes(encoded[end : end + 4])
-            if not 1 <= length <= MAX_ENTRY_BYTES:
-                raise DecodeError("run.length", length, f"1 to {MAX_ENTRY_BYTES}")
-            end += 4 + length
-            contents.append(encoded[end - length : end])
-        if end != len(encoded):
-            raise DecodeError("run", len(encoded), f"{end} bytes, as its lengths say")
+            raise DecodeError("batch.prev", prev, "zeros if and only if first is 1")
+
         feed = FeedId(AuthorKey(author), epoch)
-        return cls(feed, first, prev, tuple(contents), seal, encoded, feed)
+        return cls(
+            feed=feed,
+            first=first,
+            prev=prev,
+            contents=_split_contents(encoded, count),
+            signature=signature,
+            encoded=encoded,
+            signed=feed,
+        )
 
 
-def verify_batch(run: Batch) -> bytes:
+def verify_batch(batch: Batch) -> bytes:
     """
-    The hash of the last entry, when every entry is one and the author sealed them.
+    Check that every entry of a batch is valid and that its author signed it.
 
-    Raises DecodeError otherwise. Costs one Ed25519 verification; do it once a run.
+    This costs one Ed25519 verification, so call it only once per batch.
+
+    Returns:
+        The hash of the last entry.
+
+    Raises:
+        DecodeError: An entry is malformed or the signature is invalid.
     """
-    run.entries()
-    sealed = _SEALED.pack(_SEAL_DOMAIN, *run.signed, run.first, run.last, run.tip)
-    if not is_valid_signature(run.signed.author, run.signature, sealed):
-        raise DecodeError("run.seal", run.signature, "its author's signature")
-    return run.tip
+    batch.entries()
+    message = _signature_input(batch.signed, batch.first, batch.last, batch.tip)
+    if not is_valid_signature(batch.signed.author, batch.signature, message):
+        raise DecodeError("batch.signature", batch.signature, "the author's signature")
+    return batch.tip
 
 
 def sign_batch(
@@ -142,34 +184,47 @@ def sign_batch(
     contents: Sequence[bytes],
 ) -> Batch:
     """
-    Close *contents* with the seal of *key*, which must be that of ``feed.author``.
+    Build and sign a batch.
 
-    Raises UsageError when they are too many, too long or out of bounds.
+    Args:
+        key: The private key of ``feed.author``.
+        feed: The feed that the entries belong to.
+        first: The sequence number of the first entry.
+        prev: The hash of the entry before ``first``.
+        contents: The encoded entries.
+
+    Raises:
+        UsageError: The batch would be empty, malformed or too large.
     """
     if not contents or len(prev) != 32:
-        raise UsageError("a run has entries, and a hash of 32 bytes before them")
+        raise UsageError("a batch needs at least one entry and a 32-byte previous hash")
+    count = len(contents)
     try:
-        last, tip = first + len(contents) - 1, _tip(feed, first, prev, contents)
-        seal = key.sign(_SEALED.pack(_SEAL_DOMAIN, *feed, first, last, tip))
-        header = _HEADER.pack(VERSION, *feed, first, len(contents), prev, seal)
-        entries = [len(content).to_bytes(4) + content for content in contents]
-        return Batch.parse(header + b"".join(entries))
-    except (DecodeError, struct.error) as problem:
-        raise UsageError(f"nobody could read that run: {problem}") from None
+        tip = _compute_tip(feed, first, prev, contents)
+        signature = key.sign(_signature_input(feed, first, first + count - 1, tip))
+        header = _HEADER.pack(
+            VERSION, feed.author, feed.epoch, first, count, prev, signature
+        )
+        body = b"".join(
+            len(content).to_bytes(_LENGTH_BYTES) + content for content in contents
+        )
+        return Batch.parse(header + body)
+    except (DecodeError, struct.error) as exc:
+        raise UsageError(f"cannot sign an invalid batch: {exc}") from None
 
 
 def is_valid_signature(key: bytes, signature: bytes, message: bytes) -> bool:
     """
-    Whether *signature* (64 bytes) of *message* is by the Ed25519 *key* (32 bytes).
+    Verify an Ed25519 signature. A key or signature of the wrong length is invalid.
 
-    The one place where signatures are checked, by libsodium, which takes less than
-    half of OpenSSL's time for it: some 75 µs, the dearest single step of a delivery.
-    Any other bytes, of whatever length, are simply no signature.
+    All signatures must be verified through this function. RFC 8032 lets verifiers
+    differ on edge cases, and if nodes disagreed, some would store batches that others
+    drop. We follow libsodium, which rejects keys and commitments of small order because
+    anyone can forge signatures with them. Signing has no such ambiguity, so signers can
+    use ``cryptography``.
 
-    All nodes must find the same, or some would keep what others drop. Where RFC 8032
-    leaves verifiers a choice it is libsodium's: keys and commitments of small order,
-    for which anybody could sign, are none. To signers, which use ``cryptography``, it
-    leaves no choice.
+    libsodium is also more than twice as fast as OpenSSL here. At about 75 µs,
+    verification is still the most expensive step in delivering a message.
     """
     if len(signature) != SIGNATURE_BYTES or len(key) != 32:
         return False
@@ -180,12 +235,38 @@ def is_valid_signature(key: bytes, signature: bytes, message: bytes) -> bool:
     return True
 
 
-def _tip(feed: FeedId, first: int, prev: bytes, contents: Sequence[bytes]) -> bytes:
-    """
-    An entry's hash covers the SHA-256 of its content, not the content itself: so a
-    later version can drop what was said in one room, and still prove the rest.
-    """
-    for seq, content in enumerate(contents, first):
-        hashed = _HASHED.pack(_HASH_DOMAIN, *feed, seq, prev, sha256(content).digest())
-        prev = sha256(hashed).digest()
-    return prev
+def _split_contents(encoded: bytes, count: int) -> tuple[bytes, ...]:
+    """Extract the length-prefixed entries that follow the header of a batch."""
+    contents = []
+    offset = _HEADER.size
+    for _ in range(count):
+        start = offset + _LENGTH_BYTES
+        length = int.from_bytes(encoded[offset:start])
+        if not 1 <= length <= MAX_ENTRY_BYTES:
+            raise DecodeError("batch.length", length, f"1 to {MAX_ENTRY_BYTES}")
+        offset = start + length
+        contents.append(encoded[start:offset])
+    if offset != len(encoded):
+        raise DecodeError("batch", len(encoded), f"{offset} bytes")
+    return tuple(contents)
+
+
+def _signature_input(feed: FeedId, first: int, last: int, tip: bytes) -> bytes:
+    return _SIGNATURE_INPUT.pack(
+        _SIGNATURE_DOMAIN, feed.author, feed.epoch, first, last, tip
+    )
+
+
+def _compute_tip(
+    feed: FeedId, first: int, prev: bytes, contents: Sequence[bytes]
+) -> bytes:
+    """Extend the hash chain from ``prev`` over the entries and return the last hash."""
+    author, epoch = feed
+    tip = prev
+    for seq, content in enumerate(contents, start=first):
+        # Chain the hash of the content rather than the content itself. This would let a
+        # future version discard some entries and still verify the rest.
+        content_hash = sha256(content).digest()
+        data = _HASH_INPUT.pack(_HASH_DOMAIN, author, epoch, seq, tip, content_hash)
+        tip = sha256(data).digest()
+    return tip

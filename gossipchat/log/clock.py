@@ -1,8 +1,12 @@
 """
-The hybrid logical clock: wall time while that moves on, a counter where it does not.
+The hybrid logical clock that timestamps log entries.
 
-Source: Kulkarni et al., "Logical Physical Clocks" (2014), with the 48 + 16 bits
-that its section 6.2 proposes: milliseconds, and a counter that spills over into them.
+A hybrid timestamp follows wall time when it can and counts up when it cannot, so an
+entry always sorts after every entry that its author had seen. The upper 48 bits are
+milliseconds since the Unix epoch. The lower 16 bits are a counter, which overflows into
+the milliseconds.
+
+Source: Kulkarni et al., "Logical Physical Clocks" (2014), section 6.2.
 """
 
 from gossipchat.log.entry import MAX_WALL_MS
@@ -10,71 +14,87 @@ from gossipchat.log.entry import MAX_WALL_MS
 COUNTER_BITS = 16
 
 MAX_FUTURE_MS = 24 * 3600 * 1000
-"""What is dated further ahead than this is not shown yet."""
+"""Entries dated more than this far in the future are not displayed yet."""
 
 SKEW_MARGIN_MS = 3600 * 1000
-"""What is dated ahead by less than so much below that moves no clock. Else whoever
-says something there would have all others date their words there, too, and nodes
-whose clocks are seconds behind would show these seconds late."""
+"""Entries dated within this margin below ``MAX_FUTURE_MS`` are displayed, but do not
+advance the clock. Otherwise one such entry would push everyone's timestamps to the
+limit, and a node whose clock is a few seconds slow would display every message late."""
 
 MIN_PLAUSIBLE_WALL_MS = 1_767_225_600_000
-"""2026: no clock that shows less can be right, for this program was not written."""
+"""The start of 2026. An earlier wall time predates this program and must be wrong."""
 
 
 class HybridClock:
     """
-    Gives each own entry a time above all that this node has written or read.
+    Generate timestamps that are higher than any that this node has written or seen.
 
-    Whoever calls ``witness`` decides what may move the clock (chat ignores what is
-    dated too far ahead); what lies beyond the year 9999 never does, so the clock
-    cannot be driven to its end.
+    The caller decides which remote timestamps to pass to ``witness``; chat skips those
+    that are too far in the future. Timestamps after the year 9999 are always ignored,
+    so a malicious node cannot make the clock overflow.
+
+    Attributes:
+        value: The current value of the clock.
+        highest_seen: The highest timestamp received from another node or from disk.
     """
 
     def __init__(self, value: int = 0, local: int = 0) -> None:
-        """*value*: the highest on disk; *own*: of own entries, where that differs."""
+        """
+        Restore the clock from the timestamps on disk.
+
+        Args:
+            value: The highest timestamp that is known to be trustworthy.
+            local: The highest timestamp of our own entries, if that is higher.
+                ``correct`` discards it if it came from a faulty wall clock.
+        """
         self.value = 0
         self.highest_seen = 0
-        """The highest that others' entries, or the disk, have told."""
         self.witness(value)
-        self._set = local
-        """What our own wall clock has set the time to."""
         self.value = max(self.value, local)
+        # The last value that came from our own wall clock rather than from a peer.
+        self._from_wall_clock = local
 
     def tick(self, wall_ms: int) -> int:
-        """The time of the next own entry: strictly increasing, at least *wall_ms*."""
-        wall = min(max(wall_ms, 0), MAX_WALL_MS) << COUNTER_BITS
+        """Return a new, higher timestamp that is no earlier than ``wall_ms``."""
+        clamped_ms = min(max(wall_ms, 0), MAX_WALL_MS)
+        wall_timestamp = clamped_ms << COUNTER_BITS
         self.value += 1
-        if wall > self.value:
-            self.value = self._set = wall
+        if wall_timestamp > self.value:
+            self.value = wall_timestamp
+            self._from_wall_clock = wall_timestamp
         return self.value
 
     def correct(self, wall_ms: int) -> None:
         """
-        It is *wall_ms* now: if our wall clock alone has led to a time more than a day
-        ahead of that, and of all that was read, it was wrong, and nobody would show
-        what we say from there on. So that counts no more.
+        Move the clock back if a faulty wall clock pushed it far into the future.
+
+        This applies if our wall clock produced a timestamp more than ``MAX_FUTURE_MS``
+        ahead of both the current wall time and every timestamp we have seen. Without
+        the correction, other nodes would hide all our new messages until that time.
         """
-        latest_ms = max(wall_ms, milliseconds(self.highest_seen)) + MAX_FUTURE_MS
-        if milliseconds(self._set) > latest_ms:
-            self.value, self._set = self.highest_seen, 0
+        limit_ms = max(wall_ms, milliseconds(self.highest_seen)) + MAX_FUTURE_MS
+        if milliseconds(self._from_wall_clock) > limit_ms:
+            self.value = self.highest_seen
+            self._from_wall_clock = 0
 
     def witness(self, hlc: int) -> None:
-        """An entry of time *hlc* was read: the next own one comes after it."""
-        if hlc >> COUNTER_BITS <= MAX_WALL_MS:
+        """Advance the clock so that our next entry sorts after the given timestamp."""
+        if milliseconds(hlc) <= MAX_WALL_MS:
             self.highest_seen = max(self.highest_seen, hlc)
             self.value = max(self.value, hlc)
 
     def roll_back(self, before: int) -> None:
         """
-        Nothing written since the time was *before* has left this node: undo that.
+        Undo the ticks since the clock had the value ``before``.
 
-        What was read since stays. Else a wall clock that was wrong for a moment
-        would make all that others say look old.
+        Call this only if none of the entries with those timestamps has left the node.
+        Timestamps witnessed in the meantime still count. Without the rollback, a
+        briefly wrong wall clock would make all incoming messages look old.
         """
         self.value = max(before, self.highest_seen)
-        self._set = min(self._set, self.value)
+        self._from_wall_clock = min(self._from_wall_clock, self.value)
 
 
 def milliseconds(hlc: int) -> int:
-    """The wall part of *hlc*: milliseconds since 1970 UTC."""
+    """Return the wall time of a hybrid timestamp, in milliseconds since 1970 UTC."""
     return hlc >> COUNTER_BITS

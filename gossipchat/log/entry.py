@@ -1,10 +1,10 @@
 """
-Entries: what an author says, in the one encoding that everybody hashes.
+Log entries and their canonical encoding.
 
-The canonical encoding (the *content*) is a msgpack array
-``[1, hlc, wall_ms, after, kind, body]``; docs/reference/wire-format.md gives it byte by byte.
-Only these very bytes are ever hashed, stored and sent: what decodes but would
-encode otherwise is refused, so one entry has one hash.
+The encoded form of an entry is called its *content*. It is the msgpack array
+``[1, hlc, wall_ms, after, kind, body]``, described in docs/reference/wire-format.md.
+Nodes hash, store and send exactly these bytes. Other encodings of the same values are
+rejected, so that every entry has exactly one hash.
 """
 
 from typing import Annotated, Literal
@@ -20,63 +20,84 @@ MAX_AFTER = 4
 MAX_SEQ = 2**63 - 1
 MAX_HLC = 2**64 - 1
 MAX_WALL_MS = 253_402_300_799_999
-"""The last millisecond of the year 9999: whatever shows a date can show these."""
+"""The last millisecond of the year 9999, which is the latest that datetime supports."""
 
 GENESIS = bytes(32)
-"""What stands for "the hash before" in the first entry of a feed."""
+"""The placeholder for the previous hash in the first entry of a feed."""
 
-_Number = Annotated[int, Meta(ge=0)]
+_FORMAT_VERSION = 1
+
+_Unsigned = Annotated[int, Meta(ge=0)]
 _Key = Annotated[AuthorKey, Meta(min_length=32, max_length=32)]
-_Id = tuple[_Key, _Number, Annotated[int, Meta(ge=1, le=MAX_SEQ)]]
-_Wall = Annotated[int, Meta(ge=0, le=MAX_WALL_MS)]
+_Id = tuple[_Key, _Unsigned, Annotated[int, Meta(ge=1, le=MAX_SEQ)]]
+_WallTime = Annotated[int, Meta(ge=0, le=MAX_WALL_MS)]
 _After = Annotated[list[_Id], Meta(max_length=MAX_AFTER)]
 _Kind = Annotated[str, Meta(pattern=r"^[a-z0-9-]{1,32}\Z")]
-_CONTENT = msgspec.msgpack.Decoder(
-    tuple[Literal[1], _Number, _Wall, _After, _Kind, bytes]
+_DECODER = msgspec.msgpack.Decoder(
+    tuple[Literal[1], _Unsigned, _WallTime, _After, _Kind, bytes]
 )
 
 
 class Entry(Struct, frozen=True):
-    """One thing said. Where it stands (author, epoch, seq) is the run's to say."""
+    """
+    One record in a log, such as a chat message or a reaction.
+
+    An entry does not contain its own ID. That follows from its position in a batch.
+    """
 
     hlc: int
-    """Hybrid logical time, 0 to 2**64 - 1; see ``clock``."""
+    """The hybrid timestamp, an unsigned 64-bit number. See ``gossipchat.log.clock``."""
     wall_ms: int
-    """Its author's clock, milliseconds since 1970 UTC, 0 to the year 9999."""
+    """The author's wall time, in milliseconds since the Unix epoch."""
     after: tuple[EntryId, ...]
-    """Heads of the room that its author had seen: at most 4, ascending."""
+    """Up to four of the room's latest entries that the author had seen, sorted."""
     kind: str
-    """1 to 32 of a-z, 0-9 and ``-``; unknown kinds are kept and passed on."""
+    """The type of the body: 1 to 32 lowercase letters, digits or hyphens. Entries of an
+    unknown kind are still stored and forwarded."""
     body: bytes
-    """Whatever the kind wants; as much as leaves the content in 32 KiB."""
+    """The payload, whose format depends on ``kind``."""
 
     def encode(self) -> bytes:
-        """The content. Raises UsageError when a field is outside its bounds."""
+        """
+        Return the canonical encoding of the entry.
+
+        Raises:
+            UsageError: A field is invalid, or the entry exceeds ``MAX_ENTRY_BYTES``.
+        """
+        fields = (self.hlc, self.wall_ms, self.after, self.kind, self.body)
         try:
-            content = msgspec.msgpack.encode((1, *msgspec.structs.astuple(self)))
-            _read(content)
-        except (DecodeError, OverflowError) as problem:
-            raise UsageError(f"an entry is out of bounds: {problem}") from None
+            content = msgspec.msgpack.encode((_FORMAT_VERSION, *fields))
+            # Decode the result, so that we never sign an entry that peers would reject.
+            _decode(content)
+        except (DecodeError, OverflowError) as exc:
+            raise UsageError(f"invalid log entry: {exc}") from None
         if len(content) > MAX_ENTRY_BYTES:
             raise UsageError(
-                f"too long: {len(content)} bytes, an entry has at most"
-                f" {MAX_ENTRY_BYTES}; say it in parts"
+                f"message is too long: {len(content)} bytes when encoded, and the limit"
+                f" is {MAX_ENTRY_BYTES}; split it into several messages"
             )
         return content
 
     @classmethod
     def decode(cls, content: bytes) -> "Entry":
-        """Raises DecodeError unless *content* is the canonical encoding."""
+        """
+        Decode an entry.
+
+        Raises:
+            DecodeError: The bytes are not the canonical encoding of a valid entry.
+        """
         if len(content) > MAX_ENTRY_BYTES:
-            raise DecodeError("entry", len(content), f"{MAX_ENTRY_BYTES} bytes at most")
-        return _read(content)
+            raise DecodeError("entry", len(content), f"at most {MAX_ENTRY_BYTES} bytes")
+        return _decode(content)
 
 
-def _read(content: bytes) -> Entry:
+def _decode(content: bytes) -> Entry:
     try:
-        _, hlc, wall_ms, after, kind, body = fields = _CONTENT.decode(content)
-    except (msgspec.DecodeError, UnicodeError) as problem:
-        raise DecodeError("entry", content, f"its fields ({problem})") from None
+        fields = _DECODER.decode(content)
+    except (msgspec.DecodeError, UnicodeError) as exc:
+        raise DecodeError("entry", content, f"valid fields ({exc})") from None
+    _version, hlc, wall_ms, after, kind, body = fields
     if after != sorted(set(after)) or msgspec.msgpack.encode(fields) != content:
         raise DecodeError("entry", content, "the canonical encoding")
-    return Entry(hlc, wall_ms, tuple(map(EntryId._make, after)), kind, body)
+    after_ids = tuple(map(EntryId._make, after))
+    return Entry(hlc=hlc, wall_ms=wall_ms, after=after_ids, kind=kind, body=body)

@@ -1,17 +1,17 @@
 """
-A feed: one author's log since one start of its process, here and at the others.
+Feeds: the log that an author writes between one start of its process and the next.
 
-:class:`Feed` is what a node holds of it, :class:`Author` the one node that appends.
+``Feed`` tracks which parts of a feed a node has. ``Author`` appends to the local feed.
 
-An author that runs twice (a machine cloned in memory), or whose key was stolen, signs
-different entries under one id: its feed has forked. What was said before keeps its
-name, and each tail is a feed of its own, a *branch* (:func:`branch_of`), which has the
-same name on every node, whatever came there first. So no id comes to mean something
-else.
+If an author's process is cloned or its key is stolen, two different entries can be
+signed with the same ID. The feed has then *forked*. Entries before the fork keep their
+IDs, and each continuation becomes a separate feed, called a *branch*. The ID of a
+branch is derived from its first batch (``branch_of``), so it is the same on every node
+regardless of which branch arrived first.
 
-What is no history stands in *registers*: feeds of which the last run alone counts, as
-in a last-writer-wins register. They have the same epochs after each start, so that they
-don't pile up, and are kept in memory alone.
+A *register* is a special feed in which only the latest batch matters. Registers hold
+state that needs no history, such as presence, and are kept only in memory. They use
+fixed epochs, so restarts do not create new ones.
 """
 
 from __future__ import annotations
@@ -30,44 +30,67 @@ from gossipchat.log.ranges import NO_RANGES, Ranges
 from gossipchat.types import AuthorKey, FeedId
 
 MAX_SEGMENTS = 8
+"""Number of segments in a feed at which a node stops accepting isolated batches."""
+
 NEWEST_FIRST_ENTRIES = 64
-"""Newest entries of each feed that are fetched before all older ones."""
+"""Number of recent entries in each feed that are fetched before any older ones."""
 
 MAX_BRANCHES = 8
-"""Of one author. With more, the author is kept but relayed no longer."""
+"""Maximum number of branches per author. If an author has more, a node keeps the
+entries that it has but stops forwarding them."""
 
 REGISTERS = range(2**62, 2**62 + 64)
-"""The epochs of an author's registers."""
+"""The epochs that are reserved for registers."""
 REGISTER_ENTRIES = 16
+"""Maximum number of entries in the value of a register."""
 REGISTER_ENTRY_BYTES = 2048
+"""Maximum size of each entry in the value of a register."""
 
 CHANGE_DOMAIN = b"gossipchat room change 1\0"
+"""The prefix that is signed together with a change to a private room's members."""
+
 _EPOCH_DOMAIN = b"gossipchat epoch 1\0"
-_BRANCH = struct.Struct(">20s32sQQ32s")
 _BRANCH_DOMAIN = b"gossipchat branch 1\0"
+_BRANCH_INPUT = struct.Struct(">20s32sQQ32s")
+"""Domain, author, epoch, first sequence number and tip."""
 
 
 class Segment(Struct, frozen=True, order=True):
-    """Entries *first* to *last* without a gap, and the hashes at its two ends."""
+    """A range of consecutive entries in a feed, with the hashes at both ends."""
 
     first: int
     last: int
     prev: bytes
-    """The hash of the entry before *first*, which is not held (or does not exist)."""
+    """The hash of the entry before ``first``."""
     tip: bytes
-    """The hash of entry *last*."""
+    """The hash of entry ``last``."""
 
     @classmethod
-    def of(cls, run: Batch) -> Segment:
-        return cls(run.first, run.last, run.prev, run.tip)
+    def of(cls, batch: Batch) -> Segment:
+        """Return the segment that a batch covers."""
+        return cls(first=batch.first, last=batch.last, prev=batch.prev, tip=batch.tip)
 
 
 class Feed:
     """
-    The segments that a node holds of one feed: normally one, at most 8.
+    The parts of one feed that a node has. A feed without gaps has a single segment.
 
-    Only the hashes at the segments' edges are kept. That is enough to chain what
-    is new to what is held; what lies inside a segment can no longer be compared.
+    Only the hashes at the ends of each segment are kept in memory. They are enough to
+    check that a new batch chains to its neighbors, but not to compare a batch with
+    entries in the middle of a segment.
+
+    Attributes:
+        id: The ID that the feed is stored under.
+        signed: The ID that its batches were signed for. This differs from ``id`` if the
+            feed is a branch.
+        floor: The highest sequence number that retention has deleted, or 0. Entries up
+            to the floor are not fetched again.
+        segments: The stored segments, sorted and separated by gaps.
+        corrupt: The batches within those segments that are corrupt on disk. Their
+            messages were already displayed, so they keep their positions, and a batch
+            from another branch cannot replace them.
+        ranges: The sequence numbers that can be sent to other nodes: all segments,
+            minus the corrupt batches.
     """
 
     def __init__(
@@ -77,167 +100,232 @@ class Feed:
         floor: int = 0,
         signed: FeedId | None = None,
     ) -> None:
-        """*segments* in any order; neighbours are joined (see ``Segment``)."""
+        """Create a feed from segments in any order. Adjacent segments are merged."""
         self.id = id
         self.signed = signed or id
-        """What its runs are sealed for: another feed when this is a branch of it."""
         self.floor = floor
-        """Nothing at or below it is wanted any more; 0: everything is."""
         self.segments: tuple[Segment, ...] = ()
-        """Ascending, never touching."""
         self.corrupt: Sequence[Segment] = ()
-        """Runs in them that have rotted on disk. Their lines were shown, so they keep
-        their place: no run of another branch may take it."""
         self.ranges = NO_RANGES
-        """The numbers in them, without the damaged: what others can be sent."""
         if segments:
-            self._keep(*segments)
+            self._set_segments(segments)
 
-    def contradicts(self, run: Batch | Segment) -> bool:
+    def contradicts(self, batch: Batch | Segment) -> bool:
         """
-        Whether *run*, which begins in a gap, proves a fork: it lies next to a segment
-        without chaining to it, or reaches into one (no entry is sealed in two runs).
+        Return whether a batch that starts in a gap proves that the feed has forked.
+
+        This is the case if the batch is adjacent to a segment but does not chain to it.
+        It is also the case if the batch extends into a segment, because an author never
+        signs the same entry in two different batches.
         """
-        return any(
-            run.first < one.first <= run.last
-            or (one.last + 1 == run.first and one.tip != run.prev)
-            or (run.last + 1 == one.first and run.tip != one.prev)
-            for one in self.segments
-        )
+        for segment in self.segments:
+            if batch.first < segment.first <= batch.last:
+                return True
+            if segment.last + 1 == batch.first and segment.tip != batch.prev:
+                return True
+            if batch.last + 1 == segment.first and batch.tip != segment.prev:
+                return True
+        return False
 
     def holds(self, seq: int) -> bool:
+        """Return whether the node has an entry, even if its copy is corrupt."""
         return self.segment_at(seq) is not None
 
     def segment_at(self, seq: int) -> Segment | None:
-        """The segment that number *seq* is in, if it is held."""
+        """Return the segment that contains an entry, if there is one."""
         for segment in self.segments:
             if segment.first <= seq <= segment.last:
                 return segment
         return None
 
     def tip_at(self, seq: int) -> bytes | None:
-        """The hash of entry *seq*, if a segment ends there; GENESIS for 0."""
-        if (held := self.segment_at(seq)) and held.last == seq:
-            return held.tip
-        return None if seq else GENESIS
+        """Return the hash of an entry if it ends a segment, or ``GENESIS`` for 0."""
+        segment = self.segment_at(seq)
+        if segment is not None and segment.last == seq:
+            return segment.tip
+        return GENESIS if seq == 0 else None
 
     def add(self, *new: Segment, corrupt: Iterable[Segment] = ()) -> None:
-        """Hold *new*, which chain where they touch; note runs that are *damaged*."""
+        """
+        Add segments to the feed, and optionally mark batches as corrupt.
+
+        The caller must have checked that the new segments chain to any adjacent ones.
+        """
         self.corrupt = (*self.corrupt, *corrupt)
-        self._keep(*self.segments, *new)
+        self._set_segments([*self.segments, *new])
 
     def remove(self, part: Segment) -> None:
-        """Hold *part* no more, if all of it is held."""
-        if (whole := self.segment_at(part.first)) and part.last <= whole.last:
-            below = Segment(whole.first, part.first - 1, whole.prev, part.prev)
-            above = Segment(part.last + 1, whole.last, part.tip, whole.tip)
-            self._keep(below, above, *[one for one in self.segments if one != whole])
+        """Remove a range of entries. Do nothing unless the feed has all of them."""
+        enclosing = self.segment_at(part.first)
+        if enclosing is None or part.last > enclosing.last:
+            return
+        before = Segment(
+            first=enclosing.first,
+            last=part.first - 1,
+            prev=enclosing.prev,
+            tip=part.prev,
+        )
+        after = Segment(
+            first=part.last + 1, last=enclosing.last, prev=part.tip, tip=enclosing.tip
+        )
+        others = [segment for segment in self.segments if segment != enclosing]
+        self._set_segments([before, after, *others])
 
     def move(self, first: int, prev: bytes, to: Feed) -> range:
-        """Hand over a segment from *first* on, which follows *prev*; its numbers."""
-        if not (whole := self.segment_at(first)):
+        """
+        Move the entries from ``first`` up to the next gap into another feed.
+
+        Args:
+            first: The first sequence number to move.
+            prev: The hash of the entry before ``first``.
+            to: The feed that receives the entries.
+
+        Returns:
+            The sequence numbers that were moved.
+        """
+        enclosing = self.segment_at(first)
+        if enclosing is None:
             return range(0)
-        rest = Segment(first, whole.last, prev, whole.tip)
-        numbers = range(first, whole.last + 1)
-        to.add(rest, corrupt=[one for one in self.corrupt if one.first in numbers])
-        self.remove(rest)
-        return numbers
+        tail = Segment(first=first, last=enclosing.last, prev=prev, tip=enclosing.tip)
+        moved = range(first, enclosing.last + 1)
+        to.add(tail, corrupt=[part for part in self.corrupt if part.first in moved])
+        self.remove(tail)
+        return moved
 
     def raise_floor(self, floor: int, tip: bytes) -> None:
-        """Hold nothing up to *floor*, whose hash is *tip*, and want none of it."""
+        """Remove all entries up to and including ``floor``, whose hash is ``tip``."""
         self.floor = max(self.floor, floor)
-        self.remove(Segment(floor, floor, b"", tip))
-        self._keep(*[one for one in self.segments if one.first > floor])
+        # Removing the entry at the floor splits its segment, so that the lower part can
+        # be discarded below.
+        self.remove(Segment(first=floor, last=floor, prev=b"", tip=tip))
+        self._set_segments([part for part in self.segments if part.first > floor])
 
-    def _keep(self, *segments: Segment) -> None:
-        kept: list[Segment] = []
-        for one in sorted([one for one in segments if one.first <= one.last]):
-            if kept and kept[-1].last + 1 == one.first:
-                kept[-1] = Segment(kept[-1].first, one.last, kept[-1].prev, one.tip)
+    def _set_segments(self, segments: Iterable[Segment]) -> None:
+        """Drop empty segments, merge adjacent ones and update the derived fields."""
+        merged: list[Segment] = []
+        for segment in sorted([part for part in segments if part.first <= part.last]):
+            if merged and merged[-1].last + 1 == segment.first:
+                previous = merged[-1]
+                merged[-1] = Segment(
+                    first=previous.first,
+                    last=segment.last,
+                    prev=previous.prev,
+                    tip=segment.tip,
+                )
             else:
-                kept.append(one)
-        self.segments = tuple(kept)
-        self.ranges = Ranges([(one.first, one.last) for one in kept])
+                merged.append(segment)
+        self.segments = tuple(merged)
+        self.ranges = _ranges_of(merged)
         if self.corrupt:
-            self.corrupt = sorted(one for one in self.corrupt if self.holds(one.first))
-            gaps = Ranges([(one.first, one.last) for one in self.corrupt])
-            self.ranges = self.ranges.minus(gaps)
+            still_stored = [part for part in self.corrupt if self.holds(part.first)]
+            self.corrupt = sorted(still_stored)
+            self.ranges = self.ranges.minus(_ranges_of(self.corrupt))
 
 
 class Author:
     """
-    Writes one own feed: knows the next number and the hash to chain it to.
+    The writer of a local feed.
 
-    The epoch must be 64 fresh random bits at each start of the process: then no
-    id is ever used twice, whatever became of the disk (docs/protocol.md, "Logs").
+    Attributes:
+        feed: The ID of the feed that is being written.
+        next_seq: The sequence number of the next entry.
+        tip: The hash of the last entry, to which the next one is chained.
     """
 
     def __init__(self, key: Ed25519PrivateKey, epoch: int) -> None:
+        """
+        Start an empty feed.
+
+        Args:
+            key: The node's identity key.
+            epoch: A random 64-bit number that is new for each start of the process.
+                This ensures that entry IDs are never reused, even if the disk is
+                restored from a backup.
+        """
         self._key = key
         self.feed = FeedId(AuthorKey(key.public_key().public_bytes_raw()), epoch)
         self.next_seq = 1
         self.tip = GENESIS
-        """The hash of the last entry composed."""
 
     def compose(self, entries: Sequence[Entry]) -> Batch:
         """
-        The next *entries* as a sealed run; the tip moves behind them.
+        Append entries to the feed and return them as a signed batch.
 
-        Raises UsageError, and moves nothing, when an entry is out of bounds or they
-        are none or more than a run holds (``MAX_BATCH_ENTRIES``, ``MAX_BATCH_BYTES``).
+        Raises:
+            UsageError: There are no entries, an entry is invalid, or the entries do not
+                fit into one batch. The feed is unchanged.
         """
         contents = [entry.encode() for entry in entries]
-        run = sign_batch(self._key, self.feed, self.next_seq, self.tip, contents)
-        self.tip = run.tip
-        self.next_seq = run.last + 1
-        return run
+        batch = sign_batch(self._key, self.feed, self.next_seq, self.tip, contents)
+        self.tip = batch.tip
+        self.next_seq = batch.last + 1
+        return batch
 
     def for_register(self, epoch: int, first: int) -> Author:
-        """Who writes our register *epoch* from entry *first* on, which is above 1."""
+        """
+        Return a writer for one of this author's registers.
+
+        Args:
+            epoch: The register's epoch, from ``REGISTERS``.
+            first: The sequence number to continue from. It must be greater than 1.
+        """
         writer = Author(self._key, epoch)
         writer.next_seq = first
-        writer.tip = b"\xff" * 32  # nobody keeps what was before
+        # Nodes discard the earlier values of a register, so there is no chain to check.
+        writer.tip = b"\xff" * 32
         return writer
 
     def sign_change(self, change: bytes) -> bytes:
-        """The signature of a change of a private room's members."""
+        """Sign an encoded change to the membership of a private room."""
         return self._key.sign(CHANGE_DOMAIN + change)
 
     def exchange_key(self) -> X25519PrivateKey:
-        """Our key in its X25519 form: the same scalar (RFC 8032, 5.1.5)."""
+        """Convert the identity key to an X25519 key (RFC 8032, section 5.1.5)."""
         scalar = sha512(self._key.private_bytes_raw()).digest()[:32]
         return X25519PrivateKey.from_private_bytes(scalar)
 
     def start_new_epoch(self, other_tip: bytes) -> None:
         """
-        Somebody else writes this very feed (to the hash *other_tip*): leave it.
+        Switch to a new feed because another process is writing to the current one.
 
-        The next epoch is made of what the two said last, not drawn: a process that
-        was cloned in memory draws the same chances as its twin.
+        The new epoch is derived from our tip and the other writer's tip. A random epoch
+        would not work, because a cloned process generates the same random numbers.
         """
-        parts = (_EPOCH_DOMAIN, self.feed.epoch.to_bytes(8), self.tip, other_tip)
-        epoch = int.from_bytes(sha256(b"".join(parts)).digest()[:8])
-        self.feed = FeedId(self.feed.author, epoch)
+        seed = _EPOCH_DOMAIN + self.feed.epoch.to_bytes(8) + self.tip + other_tip
+        self.feed = FeedId(self.feed.author, _derive_epoch(seed))
         self.next_seq = 1
         self.tip = GENESIS
 
-    def roll_back(self, run: Batch) -> None:
+    def roll_back(self, batch: Batch) -> None:
         """
-        *run* could not be written and has not left this node: go back to before it.
+        Discard a batch that could not be persisted, and all batches composed after it.
 
-        All that was composed after it goes with it. Taking back what is already
-        gone, or was said in an epoch before this one, does nothing.
+        None of those batches may have left the node. The call does nothing if the batch
+        was already discarded or belongs to an earlier epoch.
         """
-        if run.signed == self.feed and run.first < self.next_seq:
-            self.next_seq = run.first
-            self.tip = run.prev
+        if batch.signed == self.feed and batch.first < self.next_seq:
+            self.next_seq = batch.first
+            self.tip = batch.prev
 
 
 def branch_of(signed: FeedId, first: int, tip: bytes) -> FeedId:
     """
-    The branch of *signed* that begins with the run from *first* to the hash *tip*.
+    Derive the ID of a branch from its first batch.
 
-    *signed*: the feed that the author's seals speak of. Sequence numbers stay.
+    A branch has its own epoch, but its entries keep their sequence numbers.
+
+    Args:
+        signed: The feed that the batch was signed for.
+        first: The first sequence number of the batch.
+        tip: The hash of the last entry of the batch.
     """
-    root = _BRANCH.pack(_BRANCH_DOMAIN, *signed, first, tip)
-    return FeedId(signed.author, int.from_bytes(sha256(root).digest()[:8]))
+    seed = _BRANCH_INPUT.pack(_BRANCH_DOMAIN, signed.author, signed.epoch, first, tip)
+    return FeedId(signed.author, _derive_epoch(seed))
+
+
+def _derive_epoch(seed: bytes) -> int:
+    return int.from_bytes(sha256(seed).digest()[:8])
+
+
+def _ranges_of(segments: Iterable[Segment]) -> Ranges:
+    return Ranges([(segment.first, segment.last) for segment in segments])

@@ -1,64 +1,78 @@
-"""Sets of sequence numbers, as the few ranges that they are."""
+"""Sets of sequence numbers, stored compactly as ranges."""
 
 from __future__ import annotations
 
 
 class Ranges(tuple[tuple[int, int], ...]):
-    """Inclusive (low, high) pairs: ascending, neither overlapping nor touching."""
+    """
+    An immutable set of sequence numbers, stored as inclusive ``(low, high)`` pairs.
+
+    The pairs must be sorted and must not overlap or be adjacent. The constructor does
+    not check this. Note that ``len`` counts the pairs, and ``size`` counts the numbers.
+    """
 
     __slots__ = ()
 
     @property
     def size(self) -> int:
-        """How many numbers."""
+        """The number of sequence numbers in the set."""
         return sum([high - low + 1 for low, high in self])
 
     @property
     def lowest(self) -> int:
-        """0 when empty, as is ``highest``: sequence numbers begin at 1."""
+        """The lowest sequence number, or 0 if the set is empty."""
         return self[0][0] if self else 0
 
     @property
     def highest(self) -> int:
+        """The highest sequence number, or 0 if the set is empty."""
         return self[-1][1] if self else 0
 
     def union(self, other: Ranges) -> Ranges:
+        """Return the numbers that are in either set."""
         merged: list[tuple[int, int]] = []
         for low, high in sorted(self + other):
             if merged and low <= merged[-1][1] + 1:
-                merged[-1] = merged[-1][0], max(high, merged[-1][1])
+                previous_low, previous_high = merged[-1]
+                merged[-1] = (previous_low, max(high, previous_high))
             else:
                 merged.append((low, high))
         return Ranges(merged)
 
     def minus(self, other: Ranges) -> Ranges:
-        left, at = [], 0
+        """Return the numbers that are in this set but not in ``other``."""
+        remaining = []
+        index = 0
         for low, high in self:
-            while at < len(other) and other[at][0] <= high:
-                if low < other[at][0]:
-                    left.append((low, other[at][0] - 1))
-                low = max(low, other[at][1] + 1)
+            while index < len(other) and other[index][0] <= high:
+                other_low, other_high = other[index]
+                if low < other_low:
+                    remaining.append((low, other_low - 1))
+                low = max(low, other_high + 1)
                 if low > high:
-                    break  # it may cover what comes next, too
-                at += 1
+                    # Do not advance, because this range may overlap our next one too.
+                    break
+                index += 1
             if low <= high:
-                left.append((low, high))
-        return Ranges(left)
+                remaining.append((low, high))
+        return Ranges(remaining)
 
     def intersection(self, other: Ranges) -> Ranges:
-        """What is in both."""
+        """Return the numbers that are in both sets."""
         return self.minus(self.minus(other))
 
     def within(self, first: int, last: int) -> Ranges:
-        cut = [(max(low, first), min(high, last)) for low, high in self]
-        return Ranges([(low, high) for low, high in cut if low <= high])
+        """Return the numbers in the set that are from ``first`` to ``last``."""
+        clipped = [(max(low, first), min(high, last)) for low, high in self]
+        return Ranges([(low, high) for low, high in clipped if low <= high])
 
-    def take(self, most: int) -> Ranges:
-        """The lowest *most* numbers of it."""
+    def take(self, count: int) -> Ranges:
+        """Return the lowest ``count`` numbers in the set."""
         for low, high in self:
-            if most <= high - low:
-                return self.within(1, low + most - 1)
-            most -= high - low + 1
+            length = high - low + 1
+            if count < length:
+                return self.within(1, low + count - 1)
+            count -= length
         return self
 
 
@@ -66,5 +80,5 @@ NO_RANGES = Ranges()
 
 
 def span(first: int, last: int) -> Ranges:
-    """*first* to *last*."""
+    """Return the set of numbers from ``first`` to ``last``, inclusive."""
     return Ranges([(first, last)]) if first <= last else NO_RANGES

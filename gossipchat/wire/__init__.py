@@ -1,1 +1,1 @@
-"""Bytes <-> values: memberlist's packets and streams, Serf's bodies, link frames."""
+"""Encoding and decoding of memberlist messages, Serf messages and link frames."""

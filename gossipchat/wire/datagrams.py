@@ -1,19 +1,18 @@
 """
-What gossipchat's nodes say to each other by UDP, as values and as bytes.
+gossipchat's own UDP messages, which travel inside memberlist packets.
 
-It travels in memberlist's packets, as an ack of sequence number 0. Numbers begin at
-1, so no memberlist waits for that ack, and an ack that nobody waits for is dropped
-in silence (an agent would log a message of an unknown type, or a user message that
-Serf does not know). Its payload is ``"gc"``, a version byte, and a msgpack array
-``[type, sender, *fields]``. Newer nodes may add types, and fields behind the known
-ones.
+Each message is wrapped in a memberlist ack with sequence number 0. Real sequence
+numbers start at 1, and memberlist silently drops an ack that it is not waiting for. A
+new message type or an unknown user message would make a Serf agent log an error.
 
-A new datagram needs its class, with its type as tag, its place in ``Datagram``, and a
-row in ``ROUTES`` of ``peer.py``, which says who handles it.
+The payload of the ack is ``b"gc"``, a version byte and the msgpack array
+``[type, sender, *fields]``. Newer versions may add types and append fields.
 
-Datagrams are sent to members that are known to be gossipchat's. They prove the
-cluster's key (where there is one), not who sent them: *sender* is its claim. So they
-may hint, ask and report, and must never be the last word on anything.
+Packet encryption shows that the sender has the cluster key, but the ``sender`` field is
+not authenticated. Treat these messages as hints, never as authoritative.
+
+To add a message, define a class with an unused tag, add it to ``Datagram``, and route
+it to a state machine in ``gossipchat.peer.ROUTES``.
 """
 
 from typing import get_args
@@ -25,37 +24,44 @@ from gossipchat.types import AuthorKey, FeedId
 from gossipchat.wire import frames
 from gossipchat.wire.frames import ArrayMessage, Hash, Key, Seq, UnknownFrame
 
+MAGIC = b"gc"
+VERSION = b"\x02"
+
+MAX_PAYLOAD_BYTES = 1024
+"""Maximum size of a payload. It fits into one packet with a label and encryption."""
+
 
 class DigestDatagram(ArrayMessage, frozen=True, tag=0):
-    """A hash over all that I have, to a member without a link."""
+    """A hash of the sender's inventory, sent to a member that it has no link to."""
 
     digest: Hash
     is_response: bool = False
-    """Tells mine in return for yours, so it is not answered again."""
+    """Whether this responds to another digest, in which case it gets no response."""
 
 
 class DialBack(ArrayMessage, frozen=True, tag=1):
-    """I can't open a link to *target*: let it open one to me, *asker*."""
+    """Ask ``target`` to open a link to ``requester``, which cannot connect to it."""
 
     requester: Key
     target: Key
 
 
-class _OfFeed(ArrayMessage, frozen=True):
+class _FeedDatagram(ArrayMessage, frozen=True):
     feed: FeedId
 
     def is_valid(self) -> bool:
         return len(self.feed.author) == 32 and self.feed.epoch >= 0
 
 
-class ReceiptDatagram(_OfFeed, frozen=True, tag=2):
-    """I have *feed* on disk from its first entry (or my floor) to *end*; 0: nothing."""
+class ReceiptDatagram(_FeedDatagram, frozen=True, tag=2):
+    """A delivery receipt that reports how much of a feed the sender has on disk."""
 
     end: Seq
+    """The sender has every entry from its floor up to this one. 0 means none."""
 
 
-class ReceiptQueryDatagram(_OfFeed, frozen=True, tag=3):
-    """Do you have *feed* up to *seq*? ``ReceiptDatagram`` answers."""
+class ReceiptQueryDatagram(_FeedDatagram, frozen=True, tag=3):
+    """Request a ``ReceiptDatagram``, to find out whether a member has entry ``seq``."""
 
     seq: Seq
 
@@ -63,47 +69,66 @@ class ReceiptQueryDatagram(_OfFeed, frozen=True, tag=3):
 Datagram = (
     DigestDatagram | DialBack | ReceiptDatagram | ReceiptQueryDatagram | UnknownFrame
 )
-_TYPES = {kind.__struct_config__.tag: kind for kind in get_args(Datagram)}
+_CLASSES_BY_TAG = {cls.__struct_config__.tag: cls for cls in get_args(Datagram)}
 
 
 class DatagramMessage(Struct, frozen=True):
-    """One of these in a packet, beside memberlist's messages; and the event of it."""
+    """
+    A datagram together with its sender.
+
+    This is one of the messages that a packet can contain. It is also the event that a
+    state machine handles when the datagram arrives.
+    """
 
     sender: AuthorKey
-    """Who says it, or so it claims."""
+    """The key that the sender claims to have."""
     datagram: Datagram
 
 
 class SendDatagram(Struct, frozen=True):
-    """Effect: send *datagram* to the member with the key *to*, if it is known."""
+    """An effect that sends a datagram to the member with the given key, if known."""
 
     to: AuthorKey
     datagram: Datagram
 
 
-MAGIC, VERSION = b"gc", b"\2"
-MAX_PAYLOAD_BYTES = 1024
-"""Of a payload; with label and encryption it stays below one packet."""
+def encode_datagram(message: DatagramMessage) -> bytes:
+    """
+    Encode a datagram as the payload of an ack.
 
-
-def encode_datagram(own: DatagramMessage) -> bytes:
-    """The payload. Raises UsageError when it is outside the bounds readers check."""
-    return MAGIC + VERSION + frames.pack_array(own.datagram, own.sender)
+    Raises:
+        UsageError: The receiver would reject the datagram.
+    """
+    return MAGIC + VERSION + frames.pack_array(message.datagram, message.sender)
 
 
 def decode_datagram(payload: bytes) -> DatagramMessage | None:
-    """The reverse; None: it is not marked as one of ours. Raises DecodeError."""
-    if not payload.startswith(MAGIC + VERSION):
-        of_another_version = DatagramMessage(AuthorKey(bytes(32)), UnknownFrame(-1))
-        return of_another_version if payload.startswith(MAGIC) else None
+    """
+    Decode the payload of an ack.
+
+    Returns:
+        The message, or None if the payload is not a gossipchat datagram. A datagram of
+        an unknown type or version is decoded as an ``UnknownFrame``.
+
+    Raises:
+        DecodeError: The datagram is malformed or too large.
+    """
+    if not payload.startswith(MAGIC):
+        return None
+    prefix = MAGIC + VERSION
+    if not payload.startswith(prefix):
+        # In another version's format, we cannot even locate the sender.
+        return DatagramMessage(sender=AuthorKey(bytes(32)), datagram=UnknownFrame(-1))
     if len(payload) > MAX_PAYLOAD_BYTES:
-        raise DecodeError(
-            "datagram", len(payload), f"at most {MAX_PAYLOAD_BYTES} bytes"
-        )
-    match frames.unpack_array(payload[len(MAGIC) + 1 :]):
+        expected = f"at most {MAX_PAYLOAD_BYTES} bytes"
+        raise DecodeError("datagram", len(payload), expected)
+
+    match frames.unpack_array(payload.removeprefix(prefix)):
         case (tag, bytes(sender), *fields) if len(sender) == 32:
-            if tag not in _TYPES:
-                return DatagramMessage(AuthorKey(sender), UnknownFrame(tag))
-            datagram = frames.read_array([tag, *fields], _TYPES[tag])
-            return DatagramMessage(AuthorKey(sender), datagram)
-    raise DecodeError("datagram", payload, "an array with type and sender")
+            datagram: Datagram
+            if tag in _CLASSES_BY_TAG:
+                datagram = frames.read_array([tag, *fields], _CLASSES_BY_TAG[tag])
+            else:
+                datagram = UnknownFrame(tag)
+            return DatagramMessage(sender=AuthorKey(sender), datagram=datagram)
+    raise DecodeError("datagram", payload, "an array with a type and a sender")

@@ -1,18 +1,20 @@
 """
-What gossipchat's nodes say to each other over links, as values and as bytes.
+The frames that gossipchat nodes exchange over links.
 
-A link is a TLS connection on the cluster's port. On it a frame is ``length u32be |
-msgpack array [type, *fields]``. A new frame needs its class, whose tag is its type,
-and its place in ``Frame``. Replication handles it, or membership, if it is in
-``MembershipFrame``, too.
+A link is a TLS connection on the cluster port. Each frame is a 32-bit big-endian length
+followed by the msgpack array ``[type, *fields]``. This protocol is not shared with
+Serf, so it uses modern msgpack, with separate types for bytes and strings.
 
-This is our own protocol, so bytes are msgpack's bin and strings its str. A type that
-we do not know is skipped, and fields behind the known ones are ignored, so that newer
-nodes can talk to older ones (docs/reference/wire-format.md). Everything is checked here,
-on the way in as on the way out, so that nobody else has to.
+Frames of an unknown type are skipped and extra fields are ignored, so that different
+versions can run in one cluster (docs/reference/wire-format.md). Frames are validated
+both when they are encoded and when they are decoded, so other code can rely on the
+limits declared here.
+
+To add a frame, define a class with an unused tag and add it to ``Frame``. Membership
+handles the frames in ``MembershipFrame``, and replication receives the rest.
 """
 
-from itertools import chain, count, pairwise
+from itertools import chain, count
 from typing import Annotated, Any, Self, get_args
 
 import msgpack
@@ -23,19 +25,24 @@ from gossipchat.errors import DecodeError, UsageError
 from gossipchat.types import AuthorKey, FeedId, NodeName
 from gossipchat.wire.go_codec import MAX_NAME_BYTES
 
-MAX_FRAME_BYTES = 1 << 20
-"""A frame above this ends its link: a run has at most 256 KiB, a frame 512 KiB."""
+LENGTH_BYTES = 4
+
+MAX_FRAME_BYTES = 1024 * 1024
+"""Maximum size of a frame. A larger frame closes the link."""
 
 MAX_FIRST_FRAME_BYTES = 4096
-"""All that is read of a peer that has not proved to be of this cluster."""
+"""Maximum size of a frame from a peer that has not authenticated yet."""
 
 MAX_BATCHES_PER_FRAME = 64
 MAX_MULTI_BATCH_BYTES = 8192
-"""Of the runs in a frame that has more than one. A frame is checked in one go, each
-seal and each entry, and that must take no more than a few milliseconds."""
+"""Maximum total size of the batches in a frame that has more than one. A frame is
+verified without yielding to the reactor, so this must take only a few milliseconds."""
 
 MAX_FEEDS_PER_FRAME = 512
-"""And as many authors."""
+"""Maximum number of feeds or authors that one frame lists."""
+
+MAX_RANGES = 64
+"""Maximum number of ranges per feed. This leaves headroom for future versions."""
 
 MAX_BUCKETS = 256
 BUCKET_HASH_BYTES = 16
@@ -43,14 +50,14 @@ BUCKET_HASH_BYTES = 16
 NONCE_BYTES = 8
 
 MAX_HEAL_MEMBERS = 64
-"""Members that one Heal names."""
-MAX_CLAIMS = 128
+"""Maximum number of members in a ``Heal`` frame."""
 
-LENGTH_BYTES = 4
-MAX_RANGES = 64
-"""In one holding. We keep at most 8, newer nodes may keep more."""
+MAX_CLAIMS = 128
+"""Maximum number of messages in a ``Claims`` frame."""
+
 MAX_ITEMS = 4_096
-"""Of one array, and arrays in one frame: a megabyte of empty ones would need 64."""
+"""Maximum length of an array, and maximum number of arrays and maps in a frame. One
+megabyte of empty containers would otherwise take 64 MB of memory."""
 
 Bounds = tuple[tuple[int, int], ...]
 Key = Annotated[AuthorKey, Meta(min_length=32, max_length=32)]
@@ -59,199 +66,259 @@ Seq = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 _U32 = Annotated[int, Meta(ge=0, lt=2**32)]
 _Epoch = Annotated[int, Meta(ge=0)]
 _Name = Annotated[NodeName, Meta(max_length=MAX_NAME_BYTES)]
-_Eight = Annotated[bytes, Meta(min_length=8, max_length=8)]
+_Nonce = Annotated[bytes, Meta(min_length=NONCE_BYTES, max_length=NONCE_BYTES)]
 _Message = Annotated[bytes, Meta(min_length=1, max_length=2048)]
-_MANY = Meta(max_length=MAX_FEEDS_PER_FRAME)
+_Authors = Annotated[tuple[Key, ...], Meta(max_length=MAX_FEEDS_PER_FRAME)]
 
 
 class ArrayMessage(Struct, frozen=True, array_like=True):
-    """A message of ours. Fields with a default may be missing on the wire."""
+    """Base class for messages encoded as arrays. Fields with defaults are optional."""
 
     def is_valid(self) -> bool:
-        """Whether it keeps the bounds that the types of its fields can't express."""
+        """Check the constraints that the field annotations cannot express."""
         return True
 
 
+# --- Link management ------------------------------------------------------------------
+
+
 class Hello(ArrayMessage, frozen=True, tag=0):
-    """The first frame of each side: I hold the cluster key, here and now."""
+    """The first frame in each direction. It proves knowledge of the cluster key."""
 
     version: _U32
     mac: Hash
-    """HMAC-SHA256 over the TLS exporter and both identities, 32 bytes."""
+    """An HMAC-SHA256 over the TLS exporter value and the identities of both sides."""
     name: _Name
     has_log: bool = True
-    """Whether this side keeps what people say. If not, membership alone speaks here."""
-
-
-class FeedRanges(ArrayMessage, frozen=True):
-    """What a node has of one feed."""
-
-    author: Key
-    epoch: _Epoch
-    floor: Seq
-    """Nothing at or below this is kept (retention); 0: everything is."""
-    bounds: Annotated[tuple[Seq, ...], Meta(max_length=2 * MAX_RANGES)]
-    """The lowest and the highest number of each range: ascending, not touching."""
-    tip: Annotated[bytes, Meta(max_length=8)] = b""
-    """How the hash of the highest entry begins: 8 bytes, or none."""
-    signed: _Epoch | None = None
-    """Of a branch: the epoch that its runs are sealed for."""
-
-    @classmethod
-    def of(cls, feed: FeedId, ranges: Bounds, floor: int = 0, *rest: Any) -> Self:
-        return cls(*feed, floor, tuple(chain(*ranges)), *rest)
-
-    @property
-    def feed(self) -> FeedId:
-        return FeedId(self.author, self.epoch)
-
-    @property
-    def ranges(self) -> Bounds:
-        return tuple(zip(self.bounds[::2], self.bounds[1::2], strict=True))
-
-    def is_valid(self) -> bool:
-        return len(self.bounds) % 2 == 0 and all(
-            end + 1 < low <= high
-            for (_, end), (low, high) in pairwise([(0, -1), *self.ranges])
-        )
-
-
-class _FeedList(ArrayMessage, frozen=True):
-    feeds: Annotated[tuple[FeedRanges, ...], _MANY]
-
-    def is_valid(self) -> bool:
-        return all(map(FeedRanges.is_valid, self.feeds))
-
-
-class Have(_FeedList, frozen=True, tag=1):
-    """I have these. *fresh*: since just now, and others should push them to you."""
-
-    fresh: bool = False
-
-
-class Want(_FeedList, frozen=True, tag=2):
-    """Please send these. *urgent*: a person waits for them, so before all else."""
-
-    urgent: bool = False
-
-
-class Batches(ArrayMessage, frozen=True, tag=3):
-    """Sealed runs as their author made them (``log.run``)."""
-
-    batches: Annotated[tuple[bytes, ...], Meta(max_length=MAX_BATCHES_PER_FRAME)]
-
-    def is_valid(self) -> bool:
-        sizes = [*map(len, self.batches)]
-        return all(sizes) and (len(sizes) == 1 or sum(sizes) <= MAX_MULTI_BATCH_BYTES)
-
-
-class Graft(ArrayMessage, frozen=True, tag=5):
-    """Push me what these authors say from now on."""
-
-    authors: Annotated[tuple[Key, ...], _MANY]
-
-
-class Prune(ArrayMessage, frozen=True, tag=6):
-    """Only announce what these authors say: I get it from others."""
-
-    authors: Annotated[tuple[Key, ...], _MANY]
-
-
-class Digest(ArrayMessage, frozen=True, tag=7):
-    """Hashes over what I hold, bucket by bucket: tell me where you differ."""
-
-    hashes: bytes
-    """One behind the other, 16 bytes each."""
-    wants_reply: bool = False
-    """If you do, send me yours as well."""
-
-    def is_valid(self) -> bool:
-        buckets, rest = divmod(len(self.hashes), BUCKET_HASH_BYTES)
-        return 1 <= buckets <= MAX_BUCKETS and not rest
+    """Whether the sender stores logs. If not, only membership uses the link."""
 
 
 class Close(ArrayMessage, frozen=True, tag=8):
-    """The link ends on purpose; docs/protocol.md ("Links") says what follows."""
+    """The sender is closing the link. The reason determines when the peer redials."""
 
     reason: Annotated[str, Meta(max_length=64)]
 
 
 class Clock(ArrayMessage, frozen=True, tag=24):
     """
-    What time my machine has; and, unless *answers*, please tell me yours. Asked now
-    and then, which also shows that an idle link is still there.
+    The sender's wall time, sent as a request and as the response to that request.
+
+    Nodes exchange this frame periodically, so it also serves as a keepalive.
     """
 
     request_id: Seq
-    """Of the question; an answer repeats it. Means something to the asker alone."""
+    """A number chosen by the requester, which the response repeats."""
     wall_ms: Annotated[int, Meta(ge=0, le=2**53)]
-    """Milliseconds since 1970 UTC."""
+    """Milliseconds since the Unix epoch."""
     is_response: bool = False
 
 
+# --- Replication ----------------------------------------------------------------------
+
+
+class FeedRanges(ArrayMessage, frozen=True):
+    """The entries of one feed that a node has or wants."""
+
+    author: Key
+    epoch: _Epoch
+    floor: Seq
+    """The highest sequence number that the sender's retention has deleted, or 0."""
+    bounds: Annotated[tuple[Seq, ...], Meta(max_length=2 * MAX_RANGES)]
+    """The ranges, flattened to ``low, high, low, high, ...``."""
+    tip: Annotated[bytes, Meta(max_length=8)] = b""
+    """The first 8 bytes of the hash of the highest entry, or empty if unknown."""
+    signed: _Epoch | None = None
+    """If the feed is a branch, the epoch that its batches were signed for."""
+
+    @classmethod
+    def of(
+        cls,
+        feed: FeedId,
+        ranges: Bounds,
+        floor: int = 0,
+        tip: bytes = b"",
+        signed: int | None = None,
+    ) -> Self:
+        """Build an instance from a feed ID and ``(low, high)`` pairs."""
+        return cls(
+            author=feed.author,
+            epoch=feed.epoch,
+            floor=floor,
+            bounds=tuple(chain.from_iterable(ranges)),
+            tip=tip,
+            signed=signed,
+        )
+
+    @property
+    def feed(self) -> FeedId:
+        """The ID of the feed."""
+        return FeedId(self.author, self.epoch)
+
+    @property
+    def ranges(self) -> Bounds:
+        """The ranges as inclusive ``(low, high)`` pairs."""
+        return tuple(zip(self.bounds[::2], self.bounds[1::2], strict=True))
+
+    def is_valid(self) -> bool:
+        """Check that the ranges start at 1 or above, ascend, and have gaps between."""
+        if len(self.bounds) % 2 != 0:
+            return False
+        lowest_allowed = 1
+        for low, high in self.ranges:
+            if not lowest_allowed <= low <= high:
+                return False
+            lowest_allowed = high + 2
+        return True
+
+
+class _FeedList(ArrayMessage, frozen=True):
+    feeds: Annotated[tuple[FeedRanges, ...], Meta(max_length=MAX_FEEDS_PER_FRAME)]
+
+    def is_valid(self) -> bool:
+        return all(map(FeedRanges.is_valid, self.feeds))
+
+
+class Have(_FeedList, frozen=True, tag=1):
+    """Advertise entries that the sender has."""
+
+    fresh: bool = False
+    """Whether this announces live entries, which another neighbor is expected to push
+    to the receiver. This corresponds to Plumtree's IHAVE message."""
+
+
+class Want(_FeedList, frozen=True, tag=2):
+    """Request entries from the receiver."""
+
+    urgent: bool = False
+    """Whether to send these entries first, for example because a user is waiting."""
+
+
+class Batches(ArrayMessage, frozen=True, tag=3):
+    """Signed batches, exactly as their authors encoded them."""
+
+    batches: Annotated[tuple[bytes, ...], Meta(max_length=MAX_BATCHES_PER_FRAME)]
+
+    def is_valid(self) -> bool:
+        """Check that no batch is empty and that a group of batches is small enough."""
+        sizes = [len(batch) for batch in self.batches]
+        return all(sizes) and (len(sizes) == 1 or sum(sizes) <= MAX_MULTI_BATCH_BYTES)
+
+
+class Graft(ArrayMessage, frozen=True, tag=5):
+    """Ask the receiver to push new batches by these authors from now on."""
+
+    authors: _Authors
+
+
+class Prune(ArrayMessage, frozen=True, tag=6):
+    """Ask the receiver to announce new batches by these authors, but not push them."""
+
+    authors: _Authors
+
+
+class Digest(ArrayMessage, frozen=True, tag=7):
+    """Hashes of the sender's inventory. The receiver lists the feeds that differ."""
+
+    hashes: bytes
+    """The concatenated 16-byte hashes, one for each group of feeds."""
+    wants_reply: bool = False
+    """Whether the receiver should also send its own digest if there is a difference."""
+
+    def is_valid(self) -> bool:
+        """Check that there are between 1 and ``MAX_BUCKETS`` complete hashes."""
+        hash_count, remainder = divmod(len(self.hashes), BUCKET_HASH_BYTES)
+        return 1 <= hash_count <= MAX_BUCKETS and remainder == 0
+
+
+# --- Membership -----------------------------------------------------------------------
+
+
 class Heal(ArrayMessage, frozen=True, tag=32):
-    """A cut is over: each member named raises its incarnation above the one given."""
+    """Ask members to refute reports of their death after a partition has ended."""
 
     members: Annotated[
         tuple[tuple[_Name, _U32], ...], Meta(max_length=MAX_HEAL_MEMBERS)
     ]
+    """The name of each member, and the incarnation that it must exceed."""
 
 
 class Claims(ArrayMessage, frozen=True, tag=35):
-    """memberlist messages (alive, dead), each as in a datagram."""
+    """Alive and dead messages, each encoded as it would be in a memberlist packet."""
 
     messages: Annotated[tuple[_Message, ...], Meta(max_length=MAX_CLAIMS)]
 
 
 class Verify(ArrayMessage, frozen=True, tag=36):
-    """Please test whether the process of *name* is gone."""
+    """Ask the receiver to check whether a member has crashed."""
 
-    nonce: _Eight
+    nonce: _Nonce
     name: _Name
     incarnation: _U32
 
 
 class Verified(ArrayMessage, frozen=True, tag=37):
-    """*gone*: its address refuses connections and nobody answers there."""
+    """The response to the ``Verify`` frame with the same nonce."""
 
-    nonce: _Eight
+    nonce: _Nonce
     gone: bool
+    """Whether the member's address refuses connections and does not respond."""
 
 
 class UnknownFrame(Struct, frozen=True):
-    """A frame of a newer version: skipped and counted."""
+    """A placeholder for a frame or datagram whose type this version does not know."""
 
     kind: int
 
 
 MembershipFrame = Heal | Claims | Verify | Verified
-_LogFrame = Have | Want | Batches | Graft | Prune | Digest
-Frame = Hello | Close | Clock | _LogFrame | MembershipFrame | UnknownFrame
-_TYPES = {kind.__struct_config__.tag: kind for kind in get_args(Frame)}
+_ReplicationFrame = Have | Want | Batches | Graft | Prune | Digest
+Frame = Hello | Close | Clock | _ReplicationFrame | MembershipFrame | UnknownFrame
+_CLASSES_BY_TAG = {cls.__struct_config__.tag: cls for cls in get_args(Frame)}
+
+
+# --- Encoding and decoding ------------------------------------------------------------
 
 
 def encode_frame(frame: Frame) -> bytes:
-    """*frame* with its length. Raises UsageError for what readers would refuse."""
+    """
+    Encode a frame, including its length prefix.
+
+    Raises:
+        UsageError: The receiver would reject the frame.
+    """
     body = pack_array(frame)
     if len(body) > MAX_FRAME_BYTES:
-        raise UsageError(f"{len(body)} bytes are too many for one frame")
+        raise UsageError(
+            f"frame is too large: {len(body)} bytes, and the limit is {MAX_FRAME_BYTES}"
+        )
     return len(body).to_bytes(LENGTH_BYTES) + body
 
 
 def decode_frame(body: bytes) -> Frame:
-    """The frame in *body*, its length taken off. Raises DecodeError."""
+    """
+    Decode a frame whose length prefix has been removed.
+
+    Raises:
+        DecodeError: The frame is malformed or exceeds a limit.
+    """
     array = unpack_array(body)
-    kind = _TYPES.get(array[0])
-    frame: Frame = read_array(array, kind) if kind else UnknownFrame(array[0])
+    tag = array[0]
+    if tag not in _CLASSES_BY_TAG:
+        return UnknownFrame(tag)
+    frame: Frame = read_array(array, _CLASSES_BY_TAG[tag])
     return frame
 
 
 def take_frame(buffer: bytearray, limit: int = MAX_FRAME_BYTES) -> Frame | None:
     """
-    Take the first frame out of *buffer*, the bytes of a link; None: it is not whole.
+    Remove the first frame from a link's receive buffer and decode it.
 
-    Raises DecodeError, also as soon as it says to have more than *limit* bytes. Then
-    the link is beyond repair and must be closed.
+    Returns:
+        The frame, or None if it has not been received completely.
+
+    Raises:
+        DecodeError: The frame is malformed, or its length prefix exceeds ``limit``. The
+            caller must close the link.
     """
     if len(buffer) < LENGTH_BYTES:
         return None
@@ -266,41 +333,56 @@ def take_frame(buffer: bytearray, limit: int = MAX_FRAME_BYTES) -> Frame | None:
     return decode_frame(body)
 
 
-def pack_array(message: Struct, *head: object) -> bytes:
-    """``[type, *head, *fields]``. Raises UsageError for what readers would refuse."""
+def pack_array(message: Struct, *header: object) -> bytes:
+    """
+    Encode a message as the msgpack array ``[type, *header, *fields]``.
+
+    Raises:
+        UsageError: The receiver would reject the message.
+    """
     name = type(message).__name__
     if not isinstance(message, ArrayMessage):
-        raise UsageError(f"{name} can't be sent")
-    kind, *fields = array = msgspec.to_builtins(message, builtin_types=(bytes,))
+        raise UsageError(f"cannot send {name}: it has no wire format")
+    array = msgspec.to_builtins(message, builtin_types=(bytes,))
+    tag, *fields = array
     try:
+        # Apply the same validation as the receiver.
         read_array(array, type(message))
-        array = [kind, *head, *fields]
-        return bytes(msgpack.packb(array, unicode_errors="surrogateescape"))
-    except (DecodeError, UnicodeError, OverflowError) as problem:
-        raise UsageError(f"{name} can't be sent: {problem}") from None
+        items = [tag, *header, *fields]
+        return bytes(msgpack.packb(items, unicode_errors="surrogateescape"))
+    except (DecodeError, UnicodeError, OverflowError) as exc:
+        raise UsageError(f"cannot send {name}: {exc}") from None
 
 
-def read_array(array: object, kind: type[ArrayMessage]) -> Any:
-    """``[type, *fields]`` as a *kind*. Raises DecodeError."""
+def read_array(array: object, cls: type[ArrayMessage]) -> Any:
+    """
+    Validate the array ``[type, *fields]`` and convert it to an instance of ``cls``.
+
+    Raises:
+        DecodeError: A field is missing or invalid.
+    """
     try:
-        message = msgspec.convert(array, kind, builtin_types=(bytes,))
-    except (msgspec.ValidationError, UnicodeError) as problem:
-        raise DecodeError(kind.__name__, str(problem), "fields in bounds") from None
+        message = msgspec.convert(array, cls, builtin_types=(bytes,))
+    except (msgspec.ValidationError, UnicodeError) as exc:
+        raise DecodeError(cls.__name__, str(exc), "valid fields") from None
     if not message.is_valid():
-        raise DecodeError(kind.__name__, array, "fields in bounds")
+        raise DecodeError(cls.__name__, array, "valid fields")
     return message
 
 
 def unpack_array(body: bytes) -> tuple[Any, ...]:
     """
-    The one array in *body*, which begins with a type. Raises DecodeError.
+    Decode a msgpack array whose first item is a type number.
 
-    msgspec can't do this step: names of members need not be UTF-8.
+    This uses ``msgpack`` rather than msgspec because member names need not be UTF-8.
+
+    Raises:
+        DecodeError: The input is not such an array, or it exceeds ``MAX_ITEMS``.
     """
-    made = count()
+    counter = count()
 
-    def counted(container: object) -> object:
-        if next(made) >= MAX_ITEMS:
+    def count_container(container: object) -> object:
+        if next(counter) >= MAX_ITEMS:
             raise ValueError
         return container
 
@@ -308,8 +390,8 @@ def unpack_array(body: bytes) -> tuple[Any, ...]:
         array = msgpack.unpackb(
             body,
             use_list=False,
-            list_hook=counted,
-            object_hook=counted,
+            list_hook=count_container,
+            object_hook=count_container,
             ext_hook=lambda code, content: None,
             max_array_len=MAX_ITEMS,
             unicode_errors="surrogateescape",

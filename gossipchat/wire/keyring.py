@@ -1,12 +1,12 @@
 """
-The cluster's keys: they encrypt what members tell each other, by AES-GCM.
+The cluster keys, which encrypt memberlist packets and streams with AES-GCM.
 
-Encrypted bytes are ``version u8 | nonce 12 | ciphertext | tag 16``. Version 1 is
-what we send. Version 0 pads the plaintext to 16 bytes first (PKCS7); old nodes send
-it and all nodes still read it.
+An encrypted message is a version byte, a 12-byte nonce, the ciphertext and a 16-byte
+tag. We send version 1. We also accept version 0, in which old memberlist nodes pad the
+plaintext to a multiple of 16 bytes (PKCS #7).
 
-Keys come and go while the cluster runs: one KeyRing is shared by all who encrypt and
-decrypt, and changes in place; long streams are decrypted in other threads meanwhile.
+Keys can be rotated while the cluster is running. All components of a node therefore
+share one ``KeyRing``, which is updated in place.
 """
 
 import json
@@ -20,121 +20,167 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from gossipchat.errors import ConfigError, DecodeError, RefusedError, UsageError
 
 KEY_BYTES = (16, 24, 32)
-"""AES-128, AES-192, AES-256."""
+"""The valid key lengths, for AES-128, AES-192 and AES-256."""
 
 MAX_KEYS = 64
-"""Each packet that no key decrypts costs a try with every one, 2 µs."""
+"""Maximum number of installed keys. A packet that cannot be decrypted is tried with
+every key, at about 2 µs each."""
 
 NONCE_BYTES = 12
-OVERHEAD = 1 + NONCE_BYTES + 16
-"""What encryption adds to a packet."""
+TAG_BYTES = 16
+OVERHEAD = 1 + NONCE_BYTES + TAG_BYTES
+"""Number of bytes that encryption adds to a message."""
 
 
 def random_nonce() -> bytes:
     """
-    12 random bytes from the operating system, by way of cryptography.
+    Generate a nonce from the operating system's random number generator.
 
-    No counter behind a prefix: a copy of this process's memory (a cloned VM) would
-    repeat it, and a nonce used twice under one key gives the key away.
+    A counter would be unsafe. A clone of this process, such as a copied VM, would
+    repeat its values, and reusing a nonce with the same key breaks AES-GCM.
     """
     return AESGCM.generate_key(128)[:NONCE_BYTES]
 
 
 class KeyRing:
     """
-    One or more keys. The first, the *primary*, encrypts; each may decrypt.
+    A set of cluster keys. The *primary* key encrypts, and any key can decrypt.
 
-    *nonces* gives 12 bytes that never come twice; only simulations pass their own.
-    Raises UsageError for no key, one of a wrong length, and more than MAX_KEYS.
+    It is safe to decrypt in another thread while the keys are being changed.
     """
 
     def __init__(
         self, keys: Sequence[bytes], nonces: Callable[[], bytes] = random_nonce
     ) -> None:
+        """
+        Install the initial keys.
+
+        Args:
+            keys: The keys, starting with the primary key.
+            nonces: Returns a unique 12-byte nonce. Override this only in tests.
+
+        Raises:
+            UsageError: There are no keys or too many, or a key has an invalid length.
+        """
         if not keys:
-            raise ConfigError("keys", [], "needs at least one key")
+            raise ConfigError("keys", [], "must contain at least one key")
         self._nonces = nonces
-        self._ciphers: dict[bytes, AESGCM] = {}  # replaced as a whole, never changed
+        # Other threads iterate over this dict, so replace it instead of modifying it.
+        self._ciphers: dict[bytes, AESGCM] = {}
         for key in keys:
             self.install(key)
 
     @property
     def keys(self) -> tuple[bytes, ...]:
-        """All keys, the primary first."""
+        """All installed keys, starting with the primary key."""
         return tuple(self._ciphers)
 
     @property
     def primary(self) -> bytes:
-        return next(iter(self._ciphers))
+        """The key that is used for encryption."""
+        return self.keys[0]
 
     def install(self, key: bytes) -> None:
         """
-        Accept *key* from now on, behind the others; known ones stay where they are.
+        Add a key for decryption. Installing a key again has no effect.
 
-        Raises UsageError for a key of a wrong length, Refused above MAX_KEYS.
+        Raises:
+            UsageError: The key has an invalid length.
+            RefusedError: The keyring already has ``MAX_KEYS`` keys.
         """
         if len(key) not in KEY_BYTES:
-            raise UsageError(f"a key has 16, 24 or 32 bytes, this one {len(key)}")
+            raise UsageError(f"a key must be 16, 24 or 32 bytes long, not {len(key)}")
         if key not in self._ciphers and len(self._ciphers) >= MAX_KEYS:
-            raise RefusedError(f"there are {MAX_KEYS} keys: remove one first")
+            raise RefusedError(
+                f"the keyring already has {MAX_KEYS} keys; remove one first"
+            )
         self._ciphers = {**self._ciphers, bytes(key): AESGCM(key)}
 
     def use(self, key: bytes) -> None:
-        """Encrypt with *key* from now on. Raises Refused when it is not installed."""
+        """
+        Make an installed key the primary key.
+
+        Raises:
+            RefusedError: The key is not installed.
+        """
         if key not in self._ciphers:
-            raise RefusedError("that key is not in the ring: install it first")
+            raise RefusedError("that key is not in the keyring; install it first")
         self._ciphers = {key: self._ciphers[key], **self._ciphers}
 
     def remove(self, key: bytes) -> None:
-        """Never decrypt with *key* again. Raises Refused for the primary."""
+        """
+        Remove a key if it is installed.
+
+        Raises:
+            RefusedError: The key is the primary key.
+        """
         if key == self.primary:
-            raise RefusedError("that key is the primary: use another first")
-        self._ciphers = {one: self._ciphers[one] for one in self.keys if one != key}
+            raise RefusedError(
+                "cannot remove the primary key; switch to another key first"
+            )
+        remaining = dict(self._ciphers)
+        remaining.pop(key, None)
+        self._ciphers = remaining
 
     def encrypt(self, plain: bytes, aad: bytes = b"") -> bytes:
-        """*plain* encrypted with the primary key; decrypting needs *aad*, too."""
+        """Encrypt with the primary key, and authenticate the associated data too."""
         nonce = self._nonces()
-        primary = next(iter(self._ciphers.values()))
-        return b"\x01" + nonce + primary.encrypt(nonce, plain, aad)
+        primary_cipher = next(iter(self._ciphers.values()))
+        return b"\x01" + nonce + primary_cipher.encrypt(nonce, plain, aad)
 
     def decrypt(self, encrypted: bytes, aad: bytes = b"") -> bytes:
-        """What was encrypted, by any of the keys. Raises DecodeError."""
+        """
+        Decrypt a message, trying each key in turn.
+
+        Raises:
+            DecodeError: The message is malformed, or no key authenticates it.
+        """
         if len(encrypted) < OVERHEAD:
             raise DecodeError("encrypted", encrypted, f"at least {OVERHEAD} bytes")
         version = encrypted[0]
         if version > 1:
             raise DecodeError("encryption version", version, "0 or 1")
-        nonce, ciphertext = encrypted[1 : 1 + NONCE_BYTES], encrypted[1 + NONCE_BYTES :]
+        nonce = encrypted[1 : 1 + NONCE_BYTES]
+        ciphertext = encrypted[1 + NONCE_BYTES :]
         for cipher in self._ciphers.values():
             try:
                 plain = cipher.decrypt(nonce, ciphertext, aad)
             except InvalidTag:
                 continue
-            return plain if version else _unpadded(plain)
-        wants = "one of ours: one of the two has an old or a wrong key ring"
-        raise DecodeError("encryption", "another cluster key", wants)
-
-
-def _unpadded(plain: bytes) -> bytes:
-    """PKCS7: the last byte says how many were added, 1 to 16, all of them alike."""
-    count = plain[-1] if plain else 0
-    if not 1 <= count <= 16 or not plain.endswith(bytes([count]) * count):
-        raise DecodeError("padding", plain[-16:], "1 to 16 equal bytes")
-    return plain[:-count]
+            return _remove_padding(plain) if version == 0 else plain
+        expected = "an installed key (one of the two nodes has an old or wrong keyring)"
+        raise DecodeError("encryption", "another cluster key", expected)
 
 
 def parse_key(text: str) -> bytes:
-    """A key from its base64, as ``serf keygen`` prints it. Raises UsageError."""
+    """
+    Decode a base64 key, as printed by ``gossipchat keygen`` or ``serf keygen``.
+
+    Raises:
+        UsageError: The text is not base64, or the key has an invalid length.
+    """
     with suppress(ValueError):
-        if len(key := b64decode(text.strip(), validate=True)) in KEY_BYTES:
+        key = b64decode(text.strip(), validate=True)
+        if len(key) in KEY_BYTES:
             return key
-    raise UsageError("a key is base64 of 16, 24 or 32 bytes, as `keygen` prints it")
+    raise UsageError(
+        "invalid key: expected 16, 24 or 32 bytes in base64, as printed by `keygen`"
+    )
 
 
 def format_key(key: bytes) -> str:
+    """Encode a key in base64."""
     return b64encode(key).decode()
 
 
 def format_keyring_file(keys: Sequence[bytes]) -> str:
-    """The file for *keys*, as Serf writes it; ends with a newline."""
+    """Return the contents of a keyring file in Serf's format, a JSON list of keys."""
     return json.dumps([format_key(key) for key in keys], indent=2) + "\n"
+
+
+def _remove_padding(padded: bytes) -> bytes:
+    """Remove PKCS #7 padding, which is 1 to 16 bytes that each hold its length."""
+    length = padded[-1] if padded else 0
+    if not 1 <= length <= 16 or not padded.endswith(bytes([length]) * length):
+        raise DecodeError("padding", padded[-16:], "1 to 16 equal bytes")
+    return padded[:-length]

@@ -1,13 +1,13 @@
 """
-memberlist's messages (ping, suspect, alive, push/pull ...), as values and as bytes.
+The messages of the memberlist protocol, and their encoding.
 
-On the wire a message is a type byte and one struct (docs/reference/wire-format.md). A new one needs its
-class and its place in ``Message``. What has been decoded is within its bounds.
+On the wire, a message is a type byte followed by a Go struct (see ``go_codec``). Every
+field is validated during decoding, so other code can rely on the limits declared here.
+To add a message, define its class and add it to ``Message``.
 """
 
-from collections.abc import Callable
 from enum import IntEnum
-from functools import lru_cache, partial
+from functools import lru_cache
 from typing import Annotated, Any, get_args
 
 from msgspec import Struct, field
@@ -21,18 +21,21 @@ from gossipchat.wire.datagrams import DatagramMessage
 from gossipchat.wire.go_codec import ADDRESS, NAME, U32, GoStruct, GoType, NonEmptyName
 
 MAX_META_BYTES = 512
-"""A member's tags, packed, as in memberlist."""
+"""Maximum size of a member's encoded tags. memberlist has the same limit."""
+
 MAX_NODES = 65_536
-"""Members in a push/pull: six times the 10,000 we are made for, and 320 bytes each
-in the longest stream. At memberlist's limit, 1,048,576, one stream of nonsense would
-cost us some 300 MB as values."""
+"""Maximum number of members in a push/pull, about six times the 10,000 that gossipchat
+is designed for. At memberlist's limit of 1,048,576, one malicious stream could make us
+allocate 300 MB."""
 
 USER = 8
+"""The type byte of a user message."""
+
 NO_NAME = NodeName("")
 
 
 class State(IntEnum):
-    """A member's state as push/pull spells it."""
+    """A member's state, numbered as in a push/pull."""
 
     ALIVE = 0
     SUSPECT = 1
@@ -40,65 +43,85 @@ class State(IntEnum):
     LEFT = 3
 
 
-def _meta(meta: Any) -> Any:
-    return meta if type(meta) is bytes and len(meta) <= MAX_META_BYTES else go.reject()
+def _check_meta(meta: Any) -> bytes:
+    if type(meta) is not bytes or len(meta) > MAX_META_BYTES:
+        go.reject()
+    return meta
 
 
-def _vsn(vsn: Any) -> bytes:
-    """A shorter one ends the process of a memberlist up to 0.6.0: never pass it on."""
-    return bytes(vsn) if len(vsn) == 6 else go.reject()
+def _check_vsn(vsn: Any) -> bytes:
+    # A shorter value crashes memberlist 0.6.0 and earlier, so we must never forward it.
+    if len(vsn) != 6:
+        go.reject()
+    return bytes(vsn)
 
 
-_SIX = GoType("6 bytes", lambda vsn: tuple(_vsn(vsn)), _vsn)
-Vsn = Annotated[tuple[int, int, int, int, int, int], _SIX]
-"""Protocol min, max, current, then the delegate's (Serf's) min, max, current."""
+def _read_optional_address(pair: list[Any]) -> Any:
+    return ADDRESS.read(pair) if all(pair) else None
+
+
+_VSN = GoType(
+    expected="6 bytes", read=lambda vsn: tuple(_check_vsn(vsn)), write=_check_vsn
+)
+Vsn = Annotated[tuple[int, int, int, int, int, int], _VSN]
+"""The minimum, maximum and current version of the memberlist protocol, followed by the
+same three numbers for the Serf protocol."""
+
 OUR_VSN: Vsn = (1, 5, 2, 2, 5, 5)
-"""What a Serf 0.9 agent says of itself; anything else is not admitted by it."""
+"""The versions that we advertise. They match Serf 0.9, so that its agents accept us."""
 
-_META = go.or_nil(GoType(f"at most {MAX_META_BYTES} bytes", _meta, _meta), b"")
-_STATE = GoType("0..3", lambda number: State(go.BYTE.read(number)), State)
-_SOURCE = replace(ADDRESS, read=lambda pair: ADDRESS.read(pair) if all(pair) else None)
-_Source = Annotated[Address | None, replace(_SOURCE, omitempty=True)]
+_META = GoType(
+    expected=f"at most {MAX_META_BYTES} bytes", read=_check_meta, write=_check_meta
+)
+_STATE = GoType(
+    expected="0..3", read=lambda number: State(go.BYTE.read(number)), write=State
+)
+_SOURCE = replace(ADDRESS, read=_read_optional_address, omitempty=True)
+_Meta = Annotated[bytes, go.or_nil(_META, nil=b"")]
+_Source = Annotated[Address | None, _SOURCE]
 _SourceNode = Annotated[NodeName, replace(NAME, omitempty=True)]
 
 
 class Ping(GoStruct, frozen=True, tag=0):
-    """Are you there? *node*, when not empty, is who is meant; others stay silent."""
+    """A direct probe. The receiver responds with an ``Ack``."""
 
     seq_no: U32
     node: NodeName
+    """The intended receiver. If this is set, any other node ignores the ping."""
     source: _Source = field(default=None, name="SourceAddr_SourcePort")
-    """Where the ack goes; None: to where the packet came from."""
+    """Where to send the ack. The default is the source address of the packet."""
     source_node: _SourceNode = NO_NAME
 
 
 class IndirectPing(GoStruct, frozen=True, tag=1):
-    """Please ping *node* at *target* for me, and pass its ack on with my *seq_no*."""
+    """Ask the receiver to ping ``node`` at ``target`` and relay the ack."""
 
     seq_no: U32
+    """The sequence number that the relayed ack must have."""
     target: Address = field(name="Target_Port")
     node: NodeName
     nack: bool
-    """Whether we understand a nack when the target stays silent."""
+    """Whether the sender wants a ``Nack`` if the target does not respond."""
     source: _Source = field(default=None, name="SourceAddr_SourcePort")
     source_node: _SourceNode = NO_NAME
 
 
 class Ack(GoStruct, frozen=True, tag=2):
-    """I am there. *payload*: Serf's network coordinate, or None (TCP, relayed)."""
+    """The response to a ping."""
 
     seq_no: U32
     payload: go.Payload = None
+    """Serf's network coordinate. Relayed acks and acks over TCP have no payload."""
 
 
 class Nack(GoStruct, frozen=True, tag=11):
-    """A helper is there, its target did not answer it in time."""
+    """The response to an indirect ping whose target did not respond in time."""
 
     seq_no: U32
 
 
 class Suspect(GoStruct, frozen=True, tag=3):
-    """*by* got no answer from *node*."""
+    """A report that the member ``by`` suspects ``node`` of having failed."""
 
     incarnation: U32
     node: NonEmptyName
@@ -106,17 +129,17 @@ class Suspect(GoStruct, frozen=True, tag=3):
 
 
 class Alive(GoStruct, frozen=True, tag=4):
-    """*node* lives at *address*, says itself (only it raises *incarnation*)."""
+    """A member's announcement that it is alive, with its address and tags."""
 
     incarnation: U32
     node: NonEmptyName
     address: Address = field(name="Addr_Port")
-    meta: Annotated[bytes, _META]
+    meta: _Meta
     vsn: Vsn
 
 
 class Dead(GoStruct, frozen=True, tag=5):
-    """*node* is dead, says *by*; when both are one, it has left gracefully."""
+    """A report that ``node`` is dead or, if ``by`` is the node itself, has left."""
 
     incarnation: U32
     node: NonEmptyName
@@ -124,71 +147,90 @@ class Dead(GoStruct, frozen=True, tag=5):
 
 
 class UserMessage(Struct, frozen=True):
-    """Serf's business (``wire.serf``): *body* starts with Serf's own type byte."""
+    """A Serf message, which memberlist treats as opaque. See ``wire.serf``."""
 
     body: bytes
+    """The encoded message, starting with Serf's type byte."""
 
 
 class Err(GoStruct, frozen=True, tag=13):
-    """A peer could not make sense of our stream (stream only)."""
+    """An error response to an invalid stream. It is sent only over TCP."""
 
     error: str
 
 
 class NodeState(GoStruct, frozen=True):
-    """One member in a push/pull."""
+    """The record of one member in a push/pull."""
 
     name: NonEmptyName
     address: Address = field(name="Addr_Port")
-    meta: Annotated[bytes, _META]
+    meta: _Meta
     incarnation: U32
     state: Annotated[State, _STATE]
     vsn: Vsn
 
 
 class PushPull(Struct, frozen=True):
-    """All that a member knows, swapped for all that another knows (stream only)."""
+    """A node's member list and Serf state. Two nodes exchange these over TCP."""
 
     join: bool
     nodes: tuple[NodeState, ...]
     user_state: bytes = b""
     rejected: int = 0
-    """Members left out while decoding because their entry was malformed."""
+    """Number of malformed member records that were skipped during decoding."""
 
 
 _Probe = Ping | IndirectPing | Ack | Nack
-Message = (
-    _Probe | Suspect | Alive | Dead | UserMessage | Err | PushPull | DatagramMessage
-)
+_Claim = Suspect | Alive | Dead
+Message = _Probe | _Claim | UserMessage | Err | PushPull | DatagramMessage
 
-_decode: Callable[[bytes], Message] = partial(go.decode, go.readers(*get_args(Message)))
-# Each claim comes several times, and is told several times.
-_encode_claim, _decode_claim = lru_cache(1024)(go.encode), lru_cache(1024)(_decode)
+_READERS = go.readers(*get_args(Message))
+_CLAIM_CLASSES = get_args(_Claim)
+_CLAIM_TAGS = frozenset(cls.__struct_config__.tag for cls in _CLAIM_CLASSES)
+_MAX_CACHED_BYTES = 1024
 
 
 def encode(message: Message) -> bytes:
     """
-    *message* as its type byte and body. Raises UsageError when a peer could not read it
-    or would come to harm, and for a PushPull, which is no single body.
+    Encode a message for a packet, as its type byte followed by its body.
+
+    Raises:
+        UsageError: The message is invalid, or is a ``PushPull``, which needs a stream.
     """
-    if type(message) in (Suspect, Alive, Dead):
+    if type(message) in _CLAIM_CLASSES:
         return _encode_claim(message)
     if type(message) is UserMessage and message.body:
         return bytes([USER]) + message.body
     if type(message) is DatagramMessage:
-        message = Ack(0, datagrams.encode_datagram(message))
+        message = Ack(seq_no=0, payload=datagrams.encode_datagram(message))
     if not isinstance(message, GoStruct):
-        raise UsageError(f"this {type(message).__name__} can't be sent in a packet")
+        raise UsageError(f"cannot send this {type(message).__name__} in a packet")
     return go.encode(message)
 
 
 def decode(body: bytes) -> Message:
-    """The message in *body*, its type byte first. Raises DecodeError."""
+    """
+    Decode a message that starts with its type byte.
+
+    Raises:
+        DecodeError: The type is unknown or the message is invalid.
+    """
     if len(body) > 1 and body[0] == USER:
         return UserMessage(body[1:])
-    if 0 < len(body) <= 1024 and body[0] in (3, 4, 5):  # nothing long is kept
+    if 0 < len(body) <= _MAX_CACHED_BYTES and body[0] in _CLAIM_TAGS:
         return _decode_claim(body)
-    message = _decode(body)
+    message: Message = go.decode(_READERS, body)
     if type(message) is Ack and message.seq_no == 0 and message.payload:
         return datagrams.decode_datagram(message.payload) or message
+    return message
+
+
+# Gossip sends and receives each suspect, alive and dead message several times, so both
+# conversions are cached.
+_encode_claim = lru_cache(maxsize=1024)(go.encode)
+
+
+@lru_cache(maxsize=1024)
+def _decode_claim(body: bytes) -> Message:
+    message: Message = go.decode(_READERS, body)
     return message

@@ -1,10 +1,16 @@
 """
-A datagram: memberlist's messages in their wrappers, each only where it is needed.
+Pack memberlist messages into UDP packets, and unpack them.
 
-Outermost first (docs/reference/wire-format.md has their bytes): the label, which says in clear which
-cluster is meant; encryption, which authenticates the label, too; a checksum;
-compression; a compound of several messages. The last two may hold each other.
-We read compression, but never write it: it costs Python more than it saves.
+A packet can have the following layers, from the outside in. Each one is optional, and
+the last two can be nested in either order.
+
+1. A plaintext label that identifies the cluster.
+2. Encryption, which also authenticates the label.
+3. A CRC-32 checksum.
+4. Compression. We accept it but never send it, because it is too slow in Python.
+5. A compound, which contains several messages.
+
+The format is described in docs/reference/wire-format.md.
 """
 
 import struct
@@ -15,208 +21,221 @@ from zlib import crc32
 from gossipchat.errors import ConfigError, DecodeError, UsageError
 from gossipchat.wire import go_codec as go
 from gossipchat.wire.keyring import OVERHEAD, KeyRing
+from gossipchat.wire.lzw import lzw_decompress
 from gossipchat.wire.memberlist import Message, decode
 
 MAX_DATAGRAM_BYTES = 65_507
-"""The most that UDP over IPv4 carries: nothing longer is ever made."""
-PACKET_BYTES = 1_400
-"""What a packet is built for, so that it crosses any path in one piece."""
-MAX_DATAGRAM_EXPANDED = 65_536
-"""What all compressed parts of one datagram may expand to together."""
-MAX_NESTING = 4
-"""Compounds and compressions around a message. Real packets have two."""
-MAX_MESSAGES = 512
-"""Messages in one datagram: two full compounds. Real ones hold some thirty."""
-MAX_PARTS = 127
-"""In a compound that we send. The format has room for 255, but memberlist up to 0.2.3
-counts the bytes of the lengths in eight bits and reads nonsense from 128 parts on."""
+"""The largest UDP payload that IPv4 can carry."""
 
-COMPOUND, COMPRESS, HAS_CRC, LABEL = 7, 9, 12, 0xF4
+PACKET_BYTES = 1_400
+"""The target size of a packet, which is small enough to avoid IP fragmentation."""
+
+MAX_DECOMPRESSED_BYTES = 65_536
+"""Maximum total size of all compressed parts of a packet after decompression."""
+
+MAX_NESTING = 4
+"""Maximum depth of compound and compression layers. Real agents use at most two."""
+
+MAX_MESSAGES = 512
+"""Maximum number of messages read from a packet. Real packets have about thirty."""
+
+MAX_PARTS = 127
+"""Maximum number of parts in a compound that we send. The format allows 255, but with
+128 or more, an 8-bit overflow makes memberlist 0.2.3 and earlier misread the packet."""
+
+# The type bytes of the layers.
+COMPOUND = 7
+COMPRESS = 9
+HAS_CRC = 12
+LABEL = 0xF4
+
 COMPRESSED = go.struct(Algo=go.uint(0), Buf=go.BYTES)
-"""Algorithm 0 is LZW, and there has never been another."""
+"""The body of a compression layer. Algorithm 0, LZW, is the only one defined."""
 
 
 class Unpacked(NamedTuple):
-    """What was in a datagram; never without a message."""
+    """The contents of a packet, which include at least one valid message."""
 
     messages: tuple[Message, ...]
     errors: tuple[DecodeError, ...] = ()
-    """Parts that could not be read, each with its reason."""
+    """One error for each part that could not be decoded."""
 
 
 class PacketCodec:
     """
-    Messages into datagrams and back, for one cluster.
+    Pack and unpack the packets of one cluster.
 
-    Args:
-        keyring: shared with whoever changes it; None: nothing is encrypted, and
-            nothing encrypted can be read.
-        label: of the cluster, up to 255 bytes; datagrams without it are refused.
+    Attributes:
+        budget: The number of bytes available for messages in a packet of the target
+            size. A compound uses 2 of them, plus 2 for each part.
     """
 
     def __init__(self, keyring: KeyRing | None = None, label: bytes = b"") -> None:
-        self._keyring, self._label = keyring, label
+        """
+        Configure encryption and the label.
+
+        Args:
+            keyring: The cluster keys, or None for an unencrypted cluster. Later changes
+                to the keyring take effect immediately.
+            label: The cluster's label, up to 255 bytes. Packets with a different label
+                are rejected.
+        """
+        self._keyring = keyring
+        self._label = label
         self._header = label_header(label)
         self.budget = PACKET_BYTES - len(self._header) - (OVERHEAD if keyring else 0)
-        """Bytes for the parts of a packet; a compound takes 2 of them, and 2 a part."""
 
     def pack(self, parts: Sequence[bytes], crc: bool = False) -> bytes:
         """
-        *parts*, each an encoded message, as one datagram.
+        Build a packet.
 
-        *crc* adds a checksum, which the receiver must be known to read (its Vsn's
-        second number is 5 or more). Raises UsageError for no part, an empty one,
-        more than 127, and for what is too long for a datagram.
+        Args:
+            parts: Between 1 and ``MAX_PARTS`` encoded messages.
+            crc: Whether to add a checksum. The receiver must support version 5 of the
+                memberlist protocol.
+
+        Raises:
+            UsageError: There are no parts or too many, a part is empty, or the packet
+                is too large for UDP.
         """
-        packet = parts[0] if len(parts) == 1 else join_parts(parts)
-        if not packet:
-            raise UsageError("an empty message can't be sent")
+        payload = parts[0] if len(parts) == 1 else join_parts(parts)
+        if not payload:
+            raise UsageError("cannot send an empty message")
         if crc:
-            packet = bytes([HAS_CRC]) + crc32(packet).to_bytes(4) + packet
+            payload = bytes([HAS_CRC]) + crc32(payload).to_bytes(4) + payload
         if self._keyring:
-            packet = self._keyring.encrypt(packet, self._label)
-        datagram = self._header + packet
+            payload = self._keyring.encrypt(payload, self._label)
+        datagram = self._header + payload
         if len(datagram) > MAX_DATAGRAM_BYTES:
-            raise UsageError(f"{len(datagram)} bytes are too many for one datagram")
+            raise UsageError(
+                f"packet is too large: {len(datagram)} bytes,"
+                f" and the limit is {MAX_DATAGRAM_BYTES}"
+            )
         return datagram
 
     def unpack(self, datagram: bytes) -> Unpacked:
         """
-        The messages in *datagram*, in their order.
+        Decode the messages in a packet, in order.
 
-        Raises DecodeError when there is none that can be read: not our label, not
-        our key, a wrong checksum, or nothing but nonsense inside.
+        Raises:
+            DecodeError: The label, key or checksum is wrong, or no message is valid.
         """
         check_label(datagram, self._header)
-        packet = datagram[len(self._header) :]
+        payload = datagram[len(self._header) :]
         if self._keyring:
-            packet = self._keyring.decrypt(packet, self._label)
-        if packet and packet[0] == HAS_CRC:
-            claimed, packet = packet[1:5], packet[5:]
-            if claimed != crc32(packet).to_bytes(4):
-                raise DecodeError("crc32", claimed.hex(), f"{crc32(packet):08x}")
-        if packet and packet[0] in (COMPOUND, COMPRESS):
-            return _unfold(packet)
-        return Unpacked((decode(packet),))
-
-
-def _unfold(packet: bytes) -> Unpacked:
-    messages: list[Message] = []
-    refused: list[DecodeError] = []
-    stack, may_expand = [(packet, MAX_NESTING)], MAX_DATAGRAM_EXPANDED
-    while stack and len(messages) + len(refused) < MAX_MESSAGES:
-        packet, depth = stack.pop()
-        try:
-            if not packet or packet[0] not in (COMPOUND, COMPRESS):
-                messages.append(decode(packet))
-            elif not depth:
-                raise DecodeError("packet", "more wrappers", f"at most {MAX_NESTING}")
-            elif packet[0] == COMPOUND:
-                stack += [(part, depth - 1) for part in reversed(_split_parts(packet))]
-            else:
-                _, packed = COMPRESSED.read(go.unpack_value(packet[1:]))
-                limit, may_expand = may_expand, 0  # what fails has used it all up
-                plain = lzw_decompress(packed, limit)
-                may_expand = limit - len(plain)
-                stack.append((plain, depth - 1))
-        except DecodeError as problem:
-            problem.__traceback__ = problem.__context__ = None  # they hold all this
-            refused.append(problem)
-    if stack:
-        refused.append(DecodeError("packet", "more messages", f"up to {MAX_MESSAGES}"))
-    if not messages:
-        raise refused[0]
-    return Unpacked(tuple(messages), tuple(refused))
+            payload = self._keyring.decrypt(payload, self._label)
+        if payload and payload[0] == HAS_CRC:
+            payload = _strip_checksum(payload)
+        if _is_container(payload):
+            return _unpack_container(payload)
+        return Unpacked(messages=(decode(payload),))
 
 
 def label_header(label: bytes) -> bytes:
-    """What goes before packets and streams. Raises ConfigError above 255 bytes."""
+    """
+    Return the prefix for packets and streams, which is empty if there is no label.
+
+    Raises:
+        ConfigError: The label is longer than 255 bytes.
+    """
     if len(label) > 255:
-        raise ConfigError("label", label, "has at most 255 bytes")
-    return bytes([LABEL, len(label)]) + label if label else b""
+        raise ConfigError("label", label, "must be at most 255 bytes long")
+    if not label:
+        return b""
+    return bytes([LABEL, len(label)]) + label
 
 
 def check_label(data: bytes | bytearray, header: bytes) -> None:
-    """Raises DecodeError unless *data* begins with *header*, and no other label."""
-    if not data.startswith(header) or data.startswith(b"\xf4", len(header)):
-        wants = repr(header[2:]) if header else "none"
-        raise DecodeError("label", bytes(data[:40]), wants)
+    """
+    Check that data starts with our label header and has no other label.
+
+    Raises:
+        DecodeError: The data comes from a cluster with a different label.
+    """
+    if not data.startswith(header) or data.startswith(bytes([LABEL]), len(header)):
+        expected = repr(header[2:]) if header else "no label"
+        raise DecodeError("label", bytes(data[:40]), expected)
 
 
 def join_parts(parts: Sequence[bytes]) -> bytes:
-    """A compound. Raises UsageError; old peers look into empty parts without asking."""
+    """
+    Combine encoded messages into a compound.
+
+    Raises:
+        UsageError: There are no parts or too many, or a part is too long or empty. Old
+            agents read the first byte of a part without checking that it exists.
+    """
     lengths = [len(part) for part in parts]
-    if not 1 <= len(parts) <= MAX_PARTS or not min(lengths) or max(lengths) > 65_535:
-        raise UsageError(f"a compound has 1 to {MAX_PARTS} parts of 1 to 65,535 bytes")
-    head = struct.pack(f">BB{len(parts)}H", COMPOUND, len(parts), *lengths)
-    return b"".join((head, *parts))
+    if not 1 <= len(parts) <= MAX_PARTS or min(lengths) == 0 or max(lengths) > 65_535:
+        raise UsageError(
+            f"a compound must have 1 to {MAX_PARTS} parts of 1 to 65,535 bytes each"
+        )
+    header = struct.pack(f">BB{len(parts)}H", COMPOUND, len(parts), *lengths)
+    return b"".join((header, *parts))
 
 
-def _split_parts(packet: bytes) -> list[bytes]:
-    count = packet[1] if len(packet) > 1 else 0
-    end, parts = 2 + 2 * count, list[bytes]()
-    if not count or len(packet) < end:
-        raise DecodeError("compound", packet, "a count of parts and their lengths")
-    for length in struct.unpack_from(f">{count}H", packet, 2):
-        if (end := end + length) > len(packet):
-            return [*parts, b""]  # cut off: this one is refused, those before it stand
-        parts.append(packet[end - length : end])
+def _strip_checksum(payload: bytes) -> bytes:
+    checksum = payload[1:5]
+    body = payload[5:]
+    if checksum != crc32(body).to_bytes(4):
+        raise DecodeError("crc32", checksum.hex(), f"{crc32(body):08x}")
+    return body
+
+
+def _is_container(payload: bytes) -> bool:
+    return bool(payload) and payload[0] in (COMPOUND, COMPRESS)
+
+
+def _unpack_container(payload: bytes) -> Unpacked:
+    """Decode nested compound and compression layers, skipping invalid parts."""
+    messages: list[Message] = []
+    errors: list[DecodeError] = []
+    decompression_budget = MAX_DECOMPRESSED_BYTES
+    stack = [(payload, 0)]
+
+    while stack and len(messages) + len(errors) < MAX_MESSAGES:
+        part, depth = stack.pop()
+        try:
+            if not _is_container(part):
+                messages.append(decode(part))
+            elif depth == MAX_NESTING:
+                raise DecodeError("packet", "more layers", f"at most {MAX_NESTING}")
+            elif part[0] == COMPOUND:
+                stack += [(inner, depth + 1) for inner in reversed(_split_parts(part))]
+            else:
+                _algorithm, compressed = COMPRESSED.read(go.unpack_value(part[1:]))
+                limit = decompression_budget
+                # If decompression fails, it may have used the entire budget.
+                decompression_budget = 0
+                inner = lzw_decompress(compressed, limit)
+                decompression_budget = limit - len(inner)
+                stack.append((inner, depth + 1))
+        except DecodeError as exc:
+            # The traceback and context would keep all of these buffers in memory.
+            exc.__traceback__ = None
+            exc.__context__ = None
+            errors.append(exc)
+
+    if stack:
+        errors.append(DecodeError("packet", "more messages", f"up to {MAX_MESSAGES}"))
+    if not messages:
+        raise errors[0]
+    return Unpacked(messages=tuple(messages), errors=tuple(errors))
+
+
+def _split_parts(compound: bytes) -> list[bytes]:
+    count = compound[1] if len(compound) > 1 else 0
+    offset = 2 + 2 * count
+    if count == 0 or len(compound) < offset:
+        raise DecodeError("compound", compound, "a part count followed by the lengths")
+
+    parts: list[bytes] = []
+    for length in struct.unpack_from(f">{count}H", compound, 2):
+        end = offset + length
+        if end > len(compound):
+            # The compound is truncated. Keep the complete parts, and add an empty one
+            # so that the caller records an error.
+            return [*parts, b""]
+        parts.append(compound[offset:end])
+        offset = end
     return parts
-
-
-# LZW as memberlist uses it is GIF's kind, low bits first, bytes as literals. Codes
-# 0-255 are the bytes, 256 clears the table, 257 ends, from 258 on they stand for
-# sequences. They start 9 bits wide and grow to 12. Both sides count codes since the
-# last clear; each time the count reaches a power of two, codes get a bit wider.
-# The loop is written out: this is the slowest code on the wire.
-# Source: Welch, A Technique for High-Performance Data Compression (1984).
-
-CLEAR, END, LAST_CODE = 256, 257, 4095
-FIRST_WIDTH, MAX_WIDTH = 9, 12
-_LITERALS = (*(bytes([byte]) for byte in range(256)), b"", b"")
-"""The table after a clear; CLEAR and END themselves stand for nothing."""
-
-
-def lzw_decompress(packed: bytes, limit: int) -> bytes:
-    """
-    What was packed, at most *limit* bytes. Bytes behind the end are ignored.
-
-    Raises DecodeError for more, for a code that stands for nothing, and when the
-    end is missing. Costs some 0.4 µs a byte of *packed*.
-    """
-    plain: list[bytes] = []
-    sequences = list(_LITERALS)
-    before = b""
-    size = bits = held = 0
-    width = FIRST_WIDTH
-    for byte in packed:
-        bits |= byte << held
-        held += 8
-        if held < width:  # codes have more than 8 bits: a byte ends at most one
-            continue
-        code = bits & (1 << width) - 1
-        bits >>= width
-        held -= width
-        if code < len(sequences):
-            if code == CLEAR:
-                del sequences[END + 1 :]
-                before = b""
-                width = FIRST_WIDTH
-                continue
-            if code == END:
-                return b"".join(plain)
-            sequence = sequences[code]
-        elif code == len(sequences) and before:
-            sequence = before + before[:1]  # of this very moment: goes on as it began
-        else:
-            raise DecodeError("LZW code", code, f"below {len(sequences)}")
-        size += len(sequence)
-        if size > limit:
-            raise DecodeError("LZW", f"more than {limit} bytes", "less")
-        plain.append(sequence)
-        if before and len(sequences) <= LAST_CODE:
-            sequences.append(before + sequence[:1])
-            if len(sequences) >> width and width < MAX_WIDTH:
-                width += 1
-        before = sequence
-    raise DecodeError("LZW", f"{len(packed)} bytes", "an end")

@@ -1,18 +1,20 @@
 """
-One message each way over TCP, and where it ends.
+Encode and decode memberlist's TCP streams, which carry one request and one response.
 
-Whoever dials sends its label and a message; whoever answers sends only a message,
-though the label counts in both directions for what is encrypted. A message may be
-compressed, and then encrypted (docs/reference/wire-format.md). The peer waits for our answer with its
-side open, so the end of a message must be found in its bytes.
+The client sends the cluster's label followed by a message. The server responds with a
+message but no label, although encryption authenticates the label in both directions. A
+message may be compressed and then encrypted (docs/reference/wire-format.md).
+
+An unencrypted message has no length prefix, and the client keeps the connection open
+while it waits for the response. The only way to find the end of such a message is to
+scan it as it arrives. The ``_scan`` functions do this as generators, which yield
+whenever they need more input.
 """
 
 from collections import deque
 from collections.abc import Iterator
-from contextlib import suppress
 from functools import lru_cache
 from itertools import pairwise
-from typing import Any
 
 import msgpack
 
@@ -20,30 +22,65 @@ from gossipchat.errors import DecodeError, UsageError
 from gossipchat.wire import go_codec as go
 from gossipchat.wire import memberlist, packets
 from gossipchat.wire.keyring import OVERHEAD, KeyRing
-from gossipchat.wire.memberlist import MAX_NODES, USER, Message, PushPull, UserMessage
+from gossipchat.wire.lzw import lzw_decompress
+from gossipchat.wire.memberlist import (
+    MAX_NODES,
+    USER,
+    Message,
+    NodeState,
+    PushPull,
+    UserMessage,
+)
 from gossipchat.wire.packets import COMPRESS
 
-MAX_STREAM_BYTES, MAX_EXPANDED_BYTES = 20 << 20, 40 << 20
-"""One message as it arrives, and when it is expanded, as in memberlist."""
-MIN_NODE_BYTES, MAX_NODE_BYTES = 16, 4_096
-"""One member in a push/pull as it arrives: a name and tags have 512 bytes each.
-Larger ones are refused alone."""
-EXPENSIVE_PLAIN_BYTES, EXPENSIVE_PACKED_BYTES = 16_384, 512
-"""Longer streams are decoded off the reactor thread: a plain one takes 3 ms, and of a
-compressed or encrypted one LZW can make 100 KB, which take 20."""
+MAX_STREAM_BYTES = 20 * 1024 * 1024
+"""Maximum size of a message as it is received. memberlist has the same limit."""
 
-PING, ACK, PUSH_PULL, ENCRYPTED, ERR = 0, 2, 6, 10, 13
-LENGTH_END = 5
-"""An encrypted message begins with its type byte and its length."""
-_LIMITS = dict.fromkeys((PING, ACK, ERR), go.MAX_SHORT_BYTES)
-_LIMITS |= {PUSH_PULL: MAX_NODE_BYTES, USER: 4096, COMPRESS: MAX_STREAM_BYTES}
-"""The types that come by stream, with the most bytes of their first struct."""
-_USER_HEADER = go.struct(UserMsgLen=go.uint(go.MAX_SHORT_BYTES, least=1))
-"""Serf makes no message above 9 KiB; memberlist would take 20 MiB."""
-_HEADER = go.struct(
+MAX_DECOMPRESSED_BYTES = 40 * 1024 * 1024
+"""Maximum size of a message after decompression. memberlist has the same limit."""
+
+MIN_NODE_BYTES = 16
+"""A lower bound on the size of a valid member record in a push/pull."""
+
+MAX_NODE_BYTES = 4_096
+"""Maximum size of a member record in a push/pull. Larger records are skipped."""
+
+EXPENSIVE_PLAIN_BYTES = 16_384
+"""Size above which a plain message is decoded in a thread. This much takes 3 ms."""
+
+EXPENSIVE_PACKED_BYTES = 512
+"""Size above which a compressed or encrypted message is decoded in a thread. This much
+can decompress to 100 kB, which takes 20 ms to decode."""
+
+# The type bytes of messages in streams. See also USER and COMPRESS.
+PING = 0
+ACK = 2
+PUSH_PULL = 6
+ENCRYPTED = 10
+ERR = 13
+
+_ENCRYPTED_HEADER_BYTES = 5
+"""An encrypted message starts with its type byte and a 32-bit length."""
+
+_SCAN_CHUNK_BYTES = 65_536
+
+_FIRST_STRUCT_LIMITS = {
+    PING: go.MAX_SHORT_BYTES,
+    ACK: go.MAX_SHORT_BYTES,
+    ERR: go.MAX_SHORT_BYTES,
+    PUSH_PULL: 4096,
+    USER: 4096,
+    COMPRESS: MAX_STREAM_BYTES,
+}
+"""For each type that a stream can carry, the maximum size of its first struct."""
+
+_USER_HEADER = go.struct(UserMsgLen=go.uint(go.MAX_SHORT_BYTES, minimum=1))
+"""The header of a user message. memberlist allows 20 MiB, but Serf needs only 9 KiB."""
+
+_PUSH_PULL_HEADER = go.struct(
     Nodes=go.uint(MAX_NODES), UserStateLen=go.uint(MAX_STREAM_BYTES), Join=go.BOOL
 )
-"""Of a push/pull. A struct for each member follows, then Serf's state."""
+"""The header of a push/pull. The member records follow it, and then Serf's state."""
 
 
 def encode_stream(
@@ -53,35 +90,40 @@ def encode_stream(
     is_response: bool = False,
 ) -> bytes:
     """
-    All that is sent of one stream; *answer*: we were dialled, so no label goes first.
+    Encode everything that one side of a stream sends.
 
-    Raises UsageError for what is no message for streams, or too long for a peer.
+    Args:
+        message: The request or response.
+        keyring: The cluster keys, or None for an unencrypted cluster.
+        label: The cluster's label.
+        is_response: Whether we are the server, which sends no label header.
+
+    Raises:
+        UsageError: The message is invalid, too large, or not allowed in a stream.
     """
-    match message:
-        case PushPull(join, nodes, state):
-            head = go.pack_value(_HEADER.write((len(nodes), len(state), join)))
-            body = b"".join((bytes([PUSH_PULL]), head, *map(_pack_node, nodes), state))
-        case UserMessage(said):
-            body = bytes([USER]) + go.pack_value(_USER_HEADER.write([len(said)])) + said
-        case memberlist.Ping() | memberlist.Ack() | memberlist.Err():
-            body = memberlist.encode(message)
-        case _:
-            raise UsageError(f"this {type(message).__name__} can't be sent by stream")
-    if len(body) + OVERHEAD > MAX_STREAM_BYTES:
-        raise UsageError(f"{len(body)} bytes are too many for a stream")
+    body = _encode_message(message)
+    encrypted_length = len(body) + OVERHEAD
+    if encrypted_length > MAX_STREAM_BYTES:
+        raise UsageError(f"message is too large for a stream: {len(body)} bytes")
     if keyring:
-        head = bytes([ENCRYPTED]) + (len(body) + OVERHEAD).to_bytes(4)
-        body = head + keyring.encrypt(body, head + label)
+        header = bytes([ENCRYPTED]) + encrypted_length.to_bytes(4)
+        body = header + keyring.encrypt(body, header + label)
     return body if is_response else packets.label_header(label) + body
 
 
 class StreamReader:
     """
-    One message from a stream's bytes, however these are cut; *answering*: they are the
-    answer to what we sent. Feed it until it is whole, then finish it.
+    An incremental parser for one message from a TCP stream.
 
-    A DecodeError whose ``where`` is "label" comes from another cluster: close without a
-    word; after any other an ``Err`` tells the peer what was wrong.
+    Call ``feed`` with each chunk of data until it returns True, then call ``finish``.
+
+    If either method raises a ``DecodeError`` whose ``where`` is "label", the peer
+    belongs to another cluster, and the server should close the connection without a
+    response. For any other error, it should respond with an ``Err`` message.
+
+    Attributes:
+        is_expensive: Whether ``finish`` may take more than a few milliseconds and
+            should run in a thread. This is set when the message is complete.
     """
 
     def __init__(
@@ -90,130 +132,231 @@ class StreamReader:
         label: bytes = b"",
         is_response: bool = False,
     ) -> None:
-        self._keyring, self._label = keyring, label
-        self._buffer, self._body = bytearray(), b""
+        """Prepare to read a message. The arguments match those of ``encode_stream``."""
+        self._keyring = keyring
+        self._label = label
+        self._buffer = bytearray()
+        self._body = b""
         header = b"" if is_response else packets.label_header(label)
-        self._waiting = _wait_for_message(self._buffer, header, keyring is not None)
+        self._scanner = _scan_stream(
+            self._buffer, header, is_encrypted=keyring is not None
+        )
         self.is_expensive = False
-        """Whether finishing it may take more than some milliseconds."""
 
     def feed(self, data: bytes) -> bool:
-        """Whether the message is whole. Raises DecodeError once it can't become one."""
+        """
+        Add received data, and return whether the message is complete.
+
+        Any data after the end of the message is ignored.
+
+        Raises:
+            DecodeError: The data so far cannot be the start of a valid message.
+        """
         if self._body:
-            return True  # what comes behind it is ignored
+            return True
         self._buffer += data
-        if len(self._buffer) > LENGTH_END + MAX_STREAM_BYTES:
+        if len(self._buffer) > _ENCRYPTED_HEADER_BYTES + MAX_STREAM_BYTES:
             raise DecodeError("stream", "more bytes", f"at most {MAX_STREAM_BYTES}")
-        if end := next(self._waiting, None):
-            self._body = bytes(memoryview(self._buffer)[:end])
-            self._buffer.clear()
-            packed = self._body[0] in (ENCRYPTED, COMPRESS)
-            self.is_expensive = end > (
-                EXPENSIVE_PACKED_BYTES if packed else EXPENSIVE_PLAIN_BYTES
-            )
-        return bool(end)
+        length = next(self._scanner, None)
+        if length is None:
+            return False
+
+        self._body = bytes(memoryview(self._buffer)[:length])
+        self._buffer.clear()
+        if self._body[0] in (ENCRYPTED, COMPRESS):
+            self.is_expensive = length > EXPENSIVE_PACKED_BYTES
+        else:
+            self.is_expensive = length > EXPENSIVE_PLAIN_BYTES
+        return True
 
     def finish(self) -> Message:
-        """The message, in any thread. Raises DecodeError; UsageError unless whole."""
-        if not (body := self._body):
-            raise UsageError("the stream is not whole yet")
+        """
+        Decrypt, decompress and decode the message. This can be called from any thread.
+
+        Raises:
+            DecodeError: The message is invalid.
+            UsageError: The message is not complete yet.
+        """
+        body = self._body
+        if not body:
+            raise UsageError("the message has not been received completely")
         if self._keyring:
-            head = body[:LENGTH_END]
-            body = self._keyring.decrypt(body[LENGTH_END:], head + self._label)
+            header = body[:_ENCRYPTED_HEADER_BYTES]
+            encrypted = body[_ENCRYPTED_HEADER_BYTES:]
+            body = self._keyring.decrypt(encrypted, header + self._label)
         if body and body[0] == COMPRESS:
-            _, packed = packets.COMPRESSED.read(go.unpack_large(body[1:]))
-            body = packets.lzw_decompress(packed, MAX_EXPANDED_BYTES)
-        ends = deque([1])
-        for _ in _wait_for_parts(body, ends):
-            raise DecodeError("stream", f"{len(body)} bytes", "a whole message")
-        if body[0] not in (USER, PUSH_PULL):
-            return memberlist.decode(body[: ends[-1]])
-        end, start = ends.pop(), ends[-1]
-        if body[0] == USER:
-            return UserMessage(body[start:end])
-        parts = (body[a:b] for a, b in pairwise(ends) if b - a <= MAX_NODE_BYTES)
-        count, _, join = _HEADER.read(go.unpack_value(next(parts)))
-        nodes = tuple(filter(None, map(_unpack_node, parts)))
-        return PushPull(join, nodes, body[start:end], rejected=count - len(nodes))
+            _algorithm, compressed = packets.COMPRESSED.read(go.unpack_large(body[1:]))
+            body = lzw_decompress(compressed, MAX_DECOMPRESSED_BYTES)
+        return _decode_message(body)
 
 
-@lru_cache(4096)  # each member is told many times, and comes as often
-def _pack_node(node: memberlist.NodeState) -> bytes:
-    return go.pack_value(go.type_of(memberlist.NodeState).write(node))
+# --- Messages -------------------------------------------------------------------------
 
 
-@lru_cache(4096)
-def _unpack_node(body: bytes) -> Any:
-    with suppress(DecodeError):  # a malformed one is left out alone
-        return go.type_of(memberlist.NodeState).read(go.unpack_value(body))
+def _encode_message(message: Message) -> bytes:
+    match message:
+        case PushPull(join=join, nodes=nodes, user_state=state):
+            header = _PUSH_PULL_HEADER.write((len(nodes), len(state), join))
+            prefix = bytes([PUSH_PULL]) + go.pack_value(header)
+            return b"".join((prefix, *map(_encode_node, nodes), state))
+        case UserMessage(body=body):
+            header = _USER_HEADER.write([len(body)])
+            return bytes([USER]) + go.pack_value(header) + body
+        case memberlist.Ping() | memberlist.Ack() | memberlist.Err():
+            return memberlist.encode(message)
+    raise UsageError(f"cannot send this {type(message).__name__} in a stream")
 
 
-def _wait_for_message(
-    buffer: bytearray, header: bytes, keyed: bool
+def _decode_message(body: bytes) -> Message:
+    """Decode a message that is neither encrypted nor compressed."""
+    offsets = deque([1])
+    for _ in _scan_message(body, offsets):
+        # The scanner needs more input, but there is none.
+        raise DecodeError("stream", f"{len(body)} bytes", "a complete message")
+    if body[0] not in (USER, PUSH_PULL):
+        return memberlist.decode(body[: offsets[-1]])
+
+    payload_end = offsets.pop()
+    payload = body[offsets[-1] : payload_end]
+    if body[0] == USER:
+        return UserMessage(payload)
+
+    structs = (
+        body[start:end]
+        for start, end in pairwise(offsets)
+        if end - start <= MAX_NODE_BYTES
+    )
+    header = go.unpack_value(next(structs))
+    node_count, _state_length, join = _PUSH_PULL_HEADER.read(header)
+    nodes = tuple(node for node in map(_decode_node, structs) if node is not None)
+    return PushPull(
+        join=join, nodes=nodes, user_state=payload, rejected=node_count - len(nodes)
+    )
+
+
+# Most member records are unchanged from one push/pull to the next, so both conversions
+# are cached.
+@lru_cache(maxsize=4096)
+def _encode_node(node: NodeState) -> bytes:
+    return go.pack_value(go.type_of(NodeState).write(node))
+
+
+@lru_cache(maxsize=4096)
+def _decode_node(encoded: bytes) -> NodeState | None:
+    """Decode a member record, or return None so that a malformed one can be skipped."""
+    try:
+        node: NodeState = go.type_of(NodeState).read(go.unpack_value(encoded))
+    except DecodeError:
+        return None
+    return node
+
+
+# --- Finding the end of a message -----------------------------------------------------
+
+
+def _scan_stream(
+    buffer: bytearray, header: bytes, *, is_encrypted: bool
 ) -> Iterator[int | None]:
-    """Takes the label off; yields None while *buffer* must grow, then where it ends."""
+    """
+    Remove the label header from a growing buffer, then find the end of the message.
+
+    Yields:
+        None while more input is needed, and finally the length of the message.
+    """
+    # Wait for the header and at least one more byte, unless there is a mismatch sooner.
     while header.startswith(buffer):
         yield None
     packets.check_label(buffer, header)
     del buffer[: len(header)]
-    if keyed:
-        if buffer[0] != ENCRYPTED:
-            wants = "ciphertext: we have a cluster key, they have none"
-            raise DecodeError("stream", "plaintext", wants)
-        while len(buffer) < LENGTH_END:
-            yield None
-        length = int.from_bytes(buffer[1:LENGTH_END])
-        if not OVERHEAD < length <= MAX_STREAM_BYTES:
-            wants = f"{OVERHEAD + 1} to {MAX_STREAM_BYTES}"
-            raise DecodeError("length of the stream", length, wants)
-        while len(buffer) < LENGTH_END + length:
-            yield None
-        yield LENGTH_END + length
+
+    if is_encrypted:
+        yield from _scan_encrypted(buffer)
     elif buffer[0] == ENCRYPTED:
-        wants = "plaintext: they have a cluster key, we have none (--keyring)"
-        raise DecodeError("stream", "ciphertext", wants)
+        expected = (
+            "plaintext (the peer has a cluster key, but this node does not;"
+            " supply it with --keyring)"
+        )
+        raise DecodeError("stream", "ciphertext", expected)
     else:
-        yield from _wait_for_parts(buffer, last := deque([1], maxlen=1))
-        yield last[0]
+        last_offset = deque([1], maxlen=1)
+        yield from _scan_message(buffer, last_offset)
+        yield last_offset[0]
 
 
-def _wait_for_parts(body: bytes | bytearray, ends: deque[int]) -> Iterator[None]:
-    """Adds to *ends* where each struct ends, and then the bytes behind them."""
-    if not body or body[0] not in _LIMITS:
-        raise DecodeError("stream type", bytes(body[:1]), f"one of {[*_LIMITS]}")
-    yield from _wait_for_values(body, ends, 1, _LIMITS[body[0]])
-    length = 0
+def _scan_encrypted(buffer: bytearray) -> Iterator[int | None]:
+    if buffer[0] != ENCRYPTED:
+        expected = "ciphertext (this node has a cluster key, but the peer does not)"
+        raise DecodeError("stream", "plaintext", expected)
+    while len(buffer) < _ENCRYPTED_HEADER_BYTES:
+        yield None
+    length = int.from_bytes(buffer[1:_ENCRYPTED_HEADER_BYTES])
+    if not OVERHEAD < length <= MAX_STREAM_BYTES:
+        expected = f"{OVERHEAD + 1} to {MAX_STREAM_BYTES}"
+        raise DecodeError("stream length", length, expected)
+    while len(buffer) < _ENCRYPTED_HEADER_BYTES + length:
+        yield None
+    yield _ENCRYPTED_HEADER_BYTES + length
+
+
+def _scan_message(body: bytes | bytearray, offsets: deque[int]) -> Iterator[None]:
+    """
+    Find the parts of an unencrypted message, yielding whenever more input is needed.
+
+    Args:
+        body: The message, which may still be growing.
+        offsets: Initially contains 1, the offset after the type byte. The end of each
+            struct is appended, and finally the end of the raw payload that follows.
+    """
+    if not body or body[0] not in _FIRST_STRUCT_LIMITS:
+        expected = f"one of {list(_FIRST_STRUCT_LIMITS)}"
+        raise DecodeError("stream type", bytes(body[:1]), expected)
+    yield from _scan_values(body, offsets, count=1, limit=_FIRST_STRUCT_LIMITS[body[0]])
+
+    payload_length = 0
     if body[0] == USER:
-        (length,) = _USER_HEADER.read(go.unpack_value(bytes(body[1 : ends[-1]])))
+        header = go.unpack_value(bytes(body[1 : offsets[-1]]))
+        (payload_length,) = _USER_HEADER.read(header)
     elif body[0] == PUSH_PULL:
-        nodes, length, _ = _HEADER.read(go.unpack_value(bytes(body[1 : ends[-1]])))
-        while len(body) < nodes * MIN_NODE_BYTES:  # or few bytes could make much work
+        header = go.unpack_value(bytes(body[1 : offsets[-1]]))
+        node_count, payload_length, _join = _PUSH_PULL_HEADER.read(header)
+        # Wait until the input is long enough for that many real records. Otherwise a
+        # short message could make us process thousands of one-byte records.
+        while len(body) < node_count * MIN_NODE_BYTES:
             yield None
-        yield from _wait_for_values(body, ends, nodes, MAX_EXPANDED_BYTES)
-    ends.append(ends[-1] + length)
-    while len(body) < ends[-1]:
+        yield from _scan_values(
+            body, offsets, count=node_count, limit=MAX_DECOMPRESSED_BYTES
+        )
+
+    offsets.append(offsets[-1] + payload_length)
+    while len(body) < offsets[-1]:
         yield None
 
 
-def _wait_for_values(
-    body: bytes | bytearray, ends: deque[int], count: int, limit: int
+def _scan_values(
+    body: bytes | bytearray, offsets: deque[int], *, count: int, limit: int
 ) -> Iterator[None]:
-    """*count* more, in *limit* bytes. They are skipped, and take no room."""
-    scan = msgpack.Unpacker(max_buffer_size=limit, read_size=1)
-    fed = start = ends[-1]
+    """
+    Skip ``count`` msgpack values without decoding them, and append their end offsets.
+
+    The values start at the last offset and may take at most ``limit`` bytes in total.
+    """
+    unpacker = msgpack.Unpacker(max_buffer_size=limit, read_size=1)
+    start = offsets[-1]
+    position = start
     while count:
-        if fed == start + limit:
+        if position == start + limit:
             raise DecodeError("stream", "more bytes", f"at most {limit}")
-        if fed == len(body):
+        if position == len(body):
             yield None
-        scan.feed(more := body[fed : min(fed + 65_536, start + limit)])
-        fed += len(more)
+        chunk = body[position : min(position + _SCAN_CHUNK_BYTES, start + limit)]
+        unpacker.feed(chunk)
+        position += len(chunk)
         try:
             while count:
-                scan.skip()
-                ends.append(start + scan.tell())
+                unpacker.skip()
+                offsets.append(start + unpacker.tell())
                 count -= 1
         except msgpack.OutOfData:
             continue
         except ValueError:
-            raise DecodeError("stream", "other bytes", "msgpack") from None
+            raise DecodeError("stream", "invalid data", "msgpack") from None

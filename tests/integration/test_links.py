@@ -173,7 +173,7 @@ def test_a_dial_ends_when_the_old_link_works_both_ways(
 UNPROVEN = {
     "another cluster key": encoded(Hello(2, bytes(32), NodeName("carol"))),
     "speaks version 3 of links": encoded(Hello(3, bytes(32), NodeName("carol"))),
-    "want a proof": encoded(SMALL),
+    "first frame": encoded(SMALL),
     "4096": (4097).to_bytes(4),
     "frame": NOISE,
     "ended the link at once": encoded(Close("full")),

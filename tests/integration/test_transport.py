@@ -184,7 +184,7 @@ def test_a_stream_that_fails_says_why(net: ManualReactor) -> None:
         (bob, PING, None, "closed the stream without an answer"),
         (bob, PING, Err("too many"), "refused the stream: too many"),
         (bob, Nack(1), None, "Nack"),
-        (keyed, PING, Ack(7), "they have a cluster key"),
+        (keyed, PING, Ack(7), "the peer has a cluster key"),
         (labelled, PING, Ack(7), "see whether its label"),
     ):
         assert why in ask(alice, other, question, answer)

@@ -308,7 +308,7 @@ async def redact(call: Call) -> None:
         await call.record(lambda: node.refer(line, "redact", why, nick, None))
     except GossipChatError as problem:
         code = "UNKNOWN_MSGID" if "not here" in str(problem) else "REDACT_FORBIDDEN"
-        code = "UNKNOWN_MSGID" if "no message id" in str(problem) else code
+        code = "UNKNOWN_MSGID" if "invalid message ID" in str(problem) else code
         call.fail(code, target, id, str(problem))
 
 

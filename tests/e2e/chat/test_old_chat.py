@@ -83,7 +83,7 @@ def test_with_links_to_several_nothing_is_shown_twice_and_nothing_circles(
     looks: list[int] = []
 
     def total(what: str) -> int:
-        return sum(node.counter(f"runs.{what}") for node in nodes)
+        return sum(node.counter(f"batches.{what}") for node in nodes)
 
     def nothing_moves() -> bool:
         looks.append(total("sent"))
@@ -93,7 +93,7 @@ def test_with_links_to_several_nothing_is_shown_twice_and_nothing_circles(
     assert all(sorted(watcher.texts) == sorted(said) for watcher in watching)
     lab.wait_for_texts(nodes, *said)
     # in this order: so nothing has come that was not sent
-    taken, again, sent = map(total, ("taken", "duplicate", "sent"))
+    taken, again, sent = map(total, ("accepted", "duplicate", "sent"))
     lab.record_timing("copies that were not needed, for each that was", again / taken)
     # were everyone linked to everyone, each link would carry a message once each way
     ways = len(nodes) * (len(nodes) - 1)

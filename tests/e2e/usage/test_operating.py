@@ -160,7 +160,7 @@ def test_the_group_reaches_the_socket_and_no_file(lab: Lab) -> None:
     [
         ("--event-handler=member-joined=x", "'member-joined' is no type of event"),
         ("--event-handler=user=", "write it as [TYPE=]COMMAND"),
-        ("--log-level=loud", "'loud' is no log level"),
+        ("--log-level=loud", "unknown log level 'loud'"),
         ("--log-format=xml", "must be text or json"),
         ("--socket-group=nobody-at-all", "there is no such group"),
     ],

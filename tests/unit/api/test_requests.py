@@ -48,7 +48,11 @@ def test_the_first_line_says_who_is_here() -> None:
         (b'{"v":1,"id":5,"do":"say","room":"lobby"}', 5, "text is missing"),
         (b'{"v":1,"id":5,"do":"say","room":"lobby","text":7}', 5, "text must be"),
         (b'{"v":1,"id":5,"do":"say","room":"l","text":"\\ud800"}', 5, "Unicode"),
-        (b'{"v":1,"id":5,"do":"say","room":"a b","text":"x"}', 5, "no space"),
+        (
+            b'{"v":1,"id":5,"do":"say","room":"a b","text":"x"}',
+            5,
+            "cannot contain spaces",
+        ),
         (b'{"v":1,"id":5,"do":"tail","since":-1}', 5, "since"),
         (b'{"v":1,"id":5,"do":"tail","since":1.5}', 5, "since"),
         (b'{"v":1,"id":5,"do":"tail","last":1001}', 5, "last"),

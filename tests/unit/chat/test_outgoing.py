@@ -80,7 +80,7 @@ def test_a_burst_is_cut_into_runs_that_keep_their_bounds(size: int) -> None:
         (say("x" * 8193), "8193 bytes"),
         (say("\0"), "NUL"),
         (say("\udc80"), "Unicode"),
-        (say("hi", room="a b"), "no space"),
+        (say("hi", room="a b"), "cannot contain spaces"),
         (say("hi", nick="a b"), "nick"),
         (say("hi", nick="x" * 33), "1 to 32"),
         (say("hi", "open"), "nothing that can be said"),
@@ -93,7 +93,7 @@ def test_a_burst_is_cut_into_runs_that_keep_their_bounds(size: int) -> None:
         *((say(x, "react", target=TARGET), "no emoji") for x in ("", "a b", "x" * 33)),
         (say("hi", room="@zoe"), "nobody called @zoe"),
         (say("hi", room="@bob@nowhere"), "nobody called @bob@nowhere"),
-        (say("hi", room="@"), "is nobody"),
+        (say("hi", room="@"), "invalid recipient"),
         (say("hi", room="@a\u200b"), "invisible"),
         (say("hi", "topic", "@node"), "no topic"),
     ],
@@ -106,7 +106,7 @@ def test_a_mistake_is_refused_with_a_sentence(asked: events.Event, reason: str) 
 def test_no_invitation_outgrows_an_entry() -> None:
     ann, who = World(max_text_bytes=16384), f"x={key_of(BOB).hex()}/" + "%" * 16000
     ann.feed(say("", "found", "&club"))
-    assert "is nobody" in ann.refuses(who, "invite", room="&club")
+    assert "invalid recipient" in ann.refuses(who, "invite", room="&club")
 
 
 @pytest.mark.parametrize(

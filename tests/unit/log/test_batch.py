@@ -153,7 +153,7 @@ def test_nobody_else_can_seal() -> None:
         sign_batch(KEY, FeedId(AuthorKey(b"\xff" * 32), 1), 1, GENESIS, [CONTENT]),
         Batch.parse(encoded(4, middle, CONTENT, seal=RUN.signature)),
     ):
-        with pytest.raises(DecodeError, match="seal"):
+        with pytest.raises(DecodeError, match="signature"):
             verify_batch(forged)
 
 

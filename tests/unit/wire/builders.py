@@ -6,7 +6,7 @@ import msgpack
 import pytest
 
 from gossipchat.errors import DecodeError
-from gossipchat.wire.packets import CLEAR, END
+from gossipchat.wire.lzw import CLEAR, END
 
 
 def lzw_codes(codes: list[int]) -> bytes:

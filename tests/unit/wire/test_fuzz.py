@@ -19,8 +19,9 @@ from gossipchat.types import AuthorKey, FeedId, NodeName
 from gossipchat.wire import frames, memberlist
 from gossipchat.wire import serf as wire
 from gossipchat.wire.keyring import KeyRing
+from gossipchat.wire.lzw import lzw_decompress
 from gossipchat.wire.memberlist import UserMessage
-from gossipchat.wire.packets import PacketCodec, lzw_decompress
+from gossipchat.wire.packets import PacketCodec
 from gossipchat.wire.serf import decode_serf
 from gossipchat.wire.streams import StreamReader, encode_stream
 from tests.unit.wire.test_vectors import VECTORS

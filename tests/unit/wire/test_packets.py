@@ -9,8 +9,9 @@ from hypothesis import strategies as st
 
 from gossipchat.errors import ConfigError, DecodeError, UsageError
 from gossipchat.wire.keyring import KeyRing
+from gossipchat.wire.lzw import CLEAR, END, lzw_decompress
 from gossipchat.wire.memberlist import Ack, Message, Nack, UserMessage, encode
-from gossipchat.wire.packets import CLEAR, END, PacketCodec, join_parts, lzw_decompress
+from gossipchat.wire.packets import PacketCodec, join_parts
 from tests.unit.wire import strategies
 from tests.unit.wire.builders import (
     compress,

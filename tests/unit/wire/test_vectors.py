@@ -16,8 +16,9 @@ from msgspec.structs import asdict
 from gossipchat.types import Address, NodeName
 from gossipchat.wire import serf
 from gossipchat.wire.keyring import KeyRing
+from gossipchat.wire.lzw import lzw_decompress
 from gossipchat.wire.memberlist import PushPull, UserMessage, decode, encode
-from gossipchat.wire.packets import PacketCodec, join_parts, lzw_decompress
+from gossipchat.wire.packets import PacketCodec, join_parts
 from gossipchat.wire.streams import StreamReader, encode_stream
 from tests.unit.wire.builders import compressed_message
 

@@ -38,8 +38,8 @@ def _framed(fields: Sequence[object]) -> bytes:
     return len(body).to_bytes(4) + body
 
 
-def encode_datagram(own: datagrams.DatagramMessage) -> bytes:
-    payload = _encode_datagram(own)
+def encode_datagram(message: datagrams.DatagramMessage) -> bytes:
+    payload = _encode_datagram(message)
     body: bytes = msgpack.packb([*msgpack.unpackb(payload[3:]), NEW_FIELD])
     return payload[:3] + body
 

@@ -178,7 +178,7 @@ def test_nobody_can_move_one_clock_so_far_that_it_heeds_the_others_no_more() -> 
         (events.KeysRequest(1, "use"), "16, 24 or 32 bytes"),
         (events.TagsRequest(1, {IDENTITY_TAG: "x"}), "is reserved"),
         (events.TagsRequest(1, {}, (KIND_TAG,)), "is reserved"),
-        (events.TagsRequest(1, {"big": "x" * 512}), "512 is the most"),
+        (events.TagsRequest(1, {"big": "x" * 512}), "the limit is 512"),
     ],
 )
 def test_what_cannot_be_done_is_declined_in_a_sentence(
