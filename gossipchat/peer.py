@@ -1,20 +1,22 @@
 """
-One whole member without I/O: membership, replication and chat as one machine.
+Combine membership, replication and chat into one state machine without I/O.
 
-(Elsewhere a *peer* is the node at the other end of a link.)
+``Peer`` routes each event to the state machine that handles it. Effects that are meant
+for another state machine are delivered immediately, and the rest are returned for the
+driver to carry out. This is the path of a chat message from one node to another:
 
-Nothing else knows all three. An event from outside goes to the one that it is for; what
-that one says to another is handed on at once; the rest is for the driver to carry out.
-This is how a message gets from ``say`` on one node to the screens of another:
+    Event             Handled by    Action                     Effects
+    SayRequest        chat          signs a batch              Persist
+    Persisted         chat          completes the request      Publish
+    Publish           replication   pushes the batch           SendFrames
 
-    event           is handled by   which
-    SayRequest        chat            signs it, and wants it on disk: Persist
-    Persisted       chat            answers who said it, and lets it travel: Publish
-    Publish         replication     sends it to its neighbours: SendFrames
-    FrameReceived   replication     (on the other node) checks it: BatchesArrived
-    BatchesArrived     chat            reads it, and wants it on disk: Persist
-    Persisted       chat            shows it: Deliver; and says that it is Kept
-    Kept            replication     may forget it, and asks for more
+    (on the receiving node)
+    FrameReceived     replication   verifies the batch         BatchesArrived
+    BatchesArrived    chat          decodes the message        Persist
+    Persisted         chat          displays the message       Deliver, BatchesPersisted
+    BatchesPersisted  replication   may request more batches   SendFrames
+
+Elsewhere in the code, a lowercase *peer* is the node at the other end of a link.
 """
 
 from __future__ import annotations
@@ -40,219 +42,308 @@ from gossipchat.wire.frames import MembershipFrame
 from gossipchat.wire.memberlist import encode
 
 if TYPE_CHECKING:
+    # A node that runs without chat does not need to load it.
     from gossipchat.chat.machine import Chat
 
 Event = membership.Event | replication.Event | chat.Event
 Effect = membership.Effect | replication.Effect | chat.Effect
 
-MEMBERSHIP, REPLICATION, CHAT = "membership", "replication", "chat"
+MEMBERSHIP = "membership"
+REPLICATION = "replication"
+CHAT = "chat"
 
-_OF_CHAT = (
-    effects.Publish,
-    effects.BatchesPersisted,
-    effects.BatchesNotPersisted,
-    effects.BackfillRequest,
-)
-_OF_MEMBERSHIP = effects.WantLink, effects.SendOverLinks, effects.RoundTrip
 ROUTES: dict[type, str] = {
-    **dict.fromkeys([*_OF_CHAT, *_OF_MEMBERSHIP], REPLICATION),
-    **dict.fromkeys([effects.BatchesArrived, effects.RegisterChanged], CHAT),
-    **dict.fromkeys([datagrams.DigestDatagram, datagrams.DialBack], REPLICATION),
-    **dict.fromkeys([datagrams.ReceiptDatagram, datagrams.ReceiptQueryDatagram], CHAT),
+    # Effects of chat.
+    effects.Publish: REPLICATION,
+    effects.BatchesPersisted: REPLICATION,
+    effects.BatchesNotPersisted: REPLICATION,
+    effects.BackfillRequest: REPLICATION,
+    # Effects of membership.
+    effects.WantLink: REPLICATION,
+    effects.SendOverLinks: REPLICATION,
+    effects.RoundTrip: REPLICATION,
+    # Effects of replication.
+    effects.BatchesArrived: CHAT,
+    effects.RegisterChanged: CHAT,
+    # Datagrams from other nodes.
+    datagrams.DigestDatagram: REPLICATION,
+    datagrams.DialBack: REPLICATION,
+    datagrams.ReceiptDatagram: CHAT,
+    datagrams.ReceiptQueryDatagram: CHAT,
 }
-"""Who gets what one machine says to another, and each datagram of gossipchat's own."""
+"""The state machine that handles each type of internal message and datagram."""
 
-REACHABLE = {Status.ALIVE: 0, Status.SUSPECT: 1}
-"""Whom messages may reach, the likelier first."""
+REACHABLE = (Status.ALIVE, Status.SUSPECT)
+"""The statuses in which a member may be reachable, most promising first."""
 
 
 class Peer:
-    """One whole member, without I/O. Queries go to the three machines themselves."""
+    """
+    The complete protocol logic of one node.
+
+    To query the state, use ``membership``, ``replication`` or ``chat`` directly.
+    """
 
     def __init__(
         self, membership: Membership, replication: Replication, chat: Chat | None
     ) -> None:
-        """*chat* None: it is a member only, and *replication* keeps no logs."""
+        """Combine the state machines. Pass None for a node that runs without chat."""
         self.membership = membership
         self.replication = replication
         self._chat = chat
-        self._keys: dict[NodeName, AuthorKey] = {}
-        """Of the other members that run gossipchat, dead ones included."""
-        self._nodes: dict[AuthorKey, dict[NodeName, Member]] = {}
-        """The same by their keys; who was heard of last is last."""
+        # Both tables cover the other members that have an identity key, including dead
+        # ones. A key can have several names; the most recently updated one comes last.
+        self._keys_by_name: dict[NodeName, AuthorKey] = {}
+        self._members_by_key: dict[AuthorKey, dict[NodeName, Member]] = {}
 
     @property
     def chat(self) -> Chat:
-        """What is said. Only for those who know that this member has chat."""
+        """The chat state machine. Accessing it raises an error if chat is disabled."""
         if self._chat is None:
-            raise RuntimeError("this member has no chat")
+            raise RuntimeError("chat is not enabled on this node")
         return self._chat
 
     def name_of(self, key: AuthorKey) -> NodeName | None:
-        """The member that has *key*, this one included; None: nobody is known to."""
+        """Return the name of the member with a key, which may be our own, if known."""
         if key == self.replication.local_key:
             return self.membership.name
-        member = self._node(key)
+        member = self._member_with_key(key)
         return member.name if member is not None else None
 
     def handle(self, event: Event, moment: Moment) -> list[Effect]:
-        """What follows from *event*, in the order in which it is to be done."""
+        """Handle an event, and return the effects in the order to carry them out."""
         match event:
-            case PacketReceived(_, messages) if DatagramMessage in map(type, messages):
-                return self._read_datagrams(event, moment)
             case PacketReceived():
-                return self._tell(event, moment, MEMBERSHIP)
-            case FrameReceived(link, frame) if isinstance(frame, MembershipFrame):
-                peer = self.replication.peer_on(link)
-                if peer is None:
-                    return []  # the link has ended meanwhile
-                heard = membership.MembershipFrameReceived(peer, frame)
-                return self._tell(heard, moment, MEMBERSHIP)
+                return self._receive_packet(event, moment)
+            case FrameReceived():
+                return self._receive_frame(event, moment)
             case FramesReceived():
-                return self._read_frames(event, moment)
+                return self._receive_frames(event, moment)
             case effects.TimerFired((str(machine), key)):
-                return self._tell(effects.TimerFired(key), moment, machine)
+                return self._deliver(effects.TimerFired(key), moment, machine)
             case effects.Started():
-                begun = self._tell(event, moment, MEMBERSHIP, REPLICATION, CHAT)
-                return begun + self._tell_of_the_dead(moment)
+                started = self._deliver(event, moment, MEMBERSHIP, REPLICATION, CHAT)
+                return started + self._report_remembered_members(moment)
             case effects.Stalled():
-                return self._tell(event, moment, MEMBERSHIP, REPLICATION)
-            case effects.LeaveRequest():  # replication hears of it last: see ``_hand_on``
-                return self._tell(event, moment, CHAT, MEMBERSHIP)
-        if isinstance(event, replication.Event):
-            return self._tell(event, moment, REPLICATION)
-        is_chat = isinstance(event, chat.Event)
-        return self._tell(event, moment, CHAT if is_chat else MEMBERSHIP)
+                return self._deliver(event, moment, MEMBERSHIP, REPLICATION)
+            case effects.LeaveRequest():
+                # Replication gets the request later, in _route_notification.
+                return self._deliver(event, moment, CHAT, MEMBERSHIP)
+        return self._deliver(event, moment, _owner_of(event))
 
-    def _tell(self, event: Any, moment: Moment, *machines: str) -> list[Effect]:
-        """What follows when *machines* hear of *event*, one after the other."""
-        follows: list[Effect] = []
-        told: Sequence[Effect]
+    # --- Routing between the state machines -------------------------------------------
+
+    def _deliver(self, event: Any, moment: Moment, *machines: str) -> list[Effect]:
+        """Pass an event to each state machine in turn, and route their effects."""
+        result: list[Effect] = []
+        produced: Sequence[Effect]
         for machine in machines:
             if machine == MEMBERSHIP:
-                told = self.membership.handle(event, moment.now)
+                produced = self.membership.handle(event, moment.now)
             elif machine == REPLICATION:
-                told = self.replication.handle(event, moment.now)
+                produced = self.replication.handle(event, moment.now)
             else:
-                told = self._chat.handle(event, moment) if self._chat else []
-            for effect in told:
-                follows += self._hand_on(machine, effect, moment)
-        return follows
+                produced = self._chat.handle(event, moment) if self._chat else []
+            for effect in produced:
+                result += self._route(machine, effect, moment)
+        return result
 
-    def _hand_on(self, machine: str, effect: Effect, moment: Moment) -> list[Effect]:
-        """*effect* of *machine*; or what follows, if it is meant for another one."""
-        if other := ROUTES.get(type(effect)):
-            return self._tell(effect, moment, other)
+    def _route(self, source: str, effect: Effect, moment: Moment) -> list[Effect]:
+        """Deliver an effect to other state machines; return what the driver must do."""
+        destination = ROUTES.get(type(effect))
+        if destination is not None:
+            return self._deliver(effect, moment, destination)
         match effect:
             case effects.StartTimer(key, delay):
-                return [effects.StartTimer((machine, key), delay)]
-            case SendDatagram(to, datagram):
-                member = self._node(to)
-                if member is None:
-                    return [Count("datagrams.unaddressed")]
-                own = DatagramMessage(self.replication.local_key, datagram)
-                return [SendPacket(member.address, (encode(own),))]
+                # Tag the timer, so that it returns to the state machine that set it.
+                return [effects.StartTimer(key=(source, key), delay=delay)]
+            case SendDatagram():
+                return [self._address_datagram(effect)]
             case effects.Rename():
-                return [effect, *self._tell(effect, moment, CHAT)]
-            case Notify(effects.LinkMade() | effects.LinkLost() as changed):
-                return [effect, *self._tell(changed, moment, MEMBERSHIP)]
-            case Notify(membership.NameChanged(name)):
-                me = self.membership.state.local_node
-                named = MemberIdentified(name, me.key, me.address)
-                return [effect, *self._tell(named, moment, CHAT)]
-            case Notify(membership.MemberChanged(member)):
-                return [effect, *self._tell_of_member(member, moment)]
-            case Notify(effects.MemberForgotten(name) as forgotten):
-                self._forget(name)
-                return [effect, *self._tell(forgotten, moment, CHAT)]
-            case Notify(membership.LeaveDone()):
-                # links last: what was said just before leaving still travels
-                return [
-                    *self._tell(effects.LeaveRequest(), moment, REPLICATION),
-                    effect,
-                ]
+                return [effect, *self._deliver(effect, moment, CHAT)]
+            case Notify():
+                return self._route_notification(effect, moment)
         return [effect]
 
-    def _read_frames(self, event: FramesReceived, moment: Moment) -> list[Effect]:
-        """
-        Frames for membership one by one, for replication together. What follows from
-        one is not lost when another one breaks a machine.
-        """
-        follows: list[Effect] = []
-        rest: list[FrameReceived] = []
-        for each in event.frames:
-            if isinstance(each.frame, MembershipFrame):
-                follows += guarded(each, partial(self.handle, each, moment))
-            else:
-                rest.append(each)
-        for told in self.replication.handle(FramesReceived(tuple(rest)), moment.now):
-            follows += guarded(told, partial(self._hand_on, REPLICATION, told, moment))
-        return follows
+    def _route_notification(self, notify: Notify, moment: Moment) -> list[Effect]:
+        event = notify.event
+        match event:
+            case effects.LinkMade() | effects.LinkLost():
+                return [notify, *self._deliver(event, moment, MEMBERSHIP)]
+            case membership.NameChanged(name):
+                local = self.membership.state.local_node
+                renamed = MemberIdentified(name, key=local.key, address=local.address)
+                return [notify, *self._deliver(renamed, moment, CHAT)]
+            case membership.MemberChanged(member):
+                return [notify, *self.report_member(member, moment)]
+            case effects.MemberForgotten(name):
+                self._forget_name(name)
+                return [notify, *self._deliver(event, moment, CHAT)]
+            case membership.LeaveDone():
+                # Close the links last, so that the final messages are still replicated.
+                closing = self._deliver(effects.LeaveRequest(), moment, REPLICATION)
+                return [*closing, notify]
+        return [notify]
 
-    def _read_datagrams(self, packet: PacketReceived, moment: Moment) -> list[Effect]:
-        """Membership hears its part first, so that it is known who is who."""
-        rest = tuple(
-            one for one in packet.messages if not isinstance(one, DatagramMessage)
+    # --- Frames and datagrams ---------------------------------------------------------
+
+    def _receive_frame(self, event: FrameReceived, moment: Moment) -> list[Effect]:
+        if not isinstance(event.frame, MembershipFrame):
+            return self._deliver(event, moment, REPLICATION)
+        peer = self.replication.peer_on(event.link)
+        if peer is None:
+            # The link closed after the frame was read.
+            return []
+        received = membership.MembershipFrameReceived(peer, event.frame)
+        return self._deliver(received, moment, MEMBERSHIP)
+
+    def _receive_frames(self, event: FramesReceived, moment: Moment) -> list[Effect]:
+        """
+        Pass membership its frames one at a time, and replication its frames together.
+
+        If one frame causes an exception, the effects of the others are preserved.
+        """
+        result: list[Effect] = []
+        for_replication: list[FrameReceived] = []
+        for received in event.frames:
+            if isinstance(received.frame, MembershipFrame):
+                handler = partial(self._receive_frame, received, moment)
+                result += guarded(received, handler)
+            else:
+                for_replication.append(received)
+
+        remaining = FramesReceived(tuple(for_replication))
+        for effect in self.replication.handle(remaining, moment.now):
+            result += guarded(effect, partial(self._route, REPLICATION, effect, moment))
+        return result
+
+    def _receive_packet(self, packet: PacketReceived, moment: Moment) -> list[Effect]:
+        if DatagramMessage not in map(type, packet.messages):
+            return self._deliver(packet, moment, MEMBERSHIP)
+
+        # Membership goes first, because its messages may introduce a datagram's sender.
+        memberlist_messages = tuple(
+            message
+            for message in packet.messages
+            if not isinstance(message, DatagramMessage)
         )
-        follows = self._tell(PacketReceived(packet.source, rest), moment, MEMBERSHIP)
-        for own in (one for one in packet.messages if isinstance(one, DatagramMessage)):
-            if type(own.datagram) not in ROUTES:
-                follows.append(Count("dropped.datagram_of_unknown_kind"))
-            elif own.sender not in self._nodes:
-                follows.append(Count("dropped.datagram_of_unknown_sender"))
-            else:
-                follows += self._tell(own, moment, ROUTES[type(own.datagram)])
-        return follows
+        for_membership = PacketReceived(packet.source, memberlist_messages)
+        result = self._deliver(for_membership, moment, MEMBERSHIP)
+        for message in packet.messages:
+            if isinstance(message, DatagramMessage):
+                result += self._receive_datagram(message, moment)
+        return result
 
-    # --- membership knows names, replication and chat know keys ---------------------
+    def _receive_datagram(
+        self, message: DatagramMessage, moment: Moment
+    ) -> list[Effect]:
+        destination = ROUTES.get(type(message.datagram))
+        if destination is None:
+            return [Count("dropped.datagram_of_unknown_kind")]
+        if message.sender not in self._members_by_key:
+            return [Count("dropped.datagram_of_unknown_sender")]
+        return self._deliver(message, moment, destination)
 
-    def _tell_of_member(self, member: Member, moment: Moment) -> list[Effect]:
+    def _address_datagram(self, send: SendDatagram) -> Effect:
+        """Turn a datagram for an identity key into a packet for a network address."""
+        member = self._member_with_key(send.to)
+        if member is None:
+            return Count("datagrams.unaddressed")
+        local_key = self.replication.local_key
+        message = DatagramMessage(sender=local_key, datagram=send.datagram)
+        return SendPacket(member.address, (encode(message),))
+
+    # --- Mapping names (used by membership) to keys (used by replication and chat) ----
+
+    def report_member(self, member: Member, moment: Moment) -> list[Effect]:
+        """Update the name tables, and notify chat and replication of the change."""
         if member.name == self.membership.name:
             return []
-        follows, key, before = [], member.key, self._forget(member.name)
-        if before and before != key and before not in self._nodes:
-            gone = MemberIdentified(member.name, before, member.address, False, True)
-            follows = self._tell(gone, moment, CHAT, REPLICATION)
+        result: list[Effect] = []
+        key = member.key
+        old_key = self._forget_name(member.name)
+        if old_key and old_key != key and old_key not in self._members_by_key:
+            # Another node has taken over the name, and no member has the old key now.
+            gone = MemberIdentified(
+                name=member.name,
+                key=old_key,
+                address=member.address,
+                reachable=False,
+                left=True,
+            )
+            result += self._deliver(gone, moment, CHAT, REPLICATION)
+        # A member without a key is a Serf agent. One with our key is either this node
+        # under an earlier name or a clone of it.
         if key is None or key == self.replication.local_key:
-            return follows  # no node of gossipchat; or our name of before, or a copy
-        self._keys[member.name] = key
-        self._nodes.setdefault(key, {})[member.name] = member
-        node = self._node(key) or member
-        reachable, left = node.status in REACHABLE, node.status is Status.LEFT
-        has_log = KIND_TAG not in node.tags
-        named = MemberIdentified(node.name, key, node.address, reachable, left, has_log)
-        # chat knows only members that have chat, and forgets one that has it no more
-        who = named if has_log else effects.MemberForgotten(node.name)
-        follows += self._tell(who, moment, CHAT)
-        return follows + self._tell(named, moment, REPLICATION)
+            return result
 
-    def _tell_of_the_dead(self, moment: Moment) -> list[Effect]:
-        """
-        Members that are known from the disk alone lack what is said from now on, and
-        are counted for that. What they have said tells who of them has chat.
-        """
-        follows: list[Effect] = []
-        members = self.membership.members() if self._chat else []
-        dead = (member for member in members if member.status is Status.DEAD)
-        for member in sorted(
-            dead, key=lambda one: one.changed_at
-        ):  # the last name counts
-            if member.key and self.chat.directory.has_chat(member.key):
-                follows += self._tell_of_member(member, moment)
-        return follows
+        self._keys_by_name[member.name] = key
+        self._members_by_key.setdefault(key, {})[member.name] = member
+        current = self._member_with_key(key) or member
+        identified = MemberIdentified(
+            name=current.name,
+            key=key,
+            address=current.address,
+            reachable=current.status in REACHABLE,
+            left=current.status is Status.LEFT,
+            has_log=KIND_TAG not in current.tags,
+        )
+        # Chat tracks only members that have chat enabled.
+        if identified.has_log:
+            result += self._deliver(identified, moment, CHAT)
+        else:
+            result += self._deliver(effects.MemberForgotten(current.name), moment, CHAT)
+        return result + self._deliver(identified, moment, REPLICATION)
 
-    def _node(self, key: AuthorKey) -> Member | None:
+    def _report_remembered_members(self, moment: Moment) -> list[Effect]:
         """
-        The other member that has *key*. A node that was renamed is a dead member under
-        its name of before: the one counts that lives, or was heard of last.
-        """
-        named = reversed(self._nodes.get(key, {}).values())
-        return min(named, key=lambda one: REACHABLE.get(one.status, 2), default=None)
+        Report the members that were restored from disk, which start out as dead.
 
-    def _forget(self, name: NodeName) -> AuthorKey | None:
-        """Returns the key that the member had."""
-        if key := self._keys.pop(name, None):
-            del self._nodes[key][name]
-            if not self._nodes[key]:
-                del self._nodes[key]
+        Delivery receipts must count them as not having our new messages. Only members
+        whose logs show that they use chat are reported.
+        """
+        if not self._chat:
+            return []
+        members = self.membership.members()
+        dead = [member for member in members if member.status is Status.DEAD]
+        # If a key has several names, the most recent one must be reported last.
+        dead.sort(key=lambda member: member.changed_at)
+        result: list[Effect] = []
+        for member in dead:
+            if member.key and self._chat.directory.has_chat(member.key):
+                result += self.report_member(member, moment)
+        return result
+
+    def _member_with_key(self, key: AuthorKey) -> Member | None:
+        """
+        Return the remote member that has a key.
+
+        A node that was renamed is also listed as dead under its old name. Reachable
+        members are therefore preferred, and then the most recently updated one.
+        """
+        newest_first = reversed(self._members_by_key.get(key, {}).values())
+        return min(newest_first, key=_reachability_rank, default=None)
+
+    def _forget_name(self, name: NodeName) -> AuthorKey | None:
+        """Remove a name from the tables, and return the key that it had."""
+        key = self._keys_by_name.pop(name, None)
+        if key is not None:
+            del self._members_by_key[key][name]
+            if not self._members_by_key[key]:
+                del self._members_by_key[key]
         return key
+
+
+def _owner_of(event: Event) -> str:
+    """Return the state machine that defines an event."""
+    if isinstance(event, replication.Event):
+        return REPLICATION
+    if isinstance(event, chat.Event):
+        return CHAT
+    return MEMBERSHIP
+
+
+def _reachability_rank(member: Member) -> int:
+    if member.status in REACHABLE:
+        return REACHABLE.index(member.status)
+    return len(REACHABLE)

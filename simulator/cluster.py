@@ -805,4 +805,4 @@ def introduce(nodes: Sequence[SimulatedNode], now: float) -> None:
             if member.name != node.name:
                 node.disk.remember(fact)
                 if not isinstance(peer, MembershipOnlyPeer):
-                    node.perform(peer._tell_of_member(member, node.moment))
+                    node.perform(peer.report_member(member, node.moment))

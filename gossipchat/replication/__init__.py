@@ -1,1 +1,5 @@
-"""How logs travel: the overlay of links, push by Plumtree, and anti-entropy."""
+"""
+The replication protocol, which delivers every author's log to every node.
+
+Start with ``machine``. The design is explained in docs/explanation/replication.md.
+"""

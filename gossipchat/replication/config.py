@@ -1,4 +1,4 @@
-"""The settings of replication."""
+"""Settings and shared constants for replication."""
 
 from dataclasses import dataclass, field
 from math import ceil, log2
@@ -6,92 +6,107 @@ from math import ceil, log2
 from gossipchat.errors import ConfigError
 from gossipchat.log.feed import NEWEST_FIRST_ENTRIES
 
-MIB = 1 << 20
+MIB = 1024 * 1024
 
 FEEDS_PER_FRAME = 256
-"""Feeds, or authors, that are named in one frame: a few milliseconds of work."""
+"""Number of feeds or authors that we list in one frame. Handling this many takes a few
+milliseconds."""
 
 MAX_RANGES_PER_FEED = 16
-"""Ranges that are remembered, read or said of one feed. A node holds at most 8, but
-what is due to a link may have more gaps."""
+"""Maximum number of ranges per feed that we track for a neighbor or put in a frame. A
+node stores about 8 at most, but the entries queued for a link can have more gaps."""
 
 LONG_AGO = float("-inf")
+"""The initial value of a timestamp for something that has not happened yet."""
+
 TIMER_TOLERANCE = 1e-6
-"""Seconds: a timer may come by so much too early."""
+"""Seconds by which a timer can appear to fire early because of rounding."""
 
 
 @dataclass(frozen=True)
 class ReplicationConfig:
-    """Sizes in bytes, durations in seconds."""
+    """Replication settings. Sizes are in bytes and durations are in seconds."""
 
     full_mesh_size: int = 5
-    """Up to so many members everyone links to everyone."""
+    """Largest cluster in which every member links to every other member."""
 
     min_links: int = field(default=3, metadata={"least": 1})
-    """Links that a node seeks in larger clusters; log2 n if that is more."""
+    """Minimum number of links that a node maintains in a cluster of more than five
+    members. With n members, it maintains log2(n) links if that is more."""
 
     dial_delay: float = 0.1
-    """Seconds for which new members are collected before any is dialled."""
+    """Seconds for which new members are collected before the node dials any of them."""
 
     min_link_lifetime: float = 5.0
-    """A link that broke within these seconds counts as a failed dial."""
+    """A link that breaks within this many seconds counts as a failed dial."""
 
     flush_bytes: int = 64 * 1024
-    """Handed to a link at a time. More lets new lines wait behind old ones."""
+    """Bytes of batches written to a link at a time. A higher value makes new messages
+    wait longer behind history."""
 
     cache_bytes: int = field(default=16 * MIB, metadata={"least": 1})
-    """Kept in memory for links that are nearly up to date."""
+    """Size in bytes of the in-memory cache of recent log entries. Neighbors that are
+    nearly up to date are served from this cache instead of from disk."""
 
     newest_first: int = NEWEST_FIRST_ENTRIES
+    """Number of recent entries in each feed that are fetched before any older ones."""
 
     max_wanted_feeds: int = 64
-    """Logs asked of one link at a time."""
+    """Maximum number of feeds requested from one neighbor at a time."""
 
     max_wanted_bytes: int = 2 * MIB
-    """Asked of one link at a time: 20 MiB/s at 100 ms of round trip."""
+    """Approximate number of bytes requested from one neighbor at a time. The default
+    allows 20 MiB/s at a round-trip time of 100 ms."""
 
     announce_delay: float = 0.02
-    """Seconds until lazy links hear of what was said after a silence."""
+    """Seconds until the first new batch after a quiet period is announced."""
 
     announce_interval: float = 0.5
-    """Seconds between two announcements: waking a node costs more than they say."""
+    """Minimum seconds between announcements. They are grouped because waking up the
+    receiver costs more than handling the frame."""
 
     max_graft_delay: float = 3.0
-    """Seconds that what was announced is waited for, at most."""
+    """Maximum seconds to wait for an announced batch before requesting it."""
 
     max_pending_bytes: int = 32 * MIB
-    """Waiting for the disk; above it what comes is dropped, and fetched later."""
+    """Limit on the bytes waiting to be written to disk. Above it, incoming batches are
+    dropped and fetched again later."""
 
     max_authors: int = field(default=4096, metadata={"least": 1})
-    """Authors whose entries are taken."""
+    """Maximum number of authors (nodes) whose messages this node stores."""
 
     max_unknown_authors: int = field(default=3072, metadata={"least": 1})
-    """Of these, at most so many that this node never met."""
+    """Number of stored authors at which this node stops accepting new authors that it
+    has never seen as members. The rest of `max_authors` is reserved for members."""
 
     max_epochs: int = 16384
-    """Starts of one author that are told apart."""
+    """Maximum number of feeds per author."""
 
     max_feeds: int = field(default=32768, metadata={"least": 1})
-    """Starts of all authors together, half a kilobyte each."""
+    """Maximum number of feeds across all authors. A node begins a new feed each time it
+    starts, and each feed takes about 500 bytes of memory."""
 
     max_link_ranges: int = 32768
-    """Ranges of logs that all links together are remembered to have, and logs that are
-    due to them, half a kilobyte each. Each link has an equal share."""
+    """Maximum number of ranges that the node tracks for all neighbors together, at
+    about 500 bytes each. The same limit applies to the feeds queued for sending. Each
+    link gets an equal share."""
 
     max_register_bytes: int = 2 * MIB
-    """In the registers of all other nodes: 8,192 users, if they are in few rooms."""
+    """Maximum total size of other nodes' registers. The default is enough for 8,192
+    users who are each in a few rooms."""
 
     def links_for(self, members: int) -> int:
-        """How many links a node seeks in a cluster of *members*, itself included."""
+        """Return the target number of links for a cluster size, counting this node."""
         if members <= self.full_mesh_size:
             return members - 1
         return max(self.min_links, ceil(log2(members)))
 
     def inbound_for(self, members: int) -> int:
-        """How many links it takes that others dialled."""
+        """Return the maximum number of inbound links for a cluster size."""
         return 2 * max(self.min_links, self.links_for(members)) + 4
 
     def __post_init__(self) -> None:
+        """Check that the settings are consistent with each other."""
         if self.max_authors > self.max_feeds:
-            limit = f"must not be above max_feeds ({self.max_feeds})"
-            raise ConfigError("replication.max_authors", self.max_authors, limit)
+            requirement = f"must not exceed max_feeds ({self.max_feeds})"
+            raise ConfigError("replication.max_authors", self.max_authors, requirement)

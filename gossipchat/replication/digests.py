@@ -1,132 +1,175 @@
 """
-Anti-entropy: how two nodes find out where they differ without listing all they hold.
+Anti-entropy: find the differences between two nodes without listing all their feeds.
 
-The feeds that a node holds are spread over buckets by name. A
-``Digest`` has a hash for each bucket. Whoever has another hash for a bucket tells what
-it holds in there. So what is equal costs 4 KiB at most, however much it is.
+Each node assigns its feeds to buckets by ID and sends a ``Digest`` frame with one hash
+per group of buckets. If a hash differs from its own, the receiver advertises the feeds
+in that group. Comparing two identical inventories therefore takes at most 4 KiB in each
+direction, regardless of their size.
 """
 
 from hashlib import sha256
+from typing import NamedTuple
 from zlib import crc32
 
 from gossipchat.types import FeedId
 from gossipchat.wire.frames import BUCKET_HASH_BYTES, MAX_BUCKETS, Digest
 
 FEEDS_PER_HASH = 4
-"""So many feeds share a hash, while there are buckets enough."""
+"""Average number of feeds per hash, until a digest reaches its maximum size."""
 
 FULL_REPORT_INTERVAL = 4
-"""While feeds change all the time, one in so many differences is told in full."""
+"""While our feeds keep changing, one in this many mismatches gets a full report."""
+
+
+class _FeedHash(NamedTuple):
+    value: int
+    version: int
+    """The value of ``Buckets.version`` when the feed last changed."""
 
 
 class Buckets:
     """
-    Hashes over a set of feeds that change.
+    Incrementally updated hashes over a set of feeds.
 
-    A bucket's hash is made from the sum of a SHA-256 over each feed in it: that
-    depends on no order, and a change costs one hash (Bellare and Micciancio, 1997).
+    The hash of a bucket is derived from the sum of the SHA-256 hashes of its feeds. A
+    sum does not depend on order, and updating one feed costs a single hash (Bellare and
+    Micciancio, "A New Paradigm for Collision-free Hashing", 1997).
+
+    Attributes:
+        size: The number of feeds.
+        version: A counter that increases with every change.
     """
 
     def __init__(self) -> None:
-        self._feeds: dict[int, dict[FeedId, tuple[int, int]]] = {}
-        """By bucket: each feed's hash, and the number of its last change."""
+        """Start with no feeds."""
+        self._feeds_by_bucket: dict[int, dict[FeedId, _FeedHash]] = {}
         self._sums: dict[int, int] = {}
         self.size = 0
-        """How many feeds there are."""
-        self.changes = 0
-        """Counts up with every change."""
+        self.version = 0
 
     def put(self, feed: FeedId, content: bytes) -> None:
-        """*feed* has *content* now; empty: it is gone."""
+        """Set the bytes that summarize a feed. Empty content removes the feed."""
         name = feed.author + feed.epoch.to_bytes(8)
         bucket = crc32(name) % MAX_BUCKETS
-        feeds = self._feeds.setdefault(bucket, {})
-        self.changes += 1
-        self.size += bool(content) - (feed in feeds)
-        before, _ = feeds.pop(feed, (0, 0))
-        after = int.from_bytes(sha256(name + content).digest()) if content else 0
-        self._sums[bucket] = self._sums.get(bucket, 0) + after - before
+        feeds = self._feeds_by_bucket.setdefault(bucket, {})
+        total = self._sums.get(bucket, 0)
+        self.version += 1
+
+        if feed in feeds:
+            total -= feeds.pop(feed).value
+            self.size -= 1
         if content:
-            feeds[feed] = after, self.changes
-        elif not feeds:
-            del self._feeds[bucket], self._sums[bucket]
+            value = int.from_bytes(sha256(name + content).digest())
+            feeds[feed] = _FeedHash(value=value, version=self.version)
+            total += value
+            self.size += 1
+
+        self._sums[bucket] = total
+        if not feeds:
+            del self._feeds_by_bucket[bucket]
+            del self._sums[bucket]
 
     def hashes(self, count: int) -> bytes:
-        """*count* hashes in a row; bucket *n* is part of hash number ``n % count``."""
-        sums = [0] * count
-        for bucket, added in self._sums.items():
-            sums[bucket % count] += added
-        hashed = (sha256((added % 2**256).to_bytes(32)).digest() for added in sums)
-        return b"".join(each[:BUCKET_HASH_BYTES] for each in hashed)
+        """Return ``count`` concatenated hashes. Bucket n goes into hash n % count."""
+        totals = [0] * count
+        for bucket, total in self._sums.items():
+            totals[bucket % count] += total
+        return b"".join(
+            sha256((total % 2**256).to_bytes(32)).digest()[:BUCKET_HASH_BYTES]
+            for total in totals
+        )
 
     def differing(self, theirs: bytes, since: int) -> list[FeedId] | None:
         """
-        What is in the buckets for which *theirs* has other hashes, and has changed
-        after change number *since*. None: all hashes are equal.
+        Compare another node's hashes with ours.
+
+        Args:
+            theirs: The other node's concatenated hashes.
+            since: Only report feeds that changed after this version.
+
+        Returns:
+            Our feeds in the buckets that differ, or None if all hashes are equal.
         """
         size = BUCKET_HASH_BYTES
-        ours = self.hashes(len(theirs) // size)
+        count = len(theirs) // size
+        ours = self.hashes(count)
         if ours == theirs:
             return None
-        starts = range(0, len(ours), size)
-        differs = [ours[at : at + size] != theirs[at : at + size] for at in starts]
+        differs = [
+            ours[offset : offset + size] != theirs[offset : offset + size]
+            for offset in range(0, len(ours), size)
+        ]
         return [
             feed
-            for bucket, feeds in self._feeds.items()
-            if differs[bucket % len(differs)]
-            for feed, (_, changed) in feeds.items()
-            if changed > since
+            for bucket, feeds in self._feeds_by_bucket.items()
+            if differs[bucket % count]
+            for feed, feed_hash in feeds.items()
+            if feed_hash.version > since
         ]
 
 
 class DigestExchange:
     """
-    When one link is sent a digest of *buckets*, and what is made of its own.
+    Decide when to send a digest over one link, and handle the neighbor's digests.
 
-    Both sides send one when the link opens, and later only after changes: an idle link
-    is silent. That holds for nodes that differ for good, too, as when one keeps less.
+    Both sides send a digest when the link opens. After that, a node sends one only if
+    its inventory has changed. An idle link therefore carries no digests, even if the
+    two nodes differ permanently, for example because one retains less history.
+
+    Attributes:
+        is_due: Whether the next flush should include a digest.
+        force_next: Whether the next tick sends a digest even if nothing has changed.
     """
 
     def __init__(self, buckets: Buckets) -> None:
+        """Schedule the initial digest for a new link."""
         self._buckets = buckets
         self.is_due = True
-        """Whether a digest is to be sent."""
         self.force_next = False
-        """Whether the next tick sends one even though nothing has changed."""
-        self._asks = False
-        self._differences = 0
-        self._sent = 0
-        """The number of the last change before our last digest."""
-        self._told = 0
-        """The same before the peer was last told where we differ."""
+        self._wants_reply = False
+        self._consecutive_mismatches = 0
+        self._version_at_last_digest = 0
+        self._version_at_last_report = 0
 
     def tick(self) -> None:
-        """It is time to compare, if there is a reason."""
-        if self.force_next or self._sent != self._buckets.changes:
-            self.is_due = self._asks = True
+        """Schedule a digest if there is a reason to compare. Call this periodically."""
+        if self.force_next or self._version_at_last_digest != self._buckets.version:
+            self.is_due = True
+            self._wants_reply = True
             self.force_next = False
 
-    def digest(self) -> Digest:
-        """The one that is due."""
+    def take_digest(self) -> Digest:
+        """Build the digest that is due, and mark it as sent."""
         count = min(1 + self._buckets.size // FEEDS_PER_HASH, MAX_BUCKETS)
-        digest = Digest(self._buckets.hashes(count), self._asks)
-        self.is_due = self._asks = False
-        self._sent = self._buckets.changes
+        digest = Digest(self._buckets.hashes(count), wants_reply=self._wants_reply)
+        self.is_due = False
+        self._wants_reply = False
+        self._version_at_last_digest = self._buckets.version
         return digest
 
     def compare(self, theirs: Digest) -> list[FeedId]:
         """
-        Of what the peer must be told. Mostly what has changed since it was last told
-        explains a difference; whether it did shows at the next tick.
+        Handle the neighbor's digest and return the feeds to advertise to it.
+
+        A mismatch is usually caused by recent changes, so most reports list only the
+        feeds that changed since the previous report. The next tick then compares again,
+        in case that was not enough.
         """
-        changes = self._buckets.changes
-        in_full = self._told == changes or self._differences % FULL_REPORT_INTERVAL == 0
-        feeds = self._buckets.differing(theirs.hashes, 0 if in_full else self._told)
+        version = self._buckets.version
+        is_full_report = (
+            self._version_at_last_report == version
+            or self._consecutive_mismatches % FULL_REPORT_INTERVAL == 0
+        )
+        since = 0 if is_full_report else self._version_at_last_report
+        feeds = self._buckets.differing(theirs.hashes, since)
         if feeds is None:
-            self._differences = 0
+            self._consecutive_mismatches = 0
             return []
-        self._differences += 1
-        self._told = changes
-        self.force_next |= not in_full
-        self.is_due |= theirs.wants_reply
+
+        self._consecutive_mismatches += 1
+        self._version_at_last_report = version
+        if not is_full_report:
+            self.force_next = True
+        if theirs.wants_reply:
+            self.is_due = True
         return feeds

@@ -1,7 +1,7 @@
 """
-What goes into replication and what comes out of it.
+The events that replication handles and the effects that it returns.
 
-What it says to membership and chat, and hears of them, is in ``gossipchat.effects``.
+The messages that it exchanges with membership and chat are in ``gossipchat.effects``.
 """
 
 from msgspec import Struct
@@ -14,89 +14,91 @@ from gossipchat.wire.datagrams import DatagramMessage, SendDatagram
 from gossipchat.wire.frames import Frame
 
 Link = int
-"""The driver's number of a link; never used twice in a process."""
+"""The number that the driver assigns to a link. A process never reuses a number."""
 
-# --- events: links --------------------------------------------------------------------
+# --- Events from the network ----------------------------------------------------------
 
 
 class LinkOpened(Struct, frozen=True):
-    """Both sides have proven identity and cluster key. *dialled*: by us."""
+    """A link is ready: both sides have proven their identity and the cluster key."""
 
     link: Link
     peer: AuthorKey
     dialed: bool
+    """Whether this node opened the connection."""
     has_log: bool = True
-    """Whether the peer keeps what people say."""
+    """Whether the peer stores logs."""
     is_older: bool = False
-    """Whether *peer* speaks an older version of links."""
+    """Whether the peer speaks an older version of the link protocol."""
 
 
 class LinkSilent(Struct, frozen=True):
     """
-    The network does not take what was sent, though TCP has said it again and again.
-    Comes every half second while that is so; the peer is cut off, or gone.
+    TCP has retransmitted data on a link several times without an acknowledgment.
+
+    The peer is unreachable or has crashed. The event repeats every half second for as
+    long as the condition lasts.
     """
 
     link: Link
 
 
 class LinkEnded(Struct, frozen=True):
-    """The link is gone. *reason*: of its CLOSE frame; None: it just broke."""
+    """A link has closed."""
 
     link: Link
     reason: str | None
+    """The reason in the ``Close`` frame, or None if the connection broke."""
 
 
 class DialFailed(Struct, frozen=True):
-    """What ``Dial(peer, …)`` asked for did not come about."""
+    """The link that a ``Dial`` effect requested could not be opened."""
 
     peer: AuthorKey
     reason: str
 
 
 class FrameReceived(Struct, frozen=True):
-    """One frame, read from its bytes."""
+    """A frame has arrived on a link and has been decoded."""
 
     link: Link
     frame: Frame
 
 
 class FramesReceived(Struct, frozen=True):
-    """Frames that came together, over any links; those of each link in order."""
+    """Frames from one or more links, read together. Each link's frames are in order."""
 
     frames: tuple[FrameReceived, ...]
 
 
 class Drained(Struct, frozen=True):
     """
-    The transport has handed on all that the last ``SendFrames`` gave it.
+    A link's transport has written all pending frames and can accept more.
 
-    One comes for each ``SendFrames`` (or fewer, when several were under way),
-    never before the effects of the event under way are carried out.
+    One event can cover several ``SendFrames`` effects. The driver never delivers it
+    while it is still carrying out the effects of another event.
     """
 
     link: Link
 
 
-# --- events: the disk -----------------------------------------------------------------
+# --- Events from the store ------------------------------------------------------------
 
 
 class Loaded(Struct, frozen=True):
-    """
-    The runs that overlap what ``Load`` asked for, ascending, as many as fit.
-
-    At least one, however large; empty when there are none (any more).
-    """
+    """The result of a ``Load`` effect. The first four fields repeat the request."""
 
     link: Link
     feed: FeedId
     first: int
     last: int
     batches: tuple[Batch, ...]
+    """The stored batches that overlap the range, in order, up to the size limit. The
+    first batch is included regardless of its size."""
 
 
 class CorruptionFound(Struct, frozen=True):
-    """One *run* of *feed* has rotted on disk: it must come again."""
+    """A stored batch is corrupt and must be fetched again."""
 
     feed: FeedId
     segment: Segment
@@ -104,64 +106,68 @@ class CorruptionFound(Struct, frozen=True):
 
 class Salvaged(Struct, frozen=True):
     """
-    Runs that stood in a database which was damaged, as they could be read: each that
-    its seal proves is taken as if a neighbour had brought it.
+    Encoded batches have been recovered from a corrupt database.
+
+    Each one is verified and then accepted as if a neighbor had sent it.
     """
 
     batches: tuple[bytes, ...]
 
 
 class FloorRaised(Struct, frozen=True):
-    """Retention has let go of *feed* up to entry *floor*, whose hash is *tip*."""
+    """Retention has deleted a feed's entries up to ``floor``, whose hash is ``tip``."""
 
     feed: FeedId
     floor: int
     tip: bytes
 
 
-_OfLinks = LinkOpened | LinkSilent | LinkEnded | DialFailed | Drained
-_OfOthers = FrameReceived | FramesReceived | DatagramMessage
-_OfDisk = Loaded | CorruptionFound | Salvaged | FloorRaised
-_OfChat = (
+LinkEvent = LinkOpened | LinkSilent | LinkEnded | DialFailed | Drained
+NetworkInput = FrameReceived | FramesReceived | DatagramMessage
+StoreEvent = Loaded | CorruptionFound | Salvaged | FloorRaised
+ChatEvent = (
     shared.Publish
     | shared.BatchesPersisted
     | shared.BatchesNotPersisted
     | shared.BackfillRequest
 )
-_OfMembers = (
+MembershipEvent = (
     shared.MemberIdentified | shared.RoundTrip | shared.WantLink | shared.SendOverLinks
 )
-_OfDriver = shared.Started | shared.LeaveRequest | shared.TimerFired | shared.Stalled
-Event = _OfLinks | _OfOthers | _OfDisk | _OfChat | _OfMembers | _OfDriver
+DriverEvent = shared.Started | shared.LeaveRequest | shared.TimerFired | shared.Stalled
+Event = (
+    LinkEvent | NetworkInput | StoreEvent | ChatEvent | MembershipEvent | DriverEvent
+)
 
-# --- effects --------------------------------------------------------------------------
+# --- Effects --------------------------------------------------------------------------
 
 
 class Dial(Struct, frozen=True):
-    """Open a link to *peer*; ``LinkOpened`` or ``DialFailed`` follows."""
+    """Open a link. The driver responds with ``LinkOpened`` or ``DialFailed``."""
 
     peer: AuthorKey
     address: Address
 
 
 class EndLink(Struct, frozen=True):
-    """Send CLOSE(*reason*) and end the link; no ``LinkEnded`` follows."""
+    """Send a ``Close`` frame and close the link. No ``LinkEnded`` event follows."""
 
     link: Link
     reason: str
 
 
 class SendFrames(Struct, frozen=True):
-    """Write these; ``Drained`` follows when the transport has taken them on."""
+    """Write frames to a link. The driver responds with ``Drained``."""
 
     link: Link
     frames: tuple[Frame, ...]
 
 
 class Load(Struct, frozen=True):
-    """Read runs of *feed* overlapping *first* to *last* from disk, for *link*."""
+    """Read the batches that overlap a range. The driver responds with ``Loaded``."""
 
     link: Link
+    """The link that the batches are for."""
     feed: FeedId
     first: int
     last: int
@@ -173,13 +179,13 @@ _ForChat = shared.BatchesArrived | shared.RegisterChanged | shared.Rename
 _ForDriver = Load | shared.StartTimer | shared.Notify | shared.Count
 Effect = _ForNetwork | _ForChat | _ForDriver
 
-# --- happenings (inside Notify), beside LinkMade and LinkLost -------------------------
+# --- Notifications, which are wrapped in Notify ---------------------------------------
 
 
 class ForkSeen(Struct, frozen=True):
-    """An author's feed parts before *seq*: a cloned machine, or a stolen key."""
+    """A feed has forked at or before ``seq``: a host was cloned or a key was stolen."""
 
     feed: FeedId
     seq: int
     is_local: bool = False
-    """It is this node's own: somebody else speaks in its name."""
+    """Whether the feed is ours, which means that another process is using our key."""

@@ -1,296 +1,577 @@
 """
-Runs that come in: checked, put where they belong, and passed on.
+Verify incoming batches, insert them into their feeds and forward them.
 
-A neighbour's word is worth nothing: every seal is checked, once. A run that is held
-already is recognised by its bytes and dropped before that.
+Neighbors are not trusted, so the node verifies the signature of every batch itself.
+Verification is expensive. A batch that is already in the cache is therefore recognized
+by its bytes and dropped first.
 
-An author that runs twice writes two different entries under one number: its feed has
-*branches* from there on (docs/protocol.md, "Forks"). Which one a run is of is told from
-what it chains to, never from what a neighbour calls it, so all nodes that hold the same
-runs name them alike. A neighbour that has not noticed hears of the branches from us,
-asks for their first runs, and comes to the same names.
+Most of this module deals with forks. If an author's process is cloned or its key is
+stolen, two different entries can be signed with the same sequence number. The feed
+then has *branches* from that point on (docs/explanation/replication.md, "Forks"). A
+node assigns a batch to a branch by following the hash chain, never by taking a
+neighbor's word for it, so nodes that have the same batches agree on the branch IDs.
+When a node discovers a fork, it advertises the branches. Its neighbors request the
+first batch of each branch and derive the same IDs.
+
+Three terms recur below. A batch's ``prev`` is the hash of the entry before it, and its
+``tip`` is the hash of its own last entry. Its *root* is the point where it attaches to
+the chain: its first sequence number together with ``prev``. Two batches with the same
+root and different tips are the start of a fork.
 """
 
 from itertools import dropwhile
 
 from gossipchat.effects import BatchesArrived, Count, Notify, RegisterChanged, Rename
 from gossipchat.errors import DecodeError
-from gossipchat.log import feed as log
 from gossipchat.log.batch import Batch, verify_batch
-from gossipchat.log.feed import REGISTERS, Feed, Segment, branch_of
+from gossipchat.log.feed import (
+    MAX_SEGMENTS,
+    REGISTER_ENTRIES,
+    REGISTER_ENTRY_BYTES,
+    REGISTERS,
+    Feed,
+    Segment,
+    branch_of,
+)
 from gossipchat.log.ranges import span
 from gossipchat.replication import pull, push
 from gossipchat.replication.events import Effect, ForkSeen, Link, Load, Loaded
 from gossipchat.replication.inventory import EncodedBatch, Root
-from gossipchat.replication.state import ReplicationState
+from gossipchat.replication.state import Neighbor, ReplicationState
 from gossipchat.types import FeedId
 
 FROM_DISK: Link = -1
-"""Stands for a link where runs are salvaged, or read to be compared."""
+"""Placeholder link for batches that are read from disk, either to salvage them from a
+corrupt database or to compare them with an incoming batch."""
+
+MAX_PENDING_LOADS = 64
+"""Maximum number of disk reads in progress for fork comparisons."""
 
 MAX_PENDING_BATCHES = 1024
-MAX_PENDING_BYTES = 8 << 20
-"""Of all runs that wait to be compared with what is on disk."""
+"""Maximum number of batches that wait for a disk read so that they can be compared."""
 
-FORK_SEARCH_STEP = 256
-"""Entries asked for at a time on the way down to where two branches part."""
+MAX_PENDING_BYTES = 8 * 1024 * 1024
+"""Total size of waiting batches above which no more are queued for comparison."""
 
 MAX_FORK_SEARCHES = 64
-"""Feeds in which one link is asked for that; and places read from disk at a time."""
+"""Maximum number of feeds in which the node searches for a fork point, per link."""
+
+FORK_SEARCH_STEP = 256
+"""Number of earlier entries requested in each step of the search for a fork point."""
 
 
 class Intake:
-    """The way of one run that *link* has brought; None: it is our own, and on disk."""
+    """
+    Process one batch, from verification to forwarding.
+
+    An ``Intake`` has no state of its own. Create one for each batch, then call
+    ``receive`` or ``insert``.
+    """
 
     def __init__(self, state: ReplicationState, link: Link | None, now: float) -> None:
+        """
+        Prepare to process a batch.
+
+        Args:
+            state: The replication state, which is updated in place.
+            link: The link that the batch arrived on. Pass ``FROM_DISK`` for a salvaged
+                batch, and None for a local batch that has already been persisted.
+            now: The current time in seconds.
+        """
         self._state = state
-        self._holdings = state.inventory
+        self._inventory = state.inventory
         self._link = link
-        self._near = None if link is None else state.links.get(link)
+        self._is_local = link is None
+        # There is no sender if the batch is local or salvaged, or if its link closed
+        # while the batch was waiting for a disk read.
+        self._sender = None if link is None else state.links.get(link)
         self._now = now
 
     def receive(self, encoded: bytes) -> list[Effect]:
-        """Take it, if it is new. Raises DecodeError: its sender has not checked it."""
-        cache = self._holdings.cache
-        if known := cache.batches.get(encoded):
-            return self._repeated(known)
-        run = Batch.parse(encoded)
-        if run.feed.epoch not in REGISTERS:
-            if not self._holdings.has_room_for(run.feed):
+        """
+        Parse and verify an untrusted batch, then insert it.
+
+        Raises:
+            DecodeError: The batch is malformed or its signature is invalid. Nodes
+                verify batches before they forward them, so the sender is at fault.
+        """
+        cache = self._inventory.cache
+        cached = cache.batches.get(encoded)
+        if cached is not None:
+            return self._drop_duplicate(cached)
+
+        batch = Batch.parse(encoded)
+        # Check the limits first, to avoid verifying a batch that will be dropped.
+        # Registers are never written to disk and have limits of their own.
+        if not _is_register(batch.feed):
+            if not self._inventory.has_room_for(batch.feed):
                 return [Count("dropped.feed_limit")]
             if cache.pending_bytes > self._state.config.max_pending_bytes:
-                self._seen(EncodedBatch.of(run))
+                # The disk is behind. Record who has the batch, to request it later.
+                self._record_arrival(EncodedBatch.of(batch))
                 return [Count("dropped.busy")]
-        verify_batch(run)
-        return self.insert(run)
 
-    def insert(self, run: Batch, loaded: Loaded | None = None) -> list[Effect]:
+        verify_batch(batch)
+        return self.insert(batch)
+
+    def insert(self, batch: Batch, loaded: Loaded | None = None) -> list[Effect]:
         """
-        Put *run*, whose seal is good, into its feed or a branch of that.
-        *loaded*: what the disk has at its place, if it waited for that.
+        Insert a verified batch into its feed, or into the right branch of that feed.
+
+        If the batch can only be classified by comparing it with a batch on disk, it is
+        queued and a ``Load`` effect is returned. The caller must call ``insert`` again
+        with the result.
+
+        Args:
+            batch: A batch whose signature is known to be valid.
+            loaded: The result of the disk read, if the batch was waiting for one.
         """
-        if run.feed.epoch in REGISTERS:
-            return self._replace(run)
-        branches = self._holdings.branches(run.signed)
-        feeds = branches or [self._holdings.feeds.get(run.signed) or Feed(run.signed)]
-        if feeds[0].signed != run.signed:
-            return self._repeated(EncodedBatch.of(run))  # a name drawn to clash
-        holders = [feed for feed in feeds if feed.holds(run.first)]
-        for feed in holders:
-            if any(one.tip == run.tip for one in feed.corrupt):
-                return self._take(run.with_feed(feed.id))
-        followed = [one for one in feeds if one not in holders and _follows(run, one)]
-        if siblings := self._holdings.branches_at(run.signed, _root(run)):
-            own = self._holdings[branch_of(run.signed, run.first, run.tip)]
-            if (own.id in siblings and own in holders) or run.last <= own.floor:
-                return self._repeated(EncodedBatch.of(run.with_feed(own.id)))
-            if run.first == 1 or followed:
-                return self._begin_branch(run)
-        if holders and not followed:
-            return self._compare(run, holders, loaded)
-        if branches and not followed:  # only what comes before it can show its branch
-            return self._refuse(run, "dropped.scattered")
-        feed = (followed or feeds)[0]
-        if run.last <= feed.floor:
-            return self._repeated(EncodedBatch.of(run.with_feed(feed.id)))
-        if feed.contradicts(run):
-            if not followed:
-                return self._search_below(run)
-            above = next(one for one in feed.segments if one.first > run.first)
-            return self._part(run, feed, _root(above))
-        is_full = len(feed.segments) >= log.MAX_SEGMENTS
-        if is_full and not (feed.holds(run.first - 1) or feed.holds(run.last + 1)):
-            return self._refuse(run, "dropped.scattered")
-        return self._take(run.with_feed(feed.id))
+        if _is_register(batch.feed):
+            return self._update_register(batch)
 
-    def _take(self, run: Batch) -> list[Effect]:
-        sealed, author = self._holdings.add(run), self._state.author
-        effects = self._join(run) if self._holdings.branches(run.signed) else []
-        effects += self._pass_on(sealed)
-        if self._link is not None:
-            if author and author.feed == run.signed:  # a copy of us, or a thief
-                effects.append(self._forked(run.signed, run.first, run.tip))
-            return [*effects, Count("batches.accepted"), BatchesArrived((run,))]
-        self._holdings.cache.mark_persisted(run.encoded)
-        if run.feed != run.signed:
-            effects.insert(0, self._rename(run.signed, run.feed, _root(run), run.tip))
-        return effects
+        candidates = self._inventory.branches(batch.signed) or [self._feed_of(batch)]
+        if candidates[0].signed != batch.signed:
+            # This ID already belongs to a branch of another feed. Authors choose their
+            # epochs, so a malicious author can cause such a collision on purpose.
+            return self._drop_duplicate(EncodedBatch.of(batch))
 
-    def _replace(self, run: Batch) -> list[Effect]:
-        """Of a register the highest number counts, and then the highest hash."""
-        told = [] if self._link is None else [RegisterChanged(run.feed, run)]
-        held = self._holdings[run.feed].segments
-        if held and (run.last, run.tip) <= (held[0].last, held[0].tip):
-            is_own = run.feed.author == self._state.local_key
-            return [*self._repeated(EncodedBatch.of(run)), *(told if is_own else [])]
-        longest = max(map(len, run.contents))
-        if run.count > log.REGISTER_ENTRIES or longest > log.REGISTER_ENTRY_BYTES:
-            return self._refuse(run, "dropped.register_limit")
-        taken, dropped = self._holdings.set_register(run)
-        gone = [RegisterChanged(feed, None) for feed in dropped]
-        if taken:
-            return [*self._pass_on(taken), *gone, *told]
-        return [*gone, *self._refuse(run, "dropped.register_limit")]
+        overlapping = [feed for feed in candidates if feed.holds(batch.first)]
+        for feed in overlapping:
+            if _repairs(batch, feed):
+                return self._accept(batch.with_feed(feed.id))
 
-    def _seen(self, run: EncodedBatch) -> bool:
-        """Its sender has *run*, whatever becomes of it. Returns whether it is news."""
-        if self._near:
-            self._near.learn(run.feed, run.span)
-            if self._holdings.missing(run.feed, run.span):
-                self._near.offer(run.feed)  # it could not be taken this time
-        is_history = pull.arrived(self._state, self._near, run, self._now)
-        return not is_history and self._link != FROM_DISK
+        predecessor = _find_predecessor(batch, candidates)
+        if self._inventory.branches_at(batch.signed, _root_of(batch)):
+            return self._insert_at_fork_point(batch, predecessor, overlapping, loaded)
+        if predecessor is not None:
+            return self._append(batch, predecessor)
+        return self._insert_unchained(batch, overlapping, loaded)
 
-    def _pass_on(self, run: EncodedBatch) -> list[Effect]:
-        is_news = self._seen(run) or self._link is None
-        if is_news and self._near:
-            push.make_parent(self._state, self._near, run.feed.author, self._now)
-        return push.pass_on(self._state, run, is_news, self._now)
+    # --- Deciding where a batch belongs -----------------------------------------------
 
-    def _repeated(self, run: EncodedBatch) -> list[Effect]:
-        if self._seen(run) and self._near:
-            push.came_twice(self._state, self._near, run.feed.author, self._now)
-        return [] if run.feed.epoch in REGISTERS else [Count("batches.duplicate")]
+    def _append(self, batch: Batch, feed: Feed) -> list[Effect]:
+        """Insert a batch that chains to the preceding entries of a feed."""
+        if batch.last <= feed.floor:
+            return self._drop_duplicate_in(batch, feed)
+        if feed.contradicts(batch):
+            # The batch matches the entries before the gap but not the entries after
+            # it, so those later entries belong to a different branch.
+            later = next(part for part in feed.segments if part.first > batch.first)
+            return self._split_feed(batch, feed, _root_of(later), first_tip=None)
+        return self._accept_if_room(batch, feed)
 
-    def _refuse(self, run: Batch, why: str) -> list[Effect]:
-        self._seen(sealed := EncodedBatch.of(run))
-        if self._near:
-            self._near.unlearn(run.feed, sealed.span)  # or it would be asked for again
-        return [Count(why)]
+    def _insert_at_fork_point(
+        self,
+        batch: Batch,
+        predecessor: Feed | None,
+        overlapping: list[Feed],
+        loaded: Loaded | None,
+    ) -> list[Effect]:
+        """Insert a batch that has the same root as a known branch."""
+        siblings = self._inventory.branches_at(batch.signed, _root_of(batch))
+        branch = self._inventory[_branch_started_by(batch)]
+        is_stored = branch.id in siblings and branch in overlapping
+        is_expired = batch.last <= branch.floor
+        if is_stored or is_expired:
+            return self._drop_duplicate_in(batch, branch)
+        if batch.first == 1 or predecessor is not None:
+            return self._start_branch(batch)
+        # Without the preceding entry, we cannot be sure that the feed forks here: the
+        # siblings may be provisional branches that really start earlier.
+        return self._insert_unchained(batch, overlapping, loaded)
 
-    # --- forks ------------------------------------------------------------------------
+    def _insert_unchained(
+        self, batch: Batch, overlapping: list[Feed], loaded: Loaded | None
+    ) -> list[Effect]:
+        """Insert a batch that does not extend any stored segment."""
+        if overlapping:
+            return self._compare(batch, overlapping, loaded)
+        if self._inventory.branches(batch.signed):
+            # The feed has forked, and only the missing entries before this batch can
+            # show which branch it belongs to.
+            return self._reject(batch, "dropped.scattered")
+
+        feed = self._feed_of(batch)
+        if batch.last <= feed.floor:
+            return self._drop_duplicate_in(batch, feed)
+        if feed.contradicts(batch):
+            return self._search_for_fork_point(batch)
+        return self._accept_if_room(batch, feed)
+
+    def _feed_of(self, batch: Batch) -> Feed:
+        """Return the feed that a batch was signed for, which is empty if it is new."""
+        return self._inventory.feeds.get(batch.signed) or Feed(batch.signed)
+
+    def _update_register(self, batch: Batch) -> list[Effect]:
+        """
+        Replace the value of a register if the batch is newer.
+
+        The higher sequence number wins, and the higher hash breaks a tie.
+        """
+        changed: list[Effect] = []
+        if not self._is_local:
+            changed.append(RegisterChanged(feed=batch.feed, batch=batch))
+
+        if not _supersedes(batch, self._inventory[batch.feed]):
+            effects = self._drop_duplicate(EncodedBatch.of(batch))
+            if batch.feed.author == self._state.local_key:
+                # Registers are not persisted, so an old value of our own is the only
+                # record of what we published before a restart. The chat layer needs it.
+                effects += changed
+            return effects
+        if _exceeds_register_limits(batch):
+            return self._reject(batch, "dropped.register_limit")
+
+        stored, evicted_feeds = self._inventory.set_register(batch)
+        evictions = [RegisterChanged(feed=feed, batch=None) for feed in evicted_feeds]
+        if stored is None:
+            return [*evictions, *self._reject(batch, "dropped.register_limit")]
+        return [*self._forward(stored), *evictions, *changed]
+
+    # --- Accepting and dropping batches -----------------------------------------------
+
+    def _accept_if_room(self, batch: Batch, feed: Feed) -> list[Effect]:
+        """Accept a batch unless it would give the feed too many separate segments."""
+        touches_segment = feed.holds(batch.first - 1) or feed.holds(batch.last + 1)
+        if len(feed.segments) >= MAX_SEGMENTS and not touches_segment:
+            return self._reject(batch, "dropped.scattered")
+        return self._accept(batch.with_feed(feed.id))
+
+    def _accept(self, batch: Batch) -> list[Effect]:
+        """Add a batch to the inventory under ``batch.feed`` and forward it."""
+        stored = self._inventory.add(batch)
+        effects: list[Effect] = []
+        if self._inventory.branches(batch.signed):
+            effects += self._merge_continuation(batch)
+        effects += self._forward(stored)
+
+        if self._is_local:
+            self._inventory.cache.mark_persisted(batch.encoded)
+            if batch.feed == batch.signed:
+                return effects
+            # The batch was persisted under the ID it was signed for, before we knew
+            # that it belongs to a branch.
+            rename = self._rename(batch.signed, batch.feed, _root_of(batch), batch.tip)
+            return [rename, *effects]
+
+        author = self._state.author
+        if author is not None and author.feed == batch.signed:
+            # Another process is writing to our feed: a clone, or a thief with our key.
+            effects.append(self._report_fork(batch.signed, batch.first, batch.tip))
+        return [*effects, Count("batches.accepted"), BatchesArrived(batches=(batch,))]
+
+    def _forward(self, batch: EncodedBatch) -> list[Effect]:
+        """Push a live batch to our neighbors, or advertise a backfilled one."""
+        arrived_live = self._record_arrival(batch)
+        is_live = arrived_live or self._is_local
+        if is_live and self._sender is not None:
+            push.make_parent(self._state, self._sender, batch.feed.author, self._now)
+        return push.forward(self._state, batch, self._now, is_live=is_live)
+
+    def _drop_duplicate(self, batch: EncodedBatch) -> list[Effect]:
+        """Drop a batch that we do not need, and let Plumtree prune a redundant link."""
+        is_live = self._record_arrival(batch)
+        if is_live and self._sender is not None:
+            push.handle_duplicate(
+                self._state, self._sender, batch.feed.author, self._now
+            )
+        if _is_register(batch.feed):
+            return []
+        return [Count("batches.duplicate")]
+
+    def _drop_duplicate_in(self, batch: Batch, feed: Feed) -> list[Effect]:
+        """Drop a batch that the given feed or branch has, or has already expired."""
+        return self._drop_duplicate(EncodedBatch.of(batch.with_feed(feed.id)))
+
+    def _reject(self, batch: Batch, counter: str) -> list[Effect]:
+        """Drop a valid batch that cannot be stored, and increment the given counter."""
+        rejected = EncodedBatch.of(batch)
+        self._record_arrival(rejected)
+        if self._sender is not None:
+            # Forget that the sender has the batch, or we would keep requesting it.
+            self._sender.unlearn(batch.feed, rejected.span)
+        return [Count(counter)]
+
+    def _record_arrival(self, batch: EncodedBatch) -> bool:
+        """
+        Record that the sender has a batch, and clear any pending requests for it.
+
+        Returns:
+            True if the batch is live traffic, False if it was backfilled or salvaged.
+            Only live traffic changes the shape of the broadcast tree.
+        """
+        if self._sender is not None:
+            self._sender.learn(batch.feed, batch.span)
+            if self._inventory.missing(batch.feed, batch.span):
+                # We did not store the batch, so we may have to request it again.
+                self._sender.offer(batch.feed)
+        is_backfill = pull.clear_requests(self._state, self._sender, batch, self._now)
+        return not is_backfill and self._link != FROM_DISK
+
+    # --- Detecting forks --------------------------------------------------------------
 
     def _compare(
-        self, run: Batch, holders: list[Feed], loaded: Loaded | None
+        self, batch: Batch, overlapping: list[Feed], loaded: Loaded | None
     ) -> list[Effect]:
-        """Compare *run* with what *holders* have there, in memory or on disk."""
-        for feed in holders:
-            if feed.tip_at(run.last) == run.tip:
-                return self._repeated(EncodedBatch.of(run.with_feed(feed.id)))
-        self._seen(EncodedBatch.of(run))
-        if loaded:  # those before it were looked at
-            holders = list(dropwhile(lambda one: one.id != loaded.feed, holders))
-        if loaded and not (holders and loaded.batches):
-            return [Count("dropped.not_compared")]  # whoever has it will say so again
-        for feed in holders:
-            ours: Batch | Segment
-            if rotten := [d for d in feed.corrupt if d.first <= run.first <= d.last]:
-                ours = rotten[0]
-            elif loaded and loaded.feed == feed.id:
-                try:
-                    verify_batch(ours := loaded.batches[0])
-                except DecodeError:  # it has rotted, and would pass for a branch
-                    return [Count("dropped.not_compared")]
-            elif cached := self._holdings.cache.find(feed.id, run.first):
-                ours = Batch.parse(cached.encoded)
-            else:
-                return self._load(run, feed.id)
-            if _root(ours) == _root(run):
-                if ours.tip == run.tip:
-                    return [Count("batches.duplicate")]
-                return self._part(run, feed, _root(run), ours.tip)
-        return self._search_below(run)
+        """Decide whether a batch that overlaps stored entries is a duplicate."""
+        # A feed remembers the hash at the end of each segment, so a duplicate of the
+        # newest batch, which is the common case, needs no disk read.
+        for feed in overlapping:
+            if feed.tip_at(batch.last) == batch.tip:
+                return self._drop_duplicate_in(batch, feed)
 
-    def _load(self, run: Batch, feed: FeedId) -> list[Effect]:
-        """Let *run* wait until what *feed* has at its place is read from disk."""
-        waiting, seq = self._state.uncompared, run.first
-        sizes = [len(one.encoded) for some in waiting.values() for one, _ in some]
-        too_many = (
-            len(waiting) >= MAX_FORK_SEARCHES or len(sizes) >= MAX_PENDING_BATCHES
-        )
-        if too_many or sum(sizes) > MAX_PENDING_BYTES:
+        self._record_arrival(EncodedBatch.of(batch))
+        if loaded is None:
+            return self._compare_with_stored(batch, overlapping, loaded=None)
+
+        # Resume at the feed that was read. The feeds before it were already compared.
+        remaining = list(dropwhile(lambda feed: feed.id != loaded.feed, overlapping))
+        if not remaining or not loaded.batches:
+            # The stored batch was moved or deleted during the read. If there is a
+            # fork, the next digest exchange will reveal it again.
             return [Count("dropped.not_compared")]
-        is_asked = (feed, seq) in waiting
-        waiting.setdefault((feed, seq), []).append((run, self._link))
-        return [] if is_asked else [Load(FROM_DISK, feed, seq, seq, 1)]
+        return self._compare_with_stored(batch, remaining, loaded)
 
-    def _search_below(self, run: Batch) -> list[Effect]:
-        """
-        *run* is of another branch than ours: ask for what comes before it, unless the
-        fork is known; then its branches are asked for by their names.
-        """
-        near, feed = self._near, run.signed
-        low = max(self._holdings[feed].floor + 1, run.first - FORK_SEARCH_STEP)
-        if near and not self._holdings.branches(feed):
-            may_begin = len(near.fork_searches) < MAX_FORK_SEARCHES
-            asked = near.fork_searches.get(feed, run.first if may_begin else 0)
-            if low < run.first <= asked:
-                near.fork_searches[feed] = low
-                near.want(feed, span(low, run.first - 1))
-        return self._refuse(run, "dropped.fork")
+    def _compare_with_stored(
+        self, batch: Batch, feeds: list[Feed], loaded: Loaded | None
+    ) -> list[Effect]:
+        """Compare a batch with the batch that each feed stores at the same position."""
+        for feed in feeds:
+            try:
+                stored = self._find_stored(feed, batch.first, loaded)
+            except DecodeError:
+                # Our copy is corrupt. Comparing it would report a fork by mistake.
+                return [Count("dropped.not_compared")]
+            if stored is None:
+                return self._wait_for_disk_read(batch, feed.id)
+            if _root_of(stored) != _root_of(batch):
+                continue
+            if stored.tip == batch.tip:
+                return [Count("batches.duplicate")]
+            return self._split_feed(batch, feed, _root_of(batch), first_tip=stored.tip)
+        # No stored batch has the same root, so the feed must have forked earlier.
+        return self._search_for_fork_point(batch)
 
-    def _part(
-        self, run: Batch, feed: Feed, root: Root, tip: bytes | None = None
+    def _find_stored(
+        self, feed: Feed, seq: int, loaded: Loaded | None
+    ) -> Batch | Segment | None:
+        """
+        Look up the stored batch that contains an entry, without reading from disk.
+
+        Returns:
+            The batch, or None if it has to be read from disk. For a batch that is known
+            to be corrupt, the result is a ``Segment`` with its original hashes.
+
+        Raises:
+            DecodeError: The batch in ``loaded`` fails verification.
+        """
+        for corrupt in feed.corrupt:
+            if corrupt.first <= seq <= corrupt.last:
+                return corrupt
+        if loaded is not None and loaded.feed == feed.id:
+            stored = loaded.batches[0]
+            verify_batch(stored)
+            return stored
+        cached = self._inventory.cache.find(feed.id, seq)
+        if cached is None:
+            return None
+        return Batch.parse(cached.encoded)
+
+    def _wait_for_disk_read(self, batch: Batch, feed_id: FeedId) -> list[Effect]:
+        """Queue a batch until the stored batch at its position has been read."""
+        if self._is_comparison_queue_full():
+            return [Count("dropped.not_compared")]
+
+        pending = self._state.pending_comparisons
+        seq = batch.first
+        is_already_loading = (feed_id, seq) in pending
+        pending.setdefault((feed_id, seq), []).append((batch, self._link))
+        if is_already_loading:
+            return []
+        # A load always returns at least one batch, so this reads exactly one.
+        return [Load(link=FROM_DISK, feed=feed_id, first=seq, last=seq, max_bytes=1)]
+
+    def _is_comparison_queue_full(self) -> bool:
+        pending = self._state.pending_comparisons
+        batches = [batch for queue in pending.values() for batch, _link in queue]
+        return (
+            len(pending) >= MAX_PENDING_LOADS
+            or len(batches) >= MAX_PENDING_BATCHES
+            or sum(len(batch.encoded) for batch in batches) > MAX_PENDING_BYTES
+        )
+
+    def _search_for_fork_point(self, batch: Batch) -> list[Effect]:
+        """
+        Reject a batch from an unknown branch, and request the entries before it.
+
+        Those entries are compared in turn when they arrive, so the search walks
+        backward until it reaches the fork point. No search is needed if the feed is
+        already known to have forked, because its branches are then requested by ID.
+        """
+        if self._sender is not None and not self._inventory.branches(batch.signed):
+            self._request_earlier_entries(self._sender, batch)
+        return self._reject(batch, "dropped.fork")
+
+    def _request_earlier_entries(self, sender: Neighbor, batch: Batch) -> None:
+        feed_id = batch.signed
+        lowest_requested = sender.fork_searches.get(feed_id)
+        if lowest_requested is None:
+            if len(sender.fork_searches) >= MAX_FORK_SEARCHES:
+                return
+        elif batch.first > lowest_requested:
+            # Only the earliest batch of each response advances the search.
+            return
+
+        oldest_retained = self._inventory[feed_id].floor + 1
+        first = max(oldest_retained, batch.first - FORK_SEARCH_STEP)
+        if first < batch.first:
+            sender.fork_searches[feed_id] = first
+            sender.want(feed_id, span(first, batch.first - 1))
+
+    # --- Creating and merging branches ------------------------------------------------
+
+    def _split_feed(
+        self, batch: Batch, feed: Feed, root: Root, *, first_tip: bytes | None
     ) -> list[Effect]:
         """
-        Make room for *run*, and take it. What *feed* has from *root* on is a branch,
-        whose first run ends with *tip*; None: it begins further below, and has a
-        provisional name until that has come.
+        Move the entries that conflict with a batch to a branch, then insert the batch.
+
+        Args:
+            batch: The incoming batch.
+            feed: The feed or branch that contains the conflicting entries.
+            root: Where the conflicting entries start. Everything from there up to the
+                next gap is moved.
+            first_tip: The tip of the stored batch at ``root``, if ``root`` is the fork
+                point. None means that the feed forked earlier, at a batch we do not
+                have. The branch then gets a provisional ID until that batch arrives.
         """
-        name = branch_of(feed.signed, root.first, tip or root.prev)
-        end = next(one for one in feed.segments if one.last >= root.first)
-        moves = Segment(root.first, end.last, root.prev, end.tip)
-        if name != feed.id and not self._holdings.may_branch(name, feed.signed, moves):
-            return self._refuse(run, "dropped.branches")
-        effects: list[Effect] = [self._forked(feed.signed, root.first)]
-        if name != feed.id:
-            self._holdings.move(feed, name, root)
-            self._holdings.begin_branch(name, feed.signed, root)
-            effects.append(self._rename(feed.id, name, root, tip))
-        if not tip:
-            return effects + self.insert(run)
-        self._state.tell_all_of(name)
-        return effects + self._begin_branch(run)
+        branch_id = branch_of(feed.signed, root.first, first_tip or root.prev)
+        segment = _segment_reaching(feed, root.first)
+        conflicting = Segment(
+            first=root.first, last=segment.last, prev=root.prev, tip=segment.tip
+        )
+        must_move = branch_id != feed.id
+        if must_move and not self._inventory.may_branch(
+            branch_id, feed.signed, conflicting
+        ):
+            return self._reject(batch, "dropped.branches")
 
-    def _begin_branch(self, run: Batch) -> list[Effect]:
-        name = branch_of(run.signed, run.first, run.tip)
-        if not self._holdings.may_branch(name, run.signed, Segment.of(run)):
-            return self._refuse(run, "dropped.branches")
-        self._holdings.begin_branch(name, run.signed, _root(run))
-        self._state.tell_all_of(name)
-        return self._take(run.with_feed(name))
+        effects: list[Effect] = [self._report_fork(feed.signed, root.first)]
+        if must_move:
+            self._inventory.move(feed, branch_id, root)
+            self._inventory.begin_branch(branch_id, feed.signed, root)
+            effects.append(self._rename(feed.id, branch_id, root, first_tip))
 
-    def _join(self, run: Batch) -> list[Effect]:
-        """What waited under another name and chains to *run* is one with it."""
-        holdings = self._holdings
-        end = next(one for one in holdings[run.feed].segments if one.last >= run.last)
-        root = Root(end.last + 1, end.tip)
-        parts = holdings.branches_at(run.signed, root)
-        if not parts and root in map(_root, holdings[run.signed].segments):
-            parts = [run.signed]
-        if len(parts) != 1 or parts[0] == run.feed:
+        if first_tip is None:
+            # The conflict is out of the way, and a provisional ID is not advertised.
+            return effects + self.insert(batch)
+        self._state.advertise_to_all(branch_id)
+        return effects + self._start_branch(batch)
+
+    def _start_branch(self, batch: Batch) -> list[Effect]:
+        """Accept the first batch of a new branch, and advertise the branch."""
+        branch_id = _branch_started_by(batch)
+        if not self._inventory.may_branch(branch_id, batch.signed, Segment.of(batch)):
+            return self._reject(batch, "dropped.branches")
+        self._inventory.begin_branch(branch_id, batch.signed, _root_of(batch))
+        self._state.advertise_to_all(branch_id)
+        return self._accept(batch.with_feed(branch_id))
+
+    def _merge_continuation(self, batch: Batch) -> list[Effect]:
+        """
+        Merge entries that turn out to continue a newly accepted batch into its feed.
+
+        Entries that arrived ahead of a gap may be stored under a provisional branch ID
+        or under the original feed ID. Closing the gap shows where they belong.
+        """
+        inventory = self._inventory
+        segment = _segment_reaching(inventory[batch.feed], batch.last)
+        next_root = Root(first=segment.last + 1, prev=segment.tip)
+
+        continuations = inventory.branches_at(batch.signed, next_root)
+        original_roots = [_root_of(part) for part in inventory[batch.signed].segments]
+        if not continuations and next_root in original_roots:
+            continuations = [batch.signed]
+        # Several continuations mean that the feed forks again here. They stay separate.
+        if len(continuations) != 1 or continuations[0] == batch.feed:
             return []
-        holdings.move(holdings[parts[0]], run.feed, root)
-        holdings.roots[run.feed.author].pop(parts[0], None)
-        return [self._rename(parts[0], run.feed, root, None)]
+
+        old_id = continuations[0]
+        inventory.move(inventory[old_id], batch.feed, next_root)
+        inventory.roots[batch.feed.author].pop(old_id, None)
+        return [self._rename(old_id, batch.feed, next_root, tip=None)]
 
     def _rename(
-        self, old: FeedId, new: FeedId, root: Root, tip: bytes | None
+        self, old_id: FeedId, new_id: FeedId, root: Root, tip: bytes | None
     ) -> Rename:
-        """Nobody knows what has moved by its new name yet."""
-        moved = self._holdings[new].ranges
-        for near in self._state.neighbors:
-            near.unlearn(old, moved)
-            near.outbox.push(new, near.outbox.due(old).intersection(moved))
-            near.outbox.remove(old, moved)
-            near.fork_searches.clear()
-        return Rename(old, new, *root, tip)
+        """
+        Update the state of each link after entries have moved to another feed ID.
 
-    def _forked(self, feed: FeedId, seq: int, other_tip: bytes = b"") -> Notify:
-        """If it is the feed that this node writes now, it begins a new epoch."""
+        Returns:
+            The effect that applies the same move to the database.
+        """
+        moved = self._inventory[new_id].ranges
+        for neighbor in self._state.neighbors:
+            # What the neighbor has under the old ID may belong to a different branch.
+            neighbor.unlearn(old_id, moved)
+            queued = neighbor.outbox.queued(old_id).intersection(moved)
+            neighbor.outbox.push(new_id, queued)
+            neighbor.outbox.remove(old_id, moved)
+            neighbor.fork_searches.clear()
+        return Rename(old=old_id, new=new_id, first=root.first, prev=root.prev, tip=tip)
+
+    def _report_fork(self, feed_id: FeedId, seq: int, other_tip: bytes = b"") -> Notify:
+        """Report a fork, and start a new epoch if it is in the feed we are writing."""
         author = self._state.author
-        if author and author.feed == feed:
+        if author is not None and author.feed == feed_id:
             author.start_new_epoch(other_tip)
-        return Notify(
-            ForkSeen(feed, seq, is_local=feed.author == self._state.local_key)
-        )
+        is_ours = feed_id.author == self._state.local_key
+        return Notify(ForkSeen(feed=feed_id, seq=seq, is_local=is_ours))
 
 
-def _root(part: Batch | Segment) -> Root:
-    return Root(part.first, part.prev)
+def _is_register(feed_id: FeedId) -> bool:
+    return feed_id.epoch in REGISTERS
 
 
-def _follows(run: Batch, feed: Feed) -> bool:
-    """Whether *run* chains to a segment of *feed*, or begins it."""
-    may_begin = run.first > 1 or feed.id == run.signed
-    return may_begin and feed.tip_at(run.first - 1) == run.prev
+def _supersedes(batch: Batch, register: Feed) -> bool:
+    if not register.segments:
+        return True
+    current = register.segments[0]
+    return (batch.last, batch.tip) > (current.last, current.tip)
+
+
+def _exceeds_register_limits(batch: Batch) -> bool:
+    largest_entry = max(len(content) for content in batch.contents)
+    return batch.count > REGISTER_ENTRIES or largest_entry > REGISTER_ENTRY_BYTES
+
+
+def _root_of(part: Batch | Segment) -> Root:
+    return Root(first=part.first, prev=part.prev)
+
+
+def _branch_started_by(batch: Batch) -> FeedId:
+    return branch_of(batch.signed, batch.first, batch.tip)
+
+
+def _repairs(batch: Batch, feed: Feed) -> bool:
+    """Return whether the batch is an intact copy of a corrupt batch in the feed."""
+    return any(corrupt.tip == batch.tip for corrupt in feed.corrupt)
+
+
+def _find_predecessor(batch: Batch, candidates: list[Feed]) -> Feed | None:
+    """Return the first feed or branch that the batch extends without overlapping."""
+    for feed in candidates:
+        if feed.holds(batch.first):
+            continue
+        # Entry 1 chains to the genesis hash and would match every branch. Only the
+        # original feed can start that way; branches are created by _start_branch.
+        if batch.first == 1 and feed.id != batch.signed:
+            continue
+        if feed.tip_at(batch.first - 1) == batch.prev:
+            return feed
+    return None
+
+
+def _segment_reaching(feed: Feed, seq: int) -> Segment:
+    """Return the first segment of the feed that ends at or after ``seq``."""
+    return next(segment for segment in feed.segments if segment.last >= seq)

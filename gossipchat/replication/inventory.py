@@ -1,4 +1,4 @@
-"""What this node holds: feeds and their branches, registers, the newest runs."""
+"""The local node's inventory: its feeds, branches, registers and cached batches."""
 
 from __future__ import annotations
 
@@ -20,342 +20,461 @@ from gossipchat.replication.digests import Buckets
 from gossipchat.types import AuthorKey, BoundedDict, FeedId
 from gossipchat.wire.frames import FeedRanges
 
-_SEGMENT = struct.Struct(">QQ32s")
-_FIRST = attrgetter("first")
-
 MIN_ENTRY_BYTES = 256
-"""An entry of a register counts as so many at least: what is read of it takes more."""
+"""Minimum size charged for a register entry, to account for its decoded form."""
+
+_SEGMENT_SUMMARY = struct.Struct(">QQ32s")
+"""The part of a segment that digests cover: its first and last numbers and its tip."""
+
+_by_first = attrgetter("first")
 
 
 class Root(NamedTuple):
-    """Where a branch begins, and the hash that it chains to."""
+    """The point where a batch or branch attaches to the hash chain."""
 
     first: int
     prev: bytes
 
 
 class Inventory:
-    """All feeds that are held, including runs that are still on their way to disk."""
+    """
+    Everything that this node has, including batches that are not yet on disk.
+
+    Attributes:
+        feeds: All feeds, including branches and registers.
+        buckets: The hashes from which digests are built.
+        cache: The batches that are in memory.
+        entries: The total number of entries, excluding registers.
+        authors: The number of feeds per author, in the order the authors appeared.
+        members: The keys most recently seen as members of the cluster.
+        roots: For each author whose feed has forked, the root of each branch.
+        hints: Feeds that neighbors describe as branches, mapped to the original feed.
+            These claims are unverified and only influence what we request.
+        limit_reached: Whether the limit on authors or feeds has been hit since startup.
+        lacks_registers: Whether a register has been rejected or evicted since startup.
+    """
 
     def __init__(
-        self, me: AuthorKey, config: ReplicationConfig, feeds: Mapping[FeedId, Feed]
+        self,
+        local_key: AuthorKey,
+        config: ReplicationConfig,
+        feeds: Mapping[FeedId, Feed],
     ) -> None:
-        self._me = me
+        """Build the inventory from the feeds that are on disk."""
+        self._local_key = local_key
         self._config = config
         self.feeds = dict(feeds)
         self.buckets = Buckets()
         self.cache = BatchCache(config.cache_bytes)
         self.entries = sum(feed.ranges.size for feed in feeds.values())
-        """How many, without those of registers."""
         self.authors = Counter(feed.author for feed in feeds)
-        """How many feeds each has, whoever was first heard of first."""
         self.members = BoundedDict[AuthorKey, None](config.max_authors)
-        """Authors that were seen as members, the last ``max_authors`` of them."""
         self.limit_reached = False
-        """Something was not taken because its author, or its feed, is one too many."""
+
         self.roots: dict[AuthorKey, dict[FeedId, Root]] = {}
-        """The branches of authors that have any, and where each begins."""
-        self._forked: set[FeedId] = set()
         self.hints = BoundedDict[FeedId, FeedId](config.max_feeds)
-        """What others say is a branch, and of which feed; who holds it knows."""
-        self._register_room = config.max_register_bytes
-        self._registers: dict[FeedId, int] = {}
-        """How much of that room each takes; ours take none."""
-        self._register_bytes = {me: 0}
-        """The same by author."""
+        self._forked: set[FeedId] = set()
+
+        # Our own registers do not count toward the limit, so their size is always 0.
+        self._free_register_bytes = config.max_register_bytes
+        self._register_sizes: dict[FeedId, int] = {}
+        self._register_bytes_by_author = {local_key: 0}
         self.lacks_registers = False
-        """Whether one was not taken, or had to make room, since the start."""
-        self._living = {me}
-        self._absent: dict[AuthorKey, None] = {}
-        """Who has registers and is no living member; who is so for longest first."""
+        self._live_members = {local_key}
+        # Authors that have registers but are not live members, longest absent first.
+        self._absent_authors: dict[AuthorKey, None] = {}
+
         for feed in feeds.values():
-            self._hash(feed)
+            self._update_digest(feed)
             if feed.signed != feed.id and feed.segments:
-                root = Root(feed.segments[0].first, feed.segments[0].prev)
+                start = feed.segments[0]
+                root = Root(first=start.first, prev=start.prev)
                 self.begin_branch(feed.id, feed.signed, root)
 
-    def __getitem__(self, feed: FeedId) -> Feed:
-        """What is held of *feed*, which may be nothing; to be read only."""
-        return self.feeds.get(feed) or Feed(feed, signed=self.hints.get(feed))
+    def __getitem__(self, feed_id: FeedId) -> Feed:
+        """Return a feed for reading, or an empty placeholder if it is unknown."""
+        return self.feeds.get(feed_id) or Feed(feed_id, signed=self.hints.get(feed_id))
 
-    def describe(self, feed: FeedId, ranges: Ranges) -> FeedRanges:
-        """How others are told that *ranges* of *feed* are held."""
-        held = self[feed]
-        tip = held.tip_at(ranges.highest) or b""
-        signed = None if held.signed == feed else held.signed.epoch
-        return FeedRanges.of(feed, ranges, held.floor, tip[:8], signed)
+    def describe(self, feed_id: FeedId, ranges: Ranges) -> FeedRanges:
+        """Build the item of a ``Have`` frame that advertises some ranges of a feed."""
+        feed = self[feed_id]
+        tip = feed.tip_at(ranges.highest) or b""
+        signed = None if feed.signed == feed_id else feed.signed.epoch
+        return FeedRanges.of(feed_id, ranges, feed.floor, tip=tip[:8], signed=signed)
 
     def digest(self) -> bytes:
-        """32 bytes that are equal where feeds, ranges and hashes are."""
+        """Return a 32-byte hash of the whole inventory."""
         return self.buckets.hashes(2)
 
-    def missing(self, feed: FeedId, claimed: Ranges) -> Ranges:
-        """What of *claimed* this node would like to have."""
-        held = self.feeds.get(feed)
-        missing = claimed.minus(held.ranges) if held else claimed
-        if not missing or not self.has_room_for(feed):
+    def missing(self, feed_id: FeedId, offered: Ranges) -> Ranges:
+        """Return the entries among those offered that this node should request."""
+        feed = self.feeds.get(feed_id)
+        missing = offered.minus(feed.ranges) if feed else offered
+        if not missing or not self.has_room_for(feed_id):
             return NO_RANGES
-        if feed.epoch in REGISTERS:
+        if feed_id.epoch in REGISTERS:
             return span(missing.highest, missing.highest)
-        if held is None:  # of a branch the first run shows where it belongs
-            return missing.take(1) if feed in self.hints else missing
-        if self.branches(held.signed) and self.is_blocked(feed.author):
+        if feed is None:
+            # For a new branch, start with the first batch, which proves the fork.
+            return missing.take(1) if feed_id in self.hints else missing
+        if self.branches(feed.signed) and self.is_blocked(feed_id.author):
             return NO_RANGES
-        # where a feed parts it ends: what others claim beyond is of a branch
-        ends = [
-            first - 1
-            for branch, (first, prev) in self.roots.get(feed.author, {}).items()
-            if branch != feed and self[branch].signed == held.signed
-            if (first > 1 or feed == held.signed) and held.tip_at(first - 1) == prev
-        ]
-        return missing.within(held.floor + 1, min(ends, default=missing.highest))
+        # A feed ends where it forks. A neighbor that offers later entries under this ID
+        # has not noticed the fork yet, and those entries belong to a branch.
+        last = min(self._fork_points(feed), default=missing.highest)
+        return missing.within(feed.floor + 1, last)
 
-    def has_room_for(self, feed: FeedId) -> bool:
-        """Whether *feed* is known, or may become so."""
-        if feed in self.feeds:
+    def has_room_for(self, feed_id: FeedId) -> bool:
+        """
+        Return whether a feed is already known or can be added within the limits.
+
+        A negative result is recorded in ``limit_reached`` or ``lacks_registers``.
+        """
+        if feed_id in self.feeds:
             return True
-        if feed.epoch in REGISTERS:
-            fits = self._register_room >= MIN_ENTRY_BYTES or feed.author in self._living
-            self.lacks_registers |= not fits
-            return fits
-        config, epochs = self._config, self.authors[feed.author]
-        most = config.max_authors
-        if feed.author not in self.members and feed.author != self._me:
-            most = min(most, config.max_unknown_authors)
-        fits = epochs < config.max_epochs if epochs else len(self.authors) < most
-        fits &= len(self.feeds) - len(self._registers) < config.max_feeds
-        self.limit_reached |= not fits
-        return fits
+        if feed_id.epoch in REGISTERS:
+            # A live member may be able to evict other registers.
+            is_live = feed_id.author in self._live_members
+            if is_live or self._free_register_bytes >= MIN_ENTRY_BYTES:
+                return True
+            self.lacks_registers = True
+            return False
+        if self._can_add_feed(feed_id.author):
+            return True
+        self.limit_reached = True
+        return False
 
     def member_up(self, member: AuthorKey) -> None:
-        """*member* lives: authors of whom others tell don't crowd it out."""
-        self._living.add(member)
-        self._absent.pop(member, None)
+        """Record that a member is alive, which gives it priority when space is low."""
+        self._live_members.add(member)
+        self._absent_authors.pop(member, None)
         self.members.put(member, None)
 
     def member_down(self, member: AuthorKey) -> None:
-        self._living.discard(member)
-        if member in self._register_bytes:
-            self._absent[member] = None
+        """Record that a member is gone, which allows its registers to be evicted."""
+        self._live_members.discard(member)
+        if member in self._register_bytes_by_author:
+            self._absent_authors[member] = None
 
-    def add(self, run: Batch) -> EncodedBatch:
-        """Hold *run*, which is new or was damaged, and is on its way to disk."""
-        held = self._open(run.feed, run.signed)
-        if held.corrupt:
-            held.remove(Segment.of(run))
-        held.add(Segment.of(run))
-        self.entries += run.count
-        self._hash(held)
-        return self.cache.add(run)
+    def add(self, batch: Batch) -> EncodedBatch:
+        """Add a batch that is new or replaces a corrupt copy, and cache it."""
+        feed = self._get_or_create(batch.feed, batch.signed)
+        segment = Segment.of(batch)
+        if feed.corrupt:
+            feed.remove(segment)
+        feed.add(segment)
+        self.entries += batch.count
+        self._update_digest(feed)
+        return self.cache.add(batch)
 
-    def drop(self, run: Batch) -> None:
-        """*run* could not be written: it is held no more."""
-        if run.encoded in self.cache.pending:
-            self.cache.remove(run.encoded)
-            with self.losing(run.feed, run.first, run.last) as held:
-                held.remove(Segment.of(run))
+    def discard_pending(self, batch: Batch) -> None:
+        """Remove a batch that could not be written to disk."""
+        if batch.encoded in self.cache.pending:
+            self.cache.remove(batch.encoded)
+            with self.removing(batch.feed, batch.first, batch.last) as feed:
+                feed.remove(Segment.of(batch))
 
     @contextmanager
-    def losing(self, feed: FeedId, first: int, last: int) -> Iterator[Feed]:
-        """*feed*, to take *first* to *last* from it; count, cache and digest follow."""
-        held = self[feed]
-        before = held.ranges.size
-        yield held
-        self.entries -= before - held.ranges.size
-        self.cache.lose(feed, first, last)
-        self._hash(held)
+    def removing(self, feed_id: FeedId, first: int, last: int) -> Iterator[Feed]:
+        """
+        Yield a feed so that the caller can remove the given range from it.
 
-    def _open(self, feed: FeedId, signed: FeedId) -> Feed:
-        if feed not in self.feeds:
-            self.feeds[feed] = Feed(feed, signed=signed)
-            self.authors[feed.author] += 1
-        return self.feeds[feed]
+        The entry count, the cache and the digest are updated afterward.
+        """
+        feed = self[feed_id]
+        size_before = feed.ranges.size
+        yield feed
+        self.entries -= size_before - feed.ranges.size
+        self.cache.remove_range(feed_id, first, last)
+        self._update_digest(feed)
 
-    def _hash(self, held: Feed) -> None:
-        """Let digests tell of *held* as it is now, unless it is relayed no more."""
-        content = b""
-        parts = (*held.segments, *held.corrupt)
-        for segment in () if self.is_blocked(held.id.author) else parts:
-            # who keeps less has nothing to ask of who keeps more, nor the other way
-            first = 1 if segment.first == held.floor + 1 else segment.first
-            content += _SEGMENT.pack(first, segment.last, segment.tip)
-        self.buckets.put(held.id, content)
+    def _can_add_feed(self, author: AuthorKey) -> bool:
+        config = self._config
+        if len(self.feeds) - len(self._register_sizes) >= config.max_feeds:
+            return False
+        if self.authors[author] > 0:
+            return self.authors[author] < config.max_epochs
+        author_limit = config.max_authors
+        if author not in self.members and author != self._local_key:
+            author_limit = min(author_limit, config.max_unknown_authors)
+        return len(self.authors) < author_limit
 
-    # --- registers --------------------------------------------------------------------
+    def _get_or_create(self, feed_id: FeedId, signed: FeedId) -> Feed:
+        if feed_id not in self.feeds:
+            self.feeds[feed_id] = Feed(feed_id, signed=signed)
+            self.authors[feed_id.author] += 1
+        return self.feeds[feed_id]
+
+    def _update_digest(self, feed: Feed) -> None:
+        """Rehash a feed. The feeds of blocked authors are left out of digests."""
+        summary = b""
+        if not self.is_blocked(feed.id.author):
+            for segment in (*feed.segments, *feed.corrupt):
+                # Treat a segment that starts at the floor as complete, so that nodes
+                # that retain different amounts of history have the same digest.
+                first = 1 if segment.first == feed.floor + 1 else segment.first
+                summary += _SEGMENT_SUMMARY.pack(first, segment.last, segment.tip)
+        self.buckets.put(feed.id, summary)
+
+    # --- Registers --------------------------------------------------------------------
 
     def registers_of(self, author: AuthorKey) -> list[EncodedBatch]:
-        epochs = REGISTERS if author in self._register_bytes else ()
-        found = (self.cache.find(FeedId(author, epoch), 1) for epoch in epochs)
-        return [run for run in found if run]
+        """Return the current value of each of an author's registers."""
+        if author not in self._register_bytes_by_author:
+            return []
+        values = (self.cache.find(FeedId(author, epoch), 1) for epoch in REGISTERS)
+        return [value for value in values if value is not None]
 
-    def set_register(self, run: Batch) -> tuple[EncodedBatch | None, list[FeedId]]:
+    def set_register(self, batch: Batch) -> tuple[EncodedBatch | None, list[FeedId]]:
         """
-        Hold *run* in the place of all before it. Returns it, if there was room, and the
-        registers that have made room. They do so for living members only: first those
-        of the absent, then of who has most, if that one still has more afterwards.
+        Replace the value of a register, evicting other registers if necessary.
+
+        Returns:
+            The stored value, or None if it does not fit, and the evicted registers.
         """
-        feed, author, held = run.feed, run.feed.author, self._register_bytes
-        size = sum(max(len(content), MIN_ENTRY_BYTES) for content in run.contents)
-        more = 0 if author == self._me else size - self._registers.get(feed, 0)
-        self.lacks_registers |= more > self._register_room
-        dropped = []
-        while (lacking := more - self._register_room) > 0 and author in self._living:
-            other = next(iter(self._absent), None) or max(held, key=held.__getitem__)
-            if not self._absent and held[other] - lacking <= held.get(author, 0) + more:
-                break
-            dropped.append(self._drop_register_of(other))
-        if lacking > 0:
-            return None, dropped
-        if before := self.cache.find(feed, 1):
-            self.cache.remove(before.encoded)
-        self._registers[feed] = self._registers.get(feed, 0) + more
-        held[author] = held.get(author, 0) + more
-        self._register_room -= more
-        if author not in self._living:
-            self._absent[author] = None
-        self.feeds[feed] = Feed(feed, [Segment(1, run.last, run.prev, run.tip)])
-        self._hash(self.feeds[feed])
-        return self.cache.add(run), dropped
+        feed_id = batch.feed
+        author = feed_id.author
+        growth = 0
+        if author != self._local_key:
+            size = sum(max(len(content), MIN_ENTRY_BYTES) for content in batch.contents)
+            growth = size - self._register_sizes.get(feed_id, 0)
 
-    def _drop_register_of(self, author: AuthorKey) -> FeedId:
-        *others, run = self.registers_of(author)
-        self.cache.remove(run.encoded)
-        self.buckets.put(run.feed, b"")
-        del self.feeds[run.feed]
-        self._register_room += (size := self._registers.pop(run.feed))
-        self._register_bytes[author] -= size
-        if not others:
-            del self._register_bytes[author]
-            self._absent.pop(author, None)
-        return run.feed
+        evicted: list[FeedId] = []
+        if growth > self._free_register_bytes:
+            self.lacks_registers = True
+            evicted = self._evict_registers_for(author, growth)
+        if growth > self._free_register_bytes:
+            return None, evicted
 
-    # --- forks ------------------------------------------------------------------------
+        previous = self.cache.find(feed_id, 1)
+        if previous is not None:
+            self.cache.remove(previous.encoded)
+        self._register_sizes[feed_id] = self._register_sizes.get(feed_id, 0) + growth
+        usage = self._register_bytes_by_author
+        usage[author] = usage.get(author, 0) + growth
+        self._free_register_bytes -= growth
+        if author not in self._live_members:
+            self._absent_authors[author] = None
+
+        # The latest value supersedes all earlier ones, so it covers their numbers too.
+        segment = Segment(first=1, last=batch.last, prev=batch.prev, tip=batch.tip)
+        self.feeds[feed_id] = Feed(feed_id, [segment])
+        self._update_digest(self.feeds[feed_id])
+        return self.cache.add(batch), evicted
+
+    def _evict_registers_for(self, author: AuthorKey, needed: int) -> list[FeedId]:
+        """
+        Try to free up space for an author. Only live members can cause evictions.
+
+        Absent authors lose their registers first. After them comes the member that uses
+        the most space, but only if it would still use more than the given author.
+        """
+        usage = self._register_bytes_by_author
+        evicted = []
+        while needed > self._free_register_bytes and author in self._live_members:
+            if self._absent_authors:
+                victim = next(iter(self._absent_authors))
+            else:
+                victim = max(usage, key=usage.__getitem__)
+                shortfall = needed - self._free_register_bytes
+                if usage[victim] - shortfall <= usage.get(author, 0) + needed:
+                    break
+            evicted.append(self._evict_last_register(victim))
+        return evicted
+
+    def _evict_last_register(self, author: AuthorKey) -> FeedId:
+        *remaining, value = self.registers_of(author)
+        self.cache.remove(value.encoded)
+        self.buckets.put(value.feed, b"")
+        del self.feeds[value.feed]
+        size = self._register_sizes.pop(value.feed)
+        self._free_register_bytes += size
+        self._register_bytes_by_author[author] -= size
+        if not remaining:
+            del self._register_bytes_by_author[author]
+            self._absent_authors.pop(author, None)
+        return value.feed
+
+    # --- Forks ------------------------------------------------------------------------
 
     def branches(self, signed: FeedId) -> list[Feed]:
-        """*signed* and its branches; nothing if it has not forked, as nearly always."""
+        """Return a feed and all its branches, or an empty list if it has not forked."""
         if signed not in self._forked:
             return []
-        feeds = [self.feeds[feed] for feed in (signed, *self.roots[signed.author])]
+        feed_ids = (signed, *self.roots[signed.author])
+        feeds = [self.feeds[feed_id] for feed_id in feed_ids]
         return [feed for feed in feeds if feed.signed == signed]
 
-    def has_forked(self, feed: FeedId) -> bool:
-        """Whether *feed* is a branch, or has any."""
-        return bool(self._forked) and self[feed].signed in self._forked
+    def has_forked(self, feed_id: FeedId) -> bool:
+        """Return whether a feed is a branch or has branches."""
+        return bool(self._forked) and self[feed_id].signed in self._forked
 
     def branches_at(self, signed: FeedId, root: Root) -> list[FeedId]:
-        """Those that leave *signed*, or a branch of it, at *root*."""
+        """Return the branches of a feed that start at the given root."""
         roots = self.roots.get(signed.author, {})
-        return [one.id for one in self.branches(signed) if roots.get(one.id) == root]
+        return [feed.id for feed in self.branches(signed) if roots.get(feed.id) == root]
 
     def is_blocked(self, author: AuthorKey) -> bool:
-        """Whether *author* has more branches than anybody relays."""
+        """Return whether an author has so many branches that we stop forwarding it."""
         return len(self.roots.get(author, ())) > MAX_BRANCHES
 
-    def may_branch(self, name: FeedId, signed: FeedId, part: Segment) -> bool:
-        """Whether *part* may become the branch *name*: authors can make names clash."""
-        held = self.feeds.get(name) or Feed(name, signed=signed)
-        clashes = held.holds(part.first) or held.contradicts(part)
-        return held.signed == signed and not (clashes or self.is_blocked(name.author))
+    def may_branch(self, branch_id: FeedId, signed: FeedId, part: Segment) -> bool:
+        """
+        Return whether a segment of ``signed`` can be stored under a branch ID.
 
-    def begin_branch(self, name: FeedId, signed: FeedId, root: Root) -> None:
-        self._open(name, signed)
-        self._forked.add(self._open(signed, signed).id)
-        self.roots.setdefault(name.author, {}).setdefault(name, root)
-        for feed in self.feeds.values() if self.is_blocked(name.author) else ():
-            if feed.id.author == name.author:
-                self._hash(feed)
+        This is not allowed if the author is blocked or if the ID is already in use for
+        other entries. Authors choose their epochs, so they can cause such collisions.
+        """
+        existing = self.feeds.get(branch_id) or Feed(branch_id, signed=signed)
+        if existing.signed != signed or self.is_blocked(branch_id.author):
+            return False
+        return not existing.holds(part.first) and not existing.contradicts(part)
 
-    def move(self, old: Feed, new: FeedId, root: Root) -> None:
-        """What is held of *old* from *root* on, up to the next gap, is *new* now."""
-        self.cache.rename(old.id, new, old.move(*root, self._open(new, old.signed)))
-        self._hash(old)
-        self._hash(self[new])
-        if not old.segments:  # it has turned out to be the rest of another branch
-            self.roots.get(new.author, {}).pop(old.id, None)
+    def begin_branch(self, branch_id: FeedId, signed: FeedId, root: Root) -> None:
+        """Record that a branch of ``signed`` starts at the given root."""
+        author = branch_id.author
+        self._get_or_create(branch_id, signed)
+        self._get_or_create(signed, signed)
+        self._forked.add(signed)
+        self.roots.setdefault(author, {}).setdefault(branch_id, root)
+        if self.is_blocked(author):
+            for feed in self.feeds.values():
+                if feed.id.author == author:
+                    self._update_digest(feed)
+
+    def move(self, source: Feed, target_id: FeedId, root: Root) -> None:
+        """Move the entries from ``root`` up to the next gap into another feed."""
+        target = self._get_or_create(target_id, source.signed)
+        moved = source.move(root.first, root.prev, to=target)
+        self.cache.rename(source.id, target_id, moved)
+        self._update_digest(source)
+        self._update_digest(target)
+        if not source.segments:
+            # If the source was a branch, it turned out to be part of another one.
+            self.roots.get(target_id.author, {}).pop(source.id, None)
+
+    def _fork_points(self, feed: Feed) -> Iterator[int]:
+        """Yield each sequence number in a feed after which a branch starts."""
+        for branch_id, root in self.roots.get(feed.id.author, {}).items():
+            if branch_id == feed.id or self[branch_id].signed != feed.signed:
+                continue
+            # A branch that starts at entry 1 can only fork from the original feed.
+            if root.first == 1 and feed.id != feed.signed:
+                continue
+            if feed.tip_at(root.first - 1) == root.prev:
+                yield root.first - 1
 
 
 class EncodedBatch(Struct):
-    """A run as it travels: where it stands, and its bytes."""
+    """The bytes and position of a batch, which is all that is needed to forward it."""
 
     feed: FeedId
-    """It changes when the run turns out to be of a branch."""
+    """The feed that the batch is stored under. This changes if a fork is discovered."""
     first: int
     last: int
     encoded: bytes
     span: Ranges
+    """The sequence numbers from ``first`` to ``last``."""
 
     @classmethod
-    def of(cls, run: Batch) -> EncodedBatch:
-        """The last run of a register stands for all numbers below it, too."""
-        first, last = 1 if run.feed.epoch in REGISTERS else run.first, run.last
-        return cls(run.feed, first, last, run.encoded, span(first, last))
+    def of(cls, batch: Batch) -> EncodedBatch:
+        """Convert a batch. A register value also covers all lower sequence numbers."""
+        first = 1 if batch.feed.epoch in REGISTERS else batch.first
+        last = batch.last
+        return cls(
+            feed=batch.feed,
+            first=first,
+            last=last,
+            encoded=batch.encoded,
+            span=span(first, last),
+        )
 
 
 class BatchCache:
     """
-    The runs in memory, from which links that keep up are served.
+    The batches in memory, from which neighbors that are up to date are served.
 
-    Of those that are on disk the oldest comers leave above *max_bytes*. All others
-    stay, since nothing else could serve them: whoever adds them bounds them.
+    The size limit applies to batches that are also on disk, which are evicted in the
+    order they were persisted. Pending batches and register values have no other copy,
+    so they are never evicted here, and callers must limit their size.
+
+    Attributes:
+        batches: All cached batches, by their encoding.
+        pending: The size of each batch that is not yet persisted, by its encoding.
+        pending_bytes: The total size of those batches.
     """
 
     def __init__(self, max_bytes: int) -> None:
+        """Create an empty cache for up to ``max_bytes`` of persisted batches."""
         self.batches: dict[bytes, EncodedBatch] = {}
         self.pending: dict[bytes, int] = {}
-        """Those on their way to disk, with their sizes."""
         self.pending_bytes = 0
-        self._kept: dict[bytes, int] = {}
-        self._room = max_bytes
+        self._persisted: dict[bytes, int] = {}
+        self._free_bytes = max_bytes
+        # Each list is sorted by sequence number.
         self._by_feed: dict[FeedId, list[EncodedBatch]] = {}
 
     def find(self, feed: FeedId, seq: int) -> EncodedBatch | None:
-        """The run that holds number *seq* of *feed*, if it is here."""
-        runs = self._by_feed.get(feed, [])
-        place = bisect_right(runs, seq, key=_FIRST)
-        return runs[place - 1] if place and runs[place - 1].last >= seq else None
+        """Return the cached batch that contains an entry, if there is one."""
+        batches = self._by_feed.get(feed, [])
+        index = bisect_right(batches, seq, key=_by_first) - 1
+        if index >= 0 and batches[index].last >= seq:
+            return batches[index]
+        return None
 
     def gap_end(self, feed: FeedId, first: int, last: int) -> int:
-        """*last*, or less if a run that is here begins between *first* and it."""
-        runs = self._by_feed.get(feed, [])
-        place = bisect_right(runs, first, key=_FIRST)
-        return min(last, runs[place].first - 1) if place < len(runs) else last
+        """Shorten an uncached range to end before the next cached batch."""
+        batches = self._by_feed.get(feed, [])
+        index = bisect_right(batches, first, key=_by_first)
+        if index == len(batches):
+            return last
+        return min(last, batches[index].first - 1)
 
-    def add(self, run: Batch) -> EncodedBatch:
-        self.remove(run.encoded)
-        sealed = self.batches[run.encoded] = EncodedBatch.of(run)
-        insort(self._by_feed.setdefault(run.feed, []), sealed, key=_FIRST)
-        if run.feed.epoch not in REGISTERS:
-            self.pending[run.encoded] = len(run.encoded)
-            self.pending_bytes += len(run.encoded)
-        return sealed
+    def add(self, batch: Batch) -> EncodedBatch:
+        """Cache a batch. Unless it is a register value, it starts out as pending."""
+        self.remove(batch.encoded)
+        cached = EncodedBatch.of(batch)
+        self.batches[batch.encoded] = cached
+        insort(self._by_feed.setdefault(batch.feed, []), cached, key=_by_first)
+        if batch.feed.epoch not in REGISTERS:
+            self.pending[batch.encoded] = len(batch.encoded)
+            self.pending_bytes += len(batch.encoded)
+        return cached
 
     def mark_persisted(self, encoded: bytes) -> None:
-        """It is on disk now."""
-        if size := self.pending.pop(encoded, 0):
-            self._kept[encoded] = size
+        """Record that a batch is on disk, and evict batches if the cache is full."""
+        if encoded in self.pending:
+            size = self.pending.pop(encoded)
             self.pending_bytes -= size
-            self._room -= size
-        while self._room < 0:
-            self.remove(next(iter(self._kept)))
+            self._persisted[encoded] = size
+            self._free_bytes -= size
+        while self._free_bytes < 0:
+            oldest = next(iter(self._persisted))
+            self.remove(oldest)
 
     def remove(self, encoded: bytes) -> None:
-        if run := self.batches.pop(encoded, None):
-            self.pending_bytes -= self.pending.pop(encoded, 0)
-            self._room += self._kept.pop(encoded, 0)
-            runs = self._by_feed[run.feed]
-            del runs[bisect_right(runs, run.first, key=_FIRST) - 1]
-            if not runs:
-                del self._by_feed[run.feed]
+        """Remove a batch if it is cached."""
+        batch = self.batches.pop(encoded, None)
+        if batch is None:
+            return
+        self.pending_bytes -= self.pending.pop(encoded, 0)
+        self._free_bytes += self._persisted.pop(encoded, 0)
+        batches = self._by_feed[batch.feed]
+        del batches[bisect_right(batches, batch.first, key=_by_first) - 1]
+        if not batches:
+            del self._by_feed[batch.feed]
 
-    def lose(self, feed: FeedId, first: int, last: int) -> None:
-        """*first* to *last* are gone from disk."""
-        runs = self._by_feed.get(feed, [])
-        start, end = (bisect_right(runs, seq, key=_FIRST) for seq in (first - 1, last))
-        for run in runs[start:end]:
-            if run.last <= last and run.encoded in self._kept:
-                self.remove(run.encoded)
+    def remove_range(self, feed: FeedId, first: int, last: int) -> None:
+        """Remove the persisted batches in a range that is no longer on disk."""
+        batches = self._by_feed.get(feed, [])
+        start = bisect_right(batches, first - 1, key=_by_first)
+        end = bisect_right(batches, last, key=_by_first)
+        for batch in batches[start:end]:
+            if batch.last <= last and batch.encoded in self._persisted:
+                self.remove(batch.encoded)
 
-    def rename(self, old: FeedId, new: FeedId, numbers: range) -> None:
-        for run in self._by_feed.pop(old, []):
-            run.feed = new if run.first in numbers else old
-            insort(self._by_feed.setdefault(run.feed, []), run, key=_FIRST)
+    def rename(self, old: FeedId, new: FeedId, moved: range) -> None:
+        """Move the batches that start within ``moved`` to another feed."""
+        for batch in self._by_feed.pop(old, []):
+            batch.feed = new if batch.first in moved else old
+            insort(self._by_feed.setdefault(batch.feed, []), batch, key=_by_first)

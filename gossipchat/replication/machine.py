@@ -1,13 +1,20 @@
 """
-Replication: brings what anybody says to every node that is connected, once.
+The replication state machine, which delivers every log entry to every connected node.
 
-Every author has a signed, append-only log (``gossipchat.log``). Neighbours *push* each
-other what is new, and *pull* what they lack; members without a link compare digests.
-This file says what follows from each event; ``state`` says where the rules are.
+Each author writes a signed, append-only log (``gossipchat.log``). This module
+dispatches events to the parts of the protocol and assembles the outgoing frames:
+
+- ``overlay`` decides which members to link to.
+- ``intake`` verifies incoming batches and inserts them into their feeds.
+- ``push`` broadcasts live batches.
+- ``pull`` requests missing entries.
+- ``digests`` finds the differences between two nodes.
+
+The design is explained in docs/explanation/replication.md.
 """
 
 from collections import Counter
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from functools import partial
 from itertools import chain, islice
 from random import Random
@@ -24,27 +31,37 @@ from gossipchat.replication.events import Effect, Event, Link, Load, SendFrames
 from gossipchat.replication.intake import FROM_DISK, Intake
 from gossipchat.replication.inventory import EncodedBatch, Inventory
 from gossipchat.replication.overlay import Overlay, RedialDue
-from gossipchat.replication.state import Due, Neighbor, ReplicationState
+from gossipchat.replication.state import Neighbor, ReplicationState, TimerKey
 from gossipchat.types import AuthorKey, EntryId, FeedId
-from gossipchat.wire import datagrams, frames
+from gossipchat.wire import frames
+from gossipchat.wire.datagrams import DatagramMessage, DialBack, DigestDatagram
 
 REQUEST_CHECK_INTERVAL = 1.0
-"""How often outstanding requests are looked at, in seconds."""
+"""Seconds between checks for requests that have timed out."""
 
 MAX_GAPS = 512
-"""That are looked for at a time: a few milliseconds of work."""
+"""Maximum number of gaps that ``Replication.gaps`` returns. This limits a call to a few
+milliseconds."""
 
 DIGEST_INTERVAL = 15.0
-"""Seconds between digests to a link that may lack something."""
+"""Average seconds between rounds of anti-entropy."""
+
+INVALID_BATCH_REASON = "bad run"
+"""The reason in the ``Close`` frame that answers an invalid batch. The text is part of
+the wire protocol."""
 
 
 class Replication:
     """
-    What one node has of all logs, and its part in bringing them to everyone else.
+    One node's side of the replication protocol, without any I/O.
 
-    A run counts as held as soon as it was checked, while it is on its way to the disk,
-    too (``BatchesArrived`` until ``Kept``). Frames for a link are made when its transport
-    has handed on the last ones, never before. docs/protocol.md has the protocol.
+    A batch counts as present as soon as it has been verified, even before it is on
+    disk. The frames for a link are built only when its transport has drained the
+    previous ones. Frames that are written together are called a *flush*.
+
+    Attributes:
+        local_key: This node's identity.
+        state: The protocol state. Other components must treat it as read-only.
     """
 
     def __init__(
@@ -57,333 +74,511 @@ class Replication:
         has_log: bool = True,
     ) -> None:
         """
-        *feeds*: what is on disk; they are this machine's own from here on.
-        *author*: who writes here. When a copy of it turns up it begins a new epoch.
-        *has_log*: if not, it keeps nothing, and has links for membership alone.
+        Create the state machine.
+
+        Args:
+            local_key: This node's identity.
+            config: The replication settings.
+            rng: The source of all randomness.
+            feeds: The feeds on disk. The state machine takes ownership of them.
+            author: The writer of the local feed. It is switched to a new epoch if
+                another process turns out to be writing the same feed.
+            has_log: Whether this node stores logs. If not, it maintains links only for
+                membership's frames.
         """
         self.local_key = local_key
-        self._holdings = holdings = Inventory(local_key, config, feeds)
-        self.state = ReplicationState(local_key, config, rng, author, has_log, holdings)
-        """All that it knows and has under way. For others to look at only."""
+        self._inventory = Inventory(local_key, config, feeds)
+        self.state = ReplicationState(
+            local_key=local_key,
+            config=config,
+            rng=rng,
+            author=author,
+            has_log=has_log,
+            inventory=self._inventory,
+        )
         self._overlay = Overlay(self.state)
 
-    # --- questions --------------------------------------------------------------------
+    def handle(self, event: Event, now: float) -> list[Effect]:
+        """Handle an event. Flushes come first in the result, ahead of disk writes."""
+        effects = self._dispatch(event, now)
+        # Almost any event can produce output for any neighbor, so check all of them.
+        sends: list[Effect] = []
+        for neighbor in self.state.neighbors:
+            if not neighbor.busy and neighbor.may_have_output():
+                sends += self._flush(neighbor, now)
+            if neighbor.requests or neighbor.offers or neighbor.register_offers:
+                sends += self.state.start_timer(TimerKey.WANTS, REQUEST_CHECK_INTERVAL)
+        return sends + effects
+
+    # --- Queries ----------------------------------------------------------------------
 
     @property
     def entries(self) -> int:
-        """How many entries are held."""
-        return self._holdings.entries
+        """The number of entries that this node has, excluding registers."""
+        return self._inventory.entries
 
     @property
     def limit_reached(self) -> bool:
-        """Whether an author, or a feed, was one too many since the start."""
-        return self._holdings.limit_reached
+        """Whether the limit on authors or feeds has been hit since startup."""
+        return self._inventory.limit_reached
 
     @property
     def blocked_authors(self) -> list[AuthorKey]:
-        """Authors with too many branches: what they say is not passed on here."""
-        return list(filter(self._holdings.is_blocked, self._holdings.roots))
+        """The authors that are not forwarded because they have too many branches."""
+        return list(filter(self._inventory.is_blocked, self._inventory.roots))
 
     @property
     def last_linked(self) -> float | None:
-        """When the newest link was made over which logs travel; None: there is none."""
-        return max((near.since for near in self.state.neighbors), default=None)
+        """When the newest link that replicates logs opened, or None if none is open."""
+        opening_times = (neighbor.opened_at for neighbor in self.state.neighbors)
+        return max(opening_times, default=None)
 
     def holds(self, entry: EntryId) -> bool:
-        """Whether *entry* is held, in any branch, or was: nobody need wait for it."""
-        held = self._holdings[entry.feed]
-        if held.holds(entry.seq) or entry.seq <= held.floor:
+        """Return whether we have an entry in any branch, or retention deleted it."""
+        feed = self._inventory[entry.feed]
+        if feed.holds(entry.seq) or entry.seq <= feed.floor:
             return True
-        return any(one.holds(entry.seq) for one in self._holdings.branches(held.signed))
+        branches = self._inventory.branches(feed.signed)
+        return any(branch.holds(entry.seq) for branch in branches)
 
     def contiguous_end(self, feed: FeedId) -> int:
-        """Up to which entry *feed* is held (or on its way to disk) without a gap."""
-        held = self._holdings[feed]
-        lowest = held.segment_at(held.floor + 1)
-        return lowest.last if lowest else held.floor
+        """Return the last entry of a feed that we have before its first gap."""
+        stored = self._inventory[feed]
+        first_segment = stored.segment_at(stored.floor + 1)
+        return first_segment.last if first_segment else stored.floor
 
-    def with_current_feed(self, run: Batch) -> Batch:
-        """*run*, on its way to disk, with the feed that it belongs to by now."""
-        sealed = self._holdings.cache.batches.get(run.encoded)
-        return run.with_feed(sealed.feed) if sealed else run
+    def with_current_feed(self, batch: Batch) -> Batch:
+        """Update a pending batch's feed ID, which changes if a fork is discovered."""
+        cached = self._inventory.cache.batches.get(batch.encoded)
+        return batch.with_feed(cached.feed) if cached else batch
 
     def feeds_of(self, signed: FeedId) -> list[Feed]:
-        """What is held of the feed *signed* and of its branches; to be read only."""
-        held = self._holdings.feeds.get(signed)
-        return self._holdings.branches(signed) or ([held] if held else [])
+        """Return a feed and any branches of it. The caller must not modify them."""
+        feed = self._inventory.feeds.get(signed)
+        if feed is None:
+            return []
+        return self._inventory.branches(signed) or [feed]
 
     def registers_of(self, author: AuthorKey) -> list[Batch]:
-        """The last run of each register of *author*."""
-        return [Batch.parse(run.encoded) for run in self._holdings.registers_of(author)]
+        """Return the current value of each of an author's registers."""
+        values = self._inventory.registers_of(author)
+        return [Batch.parse(value.encoded) for value in values]
 
     def links(self) -> tuple[AuthorKey, ...]:
-        """The peers linked, the oldest link first."""
-        return tuple(near.peer for near in self.state.links.values())
+        """Return the keys of all linked peers, starting with the oldest link."""
+        return tuple(neighbor.peer for neighbor in self.state.links.values())
 
     def peer_on(self, link: Link) -> AuthorKey | None:
-        """Whom *link* leads to, unless it has ended."""
-        near = self.state.links.get(link)
-        return near.peer if near else None
+        """Return the peer at the other end of a link, or None if it has closed."""
+        neighbor = self.state.links.get(link)
+        return neighbor.peer if neighbor else None
 
     def behind(self, feeds: Collection[FeedId] | None = None) -> dict[AuthorKey, int]:
         """
-        Entries that linked peers say they have and we lack, by author.
+        Count, per author, the entries that our neighbors have and we lack.
 
-        It is their word: a peer that lies keeps us "behind" while it is linked.
-        *feeds*: only of these; 7 µs for each.
+        The counts rely on what the neighbors claim, so a lying neighbor can make us
+        appear to be behind for as long as it is linked.
+
+        Args:
+            feeds: The feeds to check, at about 7 µs each. The default is all feeds in
+                ``offered_feeds``.
         """
-        lacking: Counter[AuthorKey] = Counter()
-        for feed in self.offered_feeds() if feeds is None else feeds:
-            lacking[feed.author] += self._lacking(feed).size
-        return {author: count for author, count in lacking.items() if count}
+        if feeds is None:
+            feeds = self.offered_feeds()
+        counts: Counter[AuthorKey] = Counter()
+        for feed in feeds:
+            counts[feed.author] += self._missing(feed).size
+        return {author: count for author, count in counts.items() if count}
 
     def offered_feeds(self) -> list[FeedId]:
-        """Feeds of which linked peers may have what we lack."""
-        return [*{feed: None for near in self.state.neighbors for feed in near.offers}]
+        """Return the feeds in which a neighbor may have entries that we lack."""
+        offers = (neighbor.offers for neighbor in self.state.neighbors)
+        return list(dict.fromkeys(chain.from_iterable(offers)))
 
     def gaps(self) -> list[Gap]:
-        """What is lacking here and linked peers are known to have."""
-        offers = (islice(near.offers, MAX_GAPS) for near in self.state.neighbors)
-        feeds = dict.fromkeys(chain(*offers))
-        holes = (Gap(f, *pair) for f in feeds for pair in self._lacking(f))
-        return list(islice(holes, MAX_GAPS))
+        """Return up to ``MAX_GAPS`` ranges that we lack and a neighbor has."""
+        neighbors = self.state.neighbors
+        offers = (islice(neighbor.offers, MAX_GAPS) for neighbor in neighbors)
+        gaps = (
+            Gap(feed=feed, first=first, last=last)
+            for feed in dict.fromkeys(chain.from_iterable(offers))
+            for first, last in self._missing(feed)
+        )
+        return list(islice(gaps, MAX_GAPS))
 
-    def _lacking(self, feed: FeedId) -> Ranges:
-        known = NO_RANGES
-        for near in self.state.neighbors:
-            known = known.union(near.knows(feed))
-        return self._holdings.missing(feed, known)
+    def _missing(self, feed: FeedId) -> Ranges:
+        offered = NO_RANGES
+        for neighbor in self.state.neighbors:
+            offered = offered.union(neighbor.known_ranges(feed))
+        return self._inventory.missing(feed, offered)
 
-    # --- events -----------------------------------------------------------------------
+    # --- Events -----------------------------------------------------------------------
 
-    def handle(self, event: Event, now: float) -> list[Effect]:
-        """What follows from *event*; sends come first, the disk can wait."""
-        effects = self._react(event, now)
-        sends: list[Effect] = []
-        # nearly any event may have made something due to somebody
-        for near in self.state.neighbors:
-            if not near.busy and near.is_owed():
-                sends += self._next_batch(near, now)
-            if near.requests or near.offers or near.register_offers:
-                sends += self.state.start_timer(Due.WANTS, REQUEST_CHECK_INTERVAL)
-        return sends + effects
+    def _dispatch(self, event: Event, now: float) -> list[Effect]:
+        if isinstance(event, events.NetworkInput):
+            return self._handle_network_input(event, now)
+        if isinstance(event, events.LinkEvent):
+            return self._handle_link_event(event, now)
+        if isinstance(event, events.ChatEvent):
+            return self._handle_chat_event(event, now)
+        if isinstance(event, events.MembershipEvent):
+            return self._handle_membership_event(event)
+        if isinstance(event, events.StoreEvent):
+            return self._handle_store_event(event, now)
+        return self._handle_driver_event(event, now)
 
-    def _react(self, event: Event, now: float) -> list[Effect]:
-        state, overlay = self.state, self._overlay
-        effects: list[Effect] = []
+    def _handle_link_event(self, event: events.LinkEvent, now: float) -> list[Effect]:
+        links = self.state.links
         match event:
-            case events.Drained(link) if link in state.links:
-                state.links[link].busy = False
-            case shared.BatchesPersisted(runs):
-                for run in runs:
-                    state.inventory.cache.mark_persisted(run.encoded)
-                state.pause = state.paused_until = 0.0
-                pull.ask_again(state)
-            case events.FramesReceived():
-                # runs first: what has just come need not be waited for
-                for each in sorted(event.frames, key=_tells_only):
-                    effects += guarded(each, partial(self._frame, each, now))
-            case events.FrameReceived():
-                effects = self._frame(event, now)
-            case shared.TimerFired(key):
-                return self._timer(key, now)
-            case shared.Publish(run):
-                return Intake(state, None, now).insert(run)
-            case shared.SendOverLinks(frame, to, but):
-                # membership's frames go at once, whatever is under way on a link
-                for near in state.links.values():
-                    if near.peer != but and (not to or near.peer in to):
-                        effects.append(SendFrames(near.link, (frame,)))
-            case shared.MemberIdentified(_, peer, address):
-                if event.reachable and (event.has_log or not state.has_log):
-                    state.inventory.member_up(peer)
-                    return overlay.member_up(peer, address)
-                state.inventory.member_down(peer)
-                state.round_trips.pop(peer, None)
-                return overlay.member_down(peer)
-            case shared.RoundTrip(peer, seconds) if peer in overlay.members:
-                state.round_trips[peer] = seconds
+            case events.Drained(link) if link in links:
+                links[link].busy = False
             case events.LinkOpened():
-                return overlay.opened(event, now)
-            case events.LinkSilent(link) if link in state.links:
-                return overlay.silent(state.links[link], now)
-            case events.LinkEnded(link, reason) if link in state.links:
-                return overlay.ended(state.links[link], reason, now)
+                return self._overlay.link_opened(event, now)
+            case events.LinkSilent(link) if link in links:
+                return self._overlay.link_silent(links[link], now)
+            case events.LinkEnded(link, reason) if link in links:
+                return self._overlay.link_ended(links[link], reason, now)
             case events.DialFailed(peer):
-                return [Count("dials.failed"), *overlay.dial_failed(peer)]
-            case shared.WantLink(peer, address):
-                return overlay.wanted(peer, address)
-            case datagrams.DatagramMessage(peer, datagrams.DigestDatagram() as told):
-                return overlay.digest_told(peer, told, now) if state.has_log else []
-            case datagrams.DatagramMessage(peer, datagrams.DialBack() as back):
-                if back.target == state.local_key:
-                    return overlay.dial_back(back.requester)
-                if back.requester == peer:
-                    return [datagrams.SendDatagram(back.target, back)]
-            case events.Loaded(link, feed, first) if link == FROM_DISK:
-                for run, origin in state.uncompared.pop((feed, first), ()):
-                    effects += Intake(state, origin, now).insert(run, event)
-            case events.Loaded(link, feed, first, last, runs) if link in state.links:
-                sealed = [EncodedBatch.of(run) for run in runs]
-                state.links[link].outbox.loaded(feed, first, last, sealed)
-            case shared.BatchesNotPersisted(runs):
-                pull.runs_not_kept(state, map(self.with_current_feed, runs), now)
-            case events.CorruptionFound(feed, Segment(first, last) as rotten):
-                with state.inventory.losing(feed, first, last) as held:
-                    held.add(corrupt=[rotten])
-                for near in state.neighbors:
-                    near.outbox.remove(feed, span(first, last))
-                for near in state.neighbors[:2]:  # if they lack it, digests find it
-                    near.want(feed, span(first, last))
-            case events.FloorRaised(feed, floor, tip):
-                with state.inventory.losing(feed, 1, floor) as held:
-                    held.raise_floor(floor, tip)
-                for near in state.neighbors:
-                    near.outbox.remove(feed, span(1, floor))
-                    near.tell_of(feed)
-            case events.Salvaged():
-                for encoded in event.batches:
-                    try:
-                        effects += Intake(state, FROM_DISK, now).receive(encoded)
-                    except DecodeError:  # that says nothing of the others
-                        effects.append(Count("dropped.invalid_batch"))
-            case shared.BackfillRequest(holes):
-                pull.ask_out_of_turn(state, holes, now)
-            case shared.Started():
-                return self._repeat(Due.DIGEST) + self._repeat(Due.ANTI_ENTROPY)
-            case shared.Stalled():
-                for near in state.neighbors:
-                    near.wait_anew(now)
-            case shared.LeaveRequest():
-                return overlay.leave(now)
-        return effects and self._together(effects)
+                return [Count("dials.failed"), *self._overlay.dial_failed(peer)]
+        return []
 
-    def _frame(self, event: events.FrameReceived, now: float) -> list[Effect]:
-        state, near = self.state, self.state.links.get(event.link)
-        if near is None or not near.has_log:
+    def _handle_chat_event(self, event: events.ChatEvent, now: float) -> list[Effect]:
+        state = self.state
+        match event:
+            case shared.BatchesPersisted(batches):
+                for batch in batches:
+                    self._inventory.cache.mark_persisted(batch.encoded)
+                state.backfill_pause = 0.0
+                state.backfill_paused_until = 0.0
+                pull.recheck_offers(state)
+            case shared.Publish(batch):
+                return Intake(state, link=None, now=now).insert(batch)
+            case shared.BatchesNotPersisted(batches):
+                failed = map(self.with_current_feed, batches)
+                pull.handle_write_failure(state, failed, now)
+            case shared.BackfillRequest(gaps):
+                pull.request_urgently(state, gaps, now)
+        return []
+
+    def _handle_membership_event(self, event: events.MembershipEvent) -> list[Effect]:
+        match event:
+            case shared.RoundTrip(peer, seconds) if peer in self._overlay.members:
+                self.state.round_trips[peer] = seconds
+            case shared.MemberIdentified():
+                return self._update_member(event)
+            case shared.WantLink(peer, address):
+                return self._overlay.ensure_link(peer, address)
+            case shared.SendOverLinks(frame, to, exclude):
+                # Membership's frames are sent immediately, even over busy links.
+                return [
+                    SendFrames(link=neighbor.link, frames=(frame,))
+                    for neighbor in self.state.links.values()
+                    if neighbor.peer != exclude and (not to or neighbor.peer in to)
+                ]
+        return []
+
+    def _update_member(self, member: shared.MemberIdentified) -> list[Effect]:
+        # A node that stores logs dials only other such nodes, so that they form a
+        # connected overlay of their own. A node without logs can dial any member.
+        is_suitable = member.has_log or not self.state.has_log
+        if member.reachable and is_suitable:
+            self._inventory.member_up(member.key)
+            return self._overlay.member_up(member.key, member.address)
+        self._inventory.member_down(member.key)
+        self.state.round_trips.pop(member.key, None)
+        return self._overlay.member_down(member.key)
+
+    def _handle_driver_event(
+        self, event: events.DriverEvent, now: float
+    ) -> list[Effect]:
+        match event:
+            case shared.TimerFired(key):
+                return self._handle_timer(key, now)
+            case shared.Started():
+                return self._schedule(TimerKey.DIGEST) + self._schedule(
+                    TimerKey.ANTI_ENTROPY
+                )
+            case shared.Stalled():
+                for neighbor in self.state.neighbors:
+                    neighbor.restart_timeouts(now)
+            case shared.LeaveRequest():
+                return self._overlay.leave(now)
+        return []
+
+    # --- Frames and datagrams ---------------------------------------------------------
+
+    def _handle_network_input(
+        self, event: events.NetworkInput, now: float
+    ) -> list[Effect]:
+        match event:
+            case events.FramesReceived():
+                effects: list[Effect] = []
+                # Handle announcements and digests last, because the batches that they
+                # refer to may be among the other frames.
+                for received in sorted(event.frames, key=_is_announcement_or_digest):
+                    handler = partial(self._receive_frame, received, now)
+                    effects += guarded(received, handler)
+                return self._coalesce(effects)
+            case events.FrameReceived():
+                return self._coalesce(self._receive_frame(event, now))
+            case DatagramMessage(sender, DigestDatagram() as digest):
+                if self.state.has_log:
+                    return self._overlay.receive_digest(sender, digest, now)
+            case DatagramMessage(sender, DialBack() as request):
+                return self._overlay.receive_dial_back(sender, request)
+        return []
+
+    def _receive_frame(self, event: events.FrameReceived, now: float) -> list[Effect]:
+        sender = self.state.links.get(event.link)
+        if sender is None or not sender.has_log:
             return []
-        near.moved = now
+        sender.last_active_at = now
+
         effects: list[Effect] = []
         match event.frame:
-            case frames.Batches(runs):
-                try:
-                    for encoded in runs:
-                        effects += Intake(state, near.link, now).receive(encoded)
-                except DecodeError:
-                    effects += [Count("dropped.invalid_batch"), Count("links.faulty")]
-                    return effects + self._overlay.end(near, "bad run", now)
-            case frames.Have(holdings, fresh):
-                for one in filter(partial(pull.receive_have, state, near), holdings):
-                    if fresh:
-                        effects += push.expect(state, near, one.feed, now)
-                    else:
-                        near.offer(one.feed)
+            case frames.Batches() as frame:
+                return self._receive_batches(sender, frame, now)
+            case frames.Have() as have:
+                effects = self._receive_have(sender, have, now)
             case frames.Want() as want:
-                pull.receive_want(state, near, want)
+                pull.receive_want(self.state, sender, want)
             case frames.Graft() as graft:
-                push.receive_graft(state, near, graft)
-            case frames.Prune(authors):
-                near.lazy.update(state.inventory.authors.keys() & authors)
+                push.receive_graft(self.state, sender, graft)
+            case frames.Prune() as prune:
+                push.receive_prune(self.state, sender, prune)
             case frames.Digest() as digest:
-                for feed in near.digests.compare(digest):
-                    near.tell_of(feed)
+                for feed in sender.digests.compare(digest):
+                    sender.advertise(feed)
             case frames.UnknownFrame():
-                pass  # a newer peer may say more
+                pass  # The sender runs a newer version.
             case _:
                 return [Count("dropped.frame")]
-        self._bound(near)
+        self._enforce_limit(sender)
         return effects
 
-    def _timer(self, key: object, now: float) -> list[Effect]:
-        state, overlay = self.state, self._overlay
-        state.timers.discard(key)
+    def _receive_batches(
+        self, sender: Neighbor, frame: frames.Batches, now: float
+    ) -> list[Effect]:
+        """Accept batches in order, and close the link at the first invalid one."""
         effects: list[Effect] = []
-        match key:
-            case Due.ANNOUNCE:
-                return push.announce(state, now)
-            case Due.GRAFT:
-                for near in state.neighbors:
-                    for feed in list(near.awaited):
-                        effects += push.expect(state, near, feed, now)
-            case Due.WANTS:
-                pull.expire_requests(state, now)
-                return overlay.end_stalled(now)
-            case Due.DIGEST:
-                for near in state.neighbors:
-                    near.digests.tick()
-                    near.graft(near.peer)  # its own link may be the fastest by now
-                    self._bound(near)
-                effects = overlay.end_stalled(now) + self._repeat(key)
-                effects += overlay.end_spare(now)
-            case Due.ANTI_ENTROPY:
-                return self._repeat(key) + overlay.tell_digest()
-            case RedialDue(peer, serial):
-                return overlay.redial_due(peer, serial)
-            case Due.DIAL:
-                for near in state.neighbors:
-                    near.digests.force_next |= state.inventory.lacks_registers
-                    near.digests.tick()  # new members may have brought news
-                return overlay.fill()
+        try:
+            for encoded in frame.batches:
+                effects += Intake(self.state, sender.link, now).receive(encoded)
+        except DecodeError:
+            effects += [Count("dropped.invalid_batch"), Count("links.faulty")]
+            return effects + self._overlay.close(sender, INVALID_BATCH_REASON, now)
+        self._enforce_limit(sender)
         return effects
 
-    def _repeat(self, key: Due) -> list[Effect]:
-        return self.state.start_timer(key, DIGEST_INTERVAL, spread=0.2)
+    def _receive_have(
+        self, sender: Neighbor, have: frames.Have, now: float
+    ) -> list[Effect]:
+        effects: list[Effect] = []
+        for item in have.feeds:
+            has_wanted_entries = pull.receive_have(self.state, sender, item)
+            if has_wanted_entries and have.fresh:
+                effects += push.wait_or_graft(self.state, sender, item.feed, now)
+            elif has_wanted_entries:
+                sender.offer(item.feed)
+        return effects
 
-    def _bound(self, near: Neighbor) -> None:
-        """All links share one bound: they cost nothing to who makes up members."""
+    def _enforce_limit(self, neighbor: Neighbor) -> None:
+        # All links share one budget, because an attacker can open many links by
+        # inventing members.
         share = self.state.config.max_link_ranges // len(self.state.links)
-        near.bound(max(1, share), self._holdings)
+        neighbor.enforce_limit(max(1, share), self._inventory)
 
-    def _next_batch(self, near: Neighbor, now: float) -> list[Effect]:
-        batch: list[frames.Frame] = [
-            # before grafts, so that what is missing comes before what follows it
-            *pull.next_wants(self.state, near, now),
-            *push.next_tree_changes(near),
-            *pull.next_haves(self.state, near),
-            *([near.digests.digest()] if near.digests.is_due else []),
-        ]
-        parts: list[list[bytes]] = []
-        room = sent = 0
-        for run in near.outbox.next_batch() if near.outbox else ():
-            near.learn(run.feed, run.span)
-            if (
-                room < len(run.encoded)
-                or len(parts[-1]) == frames.MAX_BATCHES_PER_FRAME
-            ):
-                parts.append([])
-                room = frames.MAX_MULTI_BATCH_BYTES
-            parts[-1].append(run.encoded)
-            room -= len(run.encoded)
-            sent += run.feed.epoch not in REGISTERS
-        batch += [frames.Batches(tuple(part)) for part in parts]
-        effects: list[Effect] = [Count("batches.sent", sent)] if sent else []
-        if load := near.outbox.next_load():
-            effects.append(Load(near.link, *load, self.state.config.flush_bytes))
-        if batch:
-            near.busy, near.moved = True, now
-            effects.append(SendFrames(near.link, tuple(batch)))
+    # --- Events from the store --------------------------------------------------------
+
+    def _handle_store_event(self, event: events.StoreEvent, now: float) -> list[Effect]:
+        links = self.state.links
+        match event:
+            case events.Loaded(link) if link == FROM_DISK:
+                return self._coalesce(self._resume_comparisons(event, now))
+            case events.Loaded(link, feed, first, last, batches) if link in links:
+                loaded = [EncodedBatch.of(batch) for batch in batches]
+                links[link].outbox.finish_load(feed, first, last, loaded)
+            case events.CorruptionFound(feed, segment):
+                self._refetch_corrupt_batch(feed, segment)
+            case events.FloorRaised(feed, floor, tip):
+                self._raise_floor(feed, floor, tip)
+            case events.Salvaged():
+                return self._coalesce(self._salvage(event.batches, now))
+        return []
+
+    def _resume_comparisons(self, loaded: events.Loaded, now: float) -> list[Effect]:
+        effects: list[Effect] = []
+        waiting = self.state.pending_comparisons.pop((loaded.feed, loaded.first), ())
+        for batch, link in waiting:
+            effects += Intake(self.state, link, now).insert(batch, loaded)
         return effects
 
-    def _together(self, effects: list[Effect]) -> list[Effect]:
+    def _refetch_corrupt_batch(self, feed_id: FeedId, segment: Segment) -> None:
+        with self._inventory.removing(feed_id, segment.first, segment.last) as feed:
+            feed.add(corrupt=[segment])
+        lost = span(segment.first, segment.last)
+        for neighbor in self.state.neighbors:
+            neighbor.outbox.remove(feed_id, lost)
+        # Ask two neighbors now. If neither has the batch, digests will find a copy.
+        for neighbor in self.state.neighbors[:2]:
+            neighbor.want(feed_id, lost)
+
+    def _raise_floor(self, feed_id: FeedId, floor: int, tip: bytes) -> None:
+        with self._inventory.removing(feed_id, 1, floor) as feed:
+            feed.raise_floor(floor, tip)
+        for neighbor in self.state.neighbors:
+            neighbor.outbox.remove(feed_id, span(1, floor))
+            neighbor.advertise(feed_id)
+
+    def _salvage(self, batches: Iterable[bytes], now: float) -> list[Effect]:
+        effects: list[Effect] = []
+        for encoded in batches:
+            try:
+                effects += Intake(self.state, FROM_DISK, now).receive(encoded)
+            except DecodeError:
+                # The remaining batches may still be intact.
+                effects.append(Count("dropped.invalid_batch"))
+        return effects
+
+    # --- Timers -----------------------------------------------------------------------
+
+    def _handle_timer(self, key: object, now: float) -> list[Effect]:
+        self.state.timers.discard(key)
+        match key:
+            case TimerKey.ANNOUNCE:
+                return push.announce(self.state, now)
+            case TimerKey.GRAFT:
+                return self._check_announced_entries(now)
+            case TimerKey.WANTS:
+                pull.expire_requests(self.state, now)
+                return self._overlay.close_stalled_links(now)
+            case TimerKey.DIGEST:
+                return self._maintain_links(now)
+            case TimerKey.ANTI_ENTROPY:
+                return (
+                    self._schedule(TimerKey.ANTI_ENTROPY) + self._overlay.send_digest()
+                )
+            case TimerKey.DIAL:
+                self._compare_after_membership_change()
+                return self._overlay.dial_missing_links()
+            case RedialDue(peer, serial):
+                return self._overlay.end_backoff(peer, serial)
+        return []
+
+    def _check_announced_entries(self, now: float) -> list[Effect]:
+        effects: list[Effect] = []
+        for neighbor in self.state.neighbors:
+            for feed in list(neighbor.awaited):
+                effects += push.wait_or_graft(self.state, neighbor, feed, now)
+        return effects
+
+    def _maintain_links(self, now: float) -> list[Effect]:
+        for neighbor in self.state.neighbors:
+            neighbor.digests.tick()
+            # Retry the direct link for the neighbor's own batches. If it was pruned for
+            # being slow, it may have become the fastest path since.
+            neighbor.graft(neighbor.peer)
+            self._enforce_limit(neighbor)
+        return [
+            *self._overlay.close_stalled_links(now),
+            *self._schedule(TimerKey.DIGEST),
+            *self._overlay.close_spare_link(now),
+        ]
+
+    def _compare_after_membership_change(self) -> None:
+        """Exchange digests early, because new members may have brought new entries."""
+        for neighbor in self.state.neighbors:
+            if self._inventory.lacks_registers:
+                # A register that we dropped may belong to a member that is now alive.
+                neighbor.digests.force_next = True
+            neighbor.digests.tick()
+
+    def _schedule(self, key: TimerKey) -> list[Effect]:
+        return self.state.start_timer(key, DIGEST_INTERVAL, jitter=0.2)
+
+    # --- Output -----------------------------------------------------------------------
+
+    def _flush(self, neighbor: Neighbor, now: float) -> list[Effect]:
+        """Send a neighbor its next frames, and start a disk read if one is needed."""
+        outgoing: list[frames.Frame] = [
+            # Requests go before grafts, so that the missing entries arrive before the
+            # newer ones that the graft causes to be pushed.
+            *pull.next_wants(self.state, neighbor, now),
+            *push.next_tree_changes(neighbor),
+            *pull.next_haves(self.state, neighbor),
+        ]
+        if neighbor.digests.is_due:
+            outgoing.append(neighbor.digests.take_digest())
+
+        effects: list[Effect] = []
+        if neighbor.outbox:
+            batches = neighbor.outbox.take_batches()
+            for batch in batches:
+                neighbor.learn(batch.feed, batch.span)
+            outgoing += _pack_into_frames(batches)
+            count = sum(batch.feed.epoch not in REGISTERS for batch in batches)
+            if count:
+                effects.append(Count("batches.sent", count))
+
+        next_load = neighbor.outbox.start_load()
+        if next_load is not None:
+            feed, first, last = next_load
+            load = Load(
+                link=neighbor.link,
+                feed=feed,
+                first=first,
+                last=last,
+                max_bytes=self.state.config.flush_bytes,
+            )
+            effects.append(load)
+        if outgoing:
+            neighbor.busy = True
+            neighbor.last_active_at = now
+            effects.append(SendFrames(link=neighbor.link, frames=tuple(outgoing)))
+        return effects
+
+    def _coalesce(self, effects: list[Effect]) -> list[Effect]:
         """
-        *effects* with one count of each kind, and one ``BatchesArrived``: one hop to the
-        disk. That comes after any ``Rename``, with the names that runs have by then.
+        Merge the increments of each counter, and all ``BatchesArrived`` effects.
+
+        The batches are then written to disk together. They go last, after any
+        ``Rename``, and carry their final feed IDs.
         """
+        if not effects:
+            return effects
         counts: dict[str, int] = {}
-        runs: list[Batch] = []
-        rest: list[Effect] = []
+        batches: list[Batch] = []
+        others: list[Effect] = []
         for effect in effects:
             if isinstance(effect, Count):
                 counts[effect.name] = counts.get(effect.name, 0) + effect.amount
             elif isinstance(effect, BatchesArrived):
-                runs += map(self.with_current_feed, effect.batches)
+                batches += map(self.with_current_feed, effect.batches)
             else:
-                rest.append(effect)
-        if runs:
-            rest.append(BatchesArrived(tuple(runs)))
-        return [*map(Count, counts, counts.values()), *rest]
+                others.append(effect)
+
+        merged: list[Effect] = [Count(name, amount) for name, amount in counts.items()]
+        merged += others
+        if batches:
+            merged.append(BatchesArrived(batches=tuple(batches)))
+        return merged
 
 
-def _tells_only(event: events.FrameReceived) -> bool:
+def _pack_into_frames(batches: list[EncodedBatch]) -> list[frames.Batches]:
+    """Group batches into frames. A large batch gets a frame of its own."""
+    groups: list[list[bytes]] = []
+    free_bytes = 0
+    for batch in batches:
+        size = len(batch.encoded)
+        if size > free_bytes or len(groups[-1]) == frames.MAX_BATCHES_PER_FRAME:
+            groups.append([])
+            free_bytes = frames.MAX_MULTI_BATCH_BYTES
+        groups[-1].append(batch.encoded)
+        free_bytes -= size
+    return [frames.Batches(tuple(group)) for group in groups]
+
+
+def _is_announcement_or_digest(event: events.FrameReceived) -> bool:
     is_announcement = isinstance(event.frame, frames.Have) and event.frame.fresh
     return is_announcement or isinstance(event.frame, frames.Digest)

@@ -1,9 +1,13 @@
 """
-Which links there are: whom to dial, whose call to take, and when a link ends.
+Maintain the overlay network: decide which links to open, accept and close.
 
-Everyone is dialled in a small cluster, else the next on the ring of keys and some
-others. Of two links to one peer one stays, and there is a bound on what others dial. A
-link to somebody who is no member stays: it is better evidence than what is gossiped.
+In a small cluster, every member links to every other. In a larger one, a node links to
+its successor on the ring of identity keys, which keeps the overlay connected, and to a
+few random members, which keeps paths short.
+
+There is at most one link per peer, and the number of inbound links is limited. A link
+stays open when its peer is declared dead, because a working connection is better
+evidence than gossip.
 """
 
 from msgspec import Struct
@@ -12,343 +16,482 @@ from gossipchat.effects import Count, LinkLost, LinkMade, Notify, StartTimer
 from gossipchat.replication import pull, push
 from gossipchat.replication.digests import DigestExchange
 from gossipchat.replication.events import Dial, Effect, EndLink, LinkOpened
-from gossipchat.replication.state import Due, Neighbor, Outbox, ReplicationState
+from gossipchat.replication.outbox import Outbox
+from gossipchat.replication.state import Neighbor, ReplicationState, TimerKey
 from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.datagrams import DialBack, DigestDatagram, SendDatagram
 
 MAX_DIAL_BACKS = 64
-"""Dials under way above which nobody is dialled for having asked. Whoever has the
-cluster key can make up thousands of members, at any addresses, and ask for all."""
+"""Number of dials in progress at which ``DialBack`` requests are ignored. Anyone with
+the cluster key could invent thousands of members and make us dial arbitrary hosts."""
 
-HARMLESS = (None, "replaced", "silent", "spare")
-"""After a CLOSE with any other reason, asking again soon is of no use."""
+RETRYABLE_REASONS = (None, "replaced", "silent", "spare")
+"""Reasons for closing a link after which the peer can be redialed without a long wait.
+None stands for a connection that broke."""
 
 QUIET_PERIOD = 1.0
-"""Seconds after the last new run by which that has mostly arrived everywhere."""
+"""Seconds after the last new batch by which it has usually reached every node."""
 
-MISMATCHES_WHEN_QUIET, MISMATCHES_WHEN_BUSY = 2, 8
-"""Digests in a row that differ and get who told them a link. While something is said
-hardly two nodes hold the same: fewer would open links that nobody needs."""
+MISMATCHES_WHEN_QUIET = 2
+"""Number of consecutive digest mismatches after which we open a link to a member."""
+
+MISMATCHES_WHEN_BUSY = 8
+"""The threshold that applies instead while new batches are arriving. Inventories rarely
+match at such times, so a lower value would open unnecessary links."""
 
 SPARE_LINKS = 2
-"""Links above that which it keeps, so that they don't come and go."""
+"""Number of links tolerated above the target, so that links do not open and close
+repeatedly."""
+
 MESH_DIAL_DELAY = 1.0
-"""Seconds that the larger key waits to be dialled, so that no link is made twice."""
+"""Seconds for which the member with the larger key waits for the other to dial first in
+a full mesh. This avoids opening each link twice."""
+
 INITIAL_REDIAL_DELAY = 0.2
-"""Seconds to wait after a dial failed; doubled each time."""
+"""Seconds to wait after a failed dial. The delay doubles with each further failure."""
+
 MAX_REDIAL_DELAY = 10.0
-"""Seconds that this wait may grow to."""
+"""Upper limit of the redial delay, in seconds."""
+
 STALL_TIMEOUT = 10.0
-"""Seconds after which an open link that moves nothing is replaced."""
+"""Seconds without progress after which a link with pending work is closed."""
 
 
 class RedialDue(Struct, frozen=True):
-    """Timer: *peer* may be dialled again, unless something newer happened."""
+    """The key of the timer that ends a peer's backoff period."""
 
     peer: AuthorKey
     serial: int
+    """Identifies the backoff period, so that the timer of an earlier one is ignored."""
 
 
 class Candidate(Struct):
-    """A living member that may be dialled, and how that has gone lately."""
+    """A live member that we can dial, and the state of our recent attempts."""
 
     address: Address
     failures: int = 0
     waited_for: bool = False
-    """It has had its time to dial us."""
+    """Whether we have already given the member time to dial us first."""
     on_request: bool = False
-    """It is dialled because it can't dial us."""
+    """Whether we are dialing the member because it could not connect to us."""
 
 
 class Overlay:
-    """Opens and ends the links of *state*."""
+    """
+    Open and close the links of a node.
+
+    Attributes:
+        members: The live members that we may dial.
+    """
 
     def __init__(self, state: ReplicationState) -> None:
+        """Start with no members. The overlay updates the links in ``state``."""
         self._state = state
         self._config = state.config
-        self._chance = state.rng
+        self._rng = state.rng
         self.members: dict[AuthorKey, Candidate] = {}
+        # The peers whose links count toward our target. The value is True if we chose
+        # to open the link, which means that we may also close it as a spare.
         self._linked: dict[AuthorKey, bool] = {}
-        """Of the links that count for our number: whether we have sought it."""
-        self._dialling: set[AuthorKey] = set()
+        self._dialing: set[AuthorKey] = set()
+        # The peers that must not be dialed until the timer with this serial fires.
         self._backing_off: dict[AuthorKey, int] = {}
-        """Those not to be dialled until the ``RedialDue`` with that serial comes."""
-        self._serial = 0
-        self._leaving = False
-        self._compared: AuthorKey | None = None
-        self._differed = 0
-        """How often in a row that one has answered with another digest."""
+        self._last_serial = 0
+        self._is_leaving = False
+        self._digest_partner: AuthorKey | None = None
+        self._digest_mismatches = 0
 
-    # --- whom to dial -----------------------------------------------------------------
+    # --- Choosing members to dial -----------------------------------------------------
 
     def member_up(self, peer: AuthorKey, address: Address) -> list[Effect]:
-        """*peer* lives, and whatever kept us from dialling it is forgotten."""
+        """Make a live member available for dialing, and reset its backoff."""
         if peer == self._state.local_key:
             return []
         self.members[peer] = Candidate(address)
         self._backing_off.pop(peer, None)
-        return self._gather()
+        return self._schedule_dial()
 
     def member_down(self, peer: AuthorKey) -> list[Effect]:
-        """Stop dialling *peer*; another may have to take its place."""
+        """Stop dialing a member, and dial a replacement if one is needed."""
         self._backing_off.pop(peer, None)
-        if (gone := self.members.pop(peer, None)) and (near := self._link_to(peer)):
-            near.last_address = gone.address
-        return self.fill()
+        member = self.members.pop(peer, None)
+        if member is not None:
+            neighbor = self._link_to(peer)
+            if neighbor is not None:
+                neighbor.last_address = member.address
+        return self.dial_missing_links()
 
-    def fill(self) -> list[Effect]:
-        """Dial whom the overlay lacks."""
-        if self._leaving or not self.members:
+    def dial_missing_links(self) -> list[Effect]:
+        """Dial members if this node does not have all the links that it should."""
+        if self._is_leaving or not self.members:
             return []
+        excluded = {*self._linked, *self._dialing, *self._backing_off}
+        if self._is_full_mesh():
+            return self._dial_full_mesh(excluded)
+
         effects: list[Effect] = []
-        busy = {*self._linked, *self._dialling, *self._backing_off}
-        if self._is_mesh():
-            for peer in [peer for peer in self.members if peer not in busy]:
-                if self._state.local_key < peer or self.members[peer].waited_for:
-                    effects.append(self._dial(peer))
-                else:
-                    self.members[peer].waited_for = True
-                    effects += self._back_off(peer, MESH_DIAL_DELAY)
-            return effects
-        if (successor := self._successor()) not in busy:
+        successor = self._successor()
+        if successor not in excluded:
             effects.append(self._dial(successor))
-            busy.add(successor)
-        # One other at a time, so that the links which others dial count. While many
-        # dials fail it is rather we who are cut off: that must end first.
-        tried = max(len({*self._linked, *self._dialling}), len(self._backing_off))
-        target = self._config.links_for(len(self.members) + 1)
-        seeks = tried < target and Due.DIAL not in self._state.timers
-        if seeks and (free := [peer for peer in self.members if peer not in busy]):
-            effects += [self._dial(self._chance.choice(free)), *self._gather()]
-        return effects
+            excluded.add(successor)
+        return effects + self._dial_random_member(excluded)
 
-    def wanted(self, peer: AuthorKey, address: Address) -> list[Effect]:
-        """Dial *peer* now, whatever has failed, unless that is done already."""
-        if self._leaving or peer == self._state.local_key or peer in self._dialling:
+    def ensure_link(self, peer: AuthorKey, address: Address) -> list[Effect]:
+        """Dial a peer regardless of backoff, unless it is linked or being dialed."""
+        if self._is_leaving or peer == self._state.local_key:
             return []
-        return [] if self._link_to(peer) else [self._dial(peer, address)]
-
-    def dial_back(self, peer: AuthorKey) -> list[Effect]:
-        """*peer* can't dial us: dial it, unless that is under way or was in vain."""
-        member = self.members.get(peer)
-        if not member or member.on_request or len(self._dialling) >= MAX_DIAL_BACKS:
+        if peer in self._dialing or self._link_to(peer):
             return []
-        effects = self.wanted(peer, member.address)
-        member.on_request = bool(effects)
-        return effects
+        return [self._dial(peer, address)]
 
     def dial_failed(self, peer: AuthorKey) -> list[Effect]:
-        """
-        A link needs one direction only: let *peer* dial us, asked directly and, since
-        what keeps us from dialling may stop datagrams too, through a neighbour. Not if
-        it has asked us, or two that can't reach each other would never end.
-        """
-        self._dialling.discard(peer)
+        """Back off after a failed dial, and ask the peer to dial us instead."""
+        self._dialing.discard(peer)
         if peer in self._linked or peer not in self.members:
-            return self.fill()
-        asked = [] if self.members[peer].on_request else [peer]
-        if asked and self._linked:
-            asked.append(self._chance.choice(list(self._linked)))
-        sent = [SendDatagram(to, DialBack(self._state.local_key, peer)) for to in asked]
-        return [*sent, *self._back_off(peer), *self.fill()]
+            return self.dial_missing_links()
+        return [
+            *self._request_dial_back(peer),
+            *self._back_off_after_failure(peer),
+            *self.dial_missing_links(),
+        ]
 
-    def redial_due(self, peer: AuthorKey, serial: int) -> list[Effect]:
+    def receive_dial_back(self, sender: AuthorKey, request: DialBack) -> list[Effect]:
+        """Act on a ``DialBack`` request for this node, or relay one for another."""
+        if request.target == self._state.local_key:
+            return self._dial_on_request(request.requester)
+        # Relay only what comes directly from the requester, so that nothing can loop.
+        if request.requester == sender:
+            return [SendDatagram(to=request.target, datagram=request)]
+        return []
+
+    def end_backoff(self, peer: AuthorKey, serial: int) -> list[Effect]:
+        """Allow a peer to be dialed again, unless the timer is stale."""
         if self._backing_off.get(peer) != serial:
             return []
         del self._backing_off[peer]
         self.members[peer].on_request = False
-        return self.fill()
+        return self.dial_missing_links()
+
+    def _dial_full_mesh(self, excluded: set[AuthorKey]) -> list[Effect]:
+        effects: list[Effect] = []
+        for peer, member in self.members.items():
+            if peer in excluded:
+                continue
+            if self._state.local_key < peer or member.waited_for:
+                effects.append(self._dial(peer))
+            else:
+                member.waited_for = True
+                effects += self._back_off(peer, MESH_DIAL_DELAY)
+        return effects
+
+    def _dial_random_member(self, excluded: set[AuthorKey]) -> list[Effect]:
+        """Dial one member at a time, so that inbound links can count too."""
+        target = self._target_link_count()
+        if len({*self._linked, *self._dialing}) >= target:
+            return []
+        # If this many dials have failed, we are probably the one that is partitioned.
+        if len(self._backing_off) >= target or TimerKey.DIAL in self._state.timers:
+            return []
+        candidates = [peer for peer in self.members if peer not in excluded]
+        if not candidates:
+            return []
+        return [self._dial(self._rng.choice(candidates)), *self._schedule_dial()]
+
+    def _request_dial_back(self, peer: AuthorKey) -> list[Effect]:
+        # If we were dialing at the peer's request, both directions have failed. Asking
+        # it in return would start an endless loop.
+        if self.members[peer].on_request:
+            return []
+        recipients = [peer]
+        if self._linked:
+            # Whatever blocks our connection may block our datagrams too, so also send
+            # the request through a neighbor.
+            recipients.append(self._rng.choice(list(self._linked)))
+        request = DialBack(requester=self._state.local_key, target=peer)
+        return [SendDatagram(to=to, datagram=request) for to in recipients]
+
+    def _dial_on_request(self, peer: AuthorKey) -> list[Effect]:
+        """Dial a member that we did not choose, at most once per backoff period."""
+        member = self.members.get(peer)
+        if not member or member.on_request or len(self._dialing) >= MAX_DIAL_BACKS:
+            return []
+        effects = self.ensure_link(peer, member.address)
+        member.on_request = bool(effects)
+        return effects
 
     def _dial(self, peer: AuthorKey, address: Address | None = None) -> Dial:
-        self._dialling.add(peer)
+        self._dialing.add(peer)
         self._backing_off.pop(peer, None)
-        return Dial(peer, address or self.members[peer].address)
+        return Dial(peer=peer, address=address or self.members[peer].address)
 
-    def _back_off(self, peer: AuthorKey, wait: float | None = None) -> list[Effect]:
-        """Leave *peer* alone for about *wait* seconds; None: longer each time."""
-        if wait is None:
-            wait = INITIAL_REDIAL_DELAY * 2 ** min(self.members[peer].failures, 16)
-            wait = min(wait, MAX_REDIAL_DELAY)
-            self.members[peer].failures += 1
-        self._backing_off[peer] = self._serial = self._serial + 1
-        wait *= self._chance.uniform(0.75, 1.25)
-        return [StartTimer(RedialDue(peer, self._serial), wait)]
+    def _back_off_after_failure(self, peer: AuthorKey) -> list[Effect]:
+        member = self.members[peer]
+        delay = INITIAL_REDIAL_DELAY * 2 ** min(member.failures, 16)
+        member.failures += 1
+        return self._back_off(peer, min(delay, MAX_REDIAL_DELAY))
 
-    def _gather(self) -> list[Effect]:
-        return self._state.start_timer(Due.DIAL, self._config.dial_delay, spread=0.5)
+    def _back_off(self, peer: AuthorKey, delay: float) -> list[Effect]:
+        self._last_serial += 1
+        self._backing_off[peer] = self._last_serial
+        key = RedialDue(peer=peer, serial=self._last_serial)
+        return [StartTimer(key=key, delay=delay * self._rng.uniform(0.75, 1.25))]
 
-    def _is_mesh(self) -> bool:
-        return len(self.members) < self._config.full_mesh_size
+    def _schedule_dial(self) -> list[Effect]:
+        return self._state.start_timer(
+            TimerKey.DIAL, self._config.dial_delay, jitter=0.5
+        )
+
+    def _is_full_mesh(self) -> bool:
+        return self._cluster_size() <= self._config.full_mesh_size
+
+    def _cluster_size(self) -> int:
+        return len(self.members) + 1
+
+    def _target_link_count(self) -> int:
+        return self._config.links_for(self._cluster_size())
 
     def _successor(self) -> AuthorKey:
-        """The member with the next larger key; after the largest the smallest."""
+        """Return the member with the next larger key, wrapping around at the end."""
         larger = [key for key in self.members if key > self._state.local_key]
         return min(larger or self.members)
 
-    # --- links open and end -----------------------------------------------------------
+    # --- Accepting links --------------------------------------------------------------
 
-    def opened(self, event: LinkOpened, now: float) -> list[Effect]:
-        """It is refused, or is its peer's link from now on."""
-        state, peer, has_log = self._state, event.peer, event.has_log
-        outbox = Outbox(state.inventory.cache, self._config.flush_bytes)
-        digests = DigestExchange(state.inventory.buckets)
-        has_log &= state.has_log
-        new = Neighbor(event.link, peer, event.dialed, has_log, now, outbox, digests)
-        if new.dialed or has_log != state.has_log:
-            self._dialling.discard(peer)
-        loser, reason = self._loser(new)
-        effects: list[Effect] = []
+    def link_opened(self, event: LinkOpened, now: float) -> list[Effect]:
+        """Accept or refuse a new link. Accepting it may close an existing one."""
+        state = self._state
+        new = Neighbor(
+            link=event.link,
+            peer=event.peer,
+            dialed=event.dialed,
+            has_log=event.has_log and state.has_log,
+            opened_at=now,
+            outbox=Outbox(state.inventory.cache, self._config.flush_bytes),
+            digests=DigestExchange(state.inventory.buckets),
+        )
+        if new.dialed or not self._counts_toward_target(new):
+            self._dialing.discard(new.peer)
+
+        loser, reason = self._choose_link_to_close(new)
         if loser is new:
             return [EndLink(new.link, reason), Count(f"links.refused.{reason}")]
-        if loser and reason == "full":
-            effects = [*self.end(loser, reason, now), Count("links.refused.full")]
-        elif loser:
-            self._forget(loser)
+        effects: list[Effect] = []
+        if loser is not None and reason == "full":
+            effects = [*self.close(loser, reason, now), Count("links.refused.full")]
+        elif loser is not None:
+            # The peer stays linked, so this is not reported as a lost link.
+            self._remove_link(loser)
             effects = [EndLink(loser.link, reason)]
-        state.links[new.link] = new
-        if has_log:
-            state.neighbors.append(new)
-            push.link_opened(state, new)
-        if has_log == state.has_log:  # else it seeks links with us, we none with it
+        self._add_link(new)
+        return [*effects, Notify(LinkMade(new.peer))]
+
+    def _counts_toward_target(self, neighbor: Neighbor) -> bool:
+        """Return False if we store logs but the link cannot replicate them."""
+        return neighbor.has_log == self._state.has_log
+
+    def _choose_link_to_close(self, new: Neighbor) -> tuple[Neighbor | None, str]:
+        """Return the link, if any, that must close because of a new one, and why."""
+        if new.peer == self._state.local_key:
+            return new, "self"
+        if self._is_leaving:
+            return new, "leaving"
+        existing = self._link_to(new.peer)
+        if existing is not None:
+            return self._choose_duplicate_to_close(existing, new), "replaced"
+        if new.dialed or (self._is_full_mesh() and new.peer in self.members):
+            return None, ""
+
+        inbound = [
+            neighbor
+            for neighbor in self._state.links.values()
+            if neighbor.has_log == new.has_log and not neighbor.dialed
+        ]
+        if self._has_inbound_slot(new, inbound):
+            return None, ""
+        return self._least_trusted([new, *inbound]), "full"
+
+    def _choose_duplicate_to_close(self, old: Neighbor, new: Neighbor) -> Neighbor:
+        """
+        Choose between two links to the same peer, so that both sides agree.
+
+        If both sides dialed at about the same time, the link that the smaller key
+        dialed wins. Otherwise the new link wins: the peer has probably lost the old
+        one, or a second process is using its key and needs a chance to replicate.
+        """
+        is_simultaneous = (
+            new.dialed != old.dialed
+            and new.opened_at - old.opened_at < self._config.min_link_lifetime
+        )
+        we_have_smaller_key = self._state.local_key < new.peer
+        if is_simultaneous and old.dialed == we_have_smaller_key:
+            return new
+        return old
+
+    def _has_inbound_slot(self, new: Neighbor, inbound: list[Neighbor]) -> bool:
+        if len(inbound) >= self._config.inbound_for(self._cluster_size()):
+            return False
+        authors = self._state.inventory.authors
+        if not new.has_log or new.peer in authors:
+            return True
+        # Anyone with the cluster key can invent members and fill all slots. Peers that
+        # have never written anything therefore share the slots of a minimal cluster.
+        unknown_count = sum(neighbor.peer not in authors for neighbor in inbound)
+        return unknown_count < self._config.inbound_for(1)
+
+    def _least_trusted(self, neighbors: list[Neighbor]) -> Neighbor:
+        """Pick a non-member if there is one, and then the author that appeared last."""
+        authors = self._state.inventory.authors
+        seniority = {author: index for index, author in enumerate(authors)}
+
+        def distrust(neighbor: Neighbor) -> tuple[bool, int]:
+            is_stranger = neighbor.peer not in self.members
+            return is_stranger, seniority.get(neighbor.peer, len(seniority))
+
+        return max(neighbors, key=distrust)
+
+    def _add_link(self, neighbor: Neighbor) -> None:
+        state = self._state
+        peer = neighbor.peer
+        state.links[neighbor.link] = neighbor
+        if neighbor.has_log:
+            state.neighbors.append(neighbor)
+            push.link_opened(state, neighbor)
+        if self._counts_toward_target(neighbor):
             self._backing_off.pop(peer, None)
-            self._linked[peer] = new.dialed
-            if peer in self.members and self.members[peer].on_request:
-                self._linked[peer] = self.members[peer].on_request = False
-        return [*effects, Notify(LinkMade(peer))]
+            self._linked[peer] = neighbor.dialed
+            member = self.members.get(peer)
+            if member is not None and member.on_request:
+                member.on_request = False
+                self._linked[peer] = False
 
-    def _loser(self, new: Neighbor) -> tuple[Neighbor | None, str]:
-        """The link that ends because *new* has opened, if one does, and why."""
-        state, config = self._state, self._config
-        if new.peer == state.local_key or self._leaving:
-            return new, "self" if new.peer == state.local_key else "leaving"
-        if old := self._link_to(new.peer):
-            # When both sides dialled at once, the smaller key keeps the one it dialled.
-            # Else the other side has lost the older one; or another process has its
-            # key, and each must have its turn.
-            at_once = new.since - old.since < config.min_link_lifetime
-            stays = (
-                new.dialed in (old.dialed, state.local_key < new.peer) or not at_once
-            )
-            return old if stays else new, "replaced"
-        if new.dialed or (self._is_mesh() and new.peer in self.members):
-            return None, ""
-        # Whoever has the cluster key could take all places under names made up. So
-        # those who never said anything here get the places of a small cluster; members
-        # go before others, and of members who has spoken here first.
-        links, heard = state.links.values(), state.inventory.authors
-        calls = [one for one in links if one.has_log == new.has_log and not one.dialed]
-        fits = len(calls) < config.inbound_for(len(self.members) + 1)
-        if new.has_log and new.peer not in heard:
-            fits &= sum(one.peer not in heard for one in calls) < config.inbound_for(1)
-        if fits:
-            return None, ""
-        places = {author: place for place, author in enumerate(heard)}
+    # --- Closing links ----------------------------------------------------------------
 
-        def rank(near: Neighbor) -> tuple[bool, int]:
-            return near.peer not in self.members, places.get(near.peer, len(places))
+    def close(self, neighbor: Neighbor, reason: str, now: float) -> list[Effect]:
+        """Close a link, sending the reason to the peer."""
+        return [EndLink(neighbor.link, reason), *self.link_ended(neighbor, reason, now)]
 
-        return max([new, *calls], key=rank), "full"
-
-    def end(self, near: Neighbor, reason: str, now: float) -> list[Effect]:
-        """End a link ourselves."""
-        return [EndLink(near.link, reason), *self.ended(near, reason, now)]
-
-    def ended(self, near: Neighbor, reason: str | None, now: float) -> list[Effect]:
-        """A link has ended. *reason*: of a CLOSE frame; None: it just broke."""
-        peer = near.peer
-        self._forget(near)
+    def link_ended(
+        self, neighbor: Neighbor, reason: str | None, now: float
+    ) -> list[Effect]:
+        """Clean up after a link has closed, and decide when to dial the peer again."""
+        peer = neighbor.peer
+        self._remove_link(neighbor)
         self._linked.pop(peer, None)
-        effects: list[Effect] = [Notify(LinkLost(peer, reason))]
+        effects: list[Effect] = [Notify(LinkLost(peer=peer, reason=reason))]
         if reason == "leaving" or peer not in self.members:
             return effects + self.member_down(peer)
-        if reason not in HARMLESS:
+
+        if reason not in RETRYABLE_REASONS:
             effects += self._back_off(peer, MAX_REDIAL_DELAY)
-        elif now - near.since < self._config.min_link_lifetime:
-            effects += self._back_off(peer)
+        elif now - neighbor.opened_at < self._config.min_link_lifetime:
+            effects += self._back_off_after_failure(peer)
         else:
+            # The link worked for a while, so forget any earlier failures.
             self.members[peer] = Candidate(self.members[peer].address)
-        return effects + self.fill()
+        return effects + self.dial_missing_links()
 
-    def silent(self, near: Neighbor, now: float) -> list[Effect]:
+    def link_silent(self, neighbor: Neighbor, now: float) -> list[Effect]:
         """
-        The network takes nothing from us. With full buffers the link is cut: when the
-        network is back they would come beside what others were asked for by then. Else
-        it stays, and its peer is dialled beside it, member or not: after a cut the old
-        link may be silent for as long again, and a new one replaces it at once.
-        """
-        if near.busy:
-            return [*self.end(near, "silent", now), Count("links.cut")]
-        member = self.members.get(near.peer)
-        address = member.address if member else near.last_address
-        return [Dial(near.peer, address)] if address else []
+        Handle a link whose data is not being acknowledged, as in a partition.
 
-    def end_stalled(self, now: float) -> list[Effect]:
-        """End links over which nothing has moved for too long, though it should."""
+        If the send buffer is full, the link is closed. Its data would otherwise arrive
+        after the partition, duplicating what the peer has requested from other nodes.
+
+        Otherwise the link stays open, and we dial a second one even if the peer has
+        been declared dead. TCP's backoff can keep the old link silent long after the
+        partition ends, whereas a new connection works immediately and replaces it.
+        """
+        if neighbor.busy:
+            return [*self.close(neighbor, "silent", now), Count("links.cut")]
+        member = self.members.get(neighbor.peer)
+        address = member.address if member else neighbor.last_address
+        return [Dial(peer=neighbor.peer, address=address)] if address else []
+
+    def close_stalled_links(self, now: float) -> list[Effect]:
+        """Close links that have pending work but have stopped making progress."""
         effects: list[Effect] = []
-        for near in [one for one in self._state.neighbors if one.busy or one.requests]:
-            if now - near.moved >= STALL_TIMEOUT:
-                effects += [*self.end(near, "stalled", now), Count("links.stalled")]
+        for neighbor in list(self._state.neighbors):
+            has_pending_work = neighbor.busy or neighbor.requests
+            if has_pending_work and now - neighbor.last_active_at >= STALL_TIMEOUT:
+                effects += self.close(neighbor, "stalled", now)
+                effects.append(Count("links.stalled"))
         return effects
 
-    def end_spare(self, now: float) -> list[Effect]:
+    def close_spare_link(self, now: float) -> list[Effect]:
         """
-        End one link if members that came and went left us too many, while nothing is
-        fetched. Only one that we sought: of others we don't know what they are for.
+        Close one link if membership changes have left us with too many.
+
+        Only links that we chose are considered, because the peer may depend on any
+        other. The link to our successor stays, and nothing is closed during a backfill.
         """
-        most = self._config.links_for(len(self.members) + 1) + SPARE_LINKS
-        if self._is_mesh() or len(self._linked) <= most:
+        limit = self._target_link_count() + SPARE_LINKS
+        if self._is_full_mesh() or len(self._linked) <= limit:
             return []
-        sought = self._linked | {self._successor(): False}
-        own = [self._link_to(peer) for peer in sought if sought[peer]]
-        near = self._chance.choice(own or [None])
-        if not near or near.outbox or any(n.requests for n in self._state.neighbors):
+        successor = self._successor()
+        candidates = [
+            self._link_to(peer)
+            for peer, is_our_choice in self._linked.items()
+            if is_our_choice and peer != successor
+        ]
+        spare = self._rng.choice(candidates or [None])
+        is_fetching = any(neighbor.requests for neighbor in self._state.neighbors)
+        if spare is None or spare.outbox or is_fetching:
             return []
-        return self.end(near, "spare", now)
+        return self.close(spare, "spare", now)
 
     def leave(self, now: float) -> list[Effect]:
-        """End all links, and dial and take no more."""
-        self._leaving = True
-        links = list(self._state.links.values())
-        return [effect for near in links for effect in self.end(near, "leaving", now)]
+        """Close all links, and stop dialing and accepting new ones."""
+        self._is_leaving = True
+        effects: list[Effect] = []
+        for neighbor in list(self._state.links.values()):
+            effects += self.close(neighbor, "leaving", now)
+        return effects
 
     def _link_to(self, peer: AuthorKey) -> Neighbor | None:
-        links = self._state.links.values()
-        return next((near for near in links if near.peer == peer), None)
+        for neighbor in self._state.links.values():
+            if neighbor.peer == peer:
+                return neighbor
+        return None
 
-    def _forget(self, near: Neighbor) -> None:
-        """What *near* was asked for, or brought by itself, others shall bring."""
-        del self._state.links[near.link]
-        if near.has_log:
-            self._state.neighbors.remove(near)
-            push.link_ended(self._state, near)
-            pull.ask_again(self._state)
+    def _remove_link(self, neighbor: Neighbor) -> None:
+        """Remove a link, and let the other neighbors take over its work."""
+        del self._state.links[neighbor.link]
+        if neighbor.has_log:
+            self._state.neighbors.remove(neighbor)
+            push.link_ended(self._state, neighbor)
+            pull.recheck_offers(self._state)
 
-    # --- anti-entropy: members without a link compare digests, by UDP -----------------
+    # --- Anti-entropy over UDP with members that we have no link to -------------------
 
-    def tell_digest(self) -> list[Effect]:
-        """To who differed last time, or else to any member without a link."""
-        others = [peer for peer in self.members if peer not in self._linked]
-        if not others or not self._state.has_log:
+    def send_digest(self) -> list[Effect]:
+        """Send our digest to the member that differed last time, or to a random one."""
+        unlinked = [peer for peer in self.members if peer not in self._linked]
+        if not unlinked or not self._state.has_log:
             return []
-        if not (self._differed and self._compared and self._compared in others):
-            self._compared, self._differed = self._chance.choice(others), 0
-        return [
-            SendDatagram(self._compared, DigestDatagram(self._state.inventory.digest()))
-        ]
+        partner = self._digest_partner
+        if partner is None or partner not in unlinked or self._digest_mismatches == 0:
+            partner = self._rng.choice(unlinked)
+            self._digest_partner = partner
+            self._digest_mismatches = 0
+        datagram = DigestDatagram(self._state.inventory.digest())
+        return [SendDatagram(to=partner, datagram=datagram)]
 
-    def digest_told(
-        self, peer: AuthorKey, told: DigestDatagram, now: float
+    def receive_digest(
+        self, sender: AuthorKey, datagram: DigestDatagram, now: float
     ) -> list[Effect]:
-        """Who holds the same says nothing; who keeps differing gets a link."""
-        ours = self._state.inventory.digest()
-        if not told.is_response and told.digest != ours:
-            return [SendDatagram(peer, DigestDatagram(ours, is_response=True))]
-        if told.is_response and peer == self._compared:
-            self._differed = self._differed + 1 if told.digest != ours else 0
-            is_quiet = now > self._state.news_at + QUIET_PERIOD
-            if self._differed >= (
-                MISMATCHES_WHEN_QUIET if is_quiet else MISMATCHES_WHEN_BUSY
-            ):
-                self._differed = 0
-                return self.dial_back(peer)
-        return []
+        """Respond to a digest that differs, and dial a member that keeps differing."""
+        our_digest = self._state.inventory.digest()
+        differs = datagram.digest != our_digest
+        if differs and not datagram.is_response:
+            response = DigestDatagram(our_digest, is_response=True)
+            return [SendDatagram(to=sender, datagram=response)]
+        if not datagram.is_response or sender != self._digest_partner:
+            return []
+
+        self._digest_mismatches = self._digest_mismatches + 1 if differs else 0
+        is_quiet = now > self._state.last_batch_at + QUIET_PERIOD
+        threshold = MISMATCHES_WHEN_QUIET if is_quiet else MISMATCHES_WHEN_BUSY
+        if self._digest_mismatches < threshold:
+            return []
+        self._digest_mismatches = 0
+        return self._dial_on_request(sender)

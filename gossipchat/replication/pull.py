@@ -1,9 +1,10 @@
 """
-How a node says what it has (``Have``), and asks for what it lacks (``Want``).
+Advertise the entries that we have (``Have``) and request those we lack (``Want``).
 
-What a neighbour has and we lack, it *offers*. Whenever its link takes more, it is asked
-for a share of that. Each missing range is asked of one neighbour at a time; what does
-not come in time, or whose link ends, is asked of another.
+If a neighbor advertises entries that we lack, its feed becomes an *offer*. Whenever the
+link is ready for more data, we request part of what the neighbor offers, up to a window
+of outstanding entries. Each missing range is requested from one neighbor at a time. If
+that request times out or the link closes, we try another neighbor.
 """
 
 from collections.abc import Iterable
@@ -16,260 +17,349 @@ from gossipchat.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.replication.config import FEEDS_PER_FRAME, MAX_RANGES_PER_FEED
 from gossipchat.replication.inventory import EncodedBatch
 from gossipchat.replication.state import Neighbor, RangeRequest, ReplicationState
-from gossipchat.types import FeedId
+from gossipchat.types import AuthorKey, FeedId
 from gossipchat.wire.frames import FeedRanges, Have, Want
 
 MAX_REQUESTED_ENTRIES = 16384
-"""Asked of one link at a time, however small they seem."""
+"""Maximum number of entries requested from one neighbor, however small they are."""
 
 MAX_LINKS_PER_FEED = MAX_SEGMENTS // 2
-"""Links of which one feed is asked at a time: each one's part begins a segment."""
+"""Maximum number of neighbors that one feed is requested from at the same time. Each
+neighbor's share starts a separate segment."""
 
 WANT_TIMEOUT = 5.0
-"""Seconds that a link may bring nothing of what was asked; then others are asked."""
+"""Seconds after which requests expire if the neighbor delivers none of them."""
+
 MAX_WANT_TIMEOUT = 30.0
-"""The same for one log, of a link that brings other things."""
+"""Seconds after which a request expires even if the neighbor is delivering others."""
 
-# --- saying what one has --------------------------------------------------------------
+_SIZE_AVERAGE_WEIGHT = 1 / 16
+"""The weight of each sample in the moving average of entry sizes."""
+
+# --- Advertising ----------------------------------------------------------------------
 
 
-def next_haves(state: ReplicationState, near: Neighbor) -> list[Have]:
+def next_haves(state: ReplicationState, neighbor: Neighbor) -> list[Have]:
     """
-    The next feeds of which *near* is to be told. What is on its way there, from us or
-    from others, is left out: it would ask for that as well.
+    Build the ``Have`` frames for a neighbor's next flush.
+
+    Entries that we or another node are about to push to the neighbor are omitted.
+    Otherwise it would request them and receive them twice.
     """
-    told: dict[bool, list[FeedRanges]] = {}
-    ours = state.inventory
-    for feed in list(islice(near.haves, FEEDS_PER_FRAME)):
-        fresh = near.haves.pop(feed)
-        ranges = ours[feed].ranges.minus(near.outbox.due(feed))
-        for waiting in (near.unannounced, near.deferred):
-            ranges = ranges.minus(waiting.get(feed, NO_RANGES))
-        if ranges or ours[feed].floor:
-            holding = ours.describe(feed, Ranges(ranges[:MAX_RANGES_PER_FEED]))
-            told.setdefault(fresh, []).append(holding)
-    return [Have(tuple(holdings), fresh) for fresh, holdings in told.items()]
+    items_by_freshness: dict[bool, list[FeedRanges]] = {}
+    for feed_id in list(islice(neighbor.haves, FEEDS_PER_FRAME)):
+        fresh = neighbor.haves.pop(feed_id)
+        feed = state.inventory[feed_id]
+        ranges = feed.ranges.minus(neighbor.outbox.queued(feed_id))
+        for waiting in (neighbor.unannounced, neighbor.deferred):
+            ranges = ranges.minus(waiting.get(feed_id, NO_RANGES))
+        if ranges or feed.floor:
+            ranges = Ranges(ranges[:MAX_RANGES_PER_FEED])
+            item = state.inventory.describe(feed_id, ranges)
+            items_by_freshness.setdefault(fresh, []).append(item)
+    return [
+        Have(feeds=tuple(items), fresh=fresh)
+        for fresh, items in items_by_freshness.items()
+    ]
 
 
-def receive_have(state: ReplicationState, near: Neighbor, holding: FeedRanges) -> bool:
-    """Remember that *near* has *holding*. Returns whether we lack some of that."""
-    ours = state.inventory
-    feed, ranges = holding.feed, Ranges(holding.ranges[:MAX_RANGES_PER_FEED])
-    if holding.signed is not None and holding.signed != feed.epoch:
-        ours.hints.put(feed, FeedId(feed.author, holding.signed))
-    if ours.is_blocked(feed.author):
-        if feed.author not in near.warned:  # the first run of each branch proves it
-            near.warned.add(feed.author)
-            for branch, (first, _) in ours.roots[feed.author].items():
-                near.outbox.push(branch, span(first, first))
+def receive_have(state: ReplicationState, sender: Neighbor, item: FeedRanges) -> bool:
+    """
+    Record what a neighbor has of one feed.
+
+    Returns:
+        True if the neighbor has entries of the feed that we want.
+    """
+    inventory = state.inventory
+    feed_id = item.feed
+    ranges = Ranges(item.ranges[:MAX_RANGES_PER_FEED])
+    if item.signed is not None and item.signed != feed_id.epoch:
+        inventory.hints.put(feed_id, FeedId(feed_id.author, item.signed))
+    if inventory.is_blocked(feed_id.author):
+        _send_fork_evidence(state, sender, feed_id.author)
         return False
-    held, last = ours.feeds.get(feed), ranges.highest
-    if held and (end := held.segment_at(last)) and not end.tip.startswith(holding.tip):
-        # a fork; or an older register of ours, which tells since when nicks are held
-        is_own_register = feed.epoch in REGISTERS and feed.author == state.local_key
-        if end.last == last or is_own_register:
-            near.want(feed, span(last, last))
-    near.learn(feed, ranges)
-    if holding.floor:
-        near.unlearn(feed, span(1, holding.floor))
-    return bool(ours.missing(feed, near.knows(feed)))
+
+    if _has_conflicting_tip(state, feed_id, ranges.highest, item.tip):
+        sender.want(feed_id, span(ranges.highest, ranges.highest))
+    sender.learn(feed_id, ranges)
+    if item.floor:
+        sender.unlearn(feed_id, span(1, item.floor))
+    return bool(inventory.missing(feed_id, sender.known_ranges(feed_id)))
 
 
-# --- asking ---------------------------------------------------------------------------
+def _send_fork_evidence(
+    state: ReplicationState, neighbor: Neighbor, author: AuthorKey
+) -> None:
+    """Send the first batch of each branch, so the neighbor blocks the author too."""
+    if author not in neighbor.sent_fork_evidence:
+        neighbor.sent_fork_evidence.add(author)
+        for branch_id, root in state.inventory.roots[author].items():
+            neighbor.outbox.push(branch_id, span(root.first, root.first))
 
 
-def next_wants(state: ReplicationState, near: Neighbor, now: float) -> list[Want]:
-    """What *near* is asked for now."""
-    if near.may_ask:
-        near.may_ask = False
-        _ask_for_registers(state, near, now)
-        _fill_window(state, near, now)
-    wanted: dict[bool, list[FeedRanges]] = {}
-    for (feed, urgent), ranges in near.wants.items():
-        wanted.setdefault(urgent, []).append(FeedRanges.of(feed, ranges))
-    near.wants.clear()
-    return [Want(tuple(holdings), urgent) for urgent, holdings in wanted.items()]
+def _has_conflicting_tip(
+    state: ReplicationState, feed_id: FeedId, last: int, tip_prefix: bytes
+) -> bool:
+    """Return whether a neighbor's last entry differs from ours and we should see it."""
+    feed = state.inventory.feeds.get(feed_id)
+    segment = feed.segment_at(last) if feed else None
+    if segment is None or segment.tip.startswith(tip_prefix):
+        return False
+    # Different hashes for the same sequence number indicate a fork. An older value of
+    # one of our own registers is also useful: it shows when our nicks were claimed.
+    is_our_register = feed_id.epoch in REGISTERS and feed_id.author == state.local_key
+    return segment.last == last or is_our_register
 
 
-def receive_want(state: ReplicationState, near: Neighbor, want: Want) -> None:
-    """What of it is held here is due to *near* from now on."""
-    ours = state.inventory
-    for holding in want.feeds:
-        feed, asked = holding.feed, Ranges(holding.ranges[:MAX_RANGES_PER_FEED])
-        if asked.within(1, ours[feed].floor):
-            near.tell_of(feed)  # it has not heard of our floor
-        wanted = ours[feed].ranges.intersection(asked)
-        if wanted and not ours.is_blocked(feed.author):
-            near.unlearn(feed, wanted)
-            near.outbox.add(feed, wanted, want.urgent)
+# --- Requesting -----------------------------------------------------------------------
 
 
-def ask_out_of_turn(state: ReplicationState, holes: Iterable[Gap], now: float) -> None:
+def next_wants(state: ReplicationState, neighbor: Neighbor, now: float) -> list[Want]:
+    """Make any new requests, and build the ``Want`` frames for the next flush."""
+    if neighbor.should_check_offers:
+        neighbor.should_check_offers = False
+        _request_registers(state, neighbor, now)
+        _fill_window(state, neighbor, now)
+
+    items_by_urgency: dict[bool, list[FeedRanges]] = {}
+    for (feed, urgent), ranges in neighbor.wants.items():
+        items_by_urgency.setdefault(urgent, []).append(FeedRanges.of(feed, ranges))
+    neighbor.wants.clear()
+    return [
+        Want(feeds=tuple(items), urgent=urgent)
+        for urgent, items in items_by_urgency.items()
+    ]
+
+
+def receive_want(state: ReplicationState, sender: Neighbor, want: Want) -> None:
+    """Queue the requested entries that we have."""
+    for item in want.feeds:
+        feed = state.inventory[item.feed]
+        requested = Ranges(item.ranges[:MAX_RANGES_PER_FEED])
+        if requested.within(1, feed.floor):
+            # The sender does not know that we have deleted these entries.
+            sender.advertise(feed.id)
+        available = feed.ranges.intersection(requested)
+        if available and not state.inventory.is_blocked(feed.id.author):
+            sender.unlearn(feed.id, available)
+            sender.outbox.add(feed.id, available, urgent=want.urgent)
+
+
+def request_urgently(state: ReplicationState, gaps: Iterable[Gap], now: float) -> None:
     """
-    Somebody waits for the newest entries of these holes: ask for them out of turn.
-    Who has been asked for them already is asked again, and then sends them first.
+    Request the newest entries of each gap ahead of the rest of the backfill.
+
+    Entries that are already requested are requested again from the same neighbor, which
+    moves them to its urgent queue.
     """
-    for feed, first, last in holes:
+    for feed, first, last in gaps:
         first = max(first, last - state.config.newest_first + 1)
-        top = state.inventory.missing(feed, span(first, last))
-        for near in state.neighbors:
-            chosen = _unasked(state, near, feed, top.intersection(near.knows(feed)))
-            if request := near.requests.get(feed):
-                queued = request.ranges.minus(request.urgent)
-                chosen = chosen.union(top.intersection(queued))
+        newest = state.inventory.missing(feed, span(first, last))
+        for neighbor in state.neighbors:
+            available = newest.intersection(neighbor.known_ranges(feed))
+            chosen = _requestable(state, neighbor, feed, available)
+            request = neighbor.requests.get(feed)
+            if request is not None:
+                not_yet_urgent = request.ranges.minus(request.urgent)
+                chosen = chosen.union(newest.intersection(not_yet_urgent))
             if chosen:
-                _request(near, feed, chosen, now, urgent=True)
+                _request(neighbor, feed, chosen, now, urgent=True)
 
 
-def _ask_for_registers(state: ReplicationState, near: Neighbor, now: float) -> None:
-    for feed in list(near.register_offers):
-        if len(near.requests) >= 2 * state.config.max_wanted_feeds:
+def _request_registers(state: ReplicationState, neighbor: Neighbor, now: float) -> None:
+    for feed in list(neighbor.register_offers):
+        # The limit is doubled so that backfill requests cannot crowd out registers.
+        if len(neighbor.requests) >= 2 * state.config.max_wanted_feeds:
             break
-        if not (missing := state.inventory.missing(feed, near.knows(feed))):
-            del near.register_offers[feed]
-        elif _unasked(state, near, feed, missing):
-            _request(near, feed, missing, now, urgent=True)
+        missing = state.inventory.missing(feed, neighbor.known_ranges(feed))
+        if not missing:
+            del neighbor.register_offers[feed]
+        elif _requestable(state, neighbor, feed, missing):
+            _request(neighbor, feed, missing, now, urgent=True)
 
 
-def _fill_window(state: ReplicationState, near: Neighbor, now: float) -> None:
-    """Ask for more when half of what was asked has come, and the disk keeps up."""
-    config, unkept = state.config, state.inventory.cache.pending_bytes
-    if now < state.paused_until or 2 * unkept > config.max_pending_bytes:
+def _fill_window(state: ReplicationState, neighbor: Neighbor, now: float) -> None:
+    """Request more entries if half of the window is free and the disk is keeping up."""
+    config = state.config
+    is_disk_behind = 2 * state.inventory.cache.pending_bytes > config.max_pending_bytes
+    if is_disk_behind or now < state.backfill_paused_until:
         return
-    most = min(
-        MAX_REQUESTED_ENTRIES, max(1, int(config.max_wanted_bytes / state.entry_bytes))
-    )
-    room = most - sum(request.ranges.size for request in near.requests.values())
-    slots = config.max_wanted_feeds - len(near.requests)
-    if room < most / 2 or slots < config.max_wanted_feeds / 2:
+
+    window = int(config.max_wanted_bytes / state.mean_entry_bytes)
+    window = min(MAX_REQUESTED_ENTRIES, max(1, window))
+    outstanding = sum(request.ranges.size for request in neighbor.requests.values())
+    free_entries = window - outstanding
+    free_feeds = config.max_wanted_feeds - len(neighbor.requests)
+    if free_entries < window / 2 or free_feeds < config.max_wanted_feeds / 2:
         return
-    wanted, urgent = _choose(state, near, slots)
+
+    wanted, urgent = _choose_requests(state, neighbor, free_feeds)
     for feed, ranges in wanted.items():
-        if chosen := Ranges(ranges[:MAX_SEGMENTS]).take(room):
-            _request(near, feed, chosen, now, urgent)
-            room -= chosen.size
+        chosen = Ranges(ranges[:MAX_SEGMENTS]).take(free_entries)
+        if chosen:
+            _request(neighbor, feed, chosen, now, urgent=urgent)
+            free_entries -= chosen.size
 
 
-def _choose(
-    state: ReplicationState, near: Neighbor, slots: int
+def _choose_requests(
+    state: ReplicationState, neighbor: Neighbor, max_feeds: int
 ) -> tuple[dict[FeedId, Ranges], bool]:
     """
-    What to ask of *near*, of at most *slots* feeds, and whether it is urgent.
+    Choose which of a neighbor's offers to request next.
 
-    The newest entries of every feed come first, since people read these first; then
-    the past, from its beginning. A feed that has forked is read in order, for only
-    what follows what is held shows its branch.
+    The newest entries of every feed come first, because people read those first. Older
+    entries follow in ascending order. A forked feed is fetched strictly in order,
+    because a batch can be assigned to a branch only if we have its predecessor.
+
+    Returns:
+        The entries to request from each feed, and whether the request is urgent.
     """
+    inventory = state.inventory
     newest: dict[FeedId, Ranges] = {}
-    rest: dict[FeedId, Ranges] = {}
-    settled = []
+    older: dict[FeedId, Ranges] = {}
+    completed = []
     urgent = False
-    for feed, fresh in near.offers.items():
-        if slots in (len(newest), len(rest)):
+
+    for feed, fresh in neighbor.offers.items():
+        if len(newest) == max_feeds or len(older) == max_feeds:
             break
-        missing = state.inventory.missing(feed, near.knows(feed))
+        missing = inventory.missing(feed, neighbor.known_ranges(feed))
         if not missing:
-            settled.append(feed)
-        elif free := _unasked(state, near, feed, missing):
-            end = max(missing.highest, state.inventory[feed].ranges.highest)
-            top = (1 if fresh else end - state.config.newest_first + 1, end)
-            if state.inventory.has_forked(feed):
-                rest[feed] = free
-            elif free.within(*top):
-                newest[feed] = free.within(*top)
-                urgent |= missing.lowest < top[0]  # or it has nothing to overtake
-            elif not missing.within(*top):
-                rest[feed] = free  # not sooner: the run at the border would come twice
-    for feed in settled:
-        del near.offers[feed]
-    return newest or rest, urgent
+            completed.append(feed)
+            continue
+        requestable = _requestable(state, neighbor, feed, missing)
+        if not requestable:
+            continue
+
+        last = max(missing.highest, inventory[feed].ranges.highest)
+        first_recent = 1 if fresh else last - state.config.newest_first + 1
+        recent = requestable.within(first_recent, last)
+        if inventory.has_forked(feed):
+            older[feed] = requestable
+        elif recent:
+            newest[feed] = recent
+            # Priority only matters if there are older entries to overtake.
+            urgent = urgent or missing.lowest < first_recent
+        elif not missing.within(first_recent, last):
+            # Older entries wait until the recent ones have arrived. Otherwise the batch
+            # that straddles the boundary would be sent twice.
+            older[feed] = requestable
+
+    for feed in completed:
+        del neighbor.offers[feed]
+    return newest or older, urgent
 
 
-def _unasked(
-    state: ReplicationState, near: Neighbor, feed: FeedId, missing: Ranges
+def _requestable(
+    state: ReplicationState, neighbor: Neighbor, feed: FeedId, missing: Ranges
 ) -> Ranges:
-    """What of *missing* nobody was asked for, if *near* may be asked at all."""
-    asked = [other for other in state.neighbors if feed in other.requests]
-    most = 1 if state.inventory.has_forked(feed) else MAX_LINKS_PER_FEED
-    if len(asked) >= most and near not in asked:
+    """
+    Return the missing entries that have not been requested from any neighbor.
+
+    The result is empty if enough other neighbors are already sending the feed.
+    """
+    sources = [source for source in state.neighbors if feed in source.requests]
+    max_sources = 1 if state.inventory.has_forked(feed) else MAX_LINKS_PER_FEED
+    if len(sources) >= max_sources and neighbor not in sources:
         return NO_RANGES
-    for other in asked:
-        missing = missing.minus(other.requests[feed].ranges)
+    for source in sources:
+        missing = missing.minus(source.requests[feed].ranges)
     return missing
 
 
 def _request(
-    near: Neighbor, feed: FeedId, ranges: Ranges, now: float, urgent: bool
+    neighbor: Neighbor, feed: FeedId, ranges: Ranges, now: float, *, urgent: bool
 ) -> None:
-    request = near.requests.setdefault(feed, RangeRequest(NO_RANGES, now, fresh=True))
-    request.fresh &= near.offers_like(feed).get(feed, False)
+    if feed not in neighbor.requests:
+        neighbor.requests[feed] = RangeRequest(NO_RANGES, updated_at=now, fresh=True)
+    request = neighbor.requests[feed]
+    request.fresh = request.fresh and neighbor.offer_table(feed).get(feed, False)
     request.ranges = request.ranges.union(ranges)
     if urgent:
         request.urgent = request.urgent.union(ranges)
-    near.want(feed, ranges, urgent)
+    neighbor.want(feed, ranges, urgent=urgent)
 
 
-# --- what comes, and what does not ----------------------------------------------------
+# --- Responses and timeouts -----------------------------------------------------------
 
 
-def arrived(
-    state: ReplicationState, sender: Neighbor | None, run: EncodedBatch, now: float
+def clear_requests(
+    state: ReplicationState, sender: Neighbor | None, batch: EncodedBatch, now: float
 ) -> bool:
-    """*run* is waited for no more. Returns whether it was asked for as history."""
-    is_history = False
-    for near in state.neighbors:
-        request = near.requests.get(run.feed)
-        if request is None or not request.ranges.intersection(run.span):
+    """
+    Remove a batch that has arrived from the pending requests to all neighbors.
+
+    Returns:
+        True if the batch had been requested as backfill.
+    """
+    is_backfill = False
+    for neighbor in state.neighbors:
+        request = neighbor.requests.get(batch.feed)
+        if request is None or not request.ranges.intersection(batch.span):
             continue
-        is_history |= not request.fresh
-        request.ranges = request.ranges.minus(run.span)
-        near.may_ask = True
+        if not request.fresh:
+            is_backfill = True
+        request.ranges = request.ranges.minus(batch.span)
+        neighbor.should_check_offers = True
         if not request.ranges:
-            del near.requests[run.feed]
-        if near is sender:
-            near.answered = request.since = now
-        if near is sender and run.feed.epoch not in REGISTERS:
-            size = len(run.encoded) / run.span.size
-            state.entry_bytes += (size - state.entry_bytes) / 16
-    return is_history
+            del neighbor.requests[batch.feed]
+        if neighbor is sender:
+            neighbor.last_response_at = now
+            request.updated_at = now
+            _update_mean_entry_size(state, batch)
+    return is_backfill
+
+
+def _update_mean_entry_size(state: ReplicationState, batch: EncodedBatch) -> None:
+    if batch.feed.epoch not in REGISTERS:
+        size = len(batch.encoded) / batch.span.size
+        state.mean_entry_bytes += (size - state.mean_entry_bytes) * _SIZE_AVERAGE_WEIGHT
 
 
 def expire_requests(state: ReplicationState, now: float) -> None:
-    """
-    Take back requests that bring nothing. A link is not taken at its word again when
-    another claims the same, nor for a register, which it may have dropped; else it is
-    asked again.
-    """
-    for near in state.neighbors:
-        for feed, request in list(near.requests.items()):
-            waited, quiet = now - request.since, now - max(request.since, near.answered)
-            if quiet < WANT_TIMEOUT and waited < MAX_WANT_TIMEOUT:
-                continue
-            del near.requests[feed]
-            claims = [one.knows(feed) for one in state.neighbors if one is not near]
-            is_register = feed.epoch in REGISTERS
-            if is_register or any(map(request.ranges.intersection, claims)):
-                near.unlearn(feed, near.knows(feed) if is_register else request.ranges)
-                near.digests.force_next = True
-            near.offers_like(feed).pop(feed, None)
-            near.offer(feed)  # behind what has not been tried
-    ask_again(state)
+    """Cancel requests that have timed out, so that they can be retried."""
+    for neighbor in state.neighbors:
+        for feed, request in list(neighbor.requests.items()):
+            request_idle = now - request.updated_at
+            neighbor_idle = now - max(request.updated_at, neighbor.last_response_at)
+            if neighbor_idle >= WANT_TIMEOUT or request_idle >= MAX_WANT_TIMEOUT:
+                _expire_request(state, neighbor, feed)
+    recheck_offers(state)
 
 
-def ask_again(state: ReplicationState) -> None:
-    """What could not be asked for until now perhaps can be."""
-    for near in state.neighbors:
-        near.may_ask = bool(near.offers or near.register_offers)
+def _expire_request(state: ReplicationState, neighbor: Neighbor, feed: FeedId) -> None:
+    """Cancel a request. It goes to the same neighbor again only as a last resort."""
+    request = neighbor.requests.pop(feed)
+    others = [other for other in state.neighbors if other is not neighbor]
+    if feed.epoch in REGISTERS:
+        # The neighbor may have evicted the register since advertising it.
+        neighbor.unlearn(feed, neighbor.known_ranges(feed))
+        neighbor.digests.force_next = True
+    elif any(request.ranges.intersection(other.known_ranges(feed)) for other in others):
+        neighbor.unlearn(feed, request.ranges)
+        neighbor.digests.force_next = True
+    # Move the offer to the back, behind those that have not been tried yet.
+    neighbor.offer_table(feed).pop(feed, None)
+    neighbor.offer(feed)
 
 
-def runs_not_kept(state: ReplicationState, runs: Iterable[Batch], now: float) -> None:
-    """*runs* are not on disk, and can be served to nobody: ask again after a pause."""
-    for run in runs:
-        state.inventory.drop(run)
-        for near in state.neighbors:
-            near.outbox.remove(run.feed, span(run.first, run.last))
-            if run.feed in near.has:
-                near.offer(run.feed)
-    if now >= state.paused_until:
-        state.pause = max(WANT_TIMEOUT, min(2 * state.pause, MAX_WANT_TIMEOUT))
-        state.paused_until = now + state.pause
+def recheck_offers(state: ReplicationState) -> None:
+    """Reconsider all offers, because something that blocked requests may have ended."""
+    for neighbor in state.neighbors:
+        neighbor.should_check_offers = bool(neighbor.offers or neighbor.register_offers)
+
+
+def handle_write_failure(
+    state: ReplicationState, batches: Iterable[Batch], now: float
+) -> None:
+    """Discard batches that could not be persisted, and request them after a backoff."""
+    for batch in batches:
+        state.inventory.discard_pending(batch)
+        for neighbor in state.neighbors:
+            neighbor.outbox.remove(batch.feed, span(batch.first, batch.last))
+            if batch.feed in neighbor.known:
+                neighbor.offer(batch.feed)
+    if now >= state.backfill_paused_until:
+        doubled = min(2 * state.backfill_pause, MAX_WANT_TIMEOUT)
+        state.backfill_pause = max(WANT_TIMEOUT, doubled)
+        state.backfill_paused_until = now + state.backfill_pause

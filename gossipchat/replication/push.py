@@ -1,14 +1,17 @@
 """
-What is fresh is pushed, for each author along a tree of links.
+Broadcast live batches along a spanning tree of links, with one tree per author.
 
-This is Plumtree (Leitão, Pereira, Rodrigues, 2007). A run that is new here goes on at
-once over *eager* links; to *lazy* ones it is only announced, a little later. A run that
-comes twice shows that there is an eager link too many, which is *pruned*. If what was
-announced does not come, the link that announced it is *grafted*: it is eager again, and
-is asked for what is missing. So the trees grow by themselves, and mend.
+This is Plumtree (Leitão, Pereira and Rodrigues, "Epidemic Broadcast Trees", 2007). A
+node pushes a new batch over its *eager* links immediately, and announces it over its
+*lazy* links a little later. The trees build and repair themselves:
 
-An author's *parent* is the link that last brought something new of it. It is never
-pruned, so there is always one eager link.
+- A duplicate batch shows that an eager link is redundant. The receiver *prunes* that
+  link, which makes it lazy.
+- If an announced batch does not arrive in time, the tree is broken. The receiver
+  *grafts* the announcing link, which makes it eager again, and requests the batch.
+
+For each author, the neighbor that last delivered a new batch is the *parent*. The
+parent is never pruned, so at least one link always stays eager.
 """
 
 from itertools import islice
@@ -17,178 +20,241 @@ from gossipchat.log.ranges import NO_RANGES
 from gossipchat.replication.config import FEEDS_PER_FRAME, TIMER_TOLERANCE
 from gossipchat.replication.events import Effect
 from gossipchat.replication.inventory import EncodedBatch
-from gossipchat.replication.state import Due, Neighbor, Parent, ReplicationState
+from gossipchat.replication.state import (
+    AwaitedEntries,
+    Neighbor,
+    Parent,
+    ReplicationState,
+    TimerKey,
+)
 from gossipchat.types import AuthorKey, FeedId
 from gossipchat.wire.frames import Graft, Prune
 
 HOP_DELAY = 0.05
-"""Seconds for which a busy node may leave a link unread (see ``net.links``)."""
+"""Seconds of delay that each hop can add, because a busy node reads its links only at
+this interval (see ``gossipchat.net.links``)."""
 
 GRAFT_HOPS = 3
-"""So many of these, or of round trips, a run may come later than its announcement."""
+"""How long to wait for an announced batch, as a multiple of the hop delay or of the
+round-trip time, whichever is longer."""
 
 MAX_AWAITED = 1024
-"""Entries of one feed that are waited for: more are history, and are pulled."""
+"""Maximum number of announced entries per feed to wait for. If more are missing, they
+are treated as history and backfilled."""
 
 
-def pass_on(
-    state: ReplicationState, run: EncodedBatch, is_news: bool, now: float
+def forward(
+    state: ReplicationState, batch: EncodedBatch, now: float, *, is_live: bool
 ) -> list[Effect]:
-    """*run* is new here: it was said just now (*is_news*), or is history."""
-    state.news_at = now
-    if state.inventory.is_blocked(run.feed.author):
+    """
+    Forward a newly accepted batch to the neighbors that may not have it.
+
+    A live batch is pushed to eager neighbors and announced to lazy ones. A backfilled
+    batch is only advertised. Otherwise, a node that returns after an outage would
+    receive the same history from all of its neighbors.
+    """
+    state.last_batch_at = now
+    feed = batch.feed
+    if state.inventory.is_blocked(feed.author):
         return []
-    feed, waits = run.feed, False
-    for near in state.neighbors:
-        if near.peer == feed.author or not run.span.minus(near.knows(feed)):
-            continue  # an author that has lost its own runs asks for them
-        if not is_news:
-            near.tell_of(feed)  # or a node that comes back would get it from everybody
-        elif feed.author in near.lazy:
-            near.unannounced[feed] = near.unannounced.get(feed, NO_RANGES).union(
-                run.span
-            )
-            waits = True
+
+    needs_announcement = False
+    for neighbor in state.neighbors:
+        # Skip the author. If it has lost its own batches, it will request them.
+        if neighbor.peer == feed.author:
+            continue
+        if not batch.span.minus(neighbor.known_ranges(feed)):
+            continue
+        if not is_live:
+            neighbor.advertise(feed)
+        elif feed.author in neighbor.lazy:
+            unannounced = neighbor.unannounced.get(feed, NO_RANGES)
+            neighbor.unannounced[feed] = unannounced.union(batch.span)
+            needs_announcement = True
         else:
-            near.outbox.push(feed, run.span)
-    return _next_tick(state, now) if waits else []
+            neighbor.outbox.push(feed, batch.span)
+    return _schedule_announcements(state, now) if needs_announcement else []
 
 
-# --- lazy links are told, all at a time -----------------------------------------------
+# --- Announcing batches to lazy neighbors ---------------------------------------------
 
 
 def announce(state: ReplicationState, now: float) -> list[Effect]:
     """
-    A tick: lazy links hear of what was said since the last one, if they may lack it.
+    Announce the batches that arrived since the last round to lazy neighbors.
 
-    While talk goes on, the end that was dialled waits for one more tick. By then the
-    other end has mostly told it the same, which spares half of the frames.
+    During sustained traffic, the side that accepted a link delays its announcements by
+    one round. By then, the other side has usually announced the same batches, so only
+    half as many frames are sent.
     """
-    goes_on = now < state.announced_at + 2 * state.config.announce_interval
-    state.announced_at = now
-    for near in state.neighbors:
-        ripe, near.deferred = list(near.deferred.items()), {}
-        if goes_on and not near.dialed:
-            near.deferred = near.unannounced
+    is_sustained = now < state.last_announced_at + 2 * state.config.announce_interval
+    state.last_announced_at = now
+    for neighbor in state.neighbors:
+        due = list(neighbor.deferred.items())
+        if is_sustained and not neighbor.dialed:
+            neighbor.deferred = neighbor.unannounced
         else:
-            ripe += near.unannounced.items()
-        near.unannounced = {}
-        for feed, ranges in ripe:
-            if ranges.minus(near.knows(feed)):
-                near.haves.setdefault(feed, True)
-    waits = any(near.deferred for near in state.neighbors)
-    return _next_tick(state, now) if waits else []
+            neighbor.deferred = {}
+            due += neighbor.unannounced.items()
+        neighbor.unannounced = {}
+        for feed, ranges in due:
+            if ranges.minus(neighbor.known_ranges(feed)):
+                neighbor.haves.setdefault(feed, True)
 
-
-def _next_tick(state: ReplicationState, now: float) -> list[Effect]:
-    rest = state.announced_at + state.config.announce_interval - now
-    return state.start_timer(Due.ANNOUNCE, max(state.config.announce_delay, rest))
-
-
-# --- what was announced, and does not come --------------------------------------------
-
-
-def expect(
-    state: ReplicationState, near: Neighbor, feed: FeedId, now: float
-) -> list[Effect]:
-    """
-    *near* has announced entries of *feed*: wait for them, or graft it.
-
-    While the parent brings other runs the wait begins anew, ``max_graft_delay`` in all:
-    a parent with a queue is slow, not broken.
-    """
-    missing = state.inventory.missing(feed, near.knows(feed))
-    up_to, since = near.awaited.pop(feed, (0, now))
-    if not missing:
-        return []
-    if missing.size > MAX_AWAITED or len(near.awaited) >= FEEDS_PER_FRAME:
-        near.offer(feed)
-        return []
-    if missing.lowest > up_to:  # all that was waited for has come
-        up_to, since = missing.highest, now
-    parent = state.parents.get(feed.author)
-    if parent is not None and parent.neighbor is not near:
-        patience = GRAFT_HOPS * max(HOP_DELAY, state.round_trips.get(near.peer, 0.0))
-        due = min(
-            max(since, parent.at) + patience, since + state.config.max_graft_delay
-        )
-        if now + TIMER_TOLERANCE < due:
-            near.awaited[feed] = up_to, since
-            return state.start_timer(Due.GRAFT, HOP_DELAY)
-    asked = [other for other in state.neighbors if feed in other.requests]
-    # if its history is being fetched, that is why something lacks
-    if is_broken := all(other.requests[feed].fresh for other in asked):
-        for other in asked:
-            is_late = (
-                now + TIMER_TOLERANCE
-                >= other.requests[feed].since + GRAFT_HOPS * HOP_DELAY
-            )
-            if is_late and other is not near:
-                del other.requests[feed]  # it was grafted in vain
-        make_parent(state, near, feed.author, now)
-    near.offer(feed, fresh=is_broken)
+    if any(neighbor.deferred for neighbor in state.neighbors):
+        return _schedule_announcements(state, now)
     return []
 
 
-# --- how the trees change -------------------------------------------------------------
+def _schedule_announcements(state: ReplicationState, now: float) -> list[Effect]:
+    until_next_round = state.last_announced_at + state.config.announce_interval - now
+    delay = max(state.config.announce_delay, until_next_round)
+    return state.start_timer(TimerKey.ANNOUNCE, delay)
+
+
+# --- Waiting for announced batches ----------------------------------------------------
+
+
+def wait_or_graft(
+    state: ReplicationState, announcer: Neighbor, feed: FeedId, now: float
+) -> list[Effect]:
+    """
+    Keep waiting for entries that a neighbor announced, or graft it if they are overdue.
+
+    Call this when the announcement arrives, and again each time the graft timer fires.
+    """
+    missing = state.inventory.missing(feed, announcer.known_ranges(feed))
+    awaited = announcer.awaited.pop(feed, None)
+    if not missing:
+        return []
+    if missing.size > MAX_AWAITED or len(announcer.awaited) >= FEEDS_PER_FRAME:
+        announcer.offer(feed)
+        return []
+
+    if awaited is None or missing.lowest > awaited.last:
+        # Everything that we were waiting for has arrived, so start a new wait.
+        awaited = AwaitedEntries(last=missing.highest, since=now)
+    parent = state.parents.get(feed.author)
+    if parent is not None and parent.neighbor is not announcer:
+        deadline = _graft_deadline(state, announcer, parent, awaited.since)
+        if now + TIMER_TOLERANCE < deadline:
+            announcer.awaited[feed] = awaited
+            return state.start_timer(TimerKey.GRAFT, HOP_DELAY)
+
+    _graft_and_request(state, announcer, feed, now)
+    return []
+
+
+def _graft_deadline(
+    state: ReplicationState, announcer: Neighbor, parent: Parent, waiting_since: float
+) -> float:
+    """
+    Return the time at which to stop waiting for the parent.
+
+    A parent that keeps delivering other batches is slow rather than broken, so each
+    delivery extends the deadline, up to ``max_graft_delay`` in total.
+    """
+    round_trip = state.round_trips.get(announcer.peer, 0.0)
+    timeout = GRAFT_HOPS * max(HOP_DELAY, round_trip)
+    extended = max(waiting_since, parent.updated_at) + timeout
+    return min(extended, waiting_since + state.config.max_graft_delay)
+
+
+def _graft_and_request(
+    state: ReplicationState, announcer: Neighbor, feed: FeedId, now: float
+) -> None:
+    sources = [neighbor for neighbor in state.neighbors if feed in neighbor.requests]
+    if not all(source.requests[feed].fresh for source in sources):
+        # The feed is being backfilled, so missing entries do not imply a broken tree.
+        announcer.offer(feed)
+        return
+
+    for source in sources:
+        deadline = source.requests[feed].updated_at + GRAFT_HOPS * HOP_DELAY
+        if source is not announcer and now + TIMER_TOLERANCE >= deadline:
+            # An earlier graft did not deliver the entries, so cancel its request.
+            del source.requests[feed]
+    make_parent(state, announcer, feed.author, now)
+    announcer.offer(feed, fresh=True)
+
+
+# --- Maintaining the trees ------------------------------------------------------------
 
 
 def make_parent(
-    state: ReplicationState, near: Neighbor, author: AuthorKey, now: float
+    state: ReplicationState, neighbor: Neighbor, author: AuthorKey, now: float
 ) -> None:
-    if author in state.inventory.authors:  # which bounds them
-        near.graft(author)
+    """Make a neighbor the parent for an author, grafting it if it was pruned."""
+    # Tracking only the authors that we store keeps the table bounded.
+    if author in state.inventory.authors:
+        neighbor.graft(author)
         state.parents.pop(author, None)
-        state.parents[author] = Parent(near, now)
+        state.parents[author] = Parent(neighbor=neighbor, updated_at=now)
 
 
-def came_twice(
-    state: ReplicationState, near: Neighbor, author: AuthorKey, now: float
+def handle_duplicate(
+    state: ReplicationState, sender: Neighbor, author: AuthorKey, now: float
 ) -> None:
     """
-    Of two links that bring what *author* says the later one is pruned; but the
-    author's own link stays if it is hardly later, for no way is shorter.
+    Prune a redundant link after a neighbor has pushed a batch that we already had.
+
+    Normally the sender is pruned. If the sender is the author and was only slightly
+    slower, the parent is pruned instead, because no path is shorter than a direct link.
     """
     parent = state.parents.get(author)
-    if parent is None or parent.neighbor is near:
+    if parent is None or parent.neighbor is sender:
         return
-    if near.peer == author and now - parent.at <= HOP_DELAY:
+    if sender.peer == author and now - parent.updated_at <= HOP_DELAY:
         parent.neighbor.prune(author)
-        make_parent(state, near, author, now)
+        make_parent(state, sender, author, now)
     else:
-        near.prune(author)
+        sender.prune(author)
 
 
-def link_opened(state: ReplicationState, near: Neighbor) -> None:
-    """A new link need not push what the authors who spoke last say: that comes."""
+def link_opened(state: ReplicationState, neighbor: Neighbor) -> None:
+    """Prune a new link for recently active authors, which already have a parent."""
     for author in islice(reversed(state.parents), FEEDS_PER_FRAME):
-        if author != near.peer:
-            near.prune(author)
+        if author != neighbor.peer:
+            neighbor.prune(author)
 
 
-def link_ended(state: ReplicationState, near: Neighbor) -> None:
-    """Where *near* was the parent all links are eager again, and the fastest stays."""
-    for author in [
-        who for who, parent in state.parents.items() if parent.neighbor is near
-    ]:
+def link_ended(state: ReplicationState, lost: Neighbor) -> None:
+    """
+    Graft all remaining links for each author that has lost its parent.
+
+    The next batch then arrives without delay, and the slower links are pruned again.
+    """
+    orphans = [
+        author for author, parent in state.parents.items() if parent.neighbor is lost
+    ]
+    for author in orphans:
         del state.parents[author]
-        for other in state.neighbors:
-            other.graft(author)
+        for neighbor in state.neighbors:
+            neighbor.graft(author)
 
 
-def next_tree_changes(near: Neighbor) -> list[Prune | Graft]:
-    """The next authors for whom *near* has been pruned or grafted."""
-    changed: dict[type[Prune | Graft], list[AuthorKey]] = {}
-    for author in list(islice(near.tree_changes, FEEDS_PER_FRAME)):
-        del near.tree_changes[author]
-        changed.setdefault(Prune if author in near.pruned else Graft, []).append(author)
-    return [kind(tuple(authors)) for kind, authors in changed.items()]
+def next_tree_changes(neighbor: Neighbor) -> list[Prune | Graft]:
+    """Build the ``Prune`` and ``Graft`` frames for a neighbor's next flush."""
+    authors_by_type: dict[type[Prune | Graft], list[AuthorKey]] = {}
+    for author in list(islice(neighbor.tree_changes, FEEDS_PER_FRAME)):
+        del neighbor.tree_changes[author]
+        frame_type = Prune if author in neighbor.pruned else Graft
+        authors_by_type.setdefault(frame_type, []).append(author)
+    return [
+        frame_type(tuple(authors)) for frame_type, authors in authors_by_type.items()
+    ]
 
 
-def receive_graft(state: ReplicationState, near: Neighbor, graft: Graft) -> None:
-    """*near* wants what these authors say at once, from what is unannounced on."""
-    near.lazy.difference_update(graft.authors)
-    for waiting in (near.deferred, near.unannounced):
-        for feed in [feed for feed in waiting if feed.author not in near.lazy]:
-            unknown = waiting.pop(feed).minus(near.knows(feed))
-            near.outbox.push(feed, state.inventory[feed].ranges.intersection(unknown))
+def receive_prune(state: ReplicationState, sender: Neighbor, prune: Prune) -> None:
+    """Stop pushing to a neighbor. Unknown authors are ignored, to bound the state."""
+    sender.lazy.update(state.inventory.authors.keys() & prune.authors)
+
+
+def receive_graft(state: ReplicationState, sender: Neighbor, graft: Graft) -> None:
+    """Resume pushing to a neighbor, starting with the entries not yet announced."""
+    sender.lazy.difference_update(graft.authors)
+    for waiting in (sender.deferred, sender.unannounced):
+        eager_feeds = [feed for feed in waiting if feed.author not in sender.lazy]
+        for feed in eager_feeds:
+            unsent = waiting.pop(feed).minus(sender.known_ranges(feed))
+            sender.outbox.push(feed, state.inventory[feed].ranges.intersection(unsent))

@@ -1,18 +1,18 @@
 """
-All that one node knows of logs: what it holds, what others have, what is under way.
+The mutable state of replication: the inventory, the neighbors and pending requests.
 
-The rules are in files that one looks for by name: ``intake`` takes runs in, ``push``
-passes on what is new, ``pull`` asks for what is lacking, ``overlay`` makes links.
+The protocol rules that update this state are in ``intake``, ``push``, ``pull`` and
+``overlay``.
 
-Nothing is queued for a neighbour but names and ranges. Frames are made of these when
-its link takes more, so one that reads nothing costs no more than one that keeps up.
+Only feed IDs and ranges are queued for a neighbor. Frames are built from them when the
+link is ready for more data, so a neighbor that stops reading cannot make us buffer an
+unbounded amount.
 """
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterator
-from enum import Enum
-from itertools import islice
+from collections.abc import Hashable
+from enum import Enum, auto
 from random import Random
 from typing import NamedTuple
 
@@ -21,7 +21,7 @@ from msgspec import Struct
 from gossipchat.effects import StartTimer
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import REGISTERS, Author
-from gossipchat.log.ranges import NO_RANGES, Ranges, span
+from gossipchat.log.ranges import NO_RANGES, Ranges
 from gossipchat.replication.config import (
     LONG_AGO,
     MAX_RANGES_PER_FEED,
@@ -29,37 +29,39 @@ from gossipchat.replication.config import (
 )
 from gossipchat.replication.digests import DigestExchange
 from gossipchat.replication.events import Effect, Link
-from gossipchat.replication.inventory import BatchCache, EncodedBatch, Inventory
+from gossipchat.replication.inventory import Inventory
+from gossipchat.replication.outbox import Outbox
 from gossipchat.types import Address, AuthorKey, FeedId
 from gossipchat.wire.frames import MAX_FEEDS_PER_FRAME
 
-TURNS_IN_BATCH = 4
-"""A feed's turn is over when it has filled this part of a batch."""
 
-LOOKED_AT = 64
-"""Feeds that are tried in one round; as many as an honest peer asks for at a time."""
+class TimerKey(Enum):
+    """The keys of replication's timers. At most one timer runs for each key."""
 
-
-class Due(Enum):
-    """What a timer is for; of each, one runs at most."""
-
-    ANNOUNCE = "tell lazy links what was said since the last tick"
-    GRAFT = "see whether what was announced has come"
-    WANTS = "see whether what was asked for comes"
-    DIGEST = "let links compare what they have"
-    ANTI_ENTROPY = "compare with somebody who is not linked"
-    DIAL = "members and links have been gathered: choose one more"
+    ANNOUNCE = auto()
+    """Announce new batches to lazy neighbors."""
+    GRAFT = auto()
+    """Check whether announced batches have arrived."""
+    WANTS = auto()
+    """Check for requests that have timed out."""
+    DIGEST = auto()
+    """Compare digests with the neighbors."""
+    ANTI_ENTROPY = auto()
+    """Compare digests with a member that we have no link to."""
+    DIAL = auto()
+    """Dial more members, now that membership changes have had time to accumulate."""
 
 
 class Parent(NamedTuple):
-    """Who pushes what an author says, and when it last did."""
+    """The neighbor that we rely on to push an author's new batches to us."""
 
     neighbor: Neighbor
-    at: float
+    updated_at: float
+    """When the neighbor last delivered a new batch or was grafted."""
 
 
 class ReplicationState(Struct):
-    """See ``Replication`` for the first fields."""
+    """All replication state. See ``Replication`` for the first five fields."""
 
     local_key: AuthorKey
     config: ReplicationConfig
@@ -68,300 +70,230 @@ class ReplicationState(Struct):
     has_log: bool
     inventory: Inventory
     links: dict[Link, Neighbor] = {}
-    """All links, one to a peer, the oldest first."""
+    """All open links, oldest first. There is at most one for each peer."""
     neighbors: list[Neighbor] = []
-    """Those of them over which logs travel."""
+    """The subset of links that replicate logs."""
     timers: set[Hashable] = set()
-    """Those of ``start_timer`` that run."""
-    uncompared: dict[tuple[FeedId, int], list[tuple[Batch, Link | None]]] = {}
-    """Runs, each with its origin, that wait for what the disk has there."""
+    """The keys of the running timers that ``start_timer`` started."""
+    pending_comparisons: dict[tuple[FeedId, int], list[tuple[Batch, Link | None]]] = {}
+    """Batches that are waiting for a disk read so that they can be checked for a fork,
+    each with the link that it came from. The key is the position that is being read."""
     round_trips: dict[AuthorKey, float] = {}
-    """Seconds to members and back, as membership has measured them last."""
+    """The latest round-trip time to each member, in seconds."""
     parents: dict[AuthorKey, Parent] = {}
-    """Of authors whose entries are held; who spoke last is at the end."""
-    news_at: float = LONG_AGO
-    """When the last run was taken."""
-    announced_at: float = LONG_AGO
-    entry_bytes: float = 512.0
-    """The mean size of the entries that were pulled lately; at first a guess."""
-    paused_until: float = 0.0
-    """Until then no history is asked for, since the disk took nothing."""
-    pause: float = 0.0
-    """Seconds of the last such pause; the next one is twice as long."""
+    """The parent for each author, with the most recently active author last."""
+    last_batch_at: float = LONG_AGO
+    """When the node last accepted a new batch."""
+    last_announced_at: float = LONG_AGO
+    mean_entry_bytes: float = 512.0
+    """A moving average of the size of requested entries."""
+    backfill_paused_until: float = 0.0
+    """After a failed disk write, no history is requested until this time."""
+    backfill_pause: float = 0.0
+    """The length of the last such pause, which doubles with each failure."""
 
-    def tell_all_of(self, feed: FeedId) -> None:
-        for near in self.neighbors:
-            near.tell_of(feed)
+    def advertise_to_all(self, feed: FeedId) -> None:
+        """Schedule a ``Have`` frame about a feed for every neighbor."""
+        for neighbor in self.neighbors:
+            neighbor.advertise(feed)
 
-    def start_timer(self, key: Due, delay: float, spread: float = 0) -> list[Effect]:
-        """Start the timer *key*, unless it runs; give or take *spread* of *delay*."""
+    def start_timer(
+        self, key: TimerKey, delay: float, jitter: float = 0
+    ) -> list[Effect]:
+        """
+        Start a timer unless one with the same key is running.
+
+        Args:
+            key: The purpose of the timer.
+            delay: The delay in seconds.
+            jitter: The maximum random deviation, as a fraction of the delay.
+        """
         if key in self.timers:
             return []
         self.timers.add(key)
-        around = self.rng.uniform(1 - spread, 1 + spread) if spread else 1
-        return [StartTimer(key, delay * around)]
+        if jitter:
+            delay *= self.rng.uniform(1 - jitter, 1 + jitter)
+        return [StartTimer(key=key, delay=delay)]
 
 
 class RangeRequest(Struct):
-    """Ranges of one feed that a neighbour was asked for, and that have not come."""
+    """Entries of one feed that we requested from a neighbor and have not received."""
 
     ranges: Ranges
-    since: float
-    """When it was asked, or last brought some of them."""
+    updated_at: float
+    """When the request was made or last made progress."""
     fresh: bool
-    """They were said just now, and are pushed on when they come."""
+    """Whether the entries are live, so that we push them onward when they arrive."""
     urgent: Ranges = NO_RANGES
-    """What of them was asked for before all else."""
+    """The entries that were requested as urgent."""
+
+
+class AwaitedEntries(NamedTuple):
+    """Entries that a neighbor announced and that we expect our parent to push."""
+
+    last: int
+    since: float
 
 
 class Neighbor(Struct, eq=False):
-    """A link and what is known of its far end."""
+    """An open link, and what we know about the peer at its other end."""
 
     link: Link
     peer: AuthorKey
     dialed: bool
-    """By us."""
+    """Whether this node opened the link."""
     has_log: bool
-    """Whether logs travel over it: both sides keep one."""
-    since: float
+    """Whether the link replicates logs, which requires both sides to store them."""
+    opened_at: float
     outbox: Outbox
     digests: DigestExchange
     busy: bool = False
-    """A batch is under way; ``Drained`` ends that."""
-    moved: float = 0.0
-    """When a batch was last handed over, or a frame came."""
+    """Whether we have sent a flush and are waiting for ``Drained``."""
+    last_active_at: float = 0.0
+    """When we last sent a flush or received a frame."""
     last_address: Address | None = None
-    """Where it was, if it is no member any more."""
+    """The peer's last known address, saved when it stops being a live member."""
 
-    # --- for ``pull``
-    has: dict[FeedId, Ranges] = {}
-    """What it holds, as far as we know: what it told, what it sent, what we sent.
-    Rather too little than too much, for what is in here is not pushed to it."""
-    ranges: int = 0
-    """How many ranges there are in that; a feed with none counts as one."""
+    # State for ``pull``.
+    known: dict[FeedId, Ranges] = {}
+    """The entries that the peer has advertised, sent or been sent. We never push these
+    to it, so an underestimate is safe but an overestimate is not."""
+    known_range_count: int = 0
+    """The total number of ranges in ``known``. A feed without any counts as one."""
     offers: dict[FeedId, bool] = {}
-    """Feeds of which it may have what we lack, and whether that is fresh."""
+    """Feeds in which the peer may have entries that we lack, and whether those entries
+    are live."""
     register_offers: dict[FeedId, bool] = {}
-    """The same of registers, which wait neither for history nor for the disk."""
-    may_ask: bool = False
-    """Whether it is worth looking through these again."""
+    """Like ``offers``, but for registers, which never wait for backfill or the disk."""
+    should_check_offers: bool = False
+    """Whether something has changed that may allow new requests."""
     requests: dict[FeedId, RangeRequest] = {}
-    answered: float = LONG_AGO
-    """When it last brought something of these."""
+    last_response_at: float = LONG_AGO
+    """When the peer last delivered entries that we had requested from it."""
     wants: dict[tuple[FeedId, bool], Ranges] = {}
-    """What the next ``Want`` names, by feed and by whether it is urgent."""
+    """The contents of the next ``Want`` frames, keyed by feed and urgency."""
     haves: dict[FeedId, bool] = {}
-    """The feeds that the next ``Have`` names, and whether as fresh."""
+    """The feeds for the next ``Have`` frames, and whether to mark each one as fresh."""
 
-    # --- for ``push``
+    # State for ``push``.
     lazy: set[AuthorKey] = set()
-    """Authors for whom it has pruned us."""
+    """Authors whose batches the peer has asked us only to announce."""
     pruned: set[AuthorKey] = set()
-    """Authors for whom we have pruned it."""
+    """Authors whose batches we have asked the peer only to announce."""
     tree_changes: dict[AuthorKey, None] = {}
-    """Authors for whom it has yet to hear that it was pruned or grafted."""
+    """Authors for which we still have to send a ``Prune`` or ``Graft`` frame."""
     unannounced: dict[FeedId, Ranges] = {}
-    """What others should push to it; it is told of that at the next tick."""
+    """Live entries to announce to the peer in the next round."""
     deferred: dict[FeedId, Ranges] = {}
-    """The same, which the last tick has passed over."""
-    awaited: dict[FeedId, tuple[int, float]] = {}
-    """Up to which entry it has announced what others should push to us, and when."""
+    """Live entries whose announcement was postponed in the last round."""
+    awaited: dict[FeedId, AwaitedEntries] = {}
+    """Entries that the peer announced and that we have not received yet."""
 
-    # --- for forks
+    # State for fork handling.
     fork_searches: dict[FeedId, int] = {}
-    """How far down it was asked for where the branches of a feed part."""
-    warned: set[AuthorKey] = set()
-    """Authors with too many branches of whom it was told."""
+    """The lowest sequence number requested in each search for a fork point."""
+    sent_fork_evidence: set[AuthorKey] = set()
+    """Blocked authors whose branches we have already sent to the peer as evidence."""
 
-    def is_owed(self) -> bool:
-        """Whether there may be anything to send to it."""
-        words = self.may_ask or self.wants or self.haves or self.tree_changes
-        runs = self.outbox.urgent or self.outbox.normal
-        return bool(self.digests.is_due or words or runs)
+    def may_have_output(self) -> bool:
+        """Return whether it is worth trying to build a flush for the peer."""
+        return bool(
+            self.digests.is_due
+            or self.should_check_offers
+            or self.wants
+            or self.haves
+            or self.tree_changes
+            or self.outbox.urgent
+            or self.outbox.normal
+        )
 
-    def knows(self, feed: FeedId) -> Ranges:
-        """What it holds of *feed*, as far as we know."""
-        return self.has.get(feed, NO_RANGES)
+    def known_ranges(self, feed: FeedId) -> Ranges:
+        """Return the entries of a feed that the peer is known to have."""
+        return self.known.get(feed, NO_RANGES)
 
     def learn(self, feed: FeedId, ranges: Ranges) -> None:
-        """It holds *ranges* too, so they are due to it no more."""
-        self._remember(feed, self.has.get(feed, NO_RANGES).union(ranges))
+        """Record that the peer has some entries, and stop sending them to it."""
+        self._set_known(feed, self.known_ranges(feed).union(ranges))
         self.outbox.remove(feed, ranges)
 
     def unlearn(self, feed: FeedId, ranges: Ranges) -> None:
-        """It does not hold *ranges* after all."""
-        if feed in self.has:
-            self._remember(feed, self.has[feed].minus(ranges))
+        """Stop assuming that the peer has some entries."""
+        if feed in self.known:
+            self._set_known(feed, self.known[feed].minus(ranges))
 
-    def offers_like(self, feed: FeedId) -> dict[FeedId, bool]:
+    def offer_table(self, feed: FeedId) -> dict[FeedId, bool]:
+        """Return ``register_offers`` for a register, and ``offers`` otherwise."""
         return self.register_offers if feed.epoch in REGISTERS else self.offers
 
-    def offer(self, feed: FeedId, fresh: bool = False) -> None:
-        """It may be asked for what it has of *feed* and we lack."""
-        self.offers_like(feed)[feed] = fresh
-        self.may_ask = True
+    def offer(self, feed: FeedId, *, fresh: bool = False) -> None:
+        """Mark the peer as a source from which we can request entries of a feed."""
+        self.offer_table(feed)[feed] = fresh
+        self.should_check_offers = True
 
-    def want(self, feed: FeedId, ranges: Ranges, urgent: bool = False) -> None:
-        """Name *ranges* in the next ``Want``, if there is room."""
+    def want(self, feed: FeedId, ranges: Ranges, *, urgent: bool = False) -> None:
+        """Add entries to the next ``Want`` frame, unless it is full."""
         if len(self.wants) < MAX_FEEDS_PER_FRAME:
             wanted = self.wants.get((feed, urgent), NO_RANGES).union(ranges)
             self.wants[feed, urgent] = Ranges(wanted[:MAX_RANGES_PER_FEED])
 
-    def tell_of(self, feed: FeedId) -> None:
-        """Tell it what we hold of *feed*, so that it asks for what it lacks."""
+    def advertise(self, feed: FeedId) -> None:
+        """Add a feed to the next ``Have`` frame, so the peer can request entries."""
         self.haves[feed] = False
 
     def prune(self, author: AuthorKey) -> None:
-        """It shall only announce what *author* says."""
+        """Ask the peer to announce an author's batches instead of pushing them."""
         self.pruned.add(author)
         self.tree_changes[author] = None
 
     def graft(self, author: AuthorKey) -> None:
-        """It shall push what *author* says."""
+        """Ask the peer to resume pushing an author's batches, if it was pruned."""
         if author in self.pruned:
             self.pruned.remove(author)
             self.tree_changes[author] = None
 
-    def wait_anew(self, now: float) -> None:
-        """This process has stood still: the neighbour is not to blame for that."""
-        self.moved = now
-        self.awaited = {feed: (up_to, now) for feed, (up_to, _) in self.awaited.items()}
+    def restart_timeouts(self, now: float) -> None:
+        """Restart all timeouts after a local stall, which is not the peer's fault."""
+        self.last_active_at = now
+        self.awaited = {
+            feed: awaited._replace(since=now) for feed, awaited in self.awaited.items()
+        }
         for request in self.requests.values():
-            request.since = now
+            request.updated_at = now
 
-    def bound(self, most: int, holdings: Inventory) -> None:
+    def enforce_limit(self, limit: int, inventory: Inventory) -> None:
         """
-        Remember at most *most* ranges that it has, and as many feeds that are due.
+        Discard state so that at most ``limit`` known ranges and queued feeds remain.
 
-        What this node has as well is forgotten first, then what is claimed of authors
-        whom nobody knows, then the oldest. Digests bring back what matters.
+        This is safe because a later digest exchange rediscovers anything that matters.
         """
-        if len(self.outbox.urgent) + len(self.outbox.normal) > most:
+        if len(self.outbox.urgent) + len(self.outbox.normal) > limit:
             self.outbox.urgent.clear()
             self.outbox.normal.clear()
             self.digests.force_next = True
-        if self.ranges <= most:
+        if self.known_range_count <= limit:
             return
 
-        def worth(feed: FeedId) -> int:
-            held, author = holdings.feeds.get(feed), feed.author
-            if held and not self.has[feed].minus(held.ranges):
-                return 0
-            return 2 if author in holdings.authors or author in holdings.members else 1
-
-        for feed in sorted(self.has, key=worth):
-            if self.ranges <= most * 3 // 4:  # or the next frame would sort all again
+        # Go well below the limit, so that the next frame does not cause another sort.
+        target = limit * 3 // 4
+        for feed in sorted(self.known, key=lambda feed: self._value(feed, inventory)):
+            if self.known_range_count <= target:
                 break
-            self.ranges -= len(self.has.pop(feed)) or 1
-            self.offers_like(feed).pop(feed, None)
+            self.known_range_count -= len(self.known.pop(feed)) or 1
+            self.offer_table(feed).pop(feed, None)
 
-    def _remember(self, feed: FeedId, ranges: Ranges) -> None:
+    def _value(self, feed_id: FeedId, inventory: Inventory) -> int:
+        """Rank an item of ``known`` by usefulness. The lowest is dropped first."""
+        feed = inventory.feeds.get(feed_id)
+        if feed is not None and not self.known[feed_id].minus(feed.ranges):
+            return 0  # The peer has nothing that we lack.
+        author = feed_id.author
+        if author not in inventory.authors and author not in inventory.members:
+            return 1  # The peer may have invented this author.
+        return 2
+
+    def _set_known(self, feed: FeedId, ranges: Ranges) -> None:
         ranges = Ranges(ranges[:MAX_RANGES_PER_FEED])
-        if feed in self.has:
-            self.ranges -= len(self.has[feed]) or 1
-        self.ranges += len(ranges) or 1
-        self.has[feed] = ranges
-
-
-class Outbox:
-    """
-    Which runs are due to one link. They come from memory or, by ``Load``, from disk.
-
-    What is urgent goes first. Feeds take turns, so a flood delays only itself. Within
-    a feed the lowest goes first: what arrives then chains to what is there.
-    """
-
-    def __init__(self, cache: BatchCache, batch_bytes: int) -> None:
-        self._cache = cache
-        self._batch_bytes = batch_bytes
-        self.urgent: dict[FeedId, Ranges] = {}
-        """What is due, in the order of turns; the same in *normal*."""
-        self.normal: dict[FeedId, Ranges] = {}
-        self._loading: tuple[FeedId, int, int] | None = None
-        self._loaded: list[EncodedBatch] = []
-
-    def __bool__(self) -> bool:
-        return bool(self.urgent or self.normal)
-
-    def due(self, feed: FeedId) -> Ranges:
-        """What will be sent of *feed*."""
-        return self.urgent.get(feed, NO_RANGES).union(self.normal.get(feed, NO_RANGES))
-
-    def add(self, feed: FeedId, ranges: Ranges, urgent: bool = False) -> None:
-        """Let *ranges* be due. Of too many, the gaps between them are sent as well."""
-        turns = self.urgent if urgent else self.normal
-        due = turns.get(feed, NO_RANGES).union(ranges)
-        if len(due) > MAX_RANGES_PER_FEED:
-            due = span(due.lowest, due.highest)
-        if due:
-            turns[feed] = due
-
-    def push(self, feed: FeedId, ranges: Ranges) -> None:
-        """What is fresh is urgent, unless more of its feed is still waiting."""
-        self.add(feed, ranges, feed not in self.urgent and feed not in self.normal)
-
-    def remove(self, feed: FeedId, ranges: Ranges) -> None:
-        """The peer has *ranges*, or they are gone here."""
-        for turns in (self.urgent, self.normal):
-            if feed in turns:
-                turns[feed] = turns[feed].minus(ranges)
-                if not turns[feed]:
-                    del turns[feed]
-
-    def next_batch(self) -> list[EncodedBatch]:
-        """What was loaded, and about a batch from memory; these are due no more."""
-        batch = [
-            run for run in self._loaded if run.span.intersection(self.due(run.feed))
-        ]
-        self._loaded = []
-        for run in batch:
-            self.remove(run.feed, run.span)
-        room = self._batch_bytes
-        for turns in (self.urgent, self.normal):
-            for run in self._in_turns(turns):
-                batch.append(run)
-                room -= len(run.encoded)
-                if room <= 0:
-                    return batch
-        return batch
-
-    def next_load(self) -> tuple[FeedId, int, int] | None:
-        """What to read from disk now; None while a load is under way or unneeded."""
-        if self._loading or self._loaded:
-            return None
-        for turns in (self.urgent, self.normal):
-            for feed, due in islice(turns.items(), LOOKED_AT):
-                first, last = due[0]
-                if self._cache.find(feed, first) is None:
-                    turns[feed] = turns.pop(feed)  # that is its turn
-                    self._loading = feed, first, self._cache.gap_end(feed, first, last)
-                    return self._loading
-        return None
-
-    def loaded(
-        self, feed: FeedId, first: int, last: int, runs: list[EncodedBatch]
-    ) -> None:
-        """What a load has passed over is not on disk any more, so it is due no more."""
-        if self._loading != (feed, first, last):
-            return
-        self._loading, self._loaded = None, runs
-        if self._cache.find(feed, first) is None:
-            end = self._cache.gap_end(feed, first, runs[0].first - 1 if runs else last)
-            self.remove(feed, span(first, end))
-
-    def _in_turns(self, turns: dict[FeedId, Ranges]) -> Iterator[EncodedBatch]:
-        """Take out the runs that are in memory, round after round."""
-        found = True
-        while found:
-            found = False
-            for feed in list(islice(turns, LOOKED_AT)):
-                share = self._batch_bytes / TURNS_IN_BATCH
-                while share > 0 and feed in turns:
-                    run = self._cache.find(feed, turns[feed].lowest)
-                    if run is None:
-                        break
-                    found = True
-                    share -= len(run.encoded)
-                    turns[feed] = turns.pop(feed)  # behind the others
-                    self.remove(feed, run.span)
-                    yield run
+        if feed in self.known:
+            self.known_range_count -= len(self.known[feed]) or 1
+        self.known_range_count += len(ranges) or 1
+        self.known[feed] = ranges

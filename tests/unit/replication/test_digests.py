@@ -10,7 +10,7 @@ from gossipchat.effects import TimerFired
 from gossipchat.log.feed import Feed, Segment
 from gossipchat.replication.digests import FULL_REPORT_INTERVAL
 from gossipchat.replication.events import LinkOpened
-from gossipchat.replication.state import Due
+from gossipchat.replication.state import TimerKey
 from gossipchat.types import AuthorKey, FeedId
 from gossipchat.wire.frames import Digest, Frame, Have, Want, encode_frame
 from tests.unit.replication.builders import (
@@ -99,11 +99,11 @@ def test_what_a_link_has_lost_is_found_at_the_next_tick_and_then_all_is_quiet() 
     one.receive_batches(9, *make_batches(1, 2))
     one.drain(1)
     one.effects.clear()
-    one.handle(TimerFired(Due.DIGEST))
+    one.handle(TimerFired(TimerKey.DIGEST))
     talk(one, other)
     assert sum(other.core.behind().values()) == 2
     for machine in (one, other):
-        machine.handle(TimerFired(Due.DIGEST))
+        machine.handle(TimerFired(TimerKey.DIGEST))
     assert talk(one, other) == []
 
 
@@ -123,7 +123,7 @@ def test_a_difference_that_stays_is_told_in_full_now_and_then() -> None:
         assert is_told_in_full() == (number % FULL_REPORT_INTERVAL == 0)
     machine.drain(1)
     machine.effects.clear()
-    machine.handle(TimerFired(Due.DIGEST))
+    machine.handle(TimerFired(TimerKey.DIGEST))
     assert [type(frame) for frame in machine.sent(1)] == [Digest]
     assert is_told_in_full()
 

@@ -14,7 +14,7 @@ from gossipchat.effects import (
 from gossipchat.log.feed import Feed, Segment
 from gossipchat.replication import events
 from gossipchat.replication.events import EndLink, FrameReceived, Load, Loaded
-from gossipchat.replication.state import Due
+from gossipchat.replication.state import TimerKey
 from gossipchat.wire.frames import Batches, Close, Frame, Have, Prune, UnknownFrame
 from tests.unit.replication.builders import (
     ReplicationHarness,
@@ -150,7 +150,9 @@ def test_an_announcement_of_what_comes_along_is_not_waited_for() -> None:
     machine = ReplicationHarness(1, 2)
     machine.receive_batches(1, RUNS[0])
     hear(machine, (2, have(1, 2, fresh=True)), (1, Batches((RUNS[1].encoded,))))
-    assert Due.GRAFT not in [one.key for one in machine.effects_of(effects.StartTimer)]
+    assert TimerKey.GRAFT not in [
+        one.key for one in machine.effects_of(effects.StartTimer)
+    ]
 
 
 def test_what_is_late_or_means_nothing_here_is_passed_over() -> None:
@@ -161,7 +163,11 @@ def test_what_is_late_or_means_nothing_here_is_passed_over() -> None:
     late: tuple[Any, ...] = (
         *(events.Drained(9), events.LinkEnded(9, None), events.DialFailed(key(9), "")),
         *(FrameReceived(9, have(1, 1)), Loaded(9, FEED, 1, 2, ())),
-        *(TimerFired("somebody else's"), TimerFired(Due.WANTS), effects.Stalled(3)),
+        *(
+            TimerFired("somebody else's"),
+            TimerFired(TimerKey.WANTS),
+            effects.Stalled(3),
+        ),
         *(BatchesPersisted((OTHER,)), BatchesNotPersisted((OTHER,))),
         *(FrameReceived(1, frame) for frame in odd),
     )

@@ -104,8 +104,8 @@ def test_of_what_a_link_claims_the_invented_is_forgotten_first() -> None:
     for number in range(FLOOD):
         machine.receive(1, FLOODS["haves"](number))
     near = machine.core.state.links[1]
-    assert near.knows(b.feed_of(2)) == span(1, 9)
-    assert near.ranges <= SMALL["max_link_ranges"]
+    assert near.known_ranges(b.feed_of(2)) == span(1, 9)
+    assert near.known_range_count <= SMALL["max_link_ranges"]
 
 
 def test_members_that_come_and_go_are_remembered_up_to_a_bound() -> None:

@@ -14,7 +14,7 @@ from gossipchat.log.feed import Segment, branch_of
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import CorruptionFound, LinkEnded
 from gossipchat.replication.pull import MAX_LINKS_PER_FEED
-from gossipchat.replication.state import Due
+from gossipchat.replication.state import TimerKey
 from gossipchat.wire.frames import Want
 from tests.unit.replication import builders as b
 from tests.unit.replication.builders import (
@@ -49,7 +49,7 @@ def after(machine: ReplicationHarness, seconds: float) -> list[tuple[int, Want]]
     """Who is asked for what so much later."""
     machine.flush()
     machine.now += seconds
-    machine.handle(TimerFired(Due.WANTS))
+    machine.handle(TimerFired(TimerKey.WANTS))
     return asked(machine)
 
 

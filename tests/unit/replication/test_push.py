@@ -6,7 +6,7 @@ from gossipchat.effects import RoundTrip, Stalled, StartTimer, TimerFired
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import LinkEnded, LinkOpened
 from gossipchat.replication.push import GRAFT_HOPS, HOP_DELAY
-from gossipchat.replication.state import Due
+from gossipchat.replication.state import TimerKey
 from gossipchat.wire.frames import Batches, Frame, Graft, Prune, Want
 from tests.unit.replication.builders import (
     ReplicationHarness,
@@ -43,7 +43,7 @@ def asks(machine: ReplicationHarness) -> Sent:
 
 def wait(machine: ReplicationHarness, seconds: float) -> Sent:
     machine.now += seconds
-    machine.handle(TimerFired(Due.GRAFT))
+    machine.handle(TimerFired(TimerKey.GRAFT))
     return asks(machine)
 
 
@@ -87,7 +87,7 @@ def test_an_authors_own_link_wins_unless_it_is_slow(later: float, pruned: int) -
     machine.now += later
     machine.receive_batches(9, RUNS[0])
     assert asks(machine) == [(pruned, PRUNE)]
-    machine.handle(TimerFired(Due.DIGEST))
+    machine.handle(TimerFired(TimerKey.DIGEST))
     assert asks(machine) == ([(9, GRAFT)] if pruned == 9 else [])
 
 
@@ -108,7 +108,7 @@ def ticks(machine: ReplicationHarness) -> tuple[float, Sent]:
     """Let all ticks pass: how long that took, and what was sent."""
     took = 0.0
     for effect in machine.effects:  # grows meanwhile
-        if isinstance(effect, StartTimer) and effect.key == Due.ANNOUNCE:
+        if isinstance(effect, StartTimer) and effect.key == TimerKey.ANNOUNCE:
             took += effect.delay
             machine.now += effect.delay
             machine.handle(TimerFired(effect.key))
@@ -155,7 +155,7 @@ def test_what_was_announced_and_does_not_come_is_grafted_and_pushed_on(
     machine = grown()
     machine.up(2)
     machine.handle(RoundTrip(key(2), round_trip))
-    assert StartTimer(Due.GRAFT, HOP_DELAY) in machine.receive(2, have(1, 2, True))
+    assert StartTimer(TimerKey.GRAFT, HOP_DELAY) in machine.receive(2, have(1, 2, True))
     assert wait(machine, patience - 0.01) == []
     assert wait(machine, 0.01) == [(2, want(2, 2)), (2, GRAFT)]
     machine.receive_batches(2, RUNS[1])
@@ -167,7 +167,7 @@ def test_what_comes_in_time_is_not_grafted() -> None:
     machine.receive(2, have(1, 2, True))
     machine.receive_batches(1, RUNS[1])
     machine.now += PATIENCE
-    assert machine.handle(TimerFired(Due.GRAFT)) == []
+    assert machine.handle(TimerFired(TimerKey.GRAFT)) == []
 
 
 def test_a_graft_in_vain_goes_to_the_next_that_announced_it() -> None:
