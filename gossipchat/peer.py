@@ -239,9 +239,9 @@ class Peer:
     ) -> list[Effect]:
         destination = ROUTES.get(type(message.datagram))
         if destination is None:
-            return [Count("dropped.datagram_of_unknown_kind")]
+            return [Count("dropped.datagram_unknown_type")]
         if message.sender not in self._members_by_key:
-            return [Count("dropped.datagram_of_unknown_sender")]
+            return [Count("dropped.datagram_unknown_sender")]
         return self._deliver(message, moment, destination)
 
     def _address_datagram(self, send: SendDatagram) -> Effect:

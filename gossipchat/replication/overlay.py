@@ -402,7 +402,7 @@ class Overlay:
         partition ends, whereas a new connection works immediately and replaces it.
         """
         if neighbor.busy:
-            return [*self.close(neighbor, "silent", now), Count("links.cut")]
+            return [*self.close(neighbor, "silent", now), Count("links.aborted")]
         member = self.members.get(neighbor.peer)
         address = member.address if member else neighbor.last_address
         return [Dial(peer=neighbor.peer, address=address)] if address else []
