@@ -34,7 +34,7 @@ MAX_SOCKET_PATH_BYTES = 107
 SETTING_OF = {"seed": "seeds", "event-handler": "event_handlers"}
 """Options that may be repeated, and their settings."""
 FLAGS = ("open", "no-chat")
-ALL_TABLES = ("tag", "faces", *TABLES)
+ALL_TABLES = ("tag", *TABLES)
 
 
 def makeService(options: Options) -> IService:
@@ -52,7 +52,7 @@ def makeService(options: Options) -> IService:
     settings = options.settings
     try:
         settings.require_key()
-        irc = parse_irc_settings(settings.faces.get("irc", {}))
+        irc = parse_irc_settings(settings.irc_config)
     except UsageError as refusal:
         raise SystemExit(f"gossipchat: {refusal}") from None
 
@@ -199,6 +199,12 @@ def build_settings(
     What was *typed*, over what the configuration file says, over what an invitation has
     left in the data directory. Raises UsageError with a sentence.
     """
+    config_file = dict(config_file)
+    irc_config = {}
+    if isinstance(config_file.get("irc"), dict):
+        irc_config = dict(config_file.pop("irc"))
+        if "listen" in irc_config:
+            config_file["irc"] = irc_config.pop("listen")
     given = {**config_file, **command_line}
     data = _read("data", given["data"]) if "data" in given else default_data_dir()
     agreed = read_json(data / NETWORK_FILE, dict)
@@ -221,7 +227,7 @@ def build_settings(
         overrides={
             table: config_file[table] for table in TABLES if table in config_file
         },
-        faces=config_file.get("faces", {}),
+        irc_config=irc_config,
         **plain,
     )
     if (size := len(os.fsencode(settings.socket))) > MAX_SOCKET_PATH_BYTES:
@@ -258,9 +264,6 @@ def _configured(path: Path) -> dict[str, Any]:
             raise UsageError(f"{name} is a table, [{name}]")
         if name in ("data", "keyring") and value and isinstance(value, str):
             told[name] = str(path.absolute().parent / os.path.expanduser(value))
-    for name, value in told.get("faces", {}).items():
-        if name != "irc" or not isinstance(value, dict):
-            raise UsageError("faces has one table, [faces.irc]")
     if not all(isinstance(value, str) for value in told.get("tag", {}).values()):
         raise UsageError("a tag's value is text, in quotes")
     return told

@@ -64,7 +64,7 @@ def _rows(status: NodeStatus, node: RunningMember) -> Iterator[tuple[str, str, V
     yield "entries", "Entries of all logs that are here.", status.entries
     missing = sum(status.behind.values())
     yield "entries_missing", "Entries that only others have.", missing
-    runs = {one: counts[f"runs.{one}"] for one in ("sent", "taken", "duplicate")}
+    runs = {one: counts[f"batches.{one}"] for one in ("sent", "accepted", "duplicate")}
     yield "batches_total", "Signed batches of entries.", ("what", runs)
     yield "store_up", "1 while the disk takes what is said.", status.store_ok
     yield "store_size_bytes", "The database on disk.", status.store_bytes

@@ -99,8 +99,8 @@ class NodeSettings:
     event_handlers: tuple[EventHandler, ...] = ()
     log_level: str = "info"
     log_format: str = "text"
-    faces: Mapping[str, Mapping[str, object]] = field(default_factory=dict)
-    """Settings of the faces, by name: see their pages."""
+    irc_config: Mapping[str, object] = field(default_factory=dict)
+    """The ``[irc]`` table of the configuration file."""
     overrides: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
     """Single settings by table and name, over those of *profile*."""
 

@@ -224,7 +224,15 @@ class StatusWatch:
 
 
 _for_people = attrgetter(
-    *("members", "cut", "linked", "warnings", "behind", "store_ok", "refused_name"),
+    *(
+        "members",
+        "unreachable",
+        "linked",
+        "warnings",
+        "behind",
+        "store_ok",
+        "refused_name",
+    ),
     *("is_leaving", "silent_seeds"),
 )
 """A status without the numbers that change all the time."""

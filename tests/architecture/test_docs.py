@@ -52,9 +52,9 @@ def shown_settings(name: str, folder: Path) -> NodeSettings:
 def test_the_configuration_files_that_are_shown_are_accepted(tmp_path: Path) -> None:
     """Whoever copies one has a node that starts, or is told what is wrong."""
     assert shown_settings("commands.md", tmp_path).listen == ("10.0.0.2", 7946)
-    told = shown_settings("irc.md", tmp_path).faces["irc"]
+    told = shown_settings("irc.md", tmp_path).irc_config
     assert parse_irc_settings(told).operators == {"anna": "a password"}
-    with pytest.raises(UsageError, match=r"faces\.irc.*operators"):
+    with pytest.raises(UsageError, match=r"\[irc\].*operators"):
         parse_irc_settings({**told, "operators": "anna"})
 
 

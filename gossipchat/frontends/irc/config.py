@@ -1,5 +1,5 @@
 """
-``[faces.irc]`` of the configuration.
+``[irc]`` of the configuration.
 """
 
 from collections.abc import Mapping
@@ -27,16 +27,16 @@ class IrcSettings(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def parse_irc_settings(told: Mapping[str, object]) -> IrcSettings:
-    """What ``[faces.irc]`` says. Raises UsageError with a sentence."""
+    """What ``[irc]`` says. Raises UsageError with a sentence."""
     try:
         settings = convert(told, IrcSettings)
     except ValidationError as mistake:
-        raise UsageError(f"[faces.irc]: {mistake}") from None
+        raise UsageError(f"[irc]: {mistake}") from None
     if settings.registration not in ("off", "open"):
-        raise ConfigError("faces.irc.registration", settings.registration, REGISTRATION)
+        raise ConfigError("irc.registration", settings.registration, REGISTRATION)
     if not 1 <= len(settings.server_name) <= 63 or " " in settings.server_name:
         needs = "must have 1 to 63 characters, without a space"
-        raise ConfigError("faces.irc.server_name", settings.server_name, needs)
+        raise ConfigError("irc.server_name", settings.server_name, needs)
     return settings
 
 

@@ -53,7 +53,7 @@ def welcome(head: bytes, origins: Sequence[str]) -> Welcome:
         raise DecodeError("websocket", key, "a key, and version 13")
     origin = fields.get("origin")
     if origin is not None and origin not in origins:
-        raise DecodeError("origin", origin, "a site of `origins` in [faces.irc]")
+        raise DecodeError("origin", origin, "a site of `origins` in [irc]")
     offered = [
         one.strip() for one in fields.get("sec-websocket-protocol", "").split(",")
     ]

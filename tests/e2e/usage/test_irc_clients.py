@@ -23,7 +23,7 @@ def clients(wired: NamespaceLab) -> Iterator[Clients]:
     if len(kinds) < 3:
         pytest.skip("not installed: weechat-headless, weechat-plugins, irssi, ii")
     wired.record_timing("real IRC clients", len(kinds))
-    told = wired.config_option(f"chat.user_grace = 10\nfaces.irc.motd = {MOTD!r}")
+    told = wired.config_option(f"chat.user_grace = 10\nirc.motd = {MOTD!r}")
     nodes = wired.cluster(*kinds, options=(*OPEN, *told, "--irc", "tcp:6667"))
     with ExitStack() as stack:
         yield [stack.enter_context(closing(kinds[one.name](one))) for one in nodes]
