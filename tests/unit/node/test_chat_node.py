@@ -41,17 +41,17 @@ class Node(ChatNode):
         super().__init__(settings, self.clock, self.told.append, pytest.fail)
         self.key, self._up_since = FEED.author, 0
         self.peer = self.transport = self._clocks = self._seeds = MagicMock()
-        self.peer.replication = MagicMock(holes=lambda: self.holes, turned_away=False)
-        self.peer.chat.presence.check = lambda session: session
+        self.peer.replication = MagicMock(gaps=lambda: self.holes, limit_reached=False)
+        self.peer.chat.presence.validate_session = lambda session: session
         self.driver = MagicMock(feed=self.fed.append, counts=Counter())
-        self.store = MagicMock(failure="", ask=self.ask)
+        self.store = MagicMock(failure="", read=self.ask)
         self._open_chat(MagicMock(aside=None))
         self.fed.clear()
 
     def ask(self, question: Any, answered: Any) -> None:
         self.looks += 1
-        reader = MagicMock(span=lambda *_: [], gaps_in=lambda *_: self.holes)
-        reader.token = lambda author, token: {"kept": "its id"}.get(token)
+        reader = MagicMock(history=lambda *_: [], gaps_in=lambda *_: self.holes)
+        reader.find_by_token = lambda author, token: {"kept": "its id"}.get(token)
         answered(question(reader))
 
     def page(self, *holes: Gap) -> list[Any]:
@@ -65,7 +65,7 @@ class Node(ChatNode):
 
 def test_the_same_token_is_one_message_unless_that_has_failed() -> None:
     node, writes = Node(), [Deferred[Any](), Deferred[Any]()]
-    node.driver.ask.side_effect = writes
+    node.driver.request.side_effect = writes
     say = partial(node.say, "#lobby", "hello", "say", None)
     for write, end in zip(writes, (Failure(OSError()), "an id"), strict=True):
         told = list[object]()
@@ -128,8 +128,8 @@ def test_the_status_names_the_dead_and_who_is_passed_on_no_longer() -> None:
     node.peer.replication.blocked_authors = [node.key]
     (status,) = outcome(node.status())
     assert status.members == dict.fromkeys(Status, 0) | {Status.DEAD: 2}
-    assert status.cut == ("amy", "zoe")
-    assert "copies of this node have run at once" in status.warnings[0].what
+    assert status.unreachable == ("amy", "zoe")
+    assert "copies of this node have run at once" in status.warnings[0].text
 
 
 def test_who_watches_the_status_hears_it_at_once_and_when_it_changes() -> None:

@@ -30,14 +30,14 @@ class Bench(Reactor):
     def __init__(self, *answers: object) -> None:
         super().__init__()
         self.answers, self.heard = list(answers), list[Any]()
-        self.ok, self.said_today, self.grown_bytes = True, 0, 0
+        self.ok, self.local_bytes_today, self.bytes_since_trim = True, 0, 0
         store: Any = self
         self.upkeep = maintenance.StoreMaintenance(self, store, self.heard.append, {})
 
-    def ask(self, *asked: Any) -> None:
+    def read(self, *asked: Any) -> None:
         asked[-1](self.answers.pop(0))
 
-    trim, reader = ask, None
+    trim, reader = read, None
 
     def end_salvage(self) -> None:
         self.heard.append("end")
@@ -63,10 +63,10 @@ def test_runs_are_checked_once_and_step_by_step(last: object, told: list[Any]) -
 def test_who_says_more_than_others_keep_is_told_until_it_is_over() -> None:
     bench, config = Bench(*[StoreError(), ()] * 2), StoreConfig()
     bench.begin(bench.upkeep.trim(config))
-    for bench.said_today in (64 << 20, 80 << 20, 0):
+    for bench.local_bytes_today in (64 << 20, 80 << 20, 0):
         bench.advance(config.trim_interval)
         is_told = "MiB today: others keep the newest 64" in str(bench.upkeep.warnings)
-        assert is_told == (bench.said_today == 80 << 20)
+        assert is_told == (bench.local_bytes_today == 80 << 20)
 
 
 def test_when_much_has_come_it_is_trimmed_soon_until_that_is_cancelled() -> None:
@@ -74,7 +74,7 @@ def test_when_much_has_come_it_is_trimmed_soon_until_that_is_cancelled() -> None
     raised = FloorRaised(ANN.feed, 7, bytes(32))
     bench, config = Bench((), (raised,), (raised,), ()), StoreConfig(max_bytes=8000)
     bench.begin(bench.upkeep.trim(config))
-    for bench.grown_bytes, heard in ((1000, []), (1001, [raised])):
+    for bench.bytes_since_trim, heard in ((1000, []), (1001, [raised])):
         bench.advance(maintenance.GROWTH_CHECK_INTERVAL)
         assert bench.heard == heard
     bench.pump([STEP_PAUSE] * 4)
@@ -135,4 +135,4 @@ def test_a_wrong_clock_is_named_once(steps: str, median: Any, told: list[str]) -
         )
     assert [one.ahead_ms for one in medians[-1:]] == median
     for part, one in zip(told, heard, strict=True):
-        assert part in f"{one.member}: {getattr(one, 'what', 'over')}"
+        assert part in f"{one.member}: {getattr(one, 'message', 'over')}"

@@ -141,5 +141,5 @@ def test_of_two_networks_the_members_one_is_told(
     told, routes = list[Address](), {"10": IN.host, "8.": OUT.host, "12": A.host}
     own = AdvertisedAddress(OUT, is_given, lambda host: routes[host[:2]], told.append)
     for what, host in (step.split(":") for step in steps.split()):
-        getattr(own, what)(host)
+        {"ask": own.before_join, "met": own.member_contacted}[what](host)
     assert told == ([] if is_given else moves)

@@ -13,11 +13,11 @@ from tests.integration.net import ManualReactor
 PROGRAM = """
 import os
 from signal import *
-from gossipchat.node.service import Launch, end_on_signals, print_bare
-launch = Launch()
+from gossipchat.node.service import StartupReporter, install_signal_handlers, print_bare
+launch = StartupReporter()
 class Reactor: callFromThread = lambda word: print(word, end=" ")
 def hang_up(before, reread=None):
-    signal(SIGHUP, before); end_on_signals(Reactor, "leaves", reread)
+    signal(SIGHUP, before); install_signal_handlers(Reactor, "leaves", reread)
     raise_signal(SIGHUP)
 {}
 print("on")
