@@ -1,1 +1,5 @@
-"""The JSON lines of docs/reference/api.md, which the socket and the page share."""
+"""
+The node's side of the client API, shared by the Unix socket and the web UI.
+
+The protocol is documented in docs/reference/api.md.
+"""

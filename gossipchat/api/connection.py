@@ -1,8 +1,9 @@
 """
-One program that asks a node: its requests under way, and the answers on their way.
+Serve one client of the API: read its requests and write the responses.
 
-Whatever it sends or leaves unread, what it makes the node remember is bounded.
-docs/reference/api.md has the form of the lines; what can be asked is in ``requests.py``.
+This module handles framing and flow control. The requests themselves are implemented in
+``requests``. A connection uses a bounded amount of memory, however much the client
+sends and however slowly it reads.
 """
 
 from __future__ import annotations
@@ -35,28 +36,33 @@ from gossipchat.node.api import ChatNode, RefusedError, UsageError
 log = Logger()
 
 MAX_REQUEST_BYTES = 256 * 1024
-"""Of one request; a longer one ends the connection."""
+"""Maximum size of a request. A larger one closes the connection."""
 
 MAX_PENDING_REQUESTS = 512
-"""Requests without an answer; above it nothing more is read from the connection."""
+"""Number of pending requests at which the node stops reading from the connection."""
 
 MAX_STREAMS = 16
-"""Streams under way on one connection; the next is refused."""
+"""Maximum number of open streams per connection."""
 
 ITEMS_PER_TURN = 64
-"""Of one stream, in one turn of the reactor: a few milliseconds."""
+"""Maximum number of items that a stream sends in one turn of the reactor. This limits
+a turn to a few milliseconds."""
 
 
 @implementer(IHalfCloseableProtocol)
 class ApiConnection(LineReceiver):
     """
-    The lines of one program, and what it is sent.
+    The node's end of a connection to an API client.
 
     Args:
-        may_ask: names of requests; None: all.
+        node: The node that carries out the requests.
+        wall_ms: Returns the wall-clock time in milliseconds since the Unix epoch.
+        reactor: Schedules the next part of a long stream.
+        allowed_requests: The names of the requests that the client may send, or None
+            to allow all of them.
     """
 
-    transport: Any  # none of Twisted's interfaces has all that a socket can
+    transport: Any  # No single Twisted interface has all the methods that are used.
     delimiter = b"\n"
     MAX_LENGTH = MAX_REQUEST_BYTES
 
@@ -67,30 +73,28 @@ class ApiConnection(LineReceiver):
         reactor: IReactorTime,
         allowed_requests: frozenset[str] | None = None,
     ) -> None:
+        self.closed: Deferred[None] = Deferred()
+        """Fires when the connection has closed."""
         self._node = node
         self._reactor = reactor
         self._wall_ms = wall_ms
         self._requests = ClientRequests(
             node, wall_ms, self._stop_stream, allowed_requests
         )
-        self._asks: set[int] = set()
+        self._pending_requests: set[int] = set()
         self._streams: dict[int, ItemStream] = {}
-        self._sending: set[int] = set()
-        """Streams whose items are being sent, or go on in the reactor's next turn."""
-        self._broken_chain: int | None = None
-        self._unread = False
-        """The client leaves unread what was sent to it."""
-        self._gone = False
-        self._last = False
-        """No more requests will come."""
-        self._sent_ms = 0
-        """When something was last written at once, by the machine's clock."""
-        self.closed: Deferred[None] = Deferred()
-        """Fires when the connection is closed."""
+        self._sending_streams: set[int] = set()
+        """IDs of the streams that are sending now or will continue on the next turn."""
+        self._failed_chain: int | None = None
+        self._output_paused = False
+        """True while the write buffer is full because the client is not reading."""
+        self._input_closed = False
+        self._disconnected = False
+        self._last_flush_ms = 0
 
     def connectionMade(self) -> None:
-        """Say who is here."""
-        self.transport.registerProducer(_ReadByClient(self.set_client_reading), True)
+        """Send the greeting, which identifies the node and the API version."""
+        self.transport.registerProducer(_FlowControl(self.set_client_reading), True)
         self._send(
             {
                 "gossipchat": __version__,
@@ -102,236 +106,273 @@ class ApiConnection(LineReceiver):
         )
 
     def lineReceived(self, line: bytes) -> None:
-        """One request."""
-        number = None
+        """Parse a request and start it, or respond with an error if it is invalid."""
+        request_id = None
         try:
-            asked = _parsed(line)
-            number = _number_of(asked)
-            self._begin(number, asked)
+            request = _parse_request(line)
+            request_id = _request_id(request)
+            self._start_request(request_id, request)
         except UsageError:
-            self._send_error(Failure(), number)
+            self._send_error(Failure(), request_id)
 
     def lineLengthExceeded(self, line: bytes) -> None:
-        """No request is that long."""
-        text = f"a request has {MAX_REQUEST_BYTES} bytes at most"
-        self._send_error(Failure(UsageError(text)), None)
+        """Reject an oversized request and close the connection."""
+        error = UsageError(
+            f"the request exceeds the limit of {MAX_REQUEST_BYTES} bytes"
+        )
+        self._send_error(Failure(error), None)
         self.close()
 
     def readConnectionLost(self) -> None:
-        """Nothing more is asked: answer what has been, then close."""
-        self._last = True
-        for number, stream in list(self._streams.items()):
+        """Finish the remaining requests after the client's half-close, then close."""
+        self._input_closed = True
+        for request_id, stream in list(self._streams.items()):
             if stream.follows:
-                self._streams.pop(number).stop()
+                self._streams.pop(request_id).stop()
         self._close_if_done()
 
     def writeConnectionLost(self) -> None:
-        """Nobody reads any more."""
+        """Abort the connection, because responses can no longer be delivered."""
         self.transport.abortConnection()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Forget everything that was under way."""
-        self._gone = True
-        self._drop_streams()
+        """Stop all streams and log out the connection's user."""
+        self._disconnected = True
+        self._stop_all_streams()
         self._requests.do_logout()
         self.closed.callback(None)
 
     def close(self) -> None:
-        """Close once what was sent has been taken."""
-        self._drop_streams()
+        """Close the connection once the buffered output has been written."""
+        self._stop_all_streams()
         self.transport.unregisterProducer()
         self.transport.loseConnection()
 
     def close_with_error(self, reason: str) -> None:
-        """Say *why*, and close."""
+        """Send the client a ``refused`` error and close the connection."""
         self._send_error(Failure(RefusedError(reason)), None)
         self.close()
 
     def abort(self) -> None:
-        """Close at once."""
-        if not self._gone:
+        """Close the connection immediately, discarding any buffered output."""
+        if not self._disconnected:
             self.transport.abortConnection()
 
-    def set_client_reading(self, is_so: bool) -> None:
-        """Whether the client reads what is sent to it."""
-        self._unread = not is_so
-        self._read_if_free()
-        for number in list(self._streams):
-            self._send_items(number)
+    def set_client_reading(self, is_reading: bool) -> None:
+        """Pause requests and streams when the client stops reading, or resume them."""
+        self._output_paused = not is_reading
+        self._apply_backpressure()
+        for request_id in list(self._streams):
+            self._send_items(request_id)
 
-    # --- requests -----------------------------------------------------------
+    # --- Requests ---------------------------------------------------------------------
 
-    def _begin(self, number: int, asked: JsonObject) -> None:
-        if not is_integer(asked.get("v")) or asked["v"] != API_VERSION:
-            raise UsageError(f"this node speaks v = {API_VERSION}")
-        do, chain = asked.get("do"), asked.get("chain")
-        if not isinstance(do, str):
-            raise UsageError("do must name what is wanted, as in status")
-        if chain is not None and not is_integer(chain):
-            raise UsageError("chain must be a whole number of your choice")
-        if number in self._asks or number in self._streams:
-            raise UsageError(f"request {number} is still under way")
-        if chain is not None and chain == self._broken_chain:
-            raise RefusedError("an earlier request of this chain was refused")
-        self._asks.add(number)
-        answered: Deferred[Any] = maybeDeferred(self._requests.dispatch, do, asked)
-        answered.addCallback(self._answer, number)
-        answered.addErrback(self._refuse, number, chain)
-        answered.addBoth(lambda _: self._ask_done(number))
-        self._read_if_free()
+    def _start_request(self, request_id: int, request: JsonObject) -> None:
+        name, chain = _parse_envelope(request)
+        if request_id in self._pending_requests or request_id in self._streams:
+            raise UsageError(f"request ID {request_id} is already in use")
+        if chain is not None and chain == self._failed_chain:
+            raise RefusedError("an earlier request in this chain failed")
 
-    def _answer(self, answer: JsonObject | ItemStream, number: int) -> None:
-        if not isinstance(answer, ItemStream):
-            self._send({"id": number, "ok": answer})
+        self._pending_requests.add(request_id)
+        result: Deferred[Any] = maybeDeferred(self._requests.dispatch, name, request)
+        result.addCallback(self._request_succeeded, request_id)
+        result.addErrback(self._request_failed, request_id, chain)
+        result.addBoth(lambda _: self._finish_request(request_id))
+        self._apply_backpressure()
+
+    def _request_succeeded(
+        self, result: JsonObject | ItemStream, request_id: int
+    ) -> None:
+        if not isinstance(result, ItemStream):
+            self._send({"id": request_id, "ok": result})
         elif len(self._streams) >= MAX_STREAMS:
             raise RefusedError(
-                f"{MAX_STREAMS} streams are under way here: stop one, or connect once"
-                " more"
+                f"this connection already has {MAX_STREAMS} open streams; stop one or"
+                " open another connection"
             )
-        elif not self._gone:
-            self._streams[number] = answer
-            answer.start(lambda: self._send_items(number))
+        elif not self._disconnected:
+            self._streams[request_id] = result
+            result.start(lambda: self._send_items(request_id))
 
-    def _refuse(self, failure: Failure, number: int, chain: int | None) -> None:
+    def _request_failed(
+        self, failure: Failure, request_id: int, chain: int | None
+    ) -> None:
         if chain is not None:
-            self._broken_chain = chain
-        self._send_error(failure, number)
+            self._failed_chain = chain
+        self._send_error(failure, request_id)
 
-    def _ask_done(self, number: int) -> None:
-        self._asks.discard(number)
-        self._read_if_free()
+    def _finish_request(self, request_id: int) -> None:
+        self._pending_requests.discard(request_id)
+        self._apply_backpressure()
         self._close_if_done()
 
-    def _read_if_free(self) -> None:
-        """Read no more requests than can be answered and are fetched."""
-        busy = self._unread or len(self._asks) >= MAX_PENDING_REQUESTS
-        if self._gone or busy == self.paused:
+    def _apply_backpressure(self) -> None:
+        """Stop reading requests while the node or the client cannot keep up."""
+        at_limit = len(self._pending_requests) >= MAX_PENDING_REQUESTS
+        should_pause = self._output_paused or at_limit
+        if self._disconnected or should_pause == self.paused:
             return
-        if busy:
+        if should_pause:
             self.pauseProducing()  # type: ignore[no-untyped-call]
         else:
             self.resumeProducing()  # type: ignore[no-untyped-call]
 
     def _close_if_done(self) -> None:
-        if self._last and not self._asks and not self._streams:
+        if self._input_closed and not self._pending_requests and not self._streams:
             self.close()
 
-    # --- streams ------------------------------------------------------------
+    # --- Streams ----------------------------------------------------------------------
 
-    def _send_items(self, number: int) -> None:
-        """Send what stream *number* has, for as long as the client reads."""
-        stream = self._streams.get(number)
-        if stream is None or number in self._sending:
+    def _send_items(self, request_id: int) -> None:
+        """Send a stream's available items for as long as the client keeps reading."""
+        stream = self._streams.get(request_id)
+        # Taking an item can wake the stream, which calls this method reentrantly.
+        if stream is None or request_id in self._sending_streams:
             return
-        self._sending.add(number)
+        self._sending_streams.add(request_id)
         for _ in range(ITEMS_PER_TURN):
-            try:
-                item = None if self._unread else stream.take()
-            except Exception:  # a bug, which is told and logged as the stream's end
-                item, stream.finished, stream.failure = None, True, Failure()
+            item = None if self._output_paused else _take_item(stream)
             if item is None:
-                self._sending.discard(number)
-                if stream.finished and not self._unread:
-                    self._end_stream(number, stream.failure)
+                self._sending_streams.discard(request_id)
+                if stream.finished and not self._output_paused:
+                    self._end_stream(request_id, stream.failure)
                 return
-            self._send({"id": number, "item": item})
-        self._reactor.callLater(0, self._go_on, number)
+            self._send({"id": request_id, "item": item})
+        self._reactor.callLater(0, self._continue_stream, request_id)
 
-    def _go_on(self, number: int) -> None:
-        self._sending.discard(number)
-        self._send_items(number)
+    def _continue_stream(self, request_id: int) -> None:
+        self._sending_streams.discard(request_id)
+        self._send_items(request_id)
 
-    def _end_stream(self, number: int, failure: Failure | None) -> None:
-        self._streams.pop(number).stop()
+    def _end_stream(self, request_id: int, failure: Failure | None) -> None:
+        self._streams.pop(request_id).stop()
         if failure is None:
-            self._send({"id": number, "end": True})
+            self._send({"id": request_id, "end": True})
         else:
-            self._send_error(failure, number)
+            self._send_error(failure, request_id)
         self._close_if_done()
 
-    def _stop_stream(self, number: int) -> bool:
-        """The client wants no more of stream *number*; whether there was one."""
-        there = number in self._streams
-        if there:
-            self._end_stream(number, None)
-        return there
+    def _stop_stream(self, request_id: int) -> bool:
+        """End a stream at the client's request. Return False if it does not exist."""
+        if request_id not in self._streams:
+            return False
+        self._end_stream(request_id, None)
+        return True
 
-    def _drop_streams(self) -> None:
-        streams, self._streams = self._streams, {}
+    def _stop_all_streams(self) -> None:
+        streams = self._streams
+        self._streams = {}
         for stream in streams.values():
             stream.stop()
 
-    # --- writing ------------------------------------------------------------
+    # --- Output -----------------------------------------------------------------------
 
-    def _send_error(self, failure: Failure, number: int | None) -> None:
-        self._send({"id": number, "error": error_object(failure)})
+    def _send_error(self, failure: Failure, request_id: int | None) -> None:
+        self._send({"id": request_id, "error": error_object(failure)})
 
-    def _send(self, message: JsonObject) -> None:
-        """Write one line: at once, but for those that follow in the same millisecond;
-        these go together in the reactor's next turn."""
-        if self._gone:
+    def _send(self, response: JsonObject) -> None:
+        """
+        Write a response, flushing the transport at most once per millisecond.
+
+        A lone response is sent without delay. The rest of a burst is buffered and
+        written together on the next turn of the reactor.
+        """
+        if self._disconnected:
             return
-        self.transport.write(json.dumps(message).encode("ascii") + b"\n")
+        self.transport.write(json.dumps(response).encode("ascii") + b"\n")
         now_ms = self._wall_ms()
-        if now_ms != self._sent_ms:
-            self._sent_ms = now_ms
-            self._write_now()
+        if now_ms != self._last_flush_ms:
+            self._last_flush_ms = now_ms
+            self._flush()
 
-    def _write_now(self) -> None:
-        """Hand to the kernel what it takes: a turn of the reactor is half a
-        millisecond. An error shows again in that turn, and ends the connection."""
-        socket: Any = self.transport
+    def _flush(self) -> None:
+        """
+        Write buffered output to the socket now, which saves about half a millisecond.
+
+        A write error can be ignored here. It recurs on the next turn of the reactor,
+        which then closes the connection.
+        """
+        transport: Any = self.transport
         is_socket: bool = IWriteDescriptor.providedBy(self.transport)
-        if is_socket and socket.connected and not socket.disconnecting:
-            socket.doWrite()
-
-
-@implementer(IPushProducer)
-class _ReadByClient:
-    """Told by the transport when the client doesn't read, and when it does again."""
-
-    def __init__(self, tell: Callable[[bool], None]) -> None:
-        self._tell = tell
-
-    def pauseProducing(self) -> None:
-        self._tell(False)
-
-    def resumeProducing(self) -> None:
-        self._tell(True)
-
-    def stopProducing(self) -> None:
-        self._tell(False)
-
-
-def _parsed(line: bytes) -> JsonObject:
-    """The JSON object in *line*. Raises UsageError with the form that is wanted."""
-    try:
-        asked = json.loads(line)
-    except (ValueError, RecursionError):
-        asked = None
-    if not isinstance(asked, dict):
-        form = '{"v":1,"id":1,"do":"status"}'
-        raise UsageError(f"a request is a JSON object: {form}")
-    return asked
-
-
-def _number_of(asked: JsonObject) -> int:
-    """The number that a request is asked under. Raises UsageError."""
-    number: Any = asked.get("id")
-    if not is_integer(number) or not 0 <= number <= MAX_NUMBER:
-        raise UsageError("id must be a whole number of your choice")
-    return int(number)
+        if is_socket and transport.connected and not transport.disconnecting:
+            transport.doWrite()
 
 
 def error_object(failure: Failure) -> JsonObject:
-    """What went wrong, in the words of docs/reference/api.md; surprises are logged."""
-    problem = failure.value
-    for kind, error in ERROR_KINDS.items():
-        if isinstance(problem, error):
-            told: JsonObject = {"kind": kind, "text": str(problem)}
-            if isinstance(problem, RateLimitError):
-                told["retry_after"] = round(problem.retry_after, 3)
-            return told
-    log.failure("a program's request failed", failure=failure)
-    text = "something broke in the node; its log says what"
-    return {"kind": "internal", "text": text}
+    """Convert a failure to the API's error format, and log it if it is unexpected."""
+    exc = failure.value
+    for kind, error_class in ERROR_KINDS.items():
+        if isinstance(exc, error_class):
+            error: JsonObject = {"kind": kind, "text": str(exc)}
+            if isinstance(exc, RateLimitError):
+                error["retry_after"] = round(exc.retry_after, 3)
+            return error
+    log.failure("Unhandled error in an API request", failure=failure)
+    return {
+        "kind": "internal",
+        "text": "internal error; see the node's log for details",
+    }
+
+
+@implementer(IPushProducer)
+class _FlowControl:
+    """
+    Receive the transport's notifications that its write buffer is full or has drained.
+
+    The connection cannot be registered as the producer itself, because ``LineReceiver``
+    already uses the same method names to pause its input.
+    """
+
+    def __init__(self, set_client_reading: Callable[[bool], None]) -> None:
+        self._set_client_reading = set_client_reading
+
+    def pauseProducing(self) -> None:
+        self._set_client_reading(False)
+
+    def resumeProducing(self) -> None:
+        self._set_client_reading(True)
+
+    def stopProducing(self) -> None:
+        self._set_client_reading(False)
+
+
+def _take_item(stream: ItemStream) -> JsonObject | None:
+    """Take the next item. If that raises an exception, mark the stream as failed."""
+    try:
+        return stream.take()
+    except Exception:  # The failure is reported to the client when the stream ends.
+        stream.finished = True
+        stream.failure = Failure()
+        return None
+
+
+def _parse_request(line: bytes) -> JsonObject:
+    try:
+        request = json.loads(line)
+    except (ValueError, RecursionError):
+        request = None
+    if not isinstance(request, dict):
+        example = '{"v":1,"id":1,"do":"status"}'
+        raise UsageError(f"a request must be a JSON object, such as {example}")
+    return request
+
+
+def _request_id(request: JsonObject) -> int:
+    request_id: Any = request.get("id")
+    if not is_integer(request_id) or not 0 <= request_id <= MAX_NUMBER:
+        raise UsageError(f"id must be an integer from 0 to {MAX_NUMBER}")
+    return int(request_id)
+
+
+def _parse_envelope(request: JsonObject) -> tuple[str, int | None]:
+    """Check a request's API version, and return its name and chain number."""
+    if not is_integer(request.get("v")) or request["v"] != API_VERSION:
+        raise UsageError(f"unsupported API version; this node needs v = {API_VERSION}")
+    name = request.get("do")
+    if not isinstance(name, str):
+        raise UsageError('do must be the name of a request, such as "status"')
+    chain = request.get("chain")
+    if chain is not None and not is_integer(chain):
+        raise UsageError("chain must be an integer")
+    return name, chain

@@ -1,8 +1,12 @@
 """
-The fields of a request: how each is read, and what is said of one that is wrong.
+Validate the fields of a request and convert them to Python values.
 
-The parameters of a request's function are annotated with these types. ``arguments``
-reads what a client has sent into them, so that nothing is checked again later.
+The parameters of each request handler are annotated with the types defined here. Every
+type carries a parser in its ``Annotated`` metadata. ``parse_arguments`` applies those
+parsers, so a handler receives only valid values.
+
+A parser rejects a value by raising ``ValueError`` with a phrase that completes the
+sentence "FIELD must be ...", or ``UsageError`` with a complete error message.
 """
 
 from __future__ import annotations
@@ -16,150 +20,162 @@ from typing import Annotated, Any, NamedTuple, get_args, get_type_hints
 from gossipchat.node.api import EntryId, NodeName, UsageError, conversation_name
 
 MAX_NUMBER = 2**53
-"""Above it, JSON numbers are not exact in every language."""
+"""Largest integer in a request. JavaScript cannot represent larger ones exactly."""
 
 MAX_SECONDS = 3600
-"""The longest that a request may wish to wait."""
+"""Longest timeout that a request can specify."""
 
 KEY_SIZES = (16, 24, 32)
+"""Valid sizes of a cluster key in bytes, for AES-128, AES-192 and AES-256."""
 
 
 def parse_arguments(
-    request: Callable[..., Any], given: dict[str, Any]
+    handler: Callable[..., Any], request: dict[str, Any]
 ) -> dict[str, Any]:
     """
-    The arguments for *request* in the fields *given*. Those that it doesn't know are
-    skipped, null is as good as left out. Raises UsageError with the one that is wrong.
+    Convert the fields of a request to keyword arguments for its handler.
+
+    Unknown fields are ignored, and a null field is treated as missing.
+
+    Raises:
+        UsageError: A field is invalid, or a required field is missing.
     """
-    found = {}
-    for name, field in _fields(request).items():
-        value = given.get(name)
+    arguments = {}
+    for name, field in _fields_of(handler).items():
+        value = request.get(name)
         if value is not None:
             try:
-                found[name] = field.read(value)
-            except ValueError as wanted:
-                raise UsageError(f"{name} must be {wanted}") from None
-        elif field.needed:
+                arguments[name] = field.parse(value)
+            except ValueError as expected:
+                raise UsageError(f"{name} must be {expected}") from None
+        elif field.required:
             raise UsageError(f"{name} is missing")
-    return found
-
-
-class _Field(NamedTuple):
-    read: Callable[[Any], Any]
-    """Raises ValueError with what was wanted, or a UsageError with a sentence."""
-    needed: bool
-
-
-@functools.cache
-def _fields(request: Callable[..., Any]) -> dict[str, _Field]:
-    """The parameters of *request*, each with the function in its annotation."""
-    hints = get_type_hints(request, include_extras=True)
-    fields = {}
-    for name, parameter in inspect.signature(request).parameters.items():
-        if name == "self":
-            continue
-        kinds = (hints[name], *get_args(hints[name]))  # Text, or Text | None
-        read = next(k.__metadata__[0] for k in kinds if hasattr(k, "__metadata__"))
-        fields[name] = _Field(read, parameter.default is parameter.empty)
-    return fields
+    return arguments
 
 
 def is_integer(value: Any) -> bool:
-    """Whether *value* is a JSON number without fraction."""
+    """Return whether a decoded JSON value is an integer. Booleans do not count."""
     return isinstance(value, int) and not isinstance(value, bool)
 
 
-def integer_between(least: int, most: int) -> Callable[[Any], int]:
-    """Reads a whole number in *least* to *most*."""
+def integer_between(minimum: int, maximum: int) -> Callable[[Any], int]:
+    """Return a parser that accepts integers in the given inclusive range."""
 
-    def read(value: Any) -> int:
-        if not is_integer(value) or not least <= value <= most:
-            raise ValueError(f"a whole number in {least}..{most}")
+    def parse(value: Any) -> int:
+        if not is_integer(value) or not minimum <= value <= maximum:
+            raise ValueError(f"an integer from {minimum} to {maximum}")
         return int(value)
 
-    return read
+    return parse
 
 
-def _flag(value: Any) -> bool:
+class _Field(NamedTuple):
+    parse: Callable[[Any], Any]
+    required: bool
+
+
+@functools.cache
+def _fields_of(handler: Callable[..., Any]) -> dict[str, _Field]:
+    """Derive the fields of a request from its handler's signature."""
+    hints = get_type_hints(handler, include_extras=True)
+    fields = {}
+    for name, parameter in inspect.signature(handler).parameters.items():
+        if name == "self":
+            continue
+        # The annotated type is either the hint itself or part of ``X | None``.
+        candidates = (hints[name], *get_args(hints[name]))
+        annotated = next(hint for hint in candidates if hasattr(hint, "__metadata__"))
+        fields[name] = _Field(
+            parse=annotated.__metadata__[0],
+            required=parameter.default is parameter.empty,
+        )
+    return fields
+
+
+def _parse_flag(value: Any) -> bool:
     if not isinstance(value, bool):
         raise ValueError("true or false")
     return value
 
 
-def _seconds(value: Any) -> float:
-    number = isinstance(value, int | float) and not isinstance(value, bool)
-    if not number or not 0 < value <= MAX_SECONDS:
-        raise ValueError(f"a number of seconds above 0, at most {MAX_SECONDS}")
+def _parse_seconds(value: Any) -> float:
+    is_number = isinstance(value, int | float) and not isinstance(value, bool)
+    if not is_number or not 0 < value <= MAX_SECONDS:
+        raise ValueError(f"a positive number of seconds, at most {MAX_SECONDS}")
     return float(value)
 
 
-def _text(value: Any) -> str:
+def _parse_text(value: Any) -> str:
     if not isinstance(value, str):
-        raise ValueError("text")
+        raise ValueError("a string")
     try:
         value.encode()
-    except UnicodeEncodeError:
-        raise ValueError("proper Unicode") from None
+    except UnicodeEncodeError:  # JSON escapes can produce lone surrogates.
+        raise ValueError("valid Unicode") from None
     return value
 
 
-def _texts(value: Any) -> tuple[str, ...]:
+def _parse_text_list(value: Any) -> tuple[str, ...]:
     if not isinstance(value, list):
-        raise ValueError("a list of texts")
-    return tuple(map(_text, value))
+        raise ValueError("a list of strings")
+    return tuple(map(_parse_text, value))
 
 
-def _pairs(value: Any) -> dict[str, str]:
+def _parse_text_map(value: Any) -> dict[str, str]:
     if not isinstance(value, dict):
-        raise ValueError("an object of texts")
-    return {_text(name): _text(its) for name, its in value.items()}
+        raise ValueError("an object with string values")
+    return {_parse_text(key): _parse_text(text) for key, text in value.items()}
 
 
-def _member(value: Any) -> NodeName:
+def _parse_member_name(value: Any) -> NodeName:
     if not isinstance(value, str) or not value:
-        raise ValueError("a member's name")
+        raise ValueError("a member name")
     return NodeName(value)
 
 
-def _members(value: Any) -> tuple[NodeName, ...]:
+def _parse_member_names(value: Any) -> tuple[NodeName, ...]:
     if not isinstance(value, list):
-        raise ValueError("a list of members' names")
-    return tuple(map(_member, value))
+        raise ValueError("a list of member names")
+    return tuple(map(_parse_member_name, value))
 
 
-def _payload(value: Any) -> bytes:
+def _parse_payload(value: Any) -> bytes:
     try:
-        return b64decode(_text(value), validate=True)
+        return b64decode(_parse_text(value), validate=True)
     except ValueError:
         raise ValueError("base64") from None
 
 
-def _key(value: Any) -> bytes:
+def _parse_key(value: Any) -> bytes:
     try:
-        key = b64decode(_text(value).strip(), validate=True)
+        key = b64decode(_parse_text(value).strip(), validate=True)
     except ValueError:
         key = b""
     if len(key) not in KEY_SIZES:
         raise ValueError(
-            "base64 of 16, 24 or 32 bytes, as `gossipchat keygen` prints it"
+            "16, 24 or 32 bytes in base64, as printed by `gossipchat keygen`"
         )
     return key
 
 
-Text = Annotated[str, _text]
-TextList = Annotated[tuple[str, ...], _texts]
-TextMap = Annotated[dict[str, str], _pairs]
-Flag = Annotated[bool, _flag]
-Seconds = Annotated[float, _seconds]
+Text = Annotated[str, _parse_text]
+TextList = Annotated[tuple[str, ...], _parse_text_list]
+TextMap = Annotated[dict[str, str], _parse_text_map]
+Flag = Annotated[bool, _parse_flag]
+Seconds = Annotated[float, _parse_seconds]
 Number = Annotated[int, integer_between(0, MAX_NUMBER)]
-Payload = Annotated[bytes, _payload]
-"""Any bytes, in base64."""
-Key = Annotated[bytes, _key]
-"""One of the cluster's keys."""
-ConversationName = Annotated[str, lambda value: conversation_name(_text(value))]
-"""A room, or ``@`` and a user; read into its canonical name."""
-MessageId = Annotated[EntryId, lambda value: EntryId.parse(_text(value))]
-"""The id of a line."""
-MemberName = Annotated[NodeName, _member]
-"""Any text: a member's name may hold any bytes."""
-MemberNames = Annotated[tuple[NodeName, ...], _members]
+MessageId = Annotated[EntryId, lambda value: EntryId.parse(_parse_text(value))]
+
+Payload = Annotated[bytes, _parse_payload]
+"""Arbitrary bytes, encoded in base64."""
+
+Key = Annotated[bytes, _parse_key]
+"""A cluster key, encoded in base64."""
+
+ConversationName = Annotated[str, lambda value: conversation_name(_parse_text(value))]
+"""A room name or ``@nick``, converted to its canonical form."""
+
+MemberName = Annotated[NodeName, _parse_member_name]
+"""A member name. It need not be valid Unicode, because Serf allows arbitrary bytes."""
+
+MemberNames = Annotated[tuple[NodeName, ...], _parse_member_names]

@@ -1,7 +1,8 @@
 """
-The JSON objects that scripts rely on: one function for each.
+Convert the node's values to the JSON objects of the client API.
 
-Fields may be added; none is renamed or taken away.
+Scripts depend on these objects. Fields can be added, but must not be renamed or
+removed.
 """
 
 from base64 import b64encode
@@ -30,78 +31,78 @@ from gossipchat.node.api import (
     user_id,
 )
 
-FIRST_MS = -62_135_596_800_000
-LAST_MS = 253_402_300_799_999
-"""The years 1 to 9999: what ISO 8601 can say. Signed nonsense is shown as the end."""
+# The years 1 to 9999, which is the range that ``datetime`` supports.
+MIN_TIME_MS = -62_135_596_800_000
+MAX_TIME_MS = 253_402_300_799_999
 
 
-def id_object(entry: EntryId) -> JsonObject:
-    """An entry's id, whole and in its parts."""
+def id_object(entry_id: EntryId) -> JsonObject:
+    """Serialize an entry ID, both as a single string and as its three parts."""
     return {
-        "id": str(entry),
-        "author": entry.author.hex(),
-        "epoch": str(entry.epoch),  # 64 bits: more than a JSON number holds safely
-        "seq": entry.seq,
+        "id": str(entry_id),
+        "author": entry_id.author.hex(),
+        "epoch": str(entry_id.epoch),  # A JSON number cannot safely hold 64 bits.
+        "seq": entry_id.seq,
     }
 
 
-def message_object(line: ChatMessage) -> JsonObject:
-    """One entry as people see it; what it has not is left out, from target on."""
-    line_as_said = {
-        "n": line.n,
-        **id_object(line.id),
-        "room": line.room,
-        "nick": line.nick,
-        "kind": line.kind,
-        "text": line.text,
-        "time": iso_time(line.wall_ms),
-        "arrived": iso_time(line.arrived_ms),
-        "late": line.late,
-        "order": f"{line.hlc:016x}",
+def message_object(message: ChatMessage) -> JsonObject:
+    """Serialize a chat message, omitting optional fields that do not apply."""
+    required = {
+        "n": message.n,
+        **id_object(message.id),
+        "room": message.room,
+        "nick": message.nick,
+        "kind": message.kind,
+        "text": message.text,
+        "time": iso_time(message.wall_ms),
+        "arrived": iso_time(message.arrived_ms),
+        "late": message.late,
+        "order": f"{message.hlc:016x}",
     }
-    more = {
-        "target": line.target and str(line.target.id),
-        "peer": line.peer and line.peer.hex(),
-        "edited": line.edited,
-        "redacted": line.redacted,
-        "reactions": {emoji: list(nicks) for emoji, nicks in line.reactions},
-        "fork": line.fork,
+    optional = {
+        "target": message.target and str(message.target.id),
+        "peer": message.peer and message.peer.hex(),
+        "edited": message.edited,
+        "redacted": message.redacted,
+        "reactions": {emoji: list(nicks) for emoji, nicks in message.reactions},
+        "fork": message.fork,
     }
-    said_of_it = {name: value for name, value in more.items() if value}
-    return {**line_as_said, **said_of_it}
+    return required | _without_empty_values(optional)
 
 
-def tail_object(node: ChatNode, line: ChatMessage) -> JsonObject:
-    """The same with what is this node's own view: a history is alike on all."""
-    shown = displayed_message_object(node, line)
-    if line.kind == VOID:
-        shown["text"] = ""  # it is told so that screens take the line away
-    return {**shown, "gap": True} if line.gap else shown
+def displayed_message_object(node: ChatNode, message: ChatMessage) -> JsonObject:
+    """Serialize a chat message, adding how this particular node displays it."""
+    result = message_object(message)
+    display_nick = node.display_nick(message.id.author, message.nick)
+    if display_nick != message.nick:
+        result["display_nick"] = display_nick
+    if message.peer and message.room:
+        conversation = node.exact_conversation(message.peer, message.room[1:])
+        if conversation:
+            result["conversation"] = conversation
+    muted_by = node.muted.muted_by(message, display_nick)
+    if muted_by:
+        result["muted"] = muted_by
+    return result
 
 
-def displayed_message_object(node: ChatNode, line: ChatMessage) -> JsonObject:
-    """*line* with what this node's user sees: another nick, perhaps, or nothing."""
-    shown = node.display_nick(line.id.author, line.nick)
-    seen = message_object(line)
-    if shown != line.nick:
-        seen["display_nick"] = shown
-    if (
-        line.peer
-        and line.room
-        and (place := node.exact_conversation(line.peer, line.room[1:]))
-    ):
-        seen["conversation"] = place
-    if muted := node.muted.muted_by(line, shown):
-        seen["muted"] = muted
-    return seen
+def tail_object(node: ChatNode, message: ChatMessage) -> JsonObject:
+    """Serialize a chat message for the ``tail`` stream."""
+    result = displayed_message_object(node, message)
+    if message.kind == VOID:
+        # A voided message is sent only so that clients remove it from the screen.
+        result["text"] = ""
+    if message.gap:
+        result["gap"] = True
+    return result
 
 
 def member_object(node: ChatNode, member: Member) -> JsonObject:
-    """
-    One member; ``id`` null unless it is gossipchat, ``rtt_ms`` null if unknown, ``how``
-    null unless it is dead.
-    """
-    how = "crashed" if member.crash_confirmed else "unresponsive"
+    """Serialize a cluster member. ``id`` is null for a Serf agent."""
+    cause = None
+    if member.status is Status.DEAD:
+        cause = "crashed" if member.crash_confirmed else "unresponsive"
     return {
         "name": member.name,
         "id": None if member.key is None else member.key.hex(),
@@ -111,12 +112,12 @@ def member_object(node: ChatNode, member: Member) -> JsonObject:
         "rtt_ms": None if member.rtt is None else round(member.rtt * 1000, 3),
         "tags": dict(member.tags),
         "since": iso_time(node.changed_ms(member)),
-        "cause": how if member.status is Status.DEAD else None,
+        "cause": cause,
     }
 
 
 def room_object(room: Room) -> JsonObject:
-    """One room; ``last`` null when nothing was said in it."""
+    """Serialize a room. ``last`` is null if the room has no messages."""
     return {
         "room": room.name,
         "users": room.users,
@@ -126,32 +127,20 @@ def room_object(room: Room) -> JsonObject:
 
 
 def private_room_object(room: PrivateRoom) -> JsonObject:
-    """Who can read a private room, and what could be repeated there."""
+    """Serialize a private room's members and its voided membership changes."""
     return {
         "room": room.name,
         "id": room.id.hex(),
         "state": room.state,
-        "invited_by": _reader_object(room.invited_by),
-        "members": list(map(_reader_object, room.members)),
-        "voided_invites": list(map(_reader_object, room.not_invited)),
-        "voided_removals": list(map(_reader_object, room.not_removed)),
-    }
-
-
-def _reader_object(member: RoomMember) -> JsonObject:
-    rank = "operator" if member.operator else "member"
-    return {
-        "nick": member.nick,
-        "node": member.node,
-        "id": member.id.author.hex(),
-        "user": member.qualified_nick,
-        "rank": "founder" if member.founder else rank,
-        "joined": member.joined,
+        "invited_by": _room_member_object(room.invited_by),
+        "members": list(map(_room_member_object, room.members)),
+        "voided_invites": list(map(_room_member_object, room.not_invited)),
+        "voided_removals": list(map(_room_member_object, room.not_removed)),
     }
 
 
 def unread_object(unread: Unread) -> JsonObject:
-    """What is new in one room; ``n`` 0 when it was never read."""
+    """Serialize a room's read mark and unread count. ``n`` is 0 if it has no mark."""
     return {
         "room": unread.room,
         "n": unread.mark,
@@ -162,26 +151,27 @@ def unread_object(unread: Unread) -> JsonObject:
 
 def rules_object(node: ChatNode, room: str) -> JsonObject:
     """
-    What holds in *room*: letters as on IRC, nicks of those who are here, and masks;
-    what there is nothing of is left out.
+    Serialize a room's modes, omitting values and lists that are empty.
+
+    ``operators`` and ``voices`` include only the users who are currently online.
     """
     rules = node.rules(room)
     ranks = [(user.nick, rules.ranks(user_id(user))) for user in node.users()]
-    found = {
+    optional = {
         "key": rules.value("k"),
         "limit": rules.value("l"),
-        "operators": [nick for nick, signs in ranks if "@" in signs],
-        "voices": [nick for nick, signs in ranks if "+" in signs],
-        "banned": [one.value for one in rules.masks("b")],
-        "excepted": [one.value for one in rules.masks("e")],
-        "invited": [one.value for one in rules.masks("I")],
+        "operators": [nick for nick, prefixes in ranks if "@" in prefixes],
+        "voices": [nick for nick, prefixes in ranks if "+" in prefixes],
+        "banned": [mask.value for mask in rules.masks("b")],
+        "excepted": [mask.value for mask in rules.masks("e")],
+        "invited": [mask.value for mask in rules.masks("I")],
     }
-    held = {name: value for name, value in found.items() if value}
-    return {"room": any_room_name(room), "modes": f"+{rules.flags}", **held}
+    required = {"room": any_room_name(room), "modes": f"+{rules.flags}"}
+    return required | _without_empty_values(optional)
 
 
 def receipt_object(receipt: Receipt) -> JsonObject:
-    """Who has an entry; ``of`` below ``members`` where only some are counted."""
+    """Serialize a receipt. ``of`` is less than ``members`` if it covers a sample."""
     return {
         "have": list(receipt.have),
         "of": receipt.of,
@@ -190,10 +180,8 @@ def receipt_object(receipt: Receipt) -> JsonObject:
 
 
 def user_object(node: ChatNode, user: User) -> JsonObject:
-    """One user; ``away`` null unless they are, ``id`` that of the node."""
-    nick = user.nick.removesuffix(f"~{user.author.hex()[:4]}")
-    place = node.exact_conversation(user.author, nick)
-    return {
+    """Serialize a user. ``id`` is the ID of the user's node."""
+    result: JsonObject = {
         "nick": user.nick,
         "node": user.node,
         "rooms": list(user.rooms),
@@ -204,17 +192,21 @@ def user_object(node: ChatNode, user: User) -> JsonObject:
         "real_name": user.real or None,
         "bot": user.bot,
         "since": iso_time(user.since_ms),
-        **({"conversation": place} if place else {}),
     }
+    bare_nick = user.nick.removesuffix(f"~{user.author.hex()[:4]}")
+    conversation = node.exact_conversation(user.author, bare_nick)
+    if conversation:
+        result["conversation"] = conversation
+    return result
 
 
 def status_object(node: ChatNode, status: NodeStatus) -> JsonObject:
-    """How the node is doing."""
+    """Serialize the node's status."""
     return {
         "name": node.name,
         "refused_name": status.refused_name,
         "id": node.key.hex(),
-        "members": {one.value: status.members.get(one, 0) for one in Status},
+        "members": {state.value: status.members.get(state, 0) for state in Status},
         "healthy": status.healthy,
         "unreachable": list(status.unreachable),
         "silent_seeds": list(status.silent_seeds),
@@ -224,7 +216,8 @@ def status_object(node: ChatNode, status: NodeStatus) -> JsonObject:
         "behind": {key.hex(): missing for key, missing in status.behind.items()},
         "store": {"ok": status.store_ok, "bytes": status.store_bytes},
         "warnings": [
-            {"member": one.member, "text": one.text} for one in status.warnings
+            {"member": warning.member, "text": warning.text}
+            for warning in status.warnings
         ],
         "frontends": dict(node.frontends),
         "uptime_s": round(status.uptime_s, 3),
@@ -233,7 +226,7 @@ def status_object(node: ChatNode, status: NodeStatus) -> JsonObject:
 
 
 def event_object(event: UserEvent) -> JsonObject:
-    """One user event; the payload may be any bytes."""
+    """Serialize a Serf user event, with its payload in base64."""
     return {
         "name": event.name,
         "payload": b64encode(event.payload).decode("ascii"),
@@ -243,7 +236,7 @@ def event_object(event: UserEvent) -> JsonObject:
 
 
 def query_reply_object(reply: QueryReply) -> JsonObject:
-    """One answer to a query; ``payload`` null in a bare ack."""
+    """Serialize a reply to a query. ``payload`` is null if the reply is an ack."""
     payload = reply.payload
     return {
         "from": reply.sender,
@@ -252,24 +245,50 @@ def query_reply_object(reply: QueryReply) -> JsonObject:
     }
 
 
-def keys_object(outcome: KeysResult) -> JsonObject:
-    """The cluster's keys; ``problems`` has who could not, and why."""
+def keys_object(result: KeysResult) -> JsonObject:
+    """Serialize the result of a keyring operation across the cluster."""
     return {
-        "primary": outcome.primary,
-        "keys": dict(outcome.keys),
-        "members": outcome.members,
-        "responded": outcome.answered,
-        "errors": dict(outcome.problems),
+        "primary": result.primary,
+        "keys": dict(result.keys),
+        "members": result.members,
+        "responded": result.answered,
+        "errors": dict(result.problems),
     }
 
 
-def reachability_object(found: Reachability) -> JsonObject:
-    """Who has acked, and who of the living has not."""
-    return {"acked": list(found.acked), "unresponsive": list(found.unresponsive)}
+def reachability_object(result: Reachability) -> JsonObject:
+    """Serialize the result of a reachability test."""
+    return {"acked": list(result.acked), "unresponsive": list(result.unresponsive)}
 
 
 def iso_time(wall_ms: int) -> str:
-    """ISO 8601 in UTC with milliseconds: ``2026-11-22T15:21:44.123Z``."""
-    seconds, milliseconds = divmod(min(max(wall_ms, FIRST_MS), LAST_MS), 1000)
+    """
+    Format a timestamp as ISO 8601 in UTC, such as ``2026-11-22T15:21:44.123Z``.
+
+    An author can sign any timestamp, so values outside the years 1 to 9999 are clamped.
+    """
+    clamped_ms = min(max(wall_ms, MIN_TIME_MS), MAX_TIME_MS)
+    seconds, milliseconds = divmod(clamped_ms, 1000)
     moment = datetime.fromtimestamp(seconds, UTC).replace(tzinfo=None)
     return f"{moment.isoformat()}.{milliseconds:03d}Z"
+
+
+def _room_member_object(member: RoomMember) -> JsonObject:
+    if member.founder:
+        rank = "founder"
+    elif member.operator:
+        rank = "operator"
+    else:
+        rank = "member"
+    return {
+        "nick": member.nick,
+        "node": member.node,
+        "id": member.id.author.hex(),
+        "user": member.qualified_nick,
+        "rank": rank,
+        "joined": member.joined,
+    }
+
+
+def _without_empty_values(fields: JsonObject) -> JsonObject:
+    return {name: value for name, value in fields.items() if value}

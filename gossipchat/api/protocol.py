@@ -1,4 +1,8 @@
-"""What both ends of the lines agree on; a client needs no more, and no Twisted."""
+"""
+Definitions shared by both ends of the client API.
+
+Clients import this module, so it must not import Twisted.
+"""
 
 from typing import Any
 
@@ -12,10 +16,10 @@ from gossipchat.errors import (
 )
 
 API_VERSION = 1
-"""Of the lines; both sides must speak the same."""
+"""Version of the client API. The client and the node must use the same version."""
 
 JsonObject = dict[str, Any]
-"""A JSON object, as docs/reference/api.md has them."""
+"""A decoded JSON object, such as a request or a response."""
 
 ERROR_KINDS: dict[str, type[GossipChatError]] = {
     "unknown": UnsupportedError,
@@ -25,4 +29,5 @@ ERROR_KINDS: dict[str, type[GossipChatError]] = {
     "store": StoreError,
     "internal": GossipChatError,
 }
-"""What is wrong, in the node's words and in Python's; narrower kinds first."""
+"""The exception class for each ``kind`` of error response. The node uses the first
+class that matches an exception, so subclasses must come before their base classes."""

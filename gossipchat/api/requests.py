@@ -1,10 +1,10 @@
 """
-What can be asked of a node: to add a request, add a method to ``ClientRequests``.
+The requests of the client API, which are documented in docs/reference/api.md.
 
-The method ``do_NAME`` is the request NAME. Its parameters are the request's fields,
-read as their types say (``fields.py``); those with a default may be left out. It
-returns its one answer, a Deferred of that, or an ``ItemStream``. docs/reference/api.md
-explains them all.
+To add a request called NAME, add a ``do_NAME`` method to ``ClientRequests``. Its
+parameters are the request's fields and must be annotated with the types in ``fields``.
+A parameter with a default value is optional. The method returns a JSON object, a
+Deferred that fires with one, or an ``ItemStream``.
 """
 
 from __future__ import annotations
@@ -57,6 +57,7 @@ from gossipchat.errors import UnsupportedError
 from gossipchat.node.api import (
     ChatMessage,
     ChatNode,
+    EntryId,
     Member,
     PrivateRoomChanged,
     QueryReply,
@@ -76,16 +77,16 @@ from gossipchat.node.api import (
 from gossipchat.types import conversation_name, log_level
 
 Response = JsonObject | Deferred[JsonObject]
-InRoom = TypeVar("InRoom", ChatMessage, Unread)
-Limit = Annotated[int, integer_between(1, 1000)]
-Last = Annotated[int, integer_between(0, 1000)]
+RoomItem = TypeVar("RoomItem", ChatMessage, Unread)
+PageLimit = Annotated[int, integer_between(1, 1000)]
+TailLength = Annotated[int, integer_between(0, 1000)]
 
 NO_CHAT_REQUESTS = (
     *("members", "status", "leave", "forget", "event", "events", "query", "keys"),
     *("tags", "reachability", "rtt", "version", "stop", "invite", "accept"),
     *("join_cluster", "info", "monitor"),
 )
-"""What a node without chat can be asked."""
+"""The requests that a node accepts when it runs with ``--no-chat``."""
 
 WEB_REQUESTS = frozenset(
     (
@@ -96,62 +97,36 @@ WEB_REQUESTS = frozenset(
         *("users", "members", "status", "version", "stop"),
     )
 )
-"""What a page in a browser can ask: to talk, and to look. A request that is added is
-for commands alone until it stands here."""
+"""The requests that the web UI may send. It can chat and view the cluster, but not
+administer it. A new request is unavailable to the web UI until it is added here."""
 
 OWNER_WEB_REQUESTS = WEB_REQUESTS | {"invite", "accept"}
-"""What a page can ask whose user the kernel knows to be the node's own. An invitation
-holds the cluster's key, which is good for longer than the link by which others come."""
+"""The requests that the web UI may send if the kernel confirms that the browser belongs
+to the node's own user. A sign-in link is not enough, because it expires when the node
+stops, whereas an invite code contains the cluster key."""
+
+DEFAULT_TAIL_LENGTH = 20
 
 MAX_EXTRA_ROOMS = 8
-"""Rooms that ``history`` reads beside the first."""
+"""Maximum number of additional rooms that one ``history`` request can merge."""
 
+# Limits on the items that a stream queues for a client that is not reading.
 MAX_QUEUED_EVENTS = 1024
-MAX_QUEUED_REPLIES = 16_384
-"""Answers held for one who does not read: two of each of 8,192 members."""
 MAX_QUEUED_RECEIPTS = 256
-
-
-def _speak(kind: str) -> Callable[..., Response]:
-    """The request that says a line of *kind*."""
-
-    def speak(
-        self: ClientRequests,
-        room: ConversationName,
-        text: Text,
-        nick: Text | None = None,
-        token: Text | None = None,
-    ) -> Response:
-        said = self._node.say(room, text, kind, self._speaker(nick), token)
-        return said.addCallback(id_object)
-
-    return speak
-
-
-def _refer(kind: str) -> Callable[..., Response]:
-    """The request that does *kind*, with a text, to the line *target*."""
-
-    def refer(
-        self: ClientRequests,
-        target: MessageId,
-        text: Text,
-        nick: Text | None = None,
-        token: Text | None = None,
-    ) -> Response:
-        said = self._node.refer(target, kind, text, self._speaker(nick), token)
-        return said.addCallback(id_object)
-
-    return refer
+MAX_QUEUED_REPLIES = 16_384  # An ack and a response from each of 8,192 members.
 
 
 class ClientRequests:
     """
-    What one client can ask, and the user who is logged in over its connection.
+    Handle the requests of one connection, and track the user who is logged in on it.
 
     Args:
-        wall_ms: the machine's clock, in milliseconds since 1970.
-        stop_stream: ends one of the client's streams; whether there was one.
-        may_ask: names of requests; None: all.
+        node: The node that carries out the requests.
+        wall_ms: Returns the wall-clock time in milliseconds since the Unix epoch.
+        stop_stream: Stops the stream with the given request ID, and returns whether it
+            existed.
+        allowed_requests: The names of the requests that the client may send, or None
+            to allow all of them.
     """
 
     def __init__(
@@ -164,50 +139,107 @@ class ClientRequests:
         self._node = node
         self._wall_ms = wall_ms
         self._stop_stream = stop_stream
-        self._may_ask = allowed_requests
+        self._allowed_requests = allowed_requests
         self._session: UserSession | None = None
 
-    def dispatch(self, do: str, given: JsonObject) -> Response | ItemStream:
-        """What the request *do* with the fields *given* is answered with."""
-        request = getattr(ClientRequests, f"do_{do}", None)
-        if request is None:
-            raise UnsupportedError(
-                f"this node knows no request {do!r}: is it older than what asks?"
-            )
-        if self._may_ask is not None and do not in self._may_ask:
-            raise RefusedError(f"a page can't ask for that: take `gossipchat {do}`")
-        if not (self._node.has_chat or do in NO_CHAT_REQUESTS):
-            raise RefusedError(
-                "this node was started with --no-chat: it keeps nothing that people"
-                " say; ask another one, or start it without that option"
-            )
-        fields = parse_arguments(request, given)
-        if "room" in fields and not fields.get("private"):
-            self._check_sign(given["room"])
-        answer: Response | ItemStream = request(self, **fields)
-        return answer
+    def dispatch(self, name: str, request: JsonObject) -> Response | ItemStream:
+        """
+        Validate a request and call its handler.
 
-    def _check_sign(self, room: str) -> None:
-        """``family`` is short for ``#family``, but not for who has a ``&family``."""
+        Raises:
+            UsageError: The request is unknown, invalid or not allowed.
+        """
+        handler = getattr(ClientRequests, f"do_{name}", None)
+        if handler is None:
+            raise UnsupportedError(
+                f"unknown request {name!r}; the node may be older than this client"
+            )
+        if self._allowed_requests is not None and name not in self._allowed_requests:
+            raise RefusedError(
+                f"this request is not available in the web UI; use `gossipchat {name}`"
+            )
+        if not self._node.has_chat and name not in NO_CHAT_REQUESTS:
+            raise RefusedError(
+                "chat is disabled because this node was started with --no-chat; use"
+                " another node, or restart this one without that option"
+            )
+        arguments = parse_arguments(handler, request)
+        if "room" in arguments and not arguments.get("private"):
+            self._reject_ambiguous_room(request["room"])
+        response: Response | ItemStream = handler(self, **arguments)
+        return response
+
+    def _reject_ambiguous_room(self, room: str) -> None:
+        """
+        Reject a bare name such as ``family`` if the user has joined ``&family``.
+
+        A bare name means the public room, so a private message could leak by accident.
+        """
         if room.startswith(("#", "&", "@")):
             return
-        bare, account = any_room_name(room)[1:], self._who()[0]
-        for name in reversed(self._node.private_rooms(account)):
-            is_same = bare in (name[1:], name[1:].partition("~")[0])
-            known = self._node.private_room(name, account) if is_same else None
-            # not for a mere invitation, or a stranger's &lobby would break scripts
-            if known is not None and known.state == "joined":
+        bare_name = any_room_name(room)[1:]
+        for name in reversed(self._node.private_rooms(self._account)):
+            if bare_name not in (name[1:], name[1:].partition("~")[0]):
+                continue
+            # An invitation is not enough. Otherwise anyone could break a user's scripts
+            # by inviting them to a room called &lobby.
+            if self._has_joined(name):
                 raise UsageError(
-                    f"write '{name}' for your private room, or '#{bare}' for the one"
-                    " that everybody reads"
+                    f"ambiguous room name; use '{name}' for your private room or"
+                    f" '#{bare_name}' for the public room"
                 )
 
-    # --- saying something ---------------------------------------------------
+    @property
+    def _account(self) -> str:
+        """The account of the logged-in user, or else of the node's own user."""
+        return (self._session or self._node).account
 
-    do_say = _speak("say")
-    do_me = _speak("emote")
-    do_notice = _speak("notice")
-    do_topic = _speak("topic")
+    @property
+    def _nick(self) -> str:
+        """The nick of the logged-in user, or else of the node's own user."""
+        return (self._session or self._node).nick
+
+    # --- Sending messages -------------------------------------------------------------
+
+    def do_say(
+        self,
+        room: ConversationName,
+        text: Text,
+        nick: Text | None = None,
+        token: Text | None = None,
+    ) -> Response:
+        """Send a message to a room or a user."""
+        return self._send("say", room, text, nick, token)
+
+    def do_me(
+        self,
+        room: ConversationName,
+        text: Text,
+        nick: Text | None = None,
+        token: Text | None = None,
+    ) -> Response:
+        """Send an action, like IRC's ``/me``."""
+        return self._send("emote", room, text, nick, token)
+
+    def do_notice(
+        self,
+        room: ConversationName,
+        text: Text,
+        nick: Text | None = None,
+        token: Text | None = None,
+    ) -> Response:
+        """Send a notice, which is an automated message that expects no reply."""
+        return self._send("notice", room, text, nick, token)
+
+    def do_topic(
+        self,
+        room: ConversationName,
+        text: Text,
+        nick: Text | None = None,
+        token: Text | None = None,
+    ) -> Response:
+        """Set a room's topic, or remove it if ``text`` is empty."""
+        return self._send("topic", room, text, nick, token)
 
     def do_mode(
         self,
@@ -216,12 +248,12 @@ class ClientRequests:
         nick: Text | None = None,
         token: Text | None = None,
     ) -> Response:
-        """Change the rules of *room* if there is a *text*; what holds there then."""
+        """Return a room's modes, after applying any changes in ``text``."""
         if text is None:
-            self._check_reader(room)
+            self._require_read_access(room)
             return rules_object(self._node, room)
-        said = self._node.say(room, text, "mode", self._speaker(nick), token)
-        return said.addCallback(lambda _: rules_object(self._node, room))
+        sent = self._node.say(room, text, "mode", self._sender(nick), token)
+        return sent.addCallback(lambda _: rules_object(self._node, room))
 
     def do_kick(
         self,
@@ -231,10 +263,8 @@ class ClientRequests:
         nick: Text | None = None,
         token: Text | None = None,
     ) -> Response:
-        """Put *who* out of *room*."""
-        words = f"{user} {text}".rstrip()
-        said = self._node.say(room, words, "kick", self._speaker(nick), token)
-        return said.addCallback(id_object)
+        """Remove a user from a room, with ``text`` as the reason."""
+        return self._send("kick", room, f"{user} {text}".rstrip(), nick, token)
 
     def do_invite_to(
         self,
@@ -244,27 +274,55 @@ class ClientRequests:
         token: Text | None = None,
         history: Flag = False,
     ) -> Response:
-        """Let *who* into *room*; *history*: with the older keys of a private one."""
+        """Invite a user to a room. ``history`` shares a private room's earlier keys."""
         if " " in user:
-            raise UsageError(f"{user!r}: name one user, by their nick")
-        words = f"{user} history" if history else user
-        said = self._node.say(room, words, "invite", self._speaker(nick), token)
-        return said.addCallback(id_object)
+            raise UsageError(f"invalid user {user!r}: expected a single nick")
+        text = f"{user} history" if history else user
+        return self._send("invite", room, text, nick, token)
 
-    do_edit = _refer("edit")
-    do_react = _refer("react")
+    def do_edit(
+        self,
+        target: MessageId,
+        text: Text,
+        nick: Text | None = None,
+        token: Text | None = None,
+    ) -> Response:
+        """Replace the text of one of the user's messages."""
+        return self._amend("edit", target, text, nick, token)
+
+    def do_react(
+        self,
+        target: MessageId,
+        text: Text,
+        nick: Text | None = None,
+        token: Text | None = None,
+    ) -> Response:
+        """React to a message with the emoji in ``text``."""
+        return self._amend("react", target, text, nick, token)
 
     def do_redact(
         self, target: MessageId, nick: Text | None = None, token: Text | None = None
     ) -> Response:
-        said = self._node.refer(target, "redact", "", self._speaker(nick), token)
-        return said.addCallback(id_object)
+        """Redact one of the user's messages or reactions."""
+        return self._amend("redact", target, "", nick, token)
 
-    def _speaker(self, nick: str | None) -> str | None:
-        """Who speaks: *nick*, or who is logged in here. None: the node's user."""
+    def _send(
+        self, kind: str, room: str, text: str, nick: str | None, token: str | None
+    ) -> Response:
+        sent = self._node.say(room, text, kind, self._sender(nick), token)
+        return sent.addCallback(id_object)
+
+    def _amend(
+        self, kind: str, target: EntryId, text: str, nick: str | None, token: str | None
+    ) -> Response:
+        sent = self._node.refer(target, kind, text, self._sender(nick), token)
+        return sent.addCallback(id_object)
+
+    def _sender(self, nick: str | None) -> str | None:
+        """Default ``nick`` to the logged-in user. None selects the node's own user."""
         return self._session.nick if nick is None and self._session else nick
 
-    # --- making rooms, and private ones -------------------------------------
+    # --- Creating rooms and managing private rooms ------------------------------------
 
     def do_room(
         self,
@@ -275,112 +333,131 @@ class ClientRequests:
         leave: Flag = False,
         recreate: TextList | None = None,
     ) -> Response:
-        """
-        Make *room*; or *join*, *leave* or look at a private one, or make it *again*
-        with those of its members.
-        """
-        wishes = private + join + leave + (recreate is not None)
-        if wishes > 1:
-            raise UsageError("say one of private, join, leave and recreate")
+        """Create a room, or describe, join, leave or recreate a private room."""
+        action_count = private + join + leave + (recreate is not None)
+        if action_count > 1:
+            raise UsageError("private, join, leave and recreate are mutually exclusive")
         name: str = new_private_room_name(room) if private else any_room_name(room)
-        if room.startswith("@") or (wishes and not name.startswith("&")):
-            raise UsageError(f"{room} is no private room: those are written &NAME")
-        node, (account, nick) = self._node, self._who()
+        if room.startswith("@") or (action_count and not name.startswith("&")):
+            raise UsageError(
+                f"{room} is not a private room; private room names start with &"
+            )
+        nick = self._nick
 
-        async def carry_out(name: str) -> JsonObject:
+        async def run(name: str) -> JsonObject:
             if private:
-                known = node.private_room(name, account)
-                if known is not None and known.state == "joined":
-                    raise RefusedError(
-                        f"you have a room {name} already: take another name"
-                    )
-                name = await node.create_private_room(name, nick)
+                name = await self._create_private_room(name)
             elif recreate is not None:
-                name = await self._make_again(name, recreate)
+                name = await self._recreate_private_room(name, recreate)
             elif join or leave:
-                await node.say(name, "", "join" if join else "leave", nick, None)
+                await self._node.say(name, "", "join" if join else "leave", nick, None)
             elif name.startswith("&"):
-                self._check_reader(name)
-            elif not await node.history(name, None, 1, True):
-                await node.say(name, f"+o {nick}", "mode", nick, None)
+                self._require_read_access(name)
+            elif not await self._node.history(name, None, 1, True):
+                # The room is new, so its creator becomes its first operator.
+                await self._node.say(name, f"+o {nick}", "mode", nick, None)
             if topic is not None:
-                await node.say(name, topic, "topic", nick, None)
-            found = self._private_room(name) if name.startswith("&") else {"room": name}
-            return {
-                **found,
-                "topic": await node.topic(name) if self._may_read(name) else "",
-            }
+                await self._node.say(name, topic, "topic", nick, None)
+            return await self._describe_room(name)
 
-        return Deferred.fromCoroutine(carry_out(name))
-
-    async def _make_again(self, old: str, picked: tuple[str, ...]) -> str:
-        """The old room is left, so that nothing more is typed into it by habit."""
-        node, (account, nick) = self._node, self._who()
-        known = node.private_room(old, account)
-        if known is None or not known.members:
-            raise RefusedError(f"you are no member of {old}")
-        guests = dict.fromkeys(node.room_member(old, account, who) for who in picked)
-        new = await node.create_private_room(old.partition("~")[0], nick)
-        if topic := await node.topic(old):
-            await node.say(new, topic, "topic", nick, None)
-        for guest in guests:
-            if guest.id != (node.key, account):
-                await node.say(new, guest.qualified_nick, "invite", nick, None)
-        await node.say(old, "", "leave", nick, None)
-        return new
+        return Deferred.fromCoroutine(run(name))
 
     def do_private_rooms(self, follow: Flag = False) -> ItemStream:
-        """Those of the user, with their members; *follow*: then each that changes."""
-        known = dict.fromkeys(self._node.private_rooms(self._who()[0]))
+        """List the user's private rooms, and optionally follow changes to them."""
+        known_rooms = dict.fromkeys(self._node.private_rooms(self._account))
 
-        def watch(watcher: Callable[[str], None]) -> Unsubscribe:
-            def changed(room: str) -> None:
-                if room in known or self._may_read(room):
-                    known[room] = None
-                    watcher(room)
+        def watch(callback: Callable[[str], None]) -> Unsubscribe:
+            def handle_change(change: PrivateRoomChanged) -> None:
+                if change.room in known_rooms or self._may_read(change.room):
+                    known_rooms[change.room] = None
+                    callback(change.room)
 
-            return self._node.watch(PrivateRoomChanged, lambda one: changed(one.room))
+            return self._node.watch(PrivateRoomChanged, handle_change)
 
         return Listing(
-            lambda: list(known),
-            self._private_room,
+            lambda: list(known_rooms),
+            self._describe_private_room,
             watch=watch if follow else None,
             key=str,
         )
 
-    def _private_room(self, room: str) -> JsonObject:
-        found = self._node.private_room(room, self._who()[0])
-        if found is None:  # it goes on for another account of this node
-            nobody: JsonObject = dict.fromkeys(
-                ("members", "voided_invites", "voided_removals"), ()
+    async def _create_private_room(self, name: str) -> str:
+        if self._has_joined(name):
+            raise RefusedError(
+                f"you already have a room named {name}; choose a different name"
             )
-            return {"room": room, "state": "removed", **nobody}
-        return private_room_object(found)
+        return await self._node.create_private_room(name, self._nick)
+
+    async def _recreate_private_room(
+        self, old_name: str, members: tuple[str, ...]
+    ) -> str:
+        """Move the given members to a new private room, and return its name."""
+        node = self._node
+        account = self._account
+        nick = self._nick
+        old_room = node.private_room(old_name, account)
+        if old_room is None or not old_room.members:
+            raise RefusedError(f"you are not a member of {old_name}")
+        invitees = dict.fromkeys(
+            node.room_member(old_name, account, member) for member in members
+        )
+        new_name = await node.create_private_room(old_name.partition("~")[0], nick)
+        if topic := await node.topic(old_name):
+            await node.say(new_name, topic, "topic", nick, None)
+        for invitee in invitees:
+            if invitee.id != (node.key, account):
+                await node.say(new_name, invitee.qualified_nick, "invite", nick, None)
+        # Leave the old room, so that the user does not keep posting there out of habit.
+        await node.say(old_name, "", "leave", nick, None)
+        return new_name
+
+    async def _describe_room(self, name: str) -> JsonObject:
+        is_private = name.startswith("&")
+        room = self._describe_private_room(name) if is_private else {"room": name}
+        topic = await self._node.topic(name) if self._may_read(name) else ""
+        return {**room, "topic": topic}
+
+    def _describe_private_room(self, name: str) -> JsonObject:
+        room = self._node.private_room(name, self._account)
+        if room is None:
+            # The user was removed, but another account on this node is still a member.
+            return {
+                "room": name,
+                "state": "removed",
+                "members": (),
+                "voided_invites": (),
+                "voided_removals": (),
+            }
+        return private_room_object(room)
+
+    def _has_joined(self, name: str) -> bool:
+        room = self._node.private_room(name, self._account)
+        return room is not None and room.state == "joined"
 
     def _may_read(self, room: str | None) -> bool:
-        return self._node.may_read(room, self._who()[0])
+        return self._node.may_read(room, self._account)
 
-    def _check_reader(self, room: str | None) -> None:
+    def _require_read_access(self, room: str | None) -> None:
         if not self._may_read(room):
             raise RefusedError(
-                f"you are no member of {room}: one of its members can invite you"
+                f"you are not a member of {room}; ask a member to invite you"
             )
 
-    def _readable(self, found: list[InRoom]) -> list[InRoom]:
-        return [one for one in found if self._may_read(one.room)]
+    def _only_readable(self, items: list[RoomItem]) -> list[RoomItem]:
+        return [item for item in items if self._may_read(item.room)]
 
-    # --- reading what was said ----------------------------------------------
+    # --- Reading messages -------------------------------------------------------------
 
     def do_tail(
         self,
         room: ConversationName | None = None,
         since: Number | None = None,
-        last: Last | None = None,
+        last: TailLength | None = None,
         follow: Flag = False,
     ) -> ItemStream:
-        """Lines in order of arrival at this node; *follow*: those to come, too."""
+        """Stream messages in the order in which they arrived at this node."""
         if last is None:
-            last = 0 if follow else 20
+            last = 0 if follow else DEFAULT_TAIL_LENGTH
         return Tail(self._node, room, since, last, follow, self._may_read)
 
     def do_history(
@@ -388,111 +465,114 @@ class ClientRequests:
         room: ConversationName,
         before: MessageId | None = None,
         after: MessageId | None = None,
-        limit: Limit = 50,
+        limit: PageLimit = 50,
         all: Flag = False,
         display: Flag = False,
         extra_rooms: TextList = (),
     ) -> ItemStream:
-        """A page in the one order that all nodes show; *extra_rooms*: of more rooms in one."""
+        """Stream a page of messages in the order that all nodes agree on."""
         if before is not None and after is not None:
-            raise UsageError("say before or after, not both")
+            raise UsageError("specify before or after, not both")
         if len(extra_rooms) > MAX_EXTRA_ROOMS:
-            raise UsageError(f"extra_rooms takes {MAX_EXTRA_ROOMS} rooms at most")
-        places = [room, *map(conversation_name, extra_rooms)]
-        for place in places:
-            self._check_reader(place)
+            raise UsageError(f"extra_rooms is limited to {MAX_EXTRA_ROOMS} rooms")
+        conversations = [room, *map(conversation_name, extra_rooms)]
+        for conversation in conversations:
+            self._require_read_access(conversation)
 
         async def fetch() -> list[ChatMessage]:
-            lines: list[ChatMessage] = []
-            for place in places:
-                lines += await self._node.history(place, before, limit, all, after)
+            messages: list[ChatMessage] = []
+            for name in conversations:
+                messages += await self._node.history(name, before, limit, all, after)
             if extra_rooms:
-                once = {(line.hlc, line.id): line for line in lines}
-                lines = [once[key] for key in sorted(once)]
-            return lines[:limit] if after else lines[-limit:]
+                unique = {(message.hlc, message.id): message for message in messages}
+                messages = [unique[key] for key in sorted(unique)]
+            return messages[:limit] if after else messages[-limit:]
 
-        return Listing(lambda: Deferred.fromCoroutine(fetch()), self._line(display))
+        render = self._message_renderer(display=display)
+        return Listing(lambda: Deferred.fromCoroutine(fetch()), render)
 
     def do_search(
         self,
         words: Text,
         room: ConversationName | None = None,
-        limit: Limit = 50,
+        limit: PageLimit = 50,
         display: Flag = False,
     ) -> ItemStream:
-        """The newest lines that hold all *words*."""
+        """Stream the latest messages that contain all of the given words."""
 
         def fetch() -> Deferred[list[ChatMessage]]:
-            return self._node.search(words, room, limit).addCallback(
-                lambda lines: self._readable(lines)
-            )
+            found = self._node.search(words, room, limit)
+            return found.addCallback(lambda messages: self._only_readable(messages))
 
-        return Listing(fetch, self._line(display))
-
-    def _line(self, shown: bool) -> Callable[[ChatMessage], JsonObject]:
-        """How a line is put: alike on all nodes, or (*shown*) as this one shows it."""
-        return (
-            partial(displayed_message_object, self._node) if shown else message_object
-        )
+        return Listing(fetch, self._message_renderer(display=display))
 
     def do_rooms(self) -> ItemStream:
-        def readable(rooms: list[Room]) -> list[Room]:
+        """List the rooms that the user can read."""
+
+        def only_readable(rooms: list[Room]) -> list[Room]:
             return [room for room in rooms if self._may_read(room.name)]
 
-        return Listing(lambda: self._node.rooms().addCallback(readable), room_object)
+        def fetch() -> Deferred[list[Room]]:
+            return self._node.rooms().addCallback(only_readable)
+
+        return Listing(fetch, room_object)
 
     def do_read(self, room: ConversationName, n: Number) -> Response:
-        """The user has read *room* up to line number *n*, whichever face shows it."""
-        account, _ = self._who()
-        return {"room": room, "n": self._node.read_marks.mark_read(account, room, n)}
+        """Mark a conversation as read up to arrival number ``n``."""
+        mark = self._node.read_marks.mark_read(self._account, room, n)
+        return {"room": room, "n": mark}
 
     def do_marks(self, follow: Flag = False) -> ItemStream:
-        """What is new to the user, by room; *follow*: then each mark that moves."""
-        account, nick = self._who()
+        """List the user's read marks and unread counts, and optionally follow them."""
+        account = self._account
+        nick = self._nick
 
-        def watch(watcher: Callable[[ReadMark], None]) -> Unsubscribe:
-            def moved(mark: ReadMark) -> None:
+        def watch(callback: Callable[[ReadMark], None]) -> Unsubscribe:
+            def handle_mark(mark: ReadMark) -> None:
                 if mark.account == account:
-                    watcher(mark)
+                    callback(mark)
 
-            return self._node.read_marks.watch(moved)
+            return self._node.read_marks.watch(handle_mark)
 
         return Listing[Any](
-            lambda: self._node.unread(account, nick).addCallback(self._readable),
+            lambda: self._node.unread(account, nick).addCallback(self._only_readable),
             unread_object,
             watch=watch if follow else None,
             render_change=lambda mark: {"room": mark.room, "n": mark.n},
             key=lambda mark: mark.room,
         )
 
-    def _who(self) -> tuple[str, str]:
-        """Account and nick of who is logged in here, or of the node's own user."""
-        user = self._session or self._node
-        return user.account, user.nick
-
     def do_receipt(self, target: MessageId) -> Response:
-        """Who has the line *target* on disk."""
-        return self._node.receipt(target).addCallback(self._receipt)
-
-    def _receipt(self, receipt: Receipt) -> JsonObject:
-        room = receipt.room if self._may_read(receipt.room) else "&"
-        return receipt_object(receipt) | ({"room": room} if room else {})
+        """Report which members have written a message to disk."""
+        return self._node.receipt(target).addCallback(self._render_receipt)
 
     def do_receipts(self) -> ItemStream:
-        """How far what is said at this node gets, as it gets there."""
+        """Stream delivery receipts for the messages that are sent from this node."""
 
-        def told(changed: ReceiptChanged) -> JsonObject:
-            return {"id": str(changed.id), **self._receipt(changed.receipt)}
+        def render(change: ReceiptChanged) -> JsonObject:
+            return {"id": str(change.id), **self._render_receipt(change.receipt)}
 
         return Listing(
-            _nothing,
-            told,
+            _no_items,
+            render,
             watch=partial(self._node.watch, ReceiptChanged),
-            key=lambda changed: changed.id,
+            key=lambda change: change.id,
             max_queued=MAX_QUEUED_RECEIPTS,
         )
 
-    # --- who is logged in ---------------------------------------------------
+    def _message_renderer(
+        self, *, display: bool
+    ) -> Callable[[ChatMessage], JsonObject]:
+        if display:
+            return partial(displayed_message_object, self._node)
+        return message_object
+
+    def _render_receipt(self, receipt: Receipt) -> JsonObject:
+        # Do not reveal the name of a private room that the user cannot read.
+        room = receipt.room if self._may_read(receipt.room) else "&"
+        return receipt_object(receipt) | ({"room": room} if room else {})
+
+    # --- Users ------------------------------------------------------------------------
 
     def do_login(
         self,
@@ -501,12 +581,14 @@ class ClientRequests:
         real_name: Text | None = None,
         bot: Flag | None = None,
     ) -> Response:
-        """Be here until the connection ends; again: be renamed, or described anew."""
+        """Log a user in until the connection closes, or update the user's profile."""
         if self._session is None:
             self._session = self._node.login(nick, account, real_name or "", bool(bot))
             return {"nick": self._session.nick}
         if account not in (None, self._session.account):
-            raise RefusedError("somebody else is logged in here: log out first")
+            raise RefusedError(
+                "another account is logged in on this connection; log out first"
+            )
         if nick is not None:
             self._session.rename(nick)
         if real_name is not None or bot is not None:
@@ -514,136 +596,167 @@ class ClientRequests:
         return {"nick": self._session.nick}
 
     def do_logout(self, text: Text | None = None) -> Response:
-        session, self._session = self._session, None
+        """Log out the connection's user, with ``text`` as the quit message."""
+        session = self._session
+        self._session = None
         if session is not None:
             session.end(text)
         return {"nick": None}
 
     def do_nick(self, nick: Text) -> Response:
-        """The node's own user is called *nick* from now on, and at the next start."""
+        """Change the nick of the node's own user, and save it for future restarts."""
         self._node.rename(nick)
         return {"nick": self._node.nick}
 
     def do_join(self, room: ConversationName) -> Response:
-        return self._with_session(lambda session: session.join(room))
+        """Add the logged-in user to a room."""
+        return self._update_session(lambda session: session.join(room))
 
     def do_part(self, room: ConversationName, text: Text | None = None) -> Response:
-        return self._with_session(lambda session: session.part(room, text))
+        """Remove the logged-in user from a room, with ``text`` as the reason."""
+        return self._update_session(lambda session: session.part(room, text))
 
     def do_away(self, text: Text | None = None) -> Response:
-        return self._with_session(lambda session: session.away(text))
-
-    def _with_session(self, change: Callable[[UserSession], None]) -> Response:
-        if self._session is None:
-            raise RefusedError("nobody is logged in over this connection: log in first")
-        change(self._session)
-        return {"nick": self._session.nick}
+        """Set the logged-in user's away message, or clear it if there is no text."""
+        return self._update_session(lambda session: session.away(text))
 
     def do_users(self, follow: Flag = False) -> ItemStream:
-        def changed(user: User) -> JsonObject:
-            news = {"online": user.here, "reason": user.reason}
-            return self._now(show(user) | news)
+        """List the users who are online, and optionally follow changes."""
+        render = partial(user_object, self._node)
+
+        def render_change(user: User) -> JsonObject:
+            presence = {"online": user.here, "reason": user.reason}
+            return self._with_timestamp(render(user) | presence)
 
         def key(user: User) -> Hashable:
             return user.author, user.account
 
-        show = partial(user_object, self._node)
-        watch = partial(self._node.watch, User) if follow else None
         return Listing(
-            self._node.users, show, watch=watch, render_change=changed, key=key
+            self._node.users,
+            render,
+            watch=partial(self._node.watch, User) if follow else None,
+            render_change=render_change,
+            key=key,
         )
 
     def do_mute(self, room: ConversationName | None = None) -> Response:
-        """Mute a room or ``@NICK``; all that is muted then."""
+        """Mute a room or ``@nick``, if given, and return everything that is muted."""
         if room is not None:
             self._node.muted.add(room)
         return {"muted": sorted(self._node.muted.names)}
 
     def do_unmute(self, room: ConversationName) -> Response:
+        """Unmute a room or ``@nick``, and return everything that is still muted."""
         self._node.muted.remove(room)
         return {"muted": sorted(self._node.muted.names)}
 
-    # --- the cluster --------------------------------------------------------
+    def _update_session(self, update: Callable[[UserSession], None]) -> Response:
+        if self._session is None:
+            raise RefusedError("no user is logged in on this connection; log in first")
+        update(self._session)
+        return {"nick": self._session.nick}
 
-    def do_members(self, follow: Flag = False) -> ItemStream:
-        def each() -> Iterator[Member]:
-            found = map(self._node.member_named, self._node.names())
-            return (member for member in found if member is not None)
-
-        def changed(member: Member) -> JsonObject:
-            return self._now(show(member))
-
-        def key(member: Member) -> Hashable:
-            return member.name
-
-        show = partial(member_object, self._node)
-        watch = self._node.watch_members if follow else None
-        return Listing(each, show, watch=watch, render_change=changed, key=key)
-
-    def _now(self, item: JsonObject) -> JsonObject:
+    def _with_timestamp(self, item: JsonObject) -> JsonObject:
         return {**item, "time": iso_time(self._wall_ms())}
 
+    # --- The node and the cluster -----------------------------------------------------
+
+    def do_members(self, follow: Flag = False) -> ItemStream:
+        """List the members of the cluster, and optionally follow changes."""
+        render = partial(member_object, self._node)
+
+        def fetch() -> Iterator[Member]:
+            # Look each member up lazily, so that a slow reader gets its current state.
+            members = map(self._node.member_named, self._node.names())
+            return (member for member in members if member is not None)
+
+        return Listing(
+            fetch,
+            render,
+            watch=self._node.watch_members if follow else None,
+            render_change=lambda member: self._with_timestamp(render(member)),
+            key=lambda member: member.name,
+        )
+
     def do_status(self, follow: Flag = False) -> Response | ItemStream:
-        """How the node is doing; *follow*: now, and whenever that changes."""
-        show = partial(status_object, self._node)
+        """Return the node's status, or stream it now and whenever it changes."""
+        render = partial(status_object, self._node)
         if not follow:
-            return self._node.status().addCallback(show)
+            return self._node.status().addCallback(render)
+        # All updates share one key, so a slow reader receives only the latest status.
         watch = self._node.watch_status
-        return Listing(_nothing, show, watch=watch, key=lambda _: None)
+        return Listing(_no_items, render, watch=watch, key=lambda _: None)
 
     def do_info(self) -> Response:
+        """Return the node's configuration and internal state, like ``serf info``."""
         return self._node.info()
 
     def do_monitor(self, level: Text = "info", follow: Flag = False) -> ItemStream:
-        """The last lines of the node's log; *follow*: those to come, too."""
-        log, least = self._node.log, log_level(level)
-        watch = partial(log.watch, least) if follow else None
-        recent = partial(log.recent, least)
-        return Listing(recent, asdict, watch=watch, max_queued=MAX_QUEUED_EVENTS)
+        """List the node's recent log records, and optionally follow the log."""
+        log = self._node.log
+        min_level = log_level(level)
+        return Listing(
+            partial(log.recent, min_level),
+            asdict,
+            watch=partial(log.watch, min_level) if follow else None,
+            max_queued=MAX_QUEUED_EVENTS,
+        )
 
     def do_link(self) -> Response:
-        """Opens the page to who can't be recognized, for as long as this node runs."""
-        where = self._node.frontends["web"]
-        if where == "none":
-            raise RefusedError("this node shows no page: start it without --web none")
-        return {"url": f"{where}#{self._node.web_token}"}
+        """Return a sign-in link for the web UI, which is valid until the node stops."""
+        url = self._node.frontends["web"]
+        if url == "none":
+            raise RefusedError(
+                "the web UI is disabled; restart the node without --web none"
+            )
+        return {"url": f"{url}#{self._node.web_token}"}
 
     def do_invite(self, open: Flag = False) -> Response:
         """
-        The line that lets another machine in; *open*: have the node restart first, if
-        other machines can't reach it yet.
+        Create an invite code that lets another host join the cluster.
+
+        If ``open`` is set and other hosts cannot reach the node yet, the node restarts
+        to listen on the network instead. The client must then repeat the request.
         """
-        invitations = self._node.invites
-        if open and not invitations.is_open:
-            invitations.open()
+        invites = self._node.invites
+        if open and not invites.is_open:
+            invites.open()
             return {"code": None, "restarting": True}
-        return {"code": invitations.create(self._node.name), "restarting": False}
+        return {"code": invites.create(self._node.name), "restarting": False}
 
     def do_accept(self, code: Text) -> Response:
-        """Join the cluster of that line: the node restarts."""
+        """Accept an invite code, which restarts the node in the new cluster."""
         self._node.invites.accept(code)
         return {"restarting": True}
 
     def do_leave(self) -> Response:
+        """Leave the cluster gracefully and stop the node."""
         return self._node.leave().addCallback(lambda _: {})
 
     def do_join_cluster(self, seeds: TextList) -> Response:
-        """Ask each ``HOST:PORT`` of *seeds* to let this node join, once."""
+        """Make one attempt to join the cluster through each ``HOST:PORT`` in seeds."""
         if not seeds:
-            raise UsageError("say whom to join by: seeds needs HOST:PORT")
+            raise UsageError("seeds must contain at least one HOST:PORT")
         return self._node.join_any(seeds).addCallback(lambda count: {"joined": count})
 
     def do_forget(self, name: MemberName) -> Response:
+        """Remove a dead member from the member list of every node."""
         return self._node.forget(name).addCallback(lambda _: {})
 
     def do_event(self, name: Text, payload: Payload = b"") -> Response:
+        """Broadcast a Serf user event."""
         return self._node.event(name, payload).addCallback(event_object)
 
     def do_events(self, follow: Flag = False) -> ItemStream:
+        """List recent user events, or follow new ones instead."""
         if not follow:
             return Listing(self._node.recent_events, event_object)
-        watch, most = self._node.watch_events, MAX_QUEUED_EVENTS
-        return Listing(_nothing, event_object, watch=watch, max_queued=most)
+        return Listing(
+            _no_items,
+            event_object,
+            watch=self._node.watch_events,
+            max_queued=MAX_QUEUED_EVENTS,
+        )
 
     def do_query(
         self,
@@ -653,53 +766,59 @@ class ClientRequests:
         nodes: MemberNames = (),
         tags: TextMap | None = None,
     ) -> ItemStream:
-        """The acks and answers of all members, or of those that fit, as they come."""
+        """Send a Serf query, and stream the acks and responses as they arrive."""
 
-        def ask() -> Deferred[list[QueryReply]]:
-            asked = self._node.query(
+        def run_query() -> Deferred[list[QueryReply]]:
+            # Replies are queued as changes. The empty result ends the stream.
+            finished = self._node.query(
                 name, payload, timeout, replies.queue_change, nodes, tags or {}
             )
-            return asked.addCallback(lambda _: [])
+            return finished.addCallback(lambda _: [])
 
-        replies = Listing(ask, query_reply_object, max_queued=MAX_QUEUED_REPLIES)
+        replies = Listing(run_query, query_reply_object, max_queued=MAX_QUEUED_REPLIES)
         return replies
 
     def do_keys(self, operation: Text, key: Key | None = None) -> Response:
+        """List the cluster keys, or install, use or remove a key on all members."""
         if operation not in ("list", "install", "use", "remove"):
             raise UsageError("operation must be list, install, use or remove")
-        if (key is None) != (operation == "list"):
-            needs = "takes no key" if operation == "list" else "needs a key"
-            raise UsageError(f"{operation} {needs}")
+        if operation == "list" and key is not None:
+            raise UsageError("the list operation does not take a key")
+        if operation != "list" and key is None:
+            raise UsageError(f"the {operation} operation requires a key")
         return self._node.keys(operation, key).addCallback(keys_object)
 
     def do_tags(self, set: TextMap | None = None, remove: TextList = ()) -> Response:
+        """Set or remove tags on this node, and return the resulting tags."""
         if not set and not remove:
-            raise UsageError("say what to set or to remove")
-        changed = self._node.set_tags(set or {}, remove)
-        return changed.addCallback(lambda tags: {"tags": tags})
+            raise UsageError("specify at least one tag to set or remove")
+        updated = self._node.set_tags(set or {}, remove)
+        return updated.addCallback(lambda tags: {"tags": tags})
 
     def do_reachability(self) -> Response:
-        """Who acks, and who of the living does not."""
+        """Request an ack from every live member, and report which ones responded."""
         return self._node.reachability().addCallback(reachability_object)
 
     def do_rtt(self, a: MemberName, b: MemberName | None = None) -> Response:
-        """The round trip from *a* to *b*, or to this node."""
+        """Estimate the round-trip time from member ``a`` to ``b``, or to this node."""
 
-        def told(seconds: float) -> JsonObject:
-            far = b or self._node.name
-            return {"from": a, "to": far, "ms": round(seconds * 1000, 3)}
+        def render(seconds: float) -> JsonObject:
+            destination = b or self._node.name
+            return {"from": a, "to": destination, "ms": round(seconds * 1000, 3)}
 
-        return self._node.rtt(a, b).addCallback(told)
+        return self._node.rtt(a, b).addCallback(render)
 
-    # --- the connection itself ----------------------------------------------
+    # --- The connection ---------------------------------------------------------------
 
     def do_version(self) -> Response:
+        """Return the versions of gossipchat and of the API."""
         return {"gossipchat": __version__, "v": API_VERSION}
 
     def do_stop(self, stream: Number) -> Response:
+        """Stop the stream with the given request ID."""
         return {"stopped": self._stop_stream(stream)}
 
 
-def _nothing() -> list[Any]:
-    """What there is already, where only what comes is asked for."""
+def _no_items() -> list[Any]:
+    """Return the initial items of a ``Listing`` that streams only changes."""
     return []

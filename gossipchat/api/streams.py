@@ -1,8 +1,8 @@
 """
-Answers of many items, made as fast as the client reads them and no faster.
+Responses that consist of many items, produced only as fast as the client reads them.
 
-A ``ItemStream`` says when it has something (*wake*); the connection takes it when the
-client has read what came before.
+A stream calls its ``wake`` callback when it may have an item. The connection calls
+``take`` once the client has read enough of the earlier output.
 """
 
 from __future__ import annotations
@@ -18,47 +18,50 @@ from twisted.python.failure import Failure
 from gossipchat.api.objects import tail_object
 from gossipchat.api.protocol import JsonObject
 from gossipchat.node.api import ChatMessage, ChatNode, Unsubscribe
+from gossipchat.types import BoundedDict
 
 Item = TypeVar("Item")
 
 PAGE_SIZE = 128
+"""Number of messages that a ``Tail`` reads from the store at a time."""
 
 MAX_QUEUED_MESSAGES = 512
-"""Lines held for a follower that does not read; what comes then is read from the store
-when it does."""
+"""Maximum number of new messages that a ``Tail`` queues for a slow client. Later
+messages are read back from the store when the client catches up."""
 
 MAX_QUEUED_CHANGES = 16_384
+"""Default limit on the changes that a ``Listing`` queues for a slow client."""
 
 
 class ItemStream(ABC):
-    """Items that a client takes one by one."""
+    """A sequence of JSON objects that a connection takes one at a time."""
 
     finished = False
-    """Whether nothing will come but what can be taken now."""
+    """True if no more items will arrive. Queued items can still be taken."""
     failure: Failure | None = None
-    """Why it is over, if something went wrong."""
+    """The error that ended the stream, if any."""
     follows = False
-    """Whether it goes on until it is stopped."""
+    """True if the stream continues until it is stopped."""
 
     def start(self, wake: Callable[[], None]) -> None:
-        """Begin; *wake* is called whenever there may be something to take."""
+        """Start the stream, which calls ``wake`` whenever an item may be available."""
         self._wake = wake
-        self._unwatch: Unsubscribe = lambda: None
+        self._unsubscribe: Unsubscribe = lambda: None
         self._start()
+
+    @abstractmethod
+    def take(self) -> JsonObject | None:
+        """Return the next item, or None if no item is available right now."""
+
+    def stop(self) -> None:
+        """Stop the stream and unsubscribe from the node. This is idempotent."""
+        self.finished = True
+        self._unsubscribe()
 
     @abstractmethod
     def _start(self) -> None: ...
 
-    @abstractmethod
-    def take(self) -> JsonObject | None:
-        """The next item; None: there is none now."""
-
-    def stop(self) -> None:
-        """Let go of the node. A second call does nothing."""
-        self.finished = True
-        self._unwatch()
-
-    def _failed(self, failure: Failure) -> None:
+    def _fail(self, failure: Failure) -> None:
         self.failure = failure
         self.finished = True
         self._wake()
@@ -66,14 +69,21 @@ class ItemStream(ABC):
 
 class Listing(ItemStream, Generic[Item]):
     """
-    What *fetch* brings, each as *show* puts it when its turn has come: all at once
-    would hold up the node. Then, if there is something to *watch*, what changes.
+    Stream a list of items, optionally followed by changes to them.
 
-    A client that does not read gets the latest of each *key* when it does, and no more
-    than the last *most* of them.
+    Listed items are rendered as they are taken, because rendering a long list in one go
+    would block the reactor. Changes are rendered as they happen, and are queued until
+    the client reads them.
 
     Args:
-        tell: puts what has changed, when it has.
+        fetch: Returns the initial items.
+        render: Converts an item to JSON.
+        watch: Subscribes a callback to changes. Without it, the stream ends after the
+            initial items.
+        render_change: Converts a changed item to JSON. The default is ``render``.
+        key: Identifies an item. Only the latest change for each key stays in the
+            queue. By default, every change is distinct.
+        max_queued: The size of the queue. The oldest change is dropped when it is full.
     """
 
     def __init__(
@@ -88,56 +98,57 @@ class Listing(ItemStream, Generic[Item]):
     ) -> None:
         self.follows = watch is not None
         self._fetch = fetch
-        self._show = render
+        self._render = render
         self._watch = watch
-        self._tell = render_change or render
+        self._render_change = render_change or render
         self._key = key
-        self._most = max_queued
-        self._listed: Iterator[Item] = iter(())
-        self._changes: dict[Hashable, JsonObject] = {}
-
-    def _start(self) -> None:
-        if self._watch is not None:
-            self._unwatch = self._watch(self.queue_change)
-        fetched: Deferred[Any] = maybeDeferred(self._fetch)
-        fetched.addCallback(self._fetched).addErrback(self._failed)
-
-    def _fetched(self, items: Iterable[Item]) -> None:
-        self._listed = iter(items)
-        self.finished = not self.follows
-        self._wake()
+        self._initial_items: Iterator[Item] = iter(())
+        self._changes: BoundedDict[Hashable, JsonObject] = BoundedDict(max_queued)
 
     def queue_change(self, item: Item) -> None:
-        """*item* is new, or has become another."""
+        """Queue an item that is new or has changed."""
         if self.finished:
             return
-        key = self._key(item)
-        self._changes.pop(key, None)  # the latest goes last
-        self._changes[key] = self._tell(item)
-        if len(self._changes) > self._most:
-            del self._changes[next(iter(self._changes))]
+        self._changes.put(self._key(item), self._render_change(item))
         self._wake()
 
     def take(self) -> JsonObject | None:
-        for item in self._listed:
-            return self._show(item)
+        """Return the next initial item, or else the oldest queued change."""
+        for item in self._initial_items:
+            return self._render(item)
         if self._changes:
-            return self._changes.pop(next(iter(self._changes)))
+            oldest_key = next(iter(self._changes))
+            return self._changes.pop(oldest_key)
         return None
+
+    def _start(self) -> None:
+        if self._watch is not None:
+            self._unsubscribe = self._watch(self.queue_change)
+        fetched: Deferred[Any] = maybeDeferred(self._fetch)
+        fetched.addCallback(self._handle_fetched).addErrback(self._fail)
+
+    def _handle_fetched(self, items: Iterable[Item]) -> None:
+        self._initial_items = iter(items)
+        self.finished = not self.follows
+        self._wake()
 
 
 class Tail(ItemStream):
     """
-    Lines in order of arrival, each once: from the store, then as they come.
+    Stream chat messages in arrival order, without gaps or duplicates.
 
-    It subscribes first and reads then, so nothing falls between. What comes while it is
-    *behind* (pages are still to be read, or the client does not read) is read from the
-    store in its turn.
+    The stream subscribes to new messages before it reads from the store, so that no
+    message is missed in between. It is *behind* while the store has messages that it
+    has not queued yet. In that state it does not queue new messages either, but reads
+    them from the store when it gets to them.
 
     Args:
-        since: lines with a greater number; None: see *last*.
-        last: without *since*, so many of the newest lines first.
-        may_read: whether the client may see the lines of a room.
+        node: The node to read from.
+        room: The conversation to read, or None for all of them.
+        since: Start after the message with this arrival number.
+        last: If ``since`` is None, start with this many of the latest messages.
+        follow: Continue with new messages until the stream is stopped.
+        may_read: Returns whether the client is allowed to read a room.
     """
 
     def __init__(
@@ -149,63 +160,74 @@ class Tail(ItemStream):
         follow: bool,
         may_read: Callable[[str | None], bool] = lambda room: True,
     ) -> None:
-        self._may_read = may_read
         self.follows = follow
         self._node = node
         self._room = room
-        self._last = last if since is None else 0
-        self._newest = since or 0
-        """The greatest number that was sent or waits for it."""
-        self._behind = since is not None or last > 0
-        self._reading = False
-        self._missed = False
-        """Whether something came since the last page was asked for."""
-        self._waiting: deque[ChatMessage] = deque()
+        self._may_read = may_read
+        self._initial_count = last if since is None else 0
+        self._cursor = since or 0
+        """The arrival number up to which messages have been queued or skipped."""
+        self._is_behind = since is not None or last > 0
+        self._is_reading = False
+        self._missed_message = False
+        """True if a message has arrived since the latest read was started."""
+        self._queue: deque[ChatMessage] = deque()
 
     @property
     def queued_count(self) -> int:
-        """Lines in memory that the client has not been sent."""
-        return len(self._waiting)
+        """The number of messages in memory that have not been sent to the client."""
+        return len(self._queue)
+
+    def take(self) -> JsonObject | None:
+        """Return the next message, reading a page from the store if necessary."""
+        if self._is_behind and not self._queue and not self._is_reading:
+            self._read_page()
+        if not self._queue:
+            return None
+        return tail_object(self._node, self._queue.popleft())
 
     def _start(self) -> None:
         if self.follows:
-            self._unwatch = self._node.watch(ChatMessage, self._came)
-        self.finished = not (self.follows or self._behind)
+            self._unsubscribe = self._node.watch(ChatMessage, self._handle_message)
+        self.finished = not (self.follows or self._is_behind)
         self._wake()
 
-    def _came(self, line: ChatMessage) -> None:
-        if line.n <= self._newest or not self._may_read(line.room):
+    def _handle_message(self, message: ChatMessage) -> None:
+        if message.n <= self._cursor or not self._may_read(message.room):
             return
-        if self._room is not None and not self._node.belongs(line, self._room):
+        if self._room is not None and not self._node.belongs(message, self._room):
             return
-        # what is late, or an edit, may have been taken back already: the store knows
-        unsure = line.late or line.kind == "edit"
-        if self._behind or unsure or len(self._waiting) >= MAX_QUEUED_MESSAGES:
-            self._behind = self._missed = True
+        # A late message or an edit may already have been redacted. Only the store
+        # knows, so these are always read back from there.
+        may_be_redacted = message.late or message.kind == "edit"
+        queue_is_full = len(self._queue) >= MAX_QUEUED_MESSAGES
+        if self._is_behind or may_be_redacted or queue_is_full:
+            self._is_behind = True
+            self._missed_message = True
         else:
-            self._newest = line.n
-            self._waiting.append(line)
+            self._cursor = message.n
+            self._queue.append(message)
         self._wake()
 
-    def take(self) -> JsonObject | None:
-        if self._behind and not (self._waiting or self._reading):
-            self._read()
-        return (
-            tail_object(self._node, self._waiting.popleft()) if self._waiting else None
-        )
-
-    def _read(self) -> None:
-        self._reading, self._missed = True, False
-        last, self._last = self._last, 0
-        since, limit = (None, last) if last else (self._newest, PAGE_SIZE)
+    def _read_page(self) -> None:
+        self._is_reading = True
+        self._missed_message = False
+        reads_latest = self._initial_count > 0
+        since = None if reads_latest else self._cursor
+        limit = self._initial_count if reads_latest else PAGE_SIZE
+        self._initial_count = 0
         page = maybeDeferred(self._node.messages, self._room, since, limit)
-        page.addCallback(self._have_read, whole=bool(last)).addErrback(self._failed)
+        page.addCallback(self._handle_page, is_latest=reads_latest)
+        page.addErrback(self._fail)
 
-    def _have_read(self, lines: list[ChatMessage], whole: bool) -> None:
-        self._reading = False
-        if lines:
-            self._newest = lines[-1].n
-        self._waiting.extend(line for line in lines if self._may_read(line.room))
-        self._behind = self._missed or not (whole or len(lines) < PAGE_SIZE)
-        self.finished = not (self.follows or self._behind)
+    def _handle_page(self, messages: list[ChatMessage], *, is_latest: bool) -> None:
+        self._is_reading = False
+        if messages:
+            self._cursor = messages[-1].n
+        self._queue.extend(
+            message for message in messages if self._may_read(message.room)
+        )
+        reached_end = is_latest or len(messages) < PAGE_SIZE
+        self._is_behind = self._missed_message or not reached_end
+        self.finished = not (self.follows or self._is_behind)
         self._wake()

@@ -1,1 +1,1 @@
-"""The api.sock: JSON lines, for the CLI, the terminal and scripts."""
+"""A Python client for a node's API, used by the command line, terminal UI and demo."""

@@ -1,10 +1,13 @@
 """
-Asks the node that runs on a data directory. Without Twisted, so programs start at once.
+A blocking client for a node's API socket.
 
+This module does not import Twisted, so that short-lived commands start quickly.
+
+Example:
     with connect(data_dir) as client:
-        said = client.ask("say", room="lobby", text="hello")
-        for line in client.stream("tail", follow=True):
-            ...
+        client.request("say", room="lobby", text="hello")
+        for message in client.stream("tail", follow=True):
+            print(message["text"])
 """
 
 from __future__ import annotations
@@ -33,58 +36,72 @@ from gossipchat.errors import (
     UsageError,
 )
 
-MAX_SOCKET_PATH_BYTES = 107
-GREETING_TIMEOUT = 5.0
-RESPONSE_TIMEOUT = 60.0
-"""Seconds. A node on a sick disk may need long for one write, but not for ever."""
+DATA_DIR_ENV_VAR = "GOSSIPCHAT_DATA"
+"""The environment variable that provides the default for ``--data``."""
 
-PIECE_BYTES = 65536
-RETRY_AFTER = 0.02
+SOCKET_NAME = "api.sock"
+
+MAX_SOCKET_PATH_BYTES = 107
+"""Longest path that Linux allows for a Unix socket."""
+
+GREETING_TIMEOUT = 5.0
+"""Seconds to wait for the node to accept a connection, and then for its greeting."""
+
+RESPONSE_TIMEOUT = 60.0
+"""Seconds to wait for a response. This is generous because a single write to a failing
+disk can be very slow."""
+
 RECONNECT_TIMEOUT = 300.0
-"""Seconds for which who follows a node waits for it to be started again."""
+"""Seconds to wait for a node that has stopped to restart."""
 
 RECONNECT_INTERVAL = 0.2
+"""Seconds between attempts to reconnect to a node that has stopped."""
 
-PEER = struct.Struct("iII")
-"""What Linux tells of a socket's other end: its process, user and group."""
+BACKLOG_RETRY_INTERVAL = 0.02
+"""Seconds between connection attempts while the node's listen backlog is full."""
 
+READ_SIZE = 65536
 
-DATA_DIR_ENV_VAR = "GOSSIPCHAT_DATA"
-"""In the environment: what ``--data`` says where that is not given."""
+PEER_CREDENTIALS = struct.Struct("iII")
+"""Linux's ``struct ucred``: the process, user and group IDs of a socket's peer."""
 
 
 def default_data_dir() -> Path:
     """
-    Where a user's node keeps what it must not lose: where GOSSIPCHAT_DATA says, or
-    among the user's other data (XDG base directories).
+    Return the data directory to use when ``--data`` is not given.
+
+    This is ``$GOSSIPCHAT_DATA`` if it is set. Otherwise it follows the XDG Base
+    Directory Specification.
     """
-    if named := os.environ.get(DATA_DIR_ENV_VAR):
-        return Path(os.path.expanduser(named)).absolute()
-    given = os.environ.get("XDG_DATA_HOME", "")
-    if given.startswith("/"):
-        return Path(given) / "gossipchat"
+    if configured := os.environ.get(DATA_DIR_ENV_VAR):
+        return Path(os.path.expanduser(configured)).absolute()
+    xdg_data_home = os.environ.get("XDG_DATA_HOME", "")
+    if xdg_data_home.startswith("/"):  # The specification ignores relative paths.
+        return Path(xdg_data_home) / "gossipchat"
     try:
         home = Path.home()
-    except RuntimeError:  # a user without name and HOME, as in a container
+    except RuntimeError:  # A user in a container may have no passwd entry and no HOME.
         home = Path("/")
     return home / ".local" / "share" / "gossipchat"
 
 
-def connect(data: Path) -> Client:
+def connect(data_dir: Path) -> Client:
     """
-    A connection to the node that runs on *data*.
+    Connect to the node that is running in the given data directory.
 
-    Raises NodeNotRunningError when none runs there, Refused with a sentence when it does not
-    answer within 5 s, speaks another version of these lines, or is another user's than
-    the directory.
+    Raises:
+        NodeNotRunningError: No node is running there.
+        RefusedError: The node does not respond in time, uses a different API version,
+            or runs as an untrusted user.
+        UsageError: The path is too long for a Unix socket.
     """
-    path = data / "api.sock"
+    path = data_dir / SOCKET_NAME
     if len(os.fsencode(path)) > MAX_SOCKET_PATH_BYTES:
         raise UsageError(
-            f"{path} is too long for a socket ({MAX_SOCKET_PATH_BYTES} bytes at most);"
+            f"the socket path {path} is longer than {MAX_SOCKET_PATH_BYTES} bytes;"
             " choose a shorter --data DIR"
         )
-    client = Client(_dialled(path, data), data)
+    client = Client(_open_socket(data_dir), data_dir)
     try:
         client.check_peer_user()
         client.read_greeting()
@@ -96,49 +113,156 @@ def connect(data: Path) -> Client:
 
 class Client:
     """
-    A connection. :func:`connect` makes it.
+    A connection to a node. Use ``connect`` to create one.
 
-    ``ask`` and ``stream`` are for one request at a time: what arrives for others
-    meanwhile is dropped. For several at once use ``send`` and ``received``.
+    ``request`` and ``stream`` handle one request at a time and discard the responses to
+    any others. To have several requests in flight, use ``send`` and ``receive``.
     """
 
-    def __init__(self, sock: socket.socket, data: Path) -> None:
-        self._socket = sock
-        self._data = data
-        self._numbers = itertools.count(1)
-        self._whole: deque[JsonObject] = deque()
-        self._pieces: list[bytes] = []
+    def __init__(self, sock: socket.socket, data_dir: Path) -> None:
         self.hello: JsonObject = {}
-        """What the node said of itself: its version, name, id and nick."""
+        """The node's greeting, with its version, name, ID and nick."""
         self.node_pid = 0
-        """The node's process, where the system tells."""
+        """The node's process ID, or 0 if the platform does not report it."""
         self.output_fd: int | None = None
-        """File descriptor that our output goes to. When its reader is gone, waiting
-        ends with BrokenPipeError, as writing would."""
+        """The file descriptor that the caller writes its output to. If this is set and
+        the reader of that output exits, a blocked call raises ``BrokenPipeError``."""
+        self._socket = sock
+        self._data_dir = data_dir
+        self._request_ids = itertools.count(1)
+        self._responses: deque[JsonObject] = deque()
+        self._partial_line: list[bytes] = []
 
     def __enter__(self) -> Self:
+        """Return the client, which is closed at the end of the ``with`` block."""
         return self
 
     def __exit__(self, *_: object) -> None:
+        """Close the connection."""
         self.close()
 
     def close(self) -> None:
+        """Close the connection."""
         self._socket.close()
+
+    # --- One request at a time --------------------------------------------------------
+
+    def request(self, do: str, **fields: object) -> JsonObject:
+        """
+        Send the request named by ``do`` and return its result.
+
+        Raises:
+            GossipChatError: The node responded with an error.
+        """
+        (response,) = self.wait_for_responses([self.send(do, **fields)])
+        return unwrap_response(response)
+
+    def stream(self, do: str, **fields: object) -> Iterator[JsonObject]:
+        """
+        Send the request named by ``do`` and yield its items as they arrive.
+
+        Closing the iterator early stops the stream on the node.
+
+        Raises:
+            GossipChatError: The node ended the stream with an error.
+        """
+        request_id = self.send(do, **fields)
+        try:
+            while True:
+                response = self._next_response(timeout=None)
+                if response.get("id") != request_id:
+                    continue
+                if "item" not in response:
+                    unwrap_response(response)
+                    return
+                yield response["item"]
+        except GeneratorExit:
+            if self._socket.fileno() >= 0:
+                with contextlib.suppress(GossipChatError):
+                    self.send("stop", stream=request_id)
+            raise
+
+    def latest_message_number(self) -> int:
+        """Return the arrival number of the latest message, or 0 if there is none."""
+        return max((message["n"] for message in self.stream("tail", last=1)), default=0)
+
+    # --- Pipelining -------------------------------------------------------------------
+
+    def send(self, do: str, **fields: object) -> int:
+        """Send the request named by ``do`` without waiting, and return its ID."""
+        request_id = next(self._request_ids)
+        request: JsonObject = {"v": API_VERSION, "id": request_id, "do": do}
+        request |= {name: value for name, value in fields.items() if value is not None}
+        unsent = memoryview(json.dumps(request).encode("ascii") + b"\n")
+        while unsent:
+            # Read while writing. The node stops reading requests when its responses
+            # are not being read, so only writing could deadlock.
+            events = self._poll(select.POLLIN | select.POLLOUT, RESPONSE_TIMEOUT)
+            if events & ~select.POLLOUT:
+                self._read()
+            if events & select.POLLOUT:
+                sent_bytes = self._write(unsent)
+                unsent = unsent[sent_bytes:]
+        return request_id
+
+    def receive(self) -> list[JsonObject]:
+        """
+        Return the responses that have arrived so far, without blocking.
+
+        Raises:
+            NodeStoppedError: The node has closed the connection.
+        """
+        if not self._responses:
+            self._read()
+        responses = list(self._responses)
+        self._responses.clear()
+        return responses
+
+    def wait_for_responses(self, request_ids: Sequence[int]) -> list[JsonObject]:
+        """Wait for the responses to the given requests, and return them in order."""
+        responses: dict[int, JsonObject] = {}
+        while len(responses) < len(request_ids):
+            response = self._next_response(RESPONSE_TIMEOUT)
+            if response.get("id") in request_ids:
+                responses[response["id"]] = response
+        return [responses[request_id] for request_id in request_ids]
+
+    def fileno(self) -> int:
+        """
+        Return the socket's file descriptor, for use with ``select``.
+
+        Check ``has_buffered_responses`` before waiting for it to become readable.
+        """
+        return self._socket.fileno()
+
+    @property
+    def has_buffered_responses(self) -> bool:
+        """Whether responses have been read from the socket but not yet returned."""
+        return bool(self._responses)
+
+    # --- Connecting -------------------------------------------------------------------
 
     def reconnect(self) -> None:
         """
-        Connect to the node that has been started again. Nothing of what was asked
-        before will be answered. Raises NodeNotRunningError while there is none.
+        Connect again after the node has restarted. Pending requests are abandoned.
+
+        Raises:
+            NodeNotRunningError: The node has not restarted yet.
         """
         self.close()
-        self._whole.clear()
-        self._pieces.clear()
+        self._responses.clear()
+        self._partial_line.clear()
         self.hello = {}
-        self._socket = _dialled(self._data / "api.sock", self._data)
+        self._socket = _open_socket(self._data_dir)
         self.read_greeting()
 
     def wait_for_node(self, timeout: float = RECONNECT_TIMEOUT) -> None:
-        """``reconnect`` as soon as that works. Raises NodeNotRunningError after *within* seconds."""
+        """
+        Reconnect as soon as the node has restarted.
+
+        Raises:
+            NodeNotRunningError: The node did not restart within ``timeout`` seconds.
+        """
         deadline = time.monotonic() + timeout
         while True:
             try:
@@ -148,241 +272,176 @@ class Client:
                     raise
             time.sleep(RECONNECT_INTERVAL)
 
-    def latest_message_number(self) -> int:
-        """The number of the last line that is there: what ``since`` begins with."""
-        return max((line["n"] for line in self.stream("tail", last=1)), default=0)
-
-    def fileno(self) -> int:
-        """For select: readable when something comes. Look at ``unread`` first."""
-        return self._socket.fileno()
-
-    @property
-    def has_buffered_responses(self) -> bool:
-        """Whether messages are here already: ``send`` reads too, lest both sides wait
-        for each other."""
-        return bool(self._whole)
-
     def check_peer_user(self) -> None:
         """
-        Raises Refused when somebody answers who is neither this user, nor root, nor the
-        owner of the directory: they would read what is said. (Linux only.)
+        Check that the node runs as this user, root or the owner of the data directory.
+
+        Anyone who can write to the directory could replace the socket with their own
+        and read our messages. The check is only available on Linux.
+
+        Raises:
+            RefusedError: The node runs as any other user.
         """
         option = getattr(socket, "SO_PEERCRED", None)
         if option is None:
             return
-        raw = self._socket.getsockopt(socket.SOL_SOCKET, option, PEER.size)
-        self.node_pid, user, _ = PEER.unpack(raw)
-        if user not in (0, os.geteuid(), self._data.stat().st_uid):
+        raw = self._socket.getsockopt(socket.SOL_SOCKET, option, PEER_CREDENTIALS.size)
+        self.node_pid, peer_uid, _ = PEER_CREDENTIALS.unpack(raw)
+        if peer_uid not in (0, os.geteuid(), self._data_dir.stat().st_uid):
             raise RefusedError(
-                f"what answers on {self._data} belongs to user {user}, who does not own"
-                " that directory: see who may write there"
+                f"the process listening in {self._data_dir} belongs to user {peer_uid},"
+                " who does not own that directory; check the directory's permissions"
             )
 
     def read_greeting(self) -> None:
-        """Read the node's first line."""
-        hello = self._next(GREETING_TIMEOUT)
-        if "error" in hello:
-            raise error_from_response(hello)
-        self.hello = hello
-        version = hello.get("v")
+        """
+        Read the node's greeting into ``hello`` and check its API version.
+
+        Raises:
+            RefusedError: The node rejected the connection or uses another version.
+        """
+        greeting = self._next_response(GREETING_TIMEOUT)
+        if "error" in greeting:
+            raise error_from_response(greeting)
+        self.hello = greeting
+        version = greeting.get("v")
         if isinstance(version, int) and version > API_VERSION:
             raise RefusedError(
-                f"the node on {self._data} is newer than this command: install"
-                f" gossipchat {self.hello.get('gossipchat')} here too"
+                f"the node in {self._data_dir} is newer than this client; upgrade to"
+                f" gossipchat {greeting.get('gossipchat')}"
             )
         if version != API_VERSION:
             raise RefusedError(
-                f"the node on {self._data} is older than this command: restart it"
-                " with the gossipchat that is installed now"
+                f"the node in {self._data_dir} is older than this client; restart it"
+                " with the installed version of gossipchat"
             )
 
-    def send(self, do: str, **arguments: object) -> int:
-        """Ask for *do*; the number under which answers will come."""
-        number = next(self._numbers)
-        given = {key: value for key, value in arguments.items() if value is not None}
-        line = json.dumps({"v": API_VERSION, "id": number, "do": do, **given}) + "\n"
-        left = memoryview(line.encode("ascii"))
-        while left:
-            # reading too: a node takes nothing while its answers are not fetched
-            events = self._wait(select.POLLIN | select.POLLOUT, RESPONSE_TIMEOUT)
-            if events & ~select.POLLOUT:
-                self._read()
-            if events & select.POLLOUT:
-                left = left[self._sent(left) :]
-        return number
+    # --- Socket I/O -------------------------------------------------------------------
 
-    def receive(self) -> list[JsonObject]:
-        """
-        What has arrived, without waiting when there is something ``unread`` or
-        ``fileno`` is readable.
-
-        Raises NodeStoppedError when the node has closed the connection.
-        """
-        if not self._whole:
+    def _next_response(self, timeout: float | None) -> JsonObject:
+        deadline = None if timeout is None else time.monotonic() + timeout
+        while not self._responses:
+            remaining = None if deadline is None else deadline - time.monotonic()
+            self._poll(select.POLLIN, remaining)
             self._read()
-        messages = list(self._whole)
-        self._whole.clear()
-        return messages
+        return self._responses.popleft()
 
-    def request(self, do: str, **arguments: object) -> JsonObject:
-        """The answer to *do*. Raises the GossipChatError that the node answers with."""
-        (message,) = self.wait_for_responses([self.send(do, **arguments)])
-        return unwrap_response(message)
-
-    def wait_for_responses(self, numbers: Sequence[int]) -> list[JsonObject]:
-        """What the requests under *numbers* are answered with, in that order."""
-        found: dict[int, JsonObject] = {}
-        while len(found) < len(numbers):
-            message = self._next(RESPONSE_TIMEOUT)
-            if message.get("id") in numbers:
-                found[message["id"]] = message
-        return [found[number] for number in numbers]
-
-    def stream(self, do: str, **arguments: object) -> Iterator[JsonObject]:
-        """
-        The items of *do*, as they come.
-
-        Raises the GossipChatError that the node ends the stream with. Closing the
-        iterator early stops the stream.
-        """
-        number = self.send(do, **arguments)
-        try:
-            while True:
-                message = self._next(None)
-                if message.get("id") != number:
-                    continue
-                if "item" not in message:
-                    unwrap_response(message)
-                    return
-                yield message["item"]
-        except GeneratorExit:
-            if self._socket.fileno() >= 0:
-                with contextlib.suppress(GossipChatError):
-                    self.send("stop", stream=number)
-            raise
-
-    def _next(self, within: float | None) -> JsonObject:
-        """The next message, in at most *within* seconds."""
-        deadline = None if within is None else time.monotonic() + within
-        while not self._whole:
-            left = None if deadline is None else deadline - time.monotonic()
-            self._wait(select.POLLIN, left)
-            self._read()
-        return self._whole.popleft()
-
-    def _wait(self, wanted: int, within: float | None) -> int:
-        """Which of the *wanted* events of the socket (or its end) has come."""
+    def _poll(self, events: int, timeout: float | None) -> int:
+        """Wait for any of the given socket events, and return those that occurred."""
         poll = select.poll()
-        poll.register(self._socket, wanted)
+        poll.register(self._socket, events)
         if self.output_fd is not None:
-            poll.register(self.output_fd, 0)  # tells of its end in any case
-        left = None if within is None else max(0.0, within) * 1000
-        ready = dict(poll.poll(left))
+            poll.register(self.output_fd, 0)  # Errors and hangups are always reported.
+        timeout_ms = None if timeout is None else max(0.0, timeout) * 1000
+        ready = dict(poll.poll(timeout_ms))
         if not ready:
-            raise _silent(self._data)
+            raise _timeout_error(self._data_dir)
         if self.fileno() not in ready:
             raise BrokenPipeError
         return ready[self.fileno()]
 
-    def _sent(self, line: memoryview) -> int:
+    def _write(self, data: memoryview) -> int:
         try:
-            return self._socket.send(line)
+            return self._socket.send(data)
         except BlockingIOError:
             return 0
         except OSError:
-            raise self._ended() from None
+            raise self._disconnect_error() from None
 
     def _read(self) -> None:
         try:
-            piece = self._socket.recv(PIECE_BYTES)
+            chunk = self._socket.recv(READ_SIZE)
         except BlockingIOError:
             return
         except OSError:
-            piece = b""
-        if not piece:
-            raise self._ended()
-        first, *lines = piece.split(b"\n")
-        self._pieces.append(first)
-        for line in lines:
-            self._whole.append(self._parsed(b"".join(self._pieces)))
-            self._pieces = [line]
+            chunk = b""
+        if not chunk:
+            raise self._disconnect_error()
+        continuation, *new_lines = chunk.split(b"\n")
+        self._partial_line.append(continuation)
+        for start_of_line in new_lines:
+            self._responses.append(self._parse_response(b"".join(self._partial_line)))
+            self._partial_line = [start_of_line]
 
-    def _parsed(self, line: bytes) -> JsonObject:
+    def _parse_response(self, line: bytes) -> JsonObject:
         try:
-            message = json.loads(line)
+            response = json.loads(line)
         except ValueError:
-            message = None
-        if not isinstance(message, dict):
+            response = None
+        if not isinstance(response, dict):
             raise RefusedError(
-                f"what answers on {self._data}/api.sock is no gossipchat"
+                f"the process listening on {self._data_dir / SOCKET_NAME} is not a"
+                " gossipchat node"
             )
-        return message
+        return response
 
-    def _ended(self) -> NodeStoppedError:
+    def _disconnect_error(self) -> NodeStoppedError:
         if not self.hello:
             return NodeStoppedError(
-                f"the node on {self._data} runs, but let nobody in: it is ending, or"
-                " has no file descriptor left (`ulimit -n`); try again"
+                f"the node in {self._data_dir} closed the connection immediately; it"
+                " may be shutting down or out of file descriptors (`ulimit -n`)"
             )
         return NodeStoppedError(
-            f"the node on {self._data} has stopped; start it again with"
-            f" `gossipchat node --data {self._data}`"
+            f"the node in {self._data_dir} has stopped; restart it with"
+            f" `gossipchat node --data {self._data_dir}`"
         )
 
 
-def unwrap_response(message: JsonObject) -> JsonObject:
-    """What *message* answers. Raises the error that it brings instead."""
-    if "error" in message:
-        raise error_from_response(message)
-    answer = message.get("ok")
-    return answer if isinstance(answer, dict) else {}
+def unwrap_response(response: JsonObject) -> JsonObject:
+    """Return the result in a response, or raise the error that it contains."""
+    if "error" in response:
+        raise error_from_response(response)
+    result = response.get("ok")
+    return result if isinstance(result, dict) else {}
 
 
-def error_from_response(message: JsonObject) -> GossipChatError:
-    """The error that *message* brings, in the class that says whose fault it is."""
-    error = message["error"]
+def error_from_response(response: JsonObject) -> GossipChatError:
+    """Convert an error response to an exception of the matching class."""
+    error = response["error"]
     if error["kind"] == "rate_limited":
         return RateLimitError(error["text"], float(error.get("retry_after", 1.0)))
-    return ERROR_KINDS.get(error["kind"], GossipChatError)(error["text"])
+    error_class = ERROR_KINDS.get(error["kind"], GossipChatError)
+    return error_class(error["text"])
 
 
-def _dialled(path: Path, data: Path) -> socket.socket:
-    """A socket that is connected and doesn't block."""
+def _open_socket(data_dir: Path) -> socket.socket:
+    """Return a non-blocking socket that is connected to the node."""
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     sock.setblocking(False)
     try:
-        _dial(sock, path, data)
+        _connect_socket(sock, data_dir)
         return sock
     except PermissionError:
         sock.close()
         raise RefusedError(
-            f"{path} is another user's; ask as that user or as a member of the node's"
-            " --socket-group, or choose your own --data DIR"
+            f"permission denied for {data_dir / SOCKET_NAME}; run this as the node's"
+            " user or as a member of its --socket-group, or use your own --data DIR"
         ) from None
     except OSError:
         sock.close()
         raise NodeNotRunningError(
-            f"no node runs on {data}; start one with `gossipchat node --data {data}`"
+            f"no node is running in {data_dir}; start one with"
+            f" `gossipchat node --data {data_dir}`"
         ) from None
     except BaseException:
         sock.close()
         raise
 
 
-def _dial(sock: socket.socket, path: Path, data: Path) -> None:
-    """Connect *sock*, trying again while many are waiting to be let in."""
+def _connect_socket(sock: socket.socket, data_dir: Path) -> None:
+    """Connect the socket, retrying while the node's listen backlog is full."""
     deadline = time.monotonic() + GREETING_TIMEOUT
     while True:
         try:
-            return sock.connect(os.fspath(path))
+            return sock.connect(os.fspath(data_dir / SOCKET_NAME))
         except BlockingIOError:
             if time.monotonic() > deadline:
-                raise _silent(data) from None
-            time.sleep(RETRY_AFTER)
+                raise _timeout_error(data_dir) from None
+            time.sleep(BACKLOG_RETRY_INTERVAL)
 
 
-def _silent(data: Path) -> RefusedError:
+def _timeout_error(data_dir: Path) -> RefusedError:
     return RefusedError(
-        f"the node on {data} does not answer: it is frozen or very busy; see its log,"
-        " or try again"
+        f"the node in {data_dir} is not responding; it may be frozen or overloaded, so"
+        " check its log or try again"
     )

@@ -1,7 +1,9 @@
 """
-The node's answers as people read them: lines of a chat, and tables.
+Format the API's JSON objects as text for people to read.
 
-Nothing that comes from the network can steer a terminal or fake a line.
+Most of the input comes from other members and is untrusted. Control characters are
+escaped so that they cannot manipulate the terminal, and continuation lines are indented
+so that a message cannot imitate a message from someone else.
 """
 
 from __future__ import annotations
@@ -13,449 +15,525 @@ from base64 import b64decode
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 
-from gossipchat.client.connection import JsonObject
+from gossipchat.api.protocol import JsonObject
 from gossipchat.types import escape_invisible
 
-STEERING = {"Cc", "Cs", "Zl", "Zp"}
-TURNING = {chr(point) for point in (*range(0x202A, 0x202F), *range(0x2066, 0x206A))}
-"""They change the direction of what follows, and so what a line seems to say."""
-
 TAB_WIDTH = 4
-"""Columns from one tab stop to the next."""
 
 INDENT = " " * 8
-"""Before all rows of a text but its first, so that none looks like another line."""
+"""The prefix of every line of a message except the first."""
 
-MAX_ROWS = 20
-MAX_CHARACTERS = 4000
-"""Of one message; what is beyond them is counted."""
+MAX_MESSAGE_LINES = 20
+MAX_MESSAGE_CHARACTERS = 4000
 
-_PADDING = re.compile(r"(?<=\S)[\s\u115f\u1160\u2800\u3164\uffa0]{9,}|^\s{41,}")
-"""What pushes words to the beginning of the next row, on a screen of unknown width."""
-
-ZERO_WIDTH_JOINER = "\u200d"
-_JOINS = re.compile("[\u0300-\u036f\u200d\u20e3\ufe00-\ufe0f\U0001f3fb-\U0001f3ff]")
-"""What belongs to the character in front of it."""
-
-MAX_JOINED = 12
-"""Characters that make one; of more, somebody plays with us."""
-
-IDENTITY_TAG = "gc"
-"""The tag in which gossipchat nodes carry their identity: nothing for people."""
-
-
-def format_room_modes(rules: JsonObject) -> list[str]:
-    """What holds in a room: its letters, then all that has a value."""
-    rows = [f"{escape_controls(rules['room'])} {rules['modes']}"]
-    for name, value in rules.items():
-        if name not in ("room", "modes"):
-            said = (
-                ", ".join(map(escape_controls, value))
-                if isinstance(value, list)
-                else value
-            )
-            rows.append(f"  {name}: {escape_controls(str(said))}")
-    return rows
-
+MAX_LISTED_MEMBERS = 5
+"""Maximum number of unreachable members that a one-line summary lists by name."""
 
 LOCK = "🔒"
-"""Only the nodes of a room's members can read it."""
+"""The symbol that marks a private room."""
 
-
-def format_room_member(member: JsonObject) -> str:
-    """A member of a private room, with the node if that is called otherwise."""
-    nick, node = escape_invisible(member["nick"]), escape_invisible(member["node"])
-    return nick if nick == node else f"{nick}@{node}"
-
-
-def format_private_room(room: JsonObject, commands: Mapping[str, str]) -> list[str]:
-    """
-    Who can read a private room, and what the user may want to do there. *commands*:
-    what they type to ``join``, ``leave``, ``invite`` and ``kick``.
-    """
-    name = escape_controls(room["room"])
-    if not room["members"]:
-        how = "have left" if room["state"] == "left" else "were removed from"
-        return [f"you {how} {name}: you can't read what is said there from now on"]
-    rows = [f"{LOCK} {name} can be read by these, and by who runs their nodes:"]
-    for one in room["members"]:
-        notes = [one["rank"]] * (one["rank"] != "member")
-        notes += ["invited"] * (not one["joined"])
-        rows.append(
-            f"  {format_room_member(one)}" + "".join(f", {note}" for note in notes)
-        )
-    if room["state"] == "invited":
-        host = format_room_member(room["invited_by"])
-        rows.append(
-            f"{host} has invited you: {commands['join']}, or {commands['leave']}"
-        )
-    return rows + format_voided_changes(room, commands)
-
-
-def format_voided_changes(room: JsonObject, commands: Mapping[str, str]) -> list[str]:
-    """The changes of a private room that don't count, and how to repeat them."""
-    return [
-        f"{format_room_member(one)} was {done} by somebody who had lost that right; to repeat"
-        f" it: {commands[do]} {shlex.quote(format_room_member(one))}"
-        for do, done in (("invite", "invited"), ("kick", "removed"))
-        for one in room["voided_invites" if do == "invite" else "voided_removals"]
-    ]
-
+IDENTITY_TAG = "gc"
+"""The Serf tag that carries a node's identity. It is hidden from people."""
 
 USER_ID_SUFFIX = re.compile("=[0-9a-f]{64}/[^ ]*")
-"""What entries about the rules of a room say behind a nick."""
+"""The user ID that follows a nick in the text of a mode change, invite or kick."""
+
+_CONTROL_CATEGORIES = {"Cc", "Cs", "Zl", "Zp"}
+"""Unicode categories: controls, surrogates, and line and paragraph separators."""
+
+_BIDI_CONTROLS = {
+    chr(code_point) for code_point in (*range(0x202A, 0x202F), *range(0x2066, 0x206A))
+}
+"""Characters that change the text direction, which can disguise what a line says."""
+
+_PADDING = re.compile(r"(?<=\S)[\s\u115f\u1160\u2800\u3164\uffa0]{9,}|^\s{41,}")
+"""A run of blank characters that is long enough to be suspicious. It could push text to
+the start of the next line on a terminal whose width we do not know."""
+
+_ZERO_WIDTH_JOINER = "\u200d"
+
+_MODIFIER = re.compile("[\u0300-\u036f\u200d\u20e3\ufe00-\ufe0f\U0001f3fb-\U0001f3ff]")
+"""A code point that modifies the previous one, such as an accent or a skin tone."""
+
+_MAX_GRAPHEME_LENGTH = 12
+"""Number of code points above which a grapheme is treated as abuse and may be split."""
+
+_TEXT_TEMPLATES = {
+    "say": "<{nick}> {text}",
+    "emote": "* {nick} {text}",
+    "notice": "-{nick}- {text}",
+    "private": "*{nick}* {text}",
+}
+"""The IRC-style format of each kind of message that people write."""
+
+
+# --- Chat messages --------------------------------------------------------------------
 
 
 def format_message(
     message: JsonObject, show_room: bool = False, target_summary: str | None = None
 ) -> str | None:
     """
-    ``12:03 <nick> text``; None for entries that are not for people.
+    Format a chat message, as in ``12:03 <nick> text``.
 
-    *room*: with the room's name in front of the nick. *about*: the line that it is
-    about, in short, where that is known.
+    Args:
+        message: The message object from the API.
+        show_room: Whether to include the name of the room before the nick.
+        target_summary: For a reaction or redaction, a short description of the message
+            that it refers to.
+
+    Returns:
+        The text, or None if the message should not be displayed.
     """
+    body = _format_body(message, target_summary)
+    if body is None:
+        return None
+    room = ""
+    if show_room and message["room"]:
+        room = f" {escape_controls(message['room'])}"
+    return f"{format_time(message['time'])}{room} {body}{_format_annotations(message)}"
+
+
+def _format_body(message: JsonObject, target_summary: str | None) -> str | None:
+    kind = message["kind"]
     nick = escape_invisible(message.get("display_nick") or message["nick"])
-    words = message.get("edited") or message["text"]
-    text = _in_rows(words)
-    match message["kind"]:
-        case "edit" if message.get("redacted") or message.get("edited"):
-            return None  # what counts now is shown where the line stands
-        case _ if message.get("redacted"):
-            said = f"-- {nick} took this back"
-        case "say" | "emote" | "notice" | "private" if not text:
-            return None
-        case "say":
-            said = f"<{nick}> {text}"
-        case "emote":
-            said = f"* {nick} {text}"
-        case "notice":
-            said = f"-{nick}- {text}"
-        case "private":
-            said = f"*{nick}* {text}"
-        case "edit":
-            said = f"-- {nick} corrects: {text}"
-        case "redact" | "hide":
-            said = f"-- {nick} took {target_summary or 'a line'} back"
-        case "react":
-            said = f"-- {nick} reacts{f' to {target_summary}' if target_summary else ''}: {text}"
-        case "topic" if not text:
-            said = f"-- {nick} removed the topic"
-        case "topic":
-            said = f"-- {nick} set the topic: {text}"
-        case "mode":
-            said = f"-- {nick} sets the rules: {USER_ID_SUFFIX.sub('', text)}"
-        case "invite":
-            said = f"-- {nick} invites {USER_ID_SUFFIX.sub('', text)}"
-        case "kick":
-            who, _, why = text.partition(" ")
-            because = f": {why}" if why else ""
-            said = f"-- {nick} puts {USER_ID_SUFFIX.sub('', who)} out{because}"
-        case "void" if text:
-            said = f"-- does not count, {nick} had no right to: {USER_ID_SUFFIX.sub('', text)}"
-        case _ if text:
-            said = f"-- {nick} ({escape_controls(message['kind'])}) {text}"
-        case _:
-            return None
-    where = (
-        f" {escape_controls(message['room'])}" if show_room and message["room"] else ""
-    )
-    return f"{format_time(message['time'])}{where} {said}{_remarks(message)}"
+    text = _format_text(message.get("edited") or message["text"])
+    if kind == "edit" and (message.get("redacted") or message.get("edited")):
+        return None  # The edit has been superseded.
+    if message.get("redacted"):
+        return f"-- {nick} deleted this message"
+    if kind in _TEXT_TEMPLATES:
+        return _TEXT_TEMPLATES[kind].format(nick=nick, text=text) if text else None
+    if kind in ("edit", "redact", "hide", "react"):
+        return f"-- {nick} {_describe_amendment(kind, text, target_summary)}"
+    if kind in ("topic", "mode", "invite", "kick"):
+        return f"-- {nick} {_describe_room_change(kind, text)}"
+    if not text:
+        return None
+    if kind == "void":
+        voided_text = USER_ID_SUFFIX.sub("", text)
+        return f"-- voided because {nick} did not have permission: {voided_text}"
+    return f"-- {nick} ({escape_controls(kind)}) {text}"
 
 
-def _in_rows(words: str) -> str:
-    """What somebody said, so that it can't fake the line of another one."""
-    left_out = len(words) - MAX_CHARACTERS
-    rows = words[:MAX_CHARACTERS].splitlines()
-    shown = [
-        escape_controls(_PADDING.sub(INDENT, row.expandtabs(TAB_WIDTH)))
-        for row in rows[:MAX_ROWS]
+def _describe_amendment(kind: str, text: str, target_summary: str | None) -> str:
+    if kind == "edit":
+        return f"edited a message: {text}"
+    if kind == "react":
+        target = f" to {target_summary}" if target_summary else ""
+        return f"reacted{target}: {text}"
+    return f"deleted {target_summary or 'a message'}"
+
+
+def _describe_room_change(kind: str, text: str) -> str:
+    if kind == "topic":
+        return f"set the topic: {text}" if text else "removed the topic"
+    if kind == "mode":
+        return f"set mode {USER_ID_SUFFIX.sub('', text)}"
+    if kind == "invite":
+        return f"invited {USER_ID_SUFFIX.sub('', text)}"
+    user, _, reason = text.partition(" ")
+    kicked = f"kicked {USER_ID_SUFFIX.sub('', user)}"
+    return f"{kicked}: {reason}" if reason else kicked
+
+
+def _format_text(text: str) -> str:
+    """Escape, indent and truncate the text of a message."""
+    lines = text[:MAX_MESSAGE_CHARACTERS].splitlines()
+    visible_lines = [
+        escape_controls(_PADDING.sub(INDENT, line.expandtabs(TAB_WIDTH)))
+        for line in lines[:MAX_MESSAGE_LINES]
     ]
-    left_out = max(0, left_out) + sum(len(row) + 1 for row in rows[MAX_ROWS:])
-    if left_out:
-        shown.append(f"(and {left_out} more characters: --json has them)")
-    return f"\n{INDENT}".join(shown)
+    omitted = max(0, len(text) - MAX_MESSAGE_CHARACTERS)
+    omitted += sum(len(line) + 1 for line in lines[MAX_MESSAGE_LINES:])
+    if omitted:
+        visible_lines.append(f"({omitted} more characters; use --json to see them)")
+    return f"\n{INDENT}".join(visible_lines)
 
 
-def wrap_text(text: str, columns: int) -> str:
-    """
-    *text* broken into rows of at most *columns*, before a terminal does it: what goes
-    on in the next row is indented.
-    """
-    rows = []
-    for row in text.split("\n"):
-        while columns > 2 * len(INDENT) and (end := _fitting(row, columns)) < len(row):
-            space = row.rfind(" ", 2 * len(INDENT), end + 1)
-            end = space if space > 0 else _seam(row, end)
-            rows.append(row[:end])
-            row = INDENT + row[end:].lstrip(" ")
-        rows.append(row)
-    return "\n".join(rows)
-
-
-def _seam(text: str, end: int) -> int:
-    """The last place up to *end* where *text* can be cut, and no emoji falls apart."""
-    for at in range(end, max(0, end - MAX_JOINED), -1):
-        if not (_JOINS.match(text[at]) or text[at - 1] == ZERO_WIDTH_JOINER):
-            return at
-    return end
-
-
-def _fitting(text: str, columns: int) -> int:
-    """How many characters of *text* fit into *columns*."""
-    taken = 0
-    for count, character in enumerate(text):
-        taken += display_width(character)
-        if taken > columns:
-            return count
-    return len(text)
-
-
-def _remarks(line: JsonObject) -> str:
-    """What is to be known of a line beside its text."""
-    remarks = {
-        "edited": line.get("edited"),
-        "late": line["late"],
-        "one of two branches of its author": line.get("fork"),
-        "what it answers is missing": line.get("gap"),
+def _format_annotations(message: JsonObject) -> str:
+    """Format the labels and reaction counts that follow the text of a message."""
+    applies = {
+        "edited": message.get("edited"),
+        "late": message["late"],
+        "from a forked log": message.get("fork"),
+        "earlier messages are missing": message.get("gap"),
     }
-    told = ", ".join(words for words, is_so in remarks.items() if is_so)
-    reactions = (line.get("reactions") or {}).items()
-    return (f" ({told})" if told else "") + "".join(
-        f" [{escape_controls(emoji)} {len(nicks)}]" for emoji, nicks in reactions
-    )
+    labels = [label for label, value in applies.items() if value]
+    annotations = f" ({', '.join(labels)})" if labels else ""
+    for emoji, nicks in (message.get("reactions") or {}).items():
+        annotations += f" [{escape_controls(emoji)} {len(nicks)}]"
+    return annotations
 
 
-def members_table(members: list[JsonObject]) -> list[str]:
-    """One line a member, under a head."""
-    return format_table(
-        ("NAME", "STATUS", "ADDRESS", "RTT", "TAGS"),
-        [
-            (
-                escape_invisible(one["name"]),
-                one["status"],
-                one["address"],
-                "-" if one["rtt_ms"] is None else f"{one['rtt_ms']:.1f} ms",
-                format_tags(one["tags"]),
+# --- Rooms ----------------------------------------------------------------------------
+
+
+def rooms_table(rooms: list[JsonObject]) -> list[str]:
+    """Format a list of rooms as a table."""
+    rows = [
+        (
+            room["room"],
+            str(room["users"]),
+            format_time(room["last"]) if room["last"] else "-",
+            room["topic"],
+        )
+        for room in rooms
+    ]
+    return format_table(("ROOM", "USERS", "LAST", "TOPIC"), rows)
+
+
+def format_room_modes(modes: JsonObject) -> list[str]:
+    """Format a room's mode flags, followed by one line for each value or list."""
+    lines = [f"{escape_controls(modes['room'])} {modes['modes']}"]
+    for name, value in modes.items():
+        if name not in ("room", "modes"):
+            text = ", ".join(value) if isinstance(value, list) else str(value)
+            lines.append(f"  {name}: {escape_controls(text)}")
+    return lines
+
+
+def format_room_member(member: JsonObject) -> str:
+    """Format a private room's member as ``nick@node``, or ``nick`` if they match."""
+    nick = escape_invisible(member["nick"])
+    node = escape_invisible(member["node"])
+    return nick if nick == node else f"{nick}@{node}"
+
+
+def format_private_room(room: JsonObject, commands: Mapping[str, str]) -> list[str]:
+    """
+    Describe who can read a private room, and any action that the user should take.
+
+    Args:
+        room: The private room object from the API.
+        commands: What the user must type to ``join``, ``leave``, ``invite`` and
+            ``kick``. This differs between the command line and the terminal UI.
+    """
+    name = escape_controls(room["room"])
+    if not room["members"]:
+        action = "left" if room["state"] == "left" else "were removed from"
+        return [f"You {action} {name} and can't read new messages there."]
+
+    lines = [
+        f"{LOCK} Only these members, and whoever runs their nodes, can read {name}:"
+    ]
+    for member in room["members"]:
+        details = [format_room_member(member)]
+        if member["rank"] != "member":
+            details.append(member["rank"])
+        if not member["joined"]:
+            details.append("invited")
+        lines.append(f"  {', '.join(details)}")
+    if room["state"] == "invited":
+        inviter = format_room_member(room["invited_by"])
+        lines.append(
+            f"{inviter} invited you. Accept with {commands['join']} or decline with"
+            f" {commands['leave']}"
+        )
+    return lines + format_voided_changes(room, commands)
+
+
+def format_voided_changes(room: JsonObject, commands: Mapping[str, str]) -> list[str]:
+    """List a private room's voided invites and removals, and how to redo each one."""
+    lines = []
+    for action, members, command in (
+        ("invited", room["voided_invites"], commands["invite"]),
+        ("removed", room["voided_removals"], commands["kick"]),
+    ):
+        for name in map(format_room_member, members):
+            lines.append(
+                f"{name} was {action} by someone who no longer had permission. To redo"
+                f" this: {command} {shlex.quote(name)}"
             )
-            for one in members
-        ],
-    )
+    return lines
 
 
-def format_member_change(member: JsonObject) -> str:
-    """One member's news, as ``members --follow`` tells it."""
-    tags = format_tags(member["tags"])
-    name, status = escape_invisible(member["name"]), member["status"]
-    where = f"{name} is {status}, at {member['address']}"
-    return f"{_when(member)}{where}{escape_controls(f' ({tags})' if tags else '')}"
+# --- Users ----------------------------------------------------------------------------
 
 
 def users_table(users: list[JsonObject]) -> list[str]:
-    """One line a user, under a head."""
+    """Format a list of users as a table."""
     rows = [
         (
-            escape_invisible(one["nick"]),
-            escape_invisible(one["node"]),
-            " ".join(one["rooms"]),
-            format_availability(one),
+            escape_invisible(user["nick"]),
+            escape_invisible(user["node"]),
+            " ".join(user["rooms"]),
+            format_availability(user),
         )
-        for one in users
+        for user in users
     ]
     return format_table(("NICK", "NODE", "ROOMS", ""), rows)
 
 
 def format_user_change(user: JsonObject) -> str:
-    """One user's news, as ``users --follow`` tells it."""
-    who = f"{_when(user)}{escape_invisible(user['nick'])} at {escape_invisible(user['node'])}"
+    """Format one update from ``users --follow``."""
+    nick = escape_invisible(user["nick"])
+    subject = f"{_time_prefix(user)}{nick} on {escape_invisible(user['node'])}"
     if not user.get("online", True):
-        return f"{who} is gone{format_quit_reason(user)}"
-    rooms = escape_controls(" ".join(user["rooms"])) or "no room"
-    return f"{who} is in {rooms} {escape_controls(format_availability(user))}".rstrip()
+        return f"{subject} went offline{format_quit_reason(user)}"
+    rooms = escape_controls(" ".join(user["rooms"])) or "no rooms"
+    availability = escape_controls(format_availability(user))
+    return f"{subject} is in {rooms} {availability}".rstrip()
 
 
 def format_quit_reason(user: JsonObject) -> str:
-    """`` (good night)``: what a user said on leaving; or nothing."""
+    """Format a user's reason for leaving as a suffix, which is empty if none exists."""
     return escape_controls(f" ({user['reason']})") if user.get("reason") else ""
 
 
 def format_availability(user: JsonObject) -> str:
-    """``away: tea, unreachable``: why a user may not answer; or nothing."""
-    away = [] if user["away"] is None else [f"away: {user['away']}"]
-    return ", ".join([*away, *([] if user["reachable"] else ["unreachable"])])
+    """Explain why a user may not respond, as in ``away: lunch, unreachable``."""
+    reasons = []
+    if user["away"] is not None:
+        reasons.append(f"away: {user['away']}")
+    if not user["reachable"]:
+        reasons.append("unreachable")
+    return ", ".join(reasons)
 
 
-def _when(changed: JsonObject) -> str:
-    return format_time(changed["time"]) + " " if "time" in changed else ""
+# --- The node and the cluster ---------------------------------------------------------
 
 
-def rooms_table(rooms: list[JsonObject]) -> list[str]:
-    """One line a room, under a head."""
-    return format_table(
-        ("ROOM", "USERS", "LAST", "TOPIC"),
-        [
-            (
-                room["room"],
-                str(room["users"]),
-                format_time(room["last"]) if room["last"] else "-",
-                room["topic"],
-            )
-            for room in rooms
-        ],
-    )
-
-
-def keys_table(outcome: JsonObject) -> list[str]:
-    """Which key is how widely held; the primary is marked."""
+def members_table(members: list[JsonObject]) -> list[str]:
+    """Format a list of cluster members as a table."""
     rows = [
-        (key, f"{count}/{outcome['members']}", "primary" * (key == outcome["primary"]))
-        for key, count in outcome["keys"].items()
+        (
+            escape_invisible(member["name"]),
+            member["status"],
+            member["address"],
+            "-" if member["rtt_ms"] is None else f"{member['rtt_ms']:.1f} ms",
+            format_tags(member["tags"]),
+        )
+        for member in members
     ]
+    return format_table(("NAME", "STATUS", "ADDRESS", "RTT", "TAGS"), rows)
+
+
+def format_member_change(member: JsonObject) -> str:
+    """Format one update from ``members --follow``."""
+    name = escape_invisible(member["name"])
+    line = f"{_time_prefix(member)}{name} at {member['address']}: {member['status']}"
+    tags = format_tags(member["tags"])
+    return f"{line} ({escape_controls(tags)})" if tags else line
+
+
+def format_tags(tags: dict[str, str]) -> str:
+    """Format a member's tags as ``key=value`` pairs, omitting the identity tag."""
+    pairs = (f"{key}={tags[key]}" for key in sorted(tags) if key != IDENTITY_TAG)
+    return " ".join(map(escape_invisible, pairs))
+
+
+def keys_table(result: JsonObject) -> list[str]:
+    """Format a table of the cluster keys and how many members have each one."""
+    rows = []
+    for key, count in result["keys"].items():
+        label = "primary" if key == result["primary"] else ""
+        rows.append((key, f"{count}/{result['members']}", label))
     return format_table(("KEY", "MEMBERS", ""), rows)
 
 
 def format_status(status: JsonObject) -> list[str]:
-    """How the node is doing, a line a thing."""
-    members, store = status["members"], status["store"]
-    missing = sum(status["behind"].values())
+    """Format the node's status as a heading and one line per property."""
+    member_counts = [
+        f"{count} {state}" for state, count in status["members"].items() if count
+    ]
+    missing_count = sum(status["behind"].values())
+    disk_state = "ok" if status["store"]["ok"] else "FAILING"
+    frontends = status["frontends"]
     rows = [
         ("id", status["id"]),
-        ("members", ", ".join(f"{n} {how}" for how, n in members.items() if n)),
-        ("connections", str(status["links"])),
-        ("entries", f"{status['entries']}, {missing} known to be missing"),
-        ("disk", f"{'ok' if store['ok'] else 'FAILING'}, {_size(store['bytes'])}"),
+        ("members", ", ".join(member_counts)),
+        ("links", str(status["links"])),
+        ("entries", f"{status['entries']} stored, {missing_count} missing"),
+        ("disk", f"{disk_state}, {_format_size(status['store']['bytes'])}"),
+        ("web UI", frontends["web"]),
+        ("IRC", frontends["irc"]),
     ]
-    names = {"web": "page", "irc": "IRC"}
-    rows += [(names[one], status["frontends"][one]) for one in names]
-    if "metrics" in status["frontends"]:
-        rows.append(("metrics", status["frontends"]["metrics"]))
+    if "metrics" in frontends:
+        rows.append(("metrics", frontends["metrics"]))
     if status["unreachable"]:
-        rows.append(("cut off", f"from {', '.join(status['unreachable'])}"))
+        rows.append(("unreachable", ", ".join(status["unreachable"])))
     if status["healthy"]:
-        rows.append(("whole", "everyone known is here, and nothing is missing"))
+        rows.append(("healthy", "no members are dead and no entries are missing"))
     for warning in status["warnings"]:
-        about = f"{escape_invisible(warning['member'])}: " if warning["member"] else ""
-        rows.append(("warning", about + warning["text"]))
-    up = f"{escape_controls(status['name'])} is up for {_duration(status['uptime_s'])}"
-    return [up, *(f"{what:<12} {escape_controls(how)}" for what, how in rows)]
+        prefix = f"{escape_invisible(warning['member'])}: " if warning["member"] else ""
+        rows.append(("warning", prefix + warning["text"]))
+
+    uptime = _format_duration(status["uptime_s"])
+    heading = f"{escape_controls(status['name'])} has been up for {uptime}"
+    return [heading, *(f"{label:<12} {escape_controls(text)}" for label, text in rows)]
 
 
 def format_health_problems(status: JsonObject) -> str:
-    """Why *status* is not whole, in one line."""
-    cut, missing = status["unreachable"], sum(status["behind"].values())
-    more = f" and {len(cut) - 5} more" if len(cut) > 5 else ""
-    seeds = status["silent_seeds"]
-    reasons = {
-        f"no seed has answered ({', '.join(seeds)})": seeds,
-        f"no contact with {', '.join(map(escape_invisible, cut[:5]))}{more}": cut,
-        f"entries missing: {missing}": missing,
-        "the disk takes nothing": not status["store"]["ok"],
-    }
-    return "; ".join(reason for reason, holds in reasons.items() if holds)
+    """Explain in one line why a node is not healthy."""
+    problems = []
+    if status["silent_seeds"]:
+        problems.append(f"no seed has responded ({', '.join(status['silent_seeds'])})")
+
+    unreachable = status["unreachable"]
+    if unreachable:
+        names = ", ".join(map(escape_invisible, unreachable[:MAX_LISTED_MEMBERS]))
+        if len(unreachable) > MAX_LISTED_MEMBERS:
+            names += f" and {len(unreachable) - MAX_LISTED_MEMBERS} more"
+        problems.append(f"cannot reach {names}")
+
+    missing_count = sum(status["behind"].values())
+    if missing_count:
+        problems.append(f"missing entries: {missing_count}")
+    if not status["store"]["ok"]:
+        problems.append("cannot write to disk")
+    return "; ".join(problems)
 
 
 def format_info(info: JsonObject) -> list[str]:
-    """Each section with its rows, as `serf info` prints them."""
+    """Format the result of the ``info`` request in the style of ``serf info``."""
     lines = []
-    for section, rows in info.items():
-        if isinstance(rows, dict):
-            rows = [
+    for section, entries in info.items():
+        if isinstance(entries, dict):
+            entries = [
                 f"{name} = {str(value).lower() if isinstance(value, bool) else value}"
-                for name, value in rows.items()
+                for name, value in entries.items()
             ]
-        lines += [f"{section}:", *(f"    {escape_controls(row)}" for row in rows)]
+        lines.append(f"{section}:")
+        lines += [f"    {escape_controls(entry)}" for entry in entries]
     return lines
 
 
-def format_log_record(line: JsonObject) -> str:
-    """``2026-11-22 12:03:59 [warn] …`` of a line of the log, in the local zone."""
-    when = datetime.fromisoformat(line["time"]).astimezone()
-    message = "\n    ".join(map(escape_controls, line["message"].split("\n")))
-    return f"{when:%Y-%m-%d %H:%M:%S} [{line['level']}] {message}"
-
-
-def _duration(seconds: float) -> str:
-    for unit, length in (("d", 86_400), ("h", 3600), ("min", 60)):
-        if seconds >= length:
-            return f"{seconds / length:.1f} {unit}"
-    return f"{seconds:.0f} s"
-
-
-def _size(count: int) -> str:
-    for unit, size in (("GB", 10**9), ("MB", 10**6), ("kB", 10**3)):
-        if count >= size:
-            return f"{count / size:.1f} {unit}"
-    return f"{count} bytes"
+def format_log_record(record: JsonObject) -> str:
+    """Format a log record in local time, as in ``2026-11-22 12:03:59 [warn] text``."""
+    local_time = datetime.fromisoformat(record["time"]).astimezone()
+    message = "\n    ".join(map(escape_controls, record["message"].split("\n")))
+    return f"{local_time:%Y-%m-%d %H:%M:%S} [{record['level']}] {message}"
 
 
 def format_event(event: JsonObject) -> str:
-    """``12:03 deploy v1.2`` of an event."""
-    payload = _payload_text(event["payload"])
-    return f"{format_time(event['time'])} {escape_controls(event['name'])} {payload}".rstrip()
+    """Format a user event, as in ``12:03 deploy v1.2``."""
+    name = escape_controls(event["name"])
+    payload = _format_payload(event["payload"])
+    return f"{format_time(event['time'])} {name} {payload}".rstrip()
 
 
 def format_query_reply(reply: JsonObject) -> str:
-    """What one member said to a query."""
+    """Format a member's ack or response to a query."""
     sender = escape_invisible(reply["from"])
     if reply["ack"]:
-        return f"{sender} has it"
-    return f"{sender}: {_payload_text(reply['payload'] or '')}"
+        return f"{sender} acknowledged"
+    return f"{sender}: {_format_payload(reply['payload'] or '')}"
 
 
-def _payload_text(payload: str) -> str:
-    """Without the newline that ends all that a handler prints."""
+def _format_payload(payload: str) -> str:
+    """Decode a base64 payload, dropping the newline that ends a handler's output."""
     text = b64decode(payload).decode("utf-8", "backslashreplace")
     return escape_controls(text.removesuffix("\n"))
 
 
-def format_tags(tags: dict[str, str]) -> str:
-    """A member's tags, but for our own."""
-    shown = (f"{key}={tags[key]}" for key in sorted(tags) if key != IDENTITY_TAG)
-    return " ".join(map(escape_invisible, shown))
+def _format_duration(seconds: float) -> str:
+    for unit, unit_seconds in (("d", 86_400), ("h", 3600), ("min", 60)):
+        if seconds >= unit_seconds:
+            return f"{seconds / unit_seconds:.1f} {unit}"
+    return f"{seconds:.0f} s"
 
 
-def format_time(iso: str, today: datetime | None = None) -> str:
-    """``12:03`` of an ISO time, in the local zone; with its date unless of today."""
+def _format_size(size: int) -> str:
+    for unit, unit_bytes in (("GB", 10**9), ("MB", 10**6), ("kB", 10**3)):
+        if size >= unit_bytes:
+            return f"{size / unit_bytes:.1f} {unit}"
+    return f"{size} bytes"
+
+
+# --- Text layout ----------------------------------------------------------------------
+
+
+def format_time(iso_time: str, today: datetime | None = None) -> str:
+    """Format an ISO 8601 time in the local zone, omitting the date if it is today."""
     now = today or datetime.now().astimezone()
     try:
-        moment = datetime.fromisoformat(iso).astimezone(now.tzinfo)
+        local_time = datetime.fromisoformat(iso_time).astimezone(now.tzinfo)
     except (ValueError, OverflowError):
-        return escape_controls(iso)
-    same = moment.date() == now.date()
-    return moment.strftime("%H:%M" if same else "%Y-%m-%d %H:%M")
+        return escape_controls(iso_time)
+    is_today = local_time.date() == now.date()
+    return local_time.strftime("%H:%M" if is_today else "%Y-%m-%d %H:%M")
 
 
-def format_table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> list[str]:
-    """*head* and *rows* as lines with aligned columns."""
-    cells = [list(head), *([escape_controls(cell) for cell in row] for row in rows)]
-    widths = [max(map(display_width, column)) for column in zip(*cells, strict=True)]
-    return [
-        "  ".join(
-            cell + " " * (wide - display_width(cell))
-            for cell, wide in zip(row, widths, strict=True)
-        ).rstrip()
-        for row in cells
-    ]
+def format_table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> list[str]:
+    """Format a header and rows as lines with aligned columns."""
+    table = [list(header)]
+    table += [[escape_controls(cell) for cell in row] for row in rows]
+    widths = [max(map(display_width, column)) for column in zip(*table, strict=True)]
+    lines = []
+    for row in table:
+        padded_cells = [
+            cell + " " * (width - display_width(cell))
+            for cell, width in zip(row, widths, strict=True)
+        ]
+        lines.append("  ".join(padded_cells).rstrip())
+    return lines
+
+
+def wrap_text(text: str, columns: int) -> str:
+    """
+    Wrap text to the width of the terminal, indenting the continuation lines.
+
+    If the terminal wrapped the text itself, a continuation line would start in the
+    first column, where it could pass for a new message.
+    """
+    min_line_length = 2 * len(INDENT)
+    if columns <= min_line_length:
+        return text
+    wrapped_lines = []
+    for line in text.split("\n"):
+        while (end := _count_fitting(line, columns)) < len(line):
+            space = line.rfind(" ", min_line_length, end + 1)
+            end = space if space > 0 else _grapheme_boundary(line, end)
+            wrapped_lines.append(line[:end])
+            line = INDENT + line[end:].lstrip(" ")
+        wrapped_lines.append(line)
+    return "\n".join(wrapped_lines)
 
 
 def display_width(text: str) -> int:
-    """Columns that *text* takes on a screen."""
-    return sum(
-        0
-        if unicodedata.combining(character)
-        else 1 + (unicodedata.east_asian_width(character) in "WF")
-        for character in text
-    )
+    """Return the number of terminal columns that the text occupies."""
+    width = 0
+    for character in text:
+        if not unicodedata.combining(character):
+            is_wide = unicodedata.east_asian_width(character) in "WF"
+            width += 2 if is_wide else 1
+    return width
 
 
 def escape_controls(text: str) -> str:
-    """*text* on one line, with control characters written out."""
+    """Replace newlines and other control characters with backslash escapes."""
     if text.isascii() and text.isprintable():
         return text
-    return "".join(map(_visible, text))
+    return "".join(map(_escape_character, text))
 
 
-def _visible(character: str) -> str:
-    if character in TURNING or unicodedata.category(character) in STEERING:
+def _escape_character(character: str) -> str:
+    is_control = unicodedata.category(character) in _CONTROL_CATEGORIES
+    if is_control or character in _BIDI_CONTROLS:
         return character.encode("unicode_escape").decode()
     return character
+
+
+def _time_prefix(item: JsonObject) -> str:
+    """Return the time of a change, or nothing for an item in the initial listing."""
+    return format_time(item["time"]) + " " if "time" in item else ""
+
+
+def _count_fitting(text: str, columns: int) -> int:
+    """Return how many leading characters of the text fit in the given width."""
+    width = 0
+    for count, character in enumerate(text):
+        width += display_width(character)
+        if width > columns:
+            return count
+    return len(text)
+
+
+def _grapheme_boundary(text: str, end: int) -> int:
+    """Return the last index up to ``end`` that does not split an emoji or an accent."""
+    for index in range(end, max(0, end - _MAX_GRAPHEME_LENGTH), -1):
+        is_joined = text[index - 1] == _ZERO_WIDTH_JOINER
+        if not is_joined and not _MODIFIER.match(text[index]):
+            return index
+    return end

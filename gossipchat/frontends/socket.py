@@ -1,7 +1,7 @@
 """
-The api.sock: where programs of the node's own user connect to it.
+Serve the client API on ``api.sock``, a Unix socket in the node's data directory.
 
-docs/reference/api.md has every request.
+The protocol is implemented in ``gossipchat.api``.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from typing import Any
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, DeferredList, maybeDeferred
 from twisted.internet.error import CannotListenError
-from twisted.internet.interfaces import IAddress, IListeningPort
+from twisted.internet.interfaces import IAddress, IDelayedCall, IListeningPort
 from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.task import LoopingCall
 
@@ -27,38 +27,41 @@ from gossipchat.api.connection import ApiConnection
 from gossipchat.node.api import ChatNode, StoreError
 
 MAX_CONNECTIONS = 128
-"""At once. Descriptors are for members, too."""
+"""Maximum number of regular connections. The limit leaves file descriptors available
+for connections to other members."""
 
 MAX_OVERFLOW_CONNECTIONS = 16
-"""Who comes then may ask all the same, so that ``status`` is answered, but not stay."""
+"""Number of additional connections that are served briefly once the limit is reached,
+so that a health check with ``gossipchat status`` still succeeds."""
 
 OVERFLOW_TIMEOUT = 5.0
-"""Seconds that these have."""
+"""Seconds after which an overflow connection is closed."""
 
 TOO_MANY_CONNECTIONS = (
-    f"the node runs, but {MAX_CONNECTIONS} programs are connected with it, which is all"
-    " that it takes: end one of them, or try again"
+    f"the node is running, but has reached its limit of {MAX_CONNECTIONS} clients;"
+    " close one of them or try again later"
 )
 
 SOCKET_CHECK_INTERVAL = 1.0
-"""Seconds from one look whether the socket is still there to the next."""
+"""Seconds between checks that the socket file still exists."""
 
 CLOSE_GRACE_PERIOD = 1.0
-"""Seconds that a stop waits for clients to take what they have been sent."""
+"""Seconds that clients have to read their remaining output when the service stops."""
 
 
 class SocketFrontend(Service):
     """
-    Answers on *path* from start to stop.
+    A service that listens for API clients on a Unix socket.
 
-    The data directory's lock says that no other node lives there, so a socket that
-    was left behind is removed.
+    An existing socket at the path is replaced. It must be stale, because the lock on
+    the data directory guarantees that no other node is using it.
 
     Args:
-        path: at most 107 bytes.
-        reactor: None: the global one.
-        wall_ms: the machine's clock, in milliseconds since 1970.
-        group: its members may connect, too; a name or a number.
+        node: The node that carries out the requests.
+        path: The path of the socket, at most 107 bytes long.
+        reactor: The reactor to use. The default is the global reactor.
+        wall_ms: Returns the wall-clock time in milliseconds since the Unix epoch.
+        group: The name or ID of a Unix group whose members may also connect.
     """
 
     def __init__(
@@ -78,134 +81,144 @@ class SocketFrontend(Service):
         self._wall_ms = wall_ms
         self._port: IListeningPort | None = None
         self._connections: set[ApiConnection] = set()
-        self._check = LoopingCall(self._keep_there)
-        self._check.clock = self._reactor
+        self._socket_check = LoopingCall(self._recreate_socket_if_missing)
+        self._socket_check.clock = self._reactor
 
     def startService(self) -> None:
         """
-        Answer from now on. Only this user, and the group, can connect.
+        Start listening. Only the node's user and the configured group can connect.
 
-        Raises StoreError with a sentence when the socket can't be made.
+        Raises:
+            StoreError: The socket cannot be created.
         """
         super().startService()  # type: ignore[no-untyped-call]
         try:
-            self._remove_stale()
+            self._remove_stale_socket()
             self._listen()
-        except (OSError, CannotListenError) as problem:
-            why = getattr(problem, "socketError", problem)
+        except (OSError, CannotListenError) as exc:
+            cause = getattr(exc, "socketError", exc)
+            reason = getattr(cause, "strerror", None) or cause
             raise StoreError(
-                f"can't make the socket {self._path}:"
-                f" {getattr(why, 'strerror', None) or why}; see whose directory it is"
+                f"cannot create the socket {self._path}: {reason}; check the data"
+                " directory and its permissions"
             ) from None
         self._node.frontends["socket"] = str(self._path)
-        self._check.start(SOCKET_CHECK_INTERVAL, now=False)
+        self._socket_check.start(SOCKET_CHECK_INTERVAL, now=False)
 
     def stopService(self) -> Deferred[None]:
         """
-        Fires when the socket is gone and all connections are closed: those that
-        read have got all that was sent to them.
+        Remove the socket and close all connections.
+
+        Returns:
+            A Deferred that fires when every connection has closed. Clients that are
+            reading receive all of their buffered output first.
         """
         super().stopService()  # type: ignore[no-untyped-call]
-        if self._check.running:
-            self._check.stop()
-        port, self._port = self._port, None
+        if self._socket_check.running:
+            self._socket_check.stop()
         closing: list[Deferred[Any]] = []
-        if port is not None:
-            # Twisted removes the socket, and stumbles when somebody else has
-            self._path.touch(mode=0o600)
-            closing.append(maybeDeferred(port.stopListening))
-        closing += [self._closed(one) for one in list(self._connections)]
+        if self._port is not None:
+            closing.append(self._stop_listening(self._port))
+        for connection in list(self._connections):
+            closing.append(self._close_connection(connection))
         return DeferredList(closing).addCallback(lambda _: None)
 
-    def _closed(self, connection: ApiConnection) -> Deferred[None]:
-        """Fires when *connection* is closed, which it is about now."""
+    def connect(self) -> Protocol:
+        """Create the protocol for a new client, applying the connection limits."""
+        existing_count = len(self._connections)
+        if existing_count >= MAX_CONNECTIONS + MAX_OVERFLOW_CONNECTIONS:
+            return _RejectedConnection()
+        connection = ApiConnection(self._node, self._wall_ms, self._reactor)
+        self._connections.add(connection)
+        connection.closed.addCallback(lambda _: self._connections.discard(connection))
+        if existing_count >= MAX_CONNECTIONS:
+            timeout = self._reactor.callLater(
+                OVERFLOW_TIMEOUT, connection.close_with_error, TOO_MANY_CONNECTIONS
+            )
+            connection.closed.addCallback(lambda _: _cancel_if_active(timeout))
+        return connection
+
+    def _close_connection(self, connection: ApiConnection) -> Deferred[None]:
         connection.close()
-        late = self._reactor.callLater(CLOSE_GRACE_PERIOD, connection.abort)
-        return connection.closed.addCallback(lambda _: late.active() and late.cancel())
+        timeout = self._reactor.callLater(CLOSE_GRACE_PERIOD, connection.abort)
+        return connection.closed.addCallback(lambda _: _cancel_if_active(timeout))
 
-    def _keep_there(self) -> Deferred[None] | None:
+    def _recreate_socket_if_missing(self) -> Deferred[None] | None:
         """
-        Make the socket anew when somebody deleted it, a cleaner of /tmp perhaps: a node
-        that can't be asked could not even be told to leave.
-        """
-        is_there = os.path.lexists(self._path)
-        return None if is_there else Deferred.fromCoroutine(self._listen_anew())
+        Recreate the socket if it has been deleted, for example by a /tmp cleaner.
 
-    async def _listen_anew(self) -> None:
+        Without the socket, no command could reach the node, not even ``leave``.
+        """
+        if os.path.lexists(self._path):
+            return None
+        return Deferred.fromCoroutine(self._recreate_socket())
+
+    async def _recreate_socket(self) -> None:
         with suppress(OSError, CannotListenError, StoreError):
             if self._port is not None:
-                self._path.touch(mode=0o600)  # Twisted removes it
-                port, self._port = self._port, None
-                await maybeDeferred(port.stopListening)
+                await self._stop_listening(self._port)
             if self.running:
                 self._listen()
 
-    def _remove_stale(self) -> None:
+    def _remove_stale_socket(self) -> None:
         try:
             mode = self._path.lstat().st_mode
         except FileNotFoundError:
             return
         if not stat.S_ISSOCK(mode):
-            raise OSError(0, "something that is no socket is there")
+            raise OSError(0, "the path exists and is not a socket")
         self._path.unlink()
 
     def _listen(self) -> None:
-        before = os.umask(0o177)  # there is no moment in which others could connect
+        # Twisted sets the mode only after binding. The umask keeps other users from
+        # connecting in between.
+        previous_umask = os.umask(0o177)
         try:
             self._port = self._reactor.listenUNIX(
                 os.fspath(self._path),
-                ApiSocket(self.connect),
-                MAX_CONNECTIONS + MAX_OVERFLOW_CONNECTIONS,
-                0o600,
+                _ApiFactory(self.connect),
+                backlog=MAX_CONNECTIONS + MAX_OVERFLOW_CONNECTIONS,
+                mode=0o600,
             )
         finally:
-            os.umask(before)
+            os.umask(previous_umask)
         if self._group is not None:
-            self._admit(self._group)
+            self._grant_group_access(self._group)
 
-    def _admit(self, group: str) -> None:
+    def _stop_listening(self, port: IListeningPort) -> Deferred[Any]:
+        # Twisted unlinks the path, and raises an exception if it is already gone.
+        self._path.touch(mode=0o600)
+        self._port = None
+        return maybeDeferred(port.stopListening)
+
+    def _grant_group_access(self, group: str) -> None:
         """
-        Let *group* connect. It may pass through the directory for that, where all else
-        is for this user alone.
+        Allow the members of a Unix group to connect.
+
+        If necessary, the group also gets permission to traverse the data directory. The
+        other files in it remain readable only by the node's user.
         """
-        folder = self._path.parent
+        directory = self._path.parent
         try:
-            number = int(group) if group.isdecimal() else grp.getgrnam(group).gr_gid
-            os.chown(self._path, -1, number)
+            gid = int(group) if group.isdecimal() else grp.getgrnam(group).gr_gid
+            os.chown(self._path, -1, gid)
             self._path.chmod(0o660)
-            found = folder.stat()
-            passes = stat.S_IXGRP if found.st_gid == number else stat.S_IXOTH
-            if not found.st_mode & passes:
-                folder.chmod(found.st_mode & ~stat.S_IRWXG | stat.S_IXGRP)
-                os.chown(folder, -1, number)
+            info = directory.stat()
+            traverse_bit = stat.S_IXGRP if info.st_gid == gid else stat.S_IXOTH
+            if not info.st_mode & traverse_bit:
+                directory.chmod(info.st_mode & ~stat.S_IRWXG | stat.S_IXGRP)
+                os.chown(directory, -1, gid)
         except (KeyError, ValueError, OverflowError):
+            raise StoreError(f"--socket-group {group}: no such group") from None
+        except OSError as exc:
             raise StoreError(
-                f"--socket-group {group}: there is no such group"
-            ) from None
-        except OSError as problem:
-            raise StoreError(
-                f"--socket-group {group}: {problem.strerror}; the node's user must be a"
-                f" member of that group, and own {folder}"
+                f"--socket-group {group}: {exc.strerror}; the node's user must be a"
+                f" member of that group and must own {directory}"
             ) from None
 
-    def connect(self) -> Protocol:
-        """For who comes now."""
-        others = len(self._connections)
-        if others >= MAX_CONNECTIONS + MAX_OVERFLOW_CONNECTIONS:
-            return Refusal()
-        connection = ApiConnection(self._node, self._wall_ms, self._reactor)
-        self._connections.add(connection)
-        connection.closed.addCallback(lambda _: self._connections.discard(connection))
-        if others >= MAX_CONNECTIONS:
-            end = self._reactor.callLater(
-                OVERFLOW_TIMEOUT, connection.close_with_error, TOO_MANY_CONNECTIONS
-            )
-            connection.closed.addCallback(lambda _: end.active() and end.cancel())
-        return connection
 
-
-class Refusal(Protocol):
-    """Says why nobody is let in, and closes."""
+class _RejectedConnection(Protocol):
+    """Tell a client that the node has too many connections, and disconnect it."""
 
     transport: Any
 
@@ -216,17 +229,20 @@ class Refusal(Protocol):
         self.transport.loseConnection()
 
 
-class ApiSocket(Factory[Protocol]):
-    """Gives each program that comes the connection that *connect* makes."""
-
+class _ApiFactory(Factory[Protocol]):
     noisy = False
 
-    def __init__(self, connect: Callable[[], Protocol]) -> None:
-        self._connect = connect
+    def __init__(self, create_protocol: Callable[[], Protocol]) -> None:
+        self._create_protocol = create_protocol
 
     def buildProtocol(self, addr: IAddress | None) -> Protocol:
-        return self._connect()
+        return self._create_protocol()
 
     def logPrefix(self) -> str:  # noqa: N802
-        """What Twisted's log says is "starting on" the socket."""
-        return "the socket for commands"
+        """Return the name that Twisted uses in its "starting on" log message."""
+        return "API socket"
+
+
+def _cancel_if_active(call: IDelayedCall) -> None:
+    if call.active():
+        call.cancel()
