@@ -1,1 +1,1 @@
-"""The command `gossipchat`: each sub-command asks a node through its socket."""
+"""The ``gossipchat`` command, which starts a node or controls one through its API."""

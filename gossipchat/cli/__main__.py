@@ -1,6 +1,4 @@
-"""
-`python -m gossipchat.cli` is `gossipchat`.
-"""
+"""Run the ``gossipchat`` command as ``python -m gossipchat.cli``."""
 
 from gossipchat.cli.main import main
 

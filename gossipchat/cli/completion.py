@@ -1,5 +1,7 @@
 """
-What a shell completes: the rooms, users and members that the node knows.
+Tab completion for bash, zsh and fish, including the names that the node knows.
+
+To enable it in bash:
 
     eval "$(gossipchat completion bash)"
 """
@@ -9,7 +11,6 @@ from __future__ import annotations
 import os
 import shlex
 from collections.abc import Callable, Iterator
-from typing import Any
 
 import click
 from click.shell_completion import (
@@ -25,94 +26,121 @@ from gossipchat.errors import GossipChatError
 from gossipchat.types import escape_invisible
 
 PROGRAM = "gossipchat"
+
 COMPLETION_ENV_VAR = "_GOSSIPCHAT_COMPLETE"
-"""In the environment when the shell wants to know how a command goes on."""
+"""The environment variable that a shell sets when it requests completions."""
 
 SHELLS = ("bash", "zsh", "fish")
 
-Completer = Callable[[click.Context, click.Parameter, str], list[CompletionItem]]
 
-
-class QuotedForBash(BashComplete):
-    """Bash takes what it is given as it stands, and must not part @NICK."""
+class QuotingBashComplete(BashComplete):
+    """Bash completion that quotes its suggestions and treats ``@nick`` as one word."""
 
     source_template = (
         "COMP_WORDBREAKS=${COMP_WORDBREAKS//@}\n" + BashComplete.source_template
     )
 
     def format_completion(self, item: CompletionItem) -> str:
-        """One line for the shell."""
+        """Format a suggestion, quoting it because bash inserts it verbatim."""
         value = shlex.quote(item.value) if item.type == "plain" else item.value
         return f"{item.type},{value}"
 
 
-add_completion_class(QuotedForBash)
+add_completion_class(QuotingBashComplete)
 
 
-class TakesNodeOptions(click.Command):
-    """A command that hands options on to a node."""
+class NodeOptionsCommand(click.Command):
+    """A command that passes unknown options on to a node, and completes those too."""
 
     def shell_complete(
-        self, context: click.Context, begun: str
+        self, ctx: click.Context, incomplete: str
     ) -> list[CompletionItem]:
-        """Its own options, and a node's."""
-        found = super().shell_complete(context, begun)
-        if begun.startswith("-"):
-            from twisted.application.service import IServiceMaker
-            from twisted.plugin import getPlugins
-
-            makers = {maker.tapname: maker for maker in getPlugins(IServiceMaker)}
-            names = (
-                f"--{name.rstrip('=')}" for name in makers[PROGRAM].options().longOpt
-            )
-            known = {item.value for item in found}
-            found += [
-                CompletionItem(name)
-                for name in names
-                if name.startswith(begun) and name not in known
+        """Suggest the command's own options, followed by the node's."""
+        suggestions = super().shell_complete(ctx, incomplete)
+        if incomplete.startswith("-"):
+            own_options = {item.value for item in suggestions}
+            suggestions += [
+                CompletionItem(option)
+                for option in _node_options()
+                if option.startswith(incomplete) and option not in own_options
             ]
-        return found
+        return suggestions
 
 
-def script(shell: str) -> str:
-    """What *shell* runs to learn it."""
-    made_for = get_completion_class(shell)
-    if made_for is None:
-        raise click.UsageError(f"{shell} is not known")
-    return made_for(click.Command(PROGRAM), {}, PROGRAM, COMPLETION_ENV_VAR).source()
-
-
-def answer_shell(group: click.Group) -> int | None:
-    """If a shell asks how a command of *group* goes on: the exit status after that."""
-    asked = os.environ.get(COMPLETION_ENV_VAR)
-    return (
-        shell_complete(group, {}, PROGRAM, COMPLETION_ENV_VAR, asked) if asked else None
+def completion_script(shell: str) -> str:
+    """Return the script that enables completion in the given shell."""
+    completion_class = get_completion_class(shell)
+    if completion_class is None:
+        raise click.UsageError(f"unsupported shell: {shell}")
+    completion = completion_class(
+        click.Command(PROGRAM), {}, PROGRAM, COMPLETION_ENV_VAR
     )
+    return completion.source()
 
 
-def from_node(names: Callable[[Client], Iterator[str]]) -> Completer:
-    """Completes what *names* asks the node for; nothing where none runs."""
+def complete_if_requested(group: click.Group) -> int | None:
+    """
+    Print completions if a shell has requested them.
 
-    def complete(
-        context: click.Context, parameter: click.Parameter, begun: str
-    ) -> list[CompletionItem]:
-        data = context.params.get("data") or default_data_dir()
-        begun = begun.removeprefix("#").casefold()
-        try:
-            with connect(data) as client:
-                found = sorted(set(names(client)))
-        except (GossipChatError, OSError):
-            return []
-        return [
-            CompletionItem(name)
-            for name in found
-            if name.casefold().startswith(begun) and escape_invisible(name) == name
-        ]
-
-    return complete
+    Returns:
+        The exit status, or None if the command should run normally.
+    """
+    instruction = os.environ.get(COMPLETION_ENV_VAR)
+    if not instruction:
+        return None
+    return shell_complete(group, {}, PROGRAM, COMPLETION_ENV_VAR, instruction)
 
 
-def _members(client: Client) -> Iterator[str]:
+def complete_members(
+    context: click.Context, parameter: click.Parameter, incomplete: str
+) -> list[CompletionItem]:
+    """Suggest the names of cluster members."""
+    return _complete_from_node(context, incomplete, _member_names)
+
+
+def complete_nicks(
+    context: click.Context, parameter: click.Parameter, incomplete: str
+) -> list[CompletionItem]:
+    """Suggest the nicks of the users who are online."""
+    return _complete_from_node(context, incomplete, _nicks)
+
+
+def complete_conversations(
+    context: click.Context, parameter: click.Parameter, incomplete: str
+) -> list[CompletionItem]:
+    """Suggest room names and ``@nick`` for each user who is online."""
+    return _complete_from_node(context, incomplete, _conversation_names)
+
+
+def complete_directories(
+    context: click.Context, parameter: click.Parameter, incomplete: str
+) -> list[CompletionItem]:
+    """Ask the shell to suggest directories."""
+    return [CompletionItem(incomplete, type="dir")]
+
+
+def _complete_from_node(
+    context: click.Context,
+    incomplete: str,
+    fetch_names: Callable[[Client], Iterator[str]],
+) -> list[CompletionItem]:
+    """Suggest names from the node, or nothing if the node cannot be reached."""
+    data_dir = context.params.get("data_dir") or default_data_dir()
+    prefix = incomplete.removeprefix("#").casefold()
+    try:
+        with connect(data_dir) as client:
+            names = sorted(set(fetch_names(client)))
+    except (GossipChatError, OSError):
+        return []
+    # Other members choose these names, so skip any that contain invisible characters.
+    return [
+        CompletionItem(name)
+        for name in names
+        if name.casefold().startswith(prefix) and escape_invisible(name) == name
+    ]
+
+
+def _member_names(client: Client) -> Iterator[str]:
     return (str(member["name"]) for member in client.stream("members"))
 
 
@@ -120,17 +148,17 @@ def _nicks(client: Client) -> Iterator[str]:
     return (str(user["nick"]) for user in client.stream("users"))
 
 
-def _places(client: Client) -> Iterator[str]:
-    # a # would begin a comment
-    yield from (str(room["room"]).removeprefix("#") for room in client.stream("rooms"))
-    yield from (f"@{nick}" for nick in _nicks(client))
+def _conversation_names(client: Client) -> Iterator[str]:
+    for room in client.stream("rooms"):
+        yield str(room["room"]).removeprefix("#")  # A "#" would start a shell comment.
+    for nick in _nicks(client):
+        yield f"@{nick}"
 
 
-members = from_node(_members)
-nicks = from_node(_nicks)
-places = from_node(_places)
+def _node_options() -> list[str]:
+    """Return the long options of the twistd plugin."""
+    from twisted.application.service import IServiceMaker
+    from twisted.plugin import getPlugins
 
-
-def folders(_: Any, __: Any, begun: str) -> list[CompletionItem]:
-    """The shell itself knows them."""
-    return [CompletionItem(begun, type="dir")]
+    plugins = {plugin.tapname: plugin for plugin in getPlugins(IServiceMaker)}
+    return [f"--{name.rstrip('=')}" for name in plugins[PROGRAM].options().longOpt]

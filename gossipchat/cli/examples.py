@@ -1,4 +1,4 @@
-"""One example for each command, as its ``--help`` and the man page show it."""
+"""An example of each command, for its ``--help`` and the man page."""
 
 EXAMPLES = {
     "accept": "gossipchat accept",
@@ -10,6 +10,7 @@ EXAMPLES = {
     "event": "gossipchat event deploy v1.2",
     "events": "gossipchat events --follow --json",
     "forget": "gossipchat forget old-laptop",
+    "help": "gossipchat help say",
     "history": "gossipchat history lobby --limit 100",
     "info": "gossipchat info --json",
     "invite": "gossipchat invite",
@@ -17,7 +18,7 @@ EXAMPLES = {
     "join": "gossipchat join 10.0.0.1:7946",
     "keygen": "gossipchat keygen --write",
     "keys": "gossipchat keys install - < new.key",
-    "kick": 'gossipchat kick ops mallory "that will do"',
+    "kick": 'gossipchat kick ops mallory "please stop spamming"',
     "leave": "gossipchat leave",
     "me": "gossipchat me lobby waves",
     "members": "gossipchat members --follow",
@@ -35,7 +36,7 @@ EXAMPLES = {
     "room": 'gossipchat room family --private --topic "Sunday"',
     "rooms": "gossipchat rooms",
     "rtt": "gossipchat rtt anna bert",
-    "say": 'gossipchat say @bert "the password is on your desk"',
+    "say": 'gossipchat say @bert "ready for lunch?"',
     "search": "gossipchat search disk full --room ops",
     "status": "gossipchat status --json",
     "tags": "gossipchat tags set role=web",

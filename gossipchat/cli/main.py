@@ -1,111 +1,114 @@
 """
-Where the command `gossipchat` begins, and what its exit statuses say.
+The entry point of the ``gossipchat`` command, which turns errors into exit statuses.
 
-Everything else is imported late: Ctrl-C is no traceback, however early it comes.
+Slow imports happen inside functions. A Ctrl-C during one of them is then handled like
+any other, instead of printing a traceback.
 """
 
 import os
 import sys
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 
-DONE, REFUSED, WRONG_USAGE, INTERRUPTED = 0, 1, 2, 130
+from gossipchat.cli.interrupts import defer_interrupts
+
+EXIT_SUCCESS = 0
+EXIT_FAILURE = 1
+EXIT_USAGE = 2
+EXIT_INTERRUPTED = 130
 
 
 def main() -> None:
-    """Run the command of ``sys.argv`` and end the process."""
+    """Run the command in ``sys.argv`` and exit the process."""
     try:
         _replace_closed_streams()
-        status = run(sys.argv[1:])
+        exit_status = run(sys.argv[1:])
         sys.stdout.flush()
     except KeyboardInterrupt:
-        status = INTERRUPTED
+        exit_status = EXIT_INTERRUPTED
     except BrokenPipeError:
-        _write_no_more()
-        status = DONE
-    except OSError as problem:
-        why = problem.strerror
-        print(f"gossipchat: input or output fails: {why}", file=sys.stderr)
-        _write_no_more()
-        status = REFUSED
-    sys.exit(status)
+        _discard_stdout()
+        exit_status = EXIT_SUCCESS
+    except OSError as exc:
+        print(f"gossipchat: I/O error: {exc.strerror}", file=sys.stderr)
+        _discard_stdout()
+        exit_status = EXIT_FAILURE
+    sys.exit(exit_status)
+
+
+def run(args: Sequence[str]) -> int:
+    """Run a command and return its exit status. An error is one line on stderr."""
+    with defer_interrupts():
+        from gossipchat.errors import GossipChatError, RefusedError, UsageError
+
+    # Escape characters that the output encoding lacks, instead of raising an error.
+    for stream in (sys.stdout, sys.stderr):
+        if reconfigure := getattr(stream, "reconfigure", None):
+            reconfigure(errors="backslashreplace")
+
+    try:
+        if args and args[0] == "node":
+            return _run_node(args[1:])
+        return _run_command(args)
+    except GossipChatError as exc:
+        _print_error(f"gossipchat: {exc}")
+        if isinstance(exc, UsageError) and not isinstance(exc, RefusedError):
+            return EXIT_USAGE
+        return EXIT_FAILURE
+
+
+def _run_node(args: Sequence[str]) -> int:
+    """Run a node without importing the other commands, which would stay in memory."""
+    with defer_interrupts():
+        from gossipchat.cli.node import run_node
+
+    run_node(args)
+    return EXIT_SUCCESS
+
+
+def _run_command(args: Sequence[str]) -> int:
+    with defer_interrupts():
+        import click
+
+        from gossipchat.cli.completion import complete_if_requested
+        from gossipchat.cli.group import gossipchat
+
+    completion_status = complete_if_requested(gossipchat)
+    if completion_status is not None:
+        return completion_status
+    try:
+        with gossipchat.make_context("gossipchat", list(args)) as context:
+            gossipchat.invoke(context)
+    except click.exceptions.Exit as exc:
+        return exc.exit_code
+    except click.ClickException as exc:
+        failed_context = getattr(exc, "ctx", None)
+        command = failed_context.command_path if failed_context else "gossipchat"
+        message = " ".join(exc.format_message().split()).rstrip(".")
+        _print_error(f"{command}: {message}; see `{command} --help`")
+        return exc.exit_code
+    return EXIT_SUCCESS
 
 
 def _replace_closed_streams() -> None:
     """
-    Have /dev/null in the place of each standard stream that was closed: the next file
-    that is opened would take its number, and what is printed would be written into it.
+    Open /dev/null in place of any standard stream that is closed.
+
+    Otherwise the next file to be opened would get that descriptor, and our output would
+    be written into it.
     """
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:
-            descriptor = os.open(os.devnull, os.O_RDWR)  # the lowest that is free
-            os.set_inheritable(descriptor, True)  # for a node that `chat` starts
+            descriptor = os.open(os.devnull, os.O_RDWR)  # Gets the lowest free number.
+            os.set_inheritable(descriptor, True)  # `chat` may start a node.
             setattr(sys, name, os.fdopen(descriptor, mode))
 
 
-def _write_no_more() -> None:
-    """Nobody reads us any more, nor shall Python's last flush complain."""
+def _discard_stdout() -> None:
+    """Redirect stdout to /dev/null, so that Python's final flush cannot fail."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
-def run(words: Sequence[str]) -> int:
-    """The exit status of the command *words*; errors are one line on stderr."""
-    with _uninterrupted():
-        from gossipchat.cli.node import run_node
-        from gossipchat.errors import GossipChatError, RefusedError, UsageError
-
-    for stream in (sys.stdout, sys.stderr):  # what their encoding lacks ends nothing
-        if reconfigure := getattr(stream, "reconfigure", None):
-            reconfigure(errors="backslashreplace")
-    try:
-        if not words or words[0] != "node":
-            return _run_command(words)
-        run_node(words[1:])  # the other commands would stay in its memory
-    except GossipChatError as problem:
-        _complain(f"gossipchat: {problem}")
-        asked_wrongly = isinstance(problem, UsageError)
-        return (
-            WRONG_USAGE
-            if asked_wrongly and not isinstance(problem, RefusedError)
-            else 1
-        )
-    return DONE
-
-
-def _run_command(words: Sequence[str]) -> int:
-    with _uninterrupted():
-        import click
-
-        from gossipchat.cli.commands import gossipchat
-        from gossipchat.cli.completion import answer_shell
-
-    if (status := answer_shell(gossipchat)) is not None:
-        return status
-    try:
-        with gossipchat.make_context("gossipchat", list(words)) as context:
-            gossipchat.invoke(context)
-    except click.exceptions.Exit as end:
-        return end.exit_code
-    except click.ClickException as mistake:
-        context_of = getattr(mistake, "ctx", None)
-        where = context_of.command_path if context_of else "gossipchat"
-        what = " ".join(mistake.format_message().split()).rstrip(".")
-        _complain(f"{where}: {what}; see `{where} --help`")
-        return mistake.exit_code
-    return DONE
-
-
-def _complain(line: str) -> None:
+def _print_error(message: str) -> None:
     from gossipchat.client.formatting import escape_controls
 
-    print(escape_controls(line), file=sys.stderr)
-
-
-@contextmanager
-def _uninterrupted() -> Iterator[None]:
-    """Ctrl-C waits: Python drops an exception that comes while an import cleans up."""
-    import signal
-
-    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
-    yield
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
+    print(escape_controls(message), file=sys.stderr)

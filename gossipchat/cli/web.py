@@ -1,4 +1,4 @@
-"""`gossipchat web`: the page of the node that runs, or of one that is started."""
+"""Open the web UI in the user's browser, starting a node if necessary."""
 
 from __future__ import annotations
 
@@ -12,63 +12,74 @@ from gossipchat.client.connection import connect, default_data_dir
 from gossipchat.errors import NodeNotRunningError, RefusedError
 from gossipchat.tui.main import OwnNode
 
-OPENERS = {"darwin": "open"}
-"""What opens an address in the user's browser; elsewhere it is xdg-open."""
-
-FAILS_WITHIN = 2.0
-"""Seconds. What still runs then is the browser itself, which stays when we end."""
+OPENER_TIMEOUT = 2.0
+"""Seconds to wait for the program that opens a URL to fail. If it is still running
+after that, it is assumed to be the browser itself and is left running."""
 
 
-def show_page(data: Path, options: Sequence[str], link: bool) -> list[str]:
+def open_web_ui(
+    data_dir: Path, node_options: Sequence[str], *, print_link: bool
+) -> list[str]:
     """
-    Open the page, or with *link* make a link for somebody who can't be recognized;
-    what people are told of it. Raises GossipChatError with a sentence.
+    Open the web UI, and return the lines to print for the user.
+
+    Args:
+        data_dir: The node's data directory.
+        node_options: The options for starting a node, if none is running.
+        print_link: Return a sign-in link instead of opening a browser.
     """
-    said = []
+    lines = []
     try:
-        client = connect(data)
+        client = connect(data_dir)
     except NodeNotRunningError:
-        client = OwnNode(data, options, stays=True).wait_until_up()
-        how = "" if data == default_data_dir() else f" --data {data}"
-        said = [f"a node runs from now on; `gossipchat leave{how}` ends it"]
+        client = OwnNode(data_dir, node_options, stays=True).wait_until_up()
+        option = "" if data_dir == default_data_dir() else f" --data {data_dir}"
+        lines.append(
+            f"Started a node in the background. Stop it with `gossipchat leave{option}`."
+        )
     with client:
-        url = client.request("link")["url"]
-    if link:
-        return [*said, url]
-    # without the key: the browser's own command line is there for all to see
-    where = url.partition("#")[0]
-    if not _has_screen():
-        port = where.rstrip("/").rpartition(":")[2]
-        tunnel = f"ssh -L {port}:127.0.0.1:{port} THIS-MACHINE"
-        return [*said, f"the page is at {where}; from another machine: {tunnel}"]
+        link = client.request("link")["url"]
+    if print_link:
+        return [*lines, link]
+    # Strip the token, because other users can see the browser's command line.
+    url = link.partition("#")[0]
+    return [*lines, _open_or_explain(url)]
+
+
+def _open_or_explain(url: str) -> str:
+    if not _has_display():
+        port = url.rstrip("/").rpartition(":")[2]
+        tunnel = f"ssh -L {port}:127.0.0.1:{port} THIS-HOST"
+        return f"The web UI is at {url}; to reach it from another host, run: {tunnel}"
     try:
-        _open(where)
-    except RefusedError as problem:
-        return [*said, f"the page is at {where} ({problem})"]
-    return [*said, f"the page is at {where}, and open in your browser"]
+        _launch_browser(url)
+    except RefusedError as exc:
+        return f"The web UI is at {url} ({exc})."
+    return f"Opened {url} in your browser."
 
 
-def _has_screen() -> bool:
-    """Whether a browser would be seen by who has typed this."""
-    shown = os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY")
-    return sys.platform in OPENERS or bool(shown)
+def _has_display() -> bool:
+    if sys.platform == "darwin":
+        return True
+    return bool(os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY"))
 
 
-def _open(where: str) -> None:
-    opener = OPENERS.get(sys.platform, "xdg-open")
-    quiet = subprocess.DEVNULL
+def _launch_browser(url: str) -> None:
+    opener = "open" if sys.platform == "darwin" else "xdg-open"
     try:
-        opened = subprocess.Popen(  # noqa: S603
-            [opener, where],
-            stdin=quiet,
-            stdout=quiet,
-            stderr=quiet,
+        process = subprocess.Popen(  # noqa: S603
+            [opener, url],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
             start_new_session=True,
         )
-        opened.wait(FAILS_WITHIN)
+        process.wait(OPENER_TIMEOUT)
     except OSError:
-        raise RefusedError(f"{opener}, which opens it, is not installed") from None
+        raise RefusedError(
+            f"cannot open a browser: {opener} is not installed"
+        ) from None
     except subprocess.TimeoutExpired:
         return
-    if opened.returncode:
-        raise RefusedError(f"{opener} could not open it")
+    if process.returncode:
+        raise RefusedError(f"cannot open a browser: {opener} failed")

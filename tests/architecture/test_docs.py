@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from gossipchat.api.requests import ClientRequests
-from gossipchat.cli.commands import gossipchat
+from gossipchat.cli.group import gossipchat
 from gossipchat.errors import UsageError
 from gossipchat.frontends.irc.config import parse_irc_settings
 from gossipchat.node.settings import NodeSettings

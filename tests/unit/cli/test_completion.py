@@ -5,9 +5,9 @@ import shlex
 import click
 import pytest
 
-from gossipchat.cli.commands import gossipchat
 from gossipchat.cli.completion import COMPLETION_ENV_VAR, SHELLS
 from gossipchat.cli.examples import EXAMPLES
+from gossipchat.cli.group import gossipchat
 from tests.unit.cli.builders import ENVIRONMENT, Command, run
 from tests.unit.frontends.conftest import ServedNode
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gossipchat.cli.commands import UNSAFE_JSON_CHARACTERS
+from gossipchat.cli.output import UNSAFE_JSON_CHARACTERS
 from gossipchat.client.formatting import (
     display_width,
     escape_controls,

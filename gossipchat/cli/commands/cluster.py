@@ -1,0 +1,70 @@
+"""Commands that change the cluster's membership or this node's tags."""
+
+from __future__ import annotations
+
+import click
+
+from gossipchat.cli.completion import complete_members
+from gossipchat.cli.output import print_line
+from gossipchat.cli.parameters import parse_pairs
+from gossipchat.cli.session import Session, pass_session
+from gossipchat.client.formatting import escape_controls, format_tags
+
+
+@click.command()
+@click.argument("seeds", metavar="HOST:PORT...", nargs=-1, required=True)
+@pass_session
+def join(session: Session, seeds: tuple[str, ...]) -> None:
+    """
+    Join a cluster through the node at HOST:PORT.
+
+    This makes one attempt per address, and succeeds if any of them responds. To retry
+    indefinitely, start the node with --seed instead.
+    """
+    result = session.client.request("join_cluster", seeds=list(seeds))
+    count = result["joined"]
+    noun = "node" if count == 1 else "nodes"
+    session.print_result(result, f"Joined the cluster through {count} {noun}.")
+
+
+@click.command()
+@pass_session
+def leave(session: Session) -> None:
+    """
+    Leave the cluster and stop the node.
+
+    The command returns once the other members have been notified.
+    """
+    session.client.request("leave")
+    if not session.as_json:
+        name = escape_controls(session.client.hello["name"])
+        print_line(f"{name} has left the cluster.")
+
+
+@click.command()
+@click.argument("name", shell_complete=complete_members)
+@pass_session
+def forget(session: Session, name: str) -> None:
+    """Remove a dead member from every node's member list."""
+    session.client.request("forget", name=name)
+    if not session.as_json:
+        print_line(f"Removed {escape_controls(name)} from the member list.")
+
+
+@click.command()
+@click.argument("action", type=click.Choice(["set", "remove"]))
+@click.argument("tags", nargs=-1, required=True)
+@pass_session
+def tags(session: Session, action: str, tags: tuple[str, ...]) -> None:
+    """
+    Change this node's tags until it restarts.
+
+    Use `tags set KEY=VALUE...` or `tags remove KEY...`.
+    """
+    if action == "set":
+        new_tags = parse_pairs(tags, "`tags set` requires KEY=VALUE")
+        result = session.client.request("tags", set=new_tags)
+    else:
+        result = session.client.request("tags", remove=list(tags))
+    text = escape_controls(format_tags(result["tags"]))
+    session.print_result(result, text or "No tags are set.")

@@ -1,0 +1,113 @@
+"""Commands that generate and rotate the cluster key."""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+import click
+
+from gossipchat.cli.output import print_json, print_line
+from gossipchat.cli.parameters import data_option, json_option
+from gossipchat.cli.session import Session, pass_session
+from gossipchat.client.connection import JsonObject
+from gossipchat.client.formatting import keys_table
+from gossipchat.errors import RefusedError
+from gossipchat.types import escape_invisible
+
+KEY_BYTES = 32
+
+INSTALL_WARNING = (
+    "gossipchat: the new key was sent encrypted with the old one; if the old key was"
+    " stolen, copy a new keyring to each host instead (docs/how-to/add-a-host.md)"
+)
+
+
+@click.command()
+@click.option(
+    "--write",
+    is_flag=True,
+    help="Save the key to DIR/keyring.json instead of printing.",
+)
+@data_option
+@json_option
+def keygen(write: bool, data_dir: Path, as_json: bool) -> None:
+    """Generate a new cluster key."""
+    key = base64.b64encode(os.urandom(KEY_BYTES)).decode("ascii")
+    if write:
+        path = data_dir / "keyring.json"
+        _create_keyring(path, key)
+        result = {"keyring": str(path)}
+        text = f"Created {path}. Copy it to every node in the cluster."
+    else:
+        result = {"key": key}
+        text = key
+    if as_json:
+        print_json(result)
+    else:
+        print_line(text)
+
+
+@click.command()
+@click.argument("operation", type=click.Choice(["list", "install", "use", "remove"]))
+@click.argument("key", required=False)
+@pass_session
+def keys(session: Session, operation: str, key: str | None) -> None:
+    """
+    List or rotate the cluster keys on all members.
+
+    To rotate the key, `install` the new one, `use` it, and then `remove` the old one.
+    If KEY is -, it is read from standard input, which keeps it out of the process list.
+
+    Rotation does not help if the key has been stolen, because the new key is sent
+    encrypted with the old one. Copy a new keyring to each host instead.
+    """
+    if operation == "list" and key is not None:
+        raise click.UsageError("`keys list` does not take a KEY")
+    if operation != "list" and key is None:
+        raise click.UsageError(f"`keys {operation}` requires a KEY")
+    if key == "-":
+        key = sys.stdin.readline()
+
+    result = session.client.request("keys", operation=operation, key=key)
+    session.print_result(result, "\n".join(keys_table(result)))
+    if operation == "install":
+        print(INSTALL_WARNING, file=sys.stderr)
+    failures = _describe_failures(result)
+    if failures and operation != "list":
+        raise RefusedError(
+            f"`keys {operation}` did not succeed on every member: {'; '.join(failures)};"
+            " check `gossipchat keys list` and try again"
+        )
+
+
+def _create_keyring(path: Path, key: str) -> None:
+    """Write a keyring that only its owner can read, unless the file already exists."""
+    try:
+        # If the existing path is not a directory, opening the file reports that.
+        with suppress(FileExistsError):
+            path.parent.mkdir(mode=0o700, parents=True)
+        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
+        with os.fdopen(os.open(path, flags, 0o600), "w", encoding="ascii") as file:
+            file.write(json.dumps([key]) + "\n")
+    except FileExistsError:
+        raise RefusedError(
+            f"{path} already exists, and replacing it would lock this node out of its"
+            " cluster; move the file away first if you are sure"
+        ) from None
+    except OSError as exc:
+        raise RefusedError(f"cannot write {path}: {exc.strerror}") from None
+
+
+def _describe_failures(result: JsonObject) -> list[str]:
+    failures = [
+        f"{escape_invisible(name)}: {error}" for name, error in result["errors"].items()
+    ]
+    missing_count = result["members"] - result["responded"]
+    if missing_count > 0:
+        failures.append(f"{missing_count} of {result['members']} did not respond")
+    return failures

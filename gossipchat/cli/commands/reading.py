@@ -1,0 +1,140 @@
+"""Commands that read, search and mute messages."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import click
+
+from gossipchat.cli.completion import complete_conversations
+from gossipchat.cli.parameters import clean_text, follow_option, room_argument
+from gossipchat.cli.session import Session, pass_session
+from gossipchat.client.connection import JsonObject
+from gossipchat.client.formatting import escape_controls, format_message
+
+limit_option = click.option(
+    "--limit",
+    type=click.IntRange(1, 1000),
+    default=50,
+    show_default=True,
+    metavar="N",
+    help="The maximum number of messages.",
+)
+conversation_argument = click.argument(
+    "room",
+    metavar="ROOM|@NICK",
+    callback=clean_text,
+    shell_complete=complete_conversations,
+)
+
+
+@click.command()
+@click.argument(
+    "room", required=False, callback=clean_text, shell_complete=complete_conversations
+)
+@click.option(
+    "--since",
+    type=click.IntRange(min=0),
+    metavar="N",
+    help='Start after message number N (the "n" field in --json output).',
+)
+@follow_option
+@pass_session
+def tail(session: Session, room: str | None, since: int | None, follow: bool) -> None:
+    """
+    Show messages in the order they arrived.
+
+    By default, this prints the last 20 messages in ROOM, or in all rooms.
+    """
+    if follow and since is None:
+        # Fix the starting point now, so that nothing is missed if the node restarts.
+        since = session.client.latest_message_number()
+    format_item = partial(format_message, show_room=room is None)
+    session.print_stream("tail", format_item, room=room, since=since, follow=follow)
+
+
+@click.command()
+@room_argument
+@click.option(
+    "--before",
+    metavar="ID",
+    callback=clean_text,
+    help="Show the messages before this one.",
+)
+@limit_option
+@click.option(
+    "--all",
+    "all_kinds",
+    is_flag=True,
+    help="Include every kind of entry, such as reactions and edits.",
+)
+@pass_session
+def history(
+    session: Session, room: str, before: str | None, limit: int, all_kinds: bool
+) -> None:
+    """
+    Show a room's message history.
+
+    Messages are printed oldest first, in the order that all nodes agree on.
+    """
+    session.print_stream(
+        "history",
+        format_message,
+        room=room,
+        before=before,
+        limit=limit,
+        all=all_kinds,
+        display=not session.as_json,
+    )
+
+
+@click.command()
+@click.argument("words", nargs=-1, required=True, callback=clean_text)
+@click.option(
+    "--room",
+    metavar="ROOM|@NICK",
+    callback=clean_text,
+    shell_complete=complete_conversations,
+    help="Search only this room or direct conversation.",
+)
+@limit_option
+@pass_session
+def search(session: Session, words: str, room: str | None, limit: int) -> None:
+    """
+    Search for messages.
+
+    This prints the latest messages that contain all of the WORDS, oldest first.
+    """
+    session.print_stream(
+        "search",
+        partial(format_message, show_room=room is None),
+        words=words,
+        room=room,
+        limit=limit,
+        display=not session.as_json,
+    )
+
+
+@click.command()
+@conversation_argument
+@pass_session
+def mute(session: Session, room: str) -> None:
+    """
+    Mute a room or a user.
+
+    Muted messages are hidden in the terminal UI, but they are still stored.
+    """
+    _print_muted(session, session.client.request("mute", room=room))
+
+
+@click.command()
+@conversation_argument
+@pass_session
+def unmute(session: Session, room: str) -> None:
+    """Unmute a room or a user."""
+    _print_muted(session, session.client.request("unmute", room=room))
+
+
+def _print_muted(session: Session, result: JsonObject) -> None:
+    names = ", ".join(map(escape_controls, result["muted"]))
+    session.print_result(result, f"Muted: {names}" if names else "Nothing is muted.")

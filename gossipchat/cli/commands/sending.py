@@ -1,0 +1,149 @@
+"""Commands that send, edit and delete messages."""
+
+from __future__ import annotations
+
+import sys
+
+import click
+
+from gossipchat.cli.output import print_json, print_wrapped
+from gossipchat.cli.parameters import (
+    clean_text,
+    nick_option,
+    room_argument,
+    text_argument,
+    token_option,
+)
+from gossipchat.cli.pipe import send_lines
+from gossipchat.cli.session import Session, pass_session
+from gossipchat.client.formatting import escape_controls
+from gossipchat.types import escape_invisible
+
+id_argument = click.argument("target", metavar="ID", callback=clean_text)
+
+
+@click.command()
+@room_argument
+@text_argument
+@nick_option
+@token_option
+@pass_session
+def say(
+    session: Session, room: str, text: str, nick: str | None, token: str | None
+) -> None:
+    """
+    Send a message to a room or a user.
+
+    ROOM is a room name, or @NICK for a direct message. The command returns once the
+    message is on disk. With --json, it prints the message's ID.
+
+    If TEXT is -, each line of standard input is sent as a separate message, as fast as
+    the rate limit allows.
+    """
+    if text != "-":
+        _send(session, "say", room, text=text, nick=nick, token=token)
+    elif token is not None:
+        raise click.UsageError("--token cannot be used when reading standard input")
+    else:
+        _send_standard_input(session, room, nick)
+
+
+@click.command()
+@room_argument
+@text_argument
+@nick_option
+@token_option
+@pass_session
+def me(session: Session, room: str, **fields: str | None) -> None:
+    """Send an action, such as "* anna waves"."""
+    _send(session, "me", room, **fields)
+
+
+@click.command()
+@room_argument
+@text_argument
+@nick_option
+@token_option
+@pass_session
+def notice(session: Session, room: str, **fields: str | None) -> None:
+    """Send an automated notice that expects no reply."""
+    _send(session, "notice", room, **fields)
+
+
+@click.command()
+@id_argument
+@text_argument
+@nick_option
+@token_option
+@pass_session
+def edit(session: Session, **fields: str | None) -> None:
+    """
+    Edit one of your messages.
+
+    To find a message's ID, run `gossipchat history ROOM --json`.
+    """
+    session.print_result(session.client.request("edit", **fields), "Message edited.")
+
+
+@click.command()
+@id_argument
+@nick_option
+@token_option
+@pass_session
+def redact(session: Session, **fields: str | None) -> None:
+    """
+    Delete one of your messages or reactions.
+
+    The message is hidden on every node, but it remains in the replicated logs. To find
+    a message's ID, run `gossipchat history ROOM --json`.
+    """
+    session.print_result(session.client.request("redact", **fields), "Deleted.")
+
+
+@click.command()
+@id_argument
+@click.argument("text", metavar="EMOJI", callback=clean_text)
+@nick_option
+@token_option
+@pass_session
+def react(session: Session, **fields: str | None) -> None:
+    """
+    React to a message with an emoji.
+
+    To find a message's ID, run `gossipchat history ROOM --json`.
+    """
+    session.print_result(session.client.request("react", **fields), "Reaction added.")
+
+
+@click.command()
+@id_argument
+@pass_session
+def receipt(session: Session, target: str) -> None:
+    """
+    Show which members have received a message.
+
+    A member is listed if it reports that it has written the message to disk.
+    """
+    result = session.client.request("receipt", target=target)
+    text = f"Delivered to {len(result['have'])} of {result['of']}"
+    if result["members"] > result["of"]:
+        text += f" (a sample of the {result['members']} members)"
+    if result["have"]:
+        text += f": {', '.join(map(escape_invisible, result['have']))}"
+    session.print_result(result, text)
+
+
+def _send(session: Session, request: str, room: str, **fields: str | None) -> None:
+    message_id = session.client.request(request, room=room, **fields)
+    session.print_result(message_id, f"Sent to {escape_controls(room)}.")
+
+
+def _send_standard_input(session: Session, room: str, nick: str | None) -> None:
+    count = 0
+    for message_id in send_lines(session.client, sys.stdin.fileno(), room, nick):
+        count += 1
+        if session.as_json:
+            print_json(message_id)
+    if not session.as_json:
+        noun = "message" if count == 1 else "messages"
+        print_wrapped(f"Sent {count} {noun} to {escape_controls(room)}.")

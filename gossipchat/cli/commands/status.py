@@ -1,0 +1,175 @@
+"""Commands that report on the node and the cluster without changing anything."""
+
+from __future__ import annotations
+
+import re
+
+import click
+
+from gossipchat.cli.completion import complete_members
+from gossipchat.cli.parameters import follow_option, parse_pairs
+from gossipchat.cli.session import ItemFilter, Session, pass_session
+from gossipchat.client.connection import JsonObject
+from gossipchat.client.formatting import (
+    escape_controls,
+    format_health_problems,
+    format_info,
+    format_log_record,
+    format_member_change,
+    format_status,
+    members_table,
+)
+from gossipchat.errors import RefusedError
+from gossipchat.types import escape_invisible
+
+SERF_STATUS_NAMES = {"dead": "failed"}
+"""Serf's names for our statuses, so that filters written for Serf keep working."""
+
+
+@click.command()
+@click.option(
+    "--check", is_flag=True, help="Also exit with status 1 if the node is unhealthy."
+)
+@pass_session
+def status(session: Session, check: bool) -> None:
+    """
+    Show the node's health.
+
+    The exit status is 1 if no node is running.
+    """
+    result = session.client.request("status")
+    if not check:
+        session.print_result(result, "\n".join(format_status(result)))
+    elif result["healthy"]:
+        session.print_result(result, f"healthy: {result['members']['alive']} alive")
+    else:
+        session.print_result(result, None)
+        raise RefusedError(f"unhealthy: {format_health_problems(result)}")
+
+
+@click.command()
+@follow_option
+@click.option(
+    "--status",
+    metavar="REGEX",
+    help="Filter by status: alive, suspect, dead or left.",
+)
+@click.option(
+    "--tag",
+    "tags",
+    multiple=True,
+    metavar="KEY=REGEX",
+    help="Filter by the value of a tag. Can be repeated.",
+)
+@click.option("--name", metavar="REGEX", help="Filter by name.")
+@pass_session
+def members(
+    session: Session,
+    follow: bool,
+    status: str | None,
+    tags: tuple[str, ...],
+    name: str | None,
+) -> None:
+    """
+    List the members of the cluster.
+
+    A member is listed if it matches every filter. As in Serf, each regular expression
+    must match the entire value.
+    """
+    include = _member_filter(status, tags, name)
+    if follow:
+        session.print_stream("members", format_member_change, include, follow=True)
+    else:
+        session.print_table("members", members_table, include)
+
+
+@click.command()
+@pass_session
+def info(session: Session) -> None:
+    """Show the node's event handlers, tags, clocks and queues."""
+    result = session.client.request("info")
+    session.print_result(result, "\n".join(format_info(result)))
+
+
+@click.command()
+@click.option(
+    "--level",
+    default="info",
+    show_default=True,
+    metavar="LEVEL",
+    help="One of debug, info, warn or error, regardless of the node's --log-level.",
+)
+@pass_session
+def monitor(session: Session, level: str) -> None:
+    """Show the node's recent log and follow it."""
+    session.print_stream("monitor", format_log_record, level=level, follow=True)
+
+
+@click.command()
+@pass_session
+def reachability(session: Session) -> None:
+    """
+    Test whether every live member responds.
+
+    The exit status is 1 if any of them does not.
+    """
+    result = session.client.request("reachability")
+    acked = [escape_invisible(name) for name in result["acked"]]
+    unresponsive = [escape_invisible(name) for name in result["unresponsive"]]
+    lines = [f"{name} responded" for name in acked]
+    lines += [f"{name} did not respond" for name in unresponsive]
+    session.print_result(result, "\n".join(lines))
+    if unresponsive:
+        total = len(acked) + len(unresponsive)
+        raise RefusedError(
+            f"{len(unresponsive)} of {total} live members did not respond:"
+            f" {', '.join(unresponsive)}; check that UDP is allowed in both directions"
+        )
+
+
+@click.command()
+@click.argument("a", shell_complete=complete_members)
+@click.argument("b", required=False, shell_complete=complete_members)
+@pass_session
+def rtt(session: Session, a: str, b: str | None) -> None:
+    """
+    Estimate the round-trip time between two members.
+
+    A and B are member names, and B defaults to this node. The estimate is based on
+    Serf's network coordinates.
+    """
+    result = session.client.request("rtt", a=a, b=b)
+    route = escape_controls(f"{result['from']} to {result['to']}")
+    session.print_result(result, f"{route}: {result['ms']:.3f} ms")
+
+
+def _member_filter(
+    status: str | None, tags: tuple[str, ...], name: str | None
+) -> ItemFilter:
+    tag_patterns = {
+        key: _compile_filter("--tag", pattern)
+        for key, pattern in parse_pairs(tags, "--tag requires KEY=REGEX").items()
+    }
+    status_pattern = _compile_filter("--status", status)
+    name_pattern = _compile_filter("--name", name)
+
+    def matches(member: JsonObject) -> bool:
+        serf_status = SERF_STATUS_NAMES.get(member["status"], member["status"])
+        if not any(map(status_pattern.fullmatch, (member["status"], serf_status))):
+            return False
+        if not name_pattern.fullmatch(member["name"]):
+            return False
+        return all(
+            pattern.fullmatch(member["tags"].get(key, ""))
+            for key, pattern in tag_patterns.items()
+        )
+
+    return matches
+
+
+def _compile_filter(option: str, pattern: str | None) -> re.Pattern[str]:
+    """Compile the value of a filter option. A missing filter matches everything."""
+    try:
+        return re.compile(".*" if pattern is None else pattern, re.DOTALL)
+    except re.error as exc:
+        raise click.UsageError(f"{option} {pattern}: {exc}") from None

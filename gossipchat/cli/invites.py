@@ -1,0 +1,72 @@
+"""Create and accept invite codes, restarting the node where necessary."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+import click
+
+from gossipchat.client.connection import Client, JsonObject, connect
+from gossipchat.client.formatting import escape_controls
+from gossipchat.errors import NodeNotRunningError, NodeStoppedError, RefusedError
+from gossipchat.tui.main import OwnNode, chat_on
+
+
+def create_invite(client: Client, *, assume_yes: bool) -> JsonObject:
+    """
+    Request an invite code, after making the node listen on the network if necessary.
+
+    Args:
+        client: A connection to the node.
+        assume_yes: Reconfigure and restart the node without asking the user.
+
+    Raises:
+        RefusedError: The node must be reconfigured, but there is no terminal on which
+            to ask, or the node cannot be reconfigured.
+    """
+    try:
+        return client.request("invite")
+    except RefusedError as exc:
+        if not assume_yes:
+            _confirm_restart(str(exc))
+    client.request("invite", open=True)
+    _wait_for_restart(client)
+    return client.request("invite")
+
+
+def accept_invite(
+    data_dir: Path, node_options: Sequence[str], code: str, *, plain: bool
+) -> None:
+    """
+    Join the cluster in an invite code, and then open the terminal UI.
+
+    If no node is running in ``data_dir``, one is started with ``node_options``.
+    """
+    try:
+        client = connect(data_dir)
+    except NodeNotRunningError:
+        client = OwnNode(data_dir, node_options).wait_until_up()
+    with client:
+        client.request("accept", code=code)
+        _wait_for_restart(client)
+    chat_on(data_dir, (), plain)
+
+
+def _confirm_restart(explanation: str) -> None:
+    if not sys.stdin.isatty():
+        raise RefusedError(
+            f"{explanation} Run `gossipchat invite --yes` to do this."
+        ) from None
+    click.echo(escape_controls(explanation), err=True)
+    click.confirm("Do this now?", default=True, abort=True, err=True)
+
+
+def _wait_for_restart(client: Client) -> None:
+    # The stream ends only when the old process closes the connection.
+    with suppress(NodeStoppedError):
+        for _ in client.stream("status", follow=True):
+            pass
+    client.wait_for_node()

@@ -1,0 +1,37 @@
+"""Write text and JSON to standard output."""
+
+import json
+import re
+import shutil
+import sys
+
+from gossipchat.client.connection import JsonObject
+from gossipchat.client.formatting import wrap_text
+
+UNSAFE_JSON_CHARACTERS = re.compile("[\x7f-\x9f\ud800-\udfff\u2028\u2029]")
+"""Characters that ``json.dumps`` leaves unescaped, but that can confuse a terminal or a
+program that reads lines."""
+
+
+def print_line(text: str) -> None:
+    """Print a line and flush it, so that a reader on a pipe receives it immediately."""
+    sys.stdout.write(text + "\n")
+    sys.stdout.flush()
+
+
+def print_wrapped(text: str) -> None:
+    """Print human-readable text, wrapping it if standard output is a terminal."""
+    if sys.stdout.isatty():
+        text = wrap_text(text, shutil.get_terminal_size().columns)
+    print_line(text)
+
+
+def print_json(item: JsonObject) -> None:
+    """Print an object as one line of JSON, in ASCII unless the output is UTF-8."""
+    encoding = (sys.stdout.encoding or "").lower().replace("-", "")
+    line = json.dumps(item, ensure_ascii=encoding != "utf8")
+    print_line(UNSAFE_JSON_CHARACTERS.sub(_json_escape, line))
+
+
+def _json_escape(match: re.Match[str]) -> str:
+    return f"\\u{ord(match[0]):04x}"

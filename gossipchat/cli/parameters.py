@@ -1,0 +1,83 @@
+"""Options and arguments that several commands share, and helpers to parse them."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any
+
+import click
+
+from gossipchat.cli.completion import complete_conversations, complete_directories
+from gossipchat.client.connection import default_data_dir
+
+
+def clean_text(context: object, parameter: object, value: Any) -> str | None:
+    """
+    Convert a parameter to valid Unicode. Use this as a Click callback.
+
+    Multiple words are joined with spaces. Bytes that are not valid UTF-8 are replaced,
+    because the node would reject them.
+    """
+    text = " ".join(value) if isinstance(value, tuple) else value
+    return text and text.encode("utf-8", "surrogateescape").decode("utf-8", "replace")
+
+
+def parse_pairs(pairs: Iterable[str], error_message: str) -> dict[str, str]:
+    """
+    Parse ``KEY=VALUE`` arguments into a dict.
+
+    Raises:
+        click.UsageError: An argument has no key or no equals sign.
+    """
+    parsed = {}
+    for pair in pairs:
+        key, separator, value = pair.partition("=")
+        if not key or not separator:
+            raise click.UsageError(error_message)
+        parsed[key] = value
+    return parsed
+
+
+def _resolve_data_dir(context: object, parameter: object, value: str | None) -> Path:
+    if value == "":  # This is usually an unset shell variable.
+        raise click.BadParameter("expected a directory, but the value is empty")
+    path = default_data_dir() if value is None else os.path.expanduser(value)
+    return Path(path).absolute()
+
+
+DATA_HELP = f"The node's data directory.  [default: {default_data_dir()}]"
+JSON_HELP = "Print one JSON object per line."
+
+data_option = click.option(
+    "--data",
+    "data_dir",
+    callback=_resolve_data_dir,
+    shell_complete=complete_directories,
+    metavar="DIR",
+    help=DATA_HELP,
+)
+json_option = click.option("--json", "as_json", is_flag=True, help=JSON_HELP)
+follow_option = click.option(
+    "--follow",
+    "-f",
+    is_flag=True,
+    help="Keep running and print updates as they arrive.",
+)
+nick_option = click.option(
+    "--nick",
+    metavar="NICK",
+    callback=clean_text,
+    help="The nick to act as.  [default: your nick]",
+)
+token_option = click.option(
+    "--token",
+    metavar="TOKEN",
+    callback=clean_text,
+    help="An idempotency token. Retrying with the same token has no further effect.",
+)
+room_argument = click.argument(
+    "room", callback=clean_text, shell_complete=complete_conversations
+)
+text_argument = click.argument("text", nargs=-1, required=True, callback=clean_text)

@@ -1,0 +1,103 @@
+"""Implement ``say ROOM -``, which sends each line of standard input as a message."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import select
+import time
+from collections import deque
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from gossipchat.client.connection import Client, JsonObject, error_from_response
+from gossipchat.errors import RateLimitError, RefusedError
+from gossipchat.types import is_blank
+
+MAX_IN_FLIGHT = 256
+"""Maximum number of messages that are sent without waiting for a response. A busy node
+writes ten batches per second, so waiting after every line would limit the throughput to
+ten lines per second."""
+
+MAX_LINE_BYTES = 64 * 1024
+READ_SIZE = 65536
+
+
+class _InputLine(NamedTuple):
+    number: int
+    text: str
+
+
+def send_lines(
+    client: Client, input_fd: int, room: str, nick: str | None
+) -> Iterator[JsonObject]:
+    """
+    Send each line of input as a message, and yield the message IDs in order.
+
+    The available lines are pipelined as one *chain* of requests. If the node rejects a
+    line, it rejects the rest of the chain too. No line can therefore overtake one that
+    was rate limited and has to be sent again.
+
+    Raises:
+        GossipChatError: The node rejected a line for any reason other than the rate
+            limit, or the node stopped.
+    """
+    chunks = _read_lines(client, input_fd)
+    unsent: deque[_InputLine] = deque()
+    window = MAX_IN_FLIGHT
+    for chain in itertools.count():
+        if not unsent:
+            unsent.extend(next(chunks, ()))
+        if not unsent:
+            return
+        request_ids = [
+            client.send("say", room=room, text=line.text, nick=nick, chain=chain)
+            for line in itertools.islice(unsent, window)
+        ]
+        window = min(2 * window, MAX_IN_FLIGHT)
+
+        for response in client.wait_for_responses(request_ids):
+            if "error" not in response:
+                yield response["ok"]
+                unsent.popleft()
+                continue
+            error = error_from_response(response)
+            if not isinstance(error, RateLimitError):
+                raise type(error)(f"line {unsent[0].number} was not sent: {error}")
+            # Most of a full window would be rejected again, so start with one line.
+            time.sleep(error.retry_after)
+            window = 1
+            break
+
+
+def _read_lines(client: Client, input_fd: int) -> Iterator[list[_InputLine]]:
+    """Yield the non-blank lines in each chunk of input, until the end of the input."""
+    line_count = 0
+    partial_line = b""
+    at_eof = False
+    while not at_eof:
+        chunk = _read_chunk(client, input_fd)
+        at_eof = not chunk
+        if at_eof:
+            chunk = b"\n"  # The last line may not end with a newline.
+        *raw_lines, partial_line = (partial_line + chunk).split(b"\n")
+
+        lines = []
+        for raw_line in raw_lines:
+            line_count += 1
+            text = raw_line.decode("utf-8", "replace").rstrip("\r")
+            if not is_blank(text):
+                lines.append(_InputLine(number=line_count, text=text))
+        if lines:
+            yield lines
+        if len(partial_line) > MAX_LINE_BYTES:
+            raise RefusedError(f"line {line_count + 1} is too long to send")
+
+
+def _read_chunk(client: Client, input_fd: int) -> bytes:
+    """Wait for input, but raise ``NodeStoppedError`` if the node stops first."""
+    while True:
+        readable, _, _ = select.select([client.fileno(), input_fd], [], [])
+        if client.fileno() not in readable:
+            return os.read(input_fd, READ_SIZE)
+        client.receive()
