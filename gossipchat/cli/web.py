@@ -35,7 +35,7 @@ def open_web_ui(
         client = OwnNode(data_dir, node_options, stays=True).wait_until_up()
         option = "" if data_dir == default_data_dir() else f" --data {data_dir}"
         lines.append(
-            f"Started a node in the background. Stop it with `gossipchat leave{option}`."
+            f"Started a background node. Stop it with `gossipchat leave{option}`."
         )
     with client:
         link = client.request("link")["url"]

@@ -80,7 +80,7 @@ def keys(session: Session, operation: str, key: str | None) -> None:
     failures = _describe_failures(result)
     if failures and operation != "list":
         raise RefusedError(
-            f"`keys {operation}` did not succeed on every member: {'; '.join(failures)};"
+            f"`keys {operation}` failed on some members: {'; '.join(failures)};"
             " check `gossipchat keys list` and try again"
         )
 
