@@ -39,7 +39,8 @@ def status(session: Session, check: bool) -> None:
     """
     result = session.client.request("status")
     if not check:
-        session.print_result(result, "\n".join(format_status(result)))
+        text = None if session.as_json else "\n".join(format_status(result))
+        session.print_result(result, text)
     elif result["healthy"]:
         session.print_result(result, f"healthy: {result['members']['alive']} alive")
     else:

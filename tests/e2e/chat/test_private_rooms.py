@@ -293,7 +293,7 @@ def test_a_page_and_a_terminal_share_private_rooms(lab: Lab) -> None:
         screen.type("/redact")
         page.wait_for(lambda: "taken back" in page.messages, "it is taken back")
         page.say("/mode +m")
-        screen.wait_for("sets the rules: +m")
+        screen.wait_for("set mode +m")
         screen.type("/search pie")
         screen.wait_for("&family <anna> apple pie")
         screen.press("Enter")
@@ -309,7 +309,7 @@ def test_a_page_and_a_terminal_share_private_rooms(lab: Lab) -> None:
         page.click(".lock")
         page.type(".remove", Keys.ENTER)
         screen.press("End")
-        screen.wait_for("you were removed from &family")
+        screen.wait_for("You were removed from &family")
         page.click("dialog form[method] button")
 
         screen.type("/private club")
@@ -357,9 +357,9 @@ def test_all_faces_take_back_what_does_not_count_and_offer_to_repeat_it(
         irc.hears(f"REDACT &family {id}")
         irc.hears("to repeat it: /invite dan")
         irc.leave()
-        screen.wait_for("to repeat it: /invite dan")
+        screen.wait_for("To redo this: /invite dan")
         lab.wait_for(lambda: "too late" not in repr(screen.rows), "it is gone")
-        assert "to repeat it: gossipchat invite-to" in repr(
+        assert "To redo this: gossipchat invite-to" in repr(
             cleo.run_in_process("room", ROOM)
         )
         page.wait_for(lambda: "too late" not in page.messages, "it is gone")

@@ -188,6 +188,7 @@ class NodeProcess(MemberProcess):
             "say",
             *(words or ["lobby"]),
             "-",
+            "--json",
             f"--data={self.data_dir}",
         )
         ran = self.lab.run(*say, stdin="".join(f"{line}\n" for line in lines))

@@ -31,7 +31,7 @@ def test_a_second_machine_comes_in_by_one_line(wired: NamespaceLab) -> None:
         wired.wait_for(lambda: "anybody" in on("bert", "tail"), "bert reads anna")
         wired.wait_for(lambda: "yes!" in on("anna", "tail"), "anna reads the answer")
         assert "<bertie> yes!" in on("anna", "tail")
-        assert on("bert", "status").startswith("bert is up")
+        assert on("bert", "status").startswith("bert has been up")
     finally:
         for name in ("anna", "bert"):
             wired.run("gossipchat", "leave", "--data", str(wired.home / name))

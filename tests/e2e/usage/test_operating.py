@@ -129,7 +129,7 @@ def test_a_check_fails_while_somebody_is_dead(lab: Lab) -> None:
     lab.wait_for(lambda: anna.names("dead"), "bert is dead")
     ran = anna.run_in_process("status", "--check")
     assert (ran.returncode, ran.stdout) == (1, "")
-    assert ran.last_line == "gossipchat: not whole: no contact with bert"
+    assert ran.last_line == "gossipchat: unhealthy: cannot reach bert"
     assert anna.run_in_process("status").returncode == 0
     assert anna.run_json("info")[0]["serf"]["failed"] == 1
 
@@ -162,7 +162,7 @@ def test_the_group_reaches_the_socket_and_no_file(lab: Lab) -> None:
         ("--event-handler=user=", "write it as [TYPE=]COMMAND"),
         ("--log-level=loud", "unknown log level 'loud'"),
         ("--log-format=xml", "must be text or json"),
-        ("--socket-group=nobody-at-all", "there is no such group"),
+        ("--socket-group=nobody-at-all", "no such group"),
     ],
 )
 def test_a_wrong_option_is_named(lab: Lab, option: str, sentence: str) -> None:

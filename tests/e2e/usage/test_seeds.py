@@ -16,7 +16,8 @@ def test_a_seed_that_starts_late_is_found(lab: Lab) -> None:
     lab.wait_for(lambda: address in early.output().partition("up:")[2], "it says so")
     check = early.run_in_process("status", "--check")
     assert (
-        check.returncode == 1 and f"no seed has answered ({address})" in check.last_line
+        check.returncode == 1
+        and f"no seed has responded ({address})" in check.last_line
     )
     late.restart()
     lab.wait_for_all_alive([early, late])

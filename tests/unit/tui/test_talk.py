@@ -286,7 +286,7 @@ def test_who_comes_to_the_room_and_goes_is_told() -> None:
         "-- bob~b0b0 (at n) was called bob"
     ]
     assert chat.type("/who") == ["-- in #lobby: bob~b0b0"]
-    left = chat.user("bob", here=False, reason="good night")
+    left = chat.user("bob", online=False, reason="good night")
     assert said(left) == ["-- bob (at n) has left (good night)"]
     assert chat.user("carol", "#garden", id="c") == []
 
@@ -297,7 +297,7 @@ def test_a_user_whose_node_died_is_gone_with_it() -> None:
     chat.user("bob", "#lobby")
     assert chat.user("bob", "#lobby", reachable=False) == []
     assert chat.type("/who") == ["-- in #lobby: bob (unreachable)"]
-    gone = chat.user("bob", "#lobby", reachable=False, here=False)
+    gone = chat.user("bob", "#lobby", reachable=False, online=False)
     assert said(gone) == ["-- bob (at n) is gone with that node"]
 
 
@@ -364,9 +364,9 @@ def test_a_reaction_says_what_it_is_about_until_that_is_taken_back() -> None:
         return shown
 
     chat.line_comes(LIVE, 1, "x" * 60)
-    assert comes(2, "react", "+") == f"-- bob reacts to <bob> {'x' * 40}…: +"
-    assert comes(3, "redact", "").startswith("-- bob took the line of ")
-    assert comes(4, "react", "+") == "-- bob reacts: +"
+    assert comes(2, "react", "+") == f"-- bob reacted to <bob> {'x' * 40}…: +"
+    assert comes(3, "redact", "").startswith("-- bob deleted the line of ")
+    assert comes(4, "react", "+") == "-- bob reacted: +"
 
 
 def test_the_last_line_is_the_last_that_was_not_taken_back() -> None:
