@@ -75,7 +75,6 @@ setup(
         "cryptography>=50",
         "PyNaCl>=1.6",
         "click>=8.1",
-        "h11>=0.16",
         "prometheus_client>=0.26",
         "urwid>=5.3,<6",
         *(["google-re2>=1.1.20251105"] if has_re2_wheel() else []),

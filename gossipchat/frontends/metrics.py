@@ -1,181 +1,239 @@
 """
-What ``--metrics`` serves: /metrics for Prometheus, /livez and /readyz for probes.
+Serve ``/metrics`` for Prometheus, and ``/livez`` and ``/readyz`` for health probes.
 
-It has a port of its own and changes nothing, for those who ask can't log in. The two
-probes never look at the cluster: an orchestrator would restart or hide the smaller side
-of a split, which is the side that must go on.
+These clients cannot log in, so the frontend is read-only and has a port of its own.
+
+Neither probe depends on the state of the cluster. If it did, an orchestrator would
+restart or remove the minority side of a partition, which has to keep running.
 """
 
 from __future__ import annotations
 
-from contextlib import suppress
+from collections.abc import Callable, Coroutine
+from functools import partial
 from http import HTTPStatus
+from io import BytesIO
 from pathlib import Path
 from typing import Any
 
-import h11
 from prometheus_client import PROCESS_COLLECTOR, generate_latest
 from twisted.application.service import Service
-from twisted.internet.defer import (
-    CancelledError,
-    Deferred,
-    DeferredLock,
-    maybeDeferred,
-)
+from twisted.internet.defer import CancelledError, Deferred, DeferredLock, maybeDeferred
+from twisted.internet.interfaces import IAddress, IDelayedCall, IReactorTime
 from twisted.internet.protocol import Factory, Protocol, connectionDone
+from twisted.logger import Logger
 from twisted.python.failure import Failure
+from twisted.web.http import HTTPChannel, Request
 
 from gossipchat.node.api import ChatNode, listen_for_frontend
 
-CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
+log = Logger()
+
+CONTENT_TYPE = b"text/plain; version=0.0.4; charset=utf-8"
 
 MAX_CONNECTIONS = 32
-"""At once. The oldest makes room, so that idle ones can't keep a probe out."""
+"""Maximum number of open connections. A new connection evicts the oldest, so that idle
+connections cannot lock out a probe."""
 
-MAX_REQUEST_BYTES = 8192
+MAX_HEADER_BYTES = 8192
 
-LONGEST = 30.0
-"""Seconds that a connection may last."""
+CONNECTION_TIMEOUT = 30.0
+"""Seconds after which a connection is closed, whether or not it is active."""
+
+_Responder = Callable[[bytes, bytes], Coroutine[Any, Any, tuple[HTTPStatus, str]]]
 
 
-class MetricsFrontend(Service, Factory[Protocol]):
+class MetricsFrontend(Service):
     """
-    Answers from start to stop.
+    Serve metrics and health probes while the service is running.
 
     Args:
-        endpoint: where, as Twisted writes it (``tcp:9746``); on this machine alone
-            unless it says ``interface=``.
-        folder: the node's.
+        node: The local node.
+        endpoint: A Twisted server endpoint such as ``tcp:9746``, which listens on
+            loopback unless it includes ``interface=``.
+        data_dir: The node's data directory.
+        reactor: The reactor.
     """
-
-    noisy = False
 
     def __init__(
         self, node: ChatNode, endpoint: str, data_dir: Path, reactor: Any
     ) -> None:
         self._node = node
         self._endpoint = endpoint
-        self._folder = data_dir
+        self._data_dir = data_dir
         self._reactor = reactor
-        self._open: dict[Scrape, Any] = {}
-        """Each with the timer that ends it, the oldest first."""
-        self._turn = DeferredLock()
+        self._factory = _MetricsFactory(self.respond, reactor)
+        self._query_lock = DeferredLock()
 
     def startService(self) -> None:
-        """Listen from now on. Raises Refused with a sentence when that can't be."""
+        """
+        Start listening.
+
+        Raises:
+            RefusedError: The endpoint is invalid or unavailable.
+        """
         super().startService()  # type: ignore[no-untyped-call]
         self._port = listen_for_frontend(
-            self._reactor, self, "metrics", self._endpoint, 0, self._folder
+            self._reactor,
+            self._factory,
+            frontend="metrics",
+            endpoint=self._endpoint,
+            default_port=0,
+            data_dir=self._data_dir,
         )
-        where: Any = self._port.getHost()
+        address: Any = self._port.getHost()
         scheme = "https" if self._endpoint.startswith("ssl:") else "http"
-        host = f"[{where.host}]" if ":" in where.host else where.host
-        self._node.frontends["metrics"] = f"{scheme}://{host}:{where.port}/metrics"
+        host = f"[{address.host}]" if ":" in address.host else address.host
+        self._node.frontends["metrics"] = f"{scheme}://{host}:{address.port}/metrics"
 
     def stopService(self) -> Deferred[Any]:
-        """Fires when nobody can connect any more."""
+        """Abort the open connections and stop listening."""
         super().stopService()  # type: ignore[no-untyped-call]
-        for scrape in list(self._open):
-            self._cut(scrape)
+        self._factory.abort_all()
         return maybeDeferred(self._port.stopListening)
 
     async def respond(self, method: bytes, path: bytes) -> tuple[HTTPStatus, str]:
-        """The status and the text that a request gets."""
+        """Return the status and body of the response to a request."""
         if path not in (b"/metrics", b"/livez", b"/readyz"):
-            return HTTPStatus.NOT_FOUND, "there are /metrics, /livez and /readyz\n"
+            return HTTPStatus.NOT_FOUND, "not found; try /metrics, /livez or /readyz\n"
         if method not in (b"GET", b"HEAD"):
-            return HTTPStatus.METHOD_NOT_ALLOWED, "this can only be read\n"
+            return HTTPStatus.METHOD_NOT_ALLOWED, "only GET and HEAD are supported\n"
         if path == b"/livez":
             return HTTPStatus.OK, "ok\n"
-        # One at a time, and to its end even if nobody waits for it any more: questions
-        # must not pile up before a disk that hangs.
-        await self._turn.acquire()
-        looked = Deferred.fromCoroutine(self._look(path))
-        answer: Deferred[tuple[HTTPStatus, str]] = Deferred()
-        looked.chainDeferred(answer).addBoth(lambda _: self._turn.release())
-        return await answer
 
-    async def _look(self, path: bytes) -> tuple[HTTPStatus, str]:
-        if path == b"/metrics":
-            process = generate_latest(PROCESS_COLLECTOR).decode()
-            return HTTPStatus.OK, await self._node.metrics() + process
+        # Queries must not pile up behind a hung disk. They therefore run one at a time,
+        # and each holds the lock until it finishes, even if its client disconnects.
+        # Awaiting a separate Deferred shields the query from cancellation.
+        await self._query_lock.acquire()
+        query = self._read_metrics() if path == b"/metrics" else self._check_readiness()
+        response: Deferred[tuple[HTTPStatus, str]] = Deferred()
+        running = Deferred.fromCoroutine(query)
+        running.chainDeferred(response).addBoth(lambda _: self._query_lock.release())
+        return await response
+
+    async def _read_metrics(self) -> tuple[HTTPStatus, str]:
+        process_metrics = generate_latest(PROCESS_COLLECTOR).decode()
+        return HTTPStatus.OK, await self._node.metrics() + process_metrics
+
+    async def _check_readiness(self) -> tuple[HTTPStatus, str]:
         status = await self._node.status()
         if status.is_leaving:
             return HTTPStatus.SERVICE_UNAVAILABLE, "this node is leaving\n"
         if not status.store_ok:
-            why = "the disk takes nothing; `gossipchat status` says why\n"
-            return HTTPStatus.SERVICE_UNAVAILABLE, why
+            reason = "cannot write to disk; run `gossipchat status` for details\n"
+            return HTTPStatus.SERVICE_UNAVAILABLE, reason
         return HTTPStatus.OK, "ok\n"
 
-    # --- connections --------------------------------------------------------
 
-    def buildProtocol(self, addr: object) -> Protocol:
-        return Scrape(self)
+class _MetricsFactory(Factory[Protocol]):
+    """Limit the number of connections and the lifetime of each."""
 
-    def logPrefix(self) -> str:  # noqa: N802
-        """What Twisted's log says is "starting on" the port."""
-        return "metrics"
+    noisy = False
 
-    def opened(self, scrape: Scrape) -> None:
-        if len(self._open) >= MAX_CONNECTIONS:
-            self._cut(next(iter(self._open)))
-        self._open[scrape] = self._reactor.callLater(LONGEST, self._cut, scrape)
+    def __init__(self, respond: _Responder, clock: IReactorTime) -> None:
+        self._respond = respond
+        self._clock = clock
+        self._timeouts: dict[_MetricsChannel, IDelayedCall] = {}
+        """The open connections, oldest first, and the timer that will abort each."""
 
-    def closed(self, scrape: Scrape) -> None:
-        timer = self._open.pop(scrape, None)
-        if timer is not None and timer.active():
-            timer.cancel()
+    def buildProtocol(self, addr: IAddress | None) -> Protocol:
+        return _MetricsChannel(self, self._respond)
 
-    def _cut(self, scrape: Scrape) -> None:
-        self.closed(scrape)
-        scrape.transport.abortConnection()
+    def logPrefix(self) -> str:
+        """Return the name for Twisted's log line "... starting on PORT"."""
+        return "metrics server"
+
+    def add(self, channel: _MetricsChannel) -> None:
+        if len(self._timeouts) >= MAX_CONNECTIONS:
+            oldest, *_ = self._timeouts
+            self._abort(oldest)
+        timeout = self._clock.callLater(CONNECTION_TIMEOUT, self._abort, channel)
+        self._timeouts[channel] = timeout
+
+    def remove(self, channel: _MetricsChannel) -> None:
+        timeout = self._timeouts.pop(channel, None)
+        if timeout is not None and timeout.active():
+            timeout.cancel()
+
+    def abort_all(self) -> None:
+        for channel in list(self._timeouts):
+            self._abort(channel)
+
+    def _abort(self, channel: _MetricsChannel) -> None:
+        self.remove(channel)
+        channel.transport.abortConnection()
 
 
-class Scrape(Protocol):
-    """One request and its answer. twisted.web would cost 6 MB, and take any body."""
+class _MetricsChannel(HTTPChannel):
+    """An HTTP connection that serves a single request."""
 
     transport: Any
+    requestFactory: Any
 
-    def __init__(self, face: MetricsFrontend) -> None:
-        self._face = face
-        self._http = h11.Connection(h11.SERVER, MAX_REQUEST_BYTES)
-        self._answering: Deferred[None] | None = None
+    MAX_LENGTH = MAX_HEADER_BYTES
+    totalHeadersSize = MAX_HEADER_BYTES
+
+    def __init__(self, connections: _MetricsFactory, respond: _Responder) -> None:
+        super().__init__()  # type: ignore[no-untyped-call]
+        self._connections = connections
+        self.requestFactory = partial(_MetricsRequest, respond)
 
     def connectionMade(self) -> None:
-        self._face.opened(self)
+        super().connectionMade()  # type: ignore[no-untyped-call]
+        self._connections.add(self)
 
     def dataReceived(self, data: bytes) -> None:
-        if self._answering is not None:
-            return
-        self._http.receive_data(data)
         try:
-            request = self._http.next_event()
-        except h11.RemoteProtocolError:
+            super().dataReceived(data)  # type: ignore[no-untyped-call]
+        except ValueError:
+            # HTTPChannel raises this for a Content-Length of thousands of digits.
             self.transport.abortConnection()
-            return
-        if isinstance(request, h11.Request):
-            self._answering = Deferred.fromCoroutine(self._answer(request))
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        self._face.closed(self)
-        if self._answering is not None:
-            self._answering.cancel()
+        self._connections.remove(self)
+        super().connectionLost(reason)  # type: ignore[no-untyped-call]
 
-    async def _answer(self, request: h11.Request) -> None:
-        with suppress(CancelledError):
-            path = request.target.partition(b"?")[0]
-            status, text = await self._face.respond(request.method, path)
-            body = text.encode()
-            headers = [
-                ("Content-Type", CONTENT_TYPE),
-                ("Content-Length", str(len(body))),
-                ("Allow", "GET, HEAD"),
-                ("Connection", "close"),
-            ]
-            head = h11.Response(
-                status_code=status, reason=status.phrase, headers=headers
-            )
-            self.transport.write(self._http.send(head))
-            if request.method != b"HEAD":
-                self.transport.write(body)
-            self.transport.loseConnection()
+    def checkPersistence(self, request: Request, version: bytes) -> bool:
+        return False
+
+
+class _MetricsRequest(Request):
+    """An HTTP request whose body is discarded as it arrives."""
+
+    def __init__(
+        self, respond: _Responder, channel: HTTPChannel, queued: object
+    ) -> None:
+        super().__init__(channel, queued)
+        self._respond = respond
+
+    def gotLength(self, length: int | None) -> None:
+        self.content = BytesIO()
+
+    def handleContentChunk(self, data: bytes) -> None:
+        pass
+
+    def process(self) -> None:
+        disconnected = self.notifyFinish()
+        responding = Deferred.fromCoroutine(self._respond(self.method, self.path))
+        disconnected.addErrback(lambda _: responding.cancel())
+        responding.addCallbacks(self._send_response, self._handle_failure)
+
+    def _send_response(self, response: tuple[HTTPStatus, str]) -> None:
+        status, text = response
+        body = text.encode()
+        headers = {
+            b"content-type": CONTENT_TYPE,
+            b"content-length": b"%d" % len(body),
+            b"allow": b"GET, HEAD",
+            b"connection": b"close",
+        }
+        self.setResponseCode(status.value)
+        for name, value in headers.items():
+            self.responseHeaders.setRawHeaders(name, [value])
+        self.write(body)  # type: ignore[no-untyped-call]
+        self.finish()  # type: ignore[no-untyped-call]
+
+    def _handle_failure(self, failure: Failure) -> None:
+        if not isinstance(failure.value, CancelledError):
+            log.failure("could not respond to a metrics request", failure=failure)
+            self.loseConnection()  # type: ignore[no-untyped-call]

@@ -1,486 +1,409 @@
 """
-One IRC client: what it has asked for, what it says, and in which order that is done.
+The state of a connected IRC client, and the ways of sending lines to it.
 
-Its lines are handled one after the other. What it says in rooms need not wait for the
-disk before the next is said; everything else waits until all of that is on disk and has
-been shown: so a PONG means that the others have what came before the PING. Who speaks
-too fast is not read from until it may speak again; nothing is refused for that.
+An ``IrcClient`` is one connection. Once it has registered, it belongs to a
+``LocalUser``, which it shares with any other clients that are logged in to the same
+account. A ``Response`` collects the replies to one of the client's commands.
+
+See ``dispatcher`` for how the client's own lines are processed.
 """
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable, Coroutine, Mapping
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Protocol
 
 from twisted.internet.defer import Deferred
-from twisted.internet.task import deferLater
-from twisted.logger import Logger
-from twisted.python.failure import Failure
+from twisted.internet.interfaces import IReactorTime
 
-from gossipchat.errors import DecodeError, GossipChatError, RateLimitError
-from gossipchat.frontends.irc.message import IrcRequest, Reply, parse
-from gossipchat.node.api import EntryId, casefold_name
+from gossipchat.frontends.irc.protocol import Reply
+from gossipchat.node.api import (
+    ChatNode,
+    PrivateRoom,
+    User,
+    UserId,
+    UserSession,
+    casefold_name,
+)
 
-if TYPE_CHECKING:
-    from gossipchat.frontends.irc.network import IrcUser, Network
+MAX_UNSENT_BYTES = 1024 * 1024
+"""Amount of buffered output at which a client that is not reading is disconnected."""
 
-log = Logger()
-
-MAX_WAITING_BYTES = 65_536
-"""Of lines that are not handled yet; no more is read from the client meanwhile."""
-
-MAX_UNREAD_BYTES = 1_048_576
-"""What a client may leave unread: beyond it the connection is closed."""
-
-LINES_AT_ONCE = 20
-"""Handled before others get their turn."""
-
-Said = TypeVar("Said")
-
-MAX_SPEAKING = 20
-"""Messages of one client on their way to the disk: the node takes 500 times that."""
-
-REGISTER_WITHIN = 60.0
-"""Seconds."""
-PING_AFTER = 120.0
-"""Seconds of silence; after as many more the connection is closed."""
+MAX_REASON_CHARACTERS = 150
+"""Maximum length of the reason that other users see for a PART or QUIT."""
 
 
-class Wire(Protocol):
-    """What carries lines to the client: TCP, TLS or WebSocket."""
+class ClientTransport(Protocol):
+    """The connection to a client, which may use plain TCP, TLS or WebSocket."""
 
-    secure: bool
-    """Nobody can listen: TLS, or this machine alone."""
+    is_secure: bool
+    """Whether the connection is safe for passwords: it uses TLS or is local."""
 
-    trusted: bool
-    """It is the node's own user."""
+    is_owner: bool
+    """Whether the client runs on this host as the node's OS user or as root."""
 
-    @property
-    def unread(self) -> int:
-        """Bytes that were sent and are not on their way yet."""
+    unsent_bytes: int
+    """Bytes written since the transport's buffer became full."""
 
-    def send(self, line: bytes) -> None:
-        """*line* has its CR LF."""
+    def send_line(self, line: bytes) -> None:
+        """Send a line, which must end in CRLF."""
 
-    def pause(self) -> None:
-        """Read no more for now."""
+    def pause_reading(self) -> None:
+        """Stop reading from the client."""
 
-    def resume(self) -> None:
-        """Read again."""
+    def resume_reading(self) -> None:
+        """Resume reading from the client."""
 
     def close(self) -> None:
-        """When all that was sent is on its way."""
-
-
-class Command(NamedTuple):
-    """What a command of IRC does, and what it requires."""
-
-    run: Callable[[Call], Coroutine[Any, Any, None] | None]
-    parameters: int = 0
-    """So many at least."""
-    before: bool = False
-    """It can be given before registration, too."""
-    capability: str = ""
-    """Without it the command is not known."""
-    speaks: bool = False
-    """It need not wait for the disk."""
+        """Close the connection after flushing the buffered output."""
 
 
 class IrcClient:
-    """See the first lines of this file."""
+    """
+    One client connection, registered or not.
+
+    Args:
+        transport: The connection to the client.
+        server_name: The source of the lines that the server itself sends.
+        clock: The reactor.
+        on_closed: Called once, with the quit reason, when the client is closed.
+    """
 
     def __init__(
-        self, network: Network, wire: Wire, commands: Mapping[str, Command]
+        self,
+        transport: ClientTransport,
+        server_name: str,
+        clock: IReactorTime,
+        on_closed: Callable[[str], None],
     ) -> None:
-        self.network = network
-        self.wire = wire
-        self._commands = commands
-        self.user: IrcUser | None = None
-        """Who it is; None: not registered yet."""
+        self.transport = transport
+        self.server_name = server_name
+        self._clock = clock
+        self._on_closed = on_closed
+        self.connected_at = clock.seconds()
+        self.is_closed = False
+
         self.capabilities: frozenset[str] = frozenset()
-        self.version = 301
-        """Of capability negotiation."""
+        self.cap_version = 301
         self.is_negotiating = False
-        self.nick = ""
-        """What it asked to be called when it registered."""
-        self.login = ""
+        """Whether registration is suspended until the client sends ``CAP END``."""
+
+        self.user: LocalUser | None = None
+        """The user that the client is registered as, or None before registration."""
+        self.requested_nick = ""
+        """The nick that the client requested during registration."""
+        self.nick_since_ms = 0
+        """The wall-clock time at which the client took its current nick."""
+        self.username = ""
         self.device = ""
-        """Of ``USER anna@phone``: what it has missed is remembered for it alone."""
-        self.read_until: int | None = None
-        """Where it has stopped reading: the last arrival number that it surely has."""
-        self.real = ""
-        self.account: str | None = None
-        self.account_since_ms = self.nick_since_ms = 0
-        """Wall times at which its account was made, and its nick taken."""
+        """The ``phone`` in ``USER anna@phone``. Each device gets its own replay."""
+        self.real_name = ""
         self.password: str | None = None
-        self.sasl: str | None = None
-        """What has come of an ``AUTHENTICATE``; None: none is under way."""
-        self.batch: Any = None
-        """A message of several lines that is being said."""
-        self.watched: dict[str, str] = {}
-        """Nicks on its MONITOR list, folded, as it wrote them."""
-        self.is_gone = False
-        self._lines: deque[bytes] = deque()
-        self._waiting_bytes = 0
-        self._is_working = False
-        self._call: Call | None = None
-        """Whose answer all that is sent belongs to."""
-        self._speaking = 0
-        """Messages on their way to the disk."""
-        self._quiet: Deferred[None] | None = None
-        self.is_too_fast = False
-        """A message has to be said again: nothing may overtake it."""
-        self._hung_up: str | None = None
-        """Why the connection is closed while there are lines to be handled."""
-        self._batches = 0
-        self._open_batch: tuple[str, str] | None = None
-        """Type and name of the one that ``send_in`` has begun."""
-        self.connected_at = self._heard_at = network.now()
-        self._heard_n = 0
-        """The newest arrival number at that time."""
-        self._timer = network.later(REGISTER_WITHIN, self._check_silence)
+        self.account: str | None = None
+        """The account that the client has logged in to, if any."""
+        self.account_created_ms = 0
+        self.sasl_buffer: str | None = None
+        """The SASL response so far, or None if no authentication is in progress."""
 
-    # --- what is sent ---------------------------------------------------------
+        self.multiline: MultilineBatch | None = None
+        """The multiline message that the client is in the middle of sending."""
+        self.monitored_nicks: dict[str, str] = {}
+        """The MONITOR list, mapping each casefolded nick to the client's spelling."""
+
+        self.last_active_arrival = 0
+        """The node's latest arrival number when the client last sent a line."""
+        self.is_unresponsive = False
+        """Whether the client was disconnected for not reading or not responding. If so,
+        it may have missed the messages after ``last_active_arrival``."""
+
+        self.current_response: Response | None = None
+        """The response to the command whose handler is running right now."""
+        self.pending_writes = 0
+        """The number of the client's messages that have not been delivered yet."""
+        self.is_rate_limited = False
+        """Whether a message is waiting to be retried. No other may overtake it."""
+        self._writes_finished: Deferred[None] | None = None
+
+        self._batch_count = 0
+        self._open_batch_type = ""
+        self._open_batch_id = ""
 
     @property
-    def shown_nick(self) -> str:
-        """As it stands in numerics."""
-        return self.user.shown.nick if self.user else self.nick or "*"
+    def nick(self) -> str:
+        """The nick that numerics are addressed to, or ``*`` if there is none yet."""
+        if self.user is not None:
+            return self.user.profile.nick
+        return self.requested_nick or "*"
 
-    def send(self, reply: Reply) -> None:
-        """Send it, as a part of the answer to what is being done if there is one."""
-        if self._call is not None:
-            self._call.add(reply)
-        else:
-            self.put(reply)
-
-    def put(self, reply: Reply) -> None:
-        """Send it as it is."""
-        self._end_batch()
-        self._write(reply)
-
-    def send_in(self, batch: str, reply: Reply) -> None:
+    @property
+    def direct_history_start_ms(self) -> int:
         """
-        Send it in a ``netsplit`` or a ``netjoin``, with all others that follow at once;
-        *batch* empty: in none.
+        The wall-clock time of the oldest direct message that this client may read.
+
+        Direct messages are addressed to a nick, so older ones may have been meant for
+        someone else who used that nick. The node's owner can read all of them.
         """
-        if not batch or "batch" not in self.capabilities:
-            self.send(reply)
-            return
-        if self._open_batch is None or self._open_batch[0] != batch:
-            name = self.next_batch()
-            params = [f"+{name}", batch, "*.net", "*.split"]
-            self.put(Reply(self.network.server, "BATCH", params))
-            self._open_batch = batch, name
-            self.network.later(0, self._end_batch)
-        self._write(reply.tagged(batch=self._open_batch[1]))
+        nick = self.user.session.nick if self.user else self.requested_nick
+        account = self.account
+        if account is not None and casefold_name(nick) == casefold_name(account):
+            return self.account_created_ms
+        return 0 if self.transport.is_owner else self.nick_since_ms
 
-    def _end_batch(self) -> None:
-        if self._open_batch is not None:
-            (_, name), self._open_batch = self._open_batch, None
-            self._write(Reply(self.network.server, "BATCH", [f"-{name}"]))
-
-    def _write(self, reply: Reply) -> None:
-        if self.is_gone:
-            return
-        if self.wire.unread > MAX_UNREAD_BYTES:
-            self.read_until = self._heard_n
-            self.end("too much is left unread")
-            return
-        self.wire.send(reply.encoded(self.capabilities))
-
-    @property
-    def reads_from_ms(self) -> int:
-        """Wall time from which on private messages to its nick are for its user."""
-        nick = self.user.session.nick if self.user else self.nick
-        if self.account is not None and casefold_name(nick) == casefold_name(
-            self.account
-        ):
-            return self.account_since_ms
-        return 0 if self.wire.trusted else self.nick_since_ms
-
-    @property
-    def has_tags(self) -> bool:
-        """Whether it knows lines that are nothing but tags."""
-        return "message-tags" in self.capabilities
-
-    def next_batch(self) -> str:
-        """A name for a batch that this client has not seen yet."""
-        self._batches += 1
-        return f"b{self._batches}"
-
-    # --- what comes -----------------------------------------------------------
-
-    def received(self, line: bytes) -> None:
-        """One line without its end."""
-        if self.is_gone:
-            return
-        self._heard_at = self.network.now()
-        self._heard_n = self.network.replay.newest
-        self._lines.append(line)
-        self._waiting_bytes += len(line) + 1
-        if self._waiting_bytes > MAX_WAITING_BYTES:
-            self.wire.pause()
-        self._start_work()
-
-    def _start_work(self) -> None:
-        if not self._is_working:
-            self._is_working = True
-            working = Deferred.fromCoroutine(self._work())
-            working.addErrback(self.failed)
-
-    def too_long(self) -> None:
-        """More came than a line may have; the rest of it is skipped."""
-        self.put(self.numeric("417", "Input line was too long"))
-
-    def failed(self, failure: Failure) -> None:
-        """A mistake of ours: it costs this client alone its connection."""
-        log.failure("an IRC client could not be served", failure)
-        self.end("a mistake in gossipchat; its log says more")
-
-    async def _work(self) -> None:
-        done = 0
-        while self._lines and not self.is_gone:
-            line = self._lines.popleft()
-            self._waiting_bytes -= len(line) + 1
-            await self._handle(line)
-            done += 1
-            if done % LINES_AT_ONCE == 0:
-                await self.network.turn()
-            if self._waiting_bytes <= MAX_WAITING_BYTES // 2:
-                self.wire.resume()
-        self._is_working = False
-        if self._hung_up is not None:
-            await self.said()
-            self.lost(self._hung_up)
-
-    async def _handle(self, line: bytes) -> None:
-        try:
-            request = parse(line)
-        except DecodeError as mistake:
-            self._refuse(mistake)
-            return
-        if request is None:
-            return
-        command = self._commands.get(request.command)
-        must_wait = self.is_too_fast or self._speaking >= MAX_SPEAKING
-        if must_wait or command is None or not command.speaks:
-            await self.said()
-            self.is_too_fast = False
-        call = Call(self, request)
-        if self._is_allowed(command, call) and command is not None:
-            self._call = call
-            try:
-                running = command.run(call)
-                if running is not None:
-                    started = Deferred.fromCoroutine(running)
-                    self._call = None
-                    await started
-            finally:
-                self._call = None
-        call.release()
-
-    def _refuse(self, mistake: DecodeError) -> None:
-        if mistake.where in ("tags", "length"):
-            self.too_long()
-        else:
-            self.put(self.standard("FAIL", "*", "INVALID_UTF8", "Text must be UTF-8"))
-
-    def _is_allowed(self, command: Command | None, call: Call) -> bool:
-        name = call.request.command
-        if self.user is None and not (command and command.before):
-            call.reply("451", "You have not registered")
-        elif command is None or (
-            command.capability and command.capability not in self.capabilities
-        ):
-            call.reply("421", name, "Unknown command")
-        elif len(call.params) < command.parameters:
-            call.reply("461", name, "Not enough parameters")
-        else:
-            return True
-        return False
-
-    # --- what it says and what must wait for that -----------------------------
-
-    def speaks(self) -> None:
-        """A message is on its way to the disk."""
-        self._speaking += 1
-
-    def has_spoken(self) -> None:
-        """It is there, or was refused."""
-        self._speaking -= 1
-        if self._speaking == 0 and self._quiet is not None:
-            quiet, self._quiet = self._quiet, None
-            self.network.later(0, lambda: quiet.callback(None))
-
-    async def said(self) -> None:
-        """Wait until all that it has said is on disk, and shown."""
-        while self._speaking:
-            self._quiet = self._quiet or Deferred()
-            await self._quiet
-
-    # --- the end --------------------------------------------------------------
-
-    def _check_silence(self) -> None:
-        if self.is_gone:
-            return
-        if self.user is None:
-            self.end("registration took too long")
-            return
-        if self._lines:  # it waits for us, and may not be read from
-            self._heard_at = self.network.now()
-        silence = self.network.now() - self._heard_at
-        if silence >= 2 * PING_AFTER:
-            self.read_until = self._heard_n
-            self.end(f"no answer for {silence:.0f} seconds")
-            return
-        if silence >= PING_AFTER:
-            self.put(Reply("", "PING", [self.network.server]))
-        self._timer = self.network.later(PING_AFTER / 2, self._check_silence)
-
-    def end(self, why: str, quit_reason: str | None = None) -> None:
-        """Close the connection; others are told *quit_reason*, or else *why*."""
-        if self.is_gone:
-            return
-        if self.wire.unread <= MAX_UNREAD_BYTES:
-            self.wire.send(Reply("", "ERROR", [why]).encoded(frozenset()))
-        self.lost(why if quit_reason is None else quit_reason)
-        self.wire.close()
-
-    def hung_up(self, why: str) -> None:
-        """The connection is closed; what came before that counts."""
-        self._hung_up = why
-        self._start_work()
-
-    def lost(self, why: str) -> None:
-        """The connection is closed, or about to be."""
-        if self.is_gone:
-            return
-        self.is_gone = True
-        if self._timer.active():
-            self._timer.cancel()
-        self._lines.clear()
-        self.network.drop(self, why)
-
-    # --- ways to say something ------------------------------------------------
+    # --- Sending ----------------------------------------------------------------------
 
     def numeric(self, number: str, *params: str) -> Reply:
-        """A numeric reply to this client."""
-        return Reply(self.network.server, number, [self.shown_nick, *params])
+        """Build a numeric reply addressed to this client."""
+        return Reply(self.server_name, number, [self.nick, *params])
 
-    def standard(self, kind: str, command: str, code: str, *rest: str) -> Reply:
-        """A standard reply: FAIL, WARN or NOTE."""
-        return Reply(self.network.server, kind, [command, code, *rest])
+    def send(self, reply: Reply) -> None:
+        """Send a line, as part of the current command's response if there is one."""
+        if self.current_response is not None:
+            self.current_response.add(reply)
+        else:
+            self.send_now(reply)
+
+    def send_now(self, reply: Reply) -> None:
+        """Send a line immediately, without adding it to a labeled response."""
+        self._close_batch()
+        self._write(reply)
+
+    def send_in_batch(self, batch_type: str | None, reply: Reply) -> None:
+        """
+        Send a line in a ``netsplit`` or ``netjoin`` batch.
+
+        Consecutive lines of the same type share a batch, which stays open until the
+        next reactor turn. If the type is None, the line is sent without a batch.
+        """
+        if batch_type is None or "batch" not in self.capabilities:
+            self.send(reply)
+            return
+        if batch_type != self._open_batch_type:
+            batch_id = self.new_batch_id()
+            params = [f"+{batch_id}", batch_type, "*.net", "*.split"]
+            self.send_now(Reply(self.server_name, "BATCH", params))
+            self._open_batch_type = batch_type
+            self._open_batch_id = batch_id
+            self._clock.callLater(0, self._close_batch)
+        self._write(reply.with_tags(batch=self._open_batch_id))
+
+    def new_batch_id(self) -> str:
+        """Return a batch reference that has not been used on this connection."""
+        self._batch_count += 1
+        return f"b{self._batch_count}"
+
+    def _close_batch(self) -> None:
+        if self._open_batch_type:
+            self._open_batch_type = ""
+            self._write(Reply(self.server_name, "BATCH", [f"-{self._open_batch_id}"]))
+
+    def _write(self, reply: Reply) -> None:
+        if self.is_closed:
+            return
+        if self.transport.unsent_bytes > MAX_UNSENT_BYTES:
+            self.is_unresponsive = True
+            self.disconnect("SendQ exceeded")
+            return
+        self.transport.send_line(reply.encode(self.capabilities))
+
+    # --- Tracking the client's own messages -------------------------------------------
+
+    def start_write(self) -> None:
+        """Record that one of the client's messages has been submitted to the node."""
+        self.pending_writes += 1
+
+    def finish_write(self) -> None:
+        """Record that one of the client's messages has been delivered or rejected."""
+        self.pending_writes -= 1
+        if self.pending_writes == 0 and self._writes_finished is not None:
+            self._clock.callLater(0, self._writes_finished.callback, None)
+            self._writes_finished = None
+
+    async def wait_for_writes(self) -> None:
+        """Wait until every message from this client has been delivered or rejected."""
+        while self.pending_writes:
+            if self._writes_finished is None:
+                self._writes_finished = Deferred()
+            await self._writes_finished
+
+    # --- Closing ----------------------------------------------------------------------
+
+    def disconnect(self, error: str, quit_reason: str | None = None) -> None:
+        """
+        Send an ERROR line and close the connection.
+
+        Args:
+            error: The text of the ERROR line.
+            quit_reason: The reason that other users see. Defaults to the error.
+        """
+        if self.is_closed:
+            return
+        if self.transport.unsent_bytes <= MAX_UNSENT_BYTES:
+            self.transport.send_line(Reply("", "ERROR", [error]).encode(frozenset()))
+        self.mark_closed(error if quit_reason is None else quit_reason)
+        self.transport.close()
+
+    def mark_closed(self, quit_reason: str) -> None:
+        """Stop serving the client, because its connection is closed or closing."""
+        if not self.is_closed:
+            self.is_closed = True
+            self._on_closed(quit_reason)
 
 
-class Call:
+class Response:
     """
-    One request of a client, until all of its answer is there.
+    The replies to one command (IRCv3 labeled-response).
 
-    The answer to a request with a label is kept until it is whole, and then goes out
-    under that label: alone, as a batch, or as an ACK when there is none.
+    If the command has no label, each reply is sent immediately. Otherwise the replies
+    are buffered until the response is complete, and then sent under the label: as a
+    single line, as a batch, or as an ACK if there are none.
+
+    A response starts with one hold, and is complete when every hold has been released.
     """
 
-    def __init__(self, client: IrcClient, request: IrcRequest) -> None:
+    def __init__(self, client: IrcClient, label: str | None = None) -> None:
         self.client = client
-        self.network = client.network
-        self.request = request
-        self.params = request.params
-        has_labels = "labeled-response" in client.capabilities
-        self._label = request.label if has_labels else None
+        self._label = label if "labeled-response" in client.capabilities else None
         self._replies: list[Reply] = []
         self._holds = 1
 
-    @property
-    def user(self) -> IrcUser:
-        """Who asks. Only where registration is required."""
-        user = self.client.user
-        assert user is not None, "registration is required here"  # noqa: S101
-        return user
-
-    def reply(self, number: str, *params: str) -> None:
-        """A numeric reply."""
-        self.add(self.client.numeric(number, *params))
-
-    def fail(self, code: str, *rest: str) -> None:
-        """``FAIL``, whose last word is a sentence."""
-        self.add(self.client.standard("FAIL", self.request.command, code, *rest))
-
-    def notice(self, text: str) -> None:
-        """A notice from the server."""
-        nick = self.client.shown_nick
-        self.add(Reply(self.network.server, "NOTICE", [nick, text]))
-
     def add(self, reply: Reply) -> None:
-        """*reply* belongs to the answer."""
+        """Add a reply. If the response is already complete, send it without a label."""
         if self._label is None or self._holds == 0:
-            self.client.put(reply)
+            self.client.send_now(reply)
         else:
             self._replies.append(reply)
 
-    async def record(self, say: Callable[[], Deferred[EntryId]]) -> None:
-        """
-        Have *say* make an entry, as soon as the node takes one; how that is shown
-        belongs to the answer. Raises what *say* fails with, but for ``RateLimitError``.
-        """
-        self.hold()
-        self.client.speaks()
-        try:
-            id = await patiently(self.network, say)
-        except GossipChatError:
-            self.client.has_spoken()
-            self.release()
-            raise
-        self.network.on_its_way(id, self.client, self)
-
     def hold(self) -> None:
-        """More of the answer will come; ``release`` says when that is all."""
+        """Keep the response open until a matching call to ``release``."""
         self._holds += 1
 
     def release(self) -> None:
-        """Nothing more comes from where this was called."""
+        """Release one hold, and send the buffered replies if it was the last."""
         self._holds -= 1
-        if self._holds or self._label is None:
-            return
-        label, replies = self._label, self._replies
-        if not replies:
-            server = self.network.server
-            self.client.put(Reply(server, "ACK", [], {"label": label}))
-        elif len(replies) == 1 or _is_batch(replies):
-            self.client.put(replies[0].tagged(label=label))
-            for reply in replies[1:]:
-                self.client.put(reply)
+        if self._holds == 0 and self._label is not None:
+            first, *rest = self._as_single_reply_or_batch()
+            self.client.send_now(first.with_tags(label=self._label))
+            for reply in rest:
+                self.client.send_now(reply)
+
+    def _as_single_reply_or_batch(self) -> list[Reply]:
+        server_name = self.client.server_name
+        if not self._replies:
+            return [Reply(server_name, "ACK", [])]
+        if len(self._replies) == 1 or _is_one_batch(self._replies):
+            return self._replies
+
+        batch_id = self.client.new_batch_id()
+        # Lines in a nested batch keep the reference to their own batch.
+        contents = [
+            reply if "batch" in reply.tags else reply.with_tags(batch=batch_id)
+            for reply in self._replies
+        ]
+        return [
+            Reply(server_name, "BATCH", [f"+{batch_id}", "labeled-response"]),
+            *contents,
+            Reply(server_name, "BATCH", [f"-{batch_id}"]),
+        ]
+
+
+@dataclass(kw_only=True)
+class MultilineBatch:
+    """A ``draft/multiline`` message that a client has started but not finished."""
+
+    batch_id: str
+    target: str
+    tags: dict[str, str]
+    response: Response
+    """The response to the opening BATCH, whose label applies to the whole message."""
+    command: str = ""
+    """PRIVMSG or NOTICE, once the first line has arrived."""
+    text: str = ""
+    line_count: int = 0
+    concat_offsets: list[int] = field(default_factory=list)
+    """The positions in the text at which two lines were joined without a line break.
+    They are stored with the message, so that recipients get the original lines."""
+
+
+class LocalUser:
+    """
+    A user who is connected to this node with one or more IRC clients.
+
+    Args:
+        node: The local node.
+        session: The user's session on the node.
+        account: The account that the user has logged in to, if any.
+        known_users: The live table of all users in the cluster.
+        now: The current time in seconds.
+    """
+
+    def __init__(
+        self,
+        node: ChatNode,
+        session: UserSession,
+        account: str | None,
+        known_users: Mapping[UserId, User],
+        now: float,
+    ) -> None:
+        self._node = node
+        self._known_users = known_users
+        self.session = session
+        self.id = UserId(node.key, session.account)
+        self.account = account
+        self.clients: list[IrcClient] = []
+        self.rooms: dict[str, None] = {}
+        """The rooms that the user has joined over IRC, as an ordered set."""
+        self.modes: set[str] = set()
+        self.last_message_at = now
+
+        self.private_views: dict[str, PrivateRoom] = {}
+        """The state of each joined private room, as last reported to the clients."""
+        self.announced_invites: set[str] = set()
+        """The private rooms for which the clients have been sent an INVITE."""
+        self.quit_members: set[UserId] = set()
+        """The members of private rooms for whom the clients have been sent a QUIT."""
+
+    @property
+    def profile(self) -> User:
+        """The user as everyone else sees them, including any nick suffix."""
+        known = self._known_users.get(self.id)
+        if known is not None:
+            return known
+        return User(
+            account=self.session.account,
+            nick=self.session.nick,
+            author=self._node.key,
+            node=self._node.name,
+        )
+
+    @property
+    def is_authenticated(self) -> bool:
+        """Whether the user has an account or is the owner, as private rooms require."""
+        if not self.id.account.startswith("~"):
+            return True
+        return all(client.transport.is_owner for client in self.clients)
+
+    def set_mode(self, letter: str, *, enabled: bool) -> None:
+        """Set or clear a user mode, and publish the change to the other nodes."""
+        if enabled:
+            self.modes.add(letter)
         else:
-            self._send_batch(label, replies)
+            self.modes.discard(letter)
+        self.session.describe(
+            real=None, bot="B" in self.modes, modes="".join(sorted(self.modes))
+        )
 
-    def _send_batch(self, label: str, replies: list[Reply]) -> None:
-        client, server = self.client, self.network.server
-        name = client.next_batch()
-        opened = Reply(server, "BATCH", [f"+{name}", "labeled-response"])
-        client.put(opened.tagged(label=label))
-        for reply in replies:
-            client.put(reply if "batch" in reply.tags else reply.tagged(batch=name))
-        client.put(Reply(server, "BATCH", [f"-{name}"]))
+    def send(self, reply: Reply, capability: str | None = None) -> None:
+        """Send a line to the user's clients, or only to those with a capability."""
+        for client in list(self.clients):
+            if capability is None or capability in client.capabilities:
+                client.send(reply)
 
 
-def _is_batch(replies: list[Reply]) -> bool:
-    """Whether all of *replies* are one batch already."""
-    first, last = replies[0], replies[-1]
-    if (first.command, last.command) != ("BATCH", "BATCH"):
+def _is_one_batch(replies: list[Reply]) -> bool:
+    """Return whether the first reply opens a batch that the last reply closes."""
+    first = replies[0]
+    last = replies[-1]
+    if first.command != "BATCH" or last.command != "BATCH":
         return False
     return first.params[0][1:] == last.params[0][1:]
-
-
-async def patiently(network: Network, say: Callable[[], Deferred[Said]]) -> Said:
-    """What *say* brings; it is called again for as long as it is too fast."""
-    while True:
-        try:
-            return await say()
-        except RateLimitError as refusal:
-            await wait(network, refusal.retry_after)
-
-
-def wait(network: Network, seconds: float) -> Deferred[None]:
-    """Fires after so many *seconds*."""
-    return deferLater(network.reactor, seconds)

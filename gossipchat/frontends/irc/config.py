@@ -1,6 +1,4 @@
-"""
-``[irc]`` of the configuration.
-"""
+"""Parse the ``[irc]`` table of the configuration file."""
 
 from collections.abc import Mapping
 
@@ -8,36 +6,50 @@ from msgspec import Struct, ValidationError, convert, field
 
 from gossipchat.errors import ConfigError, UsageError
 
+MAX_SERVER_NAME_CHARACTERS = 63
+
 
 class IrcSettings(Struct, frozen=True, forbid_unknown_fields=True):
-    """What the face for IRC clients is told."""
+    """The settings of the IRC frontend."""
 
     server_name: str = "irc.gossipchat"
-    """What all nodes should call the server."""
+    """The server name that clients see. Use the same name on every node."""
     network: str = "gossipchat"
+    """The network name that clients see."""
     password: str = ""
-    """Who gives it as PASS is let in; empty: only the node's own user, and accounts."""
+    """The server password (``PASS``). If it is empty, only the node's owner and clients
+    that log in to an account can connect."""
     operators: dict[str, str] = field(default_factory=dict)
-    """Names and passwords for OPER."""
+    """The password of each IRC operator, by name (``OPER``)."""
     registration: str = "off"
-    """``open``: clients may make accounts themselves (REGISTER)."""
+    """``open`` if clients may create their own accounts (``REGISTER``), or ``off``."""
     origins: tuple[str, ...] = ()
-    """Web sites whose pages may connect by WebSocket."""
+    """The origins of the websites that may connect over WebSocket."""
     motd: str = ""
+    """The message of the day."""
 
 
-def parse_irc_settings(told: Mapping[str, object]) -> IrcSettings:
-    """What ``[irc]`` says. Raises UsageError with a sentence."""
+def parse_irc_settings(table: Mapping[str, object]) -> IrcSettings:
+    """
+    Validate the ``[irc]`` table and convert it to settings.
+
+    Raises:
+        UsageError: The table has an unknown key or an invalid value.
+    """
     try:
-        settings = convert(told, IrcSettings)
-    except ValidationError as mistake:
-        raise UsageError(f"[irc]: {mistake}") from None
+        settings = convert(table, IrcSettings)
+    except ValidationError as exc:
+        raise UsageError(f"[irc]: {exc}") from None
+
     if settings.registration not in ("off", "open"):
-        raise ConfigError("irc.registration", settings.registration, REGISTRATION)
-    if not 1 <= len(settings.server_name) <= 63 or " " in settings.server_name:
-        needs = "must have 1 to 63 characters, without a space"
-        raise ConfigError("irc.server_name", settings.server_name, needs)
+        raise ConfigError(
+            "irc.registration", settings.registration, "must be 'off' or 'open'"
+        )
+    name = settings.server_name
+    if not 1 <= len(name) <= MAX_SERVER_NAME_CHARACTERS or " " in name:
+        raise ConfigError(
+            "irc.server_name",
+            name,
+            f"must be 1 to {MAX_SERVER_NAME_CHARACTERS} characters long with no spaces",
+        )
     return settings
-
-
-REGISTRATION = "must be off or open"

@@ -1,276 +1,219 @@
 """
-One client over TCP, which speaks IRC, TLS or WebSocket: its first bytes tell.
-"""
+The Twisted protocol for one IRC client.
 
-from __future__ import annotations
+A single port serves plain IRC, TLS and WebSocket. The first bytes from the client show
+which of them it is using, and a TLS connection can carry either of the other two.
+"""
 
 import os
 from collections.abc import Callable
-from datetime import UTC, datetime
-from pathlib import Path
 from typing import Any
 
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.x509.oid import NameOID
-from OpenSSL.crypto import X509
+from twisted.internet.interfaces import ISSLTransport
 from twisted.internet.protocol import Protocol, connectionDone
-from twisted.internet.ssl import CertificateOptions, PrivateCertificate
+from twisted.internet.ssl import CertificateOptions
 from twisted.python.failure import Failure
 
-from gossipchat.errors import DecodeError
-from gossipchat.frontends.irc import (
+from gossipchat.frontends.irc.client import MAX_UNSENT_BYTES
+from gossipchat.frontends.irc.commands import (
+    accounts,
     history,
     info,
-    people,
-    read_marker,
+    messages,
+    modes,
+    operators,
     registration,
     rooms,
-    talk,
+    users,
 )
-from gossipchat.frontends.irc.client import MAX_UNREAD_BYTES, IrcClient
-from gossipchat.frontends.irc.config import IrcSettings
-from gossipchat.frontends.irc.message import MAX_LINE, MAX_TAGS
+from gossipchat.frontends.irc.dispatcher import Dispatcher
 from gossipchat.frontends.irc.network import Network
-from gossipchat.frontends.irc.websocket import (
-    MAX_HEAD_BYTES,
-    REFUSED,
-    WebSocket,
-    welcome,
-)
-from gossipchat.node.api import ChatNode, connection_uid
+from gossipchat.frontends.irc.protocol import MAX_LINE_BYTES, MAX_TAG_BYTES
+from gossipchat.frontends.irc.websocket import IrcWebSocket
+from gossipchat.node.api import connection_uid
 
 COMMANDS = {
     **registration.COMMANDS,
+    **accounts.COMMANDS,
     **rooms.COMMANDS,
-    **talk.COMMANDS,
-    **people.COMMANDS,
-    **read_marker.COMMANDS,
+    **modes.COMMANDS,
+    **messages.COMMANDS,
     **history.COMMANDS,
+    **users.COMMANDS,
     **info.COMMANDS,
+    **operators.COMMANDS,
 }
-"""Every command, with what it requires."""
+"""Every supported command, by name."""
 
 MAX_CLIENTS = 600
-"""Connections at once; a node has 500 users at most."""
+"""Maximum number of connections. This is somewhat above a node's limit of 500 users."""
 
+TLS_HANDSHAKE = b"\x16"
+"""The first byte of a TLS ClientHello. No IRC line starts with it."""
 
-def open_network(
-    node: ChatNode,
-    settings: IrcSettings,
-    path: Path | None,
-    reactor: Any,
-    wall_ms: Callable[[], int],
-) -> Network:
-    """The network as clients see it; *path*: where is kept what they have seen."""
-    network = Network(node, settings, reactor, wall_ms)
-    network.read_markers = read_marker.ReadMarkers(network)
-    network.replay = history.Replay(network, path)
-    network.replay.start().addErrback(lambda _: None)  # the disk fails: the log says so
-    network.start()
-    return network
-
-
-TLS_HANDSHAKE = 0x16
-"""The first byte of a client that begins with TLS; no line of IRC begins so."""
+HTTP_GET = b"GET "
 
 
 class IrcConnection(Protocol):
     """
-    One client over TCP; ``client`` knows what its lines mean.
+    Split a client's input into lines for its ``Dispatcher``, and write its output.
+
+    The connection implements ``ClientTransport``. It is also registered as a push
+    producer, which is how it learns that the client is not keeping up.
 
     Args:
-        tls: makes what TLS needs, when somebody wants that.
+        network: The network that the client connects to.
+        get_tls_options: Called if the client starts a TLS handshake.
     """
 
     transport: Any
 
-    def __init__(self, network: Network, tls: Callable[[], CertificateOptions]) -> None:
+    def __init__(
+        self, network: Network, get_tls_options: Callable[[], CertificateOptions]
+    ) -> None:
         self._network = network
-        self._tls = tls
-        self._client: IrcClient | None = None
+        self._get_tls_options = get_tls_options
+        self._dispatcher: Dispatcher | None = None
+        """The client's dispatcher, or None if the connection was refused."""
+        self._websocket: IrcWebSocket | None = None
+        self._is_plain_irc = False
         self._buffer = b""
-        self._read: Callable[[bytes], None] = self._begin
-        """What is done with the bytes that come."""
-        self._skips = False
-        """The rest of a line that was too long."""
-        self._socket: WebSocket | None = None
-        self.secure = self.trusted = False
-        self._is_full = False
-        self.unread = 0
+        self._is_discarding_line = False
+        self._is_producer = False
+        self._is_send_buffer_full = False
+        self.is_secure = False
+        self.is_owner = False
+        self.unsent_bytes = 0
 
     def connectionMade(self) -> None:
-        if len(self._network.clients) >= MAX_CLIENTS:
-            self._make_room()
-        if len(self._network.clients) >= MAX_CLIENTS:
-            self.transport.write(
-                b"ERROR :This node serves as many clients as it can\r\n"
-            )
+        """Identify the client's OS user and start serving it, if there is capacity."""
+        clients = self._network.directory.clients
+        if len(clients) >= MAX_CLIENTS:
+            self._evict_unregistered_client()
+        if len(clients) >= MAX_CLIENTS:
+            self.transport.write(b"ERROR :Too many connections; try again later\r\n")
             self.transport.loseConnection()
             return
-        peer, host = self.transport.getPeer(), self.transport.getHost()
+
+        peer = self.transport.getPeer()
+        host = self.transport.getHost()
         if hasattr(peer, "port"):
             self.transport.setTcpNoDelay(True)
-            ends = (peer.host, peer.port), (host.host, host.port)
-            user = connection_uid(*ends)
-            self.secure = user is not None
-            self.trusted = user in (os.getuid(), 0)
-        self.transport.registerProducer(self, True)
-        self._client = IrcClient(self._network, self, COMMANDS)
-        self._network.clients.add(self._client)
-
-    def _make_room(self) -> None:
-        """Strangers who only connect shall not keep the node's users out."""
-        waiting = [one for one in self._network.clients if one.user is None]
-        if waiting:
-            first = min(waiting, key=lambda one: (one.wire.trusted, one.connected_at))
-            first.end("too many wait to be registered")
+            uid = connection_uid((peer.host, peer.port), (host.host, host.port))
+            self.is_secure = uid is not None
+            self.is_owner = uid in (os.getuid(), 0)
+        self.transport.registerProducer(self, streaming=True)
+        self._is_producer = True
+        self._dispatcher = Dispatcher(self._network, self, COMMANDS)
 
     def dataReceived(self, data: bytes) -> None:
-        if self._client is not None:
-            self._read(data)
-
-    def _begin(self, data: bytes) -> None:
-        """The first bytes tell what the client speaks."""
-        data = self._buffer + data
-        if data[0] == TLS_HANDSHAKE and not self.transport.TLS:
-            self._buffer, self.secure = b"", True
-            self.transport.startTLS(self._tls())
-            self.transport.protocol.dataReceived(data)
-        elif data[:4] == b"GET ":
-            self._buffer, self._read = b"", self._read_http
-            self._read(data)
-        elif b"GET ".startswith(data):
-            self._buffer = data
+        """Pass input to the protocol that the client is using."""
+        if self._dispatcher is None:
+            return
+        if self._is_plain_irc:
+            self._receive_lines(self._dispatcher, data)
+        elif self._websocket is not None:
+            self._websocket.data_received(data)
+            if self.unsent_bytes > MAX_UNSENT_BYTES:
+                # The client is sending WebSocket pings without reading the pongs.
+                self.close()
         else:
-            self._buffer, self._read = b"", self._read_lines
-            self._read(data)
-
-    def _read_lines(self, data: bytes) -> None:
-        *lines, self._buffer = (self._buffer + data).split(b"\n")
-        for line in lines:
-            if not self._skips:
-                self._received(line.rstrip(b"\r"))
-            self._skips = False
-        if len(self._buffer) > MAX_TAGS + MAX_LINE:
-            if self._client is not None and not self._skips:
-                self._client.too_long()
-            self._buffer, self._skips = b"", True
-
-    def _received(self, line: bytes) -> None:
-        if self._client is not None:
-            self._client.received(line)
-
-    # --- WebSocket ------------------------------------------------------------
-
-    def _read_http(self, data: bytes) -> None:
-        head, end, rest = (self._buffer + data).partition(b"\r\n\r\n")
-        if not end and len(head) <= MAX_HEAD_BYTES:
-            self._buffer = head
-            return
-        try:
-            answer, is_text = welcome(head, self._network.settings.origins)
-        except DecodeError:
-            self.transport.write(REFUSED)
-            self.close()
-            return
-        self.transport.write(answer)
-        self._socket, self._read = WebSocket(is_text), self._read_frames
-        self._read(rest)
-
-    def _read_frames(self, data: bytes) -> None:
-        socket = self._socket
-        if socket is None:
-            return
-        try:
-            lines = socket.received(data)
-        except DecodeError:
-            self.transport.abortConnection()
-            return
-        for line in lines:
-            self._received(line.rstrip(b"\r\n"))
-        if socket.answers:
-            self._write(socket.answers)
-            socket.answers = b""
-        if socket.is_closed or self.unread > MAX_UNREAD_BYTES:
-            self.close()
+            self._detect_protocol(data)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        if self._client is not None:
-            self._client.hung_up("Connection closed")
+        """Close the client after processing the lines that it has already sent."""
+        if self._websocket is not None:
+            self._websocket.connectionLost(reason)
+        if self._dispatcher is not None:
+            self._dispatcher.connection_lost()
 
-    # --- what the client asks of its wire -------------------------------------
+    def line_received(self, line: bytes) -> None:
+        """Handle an IRC line that arrived as a WebSocket message."""
+        if self._dispatcher is not None:
+            self._dispatcher.line_received(line)
 
-    def send(self, line: bytes) -> None:
-        """See ``Wire``."""
-        self._write(line if self._socket is None else self._socket.line(line))
+    def send_line(self, line: bytes) -> None:
+        """Send an IRC line, which must end in CRLF."""
+        if self._websocket is None:
+            self.write(line)
+        else:
+            self._websocket.send_line(line)
 
-    def _write(self, data: bytes) -> None:
-        if self._is_full:
-            self.unread += len(data)
+    def write(self, data: bytes) -> None:
+        """Send bytes, and count them if the transport's buffer is already full."""
+        if self._is_send_buffer_full:
+            self.unsent_bytes += len(data)
         self.transport.write(data)
 
-    def pause(self) -> None:
-        """See ``Wire``."""
+    def pause_reading(self) -> None:
+        """Stop reading from the client."""
         self.transport.pauseProducing()
 
-    def resume(self) -> None:
-        """See ``Wire``."""
+    def resume_reading(self) -> None:
+        """Resume reading from the client."""
         self.transport.resumeProducing()
 
     def close(self) -> None:
-        """See ``Wire``."""
-        self.transport.unregisterProducer()
-        if self.unread > MAX_UNREAD_BYTES:
+        """Close the connection, flushing the output if the client is still reading."""
+        if self._is_producer:
+            self._is_producer = False
+            self.transport.unregisterProducer()
+        if self.unsent_bytes > MAX_UNSENT_BYTES:
             self.transport.abortConnection()
         else:
             self.transport.loseConnection()
 
-    # --- what the transport tells of the client -------------------------------
-
     def pauseProducing(self) -> None:
-        """The client reads slower than it is written to."""
-        self._is_full = True
+        """Start counting output, because the transport's buffer is full."""
+        self._is_send_buffer_full = True
 
     def resumeProducing(self) -> None:
-        """It has read all."""
-        self._is_full, self.unread = False, 0
+        """Reset the count, because the transport's buffer has drained."""
+        self._is_send_buffer_full = False
+        self.unsent_bytes = 0
 
     def stopProducing(self) -> None:
-        """It is gone."""
+        """Do nothing, because ``connectionLost`` follows."""
 
+    def _evict_unregistered_client(self) -> None:
+        """Drop the oldest unregistered client, so idle sockets cannot block users."""
+        clients = self._network.directory.clients
+        unregistered = [client for client in clients if client.user is None]
+        if unregistered:
+            # The owner's connections are evicted last.
+            victim = min(
+                unregistered,
+                key=lambda client: (client.transport.is_owner, client.connected_at),
+            )
+            victim.disconnect("Too many unregistered connections")
 
-def tls_options(path: Path) -> CertificateOptions:
-    """
-    TLS with the key and the certificates in *path*; where there is none, one is made
-    that is signed by itself.
-    """
-    if not path.exists():
-        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
-        with os.fdopen(os.open(path, flags, 0o600), "wb") as file:
-            file.write(_own_certificate())
-    pem = path.read_bytes()
-    own = PrivateCertificate.loadPEM(pem)
-    chain = map(X509.from_cryptography, x509.load_pem_x509_certificates(pem)[1:])
-    key = own.privateKey.original
-    return CertificateOptions(key, own.original, extraCertChain=list(chain))
+    def _detect_protocol(self, data: bytes) -> None:
+        data = self._buffer + data
+        self._buffer = b""
+        uses_tls = ISSLTransport.providedBy(self.transport)
+        if data.startswith(TLS_HANDSHAKE) and not uses_tls:
+            self.is_secure = True
+            self.transport.startTLS(self._get_tls_options())
+            # The transport's protocol is now the TLS layer, which needs the bytes that
+            # have already been read. Detection runs again on the decrypted data.
+            self.transport.protocol.dataReceived(data)
+        elif data.startswith(HTTP_GET):
+            self._websocket = IrcWebSocket(self, self._network.settings.origins)
+            self.dataReceived(data)
+        elif HTTP_GET.startswith(data):
+            self._buffer = data
+        else:
+            self._is_plain_irc = True
+            self.dataReceived(data)
 
-
-def _own_certificate() -> bytes:
-    """Key and certificate, as PEM."""
-    key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "gossipchat")])
-    made = (
-        x509.CertificateBuilder()
-        .subject_name(name)
-        .issuer_name(name)
-        .public_key(key.public_key())
-        .serial_number(x509.random_serial_number())
-        .not_valid_before(datetime(2026, 1, 1, tzinfo=UTC))
-        .not_valid_after(datetime(2056, 1, 1, tzinfo=UTC))
-        .sign(key, hashes.SHA256())
-    )
-    pem = serialization.Encoding.PEM
-    form, no_password = serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    return key.private_bytes(pem, form, no_password) + made.public_bytes(pem)
+    def _receive_lines(self, dispatcher: Dispatcher, data: bytes) -> None:
+        *lines, self._buffer = (self._buffer + data).split(b"\n")
+        for line in lines:
+            if not self._is_discarding_line:
+                dispatcher.line_received(line.rstrip(b"\r"))
+            self._is_discarding_line = False
+        if len(self._buffer) > MAX_TAG_BYTES + MAX_LINE_BYTES:
+            if not self._is_discarding_line:
+                dispatcher.line_too_long()
+            self._buffer = b""
+            self._is_discarding_line = True

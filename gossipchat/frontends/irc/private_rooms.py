@@ -1,20 +1,18 @@
 """
-Private rooms as IRC clients see them: ``&family`` is secret, and for who is invited.
+Present private rooms, such as ``&family``, as secret, invite-only channels.
 
-Who is *in* such a channel is who can read it, whether or not they are here. So JOIN,
-PART and KICK of others are told when the members change; the user's own PART only
-closes a window.
+The users *in* such a channel are all the members who can read it, whether or not they
+are online. Clients are therefore sent JOIN, PART and KICK when the membership changes.
+When a user sends PART, they only close their window, and they remain a member.
 """
 
-from __future__ import annotations
-
-from functools import partial
-from typing import TYPE_CHECKING
-
 from msgspec.structs import replace
+from twisted.internet.interfaces import IReactorTime
 
-from gossipchat.frontends.irc.lines import heading
-from gossipchat.frontends.irc.message import Reply
+from gossipchat.frontends.irc.client import LocalUser
+from gossipchat.frontends.irc.directory import Directory
+from gossipchat.frontends.irc.protocol import Reply
+from gossipchat.frontends.irc.rendering import render_join, source_and_tags
 from gossipchat.node.api import (
     ChatMessage,
     PrivateRoom,
@@ -24,180 +22,216 @@ from gossipchat.node.api import (
     user_id,
 )
 
-if TYPE_CHECKING:
-    from gossipchat.frontends.irc.network import IrcUser, Network
+SYNC_DELAY = 1.0
+"""Seconds from a membership change until clients are notified. The delay allows for the
+``kick`` message, which arrives later and says who removed the member and why."""
 
-TELL_AFTER = 1.0
-"""Seconds from a change until it is told: the line that says why comes later."""
+WELCOME_NOTICE = (
+    "🔒 Only the members listed in NAMES, and the people who run their nodes, can read"
+    " this channel. PART only closes the window. To give up your membership, KICK"
+    " yourself."
+)
 
 
-class PrivateChannels:
-    """Keeps what clients believe of private rooms (``IrcUser.told``) true."""
+class PrivateRoomRelay:
+    """
+    Keep clients up to date with the members of their private rooms.
 
-    def __init__(self, network: Network) -> None:
-        self._network = network
-        self._due: set[str] = set()
+    The relay compares the node's view of a room with the view that a user's clients
+    last received (``LocalUser.private_views``), and sends the differences.
+    """
 
-    def view(self, user: IrcUser, room: str) -> PrivateRoom | None:
-        """*room*, if *user* is a member, and has proven who they are."""
-        found = self._network.node.private_room(room, user.id.account)
-        return found if found and found.members and user.is_proven else None
+    def __init__(self, directory: Directory, clock: IReactorTime) -> None:
+        self._directory = directory
+        self._clock = clock
+        self._rooms_to_sync: set[str] = set()
 
-    def readers(self, room: str, user: IrcUser) -> list[User]:
-        """The members of *room*, as far as *user* may know."""
-        view = self.view(user, room)
-        return [self._user(one) for one in view.members] if view else []
-
-    def _user(self, member: RoomMember) -> User:
-        (author, account), node = member.id, member.node
-        absent = User(account, member.nick, author=author, node=node, reachable=False)
-        return self._network.users.get(member.id, absent)
-
-    def _source(self, member: RoomMember) -> str:
-        return self._network.source(replace(self._user(member), nick=member.nick))
-
-    def invitations(self, user: IrcUser) -> list[PrivateRoom]:
-        """Those that *user* has not taken yet."""
-        rooms = self._network.node.private_rooms(user.id.account)
-        views = (self.view(user, room) for room in rooms)
+    def pending_invites(self, user: LocalUser) -> list[PrivateRoom]:
+        """Return the rooms that a user has been invited to but has not joined."""
+        rooms = self._directory.node.private_rooms(user.id.account)
+        views = (self._directory.private_view(user, room) for room in rooms)
         return [view for view in views if view and view.state == "invited"]
 
-    def invite(self, user: IrcUser, view: PrivateRoom) -> None:
-        """Tell *user* by whom they are invited."""
-        user.invited.add(view.name)
-        user.tell(
-            Reply(self._source(view.invited_by), "INVITE", [user.shown.nick, view.name])
-        )
+    def send_invite(self, user: LocalUser, view: PrivateRoom) -> None:
+        """Send a user an INVITE from the member who invited them."""
+        user.announced_invites.add(view.name)
+        inviter = self._source(view.invited_by)
+        user.send(Reply(inviter, "INVITE", [user.profile.nick, view.name]))
 
-    def entered(self, user: IrcUser, view: PrivateRoom) -> None:
-        """*user* has been told who is in a room; that may have changed since."""
-        user.told[view.name] = view
-        self._notice(
-            user,
-            view.name,
-            "🔒 Only those in NAMES can read this room, and who runs their nodes."
-            " PART closes the window; KICK yourself to be a member no more.",
-        )
-        self._offer(user, replace(view, not_invited=(), not_removed=()), view)
-        if view != self.view(user, view.name):
-            self.changed(view.name)
+    def handle_joined(self, user: LocalUser, view: PrivateRoom) -> None:
+        """
+        Start tracking a room that a user has joined.
 
-    def meet(self, line: ChatMessage) -> None:
-        """A member who was seen to QUIT joins again before their *line* is shown."""
-        nick = self._network.node.display_nick(line.id.author, line.nick)
-        for user in list(self._network.own.values()):
-            if not (user.quit and line.room in user.told):
-                continue
-            back = [
-                (room, one)
-                for room, view in user.told.items()
-                for one in view.members
-                if one.id in user.quit
-                and (one.id.author, one.nick) == (line.id.author, nick)
-            ]
-            for room, one in back:
-                user.quit.discard(one.id)
-                self._join(user, room, one)
+        Args:
+            user: The user who joined.
+            view: The room as it was listed in NAMES. It may have changed since then,
+                while missed messages were being read from disk.
+        """
+        user.private_views[view.name] = view
+        self._send_notice(user, view.name, WELCOME_NOTICE)
+        self._report_void_changes(user, None, view)
+        if view != self._directory.private_view(user, view.name):
+            self.handle_room_changed(view.name)
 
-    def _notice(self, user: IrcUser, room: str, text: str) -> None:
-        user.tell(Reply(self._network.server, "NOTICE", [room, text]))
+    def handle_room_changed(self, room: str) -> None:
+        """Unsubscribe removed members immediately, and schedule a sync of the room."""
+        directory = self._directory
+        for user in directory.local_users.values():
+            if room in user.rooms and directory.private_view(user, room) is None:
+                directory.unsubscribe(user, room)
+        if room not in self._rooms_to_sync:
+            self._rooms_to_sync.add(room)
+            self._clock.callLater(SYNC_DELAY, self.sync, room)
 
-    def changed(self, room: str) -> None:
-        """Who is a member no more hears nothing from this moment on."""
-        for user in self._network.own.values():
-            if room in user.rooms and self.view(user, room) is None:
-                self._network.leave(user, room)
-        if room not in self._due:
-            self._due.add(room)
-            self._network.later(TELL_AFTER, partial(self.tell, room))
+    def sync(self, room: str, kick: ChatMessage | None = None) -> None:
+        """
+        Send every local user the changes to a room since their last update.
 
-    def tell(self, room: str, kick: ChatMessage | None = None) -> None:
-        """Tell of what has changed; *kick*: a line that may say who did it, and why."""
-        self._due.discard(room)
-        for user in list(self._network.own.values()):
-            old, new = user.told.pop(room, None), self.view(user, room)
-            if old is not None and (new is None or room not in user.rooms):
-                (own,) = (one for one in old.members if one.id == user.id)
-                user.tell(self._gone(room, own, kick))
-            elif old is not None and new is not None:
-                user.told[room] = new
-                self._tell_members(user, old, new, kick)
-                self._offer(user, old, new)
+        Args:
+            room: The name of the room.
+            kick: A ``kick`` message that may explain why a member was removed.
+        """
+        self._rooms_to_sync.discard(room)
+        for user in list(self._directory.local_users.values()):
+            old = user.private_views.pop(room, None)
+            new = self._directory.private_view(user, room)
+            if old is not None:
+                self._send_differences(user, old, new, kick)
             if new is None:
-                user.invited.discard(room)
-            elif new.state == "invited" and room not in user.invited:
-                self.invite(user, new)
+                user.announced_invites.discard(room)
+            elif new.state == "invited" and room not in user.announced_invites:
+                self.send_invite(user, new)
 
-    def _tell_members(
+    def rejoin_author(self, message: ChatMessage) -> None:
+        """Send a JOIN for a message's author to the users who have seen them QUIT."""
+        author = message.id.author
+        nick = self._directory.node.display_nick(author, message.nick)
+        for user in list(self._directory.local_users.values()):
+            if not user.quit_members or message.room not in user.private_views:
+                continue
+            returning = [
+                (room, member)
+                for room, view in user.private_views.items()
+                for member in view.members
+                if member.id in user.quit_members
+                and member.id.author == author
+                and member.nick == nick
+            ]
+            for room, member in returning:
+                user.quit_members.discard(member.id)
+                self._send_join(user, room, member)
+
+    def handle_user_changed(self, old: User | None, new: User) -> None:
+        """
+        Update the private rooms of a user who has connected, quit or changed nick.
+
+        Local users who share a public room with that user are sent NICK and QUIT by
+        ``presence``. A QUIT removes the user from private channels too, so a JOIN must
+        follow when they return. All other local users only need to be sent NICK.
+        """
+        for observer in list(self._directory.local_users.values()):
+            if observer.private_views:
+                self._update_member(observer, old, new)
+
+    def _update_member(self, observer: LocalUser, old: User | None, new: User) -> None:
+        changed_id = user_id(new)
+        shares_room = old is not None and not observer.rooms.keys().isdisjoint(
+            old.rooms
+        )
+        is_notified = shares_room or changed_id == observer.id
+        had_quit = changed_id in observer.quit_members
+        observer.quit_members.discard(changed_id)
+
+        for room, view in list(observer.private_views.items()):
+            members = {member.id: member for member in view.members}
+            previous = members.get(changed_id)
+            if previous is None:
+                continue
+            members[changed_id] = replace(previous, nick=new.nick)
+            observer.private_views[room] = replace(view, members=(*members.values(),))
+            if not new.here and is_notified:
+                observer.quit_members.add(changed_id)
+            elif had_quit:
+                self._send_join(observer, room, members[changed_id])
+            elif previous.nick != new.nick and not is_notified:
+                observer.send(Reply(self._source(previous), "NICK", [new.nick]))
+                is_notified = True
+
+    def _send_differences(
         self,
-        user: IrcUser,
+        user: LocalUser,
         old: PrivateRoom,
-        new: PrivateRoom,
+        new: PrivateRoom | None,
         kick: ChatMessage | None,
     ) -> None:
-        before = {one.id: one for one in old.members}
-        for one in new.members:
-            was = before.pop(one.id, None)
-            if was is None:
-                self._join(user, new.name, one)
-            elif was.operator != one.operator:
-                self._rank(user, new.name, one)
-            if was and one.joined and not was.joined and one.id != user.id:
-                self._notice(user, new.name, f"{one.nick} has taken the invitation")
-        for one in before.values():
-            user.tell(self._gone(new.name, one, kick))
+        room = old.name
+        old_members = {member.id: member for member in old.members}
+        if new is None or room not in user.rooms:
+            user.send(self._departure(room, old_members[user.id], kick))
+            return
 
-    def _join(self, user: IrcUser, room: str, member: RoomMember) -> None:
-        source, who = self._source(member), self._user(member)
+        user.private_views[room] = new
+        for member in new.members:
+            previous = old_members.pop(member.id, None)
+            if previous is None:
+                self._send_join(user, room, member)
+                continue
+            if previous.operator != member.operator:
+                self._send_operator_status(user, room, member)
+            if member.joined and not previous.joined and member.id != user.id:
+                self._send_notice(user, room, f"{member.nick} accepted the invite")
+        for member in old_members.values():
+            user.send(self._departure(room, member, kick))
+        self._report_void_changes(user, old, new)
+
+    def _report_void_changes(
+        self, user: LocalUser, old: PrivateRoom | None, new: PrivateRoom
+    ) -> None:
+        """Report the invites and removals that have newly turned out to be invalid."""
+        reported = (*old.not_invited, *old.not_removed) if old else ()
+        reported_ids = {member.id for member in reported}
+        for member in (*new.not_invited, *new.not_removed):
+            if member.id in reported_ids:
+                continue
+            name = f"{member.nick}@{member.node}"
+            is_invite = member in new.not_invited
+            change = "invite for" if is_invite else "removal of"
+            command = "/invite" if is_invite else "/kick"
+            text = (
+                f"The {change} {name} had no effect because its author no longer had"
+                f" permission; to repeat it: {command} {name}"
+            )
+            self._send_notice(user, new.name, text)
+
+    def _send_join(self, user: LocalUser, room: str, member: RoomMember) -> None:
+        source = self._source(member)
+        joining = self._directory.user_for_member(member)
         for client in list(user.clients):
-            client.send(self._network.joining(client, source, who, room))
+            client.send(render_join(self._directory, client, source, joining, room))
         if member.operator:
-            self._rank(user, room, member)
+            self._send_operator_status(user, room, member)
 
-    def _rank(self, user: IrcUser, room: str, member: RoomMember) -> None:
+    def _send_operator_status(
+        self, user: LocalUser, room: str, member: RoomMember
+    ) -> None:
         params = [room, "+o" if member.operator else "-o", member.nick]
-        user.tell(Reply(self._network.server, "MODE", params))
+        user.send(Reply(self._directory.server_name, "MODE", params))
 
-    def _gone(self, room: str, member: RoomMember, kick: ChatMessage | None) -> Reply:
-        _, id, why = parse_target(kick.text if kick else "")
-        if kick is None or id != member.id:
-            return Reply(self._source(member), "PART", [room, "is a member no more"])
-        source, tags = heading(self._network, kick)
-        return Reply(source, "KICK", [room, member.nick, why or kick.nick], tags)
+    def _send_notice(self, user: LocalUser, room: str, text: str) -> None:
+        user.send(Reply(self._directory.server_name, "NOTICE", [room, text]))
 
-    def _offer(self, user: IrcUser, old: PrivateRoom, new: PrivateRoom) -> None:
-        """Changes that don't count can be repeated."""
-        known = {one.id for one in (*old.not_invited, *old.not_removed)}
-        for one in (*new.not_invited, *new.not_removed):
-            who = f"{one.nick}@{one.node}"
-            done, again = "removed", f"/kick {who}"
-            if one in new.not_invited:
-                done, again = "invited", f"/invite {who}"
-            if one.id not in known:
-                text = f"{who} was {done} by somebody who had lost that right"
-                self._notice(user, new.name, f"{text}; to repeat it: {again}")
+    def _departure(
+        self, room: str, member: RoomMember, kick: ChatMessage | None
+    ) -> Reply:
+        """Build a KICK if the kick message names the member, and otherwise a PART."""
+        if kick is not None:
+            _, kicked_id, reason = parse_target(kick.text)
+            if kicked_id == member.id:
+                source, tags = source_and_tags(self._directory, kick)
+                params = [room, member.nick, reason or kick.nick]
+                return Reply(source, "KICK", params, tags)
+        return Reply(self._source(member), "PART", [room, "No longer a member"])
 
-    def user_changed(self, old: User | None, now: User) -> None:
-        """
-        Those who share no open room with a member hear of their new nick here. Those
-        who do have seen them QUIT, and see them come back.
-        """
-        id = user_id(now)
-        for user in [one for one in self._network.own.values() if one.told]:
-            knows = id == user.id or bool(old and user.rooms.keys() & set(old.rooms))
-            has_quit = id in user.quit
-            user.quit.discard(id)
-            for room, view in list(user.told.items()):
-                was = next((one for one in view.members if one.id == id), None)
-                if was is None:
-                    continue
-                member = replace(was, nick=now.nick)
-                members = tuple(member if one is was else one for one in view.members)
-                user.told[room] = replace(view, members=members)
-                if not now.here and knows:
-                    user.quit.add(id)
-                elif has_quit:
-                    self._join(user, room, member)
-                elif was.nick != now.nick and not knows:
-                    user.tell(Reply(self._source(was), "NICK", [now.nick]))
-                    knows = True
+    def _source(self, member: RoomMember) -> str:
+        user = self._directory.user_for_member(member)
+        return self._directory.source(replace(user, nick=member.nick))

@@ -1,12 +1,15 @@
 """
-Where IRC clients connect. What they are answered is in ``connection`` and below, which
-is loaded when the first one comes: many nodes have no IRC client.
+The service that listens for IRC clients.
+
+Many nodes never have an IRC client, so the rest of the frontend is imported and started
+only when the first one connects.
 """
 
 from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -29,21 +32,25 @@ if TYPE_CHECKING:
 
 log = Logger()
 
-USUAL_PORT = 6667
+DEFAULT_PORT = 6667
 
-KEEP_INTERVAL = 60.0
-"""Seconds between two looks at what clients have seen, for the disk."""
+SAVE_INTERVAL = 60.0
+"""Seconds between writes of the delivery positions and read markers to disk."""
 
 
 class IrcFrontend(Service):
     """
-    Answers IRC clients from start to stop.
+    Serve IRC clients while the service is running.
 
     Args:
-        endpoint: where, as Twisted writes it (``tcp:6667``); on this machine alone
-            unless it says ``interface=``. None: port 6667, or a free one.
-        folder: where is kept what clients have seen, and the key for TLS.
-        wall_ms: the machine's clock, in milliseconds since 1970.
+        node: The local node.
+        endpoint: A Twisted server endpoint such as ``tcp:6667``, which listens on
+            loopback unless it includes ``interface=``. None means port 6667, or a free
+            port if that one is taken.
+        settings: The ``[irc]`` settings.
+        data_dir: The directory for the frontend's state and its TLS certificate.
+        reactor: The reactor.
+        wall_ms: Returns the wall-clock time in milliseconds since the Unix epoch.
     """
 
     def __init__(
@@ -58,140 +65,180 @@ class IrcFrontend(Service):
         self._node = node
         self._endpoint = endpoint
         self._settings = settings
-        self._folder = data_dir
+        self._data_dir = data_dir
         self._reactor = reactor
         self._wall_ms = wall_ms
         self._port: IListeningPort | None = None
         self._network: Network | None = None
-        self._waiting: list[Newcomer] | None = None
-        """Who came while the rest is loaded; None: nobody has come yet."""
-        self._tls: CertificateOptions | None = None
-        self._keeping: LoopingCall | None = None
+        self._waiting: list[_PendingConnection] = []
+        """The clients that have connected while the frontend is being imported."""
+        self._tls_options: CertificateOptions | None = None
+        self._save_loop: LoopingCall | None = None
 
     def startService(self) -> None:
-        """Listen from now on. Raises Refused with a sentence when that can't be."""
+        """
+        Start listening. If no endpoint was configured, a failure is only logged.
+
+        Raises:
+            RefusedError: The configured endpoint is invalid or unavailable.
+        """
         super().startService()  # type: ignore[no-untyped-call]
-        how = (self._reactor, IrcPort(self), "irc", self._endpoint, USUAL_PORT)
         try:
-            self._port = port = listen_for_frontend(*how, self._folder)
-        except RefusedError as why:
+            self._port = listen_for_frontend(
+                self._reactor,
+                _IrcFactory(self._admit),
+                frontend="irc",
+                endpoint=self._endpoint,
+                default_port=DEFAULT_PORT,
+                data_dir=self._data_dir,
+            )
+        except RefusedError as exc:
             if self._endpoint is not None:
                 raise
-            log.warn("IRC clients can't connect: {why}", why=str(why))
+            log.warn("could not start the IRC server: {error}", error=str(exc))
             return
-        where: Any = port.getHost()
-        host = f"[{where.host}]" if ":" in where.host else where.host
-        self._node.frontends["irc"] = f"{host}:{where.port}"
+        address: Any = self._port.getHost()
+        host = f"[{address.host}]" if ":" in address.host else address.host
+        self._node.frontends["irc"] = f"{host}:{address.port}"
 
     def stopService(self) -> Deferred[None]:
-        """Fires when nobody can connect any more, and all have been told."""
+        """Disconnect every client, save the frontend's state and stop listening."""
         super().stopService()  # type: ignore[no-untyped-call]
-        if self._keeping is not None and self._network is not None:
-            self._keeping.stop()
+        if self._save_loop is not None and self._network is not None:
+            self._save_loop.stop()
             self._network.stop()
-            self._network.replay.keep()
-        port, self._port = self._port, None
-        if port is None:
+            self._network.save()
+        if self._port is None:
             return succeed(None)
-        return maybeDeferred(port.stopListening).addCallback(lambda _: None)
+        stopping = maybeDeferred(self._port.stopListening)
+        self._port = None
+        return stopping.addCallback(lambda _: None)
 
-    def take_over(self, transport: Any, first: bytes) -> None:
-        """Serve a client that has come to another port, where it has said *first*."""
-        Newcomer(self, first).makeConnection(transport)  # type: ignore[no-untyped-call]
+    def take_over(self, transport: Any, received: bytes) -> Protocol:
+        """
+        Serve a client that connected to another frontend's port.
 
-    def admit(self, newcomer: Newcomer) -> None:
-        """Let *newcomer* be served, as soon as all is there for that."""
+        Args:
+            transport: The client's connection.
+            received: The bytes that have already been read from it.
+
+        Returns:
+            A protocol to which the caller must forward the connection's events.
+        """
+        protocol = _PendingConnection(self._admit, received)
+        protocol.makeConnection(transport)  # type: ignore[no-untyped-call]
+        return protocol
+
+    def _admit(self, pending: _PendingConnection) -> None:
         if self._network is not None:
-            newcomer.begin(self._network, self.tls)
-        elif self._waiting is not None:
-            self._waiting.append(newcomer)
-        else:
-            self._waiting = [newcomer]
-            pool = self._reactor.getThreadPool()
-            loading = deferToThreadPool(self._reactor, pool, _load)
-            loading.addCallback(self._loaded).addErrback(self._failed)
+            self._serve(pending, self._network)
+            return
+        self._waiting.append(pending)
+        if len(self._waiting) == 1:
+            # Import in a thread, so that the node keeps responding to probes.
+            importing = deferToThreadPool(
+                self._reactor,
+                self._reactor.getThreadPool(),
+                import_module,
+                "gossipchat.frontends.irc.connection",
+            )
+            importing.addCallback(self._start_network)
+            importing.addErrback(self._handle_start_failure)
 
-    def _loaded(self, _: object) -> None:
-        from gossipchat.frontends.irc.connection import open_network
+    def _start_network(self, _module: object) -> None:
+        from gossipchat.frontends.irc.network import Network
 
         if not self.running:
             return
-        path, what = self._folder / "irc.json", (self._node, self._settings)
-        network = open_network(*what, path, self._reactor, self._wall_ms)
+        network = Network(
+            node=self._node,
+            settings=self._settings,
+            state_path=self._data_dir / "irc.json",
+            reactor=self._reactor,
+            wall_ms=self._wall_ms,
+        )
+        network.start()
         self._network = network
-        self._keeping = LoopingCall(network.replay.keep)
-        self._keeping.clock = self._reactor
-        self._keeping.start(KEEP_INTERVAL, now=False)
-        waiting, self._waiting = self._waiting or [], None
-        for newcomer in waiting:
-            newcomer.begin(network, self.tls)
+        self._save_loop = LoopingCall(network.save)
+        self._save_loop.clock = self._reactor
+        self._save_loop.start(SAVE_INTERVAL, now=False)
+        while self._waiting:
+            self._serve(self._waiting.pop(0), network)
 
-    def _failed(self, why: Failure) -> None:
-        log.failure("IRC clients can't be served", failure=why)
-        waiting, self._waiting = self._waiting or [], None
-        for newcomer in waiting:
-            newcomer.transport.abortConnection()
+    def _handle_start_failure(self, failure: Failure) -> None:
+        log.failure("could not start serving IRC clients", failure=failure)
+        while self._waiting:
+            self._waiting.pop().transport.abortConnection()
 
-    def tls(self) -> CertificateOptions:
-        """For clients that begin with it."""
-        from gossipchat.frontends.irc.connection import tls_options
+    def _serve(self, pending: _PendingConnection, network: Network) -> None:
+        from gossipchat.frontends.irc.connection import IrcConnection
 
-        if self._tls is None:
-            self._tls = tls_options(self._folder / "irc.pem")
-        return self._tls
+        pending.start(IrcConnection(network, self._get_tls_options))
 
+    def _get_tls_options(self) -> CertificateOptions:
+        from gossipchat.frontends.irc.tls import load_tls_options
 
-def _load() -> None:
-    """In a thread: members are answered meanwhile."""
-    import gossipchat.frontends.irc.connection  # noqa: F401
+        if self._tls_options is None:
+            self._tls_options = load_tls_options(self._data_dir / "irc.pem")
+        return self._tls_options
 
 
-class IrcPort(Factory[Protocol]):
-    """Gives each client its connection."""
-
+class _IrcFactory(Factory[Protocol]):
     noisy = False
 
-    def __init__(self, face: IrcFrontend) -> None:
-        self._face = face
+    def __init__(self, admit: Callable[[_PendingConnection], None]) -> None:
+        self._admit = admit
 
     def buildProtocol(self, addr: IAddress | None) -> Protocol:
-        return Newcomer(self._face)
+        return _PendingConnection(self._admit)
 
-    def logPrefix(self) -> str:  # noqa: N802
-        """What Twisted's log says is "starting on" the port."""
-        return "the face for IRC clients"
+    def logPrefix(self) -> str:
+        """Return the name for Twisted's log line "... starting on PORT"."""
+        return "IRC server"
 
 
-class Newcomer(Protocol):
+class _PendingConnection(Protocol):
     """
-    A connection that isn't read before there is somebody to answer.
+    Pause a connection until the frontend is ready, and then forward its events.
 
     Args:
-        first: what was read of it already.
+        admit: Called when the connection is made. It must lead to a call to ``start``.
+        received: Bytes that have already been read from the connection.
     """
 
     transport: Any
 
-    def __init__(self, face: IrcFrontend, first: bytes = b"") -> None:
-        self._face = face
-        self._first = first
-        self._is_gone = False
+    def __init__(
+        self, admit: Callable[[_PendingConnection], None], received: bytes = b""
+    ) -> None:
+        self._admit = admit
+        self._received = received
+        self._protocol: Protocol | None = None
+        self._is_lost = False
+
+    def start(self, protocol: Protocol) -> None:
+        """Connect the protocol that serves the client, unless the client has left."""
+        if self._is_lost:
+            return
+        self._protocol = protocol
+        protocol.makeConnection(self.transport)
+        self.transport.resumeProducing()
+        if self._received:
+            protocol.dataReceived(self._received)
+            self._received = b""
 
     def connectionMade(self) -> None:
         self.transport.pauseProducing()
-        self._face.admit(self)
+        self._admit(self)
 
-    def begin(self, network: Network, tls: Callable[[], CertificateOptions]) -> None:
-        """Hand the connection over to who answers it."""
-        from gossipchat.frontends.irc.connection import IrcConnection
-
-        if not self._is_gone:
-            connection = IrcConnection(network, tls)
-            self.transport.protocol = connection
-            connection.makeConnection(self.transport)  # type: ignore[no-untyped-call]
-            self.transport.resumeProducing()
-            if self._first:
-                connection.dataReceived(self._first)
+    def dataReceived(self, data: bytes) -> None:
+        if self._protocol is None:
+            # A TLS transport still delivers the records that it read before the pause.
+            self._received += data
+        else:
+            self._protocol.dataReceived(data)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        self._is_gone = True
+        self._is_lost = True
+        if self._protocol is not None:
+            self._protocol.connectionLost(reason)

@@ -1,149 +1,267 @@
 """
-IRC over WebSocket (RFC 6455; IRCv3 websocket): a message is a line without its end.
+Carry IRC over WebSocket, with one line per message (IRCv3 WebSocket extension).
 
-``WebSocket`` is bytes in, lines out; ``server`` has the connection.
+``twisted.web`` parses the HTTP request, and ``twisted.web.websocket`` performs the
+handshake and handles the frames. This module adds what they lack: an origin check, size
+limits and the choice of a subprotocol.
 """
 
 from __future__ import annotations
 
-from base64 import b64encode
-from collections.abc import Sequence
-from hashlib import sha1
-from typing import NamedTuple
+import re
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from io import BytesIO
+from typing import Any, Protocol
 
-from gossipchat.errors import DecodeError
+from twisted.internet.interfaces import IAddress
+from twisted.python.failure import Failure
+from twisted.web.http import FORBIDDEN, HTTPChannel, Request
+from twisted.web.http_headers import Headers
+from twisted.web.websocket import WebSocketResource, WebSocketTransport
+from wsproto.utilities import ProtocolError
 
-GUID = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
+MAX_REQUEST_BYTES = 8192
+"""Maximum size of the HTTP request that opens a WebSocket."""
 
-MAX_HEAD_BYTES = 8192
 MAX_MESSAGE_BYTES = 8192
 
-PROTOCOLS = ("text.ircv3.net", "binary.ircv3.net")
+MAX_INCOMPLETE_BYTES = 2 * MAX_MESSAGE_BYTES
+"""Maximum number of bytes, including frame headers and control frames, that a client
+can send without completing a message. Twisted buffers a message of any size."""
 
-CONTINUATION, TEXT, BINARY, CLOSE, PING, PONG = 0x0, 0x1, 0x2, 0x8, 0x9, 0xA
+TEXT_SUBPROTOCOL = b"text.ircv3.net"
+BINARY_SUBPROTOCOL = b"binary.ircv3.net"
 
-
-class Welcome(NamedTuple):
-    """What a client is answered that wants to speak WebSocket."""
-
-    answer: bytes
-    is_text: bool
-    """Its messages are text, which must be UTF-8."""
+_HANDSHAKE_KEY = re.compile(rb"[A-Za-z0-9+/=]+")
 
 
-def welcome(head: bytes, origins: Sequence[str]) -> Welcome:
+class HostConnection(Protocol):
+    """The TCP or TLS connection that a WebSocket runs on."""
+
+    transport: Any
+
+    def line_received(self, line: bytes) -> None:
+        """Handle an IRC line from the client, without its line ending."""
+
+    def write(self, data: bytes) -> None:
+        """Send bytes to the client, counting them toward its limit on unsent output."""
+
+    def close(self) -> None:
+        """Close the connection after flushing the buffered output."""
+
+
+class IrcWebSocket:
     """
-    The answer to the HTTP request *head*. Raises DecodeError when it is no request for
-    a WebSocket, or comes from a page of a site that is none of *origins*.
+    The WebSocket layer of one IRC connection, starting with the HTTP request.
+
+    Args:
+        connection: The underlying connection.
+        allowed_origins: The websites that may connect. Clients that send no ``Origin``
+            header are not browsers, and may always connect.
     """
-    first, *rows = head.decode("latin-1").split("\r\n")
-    fields: dict[str, str] = {}
-    for row in rows:
-        name, _, value = row.partition(":")
-        name = name.strip().lower()
-        joined = (fields[name], value.strip()) if name in fields else (value.strip(),)
-        fields[name] = ", ".join(joined)
-    key = fields.get("sec-websocket-key", "")
-    if (
-        not first.startswith("GET ")
-        or "websocket" not in fields.get("upgrade", "").lower()
-    ):
-        raise DecodeError("websocket", first, "a request for a WebSocket")
-    if not key or fields.get("sec-websocket-version") != "13":
-        raise DecodeError("websocket", key, "a key, and version 13")
-    origin = fields.get("origin")
-    if origin is not None and origin not in origins:
-        raise DecodeError("origin", origin, "a site of `origins` in [irc]")
-    offered = [
-        one.strip() for one in fields.get("sec-websocket-protocol", "").split(",")
-    ]
-    chosen = next((one for one in offered if one in PROTOCOLS), None)
-    accept = b64encode(sha1(key.encode() + GUID).digest()).decode()  # noqa: S324
-    answer = [
-        "HTTP/1.1 101 Switching Protocols",
-        "Upgrade: websocket",
-        "Connection: Upgrade",
-        f"Sec-WebSocket-Accept: {accept}",
-        *([f"Sec-WebSocket-Protocol: {chosen}"] if chosen else []),
-        "\r\n",
-    ]
-    return Welcome("\r\n".join(answer).encode(), chosen != "binary.ircv3.net")
 
+    def __init__(
+        self, connection: HostConnection, allowed_origins: Sequence[str]
+    ) -> None:
+        self._connection = connection
+        self._allowed_origins = [origin.encode() for origin in allowed_origins]
+        self._socket: WebSocketTransport | None = None
+        """The WebSocket, once the request has been accepted."""
+        self._incomplete_bytes = 0
+        """The bytes received since the start of the request or the last message."""
 
-REFUSED = b"HTTP/1.1 403 Forbidden\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
+        self._transport = _ChannelTransport(connection)
+        channel: Any = HTTPChannel()
+        channel.requestFactory = partial(_UpgradeRequest, self._handle_request)
+        channel.makeConnection(self._transport)
+        self._channel = channel
 
+    def data_received(self, data: bytes) -> None:
+        """Handle bytes from the client, and drop the connection if they are invalid."""
+        try:
+            frames = self._feed_request(data)
+            if frames and not self._transport.disconnecting:
+                self._feed_frames(frames)
+        except (ProtocolError, ValueError):
+            # HTTPChannel raises ValueError for a Content-Length of thousands of digits.
+            self._abort()
 
-class WebSocket:
-    """The server's end of one connection, after the ``welcome``."""
+    def send_line(self, line: bytes) -> None:
+        """Send an IRC line as one message, or drop it if the WebSocket is not open."""
+        if self._socket is None or self._transport.disconnecting:
+            return
+        payload = line.rstrip(b"\r\n")
+        if self._transport.subprotocol == BINARY_SUBPROTOCOL:
+            self._socket.sendBytesMessage(payload)
+        else:
+            self._socket.sendTextMessage(payload.decode())
 
-    def __init__(self, is_text: bool) -> None:
-        self._kind = TEXT if is_text else BINARY
-        self._buffer = b""
-        self._message = b""
-        self.answers = b""
-        """What is to be sent for its own sake; whoever sends it empties it."""
-        self.is_closed = False
-
-    def received(self, data: bytes) -> list[bytes]:
+    def _feed_request(self, data: bytes) -> bytes:
         """
-        The messages that *data* completes. Raises DecodeError when the client does what
-        no client may; the connection is of no use then.
+        Pass the HTTP request to the channel, and return the bytes that follow it.
+
+        The request is passed line by line, because the channel discards any frames that
+        it receives in the same call as the end of the request.
         """
-        self._buffer += data
-        messages = []
-        while not self.is_closed:
-            frame = self._frame()
-            if frame is None:
-                break
-            is_last, kind, payload = frame
-            if kind == PING:
-                self.answers += framed(PONG, payload)
-            elif kind == CLOSE:
-                self.answers += framed(CLOSE, payload[:2])
-                self.is_closed = True
-            elif kind in (CONTINUATION, TEXT, BINARY):
-                self._message += payload
-                if len(self._message) > MAX_MESSAGE_BYTES:
-                    raise DecodeError("websocket", len(self._message), "a line")
-                if is_last:
-                    messages.append(self._message)
-                    self._message = b""
-        return messages
+        while data and self._socket is None and not self._transport.disconnecting:
+            line, newline, data = data.partition(b"\n")
+            self._incomplete_bytes += len(line) + len(newline)
+            if self._incomplete_bytes > MAX_REQUEST_BYTES:
+                self._transport.loseConnection()
+            else:
+                self._channel.dataReceived(line + newline)
+        return data
 
-    def _frame(self) -> tuple[bool, int, bytes] | None:
-        buffer = self._buffer
-        if len(buffer) < 2:
-            return None
-        size, at = buffer[1] & 0x7F, 2
-        if not buffer[1] & 0x80:
-            raise DecodeError("websocket", buffer[:2], "masked frames")
-        if size >= 126:
-            width = 2 if size == 126 else 8
-            if len(buffer) < at + width:
-                return None
-            size, at = int.from_bytes(buffer[at : at + width]), at + width
-        if size > MAX_MESSAGE_BYTES:
-            raise DecodeError("websocket", size, f"{MAX_MESSAGE_BYTES} bytes at most")
-        if len(buffer) < at + 4 + size:
-            return None
-        mask, payload = buffer[at : at + 4], buffer[at + 4 : at + 4 + size]
-        self._buffer = buffer[at + 4 + size :]
-        masks = (mask * (size // 4 + 1))[:size]
-        plain = int.from_bytes(payload) ^ int.from_bytes(masks)
-        return bool(buffer[0] & 0x80), buffer[0] & 0x0F, plain.to_bytes(size)
+    def _feed_frames(self, data: bytes) -> None:
+        self._incomplete_bytes += len(data)
+        self._channel.dataReceived(data)
+        if self._incomplete_bytes > MAX_INCOMPLETE_BYTES:
+            self._abort()
 
-    def line(self, line: bytes) -> bytes:
-        """*line*, with or without its end, as a message."""
-        return framed(self._kind, line.rstrip(b"\r\n"))
+    def _abort(self) -> None:
+        self._transport.disconnecting = True
+        self._connection.transport.abortConnection()
+
+    def _handle_request(self, request: Any) -> None:
+        headers = request.requestHeaders
+        if not _is_handshake(request):
+            self._reject(request, "This port accepts only IRC and IRC over WebSocket.")
+            return
+        origins = headers.getRawHeaders(b"origin", [])
+        if any(origin not in self._allowed_origins for origin in origins):
+            self._reject(request, "This origin is not listed in the [irc] settings.")
+            return
+
+        self._transport.subprotocol = _choose_subprotocol(headers)
+        # WebSocketResource parses the request again with stricter rules, and logs an
+        # error if that fails. Give it only what has been validated, so that anonymous
+        # clients cannot fill the log.
+        request.path = b"/"
+        request.requestHeaders = Headers(
+            {
+                b"host": [b"localhost"],
+                b"connection": [b"Upgrade"],
+                b"upgrade": [b"websocket"],
+                b"sec-websocket-version": [b"13"],
+                b"sec-websocket-key": [request.getHeader(b"sec-websocket-key")],
+            }
+        )
+        WebSocketResource(self).render_GET(request)
+
+    def _reject(self, request: Any, reason: str) -> None:
+        body = f"{reason}\n".encode()
+        request.setResponseCode(FORBIDDEN)
+        request.setHeader(b"connection", b"close")
+        request.setHeader(b"content-type", b"text/plain; charset=utf-8")
+        request.setHeader(b"content-length", b"%d" % len(body))
+        request.write(body)
+        self._transport.loseConnection()
+
+    # --- Twisted's WebSocketServerFactory and WebSocketProtocol -----------------------
+
+    def buildProtocol(self, request: Request) -> IrcWebSocket:
+        """Return this object, since it serves exactly one WebSocket."""
+        return self
+
+    def negotiationStarted(self, transport: WebSocketTransport) -> None:
+        """Store the transport for sending messages."""
+        self._socket = transport
+
+    def negotiationFinished(self) -> None:
+        """Start counting the size of the first message."""
+        self._incomplete_bytes = 0
+
+    def textMessageReceived(self, message: str) -> None:
+        """Handle a text message as one IRC line."""
+        self.bytesMessageReceived(message.encode())
+
+    def bytesMessageReceived(self, data: bytes | bytearray) -> None:
+        """Handle a binary message as one IRC line."""
+        self._incomplete_bytes = 0
+        if len(data) > MAX_MESSAGE_BYTES:
+            self._abort()
+        elif not self._transport.disconnecting:
+            self._connection.line_received(bytes(data).rstrip(b"\r\n"))
+
+    def pongReceived(self, payload: bytes) -> None:
+        """Ignore the pong. Liveness is checked with IRC's own PING."""
+
+    def connectionLost(self, reason: Failure) -> None:
+        """Stop sending, because the connection is gone."""
+        self._transport.disconnecting = True
 
 
-def framed(kind: int, payload: bytes) -> bytes:
-    """One whole frame of the server."""
-    size = len(payload)
-    if size < 126:
-        head = bytes((0x80 | kind, size))
-    elif size < 65536:
-        head = bytes((0x80 | kind, 126)) + size.to_bytes(2)
-    else:
-        head = bytes((0x80 | kind, 127)) + size.to_bytes(8)
-    return head + payload
+class _UpgradeRequest(Request):
+    """An HTTP request that is passed to a callback instead of a resource."""
+
+    def __init__(
+        self, handle: Callable[[Request], None], channel: HTTPChannel, queued: object
+    ) -> None:
+        super().__init__(channel, queued)
+        self._handle = handle
+
+    def gotLength(self, length: int | None) -> None:
+        """Buffer any body in memory, instead of opening a temporary file for it."""
+        self.content = BytesIO()
+
+    def process(self) -> None:
+        """Handle the complete request."""
+        self._handle(self)
+
+
+class _ChannelTransport:
+    """
+    The transport that Twisted's HTTP and WebSocket code writes to.
+
+    It routes all output through the connection, so that even the pongs that Twisted
+    sends automatically count toward the client's limit on unsent output.
+    """
+
+    def __init__(self, connection: HostConnection) -> None:
+        self._connection = connection
+        self.disconnecting = False
+        self.subprotocol: bytes | None = None
+
+    def write(self, data: bytes) -> None:
+        if self.subprotocol is not None and data.startswith(b"HTTP/1.1 101 "):
+            # WebSocketResource has no way to select a subprotocol, but browsers close
+            # the connection if they offered one and the response does not name it.
+            header = b"\r\nSec-WebSocket-Protocol: " + self.subprotocol
+            data = data.replace(b"\r\n\r\n", header + b"\r\n\r\n", 1)
+        self._connection.write(data)
+
+    def writeSequence(self, data: Iterable[bytes]) -> None:
+        self.write(b"".join(data))
+
+    def loseConnection(self) -> None:
+        self.disconnecting = True
+        self._connection.close()
+
+    def getPeer(self) -> IAddress:
+        address: IAddress = self._connection.transport.getPeer()
+        return address
+
+    def getHost(self) -> IAddress:
+        address: IAddress = self._connection.transport.getHost()
+        return address
+
+
+def _is_handshake(request: Any) -> bool:
+    """Return whether a request asks for a WebSocket (RFC 6455, section 4.2.1)."""
+    upgrade = request.getHeader(b"upgrade") or b""
+    key = request.getHeader(b"sec-websocket-key") or b""
+    return (
+        b"websocket" in upgrade.lower()
+        and request.getHeader(b"sec-websocket-version") == b"13"
+        and _HANDSHAKE_KEY.fullmatch(key) is not None
+    )
+
+
+def _choose_subprotocol(headers: Headers) -> bytes | None:
+    """Return the first IRC subprotocol that the client offers, if any."""
+    for value in headers.getRawHeaders(b"sec-websocket-protocol", []):
+        for offered in value.split(b","):
+            if offered.strip() in (TEXT_SUBPROTOCOL, BINARY_SUBPROTOCOL):
+                return offered.strip()
+    return None

@@ -1,1 +1,1 @@
-"""The page: chat and the living cluster, in a browser on the node's own machine."""
+"""The web UI, which shows the chat and the live state of the cluster in a browser."""

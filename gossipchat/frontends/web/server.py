@@ -1,6 +1,8 @@
 """
-Where browsers connect. What they are answered is in ``site``, which is loaded when the
-first one comes: it costs 6 MB and a tenth of a second, and most nodes show no page.
+The service that listens for browsers.
+
+Requests are handled by ``site``, which is imported only when the first browser
+connects. Importing it takes 6 MB and a tenth of a second, and most nodes never need it.
 """
 
 from __future__ import annotations
@@ -11,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from twisted.application.service import Service
-from twisted.internet.defer import Deferred, DeferredList, maybeDeferred
+from twisted.internet.defer import Deferred, DeferredList, maybeDeferred, succeed
 from twisted.internet.interfaces import IAddress, IListeningPort
 from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.internet.threads import deferToThreadPool
@@ -21,35 +23,42 @@ from twisted.python.failure import Failure
 from gossipchat.node.api import ChatNode, RefusedError, is_loopback, listen_for_frontend
 
 if TYPE_CHECKING:
-    from gossipchat.frontends.web.site import PageSite
+    from gossipchat.frontends.web.site import WebSite
 
 log = Logger()
 
-USUAL_PORT = 8080
+DEFAULT_PORT = 8080
 
-EVERYWHERE = ("0.0.0.0", "::")  # noqa: S104
-"""No browser finds a page there, though this machine listens at all its addresses."""
+WILDCARD_ADDRESSES = ("0.0.0.0", "::")  # noqa: S104
+"""Addresses that a server can listen on, but that a browser cannot connect to."""
 
 MAX_CONNECTIONS = 128
-"""At once, those that only fetch a file included; who comes then is not let in."""
+"""Maximum number of connections, including those that only fetch a file. Further
+connections are refused."""
 
+SHUTDOWN_GRACE_PERIOD = 1.0
+"""Seconds that the service waits at shutdown for browsers to read buffered output."""
 
-CLOSE_GRACE = 1.0
-"""Seconds that a stop waits for browsers to take what they have been sent."""
+IrcHandoff = Callable[[Any, bytes], Protocol]
+"""Takes over a transport, given the bytes already read from it, and returns the
+protocol that receives the connection's further events."""
 
 
 class WebFrontend(Service):
     """
-    Answers browsers from start to stop.
+    Serve the web UI while the service is running.
 
     Args:
-        endpoint: where, as Twisted writes it (``tcp:8080``); on this machine alone
-            unless it says ``interface=``. None: port 8080, or a free one.
-        folder: where a free port is kept for the next start.
-        wall_ms: the machine's clock, in milliseconds since 1970.
-        static: where the page's files are; None: in ``static``.
-        irc: takes over who wants to speak IRC over WebSocket, at ``/irc``, with the
-            transport and what was read: browsers never connect to IRC's own port.
+        node: The local node.
+        endpoint: A Twisted server endpoint such as ``tcp:8080``, which listens on
+            loopback unless it includes ``interface=``. None means port 8080, or a free
+            port if that one is taken.
+        data_dir: The directory in which a free port is remembered for the next start.
+        reactor: The reactor.
+        wall_ms: Returns the wall-clock time in milliseconds since the Unix epoch.
+        static: The directory with the web UI's files. Defaults to the packaged one.
+        irc: Takes over requests for ``/irc``. Browsers refuse to connect to port 6667,
+            so IRC clients that run in a browser use this port instead.
     """
 
     def __init__(
@@ -60,181 +69,206 @@ class WebFrontend(Service):
         reactor: Any,
         wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
         static: Path | None = None,
-        irc: Callable[[Any, bytes], None] | None = None,
+        irc: IrcHandoff | None = None,
     ) -> None:
         self._node = node
         self._endpoint = endpoint
-        self._folder = data_dir
+        self._data_dir = data_dir
         self._reactor = reactor
         self._wall_ms = wall_ms
         self._static = static
         self._port: IListeningPort | None = None
-        self.browsers = Browsers(self._load, irc)
+        self.factory = BrowserFactory(self._load_site, irc)
 
     def startService(self) -> None:
-        """Listen from now on. Raises Refused with a sentence when that can't be."""
+        """
+        Start listening. If no endpoint was configured, a failure is only logged.
+
+        Raises:
+            RefusedError: The configured endpoint is invalid or unavailable.
+        """
         super().startService()  # type: ignore[no-untyped-call]
-        how = (self._reactor, self.browsers, "web", self._endpoint, USUAL_PORT)
         try:
-            self._port = port = listen_for_frontend(*how, self._folder)
-        except RefusedError as why:
+            self._port = listen_for_frontend(
+                self._reactor,
+                self.factory,
+                frontend="web",
+                endpoint=self._endpoint,
+                default_port=DEFAULT_PORT,
+                data_dir=self._data_dir,
+            )
+        except RefusedError as exc:
             if self._endpoint is not None:
                 raise
-            log.warn("there is no page: {why}", why=str(why))
+            log.warn("could not start the web UI: {error}", error=str(exc))
             return
-        where: Any = port.getHost()
+
+        address: Any = self._port.getHost()
         scheme = "https" if (self._endpoint or "").startswith("ssl:") else "http"
-        host = f"[{where.host}]" if ":" in where.host else where.host
-        host = "127.0.0.1" if where.host in EVERYWHERE else host
-        self._node.frontends["web"] = f"{scheme}://{host}:{where.port}/"
-        if scheme == "http" and not is_loopback(where.host):
+        host = _url_host(address.host)
+        self._node.frontends["web"] = f"{scheme}://{host}:{address.port}/"
+        if scheme == "http" and not is_loopback(address.host):
             log.warn(
-                "the page can be reached from other machines without encryption, and"
-                " whoever listens in reads all: take --web ssl:… or a tunnel, ssh -L"
-                " {port}:127.0.0.1:{port}",
-                port=where.port,
+                "the web UI is reachable from other hosts without encryption, so its"
+                " traffic can be intercepted; use --web ssl:… or an SSH tunnel"
+                " (ssh -L {port}:127.0.0.1:{port})",
+                port=address.port,
             )
 
     def stopService(self) -> Deferred[None]:
-        """Fires when nobody can connect any more, and all connections are closed."""
+        """Stop listening, and wait until every connection is closed."""
         super().stopService()  # type: ignore[no-untyped-call]
-        port, self._port = self._port, None
-        late = self._reactor.callLater(CLOSE_GRACE, self.browsers.cut)
-        closed = self.browsers.close()
-        closed.addCallback(lambda _: late.active() and late.cancel())
-        closing: list[Deferred[Any]] = [closed]
-        if port is not None:
-            closing.append(maybeDeferred(port.stopListening))
-        return DeferredList(closing).addCallback(lambda _: None)
+        timeout = self._reactor.callLater(SHUTDOWN_GRACE_PERIOD, self.factory.abort_all)
 
-    def _load(self) -> Deferred[PageSite]:
-        """In a thread: members are answered meanwhile."""
+        def cancel_timeout(_: None) -> None:
+            if timeout.active():
+                timeout.cancel()
 
-        def load() -> PageSite:
-            from gossipchat.frontends.web.site import STATIC, PageSite
+        stopping: list[Deferred[Any]] = [
+            self.factory.close_all().addCallback(cancel_timeout)
+        ]
+        if self._port is not None:
+            stopping.append(maybeDeferred(self._port.stopListening))
+            self._port = None
+        return DeferredList(stopping).addCallback(lambda _: None)
 
-            files = self._static or STATIC
-            return PageSite(self._node, self._reactor, self._wall_ms, files)
+    def _load_site(self) -> Deferred[WebSite]:
+        """Load the site in a thread, so that the node keeps responding to probes."""
+
+        def load() -> WebSite:
+            from gossipchat.frontends.web.site import STATIC_DIR, WebSite
+
+            static_dir = self._static or STATIC_DIR
+            return WebSite(self._node, self._reactor, self._wall_ms, static_dir)
 
         return deferToThreadPool(self._reactor, self._reactor.getThreadPool(), load)
 
 
-class Browsers(Factory[Protocol]):
+class BrowserFactory(Factory[Protocol]):
     """
-    All connections.
+    Track the connections to the web port, and load the site for the first one.
 
     Args:
-        load: makes what answers them.
-        irc: see ``WebFrontend``.
+        load_site: Creates the site that handles the requests.
+        irc: Takes over requests for ``/irc``, or None if IRC is disabled.
     """
 
     noisy = False
 
     def __init__(
-        self,
-        load: Callable[[], Deferred[PageSite]],
-        irc: Callable[[Any, bytes], None] | None,
+        self, load_site: Callable[[], Deferred[WebSite]], irc: IrcHandoff | None
     ) -> None:
-        self._load = load
+        self._load_site = load_site
         self.irc = irc
-        self._site: PageSite | None = None
-        self._waiting: list[Browser] | None = None
-        """Who came while it is loaded; None: nobody has come yet."""
-        self.open: dict[Browser, None] = {}
+        self.connections: set[BrowserConnection] = set()
+        self._site: WebSite | None = None
+        self._is_loading = False
+        self._is_stopping = False
         self._all_closed: Deferred[None] | None = None
 
     def buildProtocol(self, addr: IAddress | None) -> Protocol | None:
-        if len(self.open) >= MAX_CONNECTIONS or self._all_closed is not None:
+        """Accept a connection, unless there are too many or the service is stopping."""
+        if len(self.connections) >= MAX_CONNECTIONS or self._is_stopping:
             return None
-        return Browser(self, addr)
+        return BrowserConnection(self, addr)
 
-    def site_for(self, browser: Browser) -> None:
-        """Let the site answer *browser*, as soon as it is there."""
+    def logPrefix(self) -> str:
+        """Return the name for Twisted's log line "... starting on PORT"."""
+        return "web UI"
+
+    def add(self, connection: BrowserConnection) -> None:
+        """Track a new connection, and serve it as soon as the site is loaded."""
+        self.connections.add(connection)
         if self._site is not None:
-            browser.begin(self._site)
-        elif self._waiting is not None:
-            self._waiting.append(browser)
-        else:
-            self._waiting = [browser]
-            self._load().addCallbacks(self._loaded, self._failed)
+            connection.start(self._site)
+        elif not self._is_loading:
+            self._is_loading = True
+            self._load_site().addCallbacks(
+                self._handle_loaded, self._handle_load_failure
+            )
 
-    def _loaded(self, site: PageSite) -> None:
+    def remove(self, connection: BrowserConnection) -> None:
+        """Stop tracking a connection that has been closed or handed off."""
+        self.connections.discard(connection)
+        if self._all_closed is not None and not self.connections:
+            all_closed = self._all_closed
+            self._all_closed = None
+            all_closed.callback(None)
+
+    def close_all(self) -> Deferred[None]:
+        """Close every connection gracefully, and wait until all of them are closed."""
+        self._is_stopping = True
+        if not self.connections:
+            return succeed(None)
+        all_closed: Deferred[None] = Deferred()
+        self._all_closed = all_closed
+        for connection in list(self.connections):
+            connection.close()
+        return all_closed
+
+    def abort_all(self) -> None:
+        """Close every connection immediately, discarding its buffered output."""
+        for connection in list(self.connections):
+            connection.transport.abortConnection()
+
+    def _handle_loaded(self, site: WebSite) -> None:
         self._site = site
-        for browser in self._waiting or ():
-            browser.begin(site)
-        self._waiting = None
+        for connection in list(self.connections):
+            connection.start(site)
 
-    def _failed(self, why: Failure) -> None:
-        log.failure("the page can't be shown", failure=why)
-        waiting, self._waiting = self._waiting, None
-        for browser in waiting or ():
-            browser.transport.abortConnection()
-
-    def close(self) -> Deferred[None]:
-        """Fires when all connections are closed, which they are about now."""
-        closed = self._all_closed = Deferred[None]()
-        for browser in list(self.open):
-            browser.close()
-        self.closed(None)
-        return closed
-
-    def cut(self) -> None:
-        """End those that have not taken what was sent."""
-        for browser in list(self.open):
-            browser.transport.abortConnection()
-
-    def closed(self, browser: Browser | None) -> None:
-        """The connection of *browser* has ended."""
-        if browser is not None:
-            self.open.pop(browser, None)
-        waits = self._all_closed is not None and not self._all_closed.called
-        if self._all_closed is not None and waits and not self.open:
-            self._all_closed.callback(None)
-
-    def logPrefix(self) -> str:  # noqa: N802
-        """What Twisted's log says is "starting on" the port."""
-        return "the page"
+    def _handle_load_failure(self, failure: Failure) -> None:
+        log.failure("could not load the web UI", failure=failure)
+        self._is_loading = False
+        self.abort_all()
 
 
-class Browser(Protocol):
-    """One connection. It isn't read before there is somebody to answer."""
+class BrowserConnection(Protocol):
+    """Pause a connection until the site is loaded, and then forward its events."""
 
     transport: Any
 
-    def __init__(self, browsers: Browsers, address: IAddress | None) -> None:
-        self.browsers = browsers
+    def __init__(self, factory: BrowserFactory, address: IAddress | None) -> None:
+        self._factory = factory
         self._address = address
-        self._channel: Any = None
-        self._is_new = True
-        """Nothing has been read."""
+        self._protocol: Protocol | None = None
+        self._has_received_data = False
 
-    def connectionMade(self) -> None:
-        self.browsers.open[self] = None
-        self.transport.pauseProducing()
-        self.browsers.site_for(self)
-
-    def begin(self, site: PageSite) -> None:
-        """*site* answers from now on."""
-        if self in self.browsers.open:
-            self._channel = site.buildProtocol(self._address)
-            self._channel.makeConnection(self.transport)
-            self.transport.resumeProducing()
-
-    def dataReceived(self, data: bytes) -> None:
-        irc, self._is_new = self.browsers.irc if self._is_new else None, False
-        if irc is not None and data.startswith(b"GET /irc "):
-            self.connectionLost()
-            self.transport.unregisterProducer()
-            irc(self.transport, data)
-        else:
-            self._channel.dataReceived(data)
-
-    def connectionLost(self, reason: Failure = connectionDone) -> None:
-        if self._channel is not None:
-            self._channel.connectionLost(reason)
-        self.browsers.closed(self)
+    def start(self, site: WebSite) -> None:
+        """Connect the site's protocol, and start reading."""
+        self._protocol = site.buildProtocol(self._address)
+        self._protocol.makeConnection(self.transport)
+        self.transport.resumeProducing()
 
     def close(self) -> None:
-        """End it once what was sent has been taken."""
+        """Close the connection after flushing the buffered output."""
         self.transport.unregisterProducer()
         self.transport.loseConnection()
+
+    def connectionMade(self) -> None:
+        """Pause the connection until the factory starts it."""
+        self.transport.pauseProducing()
+        self._factory.add(self)
+
+    def dataReceived(self, data: bytes) -> None:
+        """Forward data, or hand off to IRC if the first request is for ``/irc``."""
+        is_for_irc = not self._has_received_data and data.startswith(b"GET /irc ")
+        self._has_received_data = True
+        if is_for_irc and self._factory.irc is not None:
+            # From the site's point of view, the connection ends here.
+            self.connectionLost()
+            self.transport.unregisterProducer()
+            self._protocol = self._factory.irc(self.transport, data)
+        elif self._protocol is not None:
+            self._protocol.dataReceived(data)
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        """Forward the event, and stop counting the connection toward the limit."""
+        if self._protocol is not None:
+            self._protocol.connectionLost(reason)
+        self._factory.remove(self)
+
+
+def _url_host(listen_host: str) -> str:
+    if listen_host in WILDCARD_ADDRESSES:
+        return "127.0.0.1"
+    return f"[{listen_host}]" if ":" in listen_host else listen_host

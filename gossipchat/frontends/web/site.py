@@ -1,57 +1,48 @@
 """
-What browsers are answered: the files of the page, and one WebSocket over which it
-speaks the lines of docs/reference/api.md.
+Serve the web UI's static files, and accept its WebSocket at ``/socket``.
 
-Whoever opens a web page lets it talk to all ports of their machine, and other users of
-the machine may do so, too. So:
+Any website that the user visits can send requests to this port, and so can other users
+of the same host. The site defends against both:
 
-- A name in ``Host`` that is not this machine's is refused: a stranger's name may lead
-  to 127.0.0.1 (DNS rebinding).
-- The WebSocket needs an ``Origin``, and it is that of the page itself.
-- The kernel is asked whose the connection is. The node's own user needs nothing else.
-  Anybody else, and who comes from another machine, needs the key of `gossipchat web
-  --link`, as the first message. There is no cookie: browsers send those to every port.
-- The files hold no secret, and getting them changes nothing. What a page may ask is in
-  ``lines.requests.WEB_REQUESTS``.
+- A request from this host must have a local name in ``Host``. An attacker's domain
+  could otherwise be pointed at 127.0.0.1 (DNS rebinding).
+- The WebSocket requires an ``Origin`` that matches the web UI itself.
+- The WebSocket authenticates its user (see ``websocket``).
+- The static files contain no secrets, and fetching them has no side effects.
 """
 
 from __future__ import annotations
 
 import gzip
 import hashlib
-import hmac
-import json
-import os
 import re
-from collections import deque
 from collections.abc import Callable
+from functools import partial
 from io import BytesIO
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
-from twisted.internet.interfaces import IAddress, IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IAddress
+from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 from twisted.web.http import CACHED, HTTPChannel, HTTPFactory, Request
 from twisted.web.server import NOT_DONE_YET
-from twisted.web.websocket import WebSocketResource, WebSocketTransport
-from wsproto.utilities import ProtocolError
+from twisted.web.websocket import WebSocketResource
 
-from gossipchat.api.connection import MAX_REQUEST_BYTES, ApiConnection
-from gossipchat.api.protocol import JsonObject
-from gossipchat.api.requests import OWNER_WEB_REQUESTS, WEB_REQUESTS
-from gossipchat.node.api import ChatNode, connection_uid, is_loopback
+from gossipchat.frontends.web.websocket import ApiSocket, ApiSocketFactory
+from gossipchat.node.api import ChatNode, is_loopback
 
-STATIC = Path(__file__).with_name("static")
+STATIC_DIR = Path(__file__).with_name("static")
 
-TYPES = {
+CONTENT_TYPES = {
     ".html": b"text/html; charset=utf-8",
     ".js": b"text/javascript; charset=utf-8",
     ".css": b"text/css; charset=utf-8",
     ".svg": b"image/svg+xml",
 }
-"""Of the files that are served; there are no others."""
+"""The content type for each file extension. Other files are not served."""
 
-POLICY = "; ".join(
+CONTENT_SECURITY_POLICY = "; ".join(
     (
         "default-src 'none'",
         "script-src 'self'",
@@ -65,363 +56,197 @@ POLICY = "; ".join(
         "trusted-types 'none'",
     )
 )
-HEADERS = {
-    b"content-security-policy": POLICY.encode(),
+
+COMMON_HEADERS = {
+    b"content-security-policy": CONTENT_SECURITY_POLICY.encode(),
     b"x-content-type-options": b"nosniff",
     b"referrer-policy": b"no-referrer",
     b"cross-origin-opener-policy": b"same-origin",
     b"cross-origin-resource-policy": b"same-origin",
-    b"cache-control": b"no-cache",  # asked for each time, sent when it has changed
+    # Browsers revalidate each file with its ETag, so they see an upgrade immediately.
+    b"cache-control": b"no-cache",
 }
-"""Of every answer."""
+"""The headers that are sent with every response."""
 
-OWN_HOST = re.compile(r"(localhost|127\.0\.0\.1|\[::1\])(:\d+)?")
-"""Any port: ``ssh -L`` may have led here."""
+LOCAL_HOST = re.compile(r"(localhost|127\.0\.0\.1|\[::1\])(:\d+)?")
+"""The local values of ``Host``. Any port is accepted, to allow for SSH tunnels."""
 
-IDLE_SECONDS = 15
-"""A connection without a request is closed, and one that waits for its key."""
+IDLE_TIMEOUT = 15
+"""Seconds after which an idle HTTP connection is closed."""
 
 MAX_SOCKETS = 32
-MAX_UNREAD_BYTES = 2 * MAX_REQUEST_BYTES
-"""That may come in without a whole message: whoever announces more is cut off."""
+"""Maximum number of open WebSockets, which is one per browser tab."""
 
-MAX_KEY_CHARACTERS = 64
-"""Of a wrong one that is remembered."""
-
-MAX_WRONG_KEYS = 20
-WRONG_KEYS_WITHIN = 60.0
-"""So many wrong keys in so many seconds; then none is looked at."""
-
-FOREIGN = "this node answers to localhost, 127.0.0.1 and [::1] only"
-OTHER_SITE = "another site's page can't speak with this node"
-ONLY_READ = "there is nothing to change here: only GET and HEAD are answered"
-NOT_THERE = "there is no such page"
-FULL = f"{MAX_SOCKETS} pages are open, which is all that this node takes: close one"
-NO_SOCKET = "this is where the page connects by WebSocket"
-KEY_WANTED = (
-    "This node belongs to another user, or it can't tell who you are. Open the page by"
-    " the link that `gossipchat web --link` prints there."
-)
-WRONG_KEY = (
-    "This link is no longer valid: a link holds until its node ends. Ask for a new one"
-    " with `gossipchat web --link`."
-)
-
-TOO_MANY_KEYS = "Too many wrong keys were sent: wait for a minute, then try again."
+INVALID_HOST = "Invalid Host header. Use localhost, 127.0.0.1 or [::1]."
+INVALID_ORIGIN = "Cross-origin WebSocket connections are not allowed."
+METHOD_NOT_ALLOWED = "Only GET and HEAD requests are supported."
+NOT_FOUND = "Not found."
+NOT_A_WEBSOCKET = "This endpoint accepts only WebSocket connections."
+TOO_MANY_SOCKETS = f"Too many open tabs (the limit is {MAX_SOCKETS}). Close one first."
 
 
-class PageChannel(HTTPChannel):
-    """A browser's connection."""
-
-    transport: Any
-
-    def timeoutConnection(self) -> None:  # noqa: N802
-        """Browsers keep some for later: that one was not needed is no news."""
-        self.transport.abortConnection()
-
-
-class PageSite(HTTPFactory):
+class WebSite:
     """
-    Answers requests.
+    Handle the HTTP requests of the web UI.
 
     Args:
-        wall_ms: the machine's clock, in milliseconds since 1970.
-        static: where the files are; they are read once.
+        node: The local node.
+        reactor: The reactor.
+        wall_ms: Returns the wall-clock time in milliseconds since the Unix epoch.
+        static_dir: The directory with the files to serve. They are read only once.
     """
-
-    protocol: Any = PageChannel
 
     def __init__(
         self,
         node: ChatNode,
         reactor: Any,
         wall_ms: Callable[[], int],
-        static: Path = STATIC,
+        static_dir: Path = STATIC_DIR,
     ) -> None:
-        super().__init__(timeout=IDLE_SECONDS, reactor=reactor)
-        self.node = node
-        self.wall_ms = wall_ms
-        self.sockets: set[PageSocket] = set()
-        self.keys = KeyCheck(node.web_token, reactor)
-        self.files = {
-            f"/{path.name}".encode(): PageFile(path)
-            for path in sorted(static.glob("*"))
-            if path.suffix in TYPES
+        # This factory is never started, so it never opens an access log.
+        self._http = _ChannelFactory(timeout=IDLE_TIMEOUT, reactor=reactor)
+        self._sockets = ApiSocketFactory(node, reactor, wall_ms)
+        self._files = {
+            f"/{path.name}".encode(): _StaticFile(path)
+            for path in sorted(static_dir.glob("*"))
+            if path.suffix in CONTENT_TYPES
         }
-        if b"/index.html" in self.files:
-            self.files[b"/"] = self.files[b"/index.html"]
+        if b"/index.html" in self._files:
+            self._files[b"/"] = self._files[b"/index.html"]
 
-    def buildProtocol(self, addr: IAddress | None) -> Any:
-        """What speaks HTTP with one browser."""
-        channel: Any = super().buildProtocol(addr)
-        channel.requestFactory = lambda *given: PageRequest(self, *given)
-        return channel
+    def buildProtocol(self, addr: IAddress | None) -> Protocol:
+        """Create the protocol for one connection from a browser."""
+        channel: Any = self._http.buildProtocol(addr)
+        connection = _HttpConnection(channel)
+        channel.requestFactory = partial(_WebRequest, partial(self._handle, connection))
+        return connection
 
-    def answer(self, request: Any) -> None:
-        """Answer *request*."""
-        for name, value in HEADERS.items():
+    def _handle(self, connection: _HttpConnection, request: Any) -> None:
+        for name, value in COMMON_HEADERS.items():
             request.setHeader(name, value)
-        file = self.files.get(request.path)
-        if not _is_for_us(request):
-            _refuse(request, 403, FOREIGN)
+        if not _has_valid_host(request):
+            _send_error(request, 403, INVALID_HOST)
         elif request.method not in (b"GET", b"HEAD"):
             request.setHeader(b"allow", b"GET, HEAD")
-            _refuse(request, 405, ONLY_READ)
+            _send_error(request, 405, METHOD_NOT_ALLOWED)
         elif request.path == b"/socket":
-            self._connect(request)
-        elif file is None:
-            _refuse(request, 404, NOT_THERE)
-        elif request.setETag(file.tag) is CACHED:
+            self._upgrade(connection, request)
+        elif request.path in self._files:
+            self._files[request.path].serve(request)
+        else:
+            _send_error(request, 404, NOT_FOUND)
+
+    def _upgrade(self, connection: _HttpConnection, request: Any) -> None:
+        headers = request.requestHeaders
+        scheme = "https" if request.isSecure() else "http"
+        own_origin = f"{scheme}://{request.getHeader('host')}"
+        if headers.getRawHeaders("upgrade", [""])[0].lower() != "websocket":
+            _send_error(request, 400, NOT_A_WEBSOCKET)
+        elif headers.getRawHeaders("origin") != [own_origin]:
+            _send_error(request, 403, INVALID_ORIGIN)
+        elif len(self._sockets.by_transport) >= MAX_SOCKETS:
+            _send_error(request, 503, TOO_MANY_SOCKETS)
+        elif WebSocketResource(self._sockets).render_GET(request) == NOT_DONE_YET:
+            connection.socket = self._sockets.by_transport[request.transport]
+        else:
+            _send_error(request, 400, NOT_A_WEBSOCKET)
+
+
+class _StaticFile:
+    """A file that is held in memory, both plain and compressed."""
+
+    def __init__(self, path: Path) -> None:
+        self._content_type = CONTENT_TYPES[path.suffix]
+        self._body = path.read_bytes()
+        self._gzipped = gzip.compress(self._body, mtime=0)
+        self._etag = f'"{hashlib.sha256(self._body).hexdigest()[:16]}"'.encode()
+
+    def serve(self, request: Any) -> None:
+        if request.setETag(self._etag) is CACHED:
             request.finish()
         elif b"gzip" in (request.getHeader(b"accept-encoding") or b""):
             request.setHeader(b"content-encoding", b"gzip")
-            _send(request, file.type, file.packed)
+            _send(request, self._content_type, self._gzipped)
         else:
-            _send(request, file.type, file.body)
-
-    def _connect(self, request: Any) -> None:
-        headers = request.requestHeaders
-        (host,) = headers.getRawHeaders("host") or [""]
-        scheme = "https" if request.isSecure() else "http"
-        upgrade = headers.getRawHeaders("upgrade") or [""]
-        if upgrade[0].lower() != "websocket":
-            _refuse(request, 400, NO_SOCKET)
-        elif headers.getRawHeaders("origin") != [f"{scheme}://{host}"]:
-            _refuse(request, 403, OTHER_SITE)
-        elif len(self.sockets) >= MAX_SOCKETS:
-            _refuse(request, 503, FULL)
-        elif WebSocketResource(PageSockets(self)).render_GET(request) != NOT_DONE_YET:
-            _refuse(request, 400, NO_SOCKET)
+            _send(request, self._content_type, self._body)
 
 
-class PageFile:
-    """A file, as it is sent."""
+class _HttpConnection(Protocol):
+    """
+    Wrap an HTTP channel, so that its input can still be limited after an upgrade.
 
-    def __init__(self, path: Path) -> None:
-        self.type = TYPES[path.suffix]
-        self.body = path.read_bytes()
-        self.packed = gzip.compress(self.body, mtime=0)
-        self.tag = f'"{hashlib.sha256(self.body).hexdigest()[:16]}"'.encode()
+    Twisted replaces the channel's ``dataReceived`` when it upgrades to a WebSocket, so
+    a subclass of the channel would not see that input.
+    """
+
+    def __init__(self, channel: Any) -> None:
+        self._channel = channel
+        self.socket: ApiSocket | None = None
+
+    def connectionMade(self) -> None:
+        self._channel.makeConnection(self.transport)
+
+    def dataReceived(self, data: bytes) -> None:
+        if self.socket is None:
+            self._channel.dataReceived(data)
+        else:
+            self.socket.receive_frames(data, parse=self._channel.dataReceived)
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        self._channel.connectionLost(reason)
 
 
-class Discarded(BytesIO):
-    """The body of a request: nobody reads it, and nothing of it is kept."""
+class _QuietChannel(HTTPChannel):
+    transport: Any
 
-    def write(self, data: Any) -> int:
-        return len(data)
+    def timeoutConnection(self) -> None:
+        """Close without logging, because browsers routinely leave connections idle."""
+        self.transport.abortConnection()
 
 
-class PageRequest(Request):
-    """One request."""
+class _ChannelFactory(HTTPFactory):
+    protocol: Any = _QuietChannel
 
-    def __init__(self, site: PageSite, *given: Any) -> None:
-        super().__init__(*given)
-        self._site = site
 
-    def gotLength(self, length: int | None) -> None:  # noqa: N802
-        """There may be a body."""
-        self.content = Discarded()
+class _WebRequest(Request):
+    """An HTTP request that is passed to a callback, and whose body is discarded."""
+
+    def __init__(
+        self, handle: Callable[[Request], None], channel: HTTPChannel, queued: object
+    ) -> None:
+        super().__init__(channel, queued)
+        self._handle = handle
+
+    def gotLength(self, length: int | None) -> None:
+        self.content = BytesIO()
+
+    def handleContentChunk(self, data: bytes) -> None:
+        pass
 
     def process(self) -> None:
-        """It is complete."""
-        self._site.answer(self)
+        self._handle(self)
 
 
-def _is_for_us(request: Any) -> bool:
+def _has_valid_host(request: Any) -> bool:
     """
-    Whether the name by which the browser has come is this machine's. From another
-    machine it may be any: nothing is said there without a key.
+    Return whether the ``Host`` header rules out DNS rebinding.
+
+    A request from another host may use any name, because it always needs the token.
     """
     hosts = request.requestHeaders.getRawHeaders("host") or []
     if len(hosts) != 1:
         return False
-    from_here = is_loopback(request.channel.transport.getPeer().host)
-    return not from_here or OWN_HOST.fullmatch(hosts[0]) is not None
+    is_local = is_loopback(request.transport.getPeer().host)
+    return not is_local or LOCAL_HOST.fullmatch(hosts[0]) is not None
 
 
-def _refuse(request: Any, code: int, why: str) -> None:
-    request.setResponseCode(code)
-    _send(request, b"text/plain; charset=utf-8", f"{why}\n".encode())
+def _send_error(request: Any, status: int, message: str) -> None:
+    request.setResponseCode(status)
+    _send(request, b"text/plain; charset=utf-8", f"{message}\n".encode())
 
 
-def _send(request: Any, kind: bytes, body: bytes) -> None:
-    request.setHeader(b"content-type", kind)
+def _send(request: Any, content_type: bytes, body: bytes) -> None:
+    request.setHeader(b"content-type", content_type)
     request.setHeader(b"content-length", b"%d" % len(body))
     request.write(body)
     request.finish()
-
-
-class PageSockets(NamedTuple):
-    """Makes the end of each WebSocket."""
-
-    site: PageSite
-
-    def buildProtocol(self, request: Any) -> PageSocket:
-        """For who asked by *request*."""
-        return PageSocket(self.site, request)
-
-
-class PageSocket:
-    """
-    The WebSocket of one page: each text message is one of docs/reference/api.md's lines, and
-    it is the transport of the ``Connection`` that answers them.
-    """
-
-    def __init__(self, site: PageSite, request: Any) -> None:
-        self._site = site
-        self._channel: Any = request.channel
-        self._tcp: Any = request.channel.transport
-        self._connection: ApiConnection | None = None
-        self._unread = 0
-        """Bytes that came since the last whole message."""
-        self.disconnecting = False
-        """Nothing can be sent any more."""
-        self._late: IDelayedCall | None = None
-
-    # --- what Twisted tells -------------------------------------------------
-
-    def negotiationStarted(self, transport: WebSocketTransport) -> None:  # noqa: N802
-        self._socket = transport
-
-    def negotiationFinished(self) -> None:  # noqa: N802
-        """Speak, or ask for the key."""
-        self._site.sockets.add(self)
-        self._read = self._channel.dataReceived
-        self._channel.dataReceived = self._received
-        if self._is_own_user():
-            self._begin(OWNER_WEB_REQUESTS)
-            return
-        self._send({"key": "wanted", "text": KEY_WANTED})
-        self._late = self._site.reactor.callLater(IDLE_SECONDS, self.loseConnection)
-
-    def textMessageReceived(self, message: str) -> None:  # noqa: N802
-        """One line, or the key."""
-        self._unread = 0
-        key = _key_in(message)
-        if key is not None:
-            self._check(key)
-        elif self._connection is not None:
-            line = message.replace("\n", " ").encode()
-            self._connection.dataReceived(line + b"\n")  # type: ignore[no-untyped-call]
-
-    def bytesMessageReceived(self, data: bytes | bytearray) -> None:  # noqa: N802
-        """The page sends none."""
-        self.abortConnection()
-
-    def pongReceived(self, payload: bytes) -> None:  # noqa: N802
-        """Nobody has asked for it."""
-
-    def connectionLost(self, reason: Failure) -> None:
-        self.disconnecting = True
-        self._site.sockets.discard(self)
-        if self._late is not None and self._late.active():
-            self._late.cancel()
-        if self._connection is not None:
-            self._connection.connectionLost(reason)
-
-    def _received(self, data: bytes) -> None:
-        self._unread += len(data)
-        if self._unread > MAX_UNREAD_BYTES:
-            self.abortConnection()
-            return
-        try:
-            self._read(data)
-        except ProtocolError:
-            self.abortConnection()
-        # Twisted answers a Close frame itself, and tells us only when TCP has ended.
-        self.disconnecting |= bool(self._tcp.disconnecting)
-
-    # --- who is there -------------------------------------------------------
-
-    def _is_own_user(self) -> bool:
-        peer, here = self._tcp.getPeer(), self._tcp.getHost()
-        user = connection_uid((peer.host, peer.port), (here.host, here.port))
-        return user in (0, os.getuid())
-
-    def _check(self, key: str) -> None:
-        """A page that was opened by a link sends its key, wanted or not."""
-        if self._connection is not None:
-            return
-        problem = self._site.keys.problem(key)
-        if problem is None:
-            self._begin(WEB_REQUESTS)
-        else:
-            self._send({"id": None, "error": {"kind": "refused", "text": problem}})
-            self.loseConnection()
-
-    def _begin(self, may_ask: frozenset[str]) -> None:
-        if self._late is not None:
-            self._late.cancel()
-        site = self._site
-        self._connection = ApiConnection(site.node, site.wall_ms, site.reactor, may_ask)
-        self._connection.makeConnection(self)  # type: ignore[no-untyped-call]
-
-    # --- what a Connection wants of its transport -----------------------------
-
-    def write(self, line: bytes) -> None:
-        """Send one line."""
-        if not self.disconnecting:
-            self._socket.sendTextMessage(line.decode("ascii").rstrip("\n"))
-
-    def _send(self, message: JsonObject) -> None:
-        self.write(json.dumps(message).encode("ascii"))
-
-    def registerProducer(self, producer: Any, streaming: bool) -> None:  # noqa: N802
-        """*producer* is told when the page doesn't read."""
-        self._tcp.unregisterProducer()  # the one of HTTP
-        self._tcp.registerProducer(producer, streaming)
-
-    def unregisterProducer(self) -> None:  # noqa: N802
-        self._tcp.unregisterProducer()
-
-    def pauseProducing(self) -> None:
-        self._tcp.pauseProducing()
-
-    def resumeProducing(self) -> None:
-        self._tcp.resumeProducing()
-
-    def loseConnection(self) -> None:  # noqa: N802
-        """Close once what was sent has been taken."""
-        if not self.disconnecting:
-            self.disconnecting = True
-            self._tcp.unregisterProducer()
-            self._socket.loseConnection()
-
-    def abortConnection(self) -> None:  # noqa: N802
-        """Close at once."""
-        self.disconnecting = True
-        self._tcp.abortConnection()
-
-
-def _key_in(message: str) -> str | None:
-    """The key in ``{"key": "…"}``, which a page sends that was opened by a link."""
-    if not message.startswith('{"key"'):
-        return None
-    try:
-        found = json.loads(message)["key"]
-    except (ValueError, KeyError, RecursionError):
-        return ""
-    return found if isinstance(found, str) else ""
-
-
-class KeyCheck:
-    """Compares keys with the one of the link, some a minute."""
-
-    def __init__(self, key: str, clock: IReactorTime) -> None:
-        self._key = key.encode()
-        self._clock = clock
-        self._wrong: deque[tuple[str, float]] = deque(maxlen=MAX_WRONG_KEYS)
-        """The last wrong ones, each once, and when it came: a forgotten tab with the
-        link of yesterday tries the same for ever."""
-
-    def problem(self, key: str) -> str | None:
-        """Why *key* opens nothing; None: it is the right one."""
-        now = self._clock.seconds()
-        lately = [one for one, at in self._wrong if now - at < WRONG_KEYS_WITHIN]
-        if len(lately) == MAX_WRONG_KEYS:
-            return TOO_MANY_KEYS
-        if hmac.compare_digest(key.encode(errors="replace"), self._key):
-            return None
-        if key[:MAX_KEY_CHARACTERS] not in lately:
-            self._wrong.append((key[:MAX_KEY_CHARACTERS], now))
-        return WRONG_KEY

@@ -1,0 +1,74 @@
+"""The interface between the dispatcher and the handlers of IRC commands."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from typing import Any, NamedTuple
+
+from gossipchat.frontends.irc.client import LocalUser, Response
+from gossipchat.frontends.irc.network import Network
+from gossipchat.frontends.irc.protocol import IrcRequest, Reply
+
+
+class Command(NamedTuple):
+    """The handler of an IRC command, and the conditions under which it may run."""
+
+    handler: Callable[[Call], Coroutine[Any, Any, None] | None]
+    min_params: int = 0
+    before_registration: bool = False
+    """Whether a client may use the command before it has registered."""
+    capability: str | None = None
+    """A capability without which the command is reported as unknown."""
+    pipelined: bool = False
+    """Whether the command may run while earlier messages are still being written."""
+
+
+class Call:
+    """One invocation of a command: the request, its context and its response."""
+
+    def __init__(
+        self, network: Network, request: IrcRequest, response: Response
+    ) -> None:
+        self.network = network
+        self.directory = network.directory
+        self.node = network.node
+        self.request = request
+        self.params = request.params
+        self.response = response
+        self.client = response.client
+
+    @property
+    def user(self) -> LocalUser:
+        """The user who sent the command. The client must be registered."""
+        if self.client.user is None:
+            raise RuntimeError(f"{self.request.command} requires a registered client")
+        return self.client.user
+
+    @property
+    def source(self) -> str:
+        """The ``nick!user@host`` of the user who sent the command."""
+        return self.directory.source(self.user.profile)
+
+    def param(self, index: int, default: str = "") -> str:
+        """Return an optional parameter, or the default if the client omitted it."""
+        return self.params[index] if index < len(self.params) else default
+
+    def add(self, reply: Reply) -> None:
+        """Add a line to the response."""
+        self.response.add(reply)
+
+    def add_from_server(self, command: str, *params: str) -> None:
+        """Add a line with the server as its source to the response."""
+        self.add(Reply(self.network.server_name, command, params))
+
+    def reply(self, number: str, *params: str) -> None:
+        """Add a numeric reply to the response."""
+        self.add(self.client.numeric(number, *params))
+
+    def fail(self, code: str, *params: str) -> None:
+        """Add a FAIL reply to the response. Its last parameter is the description."""
+        self.add_from_server("FAIL", self.request.command, code, *params)
+
+    def notice(self, text: str) -> None:
+        """Add a server notice to the response."""
+        self.add_from_server("NOTICE", self.client.nick, text)

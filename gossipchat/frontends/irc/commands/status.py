@@ -1,0 +1,65 @@
+"""The ``*status`` pseudo-user, which reports on the node (``/msg *status help``)."""
+
+from gossipchat.frontends.irc.call import Call
+from gossipchat.frontends.irc.protocol import Reply
+from gossipchat.node.api import ChatNode, Member, Status, User
+
+STATUS_NICK = "*status"
+
+MAX_RESPONSE_LINES = 200
+
+HELP_LINES = (
+    "status: show the health of this node",
+    "members: list the cluster's members and their status",
+    "users: list the users and their nodes",
+)
+
+
+async def handle_status_query(call: Call, text: str) -> None:
+    """Answer a message to ``*status``, using PRIVMSG to stay in the same window."""
+    match text.strip().lower().partition(" ")[0]:
+        case "status":
+            lines = await _describe_node(call.node)
+        case "members":
+            lines = [_describe_member(member) for member in call.node.members()]
+        case "users":
+            lines = [_describe_user(user) for user in call.node.users()]
+        case _:
+            lines = list(HELP_LINES)
+
+    omitted = len(lines) - MAX_RESPONSE_LINES
+    if omitted > 0:
+        lines[MAX_RESPONSE_LINES:] = [f"... and {omitted} more"]
+    source = f"{STATUS_NICK}!gossipchat@{call.network.server_name}"
+    for line in lines:
+        call.add(Reply(source, "PRIVMSG", [call.client.nick, line]))
+
+
+async def _describe_node(node: ChatNode) -> list[str]:
+    status = await node.status()
+    alive = status.members.get(Status.ALIVE, 0)
+    lines = [f"{node.name}: {alive} members alive, {status.entries} log entries stored"]
+    if status.unreachable:
+        lines.append(f"Unreachable: {', '.join(status.unreachable)}")
+    if status.behind:
+        lines.append(f"Syncing: {sum(status.behind.values())} log entries to go")
+    for warning in status.warnings:
+        lines.append(f"{warning.member or 'This node'}: {warning.text}")
+    lines.append("Status: healthy" if status.healthy else "Status: degraded")
+    return lines
+
+
+def _describe_member(member: Member) -> str:
+    description = f"{member.name}: {member.status.value}"
+    if member.rtt is not None:
+        description += f", RTT {member.rtt * 1000:.1f} ms"
+    return description
+
+
+def _describe_user(user: User) -> str:
+    description = f"{user.nick} on {user.node}"
+    if not user.reachable:
+        return f"{description}, unreachable"
+    if user.away is None:
+        return description
+    return f"{description}, away: {user.away}" if user.away else f"{description}, away"

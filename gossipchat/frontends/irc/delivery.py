@@ -1,0 +1,96 @@
+"""
+Remember how far each client has received each conversation, for replay when it returns.
+
+Positions are the node's arrival numbers, not timestamps. A message that arrives late,
+after a partition, has an old timestamp but a new arrival number, so it is not skipped.
+"""
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from gossipchat.frontends.irc.client import IrcClient
+from gossipchat.node.api import casefold_name
+from gossipchat.types import BoundedDict
+
+DIRECT_MESSAGES = "@"
+"""The key of the single position that covers all of a user's direct messages."""
+
+MAX_IDENTITIES = 2_000
+"""Maximum number of combinations of user and device whose positions are remembered."""
+
+MAX_POSITIONS_PER_IDENTITY = 256
+
+
+class MissedRange(NamedTuple):
+    """The arrival numbers of the messages that a client missed in a conversation."""
+
+    after: int
+    """The last arrival number that the client received, or 0 on its first visit."""
+    until: int
+    """The arrival number after which the client receives messages live."""
+
+
+class DeliveryPositions:
+    """
+    The last arrival number delivered to each client in each conversation.
+
+    Args:
+        saved: The ``positions`` from the previous run of the node.
+    """
+
+    def __init__(self, saved: Mapping[str, Mapping[str, int]]) -> None:
+        self.positions: BoundedDict[str, BoundedDict[str, int]] = BoundedDict(
+            MAX_IDENTITIES
+        )
+        """The positions, by client identity and then by conversation."""
+        self.latest_arrival = 0
+        """The highest arrival number that the node has assigned."""
+        self.arrival_at_start = 0
+        """The highest arrival number when the frontend started. This is read from disk
+        asynchronously, so it may still be 0 when the first client registers."""
+
+        for identity, positions in saved.items():
+            for conversation, position in positions.items():
+                self._set(identity, conversation, position)
+
+    def record(self, client: IrcClient) -> None:
+        """Record the client's position in its rooms and in its direct messages."""
+        if client.user is None:
+            return
+        position = self.latest_arrival
+        if client.is_unresponsive:
+            position = client.last_active_arrival
+        for identity in _identities(client):
+            for conversation in (*client.user.rooms, DIRECT_MESSAGES):
+                self._set(identity, conversation, position)
+
+    def missed(self, client: IrcClient, conversation: str) -> MissedRange:
+        """Return what a client has missed. Call this when live delivery starts."""
+        last_received = max(
+            self.positions[identity].get(conversation, 0)
+            if identity in self.positions
+            else 0
+            for identity in _identities(client)
+        )
+        return MissedRange(after=last_received, until=self.latest_arrival)
+
+    def _set(self, identity: str, conversation: str, position: int) -> None:
+        positions = self.positions.get(identity)
+        if positions is None:
+            positions = BoundedDict(MAX_POSITIONS_PER_IDENTITY)
+        positions.put(conversation, position)
+        self.positions.put(identity, positions)
+
+
+def _identities(client: IrcClient) -> list[str]:
+    """
+    Return the keys by which a client is recognized when it reconnects.
+
+    A client without an account is known by its nick. Some clients reconnect with their
+    original nick and others with their most recent one, so both are recorded.
+    """
+    if client.account:
+        names = [client.account]
+    else:
+        names = [client.requested_nick, client.nick.partition("~")[0]]
+    return [f"{casefold_name(name)}@{client.device}" for name in names]

@@ -1,0 +1,321 @@
+"""
+Report changes in presence to clients, as JOIN, PART, QUIT, NICK and similar lines.
+
+Presence updates take up to a second to spread, so a message can arrive before the
+update that puts its author in the room. Clients expect a JOIN first, so they are sent a
+*provisional* JOIN, which is undone with a PART if no update confirms it.
+"""
+
+from collections.abc import Callable
+
+from twisted.internet.interfaces import IReactorTime
+
+from gossipchat.frontends.irc.client import LocalUser
+from gossipchat.frontends.irc.directory import Directory
+from gossipchat.frontends.irc.protocol import Reply
+from gossipchat.frontends.irc.rendering import render_join
+from gossipchat.node.api import (
+    ChatMessage,
+    Member,
+    NodeName,
+    Status,
+    User,
+    UserId,
+    casefold_name,
+    user_id,
+)
+from gossipchat.types import BoundedDict
+
+NETSPLIT_REASON = "*.net *.split"
+"""The quit reason by which IRC clients recognize a netsplit."""
+
+PRESENCE_TIMEOUT = 10.0
+"""Seconds to wait for the presence update that should follow a message or a kick."""
+
+MAX_PROVISIONAL_JOIN_AGE_MS = 30_000
+"""Maximum age of a message that causes a provisional JOIN. The author of an older
+message may have left the room since."""
+
+RECENT_LOGIN_MS = 2_000
+"""Time after a login during which the user's first rooms may not be known yet."""
+
+MAX_SPLIT_USERS = 20_000
+"""Maximum number of users who are remembered as having quit in a netsplit."""
+
+PARTITION_NOTICE_DELAY = 30.0
+"""Seconds for which a node must be unreachable before clients are notified. By default,
+its users quit at the same time."""
+
+MAX_NAMES_PER_NOTICE = 8
+
+
+class PresenceRelay:
+    """
+    Apply the node's presence updates to the directory, and notify the affected clients.
+
+    Args:
+        directory: The directory to update.
+        clock: The reactor.
+        wall_ms: Returns the wall-clock time in milliseconds since the Unix epoch.
+    """
+
+    def __init__(
+        self, directory: Directory, clock: IReactorTime, wall_ms: Callable[[], int]
+    ) -> None:
+        self._directory = directory
+        self._clock = clock
+        self._wall_ms = wall_ms
+        self._split_users: BoundedDict[UserId, bool] = BoundedDict(MAX_SPLIT_USERS)
+        self._provisional_joins: dict[tuple[str, str], set[LocalUser]] = {}
+        """The recipients of each provisional JOIN, by room and casefolded nick."""
+
+    def handle_user_changed(self, old: User | None, user: User) -> None:
+        """
+        Handle a user who has come online, changed or gone offline.
+
+        Args:
+            old: The user's entry in the directory, or None if there is none yet.
+            user: The user's new state.
+        """
+        directory = self._directory
+        if not user.here:
+            if old is not None:
+                self._handle_quit(old, user.reason)
+            return
+
+        directory.users[user_id(user)] = user
+        directory.peak_user_count = max(directory.peak_user_count, len(directory.users))
+        if old is None or old.nick != user.nick:
+            self._handle_new_nick(old, user)
+        self._update_rooms(old, user)
+        if old is not None:
+            self._report_profile_changes(old, user)
+
+    def send_provisional_join(self, message: ChatMessage, source: str) -> None:
+        """
+        Send a JOIN for a message's author if they are probably in the room already.
+
+        Args:
+            message: A message from another node that is about to be delivered.
+            source: The author's ``nick!user@host``.
+        """
+        directory = self._directory
+        room = str(message.room)
+        nick = source.partition("!")[0]
+        user = directory.find_user(nick)
+        key = (room, casefold_name(nick))
+        if user is not None and directory.is_member(room, user_id(user)):
+            return
+        if key in self._provisional_joins or not self._implies_join(message, user):
+            return
+
+        self._provisional_joins[key] = set(directory.subscribers(room))
+        for client in directory.room_clients(room):
+            client.send(render_join(directory, client, source, user, room))
+        self._clock.callLater(
+            PRESENCE_TIMEOUT, self._undo_provisional_join, source, room
+        )
+
+    def handle_kicked(self, kicked: UserId, room: str) -> None:
+        """Remove a user from a room after the KICK has been sent to clients."""
+        directory = self._directory
+        directory.remove_member(room, kicked)
+        if kicked in directory.local_users:
+            directory.unsubscribe(directory.local_users[kicked], room)
+        self._clock.callLater(PRESENCE_TIMEOUT, self._check_for_rejoin, kicked, room)
+
+    # --- Quitting and changing nick ---------------------------------------------------
+
+    def _handle_quit(self, user: User, reason: str | None) -> None:
+        directory = self._directory
+        directory.departed.append(user)
+        batch_type = None
+        if not user.reachable:
+            batch_type = "netsplit"
+            reason = NETSPLIT_REASON
+            self._split_users.put(user_id(user), True)
+
+        reply = Reply(directory.source(user), "QUIT", [reason or "Disconnected"])
+        for client in directory.observers(user, include_monitors=False):
+            client.send_in_batch(batch_type, reply)
+        for room in user.rooms:
+            directory.remove_member(room, user_id(user))
+        del directory.users[user_id(user)]
+        if directory.release_nick(user):
+            self._report_offline(user.nick)
+
+    def _handle_new_nick(self, old: User | None, user: User) -> None:
+        directory = self._directory
+        if old is not None:
+            # A message under the new nick may have arrived before this update.
+            for room in old.rooms:
+                self._undo_provisional_join(directory.source(user), room)
+            reply = Reply(directory.source(old), "NICK", [user.nick])
+            directory.send_to_observers(
+                old, reply, include_self=True, include_monitors=False
+            )
+            directory.release_nick(old)
+        directory.claim_nick(user)
+
+        local = directory.local_user(user)
+        if local is not None and "~" in user.nick:
+            text = (
+                f"The nick {local.session.nick} was taken earlier on another node. You"
+                f" will appear as {user.nick} until you choose a different nick."
+            )
+            local.send(Reply(directory.server_name, "NOTICE", [user.nick, text]))
+
+        if old is None:
+            self._report_online(user)
+        elif casefold_name(old.nick) != casefold_name(user.nick):
+            self._report_offline(old.nick)
+            self._report_online(user)
+
+    def _report_online(self, user: User) -> None:
+        source = self._directory.source(user)
+        for client in self._directory.monitors(user.nick):
+            client.send_now(client.numeric("730", source))  # RPL_MONONLINE
+
+    def _report_offline(self, nick: str) -> None:
+        for client in self._directory.monitors(nick):
+            client.send_now(client.numeric("731", nick))  # RPL_MONOFFLINE
+
+    def _report_profile_changes(self, old: User, user: User) -> None:
+        directory = self._directory
+        if old.away != user.away:
+            params = [] if user.away is None else [user.away or "away"]
+            reply = Reply(directory.source(user), "AWAY", params)
+            directory.send_to_observers(user, reply, "away-notify")
+        if old.real != user.real:
+            reply = Reply(directory.source(user), "SETNAME", [user.real])
+            directory.send_to_observers(user, reply, "setname", include_self=True)
+
+    # --- Joining and leaving rooms ----------------------------------------------------
+
+    def _update_rooms(self, old: User | None, user: User) -> None:
+        old_rooms = set(old.rooms) if old else set()
+        was_split = self._split_users.pop(user_id(user), False)
+        for room in user.rooms:
+            if room not in old_rooms:
+                self._handle_join(user, room, "netjoin" if was_split else None)
+        for room in old_rooms - set(user.rooms):
+            self._handle_part(user, room)
+
+    def _handle_join(self, user: User, room: str, batch_type: str | None) -> None:
+        directory = self._directory
+        directory.add_member(room, user_id(user))
+        key = (room, casefold_name(user.nick))
+        already_notified = self._provisional_joins.pop(key, set())
+        source = directory.source(user)
+        away = Reply(source, "AWAY", [user.away or "away"])
+        # Operator and voice status survive a PART or a netsplit here, but IRC clients
+        # assume that they do not, so the modes are sent again.
+        modes = [
+            "+o" if prefix == "@" else "+v"
+            for prefix in directory.node.rules(room).ranks(user_id(user))
+        ]
+        mode_replies = [
+            Reply(directory.server_name, "MODE", [room, mode, user.nick])
+            for mode in modes
+        ]
+
+        local = directory.local_user(user)
+        for client in directory.room_clients(room):
+            if client.user is local:
+                # The JOIN command has its own response.
+                continue
+            if client.user not in already_notified:
+                join = render_join(directory, client, source, user, room)
+                client.send_in_batch(batch_type, join)
+            if user.away is not None and "away-notify" in client.capabilities:
+                client.send_in_batch(batch_type, away)
+            for reply in mode_replies:
+                client.send_in_batch(batch_type, reply)
+
+    def _handle_part(self, user: User, room: str) -> None:
+        directory = self._directory
+        if not directory.is_member(room, user_id(user)):
+            # The user was kicked, and clients have already been sent the KICK.
+            return
+        directory.remove_member(room, user_id(user))
+        params = [room, user.reason] if user.reason else [room]
+        reply = Reply(directory.source(user), "PART", params)
+        local = directory.local_user(user)
+        for subscriber in directory.subscribers(room):
+            if subscriber is not local:
+                subscriber.send(reply)
+
+    def _check_for_rejoin(self, kicked: UserId, room: str) -> None:
+        """
+        Send a JOIN if a kicked user is still in the room according to their own node.
+
+        If a user rejoins within a second, the two changes cancel out, and other nodes
+        receive no presence update at all.
+        """
+        user = self._directory.users.get(kicked)
+        if user is None or room not in user.rooms:
+            return
+        if not self._directory.is_member(room, kicked):
+            self._handle_join(user, room, batch_type=None)
+
+    def _implies_join(self, message: ChatMessage, author: User | None) -> bool:
+        """Return whether a message suggests that its author has joined the room."""
+        age_ms = abs(self._wall_ms() - message.wall_ms)
+        if message.late or age_ms > MAX_PROVISIONAL_JOIN_AGE_MS:
+            return False
+        room = str(message.room)
+        if self._directory.node.rules(room).has("n"):
+            return True
+
+        # Without +n, users can send to a room from outside. Assume a join only if the
+        # author is so new that their rooms may not be known yet.
+        if author is not None:
+            return abs(message.wall_ms - author.since_ms) < RECENT_LOGIN_MS
+        # An unknown nick could also be the new nick of a member from the same node.
+        members = self._directory.members.get(room, ())
+        return all(member.author != message.id.author for member in members)
+
+    def _undo_provisional_join(self, source: str, room: str) -> None:
+        nick = casefold_name(source.partition("!")[0])
+        for user in self._provisional_joins.pop((room, nick), ()):
+            if room in user.rooms:
+                user.send(Reply(source, "PART", [room]))
+
+
+class PartitionNotices:
+    """Send one notice when nodes become unreachable, and one when all have returned."""
+
+    def __init__(self, directory: Directory, clock: IReactorTime) -> None:
+        self._directory = directory
+        self._clock = clock
+        self._unreachable: dict[NodeName, bool] = {}
+        """The dead members, and whether each one has been named in a notice."""
+
+    def handle_member_changed(self, member: Member) -> None:
+        """Track a cluster member's status. Serf agents are ignored."""
+        if member.key is None:
+            return
+        if member.status is Status.DEAD:
+            self._unreachable.setdefault(member.name, False)
+            self._clock.callLater(PARTITION_NOTICE_DELAY, self._report_unreachable)
+            return
+        was_reported = self._unreachable.pop(member.name, False)
+        if was_reported and not any(self._unreachable.values()):
+            self._broadcast("All nodes are reachable again. Syncing missed messages.")
+
+    def _report_unreachable(self) -> None:
+        names = [name for name, reported in self._unreachable.items() if not reported]
+        if not names:
+            return
+        self._unreachable = dict.fromkeys(self._unreachable, True)
+        listed = ", ".join(names[:MAX_NAMES_PER_NOTICE])
+        if len(names) > MAX_NAMES_PER_NOTICE:
+            listed += ", ..."
+        self._broadcast(
+            f"Cannot reach {listed}. Messages will sync once the connection returns."
+        )
+
+    def _broadcast(self, text: str) -> None:
+        server_name = self._directory.server_name
+        for user in list(self._directory.local_users.values()):
+            user.send(Reply(server_name, "NOTICE", [user.profile.nick, text]))

@@ -1,0 +1,329 @@
+"""
+Translate chat messages into IRC lines.
+
+A chat message can be up to 8 KiB long and can contain line breaks, so it may need
+several IRC lines. Clients with ``draft/multiline`` receive those lines as a batch.
+Other clients receive separate lines, of which only the first has the message ID.
+"""
+
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime
+from typing import NamedTuple
+
+from gossipchat.frontends.irc.client import IrcClient
+from gossipchat.frontends.irc.directory import Directory
+from gossipchat.frontends.irc.protocol import (
+    MAX_LINE_BYTES,
+    Reply,
+    client_only_tags,
+    is_number,
+    parse_tags,
+    split_text,
+)
+from gossipchat.node.api import ChatMessage, User, parse_mode_entry, parse_target
+
+TEXT_KINDS = ("say", "emote", "notice", "private")
+"""The kinds of chat message that are sent as PRIVMSG or NOTICE."""
+
+ACTION_PREFIX = "\1ACTION "
+ACTION_SUFFIX = "\1"
+
+REACT_TAG = "+draft/react"
+UNREACT_TAG = "+draft/unreact"
+
+CONCAT_OFFSETS_TAG = "joints"
+"""The stored tag that lists the ``MultilineBatch.concat_offsets`` of a message."""
+
+_MAX_TIMESTAMP_MS = 253_402_300_799_999
+"""The end of the year 9999, which is the latest time that ``datetime`` can hold."""
+
+_CAPABILITY_FOR_COMMAND = {
+    "TAGMSG": "message-tags",
+    "REDACT": "draft/message-redaction",
+}
+
+
+class _Fragment(NamedTuple):
+    """A part of a message's text that fits on one IRC line."""
+
+    text: str
+    continues_previous: bool
+    """Whether the fragment follows the previous one without a line break."""
+
+
+class RenderedMessage(NamedTuple):
+    """A chat message as one or more IRC lines."""
+
+    replies: tuple[Reply, ...]
+    """The lines for clients without ``draft/multiline``."""
+    fragments: tuple[_Fragment, ...] = ()
+    """The contents of the multiline batch, or empty if no batch is needed."""
+
+    def replies_for(
+        self, client: IrcClient, batch_id: str | None = None
+    ) -> list[Reply]:
+        """
+        Return the lines for a client, which are none if it lacks a required capability.
+
+        Args:
+            client: The recipient.
+            batch_id: The reference of an enclosing batch, if there is one.
+        """
+        first = self.replies[0]
+        required = _CAPABILITY_FOR_COMMAND.get(first.command)
+        if required is not None and required not in client.capabilities:
+            return []
+        if self.fragments and "draft/multiline" in client.capabilities:
+            return self._multiline_batch(client, batch_id)
+        if batch_id is None:
+            return list(self.replies)
+        return [reply.with_tags(batch=batch_id) for reply in self.replies]
+
+    def _multiline_batch(self, client: IrcClient, outer_id: str | None) -> list[Reply]:
+        first = self.replies[0]
+        target = first.params[0]
+        batch_id = client.new_batch_id()
+        params = [f"+{batch_id}", "draft/multiline", target]
+        opening = Reply(first.source, "BATCH", params, first.tags)
+        replies = [opening if outer_id is None else opening.with_tags(batch=outer_id)]
+        for fragment in self.fragments:
+            tags = {"batch": batch_id}
+            if fragment.continues_previous:
+                tags["draft/multiline-concat"] = ""
+            params = [target, fragment.text]
+            replies.append(Reply(first.source, first.command, params, tags))
+        replies.append(Reply(client.server_name, "BATCH", [f"-{batch_id}"]))
+        return replies
+
+
+def render_message(
+    directory: Directory, message: ChatMessage, target: str
+) -> RenderedMessage | None:
+    """
+    Render a chat message, or return None if it has no equivalent in IRC.
+
+    Args:
+        directory: Used to identify the message's author.
+        message: The message to render.
+        target: The channel or nick that the lines are addressed to.
+    """
+    if message.kind == "void":
+        params = [target, str(message.id), "The message is no longer valid"]
+        return RenderedMessage((Reply(directory.server_name, "REDACT", params),))
+    render = _RENDERERS.get(message.kind)
+    if render is None:
+        return None
+    source, tags = source_and_tags(directory, message)
+    return render(message, _Envelope(source=source, target=target, tags=tags))
+
+
+def source_and_tags(
+    directory: Directory, message: ChatMessage
+) -> tuple[str, dict[str, str]]:
+    """Return the ``nick!user@host`` of a message's author, and the message's tags."""
+    source, user = directory.identify(message.id.author, message.nick)
+    tags = {"time": format_time(message.wall_ms), "msgid": str(message.id)}
+    if user is not None:
+        if account := directory.account_of(user):
+            tags["account"] = account
+        if user.bot:
+            tags["bot"] = ""
+    if message.tags:
+        tags |= client_only_tags(parse_tags(message.tags))
+    return source, tags
+
+
+def render_join(
+    directory: Directory, client: IrcClient, source: str, user: User | None, room: str
+) -> Reply:
+    """
+    Build a JOIN line, in the ``extended-join`` form if the recipient supports it.
+
+    Args:
+        directory: Used to look up the joining user's account.
+        client: The recipient.
+        source: The ``nick!user@host`` of the joining user.
+        user: The joining user, or None if their profile has not arrived yet.
+        room: The room that is being joined.
+    """
+    if "extended-join" not in client.capabilities:
+        return Reply(source, "JOIN", [room])
+    account = directory.account_of(user) if user else ""
+    real_name = user.real if user else ""
+    nick = source.partition("!")[0]
+    return Reply(source, "JOIN", [room, account or "*", real_name or nick])
+
+
+def format_time(wall_ms: int) -> str:
+    """Format milliseconds since the Unix epoch as an IRCv3 ``server-time`` value."""
+    clamped_ms = min(max(wall_ms, 0), _MAX_TIMESTAMP_MS)
+    time = datetime.fromtimestamp(clamped_ms / 1000, UTC)
+    return f"{time:%Y-%m-%dT%H:%M:%S}.{wall_ms % 1000:03}Z"
+
+
+def parse_time(text: str) -> int | None:
+    """Parse an ISO 8601 time into milliseconds since the epoch, or None if invalid."""
+    try:
+        time = datetime.fromisoformat(text)
+    except ValueError:
+        return None
+    if time.tzinfo is None:
+        time = time.replace(tzinfo=UTC)
+    seconds = int(time.replace(microsecond=0).timestamp())
+    return seconds * 1000 + time.microsecond // 1000
+
+
+# --- One renderer for each kind of message --------------------------------------------
+
+
+class _Envelope(NamedTuple):
+    """The source, target and tags of the lines that a message is rendered to."""
+
+    source: str
+    target: str
+    tags: dict[str, str]
+
+    def with_tags(self, tags: dict[str, str]) -> "_Envelope":
+        return self._replace(tags=self.tags | tags)
+
+    def single_line(self, command: str, *params: str) -> RenderedMessage:
+        reply = Reply(self.source, command, [self.target, *params], self.tags)
+        return RenderedMessage((reply,))
+
+
+def _render_text(message: ChatMessage, envelope: _Envelope) -> RenderedMessage | None:
+    command = "NOTICE" if message.kind == "notice" else "PRIVMSG"
+    stored_offsets = parse_tags(message.tags).get(CONCAT_OFFSETS_TAG, "")
+    offsets = {int(word) for word in stored_offsets.split(",") if is_number(word)}
+    lines = _split_lines(_current_text(message), offsets)
+    return _render_lines(envelope, command, lines)
+
+
+def _render_emote(message: ChatMessage, envelope: _Envelope) -> RenderedMessage | None:
+    lines = _split_lines(_current_text(message), set())
+    return _render_lines(envelope, "PRIVMSG", lines, is_action=True)
+
+
+def _render_edit(message: ChatMessage, envelope: _Envelope) -> RenderedMessage | None:
+    """IRC has no edits, so send the new text as a reply that starts with ``*``."""
+    lines = _split_lines(f"* {_current_text(message)}", set())
+    return _render_lines(envelope.with_tags(_reply_tags(message)), "PRIVMSG", lines)
+
+
+def _render_topic(message: ChatMessage, envelope: _Envelope) -> RenderedMessage:
+    return envelope.single_line("TOPIC", _current_text(message))
+
+
+def _render_mode(message: ChatMessage, envelope: _Envelope) -> RenderedMessage | None:
+    letters = ""
+    values = []
+    previous_sign = ""
+    for change in parse_mode_entry(message.text):
+        sign = "+" if change.on else "-"
+        letters += change.mode if sign == previous_sign else sign + change.mode
+        previous_sign = sign
+        if change.value:
+            values.append(change.display_value)
+    return envelope.single_line("MODE", letters, *values) if letters else None
+
+
+def _render_reaction(message: ChatMessage, envelope: _Envelope) -> RenderedMessage:
+    tags = {REACT_TAG: _current_text(message), **_reply_tags(message)}
+    return envelope.with_tags(tags).single_line("TAGMSG")
+
+
+def _render_tagmsg(message: ChatMessage, envelope: _Envelope) -> RenderedMessage:
+    return envelope.single_line("TAGMSG")
+
+
+def _render_redaction(message: ChatMessage, envelope: _Envelope) -> RenderedMessage:
+    if message.kind == "redact" and UNREACT_TAG in envelope.tags:
+        # Removing a reaction is stored as a redaction of that reaction.
+        return envelope.single_line("TAGMSG")
+    reason = _current_text(message)
+    if reason:
+        return envelope.single_line("REDACT", _target_id(message), reason)
+    return envelope.single_line("REDACT", _target_id(message))
+
+
+def _render_kick(message: ChatMessage, envelope: _Envelope) -> RenderedMessage:
+    nick, _, reason = parse_target(message.text)
+    return envelope.single_line("KICK", nick, reason or message.nick)
+
+
+_RENDERERS: dict[str, Callable[[ChatMessage, _Envelope], RenderedMessage | None]] = {
+    "say": _render_text,
+    "private": _render_text,
+    "notice": _render_text,
+    "emote": _render_emote,
+    "edit": _render_edit,
+    "topic": _render_topic,
+    "mode": _render_mode,
+    "react": _render_reaction,
+    "tagmsg": _render_tagmsg,
+    "redact": _render_redaction,
+    "hide": _render_redaction,
+    "kick": _render_kick,
+}
+
+
+def _current_text(message: ChatMessage) -> str:
+    return message.text if message.edited is None else message.edited
+
+
+def _target_id(message: ChatMessage) -> str:
+    return str(message.target.id) if message.target else ""
+
+
+def _reply_tags(message: ChatMessage) -> dict[str, str]:
+    return {"+draft/reply": _target_id(message), "+reply": _target_id(message)}
+
+
+def _split_lines(text: str, concat_offsets: set[int]) -> Iterator[_Fragment]:
+    """Split text at its line breaks, and wherever its author's client had split it."""
+    start = 0
+    continues_previous = False
+    for offset, character in enumerate(text):
+        if offset > 0 and offset in concat_offsets:
+            yield _Fragment(text[start:offset], continues_previous)
+            start = offset
+            continues_previous = True
+        if character == "\n":
+            yield _Fragment(text[start:offset], continues_previous)
+            start = offset + 1
+            continues_previous = False
+    yield _Fragment(text[start:], continues_previous)
+
+
+def _render_lines(
+    envelope: _Envelope,
+    command: str,
+    lines: Iterator[_Fragment],
+    *,
+    is_action: bool = False,
+) -> RenderedMessage | None:
+    """Wrap lines of text to IRC's length limit. Return None if all are empty."""
+    source, target, tags = envelope
+    prefix = ACTION_PREFIX if is_action else ""
+    suffix = ACTION_SUFFIX if is_action else ""
+    overhead = f":{source} {command} {target} :{prefix}{suffix}\r\n"
+    max_text_bytes = MAX_LINE_BYTES - len(overhead.encode())
+    fragments = tuple(
+        _Fragment(piece, continues_previous=index > 0 or line.continues_previous)
+        for line in lines
+        for index, piece in enumerate(split_text(line.text, max_text_bytes))
+    )
+
+    texts = [prefix + piece.text + suffix for piece in fragments if piece.text]
+    if not texts:
+        return None
+    tags_without_id = {name: value for name, value in tags.items() if name != "msgid"}
+    replies = (
+        Reply(source, command, [target, texts[0]], tags),
+        *(
+            Reply(source, command, [target, text], tags_without_id)
+            for text in texts[1:]
+        ),
+    )
+    needs_batch = len(fragments) > 1 and not is_action
+    return RenderedMessage(replies, fragments if needs_batch else ())

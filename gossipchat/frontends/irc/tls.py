@@ -1,0 +1,53 @@
+"""Load the TLS certificate of the IRC port, creating a self-signed one if necessary."""
+
+import os
+from datetime import UTC, datetime
+from pathlib import Path
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import NameOID
+from OpenSSL.crypto import X509
+from twisted.internet.ssl import CertificateOptions, PrivateCertificate
+
+
+def load_tls_options(path: Path) -> CertificateOptions:
+    """
+    Load a PEM file with a private key, its certificate and any intermediates.
+
+    If the file does not exist, it is created with a new self-signed certificate.
+    """
+    if not path.exists():
+        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
+        with os.fdopen(os.open(path, flags, 0o600), "wb") as file:
+            file.write(_generate_self_signed_pem())
+    pem = path.read_bytes()
+    certificate = PrivateCertificate.loadPEM(pem)
+    intermediates = x509.load_pem_x509_certificates(pem)[1:]
+    return CertificateOptions(
+        privateKey=certificate.privateKey.original,
+        certificate=certificate.original,
+        extraCertChain=list(map(X509.from_cryptography, intermediates)),
+    )
+
+
+def _generate_self_signed_pem() -> bytes:
+    key = ec.generate_private_key(ec.SECP256R1())
+    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "gossipchat")])
+    certificate = (
+        x509.CertificateBuilder()
+        .subject_name(name)
+        .issuer_name(name)
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(datetime(2026, 1, 1, tzinfo=UTC))
+        .not_valid_after(datetime(2056, 1, 1, tzinfo=UTC))
+        .sign(key, hashes.SHA256())
+    )
+    key_pem = key.private_bytes(
+        encoding=serialization.Encoding.PEM,
+        format=serialization.PrivateFormat.PKCS8,
+        encryption_algorithm=serialization.NoEncryption(),
+    )
+    return key_pem + certificate.public_bytes(serialization.Encoding.PEM)
