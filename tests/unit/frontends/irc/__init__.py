@@ -1,1 +1,1 @@
-"""IRC: its lines, and what carries them."""
+"""Tests for the IRC frontend."""

@@ -1,119 +1,212 @@
-"""IRC clients without sockets, at a node in memory."""
+"""An IRC server and its clients, running on a fake node without sockets or threads."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
+from twisted.internet.address import UNIXAddress
+from twisted.internet.defer import Deferred
+from twisted.internet.ssl import CertificateOptions
 from twisted.internet.task import Clock
+from twisted.internet.testing import StringTransport
 
-from gossipchat.frontends.irc.client import IrcClient
 from gossipchat.frontends.irc.config import IrcSettings
-from gossipchat.frontends.irc.connection import COMMANDS, open_network
-from gossipchat.node.api import ChatMessage, Unsubscribe
+from gossipchat.frontends.irc.connection import COMMANDS, IrcConnection
+from gossipchat.frontends.irc.dispatcher import Dispatcher
+from gossipchat.frontends.irc.network import Network
+from gossipchat.node.api import (
+    ChatMessage,
+    DirectConversation,
+    EntryId,
+    PrivateRoom,
+    Unsubscribe,
+)
 from tests.fakes import FakeNode
 
 
-class Threads(Clock):
-    """A reactor whose threads do all at once."""
-
-    def getThreadPool(self) -> Threads:
-        return self
-
-    def callFromThread(self, call: Callable[..., Any], *given: Any) -> None:
-        call(*given)
-
-    def callInThreadWithCallback(
-        self, done: Callable[[bool, Any], None], call: Callable[..., Any], *given: Any
-    ) -> None:
-        done(True, call(*given))
-
-
-class SlowNode(FakeNode):
-    """As real nodes do, it answers who said a line before it shows that to all."""
+class FakeReactor(Clock):
+    """A clock with a thread pool that runs its jobs synchronously, unless paused."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.clock = Threads()
+        self._paused_jobs: list[Callable[[], None]] | None = None
+
+    def pause_threads(self) -> None:
+        """Queue the thread pool's jobs until ``resume_threads`` is called."""
+        self._paused_jobs = []
+
+    def resume_threads(self) -> None:
+        """Run the queued jobs."""
+        jobs = self._paused_jobs or []
+        self._paused_jobs = None
+        for job in jobs:
+            job()
+
+    def getThreadPool(self) -> FakeReactor:
+        return self
+
+    def callFromThread(self, function: Callable[..., Any], *args: Any) -> None:
+        function(*args)
+
+    def callInThreadWithCallback(
+        self,
+        on_result: Callable[[bool, Any], None],
+        function: Callable[..., Any],
+        *args: Any,
+    ) -> None:
+        def job() -> None:
+            on_result(True, function(*args))
+
+        if self._paused_jobs is None:
+            job()
+        else:
+            self._paused_jobs.append(job)
+
+
+class AsyncNode(FakeNode):
+    """
+    A fake node with controllable timing.
+
+    Like a real node, it acknowledges a write before it delivers the message.
+    """
+
+    def __init__(self, reactor: FakeReactor) -> None:
+        super().__init__()
+        self._fake_reactor = reactor
+        self.next_write: Deferred[EntryId] | None = None
+        """If set, the result of the next call to ``say``."""
+        self.next_history_read: Deferred[list[ChatMessage]] | None = None
+        """If set, the result of the next call to ``span`` that reads text messages."""
+        self.private_view: PrivateRoom | None = None
+        """The result of ``private_room``, for every room and account."""
 
     def watch(self, kind: type, watcher: Callable[[Any], None]) -> Unsubscribe:
-        """See ``ChatNode``."""
+        if kind is ChatMessage:
+            watcher = partial(self._fake_reactor.callLater, 0, watcher)  # type: ignore[assignment]
+        return super().watch(kind, watcher)
 
-        def later(line: ChatMessage) -> None:
-            self.clock.callLater(0, watcher, line)
+    def say(
+        self,
+        room: str,
+        text: str,
+        kind: str,
+        nick: str | None,
+        token: str | None,
+        tags: str = "",
+    ) -> Deferred[EntryId]:
+        result = self.next_write
+        self.next_write = None
+        return result or super().say(room, text, kind, nick, token, tags)
 
-        return super().watch(kind, later if kind is ChatMessage else watcher)
+    def span(
+        self,
+        conversation: str | DirectConversation,
+        after: EntryId | int | None,
+        before: EntryId | int | None,
+        limit: int,
+        oldest: bool,
+        kinds: Sequence[str],
+    ) -> Deferred[list[ChatMessage]]:
+        result = self.next_history_read
+        if result is None or "say" not in kinds:
+            return super().span(conversation, after, before, limit, oldest, kinds)
+        self.next_history_read = None
+        return result
+
+    def private_room(self, name: str, account: str) -> PrivateRoom | None:
+        return self.private_view
 
 
 class Server:
-    """The face over a node, whose time moves with ``pass_time`` alone."""
+    """An IRC network on a fake node. Time passes only when ``advance`` is called."""
 
     def __init__(self, settings: IrcSettings | None = None) -> None:
-        self.node = node = SlowNode()
-        self.clock = node.clock
-        settings = settings or IrcSettings(server_name="irc.test")
-        now = lambda: node.wall_ms  # noqa: E731
-        self.network = open_network(node, settings, None, self.clock, now)
+        self.reactor = FakeReactor()
+        self.node = AsyncNode(self.reactor)
+        self.network = Network(
+            node=self.node,
+            settings=settings or IrcSettings(server_name="irc.test"),
+            state_path=None,
+            reactor=self.reactor,
+            wall_ms=lambda: self.node.wall_ms,
+        )
+        self.network.start()
 
-    def pass_time(self, seconds: float = 0.0) -> None:
-        """What is due is done, and what follows from it."""
-        self.clock.advance(seconds)
+    @property
+    def stored_texts(self) -> list[str]:
+        """The text of every message that the node has stored."""
+        return [message.text for message in self.node.stored_messages]
+
+    def advance(self, seconds: float = 0.0) -> None:
+        """Advance the clock, and run any calls that are scheduled as a result."""
+        self.reactor.advance(seconds)
         for _ in range(20):
-            self.clock.advance(0)
+            self.reactor.advance(0)
 
-    def hear(self, nick: str, text: str) -> None:
-        """Somebody at another node says *text* in #lobby."""
+    def receive_remote(self, nick: str, text: str) -> None:
+        """Deliver a message to #lobby from a user on another node."""
         self.node.receive_message("#lobby", nick, text)
-        self.pass_time()
+        self.advance()
 
-    def client(self, nick: str, *capabilities: str) -> Person:
-        """Somebody who is registered."""
-        person = Person(self)
-        person.say(f"CAP REQ :{' '.join(capabilities)}") if capabilities else None
-        person.say(f"NICK {nick}", f"USER {nick} 0 * :{nick}", "CAP END")
-        person.heard()
-        return person
+    def register(self, nick: str, *capabilities: str) -> FakeClient:
+        """Connect and register a client, and discard the server's welcome."""
+        client = FakeClient(self)
+        if capabilities:
+            client.send(f"CAP REQ :{' '.join(capabilities)}")
+        client.send(f"NICK {nick}", f"USER {nick} 0 * :{nick}", "CAP END")
+        return client
+
+    def connect(self) -> tuple[IrcConnection, StringTransport]:
+        """Connect the real Twisted protocol to an in-memory transport."""
+        transport = StringTransport(peerAddress=UNIXAddress(None))
+        connection = IrcConnection(self.network, get_tls_options=CertificateOptions)
+        connection.makeConnection(transport)  # type: ignore[no-untyped-call]
+        return connection, transport
 
 
-class Person:
-    """A client; also its wire."""
+class FakeClient:
+    """A client that exchanges lines with the server, and acts as its own transport."""
 
-    def __init__(self, server: Server, trusted: bool = True) -> None:
-        self.secure = self.trusted = trusted
-        self.unread = 0
-        self.is_paused = self.is_closed = False
+    def __init__(self, server: Server, *, is_owner: bool = True) -> None:
+        self.is_owner = is_owner
+        self.is_secure = is_owner
+        self.unsent_bytes = 0
+        self.is_paused = False
+        self.is_closed = False
         self._server = server
-        self._heard: list[str] = []
-        self.client = IrcClient(server.network, self, COMMANDS)
-        server.network.clients.add(self.client)
+        self._received: list[str] = []
+        self._dispatcher = Dispatcher(server.network, self, COMMANDS)
+        self.state = self._dispatcher.client
+        """The server's state for this client."""
 
-    def say(self, *lines: str) -> list[str]:
-        """Send *lines*; what it has heard since it was asked last."""
+    def send(self, *lines: str) -> list[str]:
+        """Send lines to the server, let it process them, and return ``receive()``."""
         for line in lines:
-            self.client.received(line.encode())
-        self._server.pass_time()
-        return self.heard()
+            self._dispatcher.line_received(line.encode())
+        self._server.advance()
+        return self.receive()
 
-    def heard(self) -> list[str]:
-        """What came since this was called last."""
-        heard, self._heard = self._heard, []
-        return heard
+    def receive(self) -> list[str]:
+        """Return the lines that have arrived since the previous call."""
+        lines = self._received
+        self._received = []
+        return lines
 
-    def send(self, line: bytes) -> None:
-        self._heard.append(line.decode().removesuffix("\r\n"))
+    def send_line(self, line: bytes) -> None:
+        self._received.append(line.decode().removesuffix("\r\n"))
 
-    def pause(self) -> None:
+    def pause_reading(self) -> None:
         self.is_paused = True
 
-    def resume(self) -> None:
+    def resume_reading(self) -> None:
         self.is_paused = False
 
     def close(self) -> None:
         self.is_closed = True
 
 
-def commands(lines: list[str]) -> list[Any]:
-    """The command of each of *lines*."""
-    return [
-        line.split(" ")[1] if line[0] == ":" else line.split(" ")[0] for line in lines
-    ]
+def commands(lines: list[str]) -> list[str]:
+    """Return the command or numeric of each line. The lines must have no tags."""
+    return [line.split(" ")[1 if line.startswith(":") else 0] for line in lines]

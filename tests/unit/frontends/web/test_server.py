@@ -1,4 +1,4 @@
-"""The page's server: who is answered, and what can be asked. Rules: ``web.site``."""
+"""Tests for the web UI's server: access control, static files and the WebSocket."""
 
 from __future__ import annotations
 
@@ -17,390 +17,445 @@ from twisted.internet import reactor
 from twisted.internet.protocol import Protocol
 from twisted.internet.task import Clock, deferLater
 from twisted.internet.threads import deferToThread
-from twisted.logger import ILogObserver, LogEvent, formatEvent, globalLogPublisher
-from zope.interface import implementer
+from twisted.logger import capturedLogs, formatEvent
 
 from gossipchat.api.requests import OWNER_WEB_REQUESTS, WEB_REQUESTS
 from gossipchat.errors import RefusedError
-from gossipchat.frontends.web.server import WebFrontend
-from gossipchat.frontends.web.site import (
-    KEY_WANTED,
-    MAX_SOCKETS,
-    MAX_WRONG_KEYS,
-    OTHER_SITE,
-    TOO_MANY_KEYS,
-    WRONG_KEY,
-    WRONG_KEYS_WITHIN,
-    KeyCheck,
+from gossipchat.frontends.web.server import IrcHandoff, WebFrontend
+from gossipchat.frontends.web.site import INVALID_ORIGIN, MAX_SOCKETS
+from gossipchat.frontends.web.websocket import (
+    INVALID_LINK,
+    MAX_WRONG_TOKENS,
+    SIGN_IN_REQUIRED,
+    TOO_MANY_ATTEMPTS,
+    WRONG_TOKEN_WINDOW,
+    TokenChecker,
 )
 from gossipchat.net.addresses import source_address_for
 from tests.fakes import FakeNode
 from tests.unit.api.builders import InMemoryClient
-from tests.unit.frontends.web.pages import WebSocketClient, answer, with_websocket
+from tests.unit.frontends.web.clients import WebSocketClient, fetch, with_websocket
+
+TOKEN_PROMPT = {"key": "wanted", "text": SIGN_IN_REQUIRED}
 
 
-class Shown:
-    """A node in memory that shows its page."""
+class WebServer:
+    """A fake node with a web frontend that serves a minimal set of files."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, data_dir: Path) -> None:
         self.node = FakeNode()
-        self.folder = folder
-        self.files = folder / "files"
-        self.files.mkdir()
-        (self.files / "index.html").write_text("<!doctype html><title>Hi</title>")
-        (self.files / "notes.txt").write_text("is no part of the page")
-        self.face = self.another("tcp:0")
+        self.data_dir = data_dir
+        self._static_dir = data_dir / "static"
+        self._static_dir.mkdir()
+        (self._static_dir / "index.html").write_text("<!doctype html><title>Hi</title>")
+        (self._static_dir / "notes.txt").write_text("not part of the web UI")
+        self.frontend = self.make_frontend("tcp:0")
 
-    def another(self, endpoint: str | None) -> WebFrontend:
-        """One more page of the same node."""
-        wall_ms = lambda: self.node.wall_ms  # noqa: E731
-        where = self.node, endpoint, self.folder, reactor, wall_ms, self.files
-        return WebFrontend(*where)
+    def make_frontend(
+        self, endpoint: str | None, irc: IrcHandoff | None = None
+    ) -> WebFrontend:
+        """Create an additional frontend for the node, without starting it."""
+        return WebFrontend(
+            node=self.node,
+            endpoint=endpoint,
+            data_dir=self.data_dir,
+            reactor=reactor,
+            wall_ms=lambda: self.node.wall_ms,
+            static=self._static_dir,
+            irc=irc,
+        )
 
     @property
     def port(self) -> int:
+        """The port of the frontend that was started most recently."""
         return int(self.node.frontends["web"].strip("/").rpartition(":")[2])
+
+    async def follow_messages(self) -> WebSocketClient:
+        """Connect a client, and wait until it is subscribed to new messages."""
+        client = await deferToThread(WebSocketClient, self.port)
+        await deferToThread(client.receive)
+        await deferToThread(client.send, '{"v":1,"id":1,"do":"tail","follow":true}')
+        while self.node.watchers == 0:
+            await deferLater(reactor, 0.01)
+        return client
 
 
 @pytest_twisted.async_yield_fixture
-async def shown(tmp_path: Path) -> AsyncIterator[Shown]:
-    """From start to end of a test."""
-    made = Shown(tmp_path)
-    made.face.startService()
-    yield made
-    await made.face.stopService()
+async def web(tmp_path: Path) -> AsyncIterator[WebServer]:
+    """A web frontend that listens on a free port."""
+    server = WebServer(tmp_path)
+    server.frontend.startService()
+    yield server
+    await server.frontend.stopService()
 
 
-async def test_the_page_speaks_the_lines_of_the_socket(shown: Shown) -> None:
-    """One message is one line: a greeting, then what is asked, several at once."""
-
-    def talk(page: WebSocketClient) -> list[Any]:
-        page.send('{"v": 1, "id": 1, "do": "tail",\n "follow": true}')
-        hello = page.line()
-        first = page.ask("say", 2, room="a", text="hé")
-        return [hello, *sorted([first, page.line()], key=lambda line: line["id"])]
-
-    hello, item, said = await with_websocket(shown.port, talk)
-    assert (hello["name"], hello["v"]) == ("alice", 1)
-    assert (item["item"]["text"], item["item"]["id"]) == ("hé", said["ok"]["id"])
-
-
-async def test_what_only_commands_may_do_is_refused_to_a_page(shown: Shown) -> None:
-    """Whatever comes later, too: what a page may ask is a list."""
-    for do in ("keys", "leave", "tags", "event", "query", "link"):
-        assert do not in WEB_REQUESTS | OWNER_WEB_REQUESTS
-
-        def ask(page: WebSocketClient, do: str = do) -> Any:
-            page.line()
-            return page.ask(do)
-
-        refused = await with_websocket(shown.port, ask)
-        assert refused["error"]["kind"] == "refused"
-    assert not shown.node.has_left
+# --- Access control -------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("host", ["rebound.example", "localhost.evil.example", ""])
-async def test_a_strangers_name_for_this_machine_is_refused(
-    shown: Shown, host: str
+async def test_non_local_host_header_is_rejected_on_every_path(
+    web: WebServer, host: str
 ) -> None:
-    """Before anything else: DNS rebinding."""
-    for path in ("/", "/socket", "/nothing"):
-        response, _ = await answer(shown.port, path, host=host)
+    """This is the defense against DNS rebinding."""
+    for path in ("/", "/socket", "/missing"):
+        response, _ = await fetch(web.port, path, host=host)
         assert response.status == 403
 
 
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1:1234", "[::1]", "[::1]:80"])
-async def test_this_machines_names_are_answered_on_any_port(
-    shown: Shown, host: str
+async def test_local_host_header_is_accepted_with_any_port(
+    web: WebServer, host: str
 ) -> None:
-    """ssh -L may lead here."""
-    response, _ = await answer(shown.port, host=host)
+    """The browser sees a different port if it connects through an SSH tunnel."""
+    response, _ = await fetch(web.port, host=host)
+
     assert response.status == 200
 
 
-async def test_only_the_page_itself_may_connect(shown: Shown) -> None:
-    """Not another port of this machine, not another scheme, nobody without Origin."""
-    port = shown.port
+async def test_websocket_requires_an_origin_that_matches_the_host(
+    web: WebServer,
+) -> None:
+    """A different port, a different scheme and a missing Origin are all rejected."""
+    port = web.port
     for origin in ("http://localhost:1", f"https://127.0.0.1:{port}", "null", ""):
-        refusal = await with_websocket(port, lambda page: page.refusal, origin=origin)
-        assert refusal == f"403 {OTHER_SITE}"
-    tunnel = {"host": "localhost:9999"}
-    assert (await with_websocket(port, WebSocketClient.line, **tunnel))[
-        "nick"
-    ] == "alice"
+        rejection = await with_websocket(
+            port, lambda client: client.rejection, origin=origin
+        )
+        assert rejection == f"403 {INVALID_ORIGIN}"
+
+    greeting = await with_websocket(
+        port, WebSocketClient.receive, host="localhost:9999"
+    )
+    assert greeting["nick"] == "alice"
 
 
-AS_NOBODY = """
+SIGN_IN_AS_NOBODY = """
 import encodings.idna, json, os, sys
-from tests.unit.api.builders import Talker
-from tests.unit.frontends.web.pages import PageClient
+from tests.unit.frontends.web.clients import WebSocketClient
+
 os.setuid(65534)
-port, key = int(sys.argv[1]), sys.argv[2]
-for given in ("wrong", key):
-    page = PageClient(port)
-    first = page.line()
-    page.send(json.dumps({"v": 1, "id": 1, "do": "status"}))
-    page.send(json.dumps({"key": given}))
-    print(json.dumps([first, page.line()]))
+for token in ("wrong", sys.argv[2]):
+    client = WebSocketClient(int(sys.argv[1]))
+    prompt = client.receive()
+    client.send(json.dumps({"v": 1, "id": 1, "do": "status"}))
+    client.send(json.dumps({"key": token}))
+    print(json.dumps([prompt, client.receive()]))
 """
 
 
-@pytest.mark.skipif(os.getuid() != 0, reason="only root can be somebody else")
-async def test_another_user_of_the_machine_needs_the_key(shown: Shown) -> None:
-    """Until then nothing is said but how to get one."""
+@pytest.mark.skipif(os.getuid() != 0, reason="switching users requires root")
+async def test_other_os_user_must_send_the_token(web: WebServer) -> None:
+    """A request that is sent before the token gets no response."""
+    command = [
+        sys.executable,
+        "-c",
+        SIGN_IN_AS_NOBODY,
+        str(web.port),
+        web.node.web_token,
+    ]
 
-    def run() -> bytes:
-        code = [sys.executable, "-c", AS_NOBODY, str(shown.port), shown.node.web_token]
-        return subprocess.run(code, capture_output=True, check=True).stdout
+    output = await deferToThread(subprocess.check_output, command)
 
-    wrong, right = map(json.loads, (await deferToThread(run)).splitlines())
-    assert wrong[0] == right[0] == {"key": "wanted", "text": KEY_WANTED}
-    assert wrong[1]["error"]["text"] == WRONG_KEY
-    assert right[1]["name"] == "alice"
+    with_wrong_token, with_right_token = map(json.loads, output.splitlines())
+    assert with_wrong_token[0] == with_right_token[0] == TOKEN_PROMPT
+    assert with_wrong_token[1]["error"]["text"] == INVALID_LINK
+    assert with_right_token[1]["name"] == "alice"
 
 
-async def test_who_comes_from_another_machine_needs_the_key(shown: Shown) -> None:
-    """By any name; and the log warns that all can be read on the way."""
+async def test_remote_client_may_use_any_host_name_but_must_send_the_token(
+    web: WebServer,
+) -> None:
     address = source_address_for("192.0.2.1")
     if address is None:
-        pytest.skip("this machine has no address but loopback")
-    face = shown.another("tcp:0:interface=0.0.0.0")
-    face.startService()
-    assert shown.node.frontends["web"] == f"http://127.0.0.1:{shown.port}/"
-    given = {"address": address, "host": "somewhere.example"}
-    first = await with_websocket(shown.port, WebSocketClient.line, **given)
-    assert first == {"key": "wanted", "text": KEY_WANTED}
-    await face.stopService()
+        pytest.skip("this host has only loopback addresses")
+    frontend = web.make_frontend("tcp:0:interface=0.0.0.0")
+    frontend.startService()
+    assert web.node.frontends["web"] == f"http://127.0.0.1:{web.port}/"
+
+    first_message = await with_websocket(
+        web.port, WebSocketClient.receive, address=address, host="somewhere.example"
+    )
+
+    assert first_message == TOKEN_PROMPT
+    await frontend.stopService()
 
 
-async def test_what_browsers_ask_for_stands_in_no_log(shown: Shown) -> None:
-    """Neither paths nor keys, whatever came of it."""
-    logged: list[str] = []
-
-    @implementer(ILogObserver)
-    def observe(event: LogEvent) -> None:
-        logged.append(repr(event) + (formatEvent(event) or ""))
-
-    globalLogPublisher.addObserver(observe)
-    try:
-        await answer(shown.port, "/a-secret-path")
-        await answer(shown.port, "/socket?a-secret-path", upgrade="websocket")
-        await with_websocket(
-            shown.port, lambda page: page.send('{"key": "a-secret-path"}')
-        )
-        port = shown.port
-        await with_websocket(
-            port, lambda page: page.socket.sendall(b"\xffa-secret-path")
-        )
-    finally:
-        globalLogPublisher.removeObserver(observe)
-    assert not [entry for entry in logged if "a-secret-path" in entry]
-
-
-def test_keys_can_not_be_tried_out() -> None:
-    """After some wrong ones not even the right one is looked at, for a minute."""
+def test_too_many_different_wrong_tokens_block_sign_in_temporarily() -> None:
     clock = Clock()
-    keys = KeyCheck("right", clock)
-    assert keys.problem("right") is None
-    assert keys.problem("\ud800") == WRONG_KEY
-    clock.advance(WRONG_KEYS_WITHIN)
-    assert {keys.problem("of yesterday") for _ in range(100)} == {WRONG_KEY}
-    assert keys.problem("right") is None, "one tab may try the same for ever"
-    assert {keys.problem(f"{n}") for n in range(1, MAX_WRONG_KEYS)} == {WRONG_KEY}
-    assert keys.problem("right") == TOO_MANY_KEYS
-    clock.advance(WRONG_KEYS_WITHIN)
-    assert keys.problem("right") is None
+    tokens = TokenChecker("right", clock)
+    assert tokens.check("right") is None
+    assert tokens.check("\ud800") == INVALID_LINK
+    clock.advance(WRONG_TOKEN_WINDOW)
+
+    # A tab that keeps retrying one expired token does not lock anyone out.
+    assert {tokens.check("expired") for _ in range(100)} == {INVALID_LINK}
+    assert tokens.check("right") is None
+
+    guesses = [str(number) for number in range(1, MAX_WRONG_TOKENS)]
+    assert {tokens.check(guess) for guess in guesses} == {INVALID_LINK}
+    assert tokens.check("right") == TOO_MANY_ATTEMPTS
+
+    clock.advance(WRONG_TOKEN_WINDOW)
+    assert tokens.check("right") is None
 
 
-async def test_getting_changes_nothing_and_nothing_else_is_answered(
-    shown: Shown,
-) -> None:
-    """No body is kept, however long."""
+async def test_sign_in_link_has_the_token_in_its_fragment(web: WebServer) -> None:
+    """Browsers do not include the fragment in HTTP requests."""
+    (response,) = InMemoryClient(web.node).request(1, "link")
+
+    assert response["ok"]["url"] == f"http://127.0.0.1:{web.port}/#{web.node.web_token}"
+
+
+async def test_paths_and_tokens_are_never_logged(web: WebServer) -> None:
+    port = web.port
+    with capturedLogs() as events:
+        await fetch(port, "/top-secret")
+        await fetch(port, "/socket?top-secret", upgrade="websocket")
+        await with_websocket(port, lambda client: client.send('{"key": "top-secret"}'))
+        await with_websocket(
+            port, lambda client: client.socket.sendall(b"\xfftop-secret")
+        )
+
+    logged = [repr(event) + formatEvent(event) for event in events]
+    assert not [entry for entry in logged if "top-secret" in entry]
+
+
+# --- Static files ---------------------------------------------------------------------
+
+
+async def test_only_get_and_head_are_allowed(web: WebServer) -> None:
     for method in ("POST", "PUT", "DELETE", "OPTIONS"):
-        response, _ = await answer(shown.port, method=method)
-        assert (response.status, response.headers["allow"]) == (405, "GET, HEAD")
-    response, body = await answer(shown.port, method="HEAD")
-    assert (response.status, body) == (200, "")
+        response, _ = await fetch(web.port, method=method)
+        assert response.status == 405
+        assert response.headers["allow"] == "GET, HEAD"
+
+    response, body = await fetch(web.port, method="HEAD")
+    assert response.status == 200
+    assert body == ""
     assert int(response.headers["content-length"]) > 10
 
 
-async def test_every_answer_binds_the_browser(shown: Shown) -> None:
-    """No script but ours, nobody's frame, no cookie, no word to other sites."""
-    for path, host in (("/", "localhost"), ("/none", "localhost"), ("/", "evil")):
-        response, _ = await answer(shown.port, path, host=host)
+async def test_every_response_has_the_security_headers(web: WebServer) -> None:
+    for path, host in (("/", "localhost"), ("/missing", "localhost"), ("/", "evil")):
+        response, _ = await fetch(web.port, path, host=host)
+
         headers = response.headers
         policy = headers["content-security-policy"]
         assert policy.startswith("default-src 'none'; script-src 'self'")
-        assert "frame-ancestors 'none'" in policy and "unsafe" not in policy
+        assert "frame-ancestors 'none'" in policy
+        assert "unsafe" not in policy
         assert headers["x-content-type-options"] == "nosniff"
         assert headers["referrer-policy"] == "no-referrer"
         assert headers["cross-origin-resource-policy"] == "same-origin"
         assert headers["cross-origin-opener-policy"] == "same-origin"
-        unwanted = ("set-cookie", "access-control-allow-origin")
-        assert not any(name in headers for name in unwanted)
+        assert "set-cookie" not in headers
+        assert "access-control-allow-origin" not in headers
 
 
-async def test_a_file_is_sent_again_when_it_has_changed(shown: Shown) -> None:
-    """So an upgrade is seen at the next look."""
-    response, _ = await answer(shown.port)
+async def test_file_is_sent_again_only_if_the_etag_differs(web: WebServer) -> None:
+    response, _ = await fetch(web.port)
     assert response.headers["content-type"] == "text/html; charset=utf-8"
     assert response.headers["cache-control"] == "no-cache"
-    tag = response.headers["etag"]
-    same, body = await answer(shown.port, if_none_match=tag)
-    assert (same.status, body) == (304, "")
-    other, _ = await answer(shown.port, if_none_match='"old"')
-    assert other.status == 200
+
+    unchanged, body = await fetch(web.port, if_none_match=response.headers["etag"])
+    assert unchanged.status == 304
+    assert body == ""
+
+    changed, _ = await fetch(web.port, if_none_match='"old"')
+    assert changed.status == 200
 
 
-async def test_a_link_opens_the_page_and_commands_alone_print_it(shown: Shown) -> None:
-    """It holds the key, behind what browsers send."""
-    (link,) = InMemoryClient(shown.node).request(1, "link")
-    assert link["ok"]["url"] == f"http://127.0.0.1:{shown.port}/#{shown.node.web_token}"
+async def test_files_outside_the_web_ui_are_not_served(web: WebServer) -> None:
+    for path in ("/../site.py", "/%2e%2e/site.py", "//etc/passwd", "/notes.txt", "*"):
+        response, _ = await fetch(web.port, path)
+        assert response.status in (400, 404)
 
 
-async def test_irc_clients_in_browsers_are_handed_over(shown: Shown) -> None:
-    """With all that they have said."""
-    came: list[bytes] = []
+async def test_file_is_compressed_only_if_the_client_accepts_gzip(
+    web: WebServer,
+) -> None:
+    plain, body = await fetch(web.port)
+    assert plain.getheader("content-encoding") is None
+    assert body.startswith("<!doctype")
 
-    def take_over(transport: Any, first: bytes) -> None:
-        came.append(first)
-        transport.protocol = Protocol()
+    compressed, _ = await fetch(web.port, accept_encoding="deflate, gzip;q=1.0")
+    assert compressed.getheader("content-encoding") == "gzip"
+
+
+# --- The WebSocket --------------------------------------------------------------------
+
+
+async def test_websocket_carries_concurrent_api_requests(web: WebServer) -> None:
+    """Each message is one request, even if it contains a line break."""
+
+    def follow_and_send(client: WebSocketClient) -> list[Any]:
+        client.send('{"v": 1, "id": 1, "do": "tail",\n "follow": true}')
+        greeting = client.receive()
+        messages = [client.request("say", 2, room="a", text="hé"), client.receive()]
+        return [greeting, *sorted(messages, key=lambda message: message["id"])]
+
+    greeting, event, response = await with_websocket(web.port, follow_and_send)
+
+    assert greeting["name"] == "alice"
+    assert greeting["v"] == 1
+    assert event["item"]["text"] == "hé"
+    assert event["item"]["id"] == response["ok"]["id"]
+
+
+@pytest.mark.parametrize("name", ["keys", "leave", "tags", "event", "query", "link"])
+async def test_administrative_request_is_refused_over_the_websocket(
+    web: WebServer, name: str
+) -> None:
+    assert name not in WEB_REQUESTS | OWNER_WEB_REQUESTS
+
+    def send_request(client: WebSocketClient) -> Any:
+        client.receive()
+        return client.request(name)
+
+    response = await with_websocket(web.port, send_request)
+
+    assert response["error"]["kind"] == "refused"
+    assert not web.node.has_left
+
+
+async def test_connection_is_aborted_partway_through_a_terabyte_frame(
+    web: WebServer,
+) -> None:
+    def send_huge_frame(client: WebSocketClient) -> None:
+        client.receive()
+        client.socket.sendall(b"\x81\xff" + (1 << 40).to_bytes(8) + b"mask")
+        for _ in range(1000):
+            client.socket.sendall(bytes(65536))
+
+    with pytest.raises(ConnectionError):
+        await with_websocket(web.port, send_huge_frame)
+
+
+async def test_invalid_frame_closes_only_its_own_connection(web: WebServer) -> None:
+    def send_garbage(client: WebSocketClient) -> Any:
+        client.receive()
+        client.socket.sendall(b"\xff" * 100)
+        return client.receive()
+
+    assert await with_websocket(web.port, send_garbage) is None
+
+    greeting = await with_websocket(web.port, WebSocketClient.receive)
+    assert greeting["v"] == 1
+
+
+async def test_no_event_is_sent_after_a_close_frame(web: WebServer) -> None:
+    """A message arrives between the Close frame and the end of the TCP connection."""
+    client = await web.follow_messages()
+    (connection,) = web.frontend.factory.connections
+
+    close_frame = b"\x88\x80mask"
+    connection.dataReceived(close_frame)
+    web.node.receive_message("lobby", "bob", "too late")
+
+    assert await deferToThread(client.receive) is None
+    client.close()
+
+
+async def test_slow_client_uses_little_buffer_space_and_misses_no_messages(
+    web: WebServer,
+) -> None:
+    count = 3000
+    client = await web.follow_messages()
+    (connection,) = web.frontend.factory.connections
+    transport = connection.transport
+
+    peak_buffered = 0
+    for number in range(count):
+        web.node.receive_message("lobby", "bob", f"{number} {'x' * 4000}")
+        if number % 50 == 0:
+            await deferLater(reactor, 0)
+            # Twisted has no public API for the size of a transport's write buffer.
+            chunks = [transport.dataBuffer, *transport._tempDataBuffer]
+            peak_buffered = max(peak_buffered, sum(map(len, chunks)))
+    assert 0 < peak_buffered < 400_000
+
+    def read_numbers() -> list[int]:
+        return [int(client.receive()["item"]["text"].split()[0]) for _ in range(count)]
+
+    assert await deferToThread(read_numbers) == list(range(count))
+    client.close()
+
+
+async def test_websocket_beyond_the_limit_is_rejected_with_503(web: WebServer) -> None:
+    def exceed_limit() -> str:
+        clients = [WebSocketClient(web.port) for _ in range(MAX_SOCKETS + 1)]
+        for client in clients:
+            client.close()
+        return clients[-1].rejection
+
+    rejection = await deferToThread(exceed_limit)
+
+    assert rejection.startswith("503 ")
+
+
+async def test_request_for_irc_path_is_handed_off_with_the_bytes_already_read(
+    web: WebServer,
+) -> None:
+    handed_off: list[bytes] = []
+
+    def take_over(transport: Any, received: bytes) -> Protocol:
+        handed_off.append(received)
         transport.write(b"taken")
         transport.loseConnection()
+        return Protocol()
 
-    face = WebFrontend(shown.node, "tcp:0", shown.folder, reactor, irc=take_over)
-    face.startService()
-
-    def ask() -> bytes:
-        with socket.create_connection(("127.0.0.1", shown.port), timeout=20) as client:
+    def request_irc() -> bytes:
+        with socket.create_connection(("127.0.0.1", web.port), timeout=20) as client:
             client.sendall(b"GET /irc HTTP/1.1\r\n")
             return client.recv(9)
 
-    assert await deferToThread(ask) == b"taken"
-    assert came == [b"GET /irc HTTP/1.1\r\n"]
-    await face.stopService()
+    frontend = web.make_frontend("tcp:0", irc=take_over)
+    frontend.startService()
+
+    assert await deferToThread(request_irc) == b"taken"
+    assert handed_off == [b"GET /irc HTTP/1.1\r\n"]
+    await frontend.stopService()
 
 
-async def test_nothing_beside_the_page_can_be_had(shown: Shown) -> None:
-    """Paths are names of files that were found at the start."""
-    for path in ("/../site.py", "/%2e%2e/site.py", "//etc/passwd", "/notes.txt", "*"):
-        assert (await answer(shown.port, path))[0].status in (400, 404)
+# --- Startup --------------------------------------------------------------------------
 
 
-async def test_who_can_unpack_a_file_gets_it_packed(shown: Shown) -> None:
-    """Over a tunnel that is quicker."""
-    plain, text = await answer(shown.port)
-    packed, _ = await answer(shown.port, accept_encoding="deflate, gzip;q=1.0")
-    assert (plain.getheader("content-encoding"), text[:9]) == (None, "<!doctype")
-    assert packed.getheader("content-encoding") == "gzip"
+async def test_configured_port_that_is_in_use_raises(web: WebServer) -> None:
+    endpoint = f"tcp:{web.port}"
+
+    with pytest.raises(RefusedError, match=f"--web {endpoint}: Address already in"):
+        web.make_frontend(endpoint).startService()
 
 
-async def test_a_frame_without_end_is_cut_off(shown: Shown) -> None:
-    """It announces a terabyte."""
-
-    def flood(page: WebSocketClient) -> bool:
-        page.line()
-        page.socket.sendall(b"\x81\xff" + (1 << 40).to_bytes(8) + b"mask")
-        try:
-            for _ in range(1000):
-                page.socket.sendall(bytes(65536))
-        except OSError:
-            return True
-        return False
-
-    assert await with_websocket(shown.port, flood)
-
-
-async def test_bytes_that_are_no_websocket_end_the_connection(shown: Shown) -> None:
-    """And nothing else."""
-
-    def babble(page: WebSocketClient) -> Any:
-        page.line()
-        page.socket.sendall(b"\xff" * 100)
-        return page.line()
-
-    assert await with_websocket(shown.port, babble) is None
-    assert (await with_websocket(shown.port, WebSocketClient.line))["v"] == 1
-
-
-async def test_nothing_is_sent_to_a_tab_that_has_said_goodbye(shown: Shown) -> None:
-    """Its connection lasts a moment longer, and something may happen meanwhile."""
-    page = await deferToThread(WebSocketClient, shown.port)
-    await deferToThread(page.line)
-    await deferToThread(page.send, '{"v":1,"id":1,"do":"tail","follow":true}')
-    while shown.node.watchers == 0:
-        await deferLater(reactor, 0.01)
-    (browser,) = shown.face.browsers.open
-    browser.dataReceived(b"\x88\x80mask")  # a Close frame
-    shown.node.receive_message("lobby", "bob", "too late")
-    assert await deferToThread(page.line) is None
-    page.close()
-
-
-async def test_a_tab_that_does_not_read_costs_little(shown: Shown) -> None:
-    """Little waits for it in the node; it gets all when it reads again."""
-    page = await deferToThread(WebSocketClient, shown.port)
-    await deferToThread(page.line)
-    await deferToThread(page.send, '{"v":1,"id":1,"do":"tail","follow":true}')
-    while shown.node.watchers == 0:
-        await deferLater(reactor, 0.01)
-    waits = most = 0
-    for n in range(3000):
-        shown.node.receive_message("lobby", "bob", f"{n} {'x' * 4000}")
-        if n % 50 == 0:
-            await deferLater(reactor, 0)
-            (browser,) = shown.face.browsers.open
-            waits = len(browser.transport.dataBuffer)
-            waits += sum(map(len, browser.transport._tempDataBuffer))
-            most = max(most, waits)
-    assert 0 < most < 400_000
-
-    def read_all() -> list[str]:
-        return [page.line()["item"]["text"].split()[0] for _ in range(3000)]
-
-    assert await deferToThread(read_all) == [str(n) for n in range(3000)]
-    page.close()
-
-
-async def test_no_more_pages_than_a_node_takes(shown: Shown) -> None:
-    """Who comes then is told so."""
-
-    def open_all() -> str:
-        pages = [WebSocketClient(shown.port) for _ in range(MAX_SOCKETS + 1)]
-        for page in pages:
-            page.close()
-        return pages[-1].refusal
-
-    assert (await deferToThread(open_all)).startswith("503 ")
-
-
-async def test_a_usual_port_that_is_taken_is_no_trouble(shown: Shown) -> None:
-    """A free one is found, and found again; one that was asked for must be free."""
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        number = taken.getsockname()[1]
-        with pytest.raises(
-            RefusedError, match=f"--web tcp:{number}: Address already in"
-        ):
-            shown.another(f"tcp:{number}").startService()
-        (shown.folder / "web-port.json").write_text(str(number))
-        places = []
+async def test_default_port_in_use_is_replaced_by_a_free_port_that_is_remembered(
+    web: WebServer,
+) -> None:
+    urls = []
+    with socket.create_server(("127.0.0.1", 0)) as blocker:
+        busy_port = blocker.getsockname()[1]
+        (web.data_dir / "web-port.json").write_text(str(busy_port))
         for _ in range(2):
-            other = shown.another(None)
-            other.startService()
-            places.append(shown.node.frontends["web"])
-            await other.stopService()
-    assert places[0] == places[1] != f"http://127.0.0.1:{number}/"
+            frontend = web.make_frontend(endpoint=None)
+            frontend.startService()
+            urls.append(web.node.frontends["web"])
+            await frontend.stopService()
+
+    assert urls[0] == urls[1] != f"http://127.0.0.1:{busy_port}/"
 
 
 @pytest.mark.parametrize("endpoint", ["8080", "tcp:x", "udp:1", "tcp:1:interface=no"])
-async def test_what_is_no_endpoint_is_told(shown: Shown, endpoint: str) -> None:
-    """In a sentence."""
+async def test_invalid_endpoint_raises_an_error_that_names_the_option(
+    web: WebServer, endpoint: str
+) -> None:
     with pytest.raises(RefusedError, match=f"--web {endpoint}: "):
-        shown.another(endpoint).startService()
+        web.make_frontend(endpoint).startService()
 
 
-def test_a_node_that_shows_no_page_does_not_load_it() -> None:
-    """It would cost each 6 MB."""
-    code = "import sys, gossipchat.frontends.web.server; print('twisted.web' in sys.modules)"
-    ran = subprocess.run([sys.executable, "-c", code], capture_output=True, check=True)
-    assert ran.stdout == b"False\n"
+def test_importing_the_service_does_not_import_twisted_web() -> None:
+    """Importing twisted.web takes 6 MB, and most nodes never serve the web UI."""
+    script = (
+        "import sys, gossipchat.frontends.web.server\n"
+        "print('twisted.web' in sys.modules)"
+    )
+
+    assert subprocess.check_output([sys.executable, "-c", script]) == b"False\n"

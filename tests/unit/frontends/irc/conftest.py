@@ -1,0 +1,11 @@
+"""Fixtures for the tests of the IRC frontend."""
+
+import pytest
+
+from tests.unit.frontends.irc.builders import Server
+
+
+@pytest.fixture
+def server() -> Server:
+    """An IRC server with the default settings."""
+    return Server()
