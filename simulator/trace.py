@@ -25,7 +25,7 @@ PACKET, STREAM, FRAME = "packet", "stream", "frame"
 MEMBER_STATUS, DELIVERY, ACTION = "believes", "shows", "done"
 
 ON_NODES = ("start", "crash", "lose_power", "leave", "pause", "resume", "say")
-SCRIPTED = (*ON_NODES, "cut", "cut_one_way", "reject", "heal")
+SCRIPTED = (*ON_NODES, "partition", "partition_one_way", "reject", "heal")
 """Methods of a world that scripts call."""
 
 MAX_STEPS = 200_000

@@ -61,7 +61,7 @@ def test_a_disk_that_fails_holds_up_nobody_and_gives_all_later(seed: int) -> Non
 
 def test_a_power_cut_takes_what_was_not_synced_and_it_comes_again() -> None:
     """Own lines are synced; the last of others' may go, under numbers never reused."""
-    world = start_cluster(5, 3, disks=WriteBackDisk)
+    world = start_cluster(5, 3, disk_class=WriteBackDisk)
     world.run(3)
     node, lost = world.nodes["n1"], 0
     for number in range(6):

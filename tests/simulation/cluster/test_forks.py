@@ -168,7 +168,7 @@ def test_what_both_copies_of_a_folder_say_is_read_once_by_all(seed: int) -> None
 @pytest.mark.parametrize("seed", [3, 9, 11, 13])
 def test_when_one_copy_dies_the_other_is_known_in_its_place(seed: int) -> None:
     """Others knew the name where the copy was; the seeds once took 5 to 13 s."""
-    world = start_cluster(seed, 5, weather=LOSSY_NETWORK)
+    world = start_cluster(seed, 5, conditions=LOSSY_NETWORK)
     world.run(3)
     world.start_clone("n2", "twin")
     world.run(10 + seed)

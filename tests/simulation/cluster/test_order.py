@@ -28,7 +28,7 @@ REORDERING = NetworkConditions(latency=0.05, jitter=0.25, loss=0.05, duplication
 @seeds(2)
 def test_an_answer_is_never_shown_before_its_question(seed: int) -> None:
     """Each line answers the one before it, from another node; links race."""
-    world = start_cluster(seed, 7, timeout=60, weather=REORDERING)
+    world = start_cluster(seed, 7, timeout=60, conditions=REORDERING)
     names, chance = list(world.nodes), world.scheduler.rng
     thread = ["line 0"]
     world.say("n0", thread[0])
@@ -100,7 +100,7 @@ def test_what_a_newer_program_says_is_kept_and_passed_on() -> None:
 def test_a_bad_network_loses_nothing_and_buries_nobody(seed: int) -> None:
     """10 % of packets lost, 10 % doubled, all overtaking each other."""
     bad = NetworkConditions(latency=0.01, jitter=0.02, loss=0.1, duplication=0.1)
-    world = start_cluster(seed, timeout=60, weather=bad)
+    world = start_cluster(seed, timeout=60, conditions=bad)
     send_messages(world, world.nodes, 4, interval=1)
     assert world.run_until(world.histories_match, 10)
     assert len(world.nodes["n0"].history()) == 32

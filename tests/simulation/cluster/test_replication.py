@@ -48,7 +48,7 @@ def test_once_trees_have_grown_hardly_anything_comes_twice(size: int) -> None:
 def test_a_broken_branch_mends_within_the_graft_timer(seed: int) -> None:
     """Whom a run doesn't reach hears of it from others, and asks for it: once."""
     world = start_cluster(
-        seed, size=5, weather=NetworkConditions(latency=0.004, jitter=0.0)
+        seed, size=5, conditions=NetworkConditions(latency=0.004, jitter=0.0)
     )
     send_messages(world, ["n0"], 5, interval=0.3)
 

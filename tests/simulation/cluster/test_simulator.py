@@ -20,7 +20,7 @@ def test_the_script_of_the_docs_runs_as_it_is_written(
     """CONTRIBUTING.md, "The simulator": 32 nodes, in halves for a while."""
     page = Path(__file__).parents[3] / "CONTRIBUTING.md"
     lines = page.read_text(encoding="utf-8").splitlines()
-    first = lines.index("    from simulator.cluster import World")
+    first = lines.index("    from simulator.cluster import SimulatedCluster")
     block = takewhile(lambda line: not line or line.startswith("    "), lines[first:])
     exec("\n".join(line[4:] for line in block), {})  # noqa: S102
     assert capsys.readouterr().out.startswith("True True\n")
@@ -97,7 +97,9 @@ def test_a_disaster_is_told_alike_whatever_python_hashes(tmp_path: Path) -> None
         for n in "12"
     )
     assert one == other
-    assert all(step in one for step in (b" cut ", b" heal", b"-> suspect", b"shows"))
+    assert all(
+        step in one for step in (b" partition ", b" heal", b"-> suspect", b"shows")
+    )
     subprocess.check_call([*run, "--steps=3", f"--picture={tmp_path}/run.svg"])
     drawn = (tmp_path / "run.svg").read_text(encoding="utf-8")
     assert drawn.startswith("<svg") and drawn.count("<text") >= 6

@@ -72,7 +72,7 @@ def test_timers_that_fell_due_in_a_pause_fire_after_it(sockets_first: bool) -> N
     assert listener.heard == (expected if sockets_first else late_first)
 
 
-@pytest.mark.parametrize("fate", ["kill", "reject", "vanish", "pause", "cut"])
+@pytest.mark.parametrize("fate", ["kill", "reject", "power_off", "pause", "partition"])
 def test_who_dials_learns_what_tcp_tells(fate: str) -> None:
     """A dead process and a firewall refuse; the rest is silence."""
     network, here, there, _ = two_hosts()

@@ -17,7 +17,7 @@ def test_a_broken_rule_is_noticed(name: str) -> None:
     mutant = MUTANTS[name]
     for seed in (mutant.caught, *range(WITHIN)):
         play = FaultScenario(
-            seed, species=mutant.species, membership_config=mutant.config
+            seed, components=mutant.species, membership_config=mutant.config
         )
         if broken := play.run():
             stale = ("AttributeError", "TypeError", "NameError")
