@@ -1,1 +1,6 @@
-"""The simulated world: one heap of events, one seed, a network that fails."""
+"""
+A deterministic simulator that runs gossipchat's state machines in virtual time.
+
+Start with ``simulator.cluster.SimulatedCluster``. See docs/explanation/simulator.md for
+an overview. The tests and benchmarks import this package, but it is not installed.
+"""

@@ -1,8 +1,10 @@
 """
-Whole peers in virtual time: the driver of the same machines that ship.
+Run a cluster of gossipchat nodes in virtual time.
 
-CONTRIBUTING.md has an example. Packets, streams and frames are really encoded and
-decoded; crypto is real. Not modelled: the processor's time.
+``SimulatedNode`` drives the same state machines as a real node, but performs their
+effects on a simulated network and disk. Packets, streams and frames are encoded and
+decoded as usual, and the cryptography is real. CPU time is not modeled: handling an
+event takes no virtual time. See docs/explanation/simulator.md for an example.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ from dataclasses import dataclass
 from functools import partial
 from hashlib import sha256
 from random import Random
-from typing import TYPE_CHECKING, TypeVar, cast
+from typing import Any, Protocol, TypeVar, cast
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
@@ -54,7 +56,6 @@ from gossipchat.membership.push_pull import current_digest
 from gossipchat.peer import Effect, Event, Peer
 from gossipchat.replication import events as replication
 from gossipchat.replication.config import ReplicationConfig
-from gossipchat.replication.events import DialFailed
 from gossipchat.replication.machine import Replication
 from gossipchat.types import Address, AuthorKey, EntryId, NodeName
 from gossipchat.wire.keyring import KeyRing, format_key
@@ -62,30 +63,110 @@ from gossipchat.wire.memberlist import Message
 from gossipchat.wire.packets import PacketCodec
 from gossipchat.wire.streams import StreamReader, encode_stream
 from simulator.disk import SimulatedDisk, WriteBackDisk
+from simulator.host import Host, Process, Reply, Traffic
 from simulator.links import SimulatedLinks
-from simulator.network import (
-    Host,
-    Network,
-    NetworkConditions,
-    Process,
-    Reply,
-    StreamError,
-    StreamRequest,
-    Traffic,
-)
+from simulator.network import Network, NetworkConditions
 from simulator.scheduler import Scheduler
+from simulator.streams import StreamError, send_request
 
-if TYPE_CHECKING:
-    from simulator.invariants import InvariantChecker
+EPOCH_MS = 1_790_000_000_000
+"""The wall-clock time at virtual second 0, in Unix milliseconds."""
 
-Happening = TypeVar("Happening")
+INITIAL_JOIN_RETRY_DELAY = 0.5
+"""Seconds until a join is first retried. The delay doubles with each attempt."""
 
-FIRST_WAIT = 0.5
-"""Seconds until a seed that has not answered is asked again; then twice that."""
+MAX_JOIN_RETRY_DELAY = 15.0
+
+DIAL_RETRY_DELAY = 1.0
+"""Seconds between attempts to connect to a host that does not respond."""
+
+MAX_DIAL_RETRIES = 4
+"""Retries before a dial fails, which approximates the real five-second timeout."""
+
+HANDSHAKE_DELAYS = 3
+"""Duration of a link handshake, as a multiple of the one-way delay."""
+
+KEY_FILE_LATENCY = 0.02
+"""Seconds that an operation on the keyring file takes."""
+
+MIN_WRITE_INTERVAL = 1e-9
+"""Minimum seconds between two disk writes, which keeps them in order."""
+
+EventT = TypeVar("EventT")
+
+
+@dataclass(frozen=True, slots=True)
+class Components:
+    """
+    The classes from which a cluster builds its nodes and links.
+
+    Mutation tests substitute a subclass that has a deliberate bug, to confirm that
+    ``simulator.invariants`` detects it.
+    """
+
+    membership: type[Membership] = Membership
+    replication: type[Replication] = Replication
+    chat: type[Chat] = Chat
+    author: type[Author] = Author
+    links: type[SimulatedLinks] = SimulatedLinks
+
+
+class Observer(Protocol):
+    """Callbacks for everything that the users of a node can see."""
+
+    def node_started(self, node: SimulatedNode) -> None:
+        """Observe the start of a node's process."""
+
+    def messages_delivered(
+        self, node: SimulatedNode, messages: tuple[chat.ChatMessage, ...]
+    ) -> None:
+        """Observe the delivery of messages to a node's users."""
+
+    def send_acknowledged(
+        self, node: SimulatedNode, request_id: Hashable, entry_id: EntryId
+    ) -> None:
+        """Observe a node's confirmation that a message was sent."""
+
+    def send_refused(
+        self, node: SimulatedNode, request_id: Hashable, reason: str
+    ) -> None:
+        """Observe a node's rejection of a request."""
+
+    def notified(self, node: SimulatedNode, event: object) -> None:
+        """Observe the event in a ``Notify`` effect."""
 
 
 class SimulatedCluster:
-    """Machines and the network between them; a run is its seed."""
+    """
+    A set of simulated nodes and the network that connects them.
+
+    The methods identify a node by its hostname. This is the same as its member name,
+    unless the node was created with ``add_node`` or ``start_clone``.
+
+    Args:
+        seed: The random seed. The same seed and calls always give the same result.
+        conditions: The latency and loss of the network.
+        membership_config: The membership settings of every node.
+        replication_config: The replication settings of every node.
+        chat_config: The chat settings of every node. By default, users are not rate
+            limited.
+        components: Replacements for the state machines or the links.
+        disk_class: The type of each node's disk. Pass ``WriteBackDisk`` if a power
+            failure should lose unsynced writes.
+        network: An existing network to use, in which case ``conditions`` is ignored.
+        keys: The initial keyring of every node. Without keys, packets are unencrypted.
+        label: The memberlist label of every node.
+
+    Attributes:
+        nodes: All nodes by hostname, including those that are not running.
+        notifications: The time, node name and event of every ``Notify`` effect so far.
+        membership_only: If set, nodes start without links, replication or chat. This
+            is used for comparisons with other membership protocols.
+        observer: If set, is told about everything that users can see.
+        on_effect: If set, is called with each effect before a node performs it.
+        on_action: If set, is called with a description of each action, such as
+            ``"crash n2"``, before the action is performed.
+    """
 
     def __init__(
         self,
@@ -101,186 +182,222 @@ class SimulatedCluster:
         keys: tuple[bytes, ...] = (),
         label: bytes = b"",
     ) -> None:
-        """
-        Args:
-            disks: what machines have; who is to lose power has ``WriteBackDisk``.
-            network: one that is shared with others; else a new one with *weather*.
-            keys: the key ring file of each machine; none: the cluster is open.
-        """
         self.seed = seed
-        self.network = network or Network(Scheduler(seed), conditions)
-        self.scheduler = self.network.scheduler
-        self.components, self.disk_class = components or Components(), disk_class
-        self.links = self.components.links(self.network)
-        self.membership_only = False
-        """Nodes that start have no links, logs and chat, as with other protocols."""
-        self.keys, self.label = keys, label
-        self.packets = PacketCodec(None, label)
-        self.nodes: dict[str, SimulatedNode] = {}
-        self.notifications: list[tuple[float, str, object]] = []
-        self.observer: InvariantChecker | None = None
-        self.on_effect: Callable[[SimulatedNode, Effect], None] | None = None
-        """Is told of all that nodes want done."""
         self.membership_config = membership_config or MembershipConfig()
         self.replication_config = replication_config or ReplicationConfig()
         self.chat_config = chat_config or ChatConfig(say_rate=0)
-        self.dials: set[Dial] = set()
-        """Those under way: one to a peer, as in the transport."""
-        self._by_address: dict[Address, SimulatedNode] = {}
-        self._blind: SimulatedNode | None = None
+        self.components = components or Components()
+        self.disk_class = disk_class
+        self.keys = keys
+        self.label = label
+        self.membership_only = False
 
-    # --- the script -----------------------------------------------------------
+        self.network = network or Network(Scheduler(seed), conditions)
+        self.scheduler = self.network.scheduler
+        self.links = self.components.links(self.network)
+        self.packets = PacketCodec(None, label)
+        self.nodes: dict[str, SimulatedNode] = {}
+        self.notifications: list[tuple[float, str, object]] = []
+
+        self.observer: Observer | None = None
+        self.on_effect: Callable[[SimulatedNode, Effect], None] | None = None
+        self.on_action: Callable[[str], None] | None = None
+
+        # Each item is the dialer's key, its process generation and the peer's key.
+        self.pending_dials: set[tuple[AuthorKey, int, AuthorKey]] = set()
+        self._nodes_by_address: dict[Address, SimulatedNode] = {}
+        self._last_unconverged: SimulatedNode | None = None
+
+    # --- Starting nodes ---------------------------------------------------------------
 
     def start(
         self,
         name: str,
         seeds: Sequence[str] = (),
+        *,
         silent: bool = False,
         tags: Mapping[str, str] | None = None,
     ) -> SimulatedNode:
         """
-        Start (or start again) the node *name*; it asks *seeds* and whom it knew.
+        Start or restart a node, creating it first if necessary.
 
-        *silent*: even a new one says nothing, not who it is, before its users do.
+        Args:
+            name: The node's hostname.
+            seeds: The hostnames of the nodes to join through. The node also tries the
+                members that are stored on its disk.
+            silent: Whether a new node should postpone its introduction entry until it
+                sends its first message.
+            tags: Tags to add to the node.
         """
-        node = self.nodes.get(name) or self.add_node(name, name)
+        self._record_action("start", name, *seeds)
+        node = self.nodes.get(name) or self.add_node(name, hostname=name)
         node.tags |= tags or {}
-        self._by_address[node.address] = node
-        node.start(silent)
-        asked = [self.nodes[seed].address for seed in seeds]
-        remembered = [member.address for member in node.disk.members.values()]
-        self._seek(node, asked, remembered, FIRST_WAIT)
+        self._nodes_by_address[node.address] = node
+        node.start(silent=silent)
+        seed_addresses = [self.nodes[seed].address for seed in seeds]
+        stored_addresses = [member.address for member in node.disk.members.values()]
+        _join(node, seed_addresses, stored_addresses, INITIAL_JOIN_RETRY_DELAY)
         return node
 
     def add_node(self, name: str, hostname: str, secret: str = "") -> SimulatedNode:
         """
-        A machine at *place*, not started yet, whose node calls itself *name*.
+        Create a node on a new host without starting it.
 
-        *secret*: what its key is made of, if not of its name.
+        Args:
+            name: The node's member name.
+            hostname: The name of its host, which must be unique.
+            secret: The string from which the node's identity key is derived. This
+                defaults to the name, so nodes with the same name share a key.
         """
-        secret = f"{self.seed}/{secret or name}"
-        self.nodes[hostname] = SimulatedNode(
-            self, name, len(self.nodes) + 1, secret, hostname
+        node = SimulatedNode(
+            self,
+            name=name,
+            hostname=hostname,
+            address=_nth_address(len(self.nodes) + 1),
+            secret=f"{self.seed}/{secret or name}",
         )
-        return self.nodes[hostname]
-
-    def _seek(
-        self,
-        node: SimulatedNode,
-        seeds: list[Address],
-        remembered: list[Address],
-        wait: float,
-    ) -> None:
-        """Ask seeds for ever, whom it knew until one lives (``node.seeds``)."""
-        members = node.running_peer.membership.members()
-        known = {
-            node.address,
-            *(m.address for m in members if m.status is Status.ALIVE),
-        }
-        wanted = [*seeds, *(remembered if len(known) == 1 else [])]
-        for address in wanted:
-            if address not in known:
-                node.handle(membership.JoinClusterRequest(address))
-        if wanted:
-            again = partial(self._seek, node, seeds, remembered, min(15.0, 2 * wait))
-            node.call_later(wait, again)
+        self.nodes[hostname] = node
+        return node
 
     def start_clone(self, name: str, hostname: str) -> SimulatedNode:
-        """
-        Start a copy of *name*'s disk, its key on it, on a machine of its own.
-
-        From then on *place* is what that machine is called in a script; to the others
-        both are *name*.
-        """
-        self.add_node(name, hostname).disk = deepcopy(self.nodes[name].disk)
+        """Start a node on a new host with a copy of another node's key and disk."""
+        clone = self.add_node(name, hostname)
+        clone.disk = deepcopy(self.nodes[name].disk)
         return self.start(hostname)
 
     def start_all(self, count: int) -> list[str]:
-        """Start ``n0`` … with ``n0`` as everybody's seed, 0.1 s apart."""
+        """
+        Start nodes named ``n0``, ``n1`` and so on, 0.1 seconds apart.
+
+        Returns:
+            The names of the nodes. All of them join through ``n0``.
+        """
         names = [f"n{number}" for number in range(count)]
         for name in names:
-            self.start(name, names[:1] if name != names[0] else ())
+            self.start(name, seeds=() if name == "n0" else ["n0"])
             self.run(0.1)
         return names
 
     def start_converged(self, count: int) -> list[str]:
         """
-        Start ``n0`` … all at once, as if they had known each other for long and never
-        spoken: for what comes later among hundreds. Links grow as ever.
+        Start nodes named ``n0``, ``n1`` and so on that already know each other.
+
+        This skips the join phase, which is slow to simulate with hundreds of nodes. The
+        logs start out empty, and the nodes open their links as usual.
+
+        Returns:
+            The names of the nodes.
         """
         names = [f"n{number}" for number in range(count)]
-        introduce([self.start(name, silent=True) for name in names], self.scheduler.now)
+        nodes = [self.start(name, silent=True) for name in names]
+        _fill_member_lists(nodes, self.scheduler.now)
+        _announce_members(nodes)
         return names
 
+    # --- Actions and faults -----------------------------------------------------------
+
+    def say(
+        self, name: str, text: str, request_id: Hashable = None, room: str = "lobby"
+    ) -> None:
+        """
+        Send a chat message from a node.
+
+        The outcome is recorded in the node's ``sent_ids`` or ``refusals``, under the
+        request ID. If no request ID is given, the text is used.
+        """
+        self._record_action("say", name, text)
+        request = chat.SayRequest(
+            request_id=text if request_id is None else request_id,
+            kind="say",
+            room=room,
+            nick=name,
+            text=text,
+        )
+        self.nodes[name].handle(request)
+
+    def leave(self, name: str) -> None:
+        """Make a node leave gracefully, and kill it when it is done or after 5 s."""
+        self._record_action("leave", name)
+        node = self.nodes[name]
+        node.handle(LeaveRequest())
+        self.run_until(lambda: node.has_left, timeout=5)
+        self.crash(name)
+
     def crash(self, name: str) -> None:
-        """kill -9: what was not yet on disk is lost."""
+        """Kill a node's process, as SIGKILL does. Writes in progress are lost."""
+        self._record_action("crash", name)
         self.nodes[name].host.kill()
 
     def lose_power(self, name: str) -> None:
-        """The machine goes off: what its disk had not yet synced may be lost too."""
+        """Turn off a node's host. A ``WriteBackDisk`` may lose its unsynced writes."""
+        self._record_action("lose_power", name)
         node = self.nodes[name]
         node.host.power_off()
         if isinstance(node.disk, WriteBackDisk):
             node.disk = node.disk.after_power_loss(self.scheduler.rng)
 
     def pause(self, name: str) -> None:
-        """
-        The process stands still: timers are late, and what comes in waits in the
-        kernel's buffer, in which there is room for some 250 datagrams.
-        """
+        """Pause a node's process. Its kernel buffers up to 256 datagrams meanwhile."""
+        self._record_action("pause", name)
         self.nodes[name].host.pause()
 
     def resume(self, name: str) -> None:
-        """It goes on; nothing happens if it never stood still."""
+        """Resume a node's process if it is paused."""
+        self._record_action("resume", name)
         self.nodes[name].host.resume()
 
-    def leave(self, name: str) -> None:
-        """Ask the node to leave gracefully, wait for it, end it."""
-        node = self.nodes[name]
-        node.handle(LeaveRequest())
-        self.run_until(lambda: node.has_left, 5)
-        self.crash(name)
-
-    def say(
-        self, name: str, text: str, request_id: Hashable = None, room: str = "lobby"
-    ) -> None:
-        """*text* in *room*, by the user of *name*."""
-        request_id = text if request_id is None else request_id
-        self.nodes[name].handle(chat.SayRequest(request_id, "say", room, name, text))
-
     def partition(self, side: Iterable[str], other: Iterable[str]) -> None:
-        """Nothing passes between the two sides any more."""
-        self.network.partition(list(side), list(other))
+        """Silently drop all traffic between two groups of nodes."""
+        side = list(side)
+        other = list(other)
+        self._record_action("partition", "+".join(side), "+".join(other))
+        self.network.partition(side, other)
 
     def partition_one_way(self, source: str, target: str) -> None:
-        """Nothing gets from *source* to *target* any more; the other way it does."""
+        """Silently drop all traffic from one node to another, but not the reverse."""
+        self._record_action("partition_one_way", source, target)
         self.network.partition_one_way(source, target)
 
     def reject(self, side: Iterable[str], other: Iterable[str]) -> None:
-        """A firewall between the two sides: who dials is refused at once."""
-        self.network.reject(list(side), list(other))
+        """Partition two groups of nodes with a firewall that refuses connections."""
+        side = list(side)
+        other = list(other)
+        self._record_action("reject", "+".join(side), "+".join(other))
+        self.network.reject(side, other)
 
     def heal(self) -> None:
-        """All cuts and firewalls end."""
+        """Remove all partitions and firewalls."""
+        self._record_action("heal")
         self.network.heal()
 
+    def _record_action(self, *words: str) -> None:
+        if self.on_action is not None:
+            self.on_action(" ".join(words))
+
+    # --- Advancing time ---------------------------------------------------------------
+
     def run(self, seconds: float) -> None:
-        """Let time pass."""
+        """Run the simulation for the given number of virtual seconds."""
         self.scheduler.run_until(self.scheduler.now + seconds)
 
     def run_until(self, condition: Callable[[], bool], timeout: float) -> bool:
-        """Let time pass until *condition* holds, *limit* seconds at most."""
+        """
+        Run the simulation until a condition is true.
+
+        Returns:
+            Whether the condition became true within ``timeout`` virtual seconds.
+        """
         return self.scheduler.run_until_true(condition, self.scheduler.now + timeout)
 
-    # --- what is true -----------------------------------------------------------
+    # --- Inspecting the cluster -------------------------------------------------------
 
     @property
     def running_nodes(self) -> list[SimulatedNode]:
-        """The nodes that have a peer now."""
+        """The nodes whose processes exist, including any that are paused."""
         return [node for node in self.nodes.values() if node.is_running]
 
     def all_consider(self, status: Status, *names: str) -> bool:
-        """Whether every living node holds those of *names* to be *status*."""
+        """Return whether every running node lists the named members with a status."""
         return all(
             node.status_of(name) is status
             for node in self.running_nodes
@@ -288,205 +405,265 @@ class SimulatedCluster:
         )
 
     def membership_converged(self) -> bool:
-        """Every living node holds every living one alive, and no dead one."""
-        expected = {node.name for node in self.running_nodes}
-
-        def sees(node: SimulatedNode) -> bool:
-            seen = node.statuses().items()
-            return {n for n, status in seen if status is Status.ALIVE} == expected
-
-        if self._blind is not None and self._blind.is_running and not sees(self._blind):
-            return False  # who did not see them last time is asked first
-        self._blind = next(
-            (node for node in self.running_nodes if not sees(node)), None
-        )
-        return self._blind is None
+        """Return whether each running node lists exactly the running nodes as alive."""
+        running = self.running_nodes
+        expected = {node.name for node in running}
+        # This is often polled after every event. The node that failed the previous
+        # check is likely to fail again, so checking it first saves most of the work.
+        previous = self._last_unconverged
+        if previous and previous.is_running and previous.alive_members() != expected:
+            return False
+        unconverged = (node for node in running if node.alive_members() != expected)
+        self._last_unconverged = next(unconverged, None)
+        return self._last_unconverged is None
 
     def histories_match(self) -> bool:
-        """All living nodes hold the same entries."""
+        """Return whether all running nodes have stored the same messages."""
         histories = [node.history() for node in self.running_nodes]
         return all(history == histories[0] for history in histories)
 
     def notifications_of(
-        self, kind: type[Happening], since: float = 0.0
-    ) -> list[tuple[float, str, Happening]]:
-        """When, and to whom, something of this *kind* has happened."""
+        self, kind: type[EventT], since: float = 0.0
+    ) -> list[tuple[float, str, EventT]]:
+        """Return the time, node name and event of each notification of a given type."""
         return [
-            (at, who, what)
-            for at, who, what in self.notifications
-            if at >= since and isinstance(what, kind)
+            (time, name, event)
+            for time, name, event in self.notifications
+            if time >= since and isinstance(event, kind)
         ]
 
     def traffic(self) -> Traffic:
-        """By all machines, so far."""
+        """Return the total traffic that all nodes have sent so far."""
         hosts = [node.host for node in self.nodes.values()]
         return Traffic.of(hosts, self.links.total_bytes)
 
     def node_at(self, address: Address) -> SimulatedNode | None:
-        """The machine that has *address*, with or without a peer."""
-        return self._by_address.get(address)
-
-
-EPOCH_MS = 1_790_000_000_000
-"""The wall clock of the world at virtual second 0."""
-
-SOON = 1e-9
-"""Seconds between two commits, at least: they keep their order."""
-
-KEY_FILE_TIME = 0.02
-"""Seconds that a change of the key ring file takes."""
-
-DIAL_AGAIN, DIAL_TRIES = 1.0, 4
-"""Seconds until a dial is repeated, as by TCP; how often, until it has failed
-(``net.config``: 5 s)."""
-
-Dial = tuple[AuthorKey, int, AuthorKey]
-"""Who dials, in which of its lives, and whom."""
-
-
-Outcomes = RequestCompleted | membership.QueryReplyReceived
+        """Return the node with an address, even if it is no longer running."""
+        return self._nodes_by_address.get(address)
 
 
 class SimulatedNode(Process):
     """
-    A machine: its disk stays, its peer comes and goes.
+    A gossipchat node together with its host and disk.
 
-    It carries the peer's effects out in virtual time, as ``node.driver`` does on
-    sockets and disks.
+    This is the simulator's counterpart to ``gossipchat.node.driver``: it passes events
+    to a ``Peer`` and performs the effects that come back. Each restart creates a new
+    ``Peer`` from the contents of the disk. All other attributes survive restarts.
+
+    Attributes:
+        name: The member name, which other nodes may share.
+        hostname: The unique name of the node's host.
+        key: The public identity key.
+        key_file: The contents of the keyring file, which is loaded at startup.
+        clock_offset_ms: How far the host's wall clock is ahead of the true time.
+        peer: The state machines, or None if the node is not running.
+        author: The writer of the current process's feed.
+        cloned_author: If set, the next process continues this writer's feed instead of
+            starting a new epoch, as a restored VM snapshot would. This causes a fork.
+        has_left: Whether the current process has finished leaving the cluster.
+        delivered: Every message that the node has delivered to its users.
+        sent_ids: The entry ID of each acknowledged message, by request ID.
+        refusals: The reason for each rejected request, by request ID.
+        responses: The responses to all other requests, oldest first.
+        counters: The totals of the node's ``Count`` effects.
     """
 
     def __init__(
-        self, world: SimulatedCluster, name: str, number: int, secret: str, place: str
+        self,
+        cluster: SimulatedCluster,
+        *,
+        name: str,
+        hostname: str,
+        address: Address,
+        secret: str,
     ) -> None:
-        """*secret*: what the node's key is made of."""
-        self.cluster = world
+        self.cluster = cluster
         self.name = NodeName(name)
-        self.hostname = place
-        self.address = Address(
-            f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}", 7946
-        )
-        seed = sha256(secret.encode()).digest()
-        self.signing_key = Ed25519PrivateKey.from_private_bytes(seed)
+        self.hostname = hostname
+        self.address = address
+        key_bytes = sha256(secret.encode()).digest()
+        self.signing_key = Ed25519PrivateKey.from_private_bytes(key_bytes)
         self.key = AuthorKey(self.signing_key.public_key().public_bytes_raw())
         self.tags: dict[str, str] = {}
-        self.host = Host(world.network, self.hostname)
-        self.host.on_exit = self._ended
-        self.disk = world.disk_class()
-        self.key_file = world.keys
+
+        self.host = Host(cluster.network, hostname)
+        self.host.on_exit = self._process_exited
+        self.disk = cluster.disk_class()
+        self.key_file = cluster.keys
+        self.clock_offset_ms = 0
+
         self.keyring: KeyRing | None = None
-        self.packets = world.packets
+        self.packets = cluster.packets
         self.peer: Peer | None = None
+        self.author: Author | None = None
+        self.cloned_author: Author | None = None
+        self.has_left = False
+
         self.delivered: list[chat.ChatMessage] = []
-        """Every line that was ever shown here, in all lives."""
         self.sent_ids: dict[Hashable, EntryId] = {}
         self.refusals: dict[Hashable, str] = {}
-        self.responses: list[Outcomes] = []
-        """What came of requests to membership, the oldest first."""
+        self.responses: list[RequestCompleted | membership.QueryReplyReceived] = []
         self.counters: Counter[str] = Counter()
-        self.has_left = False
-        self.author: Author | None = None
-        """Who writes here in this life."""
-        self.cloned_author: Author | None = None
-        """Who will write in the next one, as if this were a clone of its memory."""
-        self.clock_offset_ms = 0
-        """By how much its wall clock is wrong."""
-        self._disk_free_at = 0.0
+
+        self._disk_busy_until = 0.0
+        self._effect_handlers: dict[type, Callable[[Any], None]] = {
+            StartTimer: self._start_timer,
+            Count: self._count,
+            Notify: self._notify,
+            RequestCompleted: self._complete_request,
+            RequestRejected: self._reject_request,
+            Rename: self._rename,
+            membership.SendPacket: self._send_packet,
+            membership.OpenStream: self._open_stream,
+            membership.RespondOnStream: self._respond_on_stream,
+            membership.CheckIdentity: self._check_identity,
+            membership.KeyTask: self._start_key_task,
+            membership.PersistMember: self._persist_member,
+            membership.ForgetMember: self._write_membership_state,
+            membership.PersistCounter: self._write_membership_state,
+            membership.QueryReplyReceived: self._record_query_reply,
+            replication.Dial: self._dial,
+            replication.SendFrames: self._send_frames,
+            replication.EndLink: self._close_link,
+            replication.Load: self._load,
+            chat.Persist: self._persist,
+            chat.Reveal: self._reveal,
+            chat.Deliver: self._deliver,
+        }
+
+    # --- Inspecting the node ----------------------------------------------------------
 
     @property
     def is_running(self) -> bool:
+        """Whether the node's process exists. It may be paused."""
         return self.peer is not None
 
     @property
     def has_log(self) -> bool:
-        """Whether it keeps what is said; the tag ``KIND_TAG`` says that it does not."""
+        """Whether the node replicates the log. Nodes without chat do not."""
         return KIND_TAG not in self.tags
 
     @property
     def running_peer(self) -> Peer:
-        """Its peer, for who knows that there is one."""
-        assert self.peer is not None, f"{self.hostname} is down"
+        """The state machines of a node that is known to be running."""
+        assert self.peer is not None, f"{self.hostname} is not running"
         return self.peer
-
-    def status_of(self, name: str) -> Status | None:
-        """Whether this node holds the member *name* to be alive, dead …"""
-        member = self.member(name)
-        return member.status if member else None
-
-    def member(self, name: str) -> membership.Member | None:
-        """What this node knows of the member *name*."""
-        return self.peer.membership.member(NodeName(name)) if self.peer else None
-
-    def statuses(self) -> dict[str, Status]:
-        """What this node holds true of each member."""
-        if self.peer is None:
-            return {}
-        members = self.peer.membership.state.members  # as ``members()``, for a thousand
-        return {entry.name: entry.status for entry in members}
-
-    def history(self) -> list[tuple[EntryId, str]]:
-        """What it shows of all rooms, in the one order."""
-        spoken = [line for line in self.disk.messages if line.room is not None]
-        return sorted((line.id, line.text) for line in spoken)
 
     @property
     def moment(self) -> Moment:
-        """Now, by both its clocks."""
+        """The current time on the host's monotonic clock and wall clock."""
         now = self.cluster.scheduler.now
         return Moment(now, EPOCH_MS + self.clock_offset_ms + int(now * 1000))
 
-    # --- its process ------------------------------------------------------------
+    def member(self, name: str) -> membership.Member | None:
+        """Look up a member in this node's member list."""
+        if self.peer is None:
+            return None
+        return self.peer.membership.member(NodeName(name))
 
-    def start(self, silent: bool = False) -> None:
-        """A process starts on what the disk has; see ``World.start``."""
-        world = self.cluster
+    def status_of(self, name: str) -> Status | None:
+        """Return a member's status according to this node, or None if it is unknown."""
+        member = self.member(name)
+        return None if member is None else member.status
+
+    def statuses(self) -> dict[str, Status]:
+        """Return the status of every member according to this node."""
+        if self.peer is None:
+            return {}
+        # ``Membership.members`` builds a snapshot of each record, which is too slow
+        # with a thousand members.
+        records = self.peer.membership.state.members
+        return {record.name: record.status for record in records}
+
+    def alive_members(self) -> set[str]:
+        """Return the names of the members that this node considers alive."""
+        statuses = self.statuses()
+        return {name for name, status in statuses.items() if status is Status.ALIVE}
+
+    def history(self) -> list[tuple[EntryId, str]]:
+        """Return the ID and text of the stored messages in all rooms, sorted by ID."""
+        return sorted(
+            (message.id, message.text)
+            for message in self.disk.messages
+            if message.room is not None
+        )
+
+    # --- Process lifecycle ------------------------------------------------------------
+
+    def start(self, *, silent: bool = False) -> None:
+        """Start a new process. ``SimulatedCluster.start`` also joins the cluster."""
         if self.key_file:
             self.keyring = KeyRing(self.key_file)
-            self.packets = PacketCodec(self.keyring, world.label)
-        peer = self._new_peer(silent)
+            self.packets = PacketCodec(self.keyring, self.cluster.label)
+        peer = self._create_peer(silent=silent)
         self.host.run(self)
-        self.peer, self.has_left = peer, False
-        if world.observer is not None:
-            world.observer.node_started(self)
+        self.peer = peer
+        self.has_left = False
+        if self.cluster.observer is not None:
+            self.cluster.observer.node_started(self)
         self.handle(Started())
 
-    def _new_peer(self, silent: bool) -> Peer:
-        world, species, disk = self.cluster, self.cluster.components, self.disk
-        chance = Random(world.scheduler.rng.getrandbits(64))
-        tags = {
-            IDENTITY_TAG: identity_tag(self.signing_key, self.name, world.label),
-            **self.tags,
-        }
-        second = fallback_name(self.name, self.key)
-        proof = identity_tag(self.signing_key, second, world.label)
-        spare, wall_ms = (second, proof), self.moment.wall_ms
-        me = LocalNode(
-            self.name, self.address, self.key, tags, disk.counters, spare, wall_ms
-        )
-        begin_membership = partial(
-            species.membership,
-            me,
-            world.membership_config,
-            chance,
-            world.label,
-            self.packets.budget,
-            disk.stored_members(),
-        )
-        if world.membership_only:
-            return MembershipOnlyPeer(begin_membership())
+    def _create_peer(self, *, silent: bool) -> Peer:
+        # The state machines share one generator, so the order in which they are created
+        # affects what every seed does.
+        cluster = self.cluster
+        components = cluster.components
+        config = cluster.replication_config
+        rng = Random(cluster.scheduler.rng.getrandbits(64))
+        if cluster.membership_only:
+            return MembershipOnlyPeer(self._create_membership(rng))
         if not self.has_log:
-            config = world.replication_config
-            links = species.replication(self.key, config, chance, {}, has_log=False)
-            return Peer(begin_membership(), links, None)
-        last = disk.last_entry_by(self.key)
-        opening = AuthorIntroduction(self.name, last, "sim", self.name)
-        author = self.cloned_author or species.author(
-            self.signing_key, chance.getrandbits(64)
+            replicator = components.replication(
+                self.key, config, rng, {}, has_log=False
+            )
+            return Peer(self._create_membership(rng), replicator, None)
+
+        author = self.cloned_author
+        if author is None:
+            author = components.author(self.signing_key, rng.getrandbits(64))
+        self.author = author
+        self.cloned_author = None
+        feeds = self.disk.feeds()
+        replicator = components.replication(self.key, config, rng, feeds, author)
+        return Peer(
+            self._create_membership(rng),
+            replicator,
+            self._create_chat(author, replicator, rng, silent=silent),
         )
-        self.author, self.cloned_author = author, None
-        logs = species.replication(
-            self.key, world.replication_config, chance, disk.feeds(), author
+
+    def _create_membership(self, rng: Random) -> Membership:
+        cluster = self.cluster
+        identity = identity_tag(self.signing_key, self.name, cluster.label)
+        fallback = fallback_name(self.name, self.key)
+        fallback_identity = identity_tag(self.signing_key, fallback, cluster.label)
+        local_node = LocalNode(
+            name=self.name,
+            address=self.address,
+            key=self.key,
+            tags={IDENTITY_TAG: identity, **self.tags},
+            counters=self.disk.counters,
+            fallback=(fallback, fallback_identity),
+            started_ms=self.moment.wall_ms,
         )
-        members = begin_membership()
+        return cluster.components.membership(
+            local_node,
+            cluster.membership_config,
+            rng,
+            cluster.label,
+            self.packets.budget,
+            self.disk.stored_members(),
+        )
+
+    def _create_chat(
+        self, author: Author, log: Replication, rng: Random, *, silent: bool
+    ) -> Chat:
+        disk = self.disk
+        introduction = AuthorIntroduction(
+            name=self.name,
+            last=disk.last_entry_by(self.key),
+            program="sim",
+            nick=self.name,
+        )
         stored = chat.StoredChat(
             rooms=disk.newest,
             highest_hlc=disk.highest_hlc,
@@ -495,314 +672,388 @@ class SimulatedNode(Process):
             next_due_ms=disk.next_due_ms,
             rules=tuple(disk.rules),
         )
-        chatting = species.chat(
-            author, opening, world.chat_config, stored, chance.randbytes, log=logs
+        config = self.cluster.chat_config
+        machine = self.cluster.components.chat(
+            author, introduction, config, stored, rng.randbytes, log=log
         )
-        chatting._local_feed.needs_introduction &= not silent
-        return Peer(members, logs, chatting)
+        if silent:
+            machine._local_feed.needs_introduction = False
+        return machine
 
-    def _ended(self, off: bool) -> None:
-        """Its process is gone without a word; *off*: the whole machine is."""
+    def _process_exited(self, powered_off: bool) -> None:
         self.peer = None
-        self._disk_free_at = 0.0
-        self.cluster.links.drop_links_of(self, off)
+        self._disk_busy_until = 0.0
+        self.cluster.links.drop_links_of(self, powered_off=powered_off)
+
+    def call_later(self, delay: float, callback: Callable[[], object]) -> None:
+        """Start a timer that is canceled if the current process exits."""
+        self.host.call_later(delay, callback)
+
+    # --- Events -----------------------------------------------------------------------
 
     def handle(self, event: Event) -> None:
         """
-        Let the peer handle *event*; nothing happens while there is none.
+        Pass an event to the state machines and perform the resulting effects.
 
-        While it stands still *event* waits: for what comes over links and from users
-        is read after the late timers (datagrams and streams: see ``Host``).
+        The event is dropped if the node is not running. If the node is paused, the
+        event is handled after it resumes and its overdue timers have fired.
         """
         if self.host.paused:
-            later = partial(self.call_later, 0.0, partial(self.handle, event))
-            self.host.call_when_running(later)
+            handle_soon = partial(self.call_later, 0.0, partial(self.handle, event))
+            self.host.call_when_running(handle_soon)
         elif self.peer is not None:
             self.perform(self.peer.handle(event, self.moment))
 
-    def call_later(self, delay: float, do: Callable[[], object]) -> None:
-        """Call *do* in *delay* seconds, unless this life has ended by then."""
-        self.host.call_later(delay, do)
-
-    # --- what its host brings -------------------------------------------------
-
     def datagram_received(self, source: Host, datagram: tuple[Address, bytes]) -> None:
-        sender, packed = datagram
+        """Decode a UDP packet and pass its messages to the state machines."""
+        sender, data = datagram
         try:
-            messages = self.packets.unpack(packed).messages
-        except DecodeError as problem:
-            self._refuse(sender, problem)
+            messages = self.packets.unpack(data).messages
+        except DecodeError as exc:
+            self._report_invalid_input(sender, exc)
         else:
             self.handle(membership.PacketReceived(sender, messages))
 
     def stream_received(
         self, source: Host, message: tuple[Address, bytes], reply: Reply
     ) -> None:
-        """A stream's opening, with who sent it; no answer: it is closed."""
-        answers: list[bytes] = []
+        """Handle a stream request, and close the stream if there is no response."""
+        has_responded = False
 
-        def answer(told: Message) -> None:
-            answers.append(self._packed(told, answer=True))
-            reply(answers[-1], len(answers[-1]))
+        def respond(response: Message) -> None:
+            nonlocal has_responded
+            has_responded = True
+            encoded = self._encode_stream(response, is_response=True)
+            reply(encoded, len(encoded))
 
-        sender, packed = message
+        sender, data = message
         try:
-            opening = self._unpacked(packed, answer=False)
-        except DecodeError as problem:
-            self._refuse(sender, problem)
+            request = self._decode_stream(data, is_response=False)
+        except DecodeError as exc:
+            self._report_invalid_input(sender, exc)
         else:
-            self.handle(membership.StreamReceived(answer, sender, opening))
-        if not answers:
+            # The stream's ID is opaque to the state machine, which passes it back in
+            # ``RespondOnStream``. The callback can therefore serve as the ID.
+            self.handle(membership.StreamReceived(respond, sender, request))
+        if not has_responded:
             reply(StreamError.CLOSED, 0)
 
-    def _refuse(self, sender: Address, problem: DecodeError) -> None:
-        sealed = problem.where == "encryption"
-        self.handle(membership.PacketRejected(sender, str(problem), sealed))
-
     def resumed(self, gap: float) -> None:
-        """It stood still for *gap* seconds; its sockets are empty now."""
+        """Tell the state machines that the process was paused for ``gap`` seconds."""
         self.handle(Stalled(gap))
 
-    # --- what its peer wants --------------------------------------------------
+    def _report_invalid_input(self, sender: Address, exc: DecodeError) -> None:
+        unknown_key = exc.where == "encryption"
+        self.handle(
+            membership.PacketRejected(sender, str(exc), unknown_key=unknown_key)
+        )
+
+    # --- Effects ----------------------------------------------------------------------
 
     def perform(self, effects: Iterable[Effect]) -> None:
-        """Do what the peer wants, in order."""
+        """Perform effects in order, ignoring any that the simulator does not model."""
         for effect in effects:
-            self._do(effect)
+            if self.cluster.on_effect is not None:
+                self.cluster.on_effect(self, effect)
+            handler = self._effect_handlers.get(type(effect))
+            if handler is not None:
+                handler(effect)
 
-    def _do(self, effect: Effect) -> None:
-        world = self.cluster
-        if world.on_effect is not None:
-            world.on_effect(self, effect)
-        match effect:
-            case StartTimer(key, delay):
-                self.call_later(delay, partial(self.handle, TimerFired(key)))
-            case Notify(happening):
-                self._notice(happening)
-            case Count(what, by):
-                self.counters[what] += by
-            case membership.SendPacket(to, parts, crc):
-                if target := world.node_at(to):
-                    datagram = self.packets.pack(parts, crc)
-                    self.host.send(target.host, (self.address, datagram), len(datagram))
-            case membership.OpenStream():
-                self._open_stream(effect)
-            case membership.RespondOnStream(answer, message) if callable(answer):
-                answer(message)
-            case membership.CheckIdentity():
-                self._prove(effect)
-            case membership.KeyTask():
-                self.call_later(KEY_FILE_TIME, partial(self._change_keys, effect))
-            case membership.PersistMember():
-                self.disk.remember(replace(effect, wall_ms=self.moment.wall_ms))
-            case membership.ForgetMember() | membership.PersistCounter():
-                self.disk.remember(effect)
-            case replication.Dial(peer, address):
-                self._dial(peer, world.node_at(address))
-            case replication.SendFrames(link, frames):
-                world.links.send(link, frames)
-            case replication.EndLink(link, reason):
-                world.links.close(link, reason)
-            case replication.Load(link, feed, first, last, most):
-                found = self.disk.load(feed, first, last, most)
-                loaded = replication.Loaded(link, feed, first, last, found)
-                self.call_later(self.disk.latency, partial(self.handle, loaded))
-            case Rename():
-                self._on_disk(partial(self.disk.rename, effect))
-            case chat.Persist():
-                self._on_disk(partial(self._commit, effect))
-            case chat.Reveal():
-                self._on_disk(lambda: self.handle(self.disk.reveal(effect)))
-            case chat.Deliver(lines):
-                if world.observer is not None:
-                    world.observer.messages_delivered(self, lines)
-                self.delivered += lines
-            case RequestCompleted(ask, EntryId() as entry_id):
-                if world.observer is not None:
-                    world.observer.send_acknowledged(self, ask, entry_id)
-                self.sent_ids[ask] = entry_id
-            case RequestRejected(ask, why):
-                if world.observer is not None:
-                    world.observer.send_refused(self, ask, why)
-                self.refusals[ask] = why
-            case RequestCompleted() | membership.QueryReplyReceived():
-                self.responses.append(effect)
+    def _start_timer(self, effect: StartTimer) -> None:
+        self.call_later(effect.delay, partial(self.handle, TimerFired(effect.key)))
 
-    def _notice(self, happening: object) -> None:
-        if isinstance(happening, HandlingFailed):
-            raise happening.exc  # a run is there to find it
-        world = self.cluster
-        self.has_left = self.has_left or isinstance(happening, membership.LeaveDone)
-        world.notifications.append((world.scheduler.now, self.name, happening))
-        if world.observer is not None:
-            world.observer.notified(self, happening)
+    def _count(self, effect: Count) -> None:
+        self.counters[effect.name] += effect.amount
 
-    def _commit(self, batch: chat.Persist) -> None:
-        why = self.disk.write_error or "another branch is in its place"
-        self.handle(self.disk.commit(batch) or chat.PersistFailed(batch.number, why))
+    def _notify(self, effect: Notify) -> None:
+        event = effect.event
+        if isinstance(event, HandlingFailed):
+            # A real node logs the exception and continues, but a test should fail.
+            raise event.exc
+        if isinstance(event, membership.LeaveDone):
+            self.has_left = True
+        cluster = self.cluster
+        cluster.notifications.append((cluster.scheduler.now, self.name, event))
+        if cluster.observer is not None:
+            cluster.observer.notified(self, event)
 
-    def _on_disk(self, do: Callable[[], object]) -> None:
-        """*do* when the disk is there, after all that it was asked before."""
+    def _deliver(self, effect: chat.Deliver) -> None:
+        if self.cluster.observer is not None:
+            self.cluster.observer.messages_delivered(self, effect.messages)
+        self.delivered += effect.messages
+
+    def _complete_request(self, effect: RequestCompleted) -> None:
+        result = effect.result
+        if not isinstance(result, EntryId):
+            self.responses.append(effect)
+            return
+        if self.cluster.observer is not None:
+            self.cluster.observer.send_acknowledged(self, effect.request_id, result)
+        self.sent_ids[effect.request_id] = result
+
+    def _reject_request(self, effect: RequestRejected) -> None:
+        if self.cluster.observer is not None:
+            self.cluster.observer.send_refused(self, effect.request_id, effect.reason)
+        self.refusals[effect.request_id] = effect.reason
+
+    def _record_query_reply(self, effect: membership.QueryReplyReceived) -> None:
+        self.responses.append(effect)
+
+    # --- Effects on the disk ----------------------------------------------------------
+
+    def _persist_member(self, effect: membership.PersistMember) -> None:
+        self.disk.remember(replace(effect, wall_ms=self.moment.wall_ms))
+
+    def _write_membership_state(
+        self, effect: membership.ForgetMember | membership.PersistCounter
+    ) -> None:
+        self.disk.remember(effect)
+
+    def _load(self, effect: replication.Load) -> None:
+        batches = self.disk.load(
+            effect.feed, effect.first, effect.last, effect.max_bytes
+        )
+        loaded = replication.Loaded(
+            link=effect.link,
+            feed=effect.feed,
+            first=effect.first,
+            last=effect.last,
+            batches=batches,
+        )
+        self.call_later(self.disk.latency, partial(self.handle, loaded))
+
+    def _persist(self, effect: chat.Persist) -> None:
+        def commit() -> None:
+            reason = self.disk.write_error or "a batch conflicts with another branch"
+            result = self.disk.commit(effect)
+            self.handle(result or chat.PersistFailed(effect.number, reason))
+
+        self._queue_write(commit)
+
+    def _rename(self, effect: Rename) -> None:
+        self._queue_write(partial(self.disk.rename, effect))
+
+    def _reveal(self, effect: chat.Reveal) -> None:
+        self._queue_write(lambda: self.handle(self.disk.reveal(effect)))
+
+    def _queue_write(self, write: Callable[[], object]) -> None:
+        """Run a write after the disk's latency, and after all earlier writes."""
         now = self.cluster.scheduler.now
-        self._disk_free_at = max(self._disk_free_at + SOON, now + self.disk.latency)
-        self.call_later(self._disk_free_at - now, do)
+        self._disk_busy_until = max(
+            self._disk_busy_until + MIN_WRITE_INTERVAL, now + self.disk.latency
+        )
+        self.call_later(self._disk_busy_until - now, write)
 
-    def _change_keys(self, task: membership.KeyTask) -> None:
-        ring, key = self.keyring, task.key or b""
-        if ring is None:
-            self.handle(
-                membership.KeyTaskDone(task.task, False, "there is no key ring")
-            )
-            return
-        try:
-            if task.operation != "list":
-                getattr(ring, task.operation)(key)
-        except UsageError as mistake:
-            self.handle(membership.KeyTaskDone(task.task, False, str(mistake)))
-            return
-        self.key_file = ring.keys
-        keys = tuple(map(format_key, ring.keys))
-        self.handle(membership.KeyTaskDone(task.task, True, "", keys, keys[0]))
+    def _start_key_task(self, task: membership.KeyTask) -> None:
+        self.call_later(KEY_FILE_LATENCY, lambda: self.handle(self._run_key_task(task)))
 
-    # --- what it sends ----------------------------------------------------------
-
-    def _open_stream(self, opened: membership.OpenStream) -> None:
-        """Ask one question over a stream, and get its answer."""
-        target = self.cluster.node_at(opened.to)
-        packed = self._packed(opened.message, answer=False)
-        called, done = target.host if target else None, partial(self._hang_up, opened)
-        StreamRequest(
-            self.host, called, (self.address, packed), len(packed), opened.timeout, done
+    def _run_key_task(self, task: membership.KeyTask) -> membership.KeyTaskDone:
+        """Apply a keyring operation and save the result to the keyring file."""
+        keyring = self.keyring
+        if keyring is None:
+            message = "this node has no keyring"
+            return membership.KeyTaskDone(task.task, ok=False, message=message)
+        if task.operation != "list":
+            try:
+                getattr(keyring, task.operation)(task.key or b"")
+            except UsageError as exc:
+                return membership.KeyTaskDone(task.task, ok=False, message=str(exc))
+        self.key_file = keyring.keys
+        keys = tuple(map(format_key, keyring.keys))
+        return membership.KeyTaskDone(
+            task.task, ok=True, message="", keys=keys, primary=keys[0]
         )
 
-    def _hang_up(self, opened: membership.OpenStream, got: object) -> None:
-        why = got.value if isinstance(got, StreamError) else str(got)
-        if isinstance(got, bytes):
-            try:
-                answer = self._unpacked(got, answer=True)
-            except DecodeError as problem:
-                why = str(problem)
-            else:
-                self.handle(membership.StreamResponseReceived(opened.stream, answer))
-                return
-        refused = got is StreamError.REFUSED
-        self.handle(membership.StreamFailed(opened.stream, why, refused))
+    # --- Effects on packets and streams -----------------------------------------------
 
-    def _packed(self, message: Message, answer: bool) -> bytes:
-        return encode_stream(message, self.keyring, self.cluster.label, answer)
+    def _send_packet(self, effect: membership.SendPacket) -> None:
+        target = self.cluster.node_at(effect.to)
+        if target is not None:
+            data = self.packets.pack(effect.parts, effect.crc)
+            self.host.send(target.host, (self.address, data), len(data))
 
-    def _unpacked(self, packed: bytes, answer: bool) -> Message:
-        reader = StreamReader(self.keyring, self.cluster.label, answer)
-        reader.feed(packed)
+    def _open_stream(self, effect: membership.OpenStream) -> None:
+        target = self.cluster.node_at(effect.to)
+        data = self._encode_stream(effect.message, is_response=False)
+        send_request(
+            self.host,
+            None if target is None else target.host,
+            (self.address, data),
+            size=len(data),
+            timeout=effect.timeout,
+            callback=partial(self._stream_finished, effect),
+        )
+
+    def _stream_finished(self, effect: membership.OpenStream, result: object) -> None:
+        stream = effect.stream
+        if isinstance(result, StreamError):
+            refused = result is StreamError.REFUSED
+            self.handle(membership.StreamFailed(stream, result.value, refused=refused))
+            return
+        assert isinstance(result, bytes)
+        try:
+            response = self._decode_stream(result, is_response=True)
+        except DecodeError as exc:
+            self.handle(membership.StreamFailed(stream, str(exc), refused=False))
+        else:
+            self.handle(membership.StreamResponseReceived(stream, response))
+
+    def _respond_on_stream(self, effect: membership.RespondOnStream) -> None:
+        if callable(effect.stream):
+            effect.stream(effect.message)
+
+    def _encode_stream(self, message: Message, *, is_response: bool) -> bytes:
+        label = self.cluster.label
+        return encode_stream(message, self.keyring, label, is_response=is_response)
+
+    def _decode_stream(self, data: bytes, *, is_response: bool) -> Message:
+        reader = StreamReader(self.keyring, self.cluster.label, is_response=is_response)
+        reader.feed(data)
         return reader.finish()
 
-    def _prove(self, asked: membership.CheckIdentity) -> None:
-        """Find out whether whoever is at that address has that key."""
-        target = self.cluster.node_at(asked.address)
-        proven = (
+    # --- Effects on links -------------------------------------------------------------
+
+    def _send_frames(self, effect: replication.SendFrames) -> None:
+        self.cluster.links.send(effect.link, effect.frames)
+
+    def _close_link(self, effect: replication.EndLink) -> None:
+        self.cluster.links.close(effect.link, effect.reason)
+
+    def _check_identity(self, effect: membership.CheckIdentity) -> None:
+        """Report whether a handshake with an address would prove the expected key."""
+        target = self.cluster.node_at(effect.address)
+        found = (
             target is not None
             and target.is_running
-            and not target.host.paused
-            and target.key == asked.key
-            and self.cluster.network.can_connect(self.hostname, target.hostname)
+            and target.key == effect.key
+            and self._can_reach(target)
         )
-        told = membership.IdentityChecked(asked.key, asked.address, proven)
-        self.call_later(
-            3 * self.cluster.network.sample_delay(), partial(self.handle, told)
-        )
+        result = membership.IdentityChecked(effect.key, effect.address, found=found)
+        self._after_handshake(partial(self.handle, result))
 
-    def _dial(self, peer: AuthorKey, target: SimulatedNode | None) -> None:
-        """
-        Open a link to *target*, if that has the key *peer*. Nothing comes of it while
-        another dial to that peer is under way.
-        """
-        dial = (self.key, self.host.generation, peer)
-        if dial not in self.cluster.dials:
-            self.cluster.dials.add(dial)
-            self._try(dial, target, DIAL_TRIES)
+    def _dial(self, effect: replication.Dial) -> None:
+        """Open a link to a peer, unless a dial to that peer is already in progress."""
+        dial = (self.key, self.host.generation, effect.peer)
+        if dial not in self.cluster.pending_dials:
+            self.cluster.pending_dials.add(dial)
+            target = self.cluster.node_at(effect.address)
+            self._attempt_dial(effect.peer, target, MAX_DIAL_RETRIES)
 
-    def _try(self, dial: Dial, target: SimulatedNode | None, left: int) -> None:
-        delay = 3 * self.cluster.network.sample_delay()
-        self.call_later(delay, partial(self._arrive, dial, target, left))
+    def _attempt_dial(
+        self, peer: AuthorKey, target: SimulatedNode | None, retries_left: int
+    ) -> None:
+        self._after_handshake(partial(self._finish_dial, peer, target, retries_left))
 
-    def _arrive(self, dial: Dial, target: SimulatedNode | None, left: int) -> None:
-        """The dial got there, or did not."""
-        peer, network = dial[2], self.cluster.network
-        reached = (
-            target is not None
-            and target.host.is_up
-            and not target.host.paused
-            and network.can_connect(self.hostname, target.hostname)
-        )
-        why = ""
-        if target is None or target.key != peer or (reached and target.peer is None):
-            why = "nothing listens there"
-        elif network.rejects(self.hostname, target.hostname):
-            why = "it was refused"
-        elif not reached and left:
-            self.call_later(DIAL_AGAIN, partial(self._try, dial, target, left - 1))
-            return
-        elif not reached:
-            why = "it timed out"
-        self.cluster.dials.discard(dial)
-        if why or target is None:
-            self.handle(DialFailed(peer, why))
+    def _finish_dial(
+        self, peer: AuthorKey, target: SimulatedNode | None, retries_left: int
+    ) -> None:
+        if target is None or target.key != peer:
+            self._fail_dial(peer, "the peer is not listening")
+        elif self.cluster.network.rejects(self.hostname, target.hostname):
+            self._fail_dial(peer, "connection refused")
+        elif not self._can_reach(target):
+            if retries_left:
+                retry = partial(self._attempt_dial, peer, target, retries_left - 1)
+                self.call_later(DIAL_RETRY_DELAY, retry)
+            else:
+                self._fail_dial(peer, "connection timed out")
+        elif not target.is_running:
+            self._fail_dial(peer, "the peer is not listening")
         else:
+            self._clear_pending_dial(peer)
             self.cluster.links.connect(self, target)
 
+    def _fail_dial(self, peer: AuthorKey, reason: str) -> None:
+        self._clear_pending_dial(peer)
+        self.handle(replication.DialFailed(peer, reason))
 
-@dataclass(frozen=True, slots=True)
-class Components:
-    """
-    Classes by which a world makes its peers and the links between them.
+    def _clear_pending_dial(self, peer: AuthorKey) -> None:
+        self.cluster.pending_dials.discard((self.key, self.host.generation, peer))
 
-    A test hands in a subclass with one rule broken, to see that the promises
-    (``sim.disasters``) notice.
-    """
+    def _after_handshake(self, callback: Callable[[], object]) -> None:
+        self.call_later(
+            HANDSHAKE_DELAYS * self.cluster.network.sample_delay(), callback
+        )
 
-    membership: type[Membership] = Membership
-    replication: type[Replication] = Replication
-    chat: type[Chat] = Chat
-    author: type[Author] = Author
-    links: type[SimulatedLinks] = SimulatedLinks
+    def _can_reach(self, target: SimulatedNode) -> bool:
+        """Return whether a handshake with a node would be completed or refused."""
+        if not target.host.is_up or target.host.paused:
+            return False
+        return self.cluster.network.can_connect(self.hostname, target.hostname)
 
 
 class MembershipOnlyPeer(Peer):
-    """Membership without links, logs and chat."""
+    """A ``Peer`` that runs only the membership state machine."""
 
     def __init__(self, membership: Membership) -> None:
         self.membership = membership
 
     def handle(self, event: Event, moment: Moment) -> list[Effect]:
-        """What follows from *event*; there is nobody to hand anything on to."""
+        """Pass an event to the membership state machine and return its effects."""
         return [*self.membership.handle(cast(membership.Event, event), moment.now)]
 
 
-def introduce(nodes: Sequence[SimulatedNode], now: float) -> None:
-    """
-    Let all of *nodes*, which have just started, hold all alive since *now*.
+def _nth_address(number: int) -> Address:
+    return Address(f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}", 7946)
 
-    As if each had been introduced to each, all had been told, and the last ack of each
-    had said so: nobody has anything to tell. Disks, links and chat know all as well.
+
+def _join(
+    node: SimulatedNode, seeds: list[Address], stored: list[Address], retry_delay: float
+) -> None:
     """
-    peers = [node.running_peer for node in nodes]
-    states = [peer.membership.state for peer in peers]
+    Try to join a cluster, and retry with backoff, as ``gossipchat.node.seeds`` does.
+
+    A seed is tried whenever it is not listed as alive. Members that were loaded from
+    disk are only tried until the node has found another live member.
+    """
+    members = node.running_peer.membership.members()
+    alive = {member.address for member in members if member.status is Status.ALIVE}
+    alive.add(node.address)
+    is_alone = len(alive) == 1
+    candidates = seeds + stored if is_alone else seeds
+    for address in candidates:
+        if address not in alive:
+            node.handle(membership.JoinClusterRequest(address))
+    if candidates:
+        next_delay = min(MAX_JOIN_RETRY_DELAY, 2 * retry_delay)
+        node.call_later(retry_delay, partial(_join, node, seeds, stored, next_delay))
+
+
+def _fill_member_lists(nodes: Sequence[SimulatedNode], now: float) -> None:
+    """
+    Put newly started nodes into the state that they would reach after converging.
+
+    Each node lists all of the others as alive, has nothing left to gossip, and has just
+    received an ack with a matching digest from every member.
+    """
+    states = [node.running_peer.membership.state for node in nodes]
     records = [state.local for state in states]
     for state in states:
-        for other in records:
-            if other is not state.local:
-                copy = replace(other, changed_at=now, persisted_at=now, in_table=False)
+        for record in records:
+            if record is not state.local:
+                copy = replace(record, changed_at=now, persisted_at=now, in_table=False)
                 state.members.put_in_table(copy)
         state.broadcasts.claims.drop(state.local.name)
     for state in states:
         digest = current_digest(state)
-        for entry in state.members:
-            entry.digest, entry.acked_at = digest, now
-    facts = [membership.PersistMember(us.name, us.address, us.key) for us in records]
-    members = [us.as_member() for us in records]
-    for node, peer in zip(nodes, peers, strict=True):
-        for fact, member in zip(facts, members, strict=True):
-            if member.name != node.name:
-                node.disk.remember(fact)
-                if not isinstance(peer, MembershipOnlyPeer):
-                    node.perform(peer.report_member(member, node.moment))
+        for record in state.members:
+            record.digest = digest
+            record.acked_at = now
+
+
+def _announce_members(nodes: Sequence[SimulatedNode]) -> None:
+    """Tell each node's disk, replication and chat about all of the other nodes."""
+    records = [node.running_peer.membership.state.local for node in nodes]
+    members = [record.as_member() for record in records]
+    writes = [
+        membership.PersistMember(member.name, member.address, member.key)
+        for member in members
+    ]
+    for node in nodes:
+        peer = node.running_peer
+        for member, write in zip(members, writes, strict=True):
+            if member.name == node.name:
+                continue
+            node.disk.remember(write)
+            if not isinstance(peer, MembershipOnlyPeer):
+                node.perform(peer.report_member(member, node.moment))

@@ -1,9 +1,13 @@
-"""Disks of simulated machines: what survives a crash, and what a power cut."""
+"""
+In-memory stand-ins for the SQLite store in ``gossipchat.store``.
+
+A simulated disk belongs to a host, so its contents survive when the node's process
+crashes. ``WriteBackDisk`` also models the loss of unsynced writes in a power failure.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 from random import Random
 
 from msgspec.structs import replace
@@ -30,302 +34,393 @@ from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, RoomName
 
 MembershipWrite = PersistMember | ForgetMember | PersistCounter
 
-
 COMMIT_LATENCY = 0.001
-"""Seconds that a commit takes, on a disk that is well."""
+"""Seconds that a healthy disk takes for a read or a commit."""
 
 REVEAL_RETRY_MS = 60_000
-"""In trouble, what is due is looked for again after so long (``node.driver``)."""
+"""Milliseconds until a failed ``Reveal`` is retried, as in the real driver."""
 
 
 class SimulatedDisk:
     """
-    One node's disk. It may be full: then nothing can be written. It may fail: then
-    nothing can be read, either, while its node runs.
+    The persistent state of one node.
+
+    Attributes:
+        is_full: Set this to make writes to the log fail.
+        is_failing: Set this to make all writes fail, as well as reads by a running
+            node.
+        latency: Seconds that each read or commit takes.
+        messages: The visible messages, in order of arrival.
+        future_messages: Messages that are hidden because their timestamps are too far
+            in the future.
+        newest: The order keys of each room's most recent messages, newest first.
+        highest_hlc: The highest hybrid logical clock value of any visible message.
+        members: The persisted member list.
+        counters: The persisted membership counters, such as the incarnation.
+        corrupt_batches: Stored batches that cannot be read until they are rewritten.
     """
 
     def __init__(self) -> None:
         self.is_full = False
         self.is_failing = False
         self.latency = COMMIT_LATENCY
-        """Seconds for whatever it is asked: a slow disk takes long."""
         self.messages: list[ChatMessage] = []
-        self.members: dict[NodeName, PersistMember] = {}
-        self.counters: dict[str, int] = {}
+        self.future_messages: dict[EntryId, ChatMessage] = {}
         self.newest: dict[RoomName, list[OrderKey]] = {}
         self.highest_hlc = 0
-        self.future_messages: dict[EntryId, ChatMessage] = {}
-        self._next_n = 1
-        self._overdue: list[Rename] = []
+        self.members: dict[NodeName, PersistMember] = {}
+        self.counters: dict[str, int] = {}
         self.corrupt_batches: set[Batch] = set()
+        self._next_arrival_number = 1
+        self._deferred_renames: list[Rename] = []
         self._nicks: dict[AuthorKey, dict[str, None]] = {}
-        self._batches: dict[FeedId, dict[int, Batch]] = {}
         self._feeds: dict[FeedId, Feed] = {}
+        # The inner key is the sequence number of the batch's first entry.
+        self._batches: dict[FeedId, dict[int, Batch]] = {}
 
     @property
     def write_error(self) -> str:
-        """Why nothing can be written; empty: it can."""
+        """The reason that writes currently fail, or "" if they succeed."""
         if self.is_failing:
-            return "the disk fails"
-        return "the disk is full" if self.is_full else ""
+            return "the disk is failing"
+        if self.is_full:
+            return "the disk is full"
+        return ""
 
-    def commit(self, batch: Persist) -> Persisted | None:
-        """Keep *batch*; where it stands, None when there is some trouble."""
+    # --- Writing ----------------------------------------------------------------------
+
+    def commit(self, request: Persist) -> Persisted | None:
+        """
+        Store the batches in a ``Persist`` request atomically.
+
+        Returns:
+            The result, or None if the disk is not writable or if a batch conflicts with
+            a stored batch from another branch.
+        """
         if self.write_error:
             return None
-        while self._overdue:
-            self._rename(self._overdue.pop(0))
-        if any(map(self._is_taken, batch.batches)):
+        while self._deferred_renames:
+            self._apply_rename(self._deferred_renames.pop(0))
+        if any(map(self._conflicts_with_stored_batch, request.batches)):
             return None
-        first_n = self._next_n
-        again: list[int] = []
-        for place, stored in enumerate(batch.batches):
-            run = stored.batch
-            feed = self._feeds.setdefault(run.feed, Feed(run.feed, signed=run.signed))
-            if run in self.corrupt_batches and feed.holds(run.first):
-                self.corrupt_batches.remove(run)
-                again.append(place)
+
+        first_arrival_number = self._next_arrival_number
+        already_stored: list[int] = []
+        for position, stored in enumerate(request.batches):
+            batch = stored.batch
+            if batch in self.corrupt_batches and self.holds(_first_id(batch)):
+                self.corrupt_batches.remove(batch)
+                already_stored.append(position)
             else:
-                assert run.last > feed.floor and not feed.holds(run.first)
-                assert not feed.contradicts(run)
-                feed.add(Segment.of(run))
-                self._batches.setdefault(run.feed, {})[run.first] = run
-                self.messages += messages_of(stored, self._next_n, batch.arrived_ms)
-            self._next_n += run.count
-            for line in stored.messages:
-                id = EntryId(*run.feed, line.id.seq)
-                if line.due_ms is None:
-                    self._place(id, line)
+                self._insert(stored, request.arrived_ms)
+            self._next_arrival_number += batch.count
+            for message in stored.messages:
+                entry_id = EntryId(*batch.feed, message.id.seq)
+                if message.due_ms is None:
+                    self._index(entry_id, message)
                 else:
-                    self.future_messages[id] = line
-        return Persisted(batch.number, first_n, tuple(again))
-
-    def rename(self, wish: Rename) -> None:
-        """Keep under another name what *wish* is about."""
-        self._overdue.append(wish)
-        if not self.write_error:
-            self._rename(self._overdue.pop())
-
-    def _rename(self, wish: Rename) -> None:
-        runs = self._batches.get(wish.old, {})
-        run = runs.get(wish.first)
-        if run is None or run.prev != wish.prev or wish.tip not in (None, run.tip):
-            return
-        new = self._feeds.setdefault(wish.new, Feed(wish.new, signed=run.signed))
-        moved = self._feeds[wish.old].move(wish.first, wish.prev, new)
-        for first in [n for n in sorted(runs) if n in moved]:
-            self._batches.setdefault(new.id, {})[first] = runs.pop(first).with_feed(
-                new.id
-            )
-        for place, line in enumerate(self.messages):
-            if line.id.feed == wish.old and line.id.seq in moved:
-                id = EntryId(*new.id, line.id.seq)
-                self.messages[place] = replace(line, id=id, fork=new.id != new.signed)
-
-    def _is_taken(self, stored: StoredBatch) -> bool:
-        """Whether another branch is kept in its place."""
-        run = stored.batch
-        held = self._batches.get(run.feed, {}).get(run.first)
-        return self.holds(EntryId(*run.feed, run.first)) and held != run
-
-    def reveal(self, wish: Reveal) -> Revealed:
-        """Show what is due by now, under new arrival numbers; later, if in trouble."""
-        if self.write_error:
-            return Revealed((), wish.now_ms + REVEAL_RETRY_MS)
-        revealed = []
-        for id, line in sorted(
-            self.future_messages.items(), key=lambda one: one[1].due_ms or 0
-        ):
-            if line.due_ms is not None and line.due_ms <= wish.now_ms:
-                shown = replace(line.with_arrival(self._next_n, wish.wall_ms), id=id)
-                self._next_n += 1
-                self.messages.append(shown)
-                revealed.append(shown)
-                self._place(id, line)
-                del self.future_messages[id]
-        return Revealed(tuple(revealed), self.next_due_ms)
-
-    @property
-    def next_due_ms(self) -> int | None:
-        """When the first entry that is not shown yet may be."""
-        return min(
-            (line.due_ms or 0 for line in self.future_messages.values()), default=None
+                    self.future_messages[entry_id] = message
+        return Persisted(
+            number=request.number,
+            first_n=first_arrival_number,
+            already_stored=tuple(already_stored),
         )
 
-    @property
-    def rules(self) -> list[ChatMessage]:
-        """What was said about the rules of rooms."""
-        return [x for x in self.messages if x.kind in RULE_KINDS and x.room is not None]
+    def rename(self, request: Rename) -> None:
+        """Move batches to another branch, now or as soon as the disk is writable."""
+        if self.write_error:
+            self._deferred_renames.append(request)
+        else:
+            self._apply_rename(request)
 
-    def introductions(self) -> list[tuple[AuthorKey, AuthorIntroduction | None, int]]:
-        """Whom the disk knows, for a peer that starts."""
-        openings = {}
-        for feed, runs in self._batches.items():
-            if 1 in runs:
-                entry = runs[1].entries()[0]
-                openings[feed.author] = decode_introduction(entry.body), entry.hlc
-        return [(author, *opening) for author, opening in openings.items()]
+    def reveal(self, request: Reveal) -> Revealed:
+        """Make future-dated messages visible if they are due."""
+        if self.write_error:
+            return Revealed(messages=(), next_due_ms=request.now_ms + REVEAL_RETRY_MS)
+        by_due_time = sorted(
+            self.future_messages.items(), key=lambda item: item[1].due_ms or 0
+        )
+        revealed = []
+        for entry_id, message in by_due_time:
+            if message.due_ms is None or message.due_ms > request.now_ms:
+                continue
+            arrived = message.with_arrival(self._next_arrival_number, request.wall_ms)
+            self._next_arrival_number += 1
+            revealed.append(replace(arrived, id=entry_id))
+            self._index(entry_id, message)
+            del self.future_messages[entry_id]
+        self.messages += revealed
+        return Revealed(messages=tuple(revealed), next_due_ms=self.next_due_ms)
 
-    def users(self) -> list[tuple[AuthorKey, str]]:
-        return [(by, nick) for by, nicks in self._nicks.items() for nick in nicks]
-
-    def _place(self, id: EntryId, line: ChatMessage) -> None:
-        self.highest_hlc = max(self.highest_hlc, line.hlc)
-        if line.room is not None:
-            places = [*self.newest.get(line.room, ()), OrderKey(line.hlc, *id)]
-            self.newest[line.room] = sorted(places, reverse=True)[
-                :RECENT_MESSAGES_PER_ROOM
-            ]
-            self._nicks.setdefault(id.author, {})[line.nick] = None
-
-    def remember(self, fact: MembershipWrite) -> None:
-        """Keep a small fact, if that can be."""
+    def remember(self, write: MembershipWrite) -> None:
+        """Persist membership state. These small writes succeed even on a full disk."""
         if self.is_failing:
             return
-        match fact:
+        match write:
             case PersistMember(name):
-                self.members[name] = fact
+                self.members[name] = write
             case ForgetMember(name):
                 self.members.pop(name, None)
-            case PersistCounter(what, value):
-                self.counters[what] = value
+            case PersistCounter(name, value):
+                self.counters[name] = value
 
-    def stored_members(self) -> list[PersistMember]:
-        """Members, those last alive first."""
-        return sorted(self.members.values(), key=lambda one: (-one.wall_ms, one.name))
+    def _conflicts_with_stored_batch(self, stored: StoredBatch) -> bool:
+        batch = stored.batch
+        existing = self._batches.get(batch.feed, {}).get(batch.first)
+        return self.holds(_first_id(batch)) and existing != batch
 
-    def corrupt_random_batch(self, chance: Random) -> CorruptionFound:
-        """One run turns out to be damaged; it keeps its place, and its lines."""
-        self.corrupt_batches.add(run := chance.choice(self.batches()))
-        return CorruptionFound(run.feed, Segment.of(run))
+    def _insert(self, stored: StoredBatch, arrived_ms: int) -> None:
+        batch = stored.batch
+        feed = self._feeds.setdefault(batch.feed, Feed(batch.feed, signed=batch.signed))
+        assert batch.last > feed.floor
+        assert not feed.holds(batch.first)
+        assert not feed.contradicts(batch)
+        feed.add(Segment.of(batch))
+        self._batches.setdefault(batch.feed, {})[batch.first] = batch
+        self.messages += messages_of(stored, self._next_arrival_number, arrived_ms)
 
-    def trim_random_feed(self, chance: Random) -> FloorRaised:
-        """Retention lets go of the lower part of some feed."""
-        highest = chance.choice(self.batches())
-        feed, floor, tip = highest.feed, highest.last, highest.tip
-        self._feeds[feed].raise_floor(floor, tip)
-        self._batches[feed] = {
-            n: run for n, run in self._batches[feed].items() if n > floor
-        }
-        self.messages = [
-            x for x in self.messages if x.id.feed != feed or x.id.seq > floor
-        ]
-        return FloorRaised(feed, floor, tip)
+    def _index(self, entry_id: EntryId, message: ChatMessage) -> None:
+        self.highest_hlc = max(self.highest_hlc, message.hlc)
+        if message.room is None:
+            return
+        keys = [*self.newest.get(message.room, ()), OrderKey(message.hlc, *entry_id)]
+        keys.sort(reverse=True)
+        self.newest[message.room] = keys[:RECENT_MESSAGES_PER_ROOM]
+        self._nicks.setdefault(entry_id.author, {})[message.nick] = None
+
+    def _apply_rename(self, request: Rename) -> None:
+        old_batches = self._batches.get(request.old, {})
+        first_batch = old_batches.get(request.first)
+        if first_batch is None or first_batch.prev != request.prev:
+            return
+        if request.tip is not None and request.tip != first_batch.tip:
+            return
+
+        new_id = request.new
+        new_feed = self._feeds.setdefault(
+            new_id, Feed(new_id, signed=first_batch.signed)
+        )
+        moved = self._feeds[request.old].move(request.first, request.prev, new_feed)
+        for first in sorted(old_batches):
+            if first in moved:
+                batch = old_batches.pop(first).with_feed(new_id)
+                self._batches.setdefault(new_id, {})[first] = batch
+
+        is_branch = new_id != new_feed.signed
+        for position, message in enumerate(self.messages):
+            if message.id.feed == request.old and message.id.seq in moved:
+                entry_id = EntryId(*new_id, message.id.seq)
+                self.messages[position] = replace(message, id=entry_id, fork=is_branch)
+
+    # --- Reading ----------------------------------------------------------------------
 
     def load(
         self, feed: FeedId, first: int, last: int, max_bytes: int
     ) -> tuple[Batch, ...]:
-        """Runs that overlap *first* to *last*, ascending: one at least, if it can."""
+        """
+        Read the batches that overlap a range of sequence numbers, in ascending order.
+
+        The first batch is returned even if it is larger than ``max_bytes``.
+        """
         if self.is_failing:
             return ()
-        found: list[Batch] = []
-        runs = self._batches.get(feed, {})
-        for start in sorted(runs):
-            run = runs[start]
-            if run.last < first or run.first > last or run in self.corrupt_batches:
+        loaded: list[Batch] = []
+        total_bytes = 0
+        for _, batch in sorted(self._batches.get(feed, {}).items()):
+            if (
+                batch.last < first
+                or batch.first > last
+                or batch in self.corrupt_batches
+            ):
                 continue
-            max_bytes -= len(run.encoded)
-            if found and max_bytes < 0:
+            total_bytes += len(batch.encoded)
+            if loaded and total_bytes > max_bytes:
                 break
-            found.append(run)
-        return tuple(found)
+            loaded.append(batch)
+        return tuple(loaded)
 
-    def holds(self, id: EntryId) -> bool:
-        """Whether the entry *id* is kept."""
-        feed = self._feeds.get(id.feed)
-        return feed is not None and feed.holds(id.seq)
+    def holds(self, entry_id: EntryId) -> bool:
+        """Return whether an entry is stored."""
+        feed = self._feeds.get(entry_id.feed)
+        return feed is not None and feed.holds(entry_id.seq)
 
     def batches(self) -> list[Batch]:
-        kept = [run for runs in self._batches.values() for run in runs.values()]
-        return [run for run in kept if run not in self.corrupt_batches]
+        """Return every stored batch that is not corrupt."""
+        return [
+            batch
+            for batches in self._batches.values()
+            for batch in batches.values()
+            if batch not in self.corrupt_batches
+        ]
 
     def entries(self) -> list[tuple[int, EntryId, bytes]]:
-        """All that is kept, in the one order: (hlc, id, content) of each entry."""
-        entries = [
-            (run.entries()[seq - run.first].hlc, EntryId(*run.feed, seq), content)
-            for run in self.batches()
-            for seq, content in enumerate(run.contents, run.first)
+        """Return the HLC, ID and content of each readable entry, in the total order."""
+        return sorted(
+            (batch.entries()[seq - batch.first].hlc, EntryId(*batch.feed, seq), content)
+            for batch in self.batches()
+            for seq, content in enumerate(batch.contents, batch.first)
+        )
+
+    # --- State that a node loads at startup -------------------------------------------
+
+    @property
+    def next_due_ms(self) -> int | None:
+        """The time at which the next future-dated message is due, if there is one."""
+        due_times = (message.due_ms or 0 for message in self.future_messages.values())
+        return min(due_times, default=None)
+
+    @property
+    def rules(self) -> list[ChatMessage]:
+        """The messages that change the rules of a room: modes, invites and kicks."""
+        return [
+            message
+            for message in self.messages
+            if message.kind in RULE_KINDS and message.room is not None
         ]
-        return sorted(entries)
+
+    def introductions(self) -> list[tuple[AuthorKey, AuthorIntroduction | None, int]]:
+        """Return the key, introduction and introduction HLC of each known author."""
+        by_author = {}
+        for feed, batches in self._batches.items():
+            if 1 in batches:
+                entry = batches[1].entries()[0]
+                introduction = decode_introduction(entry.body)
+                by_author[feed.author] = (feed.author, introduction, entry.hlc)
+        return list(by_author.values())
+
+    def users(self) -> list[tuple[AuthorKey, str]]:
+        """Return the author and nick of every user who has sent a message."""
+        return [
+            (author, nick) for author, nicks in self._nicks.items() for nick in nicks
+        ]
+
+    def stored_members(self) -> list[PersistMember]:
+        """Return the persisted members, with the most recently alive first."""
+        return sorted(
+            self.members.values(), key=lambda member: (-member.wall_ms, member.name)
+        )
 
     def feeds(self) -> dict[FeedId, Feed]:
-        """What is held, for a peer that starts; later commits don't change it."""
+        """Return a snapshot of the stored feeds, which later commits do not affect."""
         return {
-            id: Feed(id, feed.segments, feed.floor, feed.signed)
-            for id, feed in self._feeds.items()
+            feed.id: Feed(feed.id, feed.segments, floor=feed.floor, signed=feed.signed)
+            for feed in self._feeds.values()
         }
 
     def last_entry_by(self, author: AuthorKey) -> tuple[int, int, bytes] | None:
-        """(epoch, seq, hash) of the last entry that *author* knows of itself."""
-        for id, feed in reversed(self._feeds.items()):
-            if id.author == author and feed.segments:
-                return id.epoch, feed.segments[-1].last, feed.segments[-1].tip
+        """Return the epoch, sequence number and hash of an author's latest entry."""
+        for feed in reversed(self._feeds.values()):
+            if feed.id.author == author and feed.segments:
+                segment = feed.segments[-1]
+                return feed.id.epoch, segment.last, segment.tip
         return None
 
+    # --- Losing data ------------------------------------------------------------------
 
-# --- A disk that may lose power: what was not synced may be gone, from the last on.
-#
-# Of the store's promise (docs/protocol.md, "Disk"): an own batch is
-# synced before it is answered, and all that was written before it with it.
+    def corrupt_random_batch(self, rng: Random) -> CorruptionFound:
+        """
+        Make a random batch unreadable. Its messages remain visible.
 
+        Returns:
+            The event with which the real store would report the corruption.
+        """
+        batch = rng.choice(self.batches())
+        self.corrupt_batches.add(batch)
+        return CorruptionFound(batch.feed, Segment.of(batch))
 
-Write = Callable[["WriteBackDisk"], object]
+    def trim_random_feed(self, rng: Random) -> FloorRaised:
+        """
+        Delete a random batch and all earlier ones in its feed, as retention does.
+
+        Returns:
+            The event with which the real store would report the new floor.
+        """
+        last_deleted = rng.choice(self.batches())
+        feed = last_deleted.feed
+        floor = last_deleted.last
+        self._feeds[feed].raise_floor(floor, last_deleted.tip)
+        self._batches[feed] = {
+            first: batch
+            for first, batch in self._batches[feed].items()
+            if first > floor
+        }
+        self.messages = [
+            message
+            for message in self.messages
+            if message.id.feed != feed or message.id.seq > floor
+        ]
+        return FloorRaised(feed, floor, last_deleted.tip)
 
 
 class WriteBackDisk(SimulatedDisk):
-    """Remembers all that was ever written, in order: for short scripts."""
+    """
+    A disk that can lose its most recent unsynced writes in a power failure.
+
+    Like the real store, it syncs before it acknowledges a locally written batch, which
+    also makes all earlier writes durable. It journals every write so that it can replay
+    a prefix of them, and is therefore only suitable for short simulations.
+    """
 
     def __init__(self) -> None:
         super().__init__()
-        self._written: list[Write] = []
-        self._synced = 0
+        self._journal: list[Callable[[WriteBackDisk], object]] = []
+        self._synced_count = 0
 
-    def commit(self, batch: Persist) -> Persisted | None:
-        """As a disk; an own batch syncs it."""
-        written = super().commit(batch)
-        if written is not None:
-            self._written.append(lambda disk: disk.commit(batch))
-            if batch.is_local:
-                self._synced = len(self._written)
-        return written
+    def commit(self, request: Persist) -> Persisted | None:
+        """Store and journal the batches, and sync if this node wrote them."""
+        result = super().commit(request)
+        if result is not None:
+            self._journal.append(lambda disk: disk.commit(request))
+            if request.is_local:
+                self._sync()
+        return result
 
-    def rename(self, wish: Rename) -> None:
-        super().rename(wish)
-        self._written.append(lambda disk: disk.rename(wish))
+    def rename(self, request: Rename) -> None:
+        """Move batches to another branch and journal the change."""
+        super().rename(request)
+        self._journal.append(lambda disk: disk.rename(request))
 
-    def reveal(self, wish: Reveal) -> Revealed:
+    def reveal(self, request: Reveal) -> Revealed:
+        """Make due messages visible and journal the change."""
         if not self.write_error:
-            self._written.append(lambda disk: disk.reveal(wish))
-        return super().reveal(wish)
+            self._journal.append(lambda disk: disk.reveal(request))
+        return super().reveal(request)
 
-    def remember(self, fact: MembershipWrite) -> None:
-        super().remember(fact)
+    def remember(self, write: MembershipWrite) -> None:
+        """Persist membership state and journal the change."""
+        super().remember(write)
         if not self.is_failing:
-            self._written.append(lambda disk: disk.remember(fact))
+            self._journal.append(lambda disk: disk.remember(write))
 
     def close(self) -> None:
-        """As the store does when its node ends in good order: all is synced."""
+        """Sync all writes, as the real store does on a clean shutdown."""
         if not self.write_error:
-            self._synced = len(self._written)
+            self._sync()
 
-    def after_power_loss(self, chance: Random) -> WriteBackDisk:
+    def after_power_loss(self, rng: Random) -> WriteBackDisk:
         """
-        What is found on it: all that was synced, and some of what came later.
+        Return a copy with all synced writes and a random prefix of the later ones.
 
-        No arrival number is given twice, even so.
+        Arrival numbers are never reused, even if the writes that used them are lost.
         """
-        found, last = WriteBackDisk(), chance.randint(self._synced, len(self._written))
-        for write in self._written[:last]:
-            write(found)
-        found._count_from(self._next_n)
-        found._synced = len(found._written)
-        found.is_full, found.is_failing, found.latency = (
-            self.is_full,
-            self.is_failing,
-            self.latency,
-        )
-        return found
+        surviving_count = rng.randint(self._synced_count, len(self._journal))
+        recovered = WriteBackDisk()
+        for replay in self._journal[:surviving_count]:
+            replay(recovered)
+        recovered._skip_to_arrival_number(self._next_arrival_number)
+        recovered._sync()
+        recovered.is_full = self.is_full
+        recovered.is_failing = self.is_failing
+        recovered.latency = self.latency
+        return recovered
 
-    def _count_from(self, number: int) -> None:
-        self._next_n = number
-        self._written.append(partial(WriteBackDisk._count_from, number=number))
+    def _sync(self) -> None:
+        self._synced_count = len(self._journal)
+
+    def _skip_to_arrival_number(self, number: int) -> None:
+        self._next_arrival_number = number
+        self._journal.append(lambda disk: disk._skip_to_arrival_number(number))
+
+
+def _first_id(batch: Batch) -> EntryId:
+    return EntryId(*batch.feed, batch.first)

@@ -1,314 +1,420 @@
 """
-What users are promised, as code: looked at while a world runs, and when it has ended.
+Check gossipchat's guarantees during a simulation and at its end.
 
-Each promise that is broken is one sentence with the virtual second at which it was
-seen. The numbers are those of "The promises" in docs/explanation/architecture.md.
+``InvariantChecker`` watches for things that must never happen, such as the delivery of
+a message that is not on disk. ``check_final_state`` checks what must be true once all
+faults have been repaired, such as every node having the same entries.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
-from collections.abc import Hashable, Iterable
+from collections.abc import Hashable, Iterable, Iterator
 from dataclasses import dataclass
+from enum import IntEnum
 from math import inf
+from typing import NamedTuple
 
-from gossipchat.chat.events import ChatMessage, ReceiptChanged
+from gossipchat.chat.events import ChatMessage, Receipt, ReceiptChanged
 from gossipchat.effects import LinkLost
 from gossipchat.membership.events import MemberChanged, Status
 from gossipchat.replication.events import ForkSeen
-from gossipchat.types import EntryId
+from gossipchat.types import AuthorKey, EntryId
 from simulator.cluster import SimulatedCluster, SimulatedNode
 
-
-def check_final_state(
-    world: SimulatedCluster, witness: InvariantChecker
-) -> list[Violation]:
-    """What is not as promised in *world*, in which all is well again by now."""
-    found = [*_unseen(world), *_lost(world, witness), *_told_apart(world)]
-    found += _out_of_order(world, witness)
-    return [
-        *witness.violations,
-        *(Violation(*each, world.scheduler.now) for each in found),
-    ]
-
-
-def entries_match(world: SimulatedCluster) -> bool:
-    """Whether all living nodes hold the same entries in the same order (4)."""
-    entries = [node.disk.entries() for node in world.running_nodes]
-    return all(held == entries[0] for held in entries)
-
-
-def false_positives(world: SimulatedCluster, since: float) -> list[Violation]:
-    """
-    Who was called dead after *since* and lives there (promise 2).
-
-    A copy that has ended is dead at its address. Only the few who knew the name there
-    can notice that, when it is its turn to be probed: ten seconds later, perhaps.
-    """
-    living = {(node.name, node.address) for node in world.running_nodes}
-    return [
-        Violation(2, f"{who} calls {happening.member.name} dead, which lives", at)
-        for at, who, happening in world.notifications_of(MemberChanged)
-        if at > since and (happening.member.name, happening.member.address) in living
-        if happening.member.status is Status.DEAD
-    ]
-
-
-def _unseen(world: SimulatedCluster) -> Iterable[tuple[int, str]]:
-    """Promises 2 and 5: everyone knows everyone."""
-    living = {node.name for node in world.running_nodes}
-    for node in world.running_nodes:
-        statuses = node.statuses()
-        alive = {name for name, held in statuses.items() if held is Status.ALIVE}
-        for name in sorted(living ^ alive):
-            yield 5, f"{node.name} holds {name} for {statuses.get(name)}"
-
-
-def _lost(
-    world: SimulatedCluster, witness: InvariantChecker
-) -> Iterable[tuple[int, str]]:
-    """Promises 3 and 4: what was answered is kept and shown by all, under its id."""
-    answers = [
-        (id, f"{node.name} was told that {ask} is said")
-        for node in world.nodes.values()
-        for ask, id in node.sent_ids.items()
-    ]
-    for id, count in Counter(id for id, _ in answers).items():
-        if count > 1:
-            yield 4, f"{count} things said have one id, {id}"
-    for node in world.running_nodes:
-        for id, told in answers:
-            if id not in witness.lost_entries and not node.disk.holds(id):
-                yield 3, f"{told}, and {node.name} does not have it"
-        known = witness.loaded_at_startup[node.hostname].union(
-            witness.delivered[node.hostname]
-        )
-        for line in node.disk.messages:
-            if line.room is not None and line.id not in known:
-                yield 4, f"{node.name} has {line.text!r}, and never showed it"
-
-
-def _told_apart(world: SimulatedCluster) -> Iterable[tuple[int, str]]:
-    """Promise 4: all have the same entries, and no id stands for two things."""
-    entries = {node.hostname: node.disk.entries() for node in world.running_nodes}
-    first, *others = entries
-    for name in others:
-        if entries[name] != entries[first]:
-            yield 4, f"{name} has other entries than {first}"
-    for _, who, fork in world.notifications_of(ForkSeen):
-        yield 4, f"{who} has seen an id used twice: {fork}"
-
-
-def _out_of_order(
-    world: SimulatedCluster, witness: InvariantChecker
-) -> Iterable[tuple[int, str]]:
-    """Promise 4: no answer before what it answers, in history or on a screen."""
-    for question, place, ask in witness.replies:
-        answer = world.nodes[place].sent_ids.get(ask)
-        if answer is None:
-            continue
-        for node in world.running_nodes:
-            places = {id: place for place, (_, id, _) in enumerate(node.disk.entries())}
-            if _precedes(places, answer, question):
-                yield 4, f"{node.name} keeps {ask!r} before what it answers"
-            shown = list(witness.delivered[node.hostname].values())
-            places = {line.id: place for place, line in enumerate(shown)}
-            # One marked line before it: what it answers was known to be missing.
-            if _precedes(places, answer, question) and not any(
-                line.gap for line in shown[: places[answer] + 1]
-            ):
-                yield 4, f"{node.name} shows {ask!r} before what it answers"
-
-
-def _precedes(places: dict[EntryId, int], one: EntryId, other: EntryId) -> bool:
-    """Whether both are there, and *one* first."""
-    return one in places and other in places and places[one] < places[other]
-
-
-# --- Who looks on while a world runs, and notes at once what must never happen.
-
-
 FORGED_PREFIX = "forged: "
-"""How every text begins that somebody said in another's name."""
+"""The prefix that marks the text of every forged message."""
 
-KNOWN = 20.0
-"""Seconds after which nobody who is awake holds somebody alive who is not, or from whom
-nothing gets there."""
+DETECTION_DEADLINE = 20.0
+"""Seconds within which a node must detect that a member is dead or unreachable."""
 
-ALONE = 10.0
-"""Seconds after which somebody who reaches nobody has to say so."""
+ISOLATION_DEADLINE = 10.0
+"""Seconds within which an isolated node must stop listing any other member as alive."""
+
+
+class Guarantee(IntEnum):
+    """The checked guarantees, as numbered in docs/explanation/architecture.md."""
+
+    ACCURATE_MEMBERSHIP = 2
+    """Every node knows which members are alive."""
+    DURABILITY = 3
+    """An acknowledged message is on disk and eventually reaches every node."""
+    CONSISTENT_DELIVERY = 4
+    """No message is delivered twice, and no reply before the message it responds to."""
+    PARTITION_RECOVERY = 5
+    """Membership and messages converge automatically after a partition."""
+    HONEST_STATUS = 6
+    """Users are told accurately who is unreachable and how far a message got."""
+    SECURITY = 7
+    """No member can impersonate another member or crash a node."""
 
 
 @dataclass(frozen=True, slots=True)
 class Violation:
-    """A promise that was not kept."""
+    """An observed violation of a guarantee."""
 
-    guarantee: int
+    guarantee: Guarantee
     description: str
     at: float
-    """Virtual seconds."""
+    """The virtual time at which the violation was observed."""
 
     def __str__(self) -> str:
-        return f"promise {self.guarantee} at {self.at:.3f} s: {self.description}"
+        return (
+            f"guarantee {self.guarantee.value} violated at {self.at:.3f} s:"
+            f" {self.description}"
+        )
+
+
+class CausalReply(NamedTuple):
+    """A message that was sent after its sender had delivered another one."""
+
+    parent: EntryId
+    """The message that was delivered first."""
+    hostname: str
+    request_id: Hashable
 
 
 class InvariantChecker:
-    """Stands beside every node (``World.watch``); the script says what it did."""
+    """
+    Observe a cluster and record violations as they happen.
 
-    def __init__(self, world: SimulatedCluster) -> None:
+    Assign an instance to ``SimulatedCluster.observer``, and call ``check_member_lists``
+    periodically. The scenario must tell the checker about faults that legitimately lose
+    data or break links, so that these are not reported.
+
+    Attributes:
+        violations: The violations found so far.
+        lost_entries: Acknowledged entries whose every copy the scenario has destroyed.
+        replies: The replies whose order is checked at the end.
+        links_may_drop_until: For each hostname, the time until which its links may end
+            without a ``Close`` frame because of a crash or partition.
+        delivered: For each hostname, the messages delivered since the node got its
+            current disk, in order.
+        loaded_at_startup: For each hostname, the messages that were on disk when the
+            node started. Users see these in the history instead of as deliveries.
+    """
+
+    def __init__(self, cluster: SimulatedCluster) -> None:
         self.violations: list[Violation] = []
         self.lost_entries: set[EntryId] = set()
-        """What no disk holds any more: nobody can be asked for it."""
-        self.replies: list[tuple[EntryId, str, Hashable]] = []
-        """Answers given: what was answered, where, and how that is asked for."""
+        self.replies: list[CausalReply] = []
         self.links_may_drop_until: dict[str, float] = {}
-        """Where links may end without a word, crashed or cut off; until when."""
         self.delivered: dict[str, dict[EntryId, ChatMessage]] = defaultdict(dict)
-        """What was shown at each place since it has its disk, in order."""
         self.loaded_at_startup: dict[str, set[EntryId]] = defaultdict(set)
-        """What was on that disk when a process began: it is read from there."""
-        self._world = world
-        self._robbed: set[str] = set()
-        """Whose disk has lost something: they may have told of it before."""
-        self._since: dict[tuple[str, str], float] = {}
-        """Since when something has been so of some node."""
+        self._cluster = cluster
+        self._members_that_lost_data: set[str] = set()
+        self._true_since: dict[Hashable, float] = {}
 
-    # --- at each step ---------------------------------------------------------
+    # --- Observer callbacks -----------------------------------------------------------
 
     def node_started(self, node: SimulatedNode) -> None:
-        """A process starts: what its disk has can be read."""
-        self.loaded_at_startup[node.hostname] |= {
-            line.id for line in node.disk.messages
-        }
+        """Record which messages a node finds on its disk at startup."""
+        stored = {message.id for message in node.disk.messages}
+        self.loaded_at_startup[node.hostname] |= stored
 
     def messages_delivered(
-        self, node: SimulatedNode, lines: tuple[ChatMessage, ...]
+        self, node: SimulatedNode, messages: tuple[ChatMessage, ...]
     ) -> None:
-        """Promises 3, 4 and 7: on disk before it is shown, once, and not forged."""
-        seen = self.delivered[node.hostname]
-        for line in lines:
-            if not node.disk.holds(line.id):
-                self._note(3, f"{node.name} shows {line.text!r}, which no disk holds")
-            if line.id in seen:
-                self._note(4, f"{node.name} shows {line.text!r} twice")
-            if line.text.startswith(FORGED_PREFIX):
-                self._note(7, f"{node.name} shows what was never said: {line.text!r}")
-            seen[line.id] = line
+        """Check that each delivered message is persisted, new and authentic."""
+        delivered = self.delivered[node.hostname]
+        for message in messages:
+            prefix = f"{node.name} delivered {message.text!r}"
+            if not node.disk.holds(message.id):
+                self._report(
+                    Guarantee.DURABILITY, f"{prefix}, which is not on its disk"
+                )
+            if message.id in delivered:
+                self._report(Guarantee.CONSISTENT_DELIVERY, f"{prefix} twice")
+            if message.text.startswith(FORGED_PREFIX):
+                self._report(Guarantee.SECURITY, f"{prefix}, which is forged")
+            delivered[message.id] = message
 
     def send_acknowledged(
-        self, node: SimulatedNode, ask: Hashable, id: EntryId
+        self, node: SimulatedNode, request_id: Hashable, entry_id: EntryId
     ) -> None:
-        """Promise 3: what is answered as said is on disk."""
-        if not node.disk.holds(id):
-            self._note(3, f"{node.name} says that {ask} is said, and it is on no disk")
+        """Check that an acknowledged message is on the sender's disk."""
+        if not node.disk.holds(entry_id):
+            self._report(
+                Guarantee.DURABILITY,
+                f"{node.name} acknowledged request {request_id} before persisting it",
+            )
 
-    def send_refused(self, node: SimulatedNode, ask: Hashable, why: str) -> None:
-        """Promise 6: who is told that the disk is full, or fails, has such a disk."""
-        if why != node.disk.write_error:
-            self._note(6, f"{node.name} refuses {ask}: {why!r}, and it is not so")
+    def send_refused(
+        self, node: SimulatedNode, request_id: Hashable, reason: str
+    ) -> None:
+        """Check that a message was only refused because of an actual disk error."""
+        if reason != node.disk.write_error:
+            self._report(
+                Guarantee.HONEST_STATUS,
+                f"{node.name} refused request {request_id} with {reason!r}, which does"
+                " not match the state of its disk",
+            )
 
-    def notified(self, node: SimulatedNode, happening: object) -> None:
-        """Promise 6: receipts are true, and links say why they end."""
-        match happening:
-            case ReceiptChanged(id, receipt):
-                for name in receipt.have:
-                    has = any(one.disk.holds(id) for one in self._called(name))
-                    if name not in self._robbed and not has:
-                        what = f"{node.name} says that {name} has {id}"
-                        self._note(6, f"{what}, and it has not")
+    def notified(self, node: SimulatedNode, event: object) -> None:
+        """Check that receipts are accurate and that links are closed with a reason."""
+        match event:
+            case ReceiptChanged(entry_id, receipt):
+                self._check_receipt(node, entry_id, receipt)
             case LinkLost(peer, None):
-                nodes = self._world.nodes.values()
-                other = next((one for one in nodes if one.key == peer), node)
-                if not (self._may_part(node) or self._may_part(other)):
-                    what = f"the link of {node.name} to {other.name}"
-                    self._note(6, f"{what} ended without a word")
+                self._check_unexplained_link_loss(node, peer)
 
-    def _called(self, name: str) -> list[SimulatedNode]:
-        """The machine of that name; two, while its folder runs twice."""
-        return [node for node in self._world.nodes.values() if node.name == name]
+    def _check_receipt(
+        self, node: SimulatedNode, entry_id: EntryId, receipt: Receipt
+    ) -> None:
+        for name in receipt.have:
+            if name in self._members_that_lost_data:
+                # The receipt may have been true when the member sent it.
+                continue
+            if not any(other.disk.holds(entry_id) for other in self._nodes_named(name)):
+                self._report(
+                    Guarantee.HONEST_STATUS,
+                    f"{node.name} wrongly reported that {name} has {entry_id}",
+                )
 
-    def _may_part(self, node: SimulatedNode) -> bool:
-        """Whether links to that name may end without a word now."""
-        until = (
-            self.links_may_drop_until.get(one.hostname, -inf)
-            for one in self._called(node.name)
+    def _check_unexplained_link_loss(
+        self, node: SimulatedNode, peer: AuthorKey
+    ) -> None:
+        nodes = self._cluster.nodes.values()
+        remote = next((other for other in nodes if other.key == peer), node)
+        if not self._links_may_drop(node) and not self._links_may_drop(remote):
+            self._report(
+                Guarantee.HONEST_STATUS,
+                f"the link from {node.name} to {remote.name} closed without a reason",
+            )
+
+    def _links_may_drop(self, node: SimulatedNode) -> bool:
+        deadline = max(
+            self.links_may_drop_until.get(namesake.hostname, -inf)
+            for namesake in self._nodes_named(node.name)
         )
-        return self._world.scheduler.now <= max(until)
+        return self._cluster.scheduler.now <= deadline
+
+    def _nodes_named(self, name: str) -> list[SimulatedNode]:
+        """Return the nodes with a member name. There are two if one is a clone."""
+        return [node for node in self._cluster.nodes.values() if node.name == name]
+
+    # --- Faults that the scenario reports ---------------------------------------------
 
     def disk_replaced(self, node: SimulatedNode) -> None:
-        """Its disk was changed for another: what it shows begins anew."""
-        self.delivered[node.hostname], self.loaded_at_startup[node.hostname] = {}, set()
-        self._robbed.add(node.name)
+        """Record that a node has a different disk, so it may deliver anything again."""
+        self._members_that_lost_data.add(node.name)
+        self.delivered[node.hostname] = {}
+        self.loaded_at_startup[node.hostname] = set()
 
     def unsynced_writes_lost(self, node: SimulatedNode) -> None:
-        """The last that was on its disk is gone: it may be shown again."""
-        self._robbed.add(node.name)
-        place, holds = node.hostname, node.disk.holds
-        self.delivered[place] = {
-            id: x for id, x in self.delivered[place].items() if holds(id)
+        """Record that a node lost recent messages, which it may then deliver again."""
+        self._members_that_lost_data.add(node.name)
+        hostname = node.hostname
+        self.delivered[hostname] = {
+            entry_id: message
+            for entry_id, message in self.delivered[hostname].items()
+            if node.disk.holds(entry_id)
         }
-        self.loaded_at_startup[place] = set(
-            filter(holds, self.loaded_at_startup[place])
-        )
+        loaded = self.loaded_at_startup[hostname]
+        self.loaded_at_startup[hostname] = set(filter(node.disk.holds, loaded))
 
-    # --- now and then ---------------------------------------------------------
+    # --- Periodic checks --------------------------------------------------------------
 
     def check_member_lists(self) -> None:
-        """
-        Promises 2 and 6: who is gone is known to be, and who is cut off, and who is
-        alone knows it.
-        """
-        nodes = self._world.nodes.values()
-        names = dict.fromkeys(node.name for node in nodes)
-        living = {node.name for node in self._world.running_nodes}
-        for node in nodes:
-            held = self._held_alive(node)
-            reached = self._within_reach(node) if held else []
-            near = {other.name for other in reached}
-            for name in names:
-                gone = name not in living and name in held
-                if self._lasts(f"{name} lives", node, gone) > KNOWN:
-                    self._note(2, f"{node.name} holds {name} alive, long dead")
-                apart = name in living and name in {*held} - near
-                if self._lasts(f"{name} is near", node, apart) > KNOWN:
-                    self._note(6, f"{node.name} shows {name} alive, cut off")
-            alone = len(reached) == 1
-            if self._lasts("is not alone", node, alone) > ALONE:
-                self._note(6, f"{node.name} reaches nobody, and shows {held} alive")
+        """Check that no node has been slow to detect a failure or its own isolation."""
+        for node in self._cluster.nodes.values():
+            self._check_member_list(node)
 
-    def _held_alive(self, node: SimulatedNode) -> list[str]:
-        """The others that *node* holds alive; nobody, if it stood still lately."""
-        if not node.is_running or node.host.was_stopped_since(
-            self._world.scheduler.now - ALONE
-        ):
-            return []
-        alive = Status.ALIVE
-        statuses = node.statuses().items()
-        return [name for name, held in statuses if held is alive and name != node.name]
+    def _check_member_list(self, node: SimulatedNode) -> None:
+        all_names = dict.fromkeys(other.name for other in self._cluster.nodes.values())
+        running = {other.name for other in self._cluster.running_nodes}
+        listed = self._others_listed_as_alive(node)
+        reachable = self._reachable_from(node) if listed else []
+        unreachable = running - {other.name for other in reachable}
 
-    def _within_reach(self, node: SimulatedNode) -> list[SimulatedNode]:
-        """Whom something may come from, over others too; *node* among them."""
-        near, living = [node], self._world.running_nodes
-        for here in near:
-            near += [
-                one for one in living if one not in near and self._hears(here, one)
-            ]
-        return near
+        for name in all_names:
+            is_dead = name in listed and name not in running
+            if self._duration(("dead", node, name), is_dead) > DETECTION_DEADLINE:
+                self._report(
+                    Guarantee.ACCURATE_MEMBERSHIP,
+                    f"{node.name} still lists {name} as alive long after it died",
+                )
+            is_cut_off = name in listed and name in unreachable
+            if self._duration(("cut off", node, name), is_cut_off) > DETECTION_DEADLINE:
+                self._report(
+                    Guarantee.HONEST_STATUS,
+                    f"{node.name} still lists {name} as alive but cannot reach it",
+                )
 
-    def _hears(self, node: SimulatedNode, other: SimulatedNode) -> bool:
-        """Who is refused by a firewall is answered."""
-        network, ends = self._world.network, (node.hostname, other.hostname)
-        passes = network.is_reachable(*ends) or network.is_reachable(*reversed(ends))
-        return passes or network.rejects(*ends)
+        is_isolated = reachable == [node]
+        if self._duration(("isolated", node), is_isolated) > ISOLATION_DEADLINE:
+            self._report(
+                Guarantee.HONEST_STATUS,
+                f"{node.name} is isolated but still lists {sorted(listed)} as alive",
+            )
 
-    def _lasts(self, what: str, node: SimulatedNode, is_so: bool) -> float:
-        """Seconds for which *what* has been so of *node*."""
-        now = self._world.scheduler.now
-        if not is_so:
-            self._since.pop((what, node.hostname), None)
+    def _others_listed_as_alive(self, node: SimulatedNode) -> set[str]:
+        """Return the alive members, or none if the node was recently paused or dead."""
+        recently = self._cluster.scheduler.now - ISOLATION_DEADLINE
+        if not node.is_running or node.host.was_stopped_since(recently):
+            return set()
+        return node.alive_members() - {node.name}
+
+    def _reachable_from(self, node: SimulatedNode) -> list[SimulatedNode]:
+        """Return a node and all running nodes that it has any path to or from."""
+        running = self._cluster.running_nodes
+        reachable = [node]
+        for current in reachable:  # The list grows as the search proceeds.
+            for other in running:
+                if other not in reachable and self._has_contact(current, other):
+                    reachable.append(other)
+        return reachable
+
+    def _has_contact(self, node: SimulatedNode, other: SimulatedNode) -> bool:
+        network = self._cluster.network
         return (
-            now - self._since.setdefault((what, node.hostname), now) if is_so else 0.0
+            network.is_reachable(node.hostname, other.hostname)
+            or network.is_reachable(other.hostname, node.hostname)
+            # A refused connection is also a response.
+            or network.rejects(node.hostname, other.hostname)
         )
 
-    def _note(self, promise: int, what: str) -> None:
-        self.violations.append(Violation(promise, what, self._world.scheduler.now))
+    def _duration(self, condition: Hashable, is_true: bool) -> float:
+        """Return for how many seconds a condition has been true at every check."""
+        if not is_true:
+            self._true_since.pop(condition, None)
+            return 0.0
+        now = self._cluster.scheduler.now
+        return now - self._true_since.setdefault(condition, now)
+
+    def _report(self, guarantee: Guarantee, description: str) -> None:
+        now = self._cluster.scheduler.now
+        self.violations.append(Violation(guarantee, description, now))
+
+
+def check_final_state(
+    cluster: SimulatedCluster, checker: InvariantChecker
+) -> list[Violation]:
+    """
+    Check a cluster that has had time to recover from all of its faults.
+
+    Returns:
+        The violations that the checker has recorded, followed by any new ones.
+    """
+    checks = [
+        (Guarantee.PARTITION_RECOVERY, _wrong_statuses(cluster)),
+        (Guarantee.DURABILITY, _missing_messages(cluster, checker)),
+        (Guarantee.CONSISTENT_DELIVERY, _undelivered_messages(cluster, checker)),
+        (Guarantee.CONSISTENT_DELIVERY, _diverged_logs(cluster)),
+        (Guarantee.CONSISTENT_DELIVERY, _reused_ids(cluster)),
+        (Guarantee.CONSISTENT_DELIVERY, _misordered_replies(cluster, checker)),
+    ]
+    return checker.violations + [
+        Violation(guarantee, description, cluster.scheduler.now)
+        for guarantee, descriptions in checks
+        for description in descriptions
+    ]
+
+
+def entries_match(cluster: SimulatedCluster) -> bool:
+    """Return whether all running nodes store the same entries in the same order."""
+    logs = [node.disk.entries() for node in cluster.running_nodes]
+    return all(log == logs[0] for log in logs)
+
+
+def false_positives(cluster: SimulatedCluster, since: float) -> list[Violation]:
+    """
+    Find running nodes that were declared dead after the given time.
+
+    Members are matched by both name and address, because it is correct to declare a
+    destroyed clone dead. That can happen ten seconds after the fact, since only the few
+    nodes that knew the name at the clone's address probe it there.
+    """
+    running = {(node.name, node.address) for node in cluster.running_nodes}
+    violations = []
+    for time, observer, change in cluster.notifications_of(MemberChanged):
+        member = change.member
+        is_running = (member.name, member.address) in running
+        if time > since and member.status is Status.DEAD and is_running:
+            description = f"{observer} declared {member.name} dead while it was running"
+            violations.append(
+                Violation(Guarantee.ACCURATE_MEMBERSHIP, description, time)
+            )
+    return violations
+
+
+def _wrong_statuses(cluster: SimulatedCluster) -> Iterator[str]:
+    running = {node.name for node in cluster.running_nodes}
+    for node in cluster.running_nodes:
+        for name in sorted(node.alive_members() ^ running):
+            yield f"{node.name} wrongly lists {name} as {node.status_of(name)}"
+
+
+def _missing_messages(
+    cluster: SimulatedCluster, checker: InvariantChecker
+) -> Iterator[str]:
+    for sender in cluster.nodes.values():
+        for request_id, entry_id in sender.sent_ids.items():
+            if entry_id in checker.lost_entries:
+                continue
+            for node in cluster.running_nodes:
+                if not node.disk.holds(entry_id):
+                    yield (
+                        f"{sender.name} acknowledged request {request_id}, but"
+                        f" {node.name} does not have the message"
+                    )
+
+
+def _undelivered_messages(
+    cluster: SimulatedCluster, checker: InvariantChecker
+) -> Iterator[str]:
+    for node in cluster.running_nodes:
+        loaded = checker.loaded_at_startup[node.hostname]
+        visible = loaded.union(checker.delivered[node.hostname])
+        for message in node.disk.messages:
+            if message.room is not None and message.id not in visible:
+                yield f"{node.name} stored {message.text!r} but never delivered it"
+
+
+def _diverged_logs(cluster: SimulatedCluster) -> Iterator[str]:
+    first, *others = cluster.running_nodes
+    expected = first.disk.entries()
+    for node in others:
+        if node.disk.entries() != expected:
+            yield f"{node.hostname} and {first.hostname} have different entries"
+
+
+def _reused_ids(cluster: SimulatedCluster) -> Iterator[str]:
+    uses = Counter(
+        entry_id
+        for node in cluster.nodes.values()
+        for entry_id in node.sent_ids.values()
+    )
+    for entry_id, count in uses.items():
+        if count > 1:
+            yield f"{count} messages were acknowledged with the same ID, {entry_id}"
+    for _, observer, fork in cluster.notifications_of(ForkSeen):
+        yield f"{observer} found two entries with the same ID: {fork}"
+
+
+def _misordered_replies(
+    cluster: SimulatedCluster, checker: InvariantChecker
+) -> Iterator[str]:
+    for node in cluster.running_nodes:
+        stored = _positions(entry_id for _, entry_id, _ in node.disk.entries())
+        messages = list(checker.delivered[node.hostname].values())
+        delivered = _positions(message.id for message in messages)
+        for parent, hostname, request_id in checker.replies:
+            reply = cluster.nodes[hostname].sent_ids.get(request_id)
+            if reply is None:
+                continue
+            if _precedes(stored, reply, parent):
+                yield f"{node.name} sorts reply {request_id} before its parent"
+            if _precedes(delivered, reply, parent):
+                # This is allowed if users have been warned that a message is missing.
+                up_to_reply = messages[: delivered[reply] + 1]
+                if not any(message.gap for message in up_to_reply):
+                    yield f"{node.name} delivered reply {request_id} before its parent"
+
+
+def _positions(entry_ids: Iterable[EntryId]) -> dict[EntryId, int]:
+    return {entry_id: position for position, entry_id in enumerate(entry_ids)}
+
+
+def _precedes(positions: dict[EntryId, int], first: EntryId, second: EntryId) -> bool:
+    if first not in positions or second not in positions:
+        return False
+    return positions[first] < positions[second]

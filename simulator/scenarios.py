@@ -1,10 +1,15 @@
 """
-Random disasters: what befalls a few nodes is drawn from a seed.
+Random fault scenarios, each of which is determined by a seed.
 
-    broken = Disaster(seed=17).play()
+A scenario starts a small cluster and performs a series of random actions, such as
+sending a message, crashing a node or filling a disk. It then repairs every fault, waits
+for the cluster to recover and returns any violations of gossipchat's guarantees::
 
-The script is drawn apart from the network's chances: a change to the protocol does
-not change what happens to it.
+    violations = FaultScenario(seed=17).run()
+
+The actions are drawn from their own random number generator, separate from the
+network's. A protocol change that sends more or fewer packets therefore does not change
+which faults a seed injects.
 """
 
 from __future__ import annotations
@@ -19,18 +24,20 @@ from random import Random
 from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from msgspec.msgpack import encode
+from msgspec import msgpack
 
 from gossipchat.chat.messages import MessageBody
 from gossipchat.log.batch import sign_batch
 from gossipchat.log.entry import GENESIS, Entry
 from gossipchat.replication.events import LinkOpened
-from gossipchat.types import AuthorKey, EntryId, FeedId
+from gossipchat.types import AuthorKey, FeedId
 from gossipchat.wire.frames import Batches
 from simulator.cluster import EPOCH_MS, SimulatedCluster, SimulatedNode
 from simulator.disk import COMMIT_LATENCY, SimulatedDisk, WriteBackDisk
 from simulator.invariants import (
     FORGED_PREFIX,
+    CausalReply,
+    Guarantee,
     InvariantChecker,
     Violation,
     check_final_state,
@@ -39,231 +46,65 @@ from simulator.invariants import (
 )
 from simulator.network import NetworkConditions
 
-# --- What may happen to a few nodes, each drawn from the disaster's chance.
-
-
 Action = Callable[["FaultScenario"], None]
-
-HOURS = 7_200_000
-"""Milliseconds by which a clock may be wrong, either way."""
-
-
-def say(disaster: FaultScenario) -> None:
-    """Somebody says something, "ok" now and then."""
-    node, number = disaster.random_node(), next(disaster.request_ids)
-    text = disaster.rng.choice(["ok", f"line {number}"])
-    disaster.cluster.say(node.hostname, text, request_id=number)
-
-
-def reply(disaster: FaultScenario) -> None:
-    """Somebody answers the last line of another that he sees."""
-    node = disaster.random_node()
-    heard = [
-        line.id
-        for line in disaster.checker.delivered[node.hostname].values()
-        if line.room is not None and line.id.author != node.key
-    ]
-    if heard:
-        number = next(disaster.request_ids)
-        disaster.checker.replies.append((heard[-1], node.hostname, number))
-        disaster.cluster.say(node.hostname, f"answer {number}", request_id=number)
-
-
-# --- machines -----------------------------------------------------------------
-
-
-def crash(disaster: FaultScenario) -> None:
-    """kill -9."""
-    if len(disaster.cluster.running_nodes) > 2:
-        disaster.kill(disaster.random_node())
-
-
-def lose_power(disaster: FaultScenario) -> None:
-    """A machine goes off, and what it had not synced may be gone."""
-    if len(disaster.cluster.running_nodes) > 2:
-        node = disaster.random_node()
-        disaster.allow_link_drops([node.hostname])
-        disaster.cluster.lose_power(node.hostname)
-        disaster.checker.unsynced_writes_lost(node)
-        disaster.record_lost_entries()
-
-
-def leave(disaster: FaultScenario) -> None:
-    """Somebody leaves as one should, and may come back."""
-    if len(disaster.cluster.running_nodes) > 2:
-        node = disaster.random_node()
-        disaster.cluster.leave(node.hostname)
-        if not node.has_left:  # it stood still, and was ended
-            disaster.allow_link_drops([node.hostname])
-        elif isinstance(node.disk, WriteBackDisk):
-            node.disk.close()
-
-
-def restart(disaster: FaultScenario) -> None:
-    """The first that is down starts again, if its disk can be read."""
-    for node in disaster.cluster.nodes.values():
-        if not (
-            node.is_running
-            or node.disk.is_failing
-            or node.hostname in disaster.destroyed
-        ):
-            disaster.start(node)
-            return
-
-
-def pause(disaster: FaultScenario) -> None:
-    """A process stands still for some seconds."""
-    node = disaster.random_node()
-    lasts = disaster.rng.uniform(0.3, 12.0)
-    disaster.cluster.pause(node.hostname)
-    disaster.cluster.scheduler.call_later(
-        lasts, partial(disaster.cluster.resume, node.hostname)
-    )
-
-
-def destroy_host(disaster: FaultScenario) -> None:
-    """One machine ends for good, and its disk with it."""
-    if (
-        disaster.destroyed <= {disaster.clone_hostname}
-        and len(disaster.cluster.running_nodes) > 3
-    ):
-        disaster.destroy(disaster.random_node())
-
-
-# --- the network --------------------------------------------------------------
-
-
-def partition(disaster: FaultScenario) -> None:
-    """Some are cut off from the others: one, or half."""
-    disaster.cluster.partition(*_sides(disaster))
-
-
-def reject(disaster: FaultScenario) -> None:
-    """The same by a firewall that refuses who dials."""
-    disaster.cluster.reject(*_sides(disaster))
-
-
-def partition_one_way(disaster: FaultScenario) -> None:
-    """One does not hear another any more, who hears it."""
-    names = list(disaster.cluster.nodes)
-    disaster.allow_link_drops(names, ends=False)
-    source, target = disaster.rng.sample(names, 2)
-    disaster.cluster.partition_one_way(source, target)
-
-
-def _sides(disaster: FaultScenario) -> tuple[list[str], list[str]]:
-    names, chance = list(disaster.cluster.nodes), disaster.rng
-    side = chance.sample(names, chance.choice([1, len(names) // 2]))
-    disaster.allow_link_drops(names, ends=False)
-    return side, [name for name in names if name not in side]
-
-
-# --- clocks and disks ---------------------------------------------------------
-
-
-def skew_clock(disaster: FaultScenario) -> None:
-    """Somebody's clock is an hour or two off from now on."""
-    disaster.random_node().clock_offset_ms = disaster.rng.randrange(-HOURS, HOURS)
-
-
-def fill_disk(disaster: FaultScenario) -> None:
-    """Nothing can be written on somebody's disk."""
-    disaster.random_node().disk.is_full = True
-
-
-def fail_disk(disaster: FaultScenario) -> None:
-    """Nothing can be written on somebody's disk, nor read."""
-    disaster.random_node().disk.is_failing = True
-
-
-def slow_disk(disaster: FaultScenario) -> None:
-    """Somebody's disk takes its time from now on: up to three seconds a commit."""
-    disaster.random_node().disk.latency = disaster.rng.choice([0.05, 0.5, 3.0])
-
-
-def back_up(disaster: FaultScenario) -> None:
-    """Somebody makes a backup, if the disk can be read."""
-    node = disaster.random_node()
-    if not node.disk.is_failing:
-        disaster.backups[node.hostname] = deepcopy(node.disk)
-
-
-def restore(disaster: FaultScenario) -> None:
-    """Somebody's disk breaks, and an old copy takes its place."""
-    for place, disk in disaster.backups.items():
-        node = disaster.cluster.nodes[place]
-        if node.is_running and len(disaster.cluster.running_nodes) > 2:
-            disaster.kill(node)
-            node.disk = deepcopy(disk)
-            disaster.checker.disk_replaced(node)
-            disaster.record_lost_entries()
-            disaster.start(node)
-            return
-
-
-def start_clone(disaster: FaultScenario) -> None:
-    """Somebody's folder is copied to another machine, and runs there as well."""
-    node = disaster.random_node()
-    if disaster.clone_hostname is None and not node.disk.write_error:
-        disaster.clone_hostname = f"{node.name}-again"
-        disaster.cluster.start_clone(node.hostname, disaster.clone_hostname)
-
-
-# --- people -------------------------------------------------------------------
-
-
-def forge(disaster: FaultScenario) -> None:
-    """Somebody with the cluster's key speaks in the name of another."""
-    victim, target = disaster.random_node(), disaster.random_node()
-    disaster.forgeries += 1
-    forger = Forger(disaster.forgeries)
-    cables = disaster.cluster.links
-    cables.connect(forger, target)
-    feed = FeedId(victim.key, disaster.rng.getrandbits(64))
-    text = f"{FORGED_PREFIX}{disaster.forgeries}"
-    for link in forger.links:
-        cables.send(link, (Batches((forger.forge_batch(feed, text),)),))
-        cables.close(link, "bye")
-
-
-# --- A random disaster: what befalls a few nodes is drawn from a seed, then all is well
-# again, and the promises must have been kept.
-
+"""One step of a scenario. It does nothing if its preconditions are not met."""
 
 LOSSY_NETWORK = NetworkConditions(
     latency=0.002, jitter=0.01, loss=0.02, duplication=0.02
 )
-PATIENCE = 120.0
-"""Seconds after which the end is not waited for any more."""
-QUIET = 15.0
-"""Seconds at the end in which nothing happens, and nobody may be called dead."""
-SEE_ALL = 5.0
-"""Seconds after which all see all again, at most: on a rough network a few periods."""
-SAME_ENTRIES = 8.0
-"""The same for what was said meanwhile; slow disks have three seconds of work left."""
-ROOM = 40.0
-"""More of them where a disk was full or failed until then: it is tried again now and
-then."""
-COPY_ENDS = 5.0
-"""Seconds after the end of a copy in which its name may be called dead: where others
-knew it nobody is any more, until its other machine has proven where that is."""
-LINKS_END = 30.0
-"""Seconds until all links have ended that a crash or a cut has broken, and whoever
-stood still meanwhile knows it."""
-STEP = 0.5
-"""Seconds between two looks at a condition that costs something to find out."""
+
+MAX_CLOCK_SKEW_MS = 2 * 3600 * 1000
+"""Maximum error of a skewed wall clock, in either direction."""
+
+MEMBERSHIP_DEADLINE = 5.0
+"""Seconds after the repairs within which all member lists must be correct. This allows
+for a few probe periods on a lossy network."""
+
+REPLICATION_DEADLINE = 8.0
+"""Seconds after the repairs within which all nodes must have the same entries. A slow
+disk may still have three seconds of work queued."""
+
+DISK_REPAIR_GRACE = 40.0
+"""Seconds added to the replication deadline if a disk was repaired recently, because a
+node only retries failed writes occasionally."""
+
+CLONE_GRACE = 5.0
+"""Seconds after a clone is destroyed during which its name may be declared dead. Nodes
+that knew the name at the clone's address need time to verify the original's address."""
+
+LINK_DROP_GRACE = 30.0
+"""Seconds after a crash or partition by which every broken link has timed out and even
+a paused node has noticed."""
+
+RECOVERY_TIMEOUT = 120.0
+"""Seconds after which a scenario stops waiting for the cluster to recover."""
+
+QUIET_PERIOD = 15.0
+"""Seconds without faults at the end, in which no running node may be declared dead."""
+
+POLL_INTERVAL = 0.5
+"""Seconds between checks for recovery, which are too slow to run after every event."""
 
 
 class FaultScenario:
     """
-    One world with its script.
+    A simulated cluster and a random sequence of actions to perform on it.
 
     Args:
-        seed: what happens, and how the network behaves.
-        size: nodes, at least 3.
-        steps: things that happen, some 2 s apart.
-        script: what may happen, and how often next to the others; else ``SCRIPT``.
-        settings: more of what ``World`` takes.
+        seed: The seed for both the actions and the network.
+        size: The number of nodes, which must be at least 3.
+        steps: The number of actions. They are two seconds apart on average.
+        script: The possible actions and their relative weights. Defaults to ``SCRIPT``.
+        **settings: Additional arguments for ``SimulatedCluster``.
+
+    Attributes:
+        rng: The source of randomness for actions.
+        request_ids: A counter that gives each message a unique request ID.
+        backups: The latest backup of each disk, by hostname.
+        clone_hostname: The host of the clone, if one has been started. A scenario has
+            at most one.
+        destroyed: The hostnames of hosts that will never come back.
+        forgeries: The number of forged messages so far.
     """
 
     def __init__(
@@ -278,154 +119,413 @@ class FaultScenario:
         self.cluster = SimulatedCluster(
             seed, LOSSY_NETWORK, disk_class=WriteBackDisk, **settings
         )
-        self.checker = self.cluster.observer = InvariantChecker(self.cluster)
+        self.checker = InvariantChecker(self.cluster)
+        self.cluster.observer = self.checker
+        # Changing this string would invalidate all of the recorded regression seeds.
         self.rng = Random(f"disaster {seed}")
-        self.backups: dict[str, SimulatedDisk] = {}
-        """Old disks, by the machine's place."""
-        self.clone_hostname: str | None = None
-        """The machine on which a folder ran as well as on its own."""
-        self.destroyed: set[str | None] = set()
-        """Machines that have ended for good."""
-        self.forgeries = 0
-        self._script = script or SCRIPT
-        self._size, self._steps = size, steps
         self.request_ids = count(1)
-        """By which what is said can be asked for."""
-        self._room_since = -ROOM
-        self._copy_ended = -COPY_ENDS
+        self.backups: dict[str, SimulatedDisk] = {}
+        self.clone_hostname: str | None = None
+        self.destroyed: set[str] = set()
+        self.forgeries = 0
+        self._size = size
+        self._steps = steps
+        self._script = script or SCRIPT
+        self._disk_repaired_at = -DISK_REPAIR_GRACE
+        self._clone_destroyed_at = -CLONE_GRACE
 
     def run(self) -> list[Violation]:
-        """Let it happen; what was promised and not kept, or nothing."""
+        """Run the scenario and return the violations, including any exception."""
         try:
             self.cluster.start_all(self._size)
-            self.cluster.run_until(self.cluster.membership_converged, 10)
-            for _ in range(self._steps):
-                weights = self._script.values()
-                (happen,) = self.rng.choices([*self._script], [*weights])
-                happen(self)
-                self.checker.check_member_lists()
-                self.cluster.run(self.rng.uniform(0.0, 4.0))
-                self.checker.check_member_lists()
-            return self._end()
-        except Exception as error:  # whatever a mutant does: it stopped a node
-            at = self.cluster.scheduler.now
-            return [Violation(7, f"a node was stopped by {error!r}", at)]
+            self.cluster.run_until(self.cluster.membership_converged, timeout=10)
+            self._perform_actions()
+            self._repair_everything()
+            return self._check_recovery()
+        except Exception as exc:
+            description = f"a node crashed with {exc!r}"
+            return [Violation(Guarantee.SECURITY, description, self._now)]
 
-    def _end(self) -> list[Violation]:
-        world = self.cluster
+    @property
+    def _now(self) -> float:
+        return self.cluster.scheduler.now
+
+    def _perform_actions(self) -> None:
+        actions = list(self._script)
+        weights = list(self._script.values())
+        for _ in range(self._steps):
+            (action,) = self.rng.choices(actions, weights)
+            action(self)
+            self.checker.check_member_lists()
+            self.cluster.run(self.rng.uniform(0.0, 4.0))
+            self.checker.check_member_lists()
+
+    def _repair_everything(self) -> None:
         self.heal()
         self.repair_disks()
         self.destroy_clone()
-        for node in world.nodes.values():
+        for node in self.cluster.nodes.values():
             node.disk.latency = COMMIT_LATENCY
-            world.resume(node.hostname)
+            self.cluster.resume(node.hostname)
             if not node.is_running and node.hostname not in self.destroyed:
                 self.start(node)
-        lacked_room = world.scheduler.now < self._room_since + ROOM
-        copied = world.scheduler.now < self._copy_ended + COPY_ENDS
-        late = self._recover(
-            seen_within=SEE_ALL + copied * COPY_ENDS,
-            told_within=SAME_ENTRIES + lacked_room * ROOM,
+
+    def _check_recovery(self) -> list[Violation]:
+        clone_grace_ends = self._clone_destroyed_at + CLONE_GRACE
+        membership_deadline = MEMBERSHIP_DEADLINE
+        if self._now < clone_grace_ends:
+            membership_deadline += CLONE_GRACE
+        replication_deadline = REPLICATION_DEADLINE
+        if self._now < self._disk_repaired_at + DISK_REPAIR_GRACE:
+            replication_deadline += DISK_REPAIR_GRACE
+        violations = self._wait_for_convergence(
+            membership_deadline, replication_deadline
         )
-        since = max(world.scheduler.now, self._copy_ended + COPY_ENDS)
-        world.run(QUIET)
-        broken = check_final_state(world, self.checker)
-        return [*late, *broken, *false_positives(world, since)]
 
-    def _recover(self, seen_within: float, told_within: float) -> list[Violation]:
-        """Let time pass until all is well; promise 5: what took too long."""
-        world, late = self.cluster, list[Violation]()
-        began = world.scheduler.now
-        awaited = {
-            "all see all": (world.membership_converged, seen_within),
-            "all have the same entries": (lambda: entries_match(world), told_within),
+        quiet_since = max(self._now, clone_grace_ends)
+        self.cluster.run(QUIET_PERIOD)
+        violations += check_final_state(self.cluster, self.checker)
+        violations += false_positives(self.cluster, quiet_since)
+        return violations
+
+    def _wait_for_convergence(
+        self, membership_deadline: float, replication_deadline: float
+    ) -> list[Violation]:
+        """
+        Run until the member lists and logs converge, and report if either was late.
+
+        If they never converge, ``check_final_state`` reports that afterward.
+        """
+        started_at = self._now
+        pending = {
+            "member lists": (self.cluster.membership_converged, membership_deadline),
+            "logs": (partial(entries_match, self.cluster), replication_deadline),
         }
-        while awaited and world.scheduler.now < began + PATIENCE:
-            took = world.scheduler.now - began
-            for what in [what for what, (holds, _) in awaited.items() if holds()]:
-                _, limit = awaited.pop(what)
-                if took > limit:
-                    told = f"{what} only after {took:.1f} s"
-                    late.append(Violation(5, told, world.scheduler.now))
-            world.run(STEP)
-        return late
+        violations = []
+        while pending and self._now < started_at + RECOVERY_TIMEOUT:
+            elapsed = self._now - started_at
+            for name, (has_converged, deadline) in list(pending.items()):
+                if not has_converged():
+                    continue
+                del pending[name]
+                if elapsed > deadline:
+                    description = f"the {name} took {elapsed:.1f} s to converge"
+                    violations.append(
+                        Violation(Guarantee.PARTITION_RECOVERY, description, self._now)
+                    )
+            self.cluster.run(POLL_INTERVAL)
+        return violations
 
-    # --- for what happens -----------------------------------------------------
+    # --- Helpers for actions ----------------------------------------------------------
 
     def random_node(self) -> SimulatedNode:
-        """Any node whose process lives."""
+        """Choose a running node, which may be paused."""
         return self.rng.choice(self.cluster.running_nodes)
+
+    def can_stop_a_node(self) -> bool:
+        """Return whether at least two nodes would still run after one is stopped."""
+        return len(self.cluster.running_nodes) > 2
 
     def start(self, node: SimulatedNode) -> None:
         """
-        Again. The others may know its name where its copy runs, or ran: if a power cut
-        took its memory of them as well, its user names a seed.
+        Restart a node, normally without a seed.
+
+        The exception is a cloned node that has lost its member list. The other members
+        may know its name at its twin's address, so they would never contact it, and its
+        operator would have to supply a seed.
         """
         twins = self._twins()
-        lost = node in twins and not node.disk.members
-        others = [
-            other.hostname for other in self.cluster.running_nodes if other not in twins
-        ]
-        self.cluster.start(node.hostname, others[:1] if lost else ())
+        seeds = []
+        if node in twins and not node.disk.members:
+            running = self.cluster.running_nodes
+            seeds = [other.hostname for other in running if other not in twins]
+        self.cluster.start(node.hostname, seeds[:1])
 
     def kill(self, node: SimulatedNode) -> None:
-        """kill -9."""
+        """Kill a node's process."""
         self.allow_link_drops([node.hostname])
         self.cluster.crash(node.hostname)
 
     def destroy(self, node: SimulatedNode) -> None:
-        """It ends for good, and its disk with it."""
+        """Kill a node permanently and erase its disk."""
         self.destroyed.add(node.hostname)
         self.kill(node)
-        node.disk = WriteBackDisk()
+        self.replace_disk(node, WriteBackDisk())
+
+    def replace_disk(self, node: SimulatedNode, disk: SimulatedDisk) -> None:
+        """Give a stopped node a different disk, and tell the checker what was lost."""
+        node.disk = disk
         self.checker.disk_replaced(node)
         self.record_lost_entries()
 
-    def destroy_clone(self) -> None:
-        """If both run, or might: the copy ends for good."""
-        twins = self._twins()
-        if twins and not self.destroyed & {node.hostname for node in twins}:
-            self._copy_ended = self.cluster.scheduler.now
-            self.destroy(twins[-1])
+    def allow_link_drops(
+        self, hostnames: Sequence[str], *, until_healed: bool = False
+    ) -> None:
+        """Tell the checker that the links of these hosts may end without a reason."""
+        deadline = inf if until_healed else self._now + LINK_DROP_GRACE
+        deadlines = self.checker.links_may_drop_until
+        for hostname in hostnames:
+            deadlines[hostname] = max(deadlines.get(hostname, 0.0), deadline)
+
+    def record_lost_entries(self) -> None:
+        """Tell the checker which acknowledged messages are no longer on any disk."""
+        nodes = self.cluster.nodes.values()
+        for sender in nodes:
+            for entry_id in sender.sent_ids.values():
+                if not any(node.disk.holds(entry_id) for node in nodes):
+                    self.checker.lost_entries.add(entry_id)
 
     def _twins(self) -> list[SimulatedNode]:
-        """The two machines on which one folder runs, or ran, the copy last."""
+        """Return the node that was cloned and then its clone, if there is a clone."""
         if self.clone_hostname is None:
             return []
-        copy = self.cluster.nodes[self.clone_hostname]
-        return [node for node in self.cluster.nodes.values() if node.key == copy.key]
+        clone = self.cluster.nodes[self.clone_hostname]
+        return [node for node in self.cluster.nodes.values() if node.key == clone.key]
 
-    def allow_link_drops(self, places: Sequence[str], ends: bool = True) -> None:
-        """Links of *places* may end without a word; *ends*: what did it is over."""
-        until = self.cluster.scheduler.now + LINKS_END if ends else inf
-        for place in places:
-            known = self.checker.links_may_drop_until.get(place, 0.0)
-            self.checker.links_may_drop_until[place] = max(known, until)
+    # --- Repairs, which are also used as actions --------------------------------------
 
     def heal(self) -> None:
-        """All that was cut is whole."""
-        for place, until in self.checker.links_may_drop_until.items():
-            if until == inf:
-                self.checker.links_may_drop_until[place] = (
-                    self.cluster.scheduler.now + LINKS_END
-                )
+        """End all partitions."""
+        deadlines = self.checker.links_may_drop_until
+        for hostname, deadline in deadlines.items():
+            if deadline == inf:
+                deadlines[hostname] = self._now + LINK_DROP_GRACE
         self.cluster.heal()
 
     def repair_disks(self) -> None:
-        """No disk is full, or fails."""
+        """Make all full and failing disks writable again."""
         for node in self.cluster.nodes.values():
             if node.disk.write_error:
-                node.disk.is_full = node.disk.is_failing = False
-                self._room_since = self.cluster.scheduler.now
+                node.disk.is_full = False
+                node.disk.is_failing = False
+                self._disk_repaired_at = self._now
 
-    def record_lost_entries(self) -> None:
-        """What was said, and no disk holds now."""
-        nodes = self.cluster.nodes.values()
-        said: list[EntryId] = [id for node in nodes for id in node.sent_ids.values()]
-        self.checker.lost_entries.update(
-            id for id in said if not any(node.disk.holds(id) for node in nodes)
+    def destroy_clone(self) -> None:
+        """Destroy the clone, unless it or the original has already been destroyed."""
+        twins = self._twins()
+        if twins and not any(node.hostname in self.destroyed for node in twins):
+            self._clone_destroyed_at = self._now
+            self.destroy(twins[-1])
+
+
+# --- Chat actions ---------------------------------------------------------------------
+
+
+def say(scenario: FaultScenario) -> None:
+    """Send a message. Half of them are "ok", to test messages with identical text."""
+    node = scenario.random_node()
+    request_id = next(scenario.request_ids)
+    text = scenario.rng.choice(["ok", f"line {request_id}"])
+    scenario.cluster.say(node.hostname, text, request_id)
+
+
+def reply(scenario: FaultScenario) -> None:
+    """Reply to the latest message that a node has received from another node."""
+    node = scenario.random_node()
+    received = [
+        message.id
+        for message in scenario.checker.delivered[node.hostname].values()
+        if message.room is not None and message.id.author != node.key
+    ]
+    if not received:
+        return
+    request_id = next(scenario.request_ids)
+    scenario.checker.replies.append(
+        CausalReply(parent=received[-1], hostname=node.hostname, request_id=request_id)
+    )
+    scenario.cluster.say(node.hostname, f"answer {request_id}", request_id)
+
+
+def forge(scenario: FaultScenario) -> None:
+    """Let an attacker with the cluster key send a message in another node's name."""
+    victim = scenario.random_node()
+    target = scenario.random_node()
+    scenario.forgeries += 1
+    forger = Forger(scenario.forgeries)
+    links = scenario.cluster.links
+    links.connect(forger, target)
+    feed = FeedId(victim.key, epoch=scenario.rng.getrandbits(64))
+    batch = forger.forge_batch(feed, f"{FORGED_PREFIX}{scenario.forgeries}")
+    for link in forger.links:
+        links.send(link, (Batches((batch,)),))
+        links.close(link, "bye")
+
+
+class Forger:
+    """An attacker that can open links, but whose key does not belong to any member."""
+
+    def __init__(self, number: int) -> None:
+        self.hostname = f"forger {number}"
+        self.has_log = True
+        self.links: list[int] = []
+        key_bytes = sha256(self.hostname.encode()).digest()
+        self._signing_key = Ed25519PrivateKey.from_private_bytes(key_bytes)
+        self.key = AuthorKey(self._signing_key.public_key().public_bytes_raw())
+
+    def handle(self, event: object) -> None:
+        """Record each new link, and ignore all other events."""
+        if isinstance(event, LinkOpened):
+            self.links.append(event.link)
+
+    def forge_batch(self, feed: FeedId, text: str) -> bytes:
+        """Encode a one-message batch for a feed, signed with the attacker's key."""
+        body = MessageBody(nick="anybody", text=text, room="lobby")
+        entry = Entry(
+            hlc=EPOCH_MS << 16,
+            wall_ms=EPOCH_MS,
+            after=(),
+            kind="say",
+            body=msgpack.encode(body),
         )
+        return sign_batch(self._signing_key, feed, 1, GENESIS, [entry.encode()]).encoded
 
+
+# --- Process and host faults ----------------------------------------------------------
+
+
+def crash(scenario: FaultScenario) -> None:
+    """Kill a node's process."""
+    if scenario.can_stop_a_node():
+        scenario.kill(scenario.random_node())
+
+
+def lose_power(scenario: FaultScenario) -> None:
+    """Turn off a host, which may lose its unsynced writes."""
+    if not scenario.can_stop_a_node():
+        return
+    node = scenario.random_node()
+    scenario.allow_link_drops([node.hostname])
+    scenario.cluster.lose_power(node.hostname)
+    scenario.checker.unsynced_writes_lost(node)
+    scenario.record_lost_entries()
+
+
+def leave(scenario: FaultScenario) -> None:
+    """Make a node leave gracefully. It may be restarted later."""
+    if not scenario.can_stop_a_node():
+        return
+    node = scenario.random_node()
+    scenario.cluster.leave(node.hostname)
+    if not node.has_left:
+        # The node was paused, so it was killed before it could leave.
+        scenario.allow_link_drops([node.hostname])
+    elif isinstance(node.disk, WriteBackDisk):
+        node.disk.close()
+
+
+def restart(scenario: FaultScenario) -> None:
+    """Restart the first stopped node that has a readable disk."""
+    for node in scenario.cluster.nodes.values():
+        is_unusable = node.disk.is_failing or node.hostname in scenario.destroyed
+        if not node.is_running and not is_unusable:
+            scenario.start(node)
+            return
+
+
+def pause(scenario: FaultScenario) -> None:
+    """Pause a node's process for up to 12 seconds."""
+    cluster = scenario.cluster
+    node = scenario.random_node()
+    duration = scenario.rng.uniform(0.3, 12.0)
+    cluster.pause(node.hostname)
+    cluster.scheduler.call_later(duration, partial(cluster.resume, node.hostname))
+
+
+def destroy_host(scenario: FaultScenario) -> None:
+    """Destroy a host and its disk. At most one original host is ever destroyed."""
+    originals_destroyed = scenario.destroyed - {scenario.clone_hostname}
+    if not originals_destroyed and len(scenario.cluster.running_nodes) > 3:
+        scenario.destroy(scenario.random_node())
+
+
+def start_clone(scenario: FaultScenario) -> None:
+    """Copy a node's data directory to a new host, and run a second node from it."""
+    node = scenario.random_node()
+    if scenario.clone_hostname is None and not node.disk.write_error:
+        scenario.clone_hostname = f"{node.name}-again"
+        scenario.cluster.start_clone(node.hostname, scenario.clone_hostname)
+
+
+def skew_clock(scenario: FaultScenario) -> None:
+    """Set a host's wall clock up to two hours ahead or behind."""
+    offset_ms = scenario.rng.randrange(-MAX_CLOCK_SKEW_MS, MAX_CLOCK_SKEW_MS)
+    scenario.random_node().clock_offset_ms = offset_ms
+
+
+# --- Network faults -------------------------------------------------------------------
+
+
+def partition(scenario: FaultScenario) -> None:
+    """Partition one node, or half of the nodes, from the rest."""
+    side, other = _prepare_partition(scenario)
+    scenario.cluster.partition(side, other)
+
+
+def reject(scenario: FaultScenario) -> None:
+    """Partition the cluster with a firewall that refuses connections."""
+    side, other = _prepare_partition(scenario)
+    scenario.cluster.reject(side, other)
+
+
+def partition_one_way(scenario: FaultScenario) -> None:
+    """Drop the traffic between two nodes in one direction only."""
+    hostnames = list(scenario.cluster.nodes)
+    scenario.allow_link_drops(hostnames, until_healed=True)
+    source, target = scenario.rng.sample(hostnames, 2)
+    scenario.cluster.partition_one_way(source, target)
+
+
+def _prepare_partition(scenario: FaultScenario) -> tuple[list[str], list[str]]:
+    """Choose the two sides of a partition, and tell the checker that links may drop."""
+    hostnames = list(scenario.cluster.nodes)
+    scenario.allow_link_drops(hostnames, until_healed=True)
+    side_size = scenario.rng.choice([1, len(hostnames) // 2])
+    side = scenario.rng.sample(hostnames, side_size)
+    return side, [hostname for hostname in hostnames if hostname not in side]
+
+
+# --- Disk faults ----------------------------------------------------------------------
+
+
+def fill_disk(scenario: FaultScenario) -> None:
+    """Fill a node's disk, so that writes fail."""
+    scenario.random_node().disk.is_full = True
+
+
+def fail_disk(scenario: FaultScenario) -> None:
+    """Break a node's disk, so that both reads and writes fail."""
+    scenario.random_node().disk.is_failing = True
+
+
+def slow_disk(scenario: FaultScenario) -> None:
+    """Slow a node's disk down to as much as three seconds per commit."""
+    latency = scenario.rng.choice([0.05, 0.5, 3.0])
+    scenario.random_node().disk.latency = latency
+
+
+def back_up(scenario: FaultScenario) -> None:
+    """Back up a node's disk if it is readable."""
+    node = scenario.random_node()
+    if not node.disk.is_failing:
+        scenario.backups[node.hostname] = deepcopy(node.disk)
+
+
+def restore(scenario: FaultScenario) -> None:
+    """Kill a node, restore its disk from a backup and restart it."""
+    for hostname, backup in scenario.backups.items():
+        node = scenario.cluster.nodes[hostname]
+        if node.is_running and scenario.can_stop_a_node():
+            scenario.kill(node)
+            scenario.replace_disk(node, deepcopy(backup))
+            scenario.start(node)
+            return
+
+
+# --- Scripts --------------------------------------------------------------------------
+#
+# A script maps each action to its relative weight. Any change to a script changes what
+# every seed does, so old scripts are kept for the regression seeds that they found. To
+# add an action, define a new script and point SCRIPT at it.
 
 FIRST_SCRIPT: dict[Action, int] = {
     say: 10,
@@ -443,7 +543,6 @@ FIRST_SCRIPT: dict[Action, int] = {
     destroy_host: 1,
     forge: 1,
 }
-"""What may happen, and how often next to the others; as the first seeds had it."""
 
 SECOND_SCRIPT: dict[Action, int] = {
     **FIRST_SCRIPT,
@@ -453,38 +552,13 @@ SECOND_SCRIPT: dict[Action, int] = {
     partition_one_way: 1,
     slow_disk: 1,
 }
-"""The same with all that ``World`` knew of next."""
 
-
-THIRD_SCRIPT = SECOND_SCRIPT | {
+THIRD_SCRIPT: dict[Action, int] = {
+    **SECOND_SCRIPT,
     fail_disk: 1,
     start_clone: 1,
     FaultScenario.destroy_clone: 1,
 }
-"""The same with disks that can't be read, and folders that run twice."""
 
 SCRIPT = THIRD_SCRIPT
-"""All that it knows of."""
-
-
-class Forger:
-    """Has links, and a key that is nobody's."""
-
-    def __init__(self, number: int) -> None:
-        self.hostname = f"forger {number}"
-        self.has_log = True
-        seed = sha256(f"forger {number}".encode()).digest()
-        self._signing = Ed25519PrivateKey.from_private_bytes(seed)
-        self.key = AuthorKey(self._signing.public_key().public_bytes_raw())
-        self.links: list[int] = []
-
-    def handle(self, event: object) -> None:
-        """Remember the link; nothing that is said over it matters."""
-        if isinstance(event, LinkOpened):
-            self.links.append(event.link)
-
-    def forge_batch(self, feed: FeedId, text: str) -> bytes:
-        """A run of *feed* with one line, under the forger's own seal."""
-        body = encode(MessageBody("anybody", text, room="lobby"))
-        entry = Entry(EPOCH_MS << 16, EPOCH_MS, (), "say", body)
-        return sign_batch(self._signing, feed, 1, GENESIS, [entry.encode()]).encoded
+"""The default script, which includes every action."""

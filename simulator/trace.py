@@ -1,15 +1,17 @@
 """
-A run, written down: who sent what to whom, who believed what of whom, who showed what.
+Record what happens in a simulation: traffic, status changes, deliveries and faults.
 
-    trace = Trace(world)
-    world.run(30)
-    print("\\n".join(map(str, trace.steps)))
+For example::
 
-It looks over the shoulder of the world's network and nodes; what happens is the same
-with and without it.
+    trace = Trace(cluster)
+    cluster.run(30)
+    for step in trace.steps:
+        print(step)
+
+A trace only observes the cluster, so it does not change the outcome of a simulation.
 """
 
-from collections.abc import Callable
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from gossipchat.chat.events import Deliver
@@ -21,91 +23,118 @@ from gossipchat.types import Address
 from gossipchat.wire.memberlist import decode
 from simulator.cluster import SimulatedCluster, SimulatedNode
 
-PACKET, STREAM, FRAME = "packet", "stream", "frame"
-MEMBER_STATUS, DELIVERY, ACTION = "believes", "shows", "done"
+PACKET = "packet"
+"""The kind of step in which a node sends a UDP packet."""
 
-ON_NODES = ("start", "crash", "lose_power", "leave", "pause", "resume", "say")
-SCRIPTED = (*ON_NODES, "partition", "partition_one_way", "reject", "heal")
-"""Methods of a world that scripts call."""
+STREAM = "stream"
+"""The kind of step in which a node opens a TCP stream."""
+
+FRAME = "frame"
+"""The kind of step in which a node sends frames over a link."""
+
+MEMBER_STATUS = "status"
+"""The kind of step in which a node updates its member list."""
+
+DELIVERY = "delivery"
+"""The kind of step in which a node delivers a message to its users."""
+
+ACTION = "action"
+"""The kind of step in which the scenario injects a fault or sends a message."""
 
 MAX_STEPS = 200_000
-"""Steps that are kept; what comes later is only counted."""
+"""Maximum number of steps that a trace stores."""
 
 
 class Step(NamedTuple):
-    """One thing that came to pass."""
+    """One recorded event."""
 
     at: float
+    """The virtual time in seconds."""
     kind: str
     source: str
+    """The name of the node, or "scenario" for an action."""
     target: str
-    """To whom it was sent, or of whom it is believed."""
+    """The recipient, the member whose status changed, or the room of a message."""
     detail: str
     status: Status | None = None
+    """The member's new status, for a ``MEMBER_STATUS`` step."""
 
     def __str__(self) -> str:
         arrow = "->" if self.kind in (PACKET, STREAM, FRAME) else "  "
-        return f"{self.at:9.3f}  {self.source:6} {self.kind:8} {arrow} {self.target:6} {self.detail}"
+        return (
+            f"{self.at:9.3f}  {self.source:8} {self.kind:8} {arrow}"
+            f" {self.target:6} {self.detail}"
+        )
 
 
 class Trace:
-    """All steps of *world* from now on, at most ``MOST``."""
+    """
+    A recording of a cluster, which starts when the trace is created.
 
-    def __init__(self, world: SimulatedCluster) -> None:
-        self.cluster = world
+    Attributes:
+        steps: The recorded steps in chronological order.
+        dropped_steps: The number of steps that were discarded beyond ``MAX_STEPS``.
+    """
+
+    def __init__(self, cluster: SimulatedCluster) -> None:
+        self.cluster = cluster
         self.steps: list[Step] = []
         self.dropped_steps = 0
-        for name in SCRIPTED:
-            self._listen(name)
-        world.on_effect = self._carried_out
+        cluster.on_action = self._record_action
+        cluster.on_effect = self._record_effect
 
-    def _listen(self, name: str) -> None:
-        """Note each call of a method of the script, before it is done."""
-        method: Callable[..., object] = getattr(self.cluster, name)
+    def _record_action(self, description: str) -> None:
+        self._record(ACTION, "scenario", "", description)
 
-        def noted(*things: object, **more: object) -> object:
-            said = " ".join(_named(thing) for thing in things)
-            self._note(ACTION, "script", "", f"{name} {said}".strip())
-            return method(*things, **more)
-
-        setattr(self.cluster, name, noted)
-
-    def _carried_out(self, node: SimulatedNode, effect: Effect) -> None:
+    def _record_effect(self, node: SimulatedNode, effect: Effect) -> None:
         match effect:
             case SendPacket(to, parts):
-                what = ", ".join(type(decode(part)).__name__ for part in parts)
-                self._note(PACKET, node.name, self._who(to), what)
+                detail = _type_names(map(decode, parts))
+                self._record(PACKET, node.name, self._name_at(to), detail)
             case OpenStream(to=to, message=message):
-                self._note(STREAM, node.name, self._who(to), type(message).__name__)
+                detail = _type_names([message])
+                self._record(STREAM, node.name, self._name_at(to), detail)
             case SendFrames(link, frames):
-                what = ", ".join(type(frame).__name__ for frame in frames)
-                self._note(
-                    FRAME, node.name, self.cluster.links.remote_hostname(link), what
+                target = self.cluster.links.remote_hostname(link)
+                self._record(FRAME, node.name, target, _type_names(frames))
+            case Notify(MemberChanged(member, previous, reason)):
+                detail = f"{member.status.value} ({reason})"
+                if previous is not None:
+                    detail = f"{previous.value} -> {detail}"
+                self._record(
+                    MEMBER_STATUS, node.name, member.name, detail, member.status
                 )
-            case Notify(MemberChanged(member, was, why)):
-                before = "" if was is None else f"{was.value} -> "
-                what = f"{before}{member.status.value} ({why})"
-                self._note(MEMBER_STATUS, node.name, member.name, what, member.status)
-            case Deliver(lines):
-                for line in lines:
-                    if line.room is not None:
-                        self._note(
-                            DELIVERY, node.name, line.room, f"{line.nick}: {line.text}"
-                        )
+            case Deliver(messages):
+                for delivered in messages:
+                    if delivered.room is not None:
+                        detail = f"{delivered.nick}: {delivered.text}"
+                        self._record(DELIVERY, node.name, delivered.room, detail)
 
-    def _who(self, address: Address) -> str:
+    def _name_at(self, address: Address) -> str:
         node = self.cluster.node_at(address)
-        return node.name if node is not None else str(address)
+        return str(address) if node is None else node.name
 
-    def _note(
-        self, kind: str, by: str, of: str, what: str, status: Status | None = None
+    def _record(
+        self,
+        kind: str,
+        source: str,
+        target: str,
+        detail: str,
+        status: Status | None = None,
     ) -> None:
-        if len(self.steps) < MAX_STEPS:
-            step = Step(self.cluster.scheduler.now, kind, by, of, what, status)
-            self.steps.append(step)
-        else:
+        if len(self.steps) >= MAX_STEPS:
             self.dropped_steps += 1
+            return
+        step = Step(
+            at=self.cluster.scheduler.now,
+            kind=kind,
+            source=source,
+            target=target,
+            detail=detail,
+            status=status,
+        )
+        self.steps.append(step)
 
 
-def _named(thing: object) -> str:
-    return "+".join(map(str, thing)) if isinstance(thing, list) else str(thing)
+def _type_names(values: Iterable[object]) -> str:
+    return ", ".join(type(value).__name__ for value in values)

@@ -98,7 +98,7 @@ def test_a_disaster_is_told_alike_whatever_python_hashes(tmp_path: Path) -> None
     )
     assert one == other
     assert all(
-        step in one for step in (b" partition ", b" heal", b"-> suspect", b"shows")
+        step in one for step in (b" partition ", b" heal", b"-> suspect", b"delivery")
     )
     subprocess.check_call([*run, "--steps=3", f"--picture={tmp_path}/run.svg"])
     drawn = (tmp_path / "run.svg").read_text(encoding="utf-8")

@@ -5,16 +5,10 @@ The arena: what a kernel does with a paused process, how streams fail, who knows
 import pytest
 
 from simulator.experiments import PARTITION_SHAPES, Alarms, GossipchatProtocol, Harness
-from simulator.network import (
-    Host,
-    Network,
-    NetworkConditions,
-    Process,
-    Reply,
-    StreamError,
-    StreamRequest,
-)
+from simulator.host import Host, Process, Reply
+from simulator.network import Network, NetworkConditions
 from simulator.scheduler import Scheduler
+from simulator.streams import StreamError, send_request
 from tests.simulation.builders import DEAD
 
 
@@ -81,7 +75,7 @@ def test_who_dials_learns_what_tcp_tells(fate: str) -> None:
     else:
         getattr(network, fate)(["here"], ["there"])
     got: list[object] = []
-    StreamRequest(here, there, "hello", 10, 5.0, got.append)
+    send_request(here, there, "hello", size=10, timeout=5.0, callback=got.append)
     network.scheduler.run_until(60)
     assert got == [
         StreamError.REFUSED if fate in ("kill", "reject") else StreamError.TIMED_OUT
@@ -92,7 +86,9 @@ def test_who_dials_learns_what_tcp_tells(fate: str) -> None:
 def test_a_lost_dial_is_repeated_while_its_process_lives(killed: bool) -> None:
     network, here, there, listener = two_hosts()
     network.partition(["here"], ["there"])
-    StreamRequest(here, there, "hello", 10, 5.0, listener.heard.append)
+    send_request(
+        here, there, "hello", size=10, timeout=5.0, callback=listener.heard.append
+    )
     network.scheduler.call_later(2.0, network.heal)
     if killed:
         here.kill()

@@ -308,8 +308,8 @@ class EndsWithoutAWord(SimulatedLinks):
         """Close; the other side is not told why."""
         end = self._ends.pop(number, None)
         if end is not None:
-            end.open = False
-            self._in_order(end, 0.0, lambda: self._lose(end.other, None))
+            end.is_open = False
+            self._transmit(end, 0.0, lambda: self._connection_lost(end.remote))
 
 
 ASLEEP = MembershipConfig(probe_interval=1e6, confirm_crashes=False)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from simulator.invariants import KNOWN, InvariantChecker
+from simulator.invariants import DETECTION_DEADLINE, InvariantChecker
 from simulator.scenarios import FaultScenario
 from tests.simulation.builders import start_cluster
 from tests.simulation.scenarios.mutants import ASLEEP, MUTANTS
@@ -36,7 +36,7 @@ def test_who_shows_the_cut_off_as_alive_is_noticed(asleep: bool, copied: bool) -
         world.crash("twin")
     witness = InvariantChecker(world)
     world.partition(["n0", "n1"], ["n2", "n3"])
-    for _ in range(int(KNOWN) + 2):
+    for _ in range(int(DETECTION_DEADLINE) + 2):
         witness.check_member_lists()
         world.run(1)
     assert len({broken.description for broken in witness.violations}) == (
