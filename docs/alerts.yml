@@ -1,4 +1,4 @@
-# For `rule_files` of Prometheus. One job is taken to be one cluster.
+# Prometheus alerting rules. Add this file to `rule_files`, and use one job per cluster.
 groups:
   - name: gossipchat
     rules:
@@ -7,10 +7,10 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has no contact with {{ $value }} of its members"
-          description: "`gossipchat status` names them; `gossipchat forget` removes one for good."
+          summary: "{{ $labels.instance }} considers {{ $value }} members dead"
+          description: "Run `gossipchat status` to list them, and `gossipchat forget` to remove one that will not return."
 
-      # Fewer, not "other than": Serf agents and programs are members that nobody scrapes.
+      # This uses < rather than != because some members, such as Serf agents, are not scraped.
       - alert: GossipchatClusterSplit
         expr: >
           sum without (status) (gossipchat_cluster_members{status=~"alive|suspect"})
@@ -18,30 +18,30 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} sees {{ $value }} alive, but more nodes run"
-          description: "The network is cut, or a node has other seeds or another key."
+          summary: "{{ $labels.instance }} sees only {{ $value }} live members, but more nodes are running"
+          description: "The network is partitioned, or a node has different seeds or a different cluster key."
 
-      # The median: a scrape may see entries that are just on their way, or being tried again.
+      # This uses the median because a single scrape can catch entries that are in transit or being retried.
       - alert: GossipchatEntriesMissing
         expr: quantile_over_time(0.5, gossipchat_entries_missing[3m]) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} lacks {{ $value }} entries that others have"
-          description: "It can't keep up, or can't keep them: see `gossipchat status`."
+          summary: "{{ $labels.instance }} is missing {{ $value }} log entries that other nodes have"
+          description: "The node cannot keep up with replication or cannot store the entries. Run `gossipchat status` for details."
 
       - alert: GossipchatStoreFailing
         expr: gossipchat_store_up == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The disk of {{ $labels.instance }} takes nothing"
-          description: "What is said there is refused. It recovers once there is room."
+          summary: "{{ $labels.instance }} cannot write to its disk"
+          description: "The node is rejecting new messages. It recovers automatically once disk space is available."
 
       - alert: GossipchatFlooded
         expr: rate(gossipchat_dropped_total{reason="undecodable"}[3m]) > 10
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} gets {{ $value | humanize }} unreadable packets a second"
-          description: "`gossipchat status` names the hosts that send them."
+          summary: "{{ $labels.instance }} is receiving {{ $value | humanize }} undecodable packets per second"
+          description: "Run `gossipchat status` to see which hosts are sending them."
