@@ -75,7 +75,7 @@ class Wall:
     def fileno(self) -> int:
         return 0
 
-    def logPrefix(self) -> str:  # noqa: N802
+    def logPrefix(self) -> str:
         return "wall"
 
     def doRead(self) -> None:  # noqa: N802

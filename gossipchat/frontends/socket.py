@@ -238,7 +238,7 @@ class _ApiFactory(Factory[Protocol]):
     def buildProtocol(self, addr: IAddress | None) -> Protocol:
         return self._create_protocol()
 
-    def logPrefix(self) -> str:  # noqa: N802
+    def logPrefix(self) -> str:
         """Return the name that Twisted uses in its "starting on" log message."""
         return "API socket"
 

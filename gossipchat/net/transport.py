@@ -149,7 +149,7 @@ class Transport(NetContext, ServerFactory):
     def buildProtocol(self, addr: Any) -> Any:
         return FirstByte(self, canonical_address(addr.host, addr.port))
 
-    def logPrefix(self) -> str:  # noqa: N802
+    def logPrefix(self) -> str:
         """What Twisted's log says is "starting on" the port."""
         return "TCP for members"
 

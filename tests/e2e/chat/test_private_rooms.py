@@ -258,7 +258,7 @@ def test_by_irc_only_the_account_that_was_invited_has_the_room(lab: Lab) -> None
     dora.hears(" 473 ", "JOIN &family")
     assert "hushed 3" not in repr(dora.heard)
     emil.send("KICK &family emil")
-    anna.hears("is a member no more")
+    anna.hears("No longer a member")
     for client in (anna, dora, emil):
         client.leave()
 

@@ -245,7 +245,7 @@ def test_names_suit_promtool_and_are_those_of_docs_and_library(
     ran = lab.run("promtool", "check", "metrics", stdin=text)
     assert ran.returncode == 0, ran
     names = re.compile(r"# TYPE gossipchat_(\w+)").findall
-    page = (DOCS / "monitoring.md").read_text()
+    page = (DOCS / "reference" / "metrics.md").read_text()
     assert [name for name in names(text) if f"`{name}`" not in page] == []
     own = lab.run("python", "-c", LIBRARY.format(chat=chat)).stdout
     assert names(own) == names(text)
