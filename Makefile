@@ -28,8 +28,8 @@ PYTEST := scripts/as-root $(BIN)/python -m pytest -q -n $(WORKERS) --dist loadgr
 # The main suite has the fast tests and a selection of the tests on real processes.
 MAIN_SUITE := (daily or not (processes or full))
 BENCH := $(BIN)/python bench
-# Real members are on machines of their own (network namespaces), or on loopback.
-REAL := scripts/on-machines $(BENCH)
+# Real members run in network namespaces if possible, and otherwise on loopback.
+REAL := scripts/with-namespaces $(BENCH)
 SERF := $(if $(shell command -v serf),--with serf)
 
 # A virtual environment contains absolute paths, so recreate it if the checkout moved.
@@ -68,39 +68,40 @@ chaos: .venv/tested
 
 bench: export BENCH_RESULTS := bench/results/short
 bench: .venv/benched
-	$(BENCH)/hot_path.py --seconds 0.3
-	$(BENCH)/turns.py --seconds 2
+	$(BENCH)/packet_rate.py --seconds 0.3
+	$(BENCH)/reactor_stalls.py --seconds 2
 	$(BENCH)/partition_recovery.py --seeds 2
 	$(BENCH)/crash_detection.py --sizes 16
-	$(BENCH)/false_alarms.py --size 16 --seeds 1 --lasts 33
+	$(BENCH)/false_positives.py --members 16 --seeds 1 --seconds 33
 	$(BENCH)/scale.py --seeds 1 --seconds 20
 	$(BENCH)/broadcast.py --sizes 16 --seeds 2
 	$(REAL)/idle.py --real --minutes 1 --settle 20 $(SERF)
 	$(REAL)/crash_detection.py --real --members 8 --seeds 2
-	$(REAL)/partition_recovery.py --real --size 8 --seeds 1 --cuts 15 --shapes half,one
-	$(REAL)/throughput.py --seconds 6 --one-seconds 10 --rates 100,300
-	@$(BENCH)/page.py
+	$(REAL)/partition_recovery.py --real --members 8 --seeds 1 --durations 15 --shapes half,one
+	$(REAL)/throughput.py --seconds 6 --single-seconds 10 --rates 100,300
+	@$(BENCH)/results_index.py
 
-# First what is simulated, which a busy machine only delays; then real members.
+# The simulations come first. Other load on the machine slows them down but does not
+# change their results, whereas the real-process benchmarks need an idle machine.
 bench-full: .venv/benched
 	$(BENCH)/partition_recovery.py
-	$(BENCH)/partition_recovery.py --size 128 --seeds 1
+	$(BENCH)/partition_recovery.py --members 128 --seeds 1
 	$(BENCH)/crash_detection.py --sizes 16,32,128 --seeds 10
-	$(BENCH)/false_alarms.py --size 128 --kinds grid,crash --seeds 3
-	$(BENCH)/rules.py
+	$(BENCH)/false_positives.py --members 128 --scenarios stall,crash --seeds 3
+	$(BENCH)/ablation.py
 	$(BENCH)/scale.py --sizes 16,64,256,1000 --seeds 1
 	$(BENCH)/broadcast.py --sizes 16,32,128
-	$(BENCH)/hot_path.py
-	$(BENCH)/turns.py
-	$(BENCH)/start.py
-	$(BENCH)/irc.py
-	$(REAL)/idle.py --real $(SERF) --with kinship --apart
+	$(BENCH)/packet_rate.py
+	$(BENCH)/reactor_stalls.py
+	$(BENCH)/startup.py
+	$(BENCH)/irc_load.py
+	$(REAL)/idle.py --real $(SERF) --with kinship --separate
 	$(REAL)/scale.py --real --members 4,8,16,32 --settle 40 $(SERF) --with kinship
 	$(REAL)/crash_detection.py --real --members 16 --seeds 5 $(SERF) --with kinship
-	$(REAL)/false_alarms.py --real --size 16 --lasts 60 --seeds 1 $(SERF)
-	$(REAL)/partition_recovery.py --real --cuts 30 --shapes half,one --seeds 2 $(SERF)
-	$(REAL)/broadcast.py --real --sizes 16 --losses 0,5 --crashed 50 --seeds 1 $(SERF)
-	$(REAL)/throughput.py --seconds 8 --one-seconds 60 $(SERF)
+	$(REAL)/false_positives.py --real --members 16 --seconds 60 --seeds 1 $(SERF)
+	$(REAL)/partition_recovery.py --real --durations 30 --shapes half,one --seeds 2 $(SERF)
+	$(REAL)/broadcast.py --real --sizes 16 --losses 0,5 --killed 50 --seeds 1 $(SERF)
+	$(REAL)/throughput.py --seconds 8 --single-seconds 60 $(SERF)
 
 clean:
 	rm -rf .venv .venv-* build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis

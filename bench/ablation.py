@@ -1,24 +1,31 @@
 """
-What each rule of membership brings: all of them, none, and each left out.
+Measure what each membership feature contributes, by disabling one at a time.
 
-Whole peers in virtual time (2 ± 1 ms one way, 1 % lost), the same seeds for all
-variants: a process is killed, a machine vanishes, 40 % of all packets are lost for a
-minute, processes stand still for 2 s, and the network is cut for some seconds and for
-half a minute. With --alone, membership without links, where verdicts travel by gossip.
+The clusters are simulated, with 2 ± 1 ms of one-way delay and 1% packet loss, and every
+variant gets the same random seeds. The scenarios are:
 
-    python bench/ablation.py --size 16 --seeds 3
+    killed            one process is killed
+    vanished          one host is disconnected
+    short-partition   the network is partitioned for 2.5 to 10.5 s
+    long-partition    the network is partitioned for 30 s
+    loss              40% of all packets are lost for a minute
+    pause             ten times, one process pauses for 2 s
+
+example:
+    python bench/ablation.py --members 16 --seeds 3
 """
 
+from argparse import Namespace
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from math import inf
 
-from lab import asked, sweep
-from lab.chances import percentile
-from lab.contestants import RULES
-from lab.paper import table, write
-from lab.pictures import draw_bars
-
+from bench.harness import options
+from bench.harness.charts import draw_bars
+from bench.harness.protocols import ABLATIONS
+from bench.harness.results import format_finite, markdown_table, save_results
+from bench.harness.stats import percentile
+from bench.harness.sweep import sweep
 from gossipchat.membership.config import MembershipConfig
 from simulator.experiments import (
     GossipchatProtocol,
@@ -28,122 +35,184 @@ from simulator.experiments import (
     measure_pauses,
 )
 
-VARIANTS = {"all rules": lambda lan: lan, **RULES}
-TIMED = {
-    "killed": "killed: last knows",
-    "vanished": "vanished: last knows",
-    "short": "after a short cut",
-    "long": "after 30 s",
+BASELINE = "all features"
+VARIANTS = {BASELINE: MembershipConfig(), **ABLATIONS}
+
+TIMED_SCENARIOS = {
+    "killed": "Detect a killed process",
+    "vanished": "Detect a vanished host",
+    "short-partition": "Recover from a short partition",
+    "long-partition": "Recover from a 30 s partition",
 }
-COUNTED = {"loss": "at 40 % loss", "pause": "of 10 pauses"}
-WHAT = TIMED | COUNTED
-SHAPES = ("half", "one", "three")
+COUNTED_SCENARIOS = {
+    "loss": "False positives at 40% loss",
+    "pause": "Pauses that led to a death",
+}
+SCENARIOS = TIMED_SCENARIOS | COUNTED_SCENARIOS
+
+PARTITION_SHAPES = ("half", "one", "three")
+MAX_CHARTED_SECONDS = 60.0
+
+TABLE_NOTE = """
+Timed scenarios show "median / maximum in seconds; false positives in all runs".
+"""
 
 
 @dataclass(frozen=True)
-class Run:
-    """What is to be played."""
+class Job:
+    """The parameters of one simulated run."""
 
     variant: str
-    what: str
-    """One of WHAT."""
+    scenario: str
     size: int
     seed: int
-    alone: bool
+    with_links: bool
 
 
 @dataclass(frozen=True)
 class Outcome:
-    """What came of it."""
+    """The measurements from one simulated run."""
 
-    took: float
-    """Virtual seconds until all see all, or all know; infinite: too long."""
-    wrong: int
-    """Verdicts about members that were well; of pauses, those that led to a death."""
+    seconds: float
+    """The detection or recovery time: infinite after a timeout, 0 if not timed."""
+    false_positives: int
+    """Reports of healthy members as dead, or the pauses that led to a death."""
 
 
-def play(run: Run) -> Outcome:
-    """One run."""
-    config = VARIANTS[run.variant](MembershipConfig())
-    team, size, seed = (
-        GossipchatProtocol(config, full_stack=not run.alone),
-        run.size,
-        run.seed,
-    )
-    match run.what:
+Results = Sequence[tuple[Job, Outcome]]
+
+
+def main(argv: Sequence[str] | None = None) -> None:
+    """Run the benchmark, print a table and save the results."""
+    args = _parse_args(argv)
+    jobs = [
+        Job(
+            variant=variant,
+            scenario=scenario,
+            size=args.members,
+            seed=seed,
+            with_links=not args.no_links,
+        )
+        for variant in [BASELINE, *args.variants]
+        for scenario in args.scenarios
+        for seed in options.selected_seeds(args)
+    ]
+    outcomes = sweep(simulate, jobs, args.workers, args.dask)
+    results = list(zip(jobs, outcomes, strict=True))
+
+    name = f"ablation-{args.members}" + ("-no-links" if args.no_links else "")
+    table = format_table(results)
+    runs = [asdict(job) | asdict(outcome) for job, outcome in results]
+    save_results(name, {"runs": runs}, table)
+    _draw_chart(name, results)
+    print(table, end="")
+
+
+def simulate(job: Job) -> Outcome:
+    """Simulate one scenario with one variant."""
+    config = VARIANTS[job.variant]
+    protocol = GossipchatProtocol(config=config, full_stack=job.with_links)
+    match job.scenario:
         case "killed" | "vanished":
-            death = measure_crash_detection(team, size, seed, run.what)
-            return Outcome(inf if death.last is None else death.last, death.wrong)
+            crash = measure_crash_detection(protocol, job.size, job.seed, job.scenario)
+            seconds = inf if crash.last is None else crash.last
+            return Outcome(seconds=seconds, false_positives=crash.wrong)
         case "loss":
-            return Outcome(0.0, measure_packet_loss(team, size, seed, 0.4).verdicts)
+            alarms = measure_packet_loss(protocol, job.size, job.seed, loss=0.4)
+            return Outcome(seconds=0.0, false_positives=alarms.verdicts)
         case "pause":
-            return Outcome(0.0, measure_pauses(team, size, seed, 2.0).called_dead)
+            alarms = measure_pauses(protocol, job.size, job.seed, paused=2.0)
+            return Outcome(seconds=0.0, false_positives=alarms.called_dead)
         case _:
-            cut = 30.0 if run.what == "long" else 2.5 + 8 * ((seed * 0.618) % 1)
-            heal = measure_partition_recovery(
-                team, size, seed, SHAPES[seed % len(SHAPES)], cut
+            recovery = measure_partition_recovery(
+                protocol,
+                job.size,
+                job.seed,
+                shape=PARTITION_SHAPES[job.seed % len(PARTITION_SHAPES)],
+                duration=_partition_duration(job),
             )
-            return Outcome(heal.all_see, heal.wrong)
+            return Outcome(seconds=recovery.all_see, false_positives=recovery.wrong)
 
 
-def main() -> None:
-    """Play, print, write bench/results/rules-SIZE*.{json,md,svg}."""
-    parser = asked.parser(__doc__)
-    asked.add_sim(parser)
-    parser.add_argument("--size", type=asked.count(4), default=16, help="members")
-    parser.add_argument("--alone", action="store_true", help="membership without links")
-    parser.add_argument(
-        "--only", nargs="+", choices=WHAT, default=list(WHAT), help="what is played"
-    )
-    parser.add_argument(
-        "--rules", nargs="+", choices=RULES, default=list(RULES), help="left out"
-    )
-    asked.add_sweep(parser)
-    options = asked.read(parser)
-    variants = ["all rules", *options.rules]
-    runs = [
-        Run(variant, what, options.size, options.first_seed + seed, options.alone)
-        for variant in variants
-        for what in options.only
-        for seed in range(options.seeds)
-    ]
-    found = sweep.sweep(play, runs, options.workers, options.dask)
-    played = list(zip(runs, found, strict=True))
-    head = ["median / most, s; wrong verdicts", *(WHAT[what] for what in options.only)]
+def format_table(results: Results) -> str:
+    """Format a row for each variant and a column for each scenario."""
+    variants = dict.fromkeys(job.variant for job, _ in results)
+    scenarios = dict.fromkeys(job.scenario for job, _ in results)
     rows = [
-        [variant, *(_cell(_runs(played, variant, what)) for what in options.only)]
+        [variant, *(_format_cell(results, variant, scenario) for scenario in scenarios)]
         for variant in variants
     ]
-    text = table(head, rows)
-    name = f"rules-{options.size}" + ("-alone" if options.alone else "")
-    outcomes = [asdict(run) | asdict(outcome) for run, outcome in played]
-    write(name, {"outcomes": outcomes}, text)
-    bars = {
-        words: [
-            max(min(60.0, one.took) for one in _runs(played, variant, what))
-            for variant in variants
-        ]
-        for what, words in TIMED.items()
-        if what in options.only
+    header = ["Variant", *(SCENARIOS[scenario] for scenario in scenarios)]
+    return markdown_table(header, rows) + TABLE_NOTE
+
+
+def _partition_duration(job: Job) -> float:
+    if job.scenario == "long-partition":
+        return 30.0
+    # Steps of the golden ratio spread consecutive seeds evenly over the range.
+    return 2.5 + 8 * ((job.seed * 0.618) % 1)
+
+
+def _outcomes_for(results: Results, variant: str, scenario: str) -> list[Outcome]:
+    return [
+        outcome
+        for job, outcome in results
+        if (job.variant, job.scenario) == (variant, scenario)
+    ]
+
+
+def _format_cell(results: Results, variant: str, scenario: str) -> str:
+    runs = _outcomes_for(results, variant, scenario)
+    false_positives = sum(run.false_positives for run in runs)
+    if scenario in COUNTED_SCENARIOS:
+        return str(false_positives)
+    times = [run.seconds for run in runs]
+    median = format_finite(percentile(times, 0.5), ".1f")
+    maximum = format_finite(max(times), ".1f")
+    return f"{median} / {maximum}; {false_positives}"
+
+
+def _draw_chart(name: str, results: Results) -> None:
+    variants = list(dict.fromkeys(job.variant for job, _ in results))
+    scenarios = {job.scenario for job, _ in results}
+    series = {
+        label: [_slowest_run(results, variant, scenario) for variant in variants]
+        for scenario, label in TIMED_SCENARIOS.items()
+        if scenario in scenarios
     }
-    if bars:
-        draw_bars(name, "The slowest run, rule by rule", variants, bars, "seconds")
-    print(text, end="")
+    if series:
+        draw_bars(
+            name,
+            title="Slowest run of each variant",
+            groups=variants,
+            series=series,
+            x_label="Seconds",
+        )
 
 
-def _runs(
-    played: Sequence[tuple[Run, Outcome]], variant: str, what: str
-) -> list[Outcome]:
-    return [one for run, one in played if (run.variant, run.what) == (variant, what)]
+def _slowest_run(results: Results, variant: str, scenario: str) -> float:
+    slowest = max(run.seconds for run in _outcomes_for(results, variant, scenario))
+    return min(slowest, MAX_CHARTED_SECONDS)
 
 
-def _cell(runs: Sequence[Outcome]) -> str:
-    wrong = sum(one.wrong for one in runs)
-    times = [one.took for one in runs]
-    if not any(times):
-        return str(wrong)
-    middle, most = percentile(times, 0.5), max(times)
-    return f"{middle:.1f} / {most:.1f}; {wrong}".replace("inf", "never")
+def _parse_args(argv: Sequence[str] | None) -> Namespace:
+    parser = options.new_parser(__doc__)
+    options.add_only_mode(parser, "--sim")
+    parser.add_argument(
+        "--members",
+        type=options.integer(4),
+        default=16,
+        help="cluster size (default: %(default)s)",
+    )
+    parser.add_argument(
+        "--no-links",
+        action="store_true",
+        help="simulate only the membership layer, so that updates spread by gossip",
+    )
+    options.add_list(parser, "--scenarios", SCENARIOS, "scenarios to simulate")
+    options.add_list(parser, "--variants", ABLATIONS, "variants to compare")
+    options.add_sweep(parser)
+    return options.parse(parser, argv)
 
 
 if __name__ == "__main__":

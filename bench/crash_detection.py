@@ -1,163 +1,191 @@
 """
-Who knows of a death, and when: killed process, vanished host, frozen process; and
-who is called dead when a firewall stands between two that everybody else reaches.
+Measure how long a cluster takes to detect that one member has failed.
 
-Members of each kind play on the same simulated network (2 ± 1 ms one way, 1 % loss)
-with the same seeds: gossipchat's membership alone, those of others, and *whole peers*,
-gossipchat with its links, by which a killed process is proven dead. Measured from the
-death, in virtual seconds:
+The faults are:
 
-    suspected   the first member suspects
-    first       the first member knows
-    last        the last member knows
+    killed     the process gets SIGKILL, and its host refuses connections to it
+    vanished   the host is disconnected, so nothing responds at its address
+    frozen     the process gets SIGSTOP, and its host still accepts connections
+    rejected   a firewall blocks two members from each other, but not from the rest
+    fenced     a firewall blocks one member from all others but one (--real only)
 
-and wrong verdicts: members called dead that were well. Of two that a firewall turns
-away from each other for 30 s nobody is to know anything but a suspicion at most.
+The benchmark reports the time until the first suspicion, the first detection and the
+last detection, and counts false positives. In the two firewall scenarios, no member
+has failed, so none should be declared dead.
 
-With --real members are processes on machines of their own (network namespaces; needs
-root, ip, nft), and the seconds are real; with --with, Serf's agents or kinship go
-through the same in the same run; with --delay and --jitter, packets take so long.
-Where there can be no machines (or with --loopback) members are in one network on
-loopback: killed and frozen, no more.
+By default, the clusters are simulated, with 2 ± 1 ms of one-way delay and 1% packet
+loss, and every protocol gets the same random seeds.
 
+With --real, each member is a process in its own network namespace. This requires root,
+ip and nft, and can include Serf or kinship in the same run. Without namespaces, the
+members run on loopback, where they can only be killed or frozen.
+
+examples:
     python bench/crash_detection.py --sizes 16,128 --seeds 10
     sudo python bench/crash_detection.py --real --members 16 --with serf --with kinship
 """
 
-import argparse
+from argparse import Namespace
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from math import inf
 
-from lab import asked, real_crashes, sweep
-from lab.chances import percentile
-from lab.contestants import contestants, whole_peers
-from lab.paper import table, write
-from lab.pictures import draw_shares
-
-from simulator.experiments import (
-    FAILURE_MODES,
-    Detection,
-    measure_crash_detection,
-    measure_firewall,
-)
-
-REJECTED = "rejected"
+from bench.harness import options
+from bench.harness.charts import draw_cdf
+from bench.harness.protocols import PROTOCOLS
+from bench.harness.results import format_finite, markdown_table, save_results
+from bench.harness.stats import group_by, percentile
+from bench.harness.sweep import sweep
+from bench.real import crash_detection as real
+from simulator.experiments import Detection, measure_crash_detection, measure_firewall
 
 
 @dataclass(frozen=True)
-class Run:
-    """What is to be played, by the *team* of that name."""
+class Job:
+    """The parameters of one simulated run."""
 
-    team: str
+    protocol: str
     size: int
-    fate: str
+    fault: str
     seed: int
 
 
-def play(run: Run) -> Detection:
-    """One run."""
-    team = (contestants() | whole_peers())[run.team]
-    if run.fate == REJECTED:
-        return measure_firewall(team, run.size, run.seed)
-    return measure_crash_detection(team, run.size, run.seed, run.fate)
+Results = Sequence[tuple[Job, Detection]]
 
 
-def main() -> None:
-    """Run, print, write bench/results/crash_detection.*."""
-    options = _options()
-    if options.real:
-        real_crashes.play_all(options)
-        return
-    runs = [
-        Run(team, size, fate, options.first_seed + number)
-        for size in options.sizes
-        for fate in options.fates
-        for team in options.teams
-        for number in range(options.seeds)
+def main(argv: Sequence[str] | None = None) -> None:
+    """Run the benchmark, print a table and save the results."""
+    args = _parse_args(argv)
+    if args.real:
+        real.run(args)
+    else:
+        _run_simulated(args)
+
+
+def simulate(job: Job) -> Detection:
+    """Simulate one fault."""
+    protocol = PROTOCOLS[job.protocol]
+    if job.fault == "rejected":
+        return measure_firewall(protocol, job.size, job.seed)
+    return measure_crash_detection(protocol, job.size, job.seed, job.fault)
+
+
+def _run_simulated(args: Namespace) -> None:
+    jobs = [
+        Job(protocol=protocol, size=size, fault=fault, seed=seed)
+        for size in args.sizes
+        for fault in args.faults
+        for protocol in args.protocols
+        for seed in options.selected_seeds(args)
     ]
-    found = sweep.sweep(play, runs, options.workers, options.dask)
-    played = list(zip(runs, found, strict=True))
-    text = _table(played)
-    outcomes = [
-        {"team": run.team, "size": run.size, "fate": run.fate, "seed": run.seed}
-        | asdict(detection)
-        for run, detection in played
+    outcomes = sweep(simulate, jobs, args.workers, args.dask)
+    results = list(zip(jobs, outcomes, strict=True))
+
+    name = "crash_detection" + options.name_suffix(args)
+    table = _format_table(results)
+    runs = [asdict(job) | asdict(detection) for job, detection in results]
+    save_results(name, {"runs": runs}, table)
+    _draw_chart(name, results)
+    print(table, end="")
+
+
+def _format_table(results: Results) -> str:
+    header = [
+        "Protocol, fault and size",
+        "First suspicion",
+        "First detection",
+        "Detected by all",
+        "False positives",
     ]
-    name = "crash_detection" + (f"-{options.name}" if options.name else "")
-    write(name, {"outcomes": outcomes}, text)
-    _draw(name, played)
-    print(text, end="")
-
-
-def _options() -> argparse.Namespace:
-    parser = asked.parser(__doc__)
-    asked.add_sim(parser, otherwise=True)
-    asked.add_name(parser)
-    sizes, fates = asked.several(asked.count(3)), [*FAILURE_MODES, REJECTED]
-    parser.add_argument(
-        "--sizes", type=sizes, default="16,32", help="members, comma separated"
-    )
-    parser.add_argument(
-        "--fates",
-        type=asked.several(asked.one_of(fates)),
-        default=",".join(fates),
-        help=f"of {', '.join(fates)}; comma separated",
-    )
-    known = [*contestants(), *whole_peers()]
-    parser.add_argument(
-        "--teams",
-        type=asked.several(asked.one_of(known)),
-        default=",".join(known),
-        help=f"of {', '.join(known)}; comma separated",
-    )
-    asked.add_sweep(parser)
-    real_crashes.add_options(parser)
-    return asked.read(parser)
-
-
-Played = Sequence[tuple[Run, Detection]]
-
-
-def _table(played: Played) -> str:
-    kinds = dict.fromkeys((run.size, run.fate, run.team) for run, _ in played)
     rows = []
-    for size, fate, name in kinds:
-        ours = [
-            detection
-            for run, detection in played
-            if (run.size, run.fate, run.team) == (size, fate, name)
-        ]
-        cells = [
-            _spread([getattr(one, moment) for one in ours])
-            for moment in ("suspected", "first", "last")
-        ]
-        wrong = sum(one.wrong for one in ours)
-        rows.append([f"{name}, {fate}, n = {size}", *cells, str(wrong)])
-    head = ("p50 / p99 in seconds", "suspected", "first knows", "last knows", "wrong")
-    return table(head, rows)
+    for label, group in group_by(results, lambda pair: _row_label(pair[0])).items():
+        runs = [detection for _, detection in group]
+        rows.append(
+            [
+                label,
+                _p50_and_p99([run.suspected for run in runs]),
+                _p50_and_p99([run.first for run in runs]),
+                _p50_and_p99([run.last for run in runs]),
+                str(sum(run.wrong for run in runs)),
+            ]
+        )
+    return markdown_table(header, rows) + "\nTimes are p50 / p99 in seconds.\n"
 
 
-def _spread(times: Sequence[float | None]) -> str:
-    known = [inf if time is None else time for time in times]
-    spread = f"{percentile(known, 0.5):.1f} / {percentile(known, 0.99):.1f}"
-    return spread.replace("inf", "never")
+def _row_label(job: Job) -> str:
+    return f"{job.protocol}, {job.fault}, {job.size} members"
 
 
-def _draw(name: str, played: Played) -> None:
-    """The largest size: one fate of several teams, or all fates of one."""
-    size = played[-1][0].size
-    deaths = [one for one in played if one[0].fate != REJECTED and one[0].size == size]
-    alone = len({run.team for run, _ in deaths}) == 1
-    curves: dict[str, list[float]] = {}
-    for run, detection in deaths:
-        if detection.last is not None and (alone or run.fate == deaths[0][0].fate):
-            label = run.fate if alone else run.team
-            curves.setdefault(label, []).append(detection.last)
-    if curves:
-        whose = deaths[0][0].team if alone else deaths[0][0].fate
-        title = f"All know of a member's death: {whose}, n = {size}"
-        draw_shares(name, title, curves, "seconds from the death")
+def _p50_and_p99(times: Sequence[float | None]) -> str:
+    values = [inf if time is None else time for time in times]
+    p50 = format_finite(percentile(values, 0.5), ".1f")
+    p99 = format_finite(percentile(values, 0.99), ".1f")
+    return f"{p50} / {p99}"
+
+
+def _draw_chart(name: str, results: Results) -> None:
+    """
+    Draw the distribution of detection times for the last cluster size.
+
+    The chart compares the protocols under the first fault or, if there is only one
+    protocol, it compares the faults.
+    """
+    size = results[-1][0].size
+    failures = [
+        (job, detection)
+        for job, detection in results
+        if job.size == size and job.fault != "rejected"
+    ]
+    if not failures:
+        return
+    first_job = failures[0][0]
+    compare_faults = all(job.protocol == first_job.protocol for job, _ in failures)
+
+    samples: dict[str, list[float]] = {}
+    for job, detection in failures:
+        if detection.last is None:
+            continue
+        if compare_faults:
+            samples.setdefault(job.fault, []).append(detection.last)
+        elif job.fault == first_job.fault:
+            samples.setdefault(job.protocol, []).append(detection.last)
+    if samples:
+        subject = first_job.protocol if compare_faults else first_job.fault
+        draw_cdf(
+            name,
+            title=f"Time until all {size} members detect a failure ({subject})",
+            samples=samples,
+            x_label="Seconds after the failure",
+        )
+
+
+def _parse_args(argv: Sequence[str] | None) -> Namespace:
+    parser = options.new_parser(__doc__)
+    options.add_mode(parser)
+    options.add_list(
+        parser, "--faults", real.FAULTS, "faults to inject", default=real.DEFAULT_FAULTS
+    )
+    parser.add_argument(
+        "--sizes",
+        type=options.list_of(options.integer(3)),
+        default="16,32",
+        help="simulated cluster sizes (default: %(default)s)",
+    )
+    options.add_list(parser, "--protocols", PROTOCOLS, "protocols to simulate")
+    options.add_sweep(parser)
+    options.add_name(parser)
+    parser.add_argument(
+        "--members",
+        type=options.integer(3),
+        default=16,
+        help="real cluster size (default: %(default)s)",
+    )
+    options.add_systems(parser, allow_only=True)
+    options.add_network(parser)
+    args = options.parse(parser, argv)
+    is_fenced = "fenced" in args.faults
+    options.require_real(parser, args, "--faults fenced", is_given=is_fenced)
+    return args
 
 
 if __name__ == "__main__":

@@ -1,47 +1,60 @@
 """
-Who is called dead and is not; and the price of being careful.
+Count how often healthy members are declared dead, and compare it with detection speed.
 
-Members of each kind play on the same simulated network with the same seeds:
+By default, the clusters are simulated, and every protocol gets the same random seeds.
+The scenarios are:
 
-    grid C      C members stand still together for 16 s, run for a millisecond, and so
-                on (Lifeguard's interval experiment): verdicts about the others
-    pause S     one member after the other stands still for S seconds: how often it was
-                called dead, how often told (suspected)
-    loss P      P % of all packets vanish for a minute
-    deaf P      a quarter of the members gets P % of its packets not, but is heard
-    slow P      a quarter of the members runs P % of the time: P ms of every 100
+    stall N     N members repeatedly stall for 16 s and then run for 1 ms. This is the
+                "interval" experiment of the Lifeguard paper.
+    pause S     One member at a time pauses for S seconds.
+    loss P      P% of all packets are lost for a minute.
+    inbound P   A quarter of the members lose P% of their incoming packets.
+    slow P      A quarter of the members run for only P ms out of every 100.
+    crash       One member is killed, to measure the detection time.
 
-*False*: about members that ran all of the ten seconds before the verdict and are not
-one of the C. *Raised by the healthy*: nor was who said so first. The picture: p99 of
-the time until all know of a death (x), false deaths on the grid (y), 95 % bounds.
-Beside SWIM, memberlist and Lifeguard's parts, --teams may name our own detector with a
-rule left out: *rules* for each of them.
+A member is healthy if it is not one of the stalled or slow members and has run without
+a pause for the last ten seconds. Declaring a healthy member dead is a false positive.
+The chart plots false positives in the stall scenario against the detection time.
 
-    python bench/false_positives.py                    # 32 members: some minutes
-    python bench/false_positives.py --size 128 --seeds 3 --kinds grid,crash
+With --real, each member is a process in its own network namespace. This requires root,
+ip and nft, and can include Serf or kinship in the same run. The faults are:
 
-With --real the members are processes on machines of their own, alone or beside Serf's
-agents and kinship's: a minute each of members that are frozen, slow or deaf, and of
-loss. Where there can be none (or with --loopback) they are in one network on loopback:
-frozen and slow, no more.
+    frozen      A quarter of the members are stopped for 3 s out of every 5.
+    slow        A quarter of the members run for only 20 ms out of every 100.
+    lossP       P% of all packets are lost.
+    inboundP    A quarter of the members lose P% of their incoming packets.
 
-    sudo python bench/false_positives.py --real --size 16 --lasts 60 --seeds 2 --with serf
+Without namespaces, the members run on loopback, where only frozen and slow are possible.
+
+examples:
+    python bench/false_positives.py
+    python bench/false_positives.py --members 128 --seeds 3 --scenarios stall,crash
+    sudo python bench/false_positives.py --real --members 16 --seconds 60 --with serf
 """
 
-import argparse
-from collections.abc import Iterable, Sequence
+import statistics
+from argparse import Namespace
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass
+from functools import partial
 
-from lab import asked, real_alarms, sweep
-from lab.chances import bounds, count_bounds, percentile
-from lab.contestants import chosen, contestants, lifeguards, without_rules
-from lab.paper import table, write
-from lab.pictures import draw_bars
-from lab.spots import Spot, draw_spots
-
+from bench.harness import options
+from bench.harness.charts import draw_bars
+from bench.harness.protocols import (
+    ABLATIONS,
+    FULL_STACK,
+    LIFEGUARD_PROTOCOLS,
+    PROTOCOLS,
+)
+from bench.harness.results import markdown_table, save_results
+from bench.harness.scatter import Point, draw_scatter
+from bench.harness.stats import bootstrap_interval, percentile, poisson_interval
+from bench.harness.sweep import sweep
+from bench.real import false_positives as real
 from simulator.experiments import (
     Alarms,
     Detection,
+    GossipchatProtocol,
     MembershipProtocol,
     measure_crash_detection,
     measure_lifeguard_intervals,
@@ -49,262 +62,326 @@ from simulator.experiments import (
     measure_pauses,
 )
 
-PAUSED, AWAKE = 16.384, 0.001
-"""Seconds: the cell of Lifeguard's grid in which slow members do most harm."""
+SCENARIO_LEVELS = {
+    "stall": (1, 8, 16, 32),
+    "crash": (0,),
+    "pause": (1, 2, 3, 5),
+    "loss": (10, 25, 40),
+    "inbound": (25, 40),
+    "slow": (20, 5),
+}
+"""The values of N, S or P with which each scenario is run."""
 
-GRID = (1, 8, 16, 32)
-PAUSES = (1, 2, 3, 5)
-LOSSES = (10, 25, 40)
-DEAF = (25, 40)
-SLOW = (20, 5)
-SLICE = 0.1
-"""Seconds: of each, slow members run in that share."""
-CRASHES = 5
-"""Crashes played for each seed of the grid, for the picture's x."""
+TABLE_TITLES = {
+    "stall": "N members stall together",
+    "pause": "One member pauses for S seconds",
+    "loss": "P% of all packets are lost",
+    "inbound": "A quarter of the members lose P% of incoming packets",
+    "slow": "A quarter of the members run P% of the time",
+}
+
+TABLE_NOTE = """
+Counts are totals over all seeds, in the form "false positives (raised by healthy
+members; reports by all members)". For pauses, they are "pauses that led to a death,
+pauses that led to a suspicion of all pauses".
+"""
+
+# These are the settings from the Lifeguard paper with which stalls do the most harm.
+STALL_SECONDS = 16.384
+RUN_SECONDS = 0.001
+
+SLOW_CYCLE_SECONDS = 0.1
+CRASHES_PER_SEED = 5
+
+DETECTION_TIMEOUT = 60.0
+"""The detection time recorded for a crash that some member never detected."""
+
+DEFAULT_PROTOCOLS = {
+    name: protocol for name, protocol in PROTOCOLS.items() if name != FULL_STACK
+} | LIFEGUARD_PROTOCOLS
+
+ABLATED_PROTOCOLS: dict[str, MembershipProtocol] = {
+    f"gossipchat: {name}": GossipchatProtocol(config=config, name=name)
+    for name, config in ABLATIONS.items()
+}
+
+ALL_PROTOCOLS = DEFAULT_PROTOCOLS | ABLATED_PROTOCOLS
 
 
 @dataclass(frozen=True)
-class Run:
-    """What is to be played: *kind* with its number, by the *team* of that name."""
+class Job:
+    """The parameters of one simulated run."""
 
-    team: str
+    protocol: str
     size: int
-    kind: str
-    number: int
+    scenario: str
+    level: int
     seed: int
-    lasts: float
+    seconds: float
+    """The duration of the stall scenario."""
 
     @property
     def label(self) -> str:
-        return f"{self.kind} {self.number}"
+        """The scenario with its level, such as ``loss 40``."""
+        return f"{self.scenario} {self.level}"
 
 
-def play(run: Run) -> Alarms | Detection:
-    """One run."""
-    team = _known()[run.team]
-    match run.kind:
-        case "grid":
+Results = Sequence[tuple[Job, Alarms | Detection]]
+
+
+def main(argv: Sequence[str] | None = None) -> None:
+    """Run the benchmark, print the tables and save the results."""
+    args = _parse_args(argv)
+    if args.real:
+        real.run(args)
+    else:
+        _run_simulated(args)
+
+
+def simulate(job: Job) -> Alarms | Detection:
+    """Simulate one scenario."""
+    cluster = (ALL_PROTOCOLS[job.protocol], job.size, job.seed)
+    match job.scenario:
+        case "stall":
             return measure_lifeguard_intervals(
-                team, run.size, run.seed, run.number, PAUSED, AWAKE, run.lasts
+                *cluster,
+                faulty_count=job.level,
+                paused=STALL_SECONDS,
+                awake=RUN_SECONDS,
+                duration=job.seconds,
             )
         case "pause":
-            return measure_pauses(team, run.size, run.seed, run.number)
+            return measure_pauses(*cluster, paused=job.level)
         case "loss":
-            return measure_packet_loss(team, run.size, run.seed, run.number / 100)
-        case "deaf":
-            share = run.number / 100
+            return measure_packet_loss(*cluster, loss=job.level / 100)
+        case "inbound":
             return measure_packet_loss(
-                team, run.size, run.seed, share, one_way=run.size // 4
+                *cluster, loss=job.level / 100, one_way=job.size // 4
             )
         case "slow":
-            awake = SLICE * run.number / 100
-            how = (run.size // 4, SLICE - awake, awake, 60.0)
-            return measure_lifeguard_intervals(team, run.size, run.seed, *how)
+            running = SLOW_CYCLE_SECONDS * job.level / 100
+            return measure_lifeguard_intervals(
+                *cluster,
+                faulty_count=job.size // 4,
+                paused=SLOW_CYCLE_SECONDS - running,
+                awake=running,
+                duration=60.0,
+            )
         case _:
-            return measure_crash_detection(team, run.size, run.seed)
+            return measure_crash_detection(*cluster)
 
 
-def main() -> None:
-    """Run, print, write bench/results/false_alarms.*."""
-    options = _options()
-    if options.real:
-        real_alarms.play_all(options)
-        return
-    usual = contestants() | lifeguards()
-    names = [team.name for team in chosen(options.teams, usual, without_rules())]
-    runs = [
-        Run(name, options.size, kind, number, options.first_seed + seed, options.lasts)
-        for name in names
-        for kind, number, times in _plan(options)
-        for seed in range(times)
+def format_tables(results: Results) -> str:
+    """Format one table for each scenario, with a row for each protocol."""
+    scenarios = {job.scenario for job, _ in results}
+    tables = [
+        _format_scenario(results, scenario)
+        for scenario in TABLE_TITLES
+        if scenario in scenarios
     ]
-    name = f"false_alarms-{options.size}" + (f"-{options.name}" if options.name else "")
-    found = sweep.sweep(play, runs, options.workers, options.dask)
-    print(_tell(name, options.size, list(zip(runs, found, strict=True))), end="")
+    if "crash" in scenarios:
+        tables.append(_format_detection_times(results))
+    return "\n".join(tables) + TABLE_NOTE
 
 
-def _tell(name: str, size: int, played: "Played") -> str:
-    """Write and draw it; the tables."""
-    there = {run.team for run, _ in played}
-    teams = [team for team in _known() if team in there]
-    text = _tables(played, teams)
-    outcomes = [
-        {"team": run.team, "what": run.label, "seed": run.seed}
-        | {"lasts": run.lasts, "outcome": asdict(outcome)}
-        for run, outcome in played
-    ]
-    write(name, {"size": size, "outcomes": outcomes}, text)
-    spots = {team: spot for team in teams if (spot := _spot(played, team))}
-    if spots:
-        draw_spots(
-            name,
-            f"Fast or careful: n = {size}",
-            spots,
-            "all know of a death: p99, seconds",
-            "false deaths in one run of each cell of the grid",
-        )
-    elif troubles := _troubles(played):
-        bars = {team: _false_deaths(played, team, troubles) for team in teams}
-        title = f"Healthy members called dead: n = {size}"
-        unit = "false deaths in one run"
-        draw_bars(name, title, troubles, bars, f"{unit}; none in any other trouble")
-    return text
-
-
-def _known() -> dict[str, MembershipProtocol]:
-    return contestants() | lifeguards() | without_rules()
-
-
-def _options() -> argparse.Namespace:
-    parser = asked.parser(__doc__)
-    asked.add_sim(parser, otherwise=True)
-    parser.add_argument("--size", type=asked.count(4), default=32, help="members")
-    parser.add_argument(
-        "--lasts",
-        type=asked.amount(1),
-        default=49.0,
-        help="seconds of each cell of the grid",
-    )
-    kinds = ("grid", "crash", "pause", "loss", "deaf", "slow")
-    told = ", ".join(kinds)
-    known_kinds = asked.several(asked.one_of(kinds))
-    parser.add_argument("--kinds", type=known_kinds, default=",".join(kinds), help=told)
-    known = ", ".join(_known())
-    parser.add_argument("--teams", default="all", help=f"all, rules, or of: {known}")
-    asked.add_name(parser)
-    real_alarms.add_options(parser)
-    asked.add_sweep(parser, seeds=2)
-    return asked.read(parser)
-
-
-def _plan(options: argparse.Namespace) -> list[tuple[str, int, int]]:
-    """Kind, its number, how many seeds."""
-    numbers: dict[str, Sequence[int]] = {
-        "grid": [sick for sick in GRID if sick <= options.size // 4],
-        "crash": (0,),
-        "pause": PAUSES,
-        "loss": LOSSES,
-        "deaf": DEAF,
-        "slow": SLOW,
+def draw_chart(name: str, results: Results) -> None:
+    """Plot false positives against detection time, or as bars if either is missing."""
+    size = results[0][0].size
+    points = {
+        protocol: point
+        for protocol in _protocols_in(results)
+        if (point := _trade_off_point(results, protocol))
     }
+    if points:
+        draw_scatter(
+            name,
+            title=f"False positives and detection time ({size} members, simulated)",
+            points=points,
+            x_label="Seconds until all members detect a crash (p99)",
+            y_label="False positives per seed, summed over the stall scenarios",
+        )
+    elif labels := scenarios_to_chart(results):
+        series = {
+            protocol: [_mean_false_positives(results, protocol, lbl) for lbl in labels]
+            for protocol in _protocols_in(results)
+        }
+        draw_bars(
+            name,
+            title=f"Healthy members declared dead ({size} members, simulated)",
+            groups=labels,
+            series=series,
+            x_label="False positives per run (scenarios not shown had none)",
+        )
+
+
+def scenarios_to_chart(results: Results) -> list[str]:
+    """Return the labels of the scenarios with false positives, or all if none had."""
+    runs = [(job, outcome) for job, outcome in results if isinstance(outcome, Alarms)]
+    harmful = [job.label for job, alarms in runs if alarms.deaths]
+    return list(dict.fromkeys(harmful or [job.label for job, _ in runs]))
+
+
+def _run_simulated(args: Namespace) -> None:
+    jobs = [
+        job
+        for protocol in args.protocols
+        for scenario in args.scenarios
+        for job in _jobs_for(protocol, scenario, args)
+    ]
+    outcomes = sweep(simulate, jobs, args.workers, args.dask)
+    results = list(zip(jobs, outcomes, strict=True))
+
+    name = f"false_positives-{args.members}" + options.name_suffix(args)
+    tables = format_tables(results)
+    runs = [asdict(job) | asdict(outcome) for job, outcome in results]
+    save_results(name, {"runs": runs}, tables)
+    draw_chart(name, results)
+    print(tables, end="")
+
+
+def _jobs_for(protocol: str, scenario: str, args: Namespace) -> list[Job]:
+    levels = list(SCENARIO_LEVELS[scenario])
+    if scenario == "stall":
+        levels = [count for count in levels if count <= args.members // 4]
+    seed_count = args.seeds * CRASHES_PER_SEED if scenario == "crash" else args.seeds
     return [
-        (kind, number, options.seeds * (CRASHES if kind == "crash" else 1))
-        for kind in options.kinds
-        for number in numbers[kind]
+        Job(
+            protocol=protocol,
+            size=args.members,
+            scenario=scenario,
+            level=level,
+            seed=args.first_seed + offset,
+            seconds=args.seconds,
+        )
+        for level in levels
+        for offset in range(seed_count)
     ]
 
 
-Played = Sequence[tuple[Run, Alarms | Detection]]
+def _protocols_in(results: Results) -> list[str]:
+    present = {job.protocol for job, _ in results}
+    return [protocol for protocol in ALL_PROTOCOLS if protocol in present]
 
 
-def _alarms(played: Played, team: str, label: str) -> list[Alarms]:
+def _alarms_for(results: Results, protocol: str, label: str) -> list[Alarms]:
     return [
         outcome
-        for run, outcome in played
-        if isinstance(outcome, Alarms) and (run.team, run.label) == (team, label)
+        for job, outcome in results
+        if isinstance(outcome, Alarms) and (job.protocol, job.label) == (protocol, label)
     ]
 
 
-TITLES = {
-    "grid": "C members stand still at once",
-    "pause": "one stands still for S seconds",
-    "loss": "% of all packets lost",
-    "deaf": "% lost on the way to a quarter",
-    "slow": "a quarter runs % of the time",
-}
-NOTE = """
-false deaths (raised by the healthy; verdicts of all), summed over the seeds; of pauses:
-buried and told, of how many.
-"""
-
-
-def _tables(played: Played, teams: Sequence[str]) -> str:
-    """For each kind of trouble a row for each team, then how fast deaths are known."""
-    texts = [
-        _table(played, teams, kind)
-        for kind in TITLES
-        if any(run.kind == kind for run, _ in played)
-    ]
-    if any(run.kind == "crash" for run, _ in played):
-        texts.append(_times(played, teams))
-    return "\n".join(texts) + NOTE
-
-
-def _table(played: Played, teams: Sequence[str], kind: str) -> str:
-    labels = list(dict.fromkeys(run.label for run, _ in played if run.kind == kind))
-    rows = []
-    for team in teams:
-        alarms = [_alarms(played, team, label) for label in labels]
-        cells = map(_cell, labels, alarms)
-        rows.append([team, *cells, "/".join(_unlike(len(one) for one in alarms))])
-    return table([TITLES[kind], *labels, "seeds"], rows)
-
-
-def _unlike(counts: Iterable[int]) -> list[str]:
-    return [str(count) for count in dict.fromkeys(counts)]
-
-
-def _troubles(played: Played) -> list[str]:
-    """What somebody well was called dead in; all that was played, if nobody was."""
-    alarms = [(run.label, one) for run, one in played if isinstance(one, Alarms)]
-    harmful = [label for label, one in alarms if one.deaths]
-    return list(dict.fromkeys(harmful or [label for label, _ in alarms]))
-
-
-def _false_deaths(played: Played, team: str, labels: Sequence[str]) -> list[float]:
-    """In one run of each of *labels*, on average."""
-    runs = [_alarms(played, team, label) for label in labels]
-    return [sum(one.deaths for one in some) / max(1, len(some)) for some in runs]
-
-
-def _cell(label: str, alarms: Sequence[Alarms]) -> str:
-    if not alarms:
-        return ""
-    if label.startswith("pause"):
-        told = sum(one.told for one in alarms), sum(one.pauses for one in alarms)
-        return f"{sum(one.called_dead for one in alarms)}, {told[0]} of {told[1]}"
-    deaths = sum(one.deaths for one in alarms)
-    raised = sum(one.raised_by_healthy for one in alarms)
-    return f"{deaths} ({raised}; {sum(one.verdicts for one in alarms)})"
-
-
-def _lasts(played: Played, team: str) -> list[float]:
-    """Seconds until all knew of a death; never is a minute."""
+def _detection_times(results: Results, protocol: str) -> list[float]:
     return [
-        60.0 if outcome.last is None else outcome.last
-        for run, outcome in played
-        if isinstance(outcome, Detection) and run.team == team
+        DETECTION_TIMEOUT if outcome.last is None else outcome.last
+        for job, outcome in results
+        if isinstance(outcome, Detection) and job.protocol == protocol
     ]
 
 
-def _times(played: Played, teams: Sequence[str]) -> str:
+def _format_scenario(results: Results, scenario: str) -> str:
+    labels = dict.fromkeys(job.label for job, _ in results if job.scenario == scenario)
     rows = []
-    for team in teams:
-        lasts = _lasts(played, team)
-        cells = [f"{percentile(lasts, share):.1f}" for share in (0.5, 0.99)]
-        rows.append([team, *(cells if lasts else ["", ""]), str(len(lasts))])
-    return table(["all know of a death, s", "p50", "p99", "deaths"], rows)
+    for protocol in _protocols_in(results):
+        columns = [_alarms_for(results, protocol, label) for label in labels]
+        cells = [_format_counts(scenario, runs) for runs in columns]
+        seed_counts = dict.fromkeys(str(len(runs)) for runs in columns)
+        rows.append([protocol, *cells, "/".join(seed_counts)])
+    return markdown_table([TABLE_TITLES[scenario], *labels, "Seeds"], rows)
 
 
-def _spot(played: Played, team: str) -> Spot | None:
-    """None: it has not played both a grid and crashes."""
+def _format_counts(scenario: str, runs: Sequence[Alarms]) -> str:
+    if not runs:
+        return ""
+    if scenario == "pause":
+        declared_dead = sum(run.called_dead for run in runs)
+        suspected = sum(run.told for run in runs)
+        pauses = sum(run.pauses for run in runs)
+        return f"{declared_dead}, {suspected} of {pauses}"
+    false_positives = sum(run.deaths for run in runs)
+    raised_by_healthy = sum(run.raised_by_healthy for run in runs)
+    reports = sum(run.verdicts for run in runs)
+    return f"{false_positives} ({raised_by_healthy}; {reports})"
 
-    def p99(times: Sequence[float]) -> float:
-        return percentile(times, 0.99)
 
-    lasts = _lasts(played, team)
-    grid = [
-        (run.number, outcome.deaths)
-        for run, outcome in played
-        if isinstance(outcome, Alarms) and (run.team, run.kind) == (team, "grid")
+def _format_detection_times(results: Results) -> str:
+    rows = []
+    for protocol in _protocols_in(results):
+        times = _detection_times(results, protocol)
+        p50 = f"{percentile(times, 0.5):.1f}" if times else ""
+        p99 = f"{percentile(times, 0.99):.1f}" if times else ""
+        rows.append([protocol, p50, p99, str(len(times))])
+    header = ["Time until all members detect a crash", "p50 (s)", "p99 (s)", "Crashes"]
+    return markdown_table(header, rows)
+
+
+def _mean_false_positives(results: Results, protocol: str, label: str) -> float:
+    runs = _alarms_for(results, protocol, label)
+    return statistics.fmean(run.deaths for run in runs) if runs else 0.0
+
+
+def _trade_off_point(results: Results, protocol: str) -> Point | None:
+    """Return a protocol's point on the chart, if it has both stall and crash runs."""
+    times = _detection_times(results, protocol)
+    stalls = [
+        (job.level, outcome.deaths)
+        for job, outcome in results
+        if isinstance(outcome, Alarms)
+        and (job.protocol, job.scenario) == (protocol, "stall")
     ]
-    if not lasts or not grid:
+    if not times or not stalls:
         return None
-    seeds = len(grid) / len({number for number, _ in grid})
-    false = sum(deaths for _, deaths in grid)
-    least, most = count_bounds(false)
-    spread = (least / seeds, most / seeds)
-    return Spot(p99(lasts), bounds(lasts, p99), false / seeds, spread, len(grid))
+    seed_count = len(stalls) / len({level for level, _ in stalls})
+    false_positives = sum(count for _, count in stalls)
+    lower, upper = poisson_interval(false_positives)
+    p99 = partial(percentile, fraction=0.99)
+    return Point(
+        x=p99(times),
+        x_interval=bootstrap_interval(times, p99),
+        y=false_positives / seed_count,
+        y_interval=(lower / seed_count, upper / seed_count),
+        runs=len(stalls),
+    )
+
+
+def _parse_protocols(text: str) -> list[str]:
+    if text == "all":
+        return list(DEFAULT_PROTOCOLS)
+    if text == "ablations":
+        return list(ABLATED_PROTOCOLS)
+    return options.list_of(options.one_of(ALL_PROTOCOLS))(text)
+
+
+def _parse_args(argv: Sequence[str] | None) -> Namespace:
+    parser = options.new_parser(__doc__)
+    options.add_mode(parser)
+    parser.add_argument(
+        "--members",
+        type=options.integer(4),
+        default=32,
+        help="cluster size (default: %(default)s)",
+    )
+    parser.add_argument(
+        "--seconds",
+        type=options.number(1),
+        default=49.0,
+        help="duration of each stall scenario or real fault (default: %(default)s)",
+    )
+    options.add_list(parser, "--scenarios", SCENARIO_LEVELS, "scenarios to simulate")
+    parser.add_argument(
+        "--protocols",
+        type=_parse_protocols,
+        default="all",
+        help="protocols to simulate: 'all' (the default), 'ablations' (gossipchat with"
+        " one feature disabled at a time) or a comma-separated list of: "
+        + ", ".join(ALL_PROTOCOLS),
+    )
+    options.add_sweep(parser, default_seeds=2)
+    options.add_name(parser)
+    options.add_list(parser, "--faults", real.FAULTS, "faults for real members")
+    options.add_systems(parser, allow_only=True)
+    options.add_network(parser)
+    return options.parse(parser, argv)
 
 
 if __name__ == "__main__":

@@ -1,272 +1,326 @@
 """
-The page and the terminal under load: a long past, many members, much talk.
+Measure the web UI and the terminal UI with a long history and a large cluster.
 
-    python bench/frontends.py page        # first line, echo of keys, scrolling, searching
-    python bench/frontends.py memory      # of the tab, over an hour's worth of lines
-    python bench/frontends.py terminal    # first line, and memory while it is scrolled
-    python bench/frontends.py faults      # how long after `members` the page says the same
+The scenarios are:
 
-The node, the browser and tmux are real. The other members are sockets of this process
-that answer pings. Each part prints one JSON object; times are milliseconds.
+    web          time to first message, typing latency, scrolling and search in the
+                 browser, while other people are sending messages
+    web-memory   the browser tab's memory over an hour's worth of messages
+    terminal     time to first message, and memory while scrolling through the history
+    faults       how far the web UI's status line lags behind `gossipchat members`
+
+The node, the browser and tmux are real. The other members are sockets in this process
+that only respond to pings. The output is one JSON object, with times in milliseconds.
+
+example:
+    python bench/frontends.py web --messages 100000 --members 500
 """
 
-from __future__ import annotations
-
-import argparse
 import json
 import re
 import selectors
 import socket
 import threading
 import time
+from argparse import Namespace
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
-from pathlib import Path
 from statistics import median
 
+from bench.harness import options
+from bench.harness.hosts import resident_bytes
 from gossipchat.types import Address, NodeName
 from gossipchat.wire.memberlist import OUR_VSN, Ack, NodeState, Ping, State, encode
 from gossipchat.wire.packets import PacketCodec
 from tests.e2e.harness import Lab, NodeProcess, child_pids
 from tests.e2e.harness.browser import WEB_UI_OPTIONS, Browser, open_browsers
-from tests.e2e.harness.history import write_history
+from tests.e2e.harness.history import TEXT, write_history
 from tests.e2e.harness.terminal import Tmux
 from tests.interop.fake_member import FakeMember
 
-Figures = dict[str, object]
+Report = dict[str, object]
 
-RATE = 20
-"""Lines a second."""
+MESSAGES_PER_SECOND = 20
+SENDER_COUNT = 200
+MAX_IN_FLIGHT = 50
+TIMEOUT = 300.0
 
-SPEAKERS = 200
+MAX_RENDERED_MESSAGES = 600
+"""The most messages that the web UI keeps in the DOM."""
 
-WATCH = """
-const painted = (then) => requestAnimationFrame(() => setTimeout(then));
-window.echoes = [];
+_text_before_number, _text_after_number = TEXT.split("{}")
+HISTORY_MESSAGE = re.compile(
+    rf"{re.escape(_text_before_number)}(\d+){re.escape(_text_after_number[:3])}"
+)
+"""Matches the start of a message from the generated history and captures its number."""
+
+RECORD_PAINT_TIMES_JS = """
+const afterPaint = (callback) => requestAnimationFrame(() => setTimeout(callback));
+window.keyLatencies = [];
 addEventListener("keydown", ({ timeStamp }) =>
-  painted(() => echoes.push(performance.now() - timeStamp)));
+  afterPaint(() => keyLatencies.push(performance.now() - timeStamp)));
 new MutationObserver((_, observer) => {
   if (!document.querySelector(".line")) return;
   observer.disconnect();
-  painted(() => (window.firstLine = performance.now()));
+  afterPaint(() => (window.firstMessageTime = performance.now()));
 }).observe(document, { childList: true, subtree: true });
 """
-"""Runs before the page: when were the first line and each key on the screen?"""
+"""Records when the first message and each keystroke are painted."""
 
-SCROLL = """
+SCROLL_JS = """
 const [done] = arguments;
 const times = [];
 requestAnimationFrame(function step(time) {
   document.querySelector(".log").scrollTop -= 120;
   times.push(time);
   if (time < times[0] + 5000) requestAnimationFrame(step);
-  else done(times.slice(1).map((one, at) => one - times[at]));
+  else done(times.slice(1).map((end, index) => end - times[index]));
 });
 """
-"""A notch of the wheel in each frame, for 5 s; how long the frames took."""
+"""Scrolls up by one wheel notch per frame for 5 s, and returns the frame durations."""
 
 
-def page(lab: Lab, node: NodeProcess) -> Figures:
-    """Open it, then type, scroll and search while others talk."""
-    with open_browsers(node) as (tab,):
-        run = tab.driver.execute_script
-        before = "Page.addScriptToEvaluateOnNewDocument"
-        tab.driver.execute_cdp_cmd(before, {"source": WATCH})
-        firsts = []
-        for _ in range(5):
-            tab.driver.get("about:blank")
-            tab.open()
-            firsts.append(
-                lab.wait_for(lambda: run("return window.firstLine"), "a line")
-            )
-        say(node, 600)  # as many as the page ever holds
-        with beside(lambda: say(node, RATE, 1 / RATE)):
-            tab.composer.click()
-            for key in "the quick brown fox " * 5:
-                down = {"type": "keyDown", "key": key, "text": key}
-                tab.driver.execute_cdp_cmd("Input.dispatchKeyEvent", down)
-                time.sleep(0.1)
-            echoes = run("return echoes")
-            frames = tab.driver.execute_async_script(SCROLL)
-            tab.click(".find")
-            tab.type(".finder input", "line 777")
-            search = timed(lambda: tab.texts(".finder small"))
-        assert not (mistakes := tab.console_errors()), mistakes
+def measure_web(lab: Lab, node: NodeProcess) -> Report:
+    """Load the web UI, then type, scroll and search while messages are arriving."""
+    with open_browsers(node) as (browser,):
+        browser.driver.execute_cdp_cmd(
+            "Page.addScriptToEvaluateOnNewDocument", {"source": RECORD_PAINT_TIMES_JS}
+        )
+        load_times = [_time_page_load(lab, browser) for _ in range(5)]
+        _send_messages(node, MAX_RENDERED_MESSAGES)
+
+        def send_for_one_second() -> None:
+            _send_messages(node, MESSAGES_PER_SECOND, interval=1 / MESSAGES_PER_SECOND)
+
+        with _repeat_in_background(send_for_one_second):
+            key_latencies = _time_typing(browser, "the quick brown fox " * 5)
+            frame_times = browser.driver.execute_async_script(SCROLL_JS)
+            browser.click(".find")
+            browser.type(".finder input", f"{_text_before_number}777")
+            search_time = _time_until(lambda: browser.texts(".finder small"))
+
+        errors = browser.console_errors()
+        assert not errors, errors
         return {
-            "says": tab.status_text,
-            "first_line": spread(firsts),
-            "echo": spread(echoes),
-            "frame_while_scrolling": spread(frames),
-            "search": search,
+            "status_text": browser.status_text,
+            "first_message": _summarize(load_times),
+            "key_latency": _summarize(key_latencies),
+            "frame_time_while_scrolling": _summarize(frame_times),
+            "search": search_time,
         }
 
 
-def memory(lab: Lab, node: NodeProcess) -> Figures:
-    """What is said in an hour comes as fast as it can, with a look each ten minutes."""
-    with open_browsers(node) as (tab,):
-        looks = []
+def measure_web_memory(lab: Lab, node: NodeProcess) -> Report:
+    """Send an hour's worth of messages at full speed, and sample memory six times."""
+    with open_browsers(node) as (browser,):
+        samples = []
         for _ in range(6):
-            say(node, RATE * 600)
-            looks.append(held_by(tab))
-        return {"heap_mb_and_elements": looks}
+            _send_messages(node, MESSAGES_PER_SECOND * 600)
+            samples.append(_sample_tab_memory(browser))
+        return {"heap_mb_and_dom_nodes": samples}
 
 
-def held_by(tab: Browser) -> tuple[float, int]:
-    """Megabytes and elements that the tab holds once it has shown all."""
-    tab.node.say(last := f"that was all at {time.time()}")
-    timed(lambda: tab.texts(".line:last-child p") == [last])
-    command = tab.driver.execute_cdp_cmd
-    command("HeapProfiler.collectGarbage", {})
-    used = command("Runtime.getHeapUsage", {})["usedSize"]
-    return round(used / 1e6, 1), command("Memory.getDOMCounters", {})["nodes"]
-
-
-def terminal(lab: Lab, node: NodeProcess) -> Figures:
-    """Start it, then press Page Up until the first line of all is there."""
-    firsts = [first_line(lab, node) for _ in range(5)]
-    with closing(Tmux(lab, node, (200, 100))) as screen:
-        screen.wait_for("of a long past")
-        (process,) = child_pids(screen.shell_pid)
-        held: dict[int, float] = {}
-        top = None
-        while top != 0:
-            screen.press("PPage")
+def measure_terminal(lab: Lab, node: NodeProcess) -> Report:
+    """Time the terminal UI's startup, then page up to the start of the history."""
+    startup_times = [_time_terminal_startup(lab, node) for _ in range(5)]
+    megabytes_by_position: dict[int, float] = {}
+    with closing(Tmux(lab, node, (200, 100))) as terminal:
+        _time_until(lambda: _visible_message_numbers(terminal))
+        (pid,) = child_pids(terminal.shell_pid)
+        top_message = None
+        while top_message != 0:
+            terminal.press("PPage")
             time.sleep(0.02)
-            top = int(re.findall(r"line (\d+) of", "".join(screen.rows))[0])
-            pages = Path(f"/proc/{process}/statm").read_text("ascii").split()[1]
-            held[top - top % 20_000] = round(int(pages) * 4096 / 1e6, 1)
-    return {"first_line": spread(firsts), "mb_at_line": held}
+            top_message = _visible_message_numbers(terminal)[0]
+            position = top_message - top_message % 20_000
+            megabytes_by_position[position] = round(resident_bytes(pid) / 1e6, 1)
+    return {
+        "first_message": _summarize(startup_times),
+        "mb_at_message": megabytes_by_position,
+    }
 
 
-def first_line(lab: Lab, node: NodeProcess) -> int:
-    """From the start of a terminal until it shows what was said."""
-    with closing(Tmux(lab, node, (80, 24))) as screen:
-        took = timed(lambda: "of a long past" in "".join(screen.rows))
-    time.sleep(0.5)  # tmux ends
-    return took
+def measure_faults(lab: Lab, node: NodeProcess) -> Report:
+    """Kill, restart, freeze and thaw one of three nodes while watching the web UI."""
+    bob = lab.start("bob", seeds=[node])
+    carol = lab.start("carol", seeds=[node])
+    lab.wait_for_all_alive([node, bob, carol])
+    with open_browsers(node) as (browser,):
 
-
-def faults(lab: Lab, node: NodeProcess) -> Figures:
-    """One of three real nodes is killed, started, frozen and thawed."""
-    others = [lab.start(name, seeds=[node]) for name in ("ben", "cleo")]
-    lab.wait_for_all_alive([node, *others])
-    ben = others[0]
-    with open_browsers(node) as (tab,):
-
-        def behind(fault: Callable[[], None], status: str, words: str) -> int:
-            fault()
-            timed(lambda: node.status_of("ben") == status)
-            return timed(lambda: words in tab.status_text)
+        def ui_lag(action: Callable[[], None], status: str, ui_text: str) -> int:
+            action()
+            _time_until(lambda: node.status_of("bob") == status)
+            return _time_until(lambda: ui_text in browser.status_text)
 
         return {
-            "killed": behind(ben.kill, "dead", "ben is offline"),
-            "started": behind(ben.restart, "alive", "all 3"),
-            "frozen": behind(ben.freeze, "dead", "cut off from ben"),
-            "thawed": behind(ben.thaw, "alive", "all 3"),
+            "killed": ui_lag(bob.kill, "dead", "bob"),
+            "restarted": ui_lag(bob.restart, "alive", "3 online"),
+            "frozen": ui_lag(bob.freeze, "dead", "bob"),
+            "thawed": ui_lag(bob.thaw, "alive", "3 online"),
         }
 
 
-def say(node: NodeProcess, lines: int, pause: float = 0.0) -> None:
-    """Let people say so many *lines*, one each *pause* seconds."""
+SCENARIOS = {
+    "web": measure_web,
+    "web-memory": measure_web_memory,
+    "terminal": measure_terminal,
+    "faults": measure_faults,
+}
+
+
+def main(argv: Sequence[str] | None = None) -> None:
+    """Run one scenario and print its report."""
+    args = _parse_args(argv)
+    if args.scenario == "faults":
+        args.messages = 0
+        args.members = 1
+    with closing(Lab(lambda *_: None)) as lab:
+        write_history(lab.home / "alice", args.messages, ["#lobby"])
+        rate_limit = lab.config_option("[chat]\nsay_rate = 1000.0")
+        node = lab.start("alice", *WEB_UI_OPTIONS, *rate_limit)
+        with _fake_members(node, args.members - 1):
+            print(json.dumps(SCENARIOS[args.scenario](lab, node)))
+
+
+def _time_page_load(lab: Lab, browser: Browser) -> float:
+    browser.driver.get("about:blank")
+    browser.open()
+    script = "return window.firstMessageTime"
+    return float(
+        lab.wait_for(lambda: browser.driver.execute_script(script), "the first message")
+    )
+
+
+def _time_typing(browser: Browser, text: str) -> list[float]:
+    browser.composer.click()
+    for key in text:
+        event = {"type": "keyDown", "key": key, "text": key}
+        browser.driver.execute_cdp_cmd("Input.dispatchKeyEvent", event)
+        time.sleep(0.1)
+    return list(browser.driver.execute_script("return keyLatencies"))
+
+
+def _sample_tab_memory(browser: Browser) -> tuple[float, int]:
+    """Wait for the tab to catch up, then return its heap size and DOM node count."""
+    marker = f"marker sent at {time.time()}"
+    browser.node.say(marker)
+    _time_until(lambda: browser.texts(".line:last-child p") == [marker])
+    devtools = browser.driver.execute_cdp_cmd
+    devtools("HeapProfiler.collectGarbage", {})
+    heap_bytes = devtools("Runtime.getHeapUsage", {})["usedSize"]
+    return round(heap_bytes / 1e6, 1), devtools("Memory.getDOMCounters", {})["nodes"]
+
+
+def _time_terminal_startup(lab: Lab, node: NodeProcess) -> int:
+    with closing(Tmux(lab, node, (80, 24))) as terminal:
+        elapsed = _time_until(lambda: _visible_message_numbers(terminal))
+    time.sleep(0.5)  # Let the tmux server exit before the next one starts.
+    return elapsed
+
+
+def _visible_message_numbers(terminal: Tmux) -> list[int]:
+    return [int(number) for number in HISTORY_MESSAGE.findall("".join(terminal.rows))]
+
+
+def _send_messages(node: NodeProcess, count: int, interval: float = 0.0) -> None:
+    """Send messages from many different nicks, one every ``interval`` seconds."""
     with node.connect() as client:
-        began, waiting = time.monotonic(), 0
-        for n in range(1, lines + 1):
-            text = f"number {n} of what is said now, see https://example.org/{n}"
-            client.send("say", room="lobby", text=text, nick=f"user{n % SPEAKERS}")
-            waiting += 1
-            while waiting > (50 if n < lines else 0):
-                answers = client.receive()
-                assert all("ok" in answer for answer in answers), answers
-                waiting -= len(answers)
-            time.sleep(max(0, began + n * pause - time.monotonic()))
+        started_at = time.monotonic()
+        in_flight = 0
+        for number in range(1, count + 1):
+            text = f"live message number {number}, see https://example.org/{number}"
+            nick = f"user{number % SENDER_COUNT}"
+            client.send("say", room="lobby", text=text, nick=nick)
+            in_flight += 1
+            limit = MAX_IN_FLIGHT if number < count else 0
+            while in_flight > limit:
+                responses = client.receive()
+                assert all("ok" in response for response in responses), responses
+                in_flight -= len(responses)
+            time.sleep(max(0, started_at + number * interval - time.monotonic()))
 
 
 @contextmanager
-def crowd(node: NodeProcess, count: int) -> Iterator[None]:
-    """*count* more members, who do nothing but answer pings."""
-    packets = PacketCodec(None)
+def _fake_members(node: NodeProcess, count: int) -> Iterator[None]:
+    """Add members to the node's cluster that do nothing but respond to pings."""
+    codec = PacketCodec(None)
     with ExitStack() as stack, selectors.DefaultSelector() as selector:
-        members = []
-        for n in range(count):
-            port = stack.enter_context(socket.socket(type=socket.SOCK_DGRAM))
-            port.bind((f"127.77.{n // 250}.{n % 250 + 1}", 0))
-            selector.register(port, selectors.EVENT_READ, port)
-            name, address = NodeName(f"web-{n:03}"), Address(*port.getsockname())
-            members.append(NodeState(name, address, b"", 1, State.ALIVE, OUR_VSN))
+        states = []
+        for index in range(count):
+            sock = stack.enter_context(socket.socket(type=socket.SOCK_DGRAM))
+            sock.bind((f"127.77.{index // 250}.{index % 250 + 1}", 0))
+            selector.register(sock, selectors.EVENT_READ, sock)
+            state = NodeState(
+                name=NodeName(f"web-{index:03}"),
+                address=Address(*sock.getsockname()),
+                meta=b"",
+                incarnation=1,
+                state=State.ALIVE,
+                vsn=OUR_VSN,
+            )
+            states.append(state)
 
-        def answer() -> None:
-            for ready, _ in selector.select(0.1):
-                datagram, sender = ready.data.recvfrom(65535)
-                for said in packets.unpack(datagram).messages:
-                    if isinstance(said, Ping):
-                        ack = packets.pack([encode(Ack(said.seq_no))])
-                        ready.data.sendto(ack, sender)
+        def ack_pings() -> None:
+            for key, _ in selector.select(0.1):
+                datagram, sender = key.data.recvfrom(65535)
+                for message in codec.unpack(datagram).messages:
+                    if isinstance(message, Ping):
+                        ack = encode(Ack(seq_no=message.seq_no))
+                        key.data.sendto(codec.pack([ack]), sender)
 
-        with beside(answer), FakeMember() as stranger:
-            stranger.push_pull(node.address, *members)
-            node.lab.wait_for(lambda: len(node.names("alive")) > count, "all are there")
+        with _repeat_in_background(ack_pings), FakeMember() as introducer:
+            introducer.push_pull(node.address, *states)
+            node.lab.wait_for(
+                lambda: len(node.names("alive")) > count, "all members are alive"
+            )
             yield
 
 
 @contextmanager
-def beside(work: Callable[[], None]) -> Iterator[None]:
-    """Do *work* again and again meanwhile."""
-    over = threading.Event()
+def _repeat_in_background(function: Callable[[], None]) -> Iterator[None]:
+    stop = threading.Event()
 
     def repeat() -> None:
-        while not over.is_set():
-            work()
+        while not stop.is_set():
+            function()
 
     thread = threading.Thread(target=repeat)
     thread.start()
     try:
         yield
-        assert thread.is_alive(), "the load has failed"
+        assert thread.is_alive(), f"{function.__name__} failed in the background"
     finally:
-        over.set()
+        stop.set()
         thread.join()
 
 
-def timed(condition: Callable[[], object]) -> int:
-    """Milliseconds until *condition* is true."""
-    began = time.monotonic()
+def _time_until(condition: Callable[[], object]) -> int:
+    """Poll a condition, and return the milliseconds until it became true."""
+    started_at = time.monotonic()
     while not condition():
-        assert time.monotonic() < began + 300, "it does not come true"
+        assert time.monotonic() < started_at + TIMEOUT, f"timed out after {TIMEOUT:g} s"
         time.sleep(0.02)
-    return round((time.monotonic() - began) * 1000)
+    return round((time.monotonic() - started_at) * 1000)
 
 
-def spread(times: Sequence[float]) -> dict[str, int]:
-    """The usual, the rare and the worst of *times*."""
-    rare = sorted(times)[len(times) * 95 // 100]
-    return {
-        "median": round(median(times)),
-        "p95": round(rare),
-        "max": round(max(times)),
-    }
+def _summarize(times: Sequence[float]) -> dict[str, int]:
+    p95 = sorted(times)[len(times) * 95 // 100]
+    return {"median": round(median(times)), "p95": round(p95), "max": round(max(times))}
 
 
-PARTS = {part.__name__: part for part in (page, memory, terminal, faults)}
-
-
-def main() -> None:
-    """Measure the part that is asked for."""
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawTextHelpFormatter
+def _parse_args(argv: Sequence[str] | None) -> Namespace:
+    parser = options.new_parser(__doc__)
+    parser.add_argument("scenario", choices=SCENARIOS, help="the scenario to run")
+    parser.add_argument(
+        "--messages",
+        type=int,
+        default=100_000,
+        help="number of messages in the history (default: %(default)s)",
     )
-    parser.add_argument("part", choices=PARTS)
-    parser.add_argument("--lines", type=int, default=100_000)
-    parser.add_argument("--members", type=int, default=500)
-    given = parser.parse_args()
-    if given.part == "faults":
-        given.lines, given.members = 0, 1
-    with closing(Lab(lambda *_: None)) as lab:
-        write_history(lab.home / "anna", given.lines, ["#lobby"])
-        node = lab.start(
-            "anna", *WEB_UI_OPTIONS, *lab.config_option("[chat]\nsay_rate = 1000.0")
-        )
-        with crowd(node, given.members - 1):
-            print(json.dumps(PARTS[given.part](lab, node)))
+    parser.add_argument(
+        "--members", type=int, default=500, help="cluster size (default: %(default)s)"
+    )
+    return parser.parse_args(argv)
 
 
 if __name__ == "__main__":

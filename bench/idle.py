@@ -1,176 +1,130 @@
 """
-What an idle member costs: simulated, or as a process, alone or beside Serf's agents.
+Measure the resources that a member uses when no messages are being sent.
 
-Simulated: whole peers (membership, links and chat, as in bench/scale.py) that have
-known each other for long, over n: datagrams, bytes and links of a member, virtual time.
+By default, clusters of complete gossipchat nodes are simulated, and the benchmark
+reports the datagrams, bytes and links per member for each cluster size.
 
+With --real, each member is a process in its own network namespace, which requires root,
+ip and nft. After the cluster has settled, the benchmark measures CPU time, memory and
+network traffic including all headers. Without namespaces, the members run on loopback,
+where traffic is not counted.
+
+With --with serf, half of the members are Serf agents, unless --separate gives each
+system its own cluster. kinship and other versions of gossipchat always run separately.
+
+examples:
     python bench/idle.py --sizes 16,64,256 --minutes 1
-
-With --real each member is a process on a machine of its own (a network namespace with
-one card). With --with serf half of them are agents, in one cluster of LAN timings
-without a key; or, with --apart, so many of each kind in a cluster of their own, one
-cluster after the other. Of kinship (--with kinship) there are so many in a cluster of
-their own in any case: nobody else speaks their protocol. Nobody says anything. Counted
-after the joining has died down: seconds on a processor (all threads), memory, and what
-the cards sent, with all headers. Needs root, ip and nft; without (or with --loopback)
-all are in one network on loopback, where processor and memory are counted, no more.
-With --keyed all have one key of 32 bytes. Several sizes, as in --members 4,16,64, are
-measured one after the other, and the picture is over n.
-
-    sudo python bench/idle.py --real --members 16 --minutes 2 --with serf --with kinship
+    sudo python bench/idle.py --real --members 16 --minutes 2 --separate --with serf
 """
 
-import argparse
 import json
+from argparse import Namespace
 from collections.abc import Sequence
-from dataclasses import asdict
 
-from lab import asked, sweep
-from lab.chances import percentile
-from lab.members import AGENT, NODE
-from lab.paper import table, write
-from lab.pictures import draw_bars, draw_growth
-from lab.real_idle import (
-    Row,
-    curves_over,
-    figures_in,
-    in_words,
-    over_in_words,
-    run,
-)
-from scale import WHOLE, Cost, Run, play
+from bench import scale
+from bench.harness import options
+from bench.harness.charts import draw_scaling
+from bench.harness.protocols import FULL_STACK
+from bench.harness.results import markdown_table, save_results
+from bench.harness.stats import group_by, percentile
+from bench.harness.sweep import sweep
+from bench.real import idle as real
 
-
-def main() -> None:
-    """Measure, print, write bench/results/idle*.{json,md,svg}."""
-    options = _options()
-    if options.real:
-        real(options)
-    else:
-        simulated(options)
-
-
-def _options() -> argparse.Namespace:
-    parser = asked.parser(__doc__)
-    asked.add_sim(parser, otherwise=True)
-    sizes = asked.several(asked.count(3))
-    parser.add_argument(
-        "--sizes", type=sizes, default="16,64", help="simulated: members"
-    )
-    parser.add_argument(
-        "--minutes", type=asked.amount(0.01), default=2.0, help="counted"
-    )
-    asked.add_sweep(parser, seeds=2)
-    asked.add_real(parser, otherwise=True)
-    parser.add_argument(
-        "--members",
-        type=asked.several(asked.count(2)),
-        default="16",
-        help="real: of the whole cluster; comma separated",
-    )
-    parser.add_argument(
-        "--settle", type=asked.amount(), default=30.0, help="real: seconds before"
-    )
-    alone = "real: a cluster for each kind"
-    parser.add_argument("--apart", action="store_true", help=alone)
-    parser.add_argument("--keyed", action="store_true", help="real: with encryption")
-    asked.add_loopback(parser)
-    asked.add_beside(parser)
-    asked.add_distance(parser)
-    asked.add_json(parser)
-    options = asked.read(parser)
-    if (options.apart or options.keyed) and not options.real:
-        parser.error("--apart and --keyed are of real members: say --real as well")
-    return options
-
-
-# --- simulated ----------------------------------------------------------------
-
-SIMULATED = {
-    "datagrams a second": "packets",
-    "bytes a second": "bytes",
-    "of these by links": "link_bytes",
-    "links": "links",
+METRIC_LABELS = {
+    "datagrams": "Datagrams/s",
+    "bytes": "Bytes/s",
+    "link_bytes": "Bytes/s over links",
+    "links": "Links",
 }
+"""The column heading for each reported field of ``scale.Cost``."""
 
 
-def simulated(options: argparse.Namespace) -> None:
-    """Whole peers over n, in virtual time."""
-    runs = [
-        Run(WHOLE, size, options.first_seed + seed, 60 * options.minutes)
-        for size in options.sizes
-        for seed in range(options.seeds)
-    ]
-    costs = sweep.sweep(play, runs, options.workers, options.dask)
-    played = list(zip(runs, costs, strict=True))
-    rows = simulated_rows(played)
-    cells = [
-        [f"simulated, n = {size}", *(f"{row[name]:.4g}" for name in SIMULATED.values())]
-        for size, row in rows.items()
-    ]
-    text = table(["a member, median", *SIMULATED], cells)
-    write("idle", {"figures": rows}, text)
-    curves = {
-        what: [(size, row[name]) for size, row in rows.items()]
-        for what, name in SIMULATED.items()
-        if any(row[name] >= 1 for row in rows.values())  # the rest is nothing
-    }
-    draw_growth("idle", "An idle member, simulated", curves, "members")
-    print(json.dumps(rows) if options.json else text)
+def main(argv: Sequence[str] | None = None) -> None:
+    """Run the benchmark, print a table and save the results."""
+    args = _parse_args(argv)
+    if args.real:
+        real.run(args)
+    else:
+        _run_simulated(args)
 
 
-def simulated_rows(played: Sequence[tuple[Run, Cost]]) -> dict[int, Row]:
-    """For each size the median of each figure."""
-    sizes = dict.fromkeys(run.size for run, _ in played)
+def medians_by_size(results: scale.Results) -> dict[int, dict[str, float]]:
+    """Return the median of each metric over the runs of each cluster size."""
     return {
         size: {
-            name: percentile(
-                [getattr(cost, name) for run, cost in played if run.size == size], 0.5
-            )
-            for name in SIMULATED.values()
+            metric: percentile([getattr(cost, metric) for _, cost in group], 0.5)
+            for metric in METRIC_LABELS
         }
-        for size in sizes
+        for size, group in group_by(results, lambda pair: pair[0].size).items()
     }
 
 
-# --- real ---------------------------------------------------------------------
+def _run_simulated(args: Namespace) -> None:
+    jobs = [
+        scale.Job(protocol=FULL_STACK, size=size, seed=seed, seconds=60 * args.minutes)
+        for size in args.sizes
+        for seed in options.selected_seeds(args)
+    ]
+    costs = sweep(scale.simulate, jobs, args.workers, args.dask)
+    medians = medians_by_size(list(zip(jobs, costs, strict=True)))
+
+    rows = [
+        [f"{size} members, simulated", *(f"{value:.4g}" for value in metrics.values())]
+        for size, metrics in medians.items()
+    ]
+    table = markdown_table(["Median per member", *METRIC_LABELS.values()], rows)
+    save_results("idle", {"by_size": medians}, table)
+    curves = {
+        label: [(size, metrics[metric]) for size, metrics in medians.items()]
+        for metric, label in METRIC_LABELS.items()
+        # Omit metrics that stay close to zero, which a logarithmic axis cannot show.
+        if any(metrics[metric] >= 1 for metrics in medians.values())
+    }
+    draw_scaling("idle", title="Cost of an idle member (simulated)", curves=curves)
+    print(json.dumps(medians) if args.json else table)
 
 
-def real(options: argparse.Namespace) -> None:
-    """Processes of each kind."""
-    sizes, distance = options.members, asked.distance(options)
-    kinds = list(dict.fromkeys(asked.real_kinds(options)))
-    how = (options.settle, options.minutes, options.keyed, distance)
-    found = {size: run(kinds, size, options.apart, *how) for size in sizes}
-    name = "-".join(["idle", *map(str, sizes), company(kinds, options.apart)])
-    name += "-keyed" if options.keyed else ""
-    name += distance.in_name
-    figures = found if len(sizes) > 1 else found[sizes[0]]
-    text = over_in_words(found) if len(sizes) > 1 else in_words(found[sizes[0]])
-    text += distance.in_words
-    told = {"members": sizes if len(sizes) > 1 else sizes[0], "figures": figures}
-    write(name, {"distance": asdict(distance)} | told, text)
-    if len(sizes) > 1:
-        draw_growth(name, "Idle members", curves_over(found), "members")
-    else:
-        _draw_bars(name, sizes[0], found[sizes[0]])
-    print(json.dumps(figures) if options.json else text)
-
-
-def _draw_bars(name: str, size: int, rows: dict[str, Row]) -> None:
-    counted = list(figures_in(rows).items())
-    for told, figure in [*counted[:1], *counted[2:3]]:
-        title = f"{size} idle members: {told}"
-        bars = {kind: [row[figure]] for kind, row in rows.items()}
-        draw_bars(f"{name}-{figure}", title, [""], bars, told)
-
-
-def company(kinds: Sequence[str], apart: bool) -> str:
-    """For the results' name: what nodes have beside them, if any."""
-    others = [kind for kind in kinds if kind != NODE]
-    if not others:
-        return "alone"
-    return "apart" if apart or AGENT not in others else "mixed"
+def _parse_args(argv: Sequence[str] | None) -> Namespace:
+    parser = options.new_parser(__doc__)
+    options.add_mode(parser)
+    parser.add_argument(
+        "--minutes",
+        type=options.number(0.01),
+        default=2.0,
+        help="how long to measure (default: %(default)s)",
+    )
+    parser.add_argument(
+        "--sizes",
+        type=options.list_of(options.integer(3)),
+        default="16,64",
+        help="simulated cluster sizes (default: %(default)s)",
+    )
+    options.add_sweep(parser, default_seeds=2)
+    parser.add_argument(
+        "--members",
+        type=options.list_of(options.integer(2)),
+        default="16",
+        help="real cluster sizes, separated by commas (default: %(default)s)",
+    )
+    parser.add_argument(
+        "--settle",
+        type=options.number(),
+        default=30.0,
+        help="seconds to wait before measuring real members (default: %(default)s)",
+    )
+    parser.add_argument(
+        "--separate", action="store_true", help="run each system in its own cluster"
+    )
+    parser.add_argument(
+        "--encrypt", action="store_true", help="give the real members a cluster key"
+    )
+    options.add_systems(parser)
+    options.add_network(parser)
+    options.add_json(parser)
+    args = options.parse(parser, argv)
+    options.require_real(parser, args, "--separate", is_given=args.separate)
+    options.require_real(parser, args, "--encrypt", is_given=args.encrypt)
+    return args
 
 
 if __name__ == "__main__":

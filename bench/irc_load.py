@@ -1,15 +1,14 @@
 """
-Many IRC clients at one node: what is lost of their talk, and how late it is.
+Measure message loss and latency with many IRC clients connected to one node.
 
-    python bench/irc_load.py     # 500 clients in 50 rooms; then the same at Debian's ngircd
+All clients run in this process. Each client joins one room, and randomly chosen clients
+send messages at a fixed total rate. If ngIRCd is installed, the benchmark is repeated
+against it for comparison. Unlike gossipchat, ngIRCd does not store messages.
 
-All clients are in this process; each is in one room, and one of them at a time says
-something there. ngircd, left out where it is not installed, keeps no log.
+example:
+    python bench/irc_load.py --clients 500 --rooms 50
 """
 
-from __future__ import annotations
-
-import argparse
 import asyncio
 import re
 import shutil
@@ -18,22 +17,39 @@ import subprocess
 import sys
 import tempfile
 import time
+from argparse import Namespace
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from random import Random
 
-from lab import paper
+from bench.harness import options
+from bench.harness.results import markdown_table, save_results
+from bench.harness.systems import GOSSIPCHAT
 
-UP_WITHIN = 60.0
-ENTER_WITHIN = 120.0
-ARRIVES_WITHIN = 20.0
-"""Seconds."""
+STARTUP_TIMEOUT = 60.0
+JOIN_TIMEOUT = 120.0
+DELIVERY_TIMEOUT = 20.0
 
-TOGETHER = 10
-"""Clients that connect at the same time: ngircd lets no more wait."""
+MAX_CONCURRENT_CONNECTS = 10
+"""ngIRCd's listen backlog does not allow more pending connections than this."""
+
+RPL_ENDOFNAMES = b" 366 "
+"""The last reply to a JOIN."""
+
+COLUMNS = {
+    "clients": "Clients",
+    "join_time_s": "Time to join (s)",
+    "expected_deliveries": "Expected deliveries",
+    "lost": "Lost",
+    "p50_ms": "p50 (ms)",
+    "p99_ms": "p99 (ms)",
+    "peak_mib_after_join": "Peak memory after joining (MiB)",
+    "peak_mib": "Peak memory (MiB)",
+}
 
 NGIRCD = shutil.which("ngircd") or shutil.which("/usr/sbin/ngircd")
-NGIRCD_SETTINGS = """
+NGIRCD_CONFIG = """
 [Global]
 Name = irc.bench
 Info = bench
@@ -49,145 +65,174 @@ PAM = no
 """
 
 
-class Crowd:
-    """The clients, and when what they said was sent and came."""
+class ClientPool:
+    """A set of IRC clients that records the latency of every message they receive."""
 
-    def __init__(self, host: str, port: int, rooms: int) -> None:
-        self._where = host, port
+    def __init__(self, port: int, rooms: int) -> None:
+        self.latencies: list[float] = []
+        self._port = port
         self._rooms = rooms
         self._writers: list[asyncio.StreamWriter] = []
-        self._readers: set[asyncio.Task[None]] = set()
-        self._sent: dict[bytes, float] = {}
-        self.delays: list[float] = []
-        self._wanted = -1
-        self._is_read = asyncio.Event()
+        self._reader_tasks: set[asyncio.Task[None]] = set()
+        self._send_times: dict[bytes, float] = {}
+        self._expected_deliveries: int | None = None
+        self._all_delivered = asyncio.Event()
 
-    async def enter(self, clients: int) -> None:
-        """Connect them all, and have each in its room."""
-        for first in range(0, clients, TOGETHER):
-            last = min(first + TOGETHER, clients)
-            joined = (self._connect(number) for number in range(first, last))
-            self._writers += await asyncio.gather(*joined)
+    async def connect(self, clients: int) -> None:
+        """Connect the clients, and wait until each one has joined its room."""
+        for first in range(0, clients, MAX_CONCURRENT_CONNECTS):
+            numbers = range(first, min(first + MAX_CONCURRENT_CONNECTS, clients))
+            self._writers += await asyncio.gather(*map(self._connect_client, numbers))
 
-    async def _connect(self, number: int) -> asyncio.StreamWriter:
-        reader, writer = await asyncio.open_connection(*self._where)
-        words = f"NICK u{number}\r\nUSER u{number} 0 * :u{number}\r\n"
-        writer.write(f"{words}JOIN #r{number % self._rooms}\r\n".encode())
-        is_in = asyncio.Event()
-        task = asyncio.create_task(self._read(reader, writer, is_in))
-        self._readers.add(task)
-        await asyncio.wait_for(is_in.wait(), ENTER_WITHIN)
+    async def send_messages(self, rate: float, seconds: float, rng: Random) -> int:
+        """Send messages, wait for them to arrive and return the expected deliveries."""
+        started_at = time.monotonic()
+        sent = 0
+        expected = 0
+        while time.monotonic() - started_at < seconds:
+            sender = rng.randrange(len(self._writers))
+            room = sender % self._rooms
+            text = f"message {sent}"
+            self._send_times[text.encode()] = time.monotonic()
+            self._writers[sender].write(f"PRIVMSG #r{room} :{text}\r\n".encode())
+            sent += 1
+            room_size = len(range(room, len(self._writers), self._rooms))
+            expected += room_size - 1
+            await asyncio.sleep(max(0.0, started_at + sent / rate - time.monotonic()))
+
+        self._expected_deliveries = expected
+        if len(self.latencies) < expected:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._all_delivered.wait(), DELIVERY_TIMEOUT)
+        return expected
+
+    async def _connect_client(self, number: int) -> asyncio.StreamWriter:
+        reader, writer = await asyncio.open_connection("127.0.0.1", self._port)
+        registration = f"NICK u{number}\r\nUSER u{number} 0 * :u{number}\r\n"
+        writer.write(f"{registration}JOIN #r{number % self._rooms}\r\n".encode())
+        joined = asyncio.Event()
+        self._reader_tasks.add(asyncio.create_task(self._read(reader, writer, joined)))
+        await asyncio.wait_for(joined.wait(), JOIN_TIMEOUT)
         return writer
 
     async def _read(
         self,
         reader: asyncio.StreamReader,
         writer: asyncio.StreamWriter,
-        is_in: asyncio.Event,
+        joined: asyncio.Event,
     ) -> None:
         async for line in reader:
             if b" PRIVMSG #" in line:
-                sent = self._sent.get(line.rpartition(b" :")[2].strip())
-                if sent is not None:
-                    self.delays.append(time.monotonic() - sent)
-                    if len(self.delays) == self._wanted:
-                        self._is_read.set()
+                self._record_delivery(line.rpartition(b" :")[2].strip())
             elif line.startswith(b"PING"):
-                writer.write(b"PONG" + line[4:])
-            elif b" 366 " in line:
-                is_in.set()
+                writer.write(b"PONG" + line.removeprefix(b"PING"))
+            elif RPL_ENDOFNAMES in line:
+                joined.set()
 
-    async def talk(self, rate: float, seconds: float, chance: Random) -> int:
-        """So many lines a second; how often all of them should be read together."""
-        began, said, wanted = time.monotonic(), 0, 0
-        while time.monotonic() - began < seconds:
-            number = chance.randrange(len(self._writers))
-            text = f"line {said}"
-            self._sent[text.encode()] = time.monotonic()
-            room = number % self._rooms
-            self._writers[number].write(f"PRIVMSG #r{room} :{text}\r\n".encode())
-            said += 1
-            wanted += len(range(room, len(self._writers), self._rooms)) - 1
-            await asyncio.sleep(max(0.0, began + said / rate - time.monotonic()))
-        self._wanted = wanted
-        if len(self.delays) < wanted:
-            with suppress(TimeoutError):
-                await asyncio.wait_for(self._is_read.wait(), ARRIVES_WITHIN)
-        return wanted
+    def _record_delivery(self, text: bytes) -> None:
+        if text not in self._send_times:
+            return
+        self.latencies.append(time.monotonic() - self._send_times[text])
+        if len(self.latencies) == self._expected_deliveries:
+            self._all_delivered.set()
 
 
-async def measure(port: int, pid: int, given: argparse.Namespace) -> dict[str, object]:
-    """What the clients saw of the server *pid*."""
-    crowd = Crowd("127.0.0.1", port, given.rooms)
-    began = time.monotonic()
-    await crowd.enter(given.clients)
-    entered = time.monotonic() - began
-    before = most_memory(pid)
-    wanted = await crowd.talk(given.rate, given.seconds, Random(given.seed))
-    delays = sorted(crowd.delays) or [float("nan")]
+def main(argv: Sequence[str] | None = None) -> None:
+    """Run the benchmark against each server, print a table and save the results."""
+    args = _parse_args(argv)
+    results = {}
+    for server in ("gossipchat", "ngircd") if NGIRCD else ("gossipchat",):
+        with tempfile.TemporaryDirectory(prefix="gc-irc-") as directory:
+            process, port = _start_server(server, Path(directory))
+            try:
+                results[server] = asyncio.run(_measure(port, process.pid, args))
+            finally:
+                process.terminate()
+                process.wait()
+    table = format_table(results)
+    save_results("irc_load", results, table)
+    print(table)
+
+
+def format_table(results: dict[str, dict[str, float]]) -> str:
+    """Format one row for each server."""
+    rows = [
+        [server, *(str(metrics[column]) for column in COLUMNS)]
+        for server, metrics in results.items()
+    ]
+    return markdown_table(["Server", *COLUMNS.values()], rows)
+
+
+async def _measure(port: int, pid: int, args: Namespace) -> dict[str, float]:
+    pool = ClientPool(port, args.rooms)
+    started_at = time.monotonic()
+    await pool.connect(args.clients)
+    join_time = time.monotonic() - started_at
+    peak_after_join = _peak_memory_mib(pid)
+
+    expected = await pool.send_messages(args.rate, args.seconds, Random(args.seed))
+    latencies = sorted(pool.latencies)
+    if not latencies:
+        sys.exit("no messages were delivered")
     return {
-        "clients": given.clients,
-        "all_in_s": round(entered, 1),
-        "lines_to_read": wanted,
-        "lost": wanted - len(crowd.delays),
-        "p50_ms": round(delays[len(delays) // 2] * 1000),
-        "p99_ms": round(delays[len(delays) * 99 // 100] * 1000),
-        "mib_before_talk": before,
-        "mib_at_most": most_memory(pid),
+        "clients": args.clients,
+        "join_time_s": round(join_time, 1),
+        "expected_deliveries": expected,
+        "lost": expected - len(latencies),
+        "p50_ms": round(latencies[len(latencies) // 2] * 1000),
+        "p99_ms": round(latencies[len(latencies) * 99 // 100] * 1000),
+        "peak_mib_after_join": peak_after_join,
+        "peak_mib": _peak_memory_mib(pid),
     }
 
 
-def most_memory(pid: int) -> int:
-    """Mebibytes that were resident at once, so far."""
+def _peak_memory_mib(pid: int) -> int:
     status = Path(f"/proc/{pid}/status").read_text(encoding="ascii")
     return int(re.findall(r"VmHWM:\s+(\d+)", status)[0]) // 1024
 
 
-def main() -> None:
-    """One server after the other."""
-    parser = argparse.ArgumentParser(description=(__doc__ or "").strip().split("\n")[0])
-    parser.add_argument("--clients", type=int, default=500)
-    parser.add_argument("--rooms", type=int, default=50)
-    parser.add_argument("--rate", type=float, default=100.0, help="lines a second")
-    parser.add_argument("--seconds", type=float, default=60.0)
-    parser.add_argument("--seed", type=int, default=1)
-    given = parser.parse_args()
-    found = {}
-    for name in ("gossipchat", "ngircd") if NGIRCD else ("gossipchat",):
-        with tempfile.TemporaryDirectory(prefix="gc-irc-") as folder:
-            server, port = start(name, Path(folder))
-            try:
-                found[name] = asyncio.run(measure(port, server.pid, given))
-            finally:
-                server.terminate()
-                server.wait()
-    head = ["server", *(name.replace("_", " ") for name in found["gossipchat"])]
-    rows = [[name, *map(str, row.values())] for name, row in found.items()]
-    print(text := paper.table(head, rows))
-    paper.write("irc", found, text)
-
-
-def start(name: str, folder: Path) -> tuple[subprocess.Popen[bytes], int]:
-    """That server, and the port at which it listens by now."""
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
-    if name == "ngircd":
-        (folder / "settings").write_text(NGIRCD_SETTINGS.format(port=port))
-        command = [str(NGIRCD), "--nodaemon", "--config", str(folder / "settings")]
+def _start_server(server: str, directory: Path) -> tuple[subprocess.Popen[bytes], int]:
+    """Start a server, and return its process and port once it accepts connections."""
+    with socket.create_server(("127.0.0.1", 0)) as placeholder:
+        port = placeholder.getsockname()[1]
+    if server == "ngircd":
+        config = directory / "ngircd.conf"
+        config.write_text(NGIRCD_CONFIG.format(port=port))
+        command = [str(NGIRCD), "--nodaemon", "--config", str(config)]
     else:
-        words = ("-m", "gossipchat.cli", "node", "--data", str(folder / "node"))
-        options = ("--listen", "127.0.0.1:0", "--irc", f"tcp:{port}", "--web", "none")
-        command = [sys.executable, *words, *options]
-    log = folder / "log"
-    with log.open("wb") as output:
-        server = subprocess.Popen(command, stdout=output, stderr=subprocess.STDOUT)
-    ends = time.monotonic() + UP_WITHIN
-    while time.monotonic() < ends and server.poll() is None:
+        command = [GOSSIPCHAT.executable("gossipchat"), "node"]
+        command += ["--data", str(directory / "node"), "--listen", "127.0.0.1:0"]
+        command += ["--irc", f"tcp:{port}", "--web", "none"]
+
+    log_path = directory / "log"
+    with log_path.open("wb") as log:
+        process = subprocess.Popen(command, stdout=log, stderr=subprocess.STDOUT)
+    deadline = time.monotonic() + STARTUP_TIMEOUT
+    while time.monotonic() < deadline and process.poll() is None:
         with suppress(OSError), socket.create_connection(("127.0.0.1", port)):
-            return server, port
+            return process, port
         time.sleep(0.1)
-    server.kill()
-    raise SystemExit(f"{name} did not start: {log.read_text()}")
+    process.kill()
+    sys.exit(f"{server} did not start: {log_path.read_text()}")
+
+
+def _parse_args(argv: Sequence[str] | None) -> Namespace:
+    parser = options.new_parser(__doc__)
+    default = " (default: %(default)s)"
+    parser.add_argument(
+        "--clients", type=int, default=500, help="number of clients" + default
+    )
+    parser.add_argument("--rooms", type=int, default=50, help="number of rooms" + default)
+    parser.add_argument(
+        "--rate", type=float, default=100.0, help="total messages per second" + default
+    )
+    parser.add_argument(
+        "--seconds", type=float, default=60.0, help="how long to send" + default
+    )
+    parser.add_argument(
+        "--seed", type=int, default=1, help="random seed for choosing the senders"
+    )
+    return parser.parse_args(argv)
 
 
 if __name__ == "__main__":

@@ -1,37 +1,39 @@
 """
-Packets a second through decode, core and encode, in memory, on one processor.
+Measure how many packets per second the membership code can process on one CPU.
 
-One node of a cluster of 64 takes each packet as it comes off the wire: the datagram
-is opened, membership hears it, and what membership answers is sealed. Each case is fed
-for a second or so, several times; the median counts. No sockets, no reactor; a second
-is one of this thread's on a processor, so that other programs don't count.
+One node in a cluster of 64 decodes each packet, runs it through the membership state
+machine and encodes the responses. There are no sockets and no reactor, and time is the
+thread's CPU time, so other programs do not affect the result. The cases are:
 
-    ping        a ping is answered by an ack with a coordinate
-    ack         a probe of ours: ping sent, ack taken; the other side's half of the
-                wire's work counts too
-    stale       a gossip compound that brings nothing new, as most do
-    news        a gossip compound whose every claim is new and is queued to be told
-    gossip      one tick of ours: three packets filled from the queue
+    ping     respond to a ping with an ack that carries a network coordinate
+    ack      send a probe and handle its ack, including the peer's decoding and encoding
+    stale    handle a gossip packet with nothing new in it, which is the common case
+    update   handle a gossip packet in which every message is new and must be queued
+    gossip   run a gossip tick, which fills three packets from the queue
 
-Each plain and encrypted.
+Each case runs with and without encryption.
 
-    python bench/packet_rate.py --seed 1
+example:
+    python bench/packet_rate.py --seconds 1
 """
 
 import json
 import statistics
 import time
-from collections.abc import Callable, Iterator
+from argparse import Namespace
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict, dataclass
-from itertools import count
+from functools import partial
+from itertools import count, repeat
 from random import Random
+from typing import NamedTuple, TypeVar
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from lab import asked
-from lab.paper import table, write
-from lab.pictures import draw_bars
-from lab.progress import Progress
 
+from bench.harness import options
+from bench.harness.charts import draw_bars
+from bench.harness.progress import ProgressBar
+from bench.harness.results import markdown_table, save_results
 from gossipchat.effects import Started, StartTimer, TimerFired
 from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.events import Effect, PacketReceived, SendPacket
@@ -45,19 +47,32 @@ from gossipchat.wire.memberlist import OUR_VSN, Ack, Alive, Ping, encode
 from gossipchat.wire.packets import PacketCodec
 from gossipchat.wire.serf import encode_tags
 
-MEMBERS = 64
+CLUSTER_SIZE = 64
 REPEATS = 5
-PLAIN, ENCRYPTED = MODES = ("plain", "encrypted")
-NAME = NodeName("node-0")
-ADDRESS = Address("10.77.0.1", 7946)
+MODES = ("plain", "encrypted")
 
-Feed = Callable[[], int]
-"""Works off some packets, and says how many."""
+COMPOUND_HEADER_BYTES = 2
+PART_LENGTH_BYTES = 2
+
+# Timers are identified by the names of the membership functions that they call.
+GOSSIP_TIMER = "_tick"
+PROBE_TIMER = "_run_probe_period"
+PROBE_FOLLOW_UP_TIMERS = ("_send_indirect_pings", "_handle_probe_timeout")
+
+M = TypeVar("M")
+
+
+class Round(NamedTuple):
+    """A prepared piece of work. Only ``run`` is timed, not the preparation."""
+
+    run: Callable[[], int]
+    """Processes some packets and returns their number."""
+    packet_bytes: int
 
 
 @dataclass(frozen=True)
-class Speed:
-    """One case: packets a second in the median run, and in the slowest and fastest."""
+class Rate:
+    """The packets per second in the median, slowest and fastest run of one case."""
 
     case: str
     mode: str
@@ -67,244 +82,264 @@ class Speed:
     fastest: float
 
 
-class Bench:
-    """A node among others, with its wire."""
+class NodeUnderTest:
+    """The membership state machine and packet codec of member 0 in the cluster."""
 
-    def __init__(self, seed: int, mode: str) -> None:
-        self.chance = Random(seed)
-        keys = KeyRing([self.chance.randbytes(32)]) if mode == ENCRYPTED else None
-        self.wire = PacketCodec(keys)
+    def __init__(self, seed: int, *, encrypted: bool) -> None:
+        self._rng = Random(seed)
+        self.codec = PacketCodec(KeyRing([self._rng.randbytes(32)]) if encrypted else None)
         self.now = 100.0
-        self.numbers = count(1)
-        self.metas = [self._meta(number) for number in range(MEMBERS)]
-        secret = Ed25519PrivateKey.from_private_bytes(self.chance.randbytes(32))
-        key = AuthorKey(secret.public_key().public_bytes_raw())
-        me = LocalNode(NAME, ADDRESS, key)
-        config = MembershipConfig()
-        self.membership = Membership(me, config, self.chance, budget=self.wire.budget)
-        self.timers: dict[object, float] = {}
-        self.feed(self.membership.handle(Started(), self.now))
-        for number in range(1, MEMBERS):
-            self.take(self.wire.pack([self.claim(number, 1)]))
-        while self.fire("_tick"):
-            pass  # all is told: nothing rides on acks any more
+        self._timers: dict[object, None] = {}
+        self._metadata = [self._new_metadata(index) for index in range(CLUSTER_SIZE)]
 
-    def _meta(self, number: int) -> bytes:
-        secret = Ed25519PrivateKey.from_private_bytes(self.chance.randbytes(32))
-        proof = identity_tag(secret, NodeName(f"node-{number}"), b"")
-        return encode_tags({IDENTITY_TAG: proof})
+        key = AuthorKey(self._new_private_key().public_key().public_bytes_raw())
+        local = LocalNode(name=_name(0), address=_address(0), key=key)
+        self._membership = Membership(
+            local, MembershipConfig(), self._rng, budget=self.codec.budget
+        )
+        self._apply(self._membership.handle(Started(), self.now))
+        for index in range(1, CLUSTER_SIZE):
+            self.receive(self.codec.pack([self._alive_message(index, incarnation=1)]))
+        # Drain the gossip queue, so that nothing is piggybacked on acks.
+        while self.fire_timer(GOSSIP_TIMER):
+            pass
 
-    def claim(self, number: int, incarnation: int) -> bytes:
-        """Node *number* lives, it says."""
-        name, where = NodeName(f"node-{number}"), Address(f"10.77.0.{number + 1}", 7946)
-        meta = self.metas[number]
-        return encode(Alive(incarnation, name, where, meta, OUR_VSN))
+    def receive(self, packet: bytes) -> list[bytes]:
+        """Handle a packet from member 1, and return the packets sent in response."""
+        event = PacketReceived(PEER_ADDRESS, self.codec.unpack(packet).messages)
+        return self._apply(self._membership.handle(event, self.now))
 
-    def take(self, datagram: bytes) -> list[bytes]:
-        """Decode, core, encode: the datagrams that answer."""
-        messages = self.wire.unpack(datagram).messages
-        event = PacketReceived(Address("10.77.0.2", 7946), messages)
-        return self.feed(self.membership.handle(event, self.now))
+    def receive_all(self, packets: Sequence[bytes]) -> int:
+        """Handle several packets, and return their number."""
+        for packet in packets:
+            self.receive(packet)
+        return len(packets)
 
-    def feed(self, effects: list[Effect]) -> list[bytes]:
-        """What goes out; timers are noted."""
-        out = []
+    def fire_timer(self, function_name: str) -> list[bytes]:
+        """Fire the oldest timer for a function, if any, and return the packets sent."""
+        timer = next((key for key in self._timers if _calls(key, function_name)), None)
+        if timer is None:
+            return []
+        del self._timers[timer]
+        return self._apply(self._membership.handle(TimerFired(timer), self.now))
+
+    def discard_timers(self, function_name: str) -> None:
+        """Remove all timers for a function without firing them."""
+        for timer in [key for key in self._timers if _calls(key, function_name)]:
+            del self._timers[timer]
+
+    def find_message(self, packet: bytes, message_type: type[M]) -> M:
+        """Decode a packet and return its first message of the given type."""
+        messages = self.codec.unpack(packet).messages
+        return next(message for message in messages if isinstance(message, message_type))
+
+    def gossip_packet(self, *, incarnation: int, offset: int) -> bytes:
+        """Fill a packet with alive messages for consecutive members from an offset."""
+        parts: list[bytes] = []
+        remaining = self.codec.budget - COMPOUND_HEADER_BYTES
+        for position in range(offset, offset + CLUSTER_SIZE - 1):
+            part = self._alive_message(1 + position % (CLUSTER_SIZE - 1), incarnation)
+            remaining -= len(part) + PART_LENGTH_BYTES
+            if remaining < 0:
+                break
+            parts.append(part)
+        return self.codec.pack(parts, crc=True)
+
+    def _apply(self, effects: list[Effect]) -> list[bytes]:
+        packets = []
         for effect in effects:
             if isinstance(effect, SendPacket):
-                out.append(self.wire.pack(effect.parts, effect.crc))
+                packets.append(self.codec.pack(effect.parts, crc=effect.crc))
             elif isinstance(effect, StartTimer):
-                self.timers[effect.key] = self.now + effect.delay
-        return out
+                self._timers[effect.key] = None
+        return packets
 
-    def fire(self, kind: str) -> list[bytes]:
-        """The timer for the rule of that name."""
-        known = (key for key in self.timers if is_for(key, kind))
-        key = next(known, None)
-        if key is None:
-            return []
-        del self.timers[key]
-        return self.feed(self.membership.handle(TimerFired(key), self.now))
+    def _alive_message(self, index: int, incarnation: int) -> bytes:
+        alive = Alive(
+            incarnation=incarnation,
+            node=_name(index),
+            address=_address(index),
+            meta=self._metadata[index],
+            vsn=OUR_VSN,
+        )
+        return encode(alive)
 
-    def drop_timers(self, kind: str) -> None:
-        """They would have fired and found nothing to do."""
-        for key in [key for key in self.timers if is_for(key, kind)]:
-            del self.timers[key]
+    def _new_private_key(self) -> Ed25519PrivateKey:
+        return Ed25519PrivateKey.from_private_bytes(self._rng.randbytes(32))
 
-    def compound(self, incarnation: int, first: int) -> bytes:
-        """As many claims as fit, from node *first* on."""
-        parts: list[bytes] = []
-        room = self.wire.budget - 2
-        for number in range(MEMBERS - 1):
-            part = self.claim(1 + (first + number) % (MEMBERS - 1), incarnation)
-            if len(part) + 2 > room:
-                break
-            room -= len(part) + 2
-            parts.append(part)
-        return self.wire.pack(parts, crc=True)
+    def _new_metadata(self, index: int) -> bytes:
+        tag = identity_tag(self._new_private_key(), _name(index), b"")
+        return encode_tags({IDENTITY_TAG: tag})
 
 
-def ping_case(bench: Bench) -> Iterator[tuple[Feed, int]]:
-    """Answers."""
-    source = Address("10.77.0.2", 7946)
-    asks = [
-        bench.wire.pack([encode(Ping(seq, NAME, source, NodeName("node-1")))])
-        for seq in range(1000)
+def _name(index: int) -> NodeName:
+    return NodeName(f"node-{index}")
+
+
+def _address(index: int) -> Address:
+    return Address(f"10.77.0.{index + 1}", 7946)
+
+
+PEER_ADDRESS = _address(1)
+
+
+def _calls(timer: object, function_name: str) -> bool:
+    return isinstance(timer, Callback) and timer.function.__name__ == function_name
+
+
+def _ping_rounds(node: NodeUnderTest) -> Iterator[Round]:
+    pings = [
+        Ping(seq_no=seq_no, node=_name(0), source=PEER_ADDRESS, source_node=_name(1))
+        for seq_no in range(1000)
     ]
-
-    def feed() -> int:
-        for datagram in asks:
-            bench.take(datagram)
-        return len(asks)
-
-    yield feed, len(asks[0])
+    packets = [node.codec.pack([encode(ping)]) for ping in pings]
+    return repeat(Round(partial(node.receive_all, packets), len(packets[0])))
 
 
-def ack_case(bench: Bench) -> Iterator[tuple[Feed, int]]:
-    """Our own probes, answered with a coordinate."""
-    (answer,) = bench.take(bench.wire.pack([encode(Ping(1, NAME))]))
-    payload = next(
-        message.payload
-        for message in bench.wire.unpack(answer).messages
-        if isinstance(message, Ack)
-    )
-    size = len(bench.wire.pack([encode(Ack(1, payload))]))
+def _ack_rounds(node: NodeUnderTest) -> Iterator[Round]:
+    # Ping the node to get an ack payload with a valid coordinate.
+    (response,) = node.receive(node.codec.pack([encode(Ping(seq_no=1, node=_name(0)))]))
+    payload = node.find_message(response, Ack).payload
+    probe_count = 200
 
-    def feed() -> int:
-        for _ in range(200):
-            (asked,) = bench.fire("_run_probe_period")
-            ping = next(
-                message
-                for message in bench.wire.unpack(asked).messages
-                if isinstance(message, Ping)
-            )
-            bench.now += 0.001
-            bench.take(bench.wire.pack([encode(Ack(ping.seq_no, payload))]))
-            for kind in ("_send_indirect_pings", "_handle_probe_timeout"):
-                bench.drop_timers(kind)
-            bench.now += 1.0
-        return 200
+    def ack_packet(seq_no: int) -> bytes:
+        return node.codec.pack([encode(Ack(seq_no=seq_no, payload=payload))])
 
-    yield feed, size
+    def run() -> int:
+        for _ in range(probe_count):
+            (probe,) = node.fire_timer(PROBE_TIMER)
+            ping = node.find_message(probe, Ping)
+            node.now += 0.001
+            node.receive(ack_packet(ping.seq_no))
+            # These timers have nothing to do once the probe has been acked.
+            for function_name in PROBE_FOLLOW_UP_TIMERS:
+                node.discard_timers(function_name)
+            node.now += 1.0
+        return probe_count
+
+    return repeat(Round(run, len(ack_packet(1))))
 
 
-def stale_case(bench: Bench) -> Iterator[tuple[Feed, int]]:
-    """Claims as they are known."""
-    known = [bench.compound(1, first) for first in range(0, 1000, 3)]
-
-    def feed() -> int:
-        for datagram in known:
-            bench.take(datagram)
-        return len(known)
-
-    yield feed, len(known[0])
+def _stale_rounds(node: NodeUnderTest) -> Iterator[Round]:
+    packets = [
+        node.gossip_packet(incarnation=1, offset=offset) for offset in range(0, 1000, 3)
+    ]
+    return repeat(Round(partial(node.receive_all, packets), len(packets[0])))
 
 
-def news_case(bench: Bench) -> Iterator[tuple[Feed, int]]:
-    """Each packet a new incarnation of each member in it. Making them isn't counted."""
-    while True:
-        round_ = next(bench.numbers) + 1
-        fresh = [
-            bench.compound(round_ * 1000 + place, place * 4) for place in range(200)
+def _update_rounds(node: NodeUnderTest) -> Iterator[Round]:
+    for first_incarnation in count(2000, 1000):
+        packets = [
+            node.gossip_packet(incarnation=first_incarnation + index, offset=4 * index)
+            for index in range(200)
         ]
-
-        def feed(fresh: list[bytes] = fresh) -> int:
-            for datagram in fresh:
-                bench.take(datagram)
-            return len(fresh)
-
-        yield feed, len(fresh[0])
+        yield Round(partial(node.receive_all, packets), len(packets[0]))
 
 
-def gossip_case(bench: Bench) -> Iterator[tuple[Feed, int]]:
-    """Ticks with a full queue; filling it isn't counted."""
-    for round_ in count(2):
-        for first in range(0, MEMBERS, 4):
-            bench.take(bench.compound(round_, first))
+def _gossip_rounds(node: NodeUnderTest) -> Iterator[Round]:
+    def run() -> int:
+        return sum(len(node.fire_timer(GOSSIP_TIMER)) for _ in range(10))
 
-        def feed() -> int:
-            return sum(len(bench.fire("_tick")) for _ in range(10))
-
-        yield feed, bench.wire.budget
+    for incarnation in count(2):
+        # Refill the gossip queue.
+        for offset in range(0, CLUSTER_SIZE, 4):
+            node.receive(node.gossip_packet(incarnation=incarnation, offset=offset))
+        yield Round(run, node.codec.budget)
 
 
 CASES = {
-    "ping": ping_case,
-    "ack": ack_case,
-    "stale": stale_case,
-    "news": news_case,
-    "gossip": gossip_case,
+    "ping": _ping_rounds,
+    "ack": _ack_rounds,
+    "stale": _stale_rounds,
+    "update": _update_rounds,
+    "gossip": _gossip_rounds,
 }
 
 
-def is_for(timer: object, rule: str) -> bool:
-    """Whether the *rule* of that name follows from *timer*."""
-    return isinstance(timer, Callback) and timer.function.__name__ == rule
+def main(argv: Sequence[str] | None = None) -> None:
+    """Run the benchmark, print a table and save the results."""
+    args = _parse_args(argv)
+    cases = list(args.case or CASES)
+    progress = ProgressBar(stages=len(MODES) * len(cases))
+    rates = []
+    for mode in MODES:
+        for case in cases:
+            report_progress = progress.start_stage(f"{case}, {mode}")
+            rates.append(measure(case, mode, args.seed, args.seconds))
+            report_progress(1, 1)
+
+    rows = [asdict(rate) for rate in rates]
+    table = _format_table(rates)
+    save_results("packet_rate", {"seed": args.seed, "rates": rows}, table)
+    draw_bars(
+        "packet_rate",
+        title="Packets decoded, handled and answered on one CPU",
+        groups=cases,
+        series={
+            mode: [rate.median for rate in rates if rate.mode == mode] for mode in MODES
+        },
+        x_label="Packets per second",
+    )
+    print(json.dumps(rows) if args.json else table)
 
 
-def measure(case: str, mode: str, seed: int, seconds: float) -> Speed:
-    """Feed *case* for *seconds*, REPEATS times."""
-    bench = Bench(seed, mode)
-    feeds = CASES[case](bench)
-    feed, size = next(feeds)
-    feed()  # the first is slow: caches, lazily built tables
-    speeds = []
+def measure(case: str, mode: str, seed: int, seconds: float) -> Rate:
+    """Run one case ``REPEATS`` times, for the given number of CPU seconds each."""
+    rounds = CASES[case](NodeUnderTest(seed, encrypted=mode == "encrypted"))
+    current = next(rounds)
+    current.run()  # Warm up caches and lazily built tables.
+
+    rates = []
     for _ in range(REPEATS):
-        taken, spent = 0, 0.0
-        while spent < seconds:
-            feed, size = next(feeds, (feed, size))
-            began = time.thread_time()
-            taken += feed()
-            spent += time.thread_time() - began
-        speeds.append(taken / spent)
-    middle = statistics.median(speeds)
-    return Speed(case, mode, size, middle, min(speeds), max(speeds))
+        packets = 0
+        cpu_time = 0.0
+        while cpu_time < seconds:
+            current = next(rounds)
+            started_at = time.thread_time()
+            packets += current.run()
+            cpu_time += time.thread_time() - started_at
+        rates.append(packets / cpu_time)
+    return Rate(
+        case=case,
+        mode=mode,
+        packet_bytes=current.packet_bytes,
+        median=statistics.median(rates),
+        slowest=min(rates),
+        fastest=max(rates),
+    )
 
 
-def in_words(speeds: list[Speed]) -> str:
-    """One row a case."""
-    head = ["case", "bytes", "packets a second", "slowest", "fastest", "µs a packet"]
-    return table(
-        head,
+def _format_table(rates: Sequence[Rate]) -> str:
+    header = ["Case", "Bytes", "Packets/s", "Slowest run", "Fastest run", "µs/packet"]
+    rows = [
         [
-            [
-                f"{speed.case}, {speed.mode}",
-                str(speed.packet_bytes),
-                *(
-                    f"{one:,.0f}"
-                    for one in (speed.median, speed.slowest, speed.fastest)
-                ),
-                f"{1e6 / speed.median:.0f}",
-            ]
-            for speed in speeds
-        ],
-    )
+            f"{rate.case}, {rate.mode}",
+            str(rate.packet_bytes),
+            f"{rate.median:,.0f}",
+            f"{rate.slowest:,.0f}",
+            f"{rate.fastest:,.0f}",
+            f"{1e6 / rate.median:.0f}",
+        ]
+        for rate in rates
+    ]
+    return markdown_table(header, rows)
 
 
-def main() -> None:
-    """Measure, print, write bench/results/hot_path.{json,md,svg}."""
-    parser = asked.parser(__doc__)
-    parser.add_argument("--sim", action="store_true", help="in memory: the only way")
-    parser.add_argument("--seed", type=asked.count(0), default=1, help="of all chance")
+def _parse_args(argv: Sequence[str] | None) -> Namespace:
+    parser = options.new_parser(__doc__)
+    options.add_only_mode(parser, "--sim")
+    parser.add_argument("--seed", type=options.integer(0), default=1, help="random seed")
     parser.add_argument(
-        "--seconds", type=asked.amount(0.01), default=1.0, help="a run of a case"
+        "--seconds",
+        type=options.number(0.01),
+        default=1.0,
+        help="CPU time for each run of a case (default: %(default)s)",
     )
-    parser.add_argument("--case", choices=CASES, action="append", help="only these")
-    asked.add_json(parser)
-    args = asked.read(parser)
-    plan = [(case, mode) for mode in MODES for case in args.case or CASES]
-    progress = Progress(len(plan))
-    speeds = []
-    for case, mode in plan:
-        tell = progress.part(f"{case}, {mode}")
-        speeds.append(measure(case, mode, args.seed, args.seconds))
-        tell(1, 1)
-    rows = [asdict(speed) for speed in speeds]
-    text = in_words(speeds)
-    write("hot_path", {"seed": args.seed, "speeds": rows}, text)
-    groups = list(args.case or CASES)
-    bars = {mode: [one.median for one in speeds if one.mode == mode] for mode in MODES}
-    draw_bars("hot_path", "Decode, core, encode", groups, bars, "packets a second")
-    print(json.dumps(rows) if args.json else text)
+    parser.add_argument(
+        "--case", choices=CASES, action="append", help="run only this case (repeatable)"
+    )
+    options.add_json(parser)
+    return options.parse(parser, argv)
 
 
 if __name__ == "__main__":

@@ -1,187 +1,222 @@
 """
-How long a cluster takes to be one again after a cut, simulated or real.
+Measure how long a cluster takes to recover from a network partition.
 
-Whole peers (the ones that ship), LAN profile. Each run: n nodes start by one seed,
-the network is cut in the given shape, all parts talk, the cut ends after the given
-time, and nobody speaks any more. Beside them the membership of memberlist with Serf's
-rules, and ours without links, under 2 ± 1 ms and 1 % loss. Measured from the heal, in
-virtual seconds:
+Each run starts a cluster with LAN settings and partitions it. Every side sends messages
+during the partition, and none afterwards. The benchmark reports:
 
-    contact    the first node holds somebody of the other side alive again
-    all see    every node holds every other one alive
-    all have   every node has every message of all parts
+    first contact            the first member sees a member of another side as alive
+    all members alive        every member sees every other member as alive
+    all messages delivered   every member has the messages from all sides
+    false positives          members declared dead after the partition has ended
 
-and wrong verdicts: members called dead after the heal (simulated: from a round trip
-after it on, before which nobody can know of it).
+By default, the clusters are simulated, with 2 ± 1 ms of one-way delay and 1% packet
+loss. The simulation compares gossipchat, its membership layer without links, and a
+model of memberlist with Serf's reconnect logic. It ignores false positives in the first
+round trip after the partition, when no member can know that it has ended.
 
-With --real the nodes are processes on machines of their own (network namespaces; needs
-root, ip, nft), and the seconds are real; with --with, Serf's agents or kinship go
-through the same in the same run; with --silent, nobody talks meanwhile.
+With --real, each member is a process in its own network namespace. This requires root,
+ip and nft, and can include Serf or kinship in the same run.
 
-    python bench/partition_recovery.py --seeds 5 --size 16
-    sudo python bench/partition_recovery.py --real --seeds 3 --cuts 30 --with serf
+examples:
+    python bench/partition_recovery.py --members 16 --seeds 5
+    sudo python bench/partition_recovery.py --real --durations 30 --seeds 3 --with serf
 """
 
-import argparse
-import math
 import statistics
-from dataclasses import asdict
+import sys
+from argparse import Namespace
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass
+from pathlib import Path
 
-from lab import asked, sweep
-from lab.paper import write
-from lab.pictures import draw_bars, draw_shares
-from lab.progress import Progress
-from lab.real_splits import LIMIT_S, Split, split
-from lab.sim_splits import KINDS, Cut, play, recovery_table
+from bench.harness import options
+from bench.harness.charts import draw_cdf
+from bench.harness.protocols import FULL_STACK, MEMBERLIST, MEMBERSHIP_ONLY, PROTOCOLS
+from bench.harness.results import format_finite, markdown_table, save_results
+from bench.harness.stats import group_by
+from bench.harness.sweep import sweep
+from bench.real import partition_recovery as real
+from simulator.experiments import (
+    PARTITION_SHAPES,
+    HealTimes,
+    measure_partition_recovery,
+)
 
-from simulator.experiments import PARTITION_SHAPES
+DEFAULT_SIZE = 16
 
-
-def real_outcomes(options: argparse.Namespace) -> list[Split]:
-    """
-    The same with real members of each kind, one run after the other.
-
-    Writes bench/results/partition_recovery-real-SIZE*.{json,md} after each, and a
-    picture at the end; a part of the shapes has its own.
-    """
-    kinds = asked.real_kinds(options)
-    runs = [
-        (kind, shape, cut, seed)
-        for cut in options.cuts
-        for shape in options.shapes
-        for kind in kinds
-        for seed in range(options.seeds)
-    ]
-    name = f"partition_recovery-real-{options.size}"
-    if options.shapes != list(PARTITION_SHAPES):
-        name = "-".join([name, *options.shapes])
-    distance = asked.distance(options)
-    name += distance.in_name + ("-silent" if options.silent else "")
-    name += f"-{options.name}" if options.name else ""
-    progress = Progress(len(runs))
-    outcomes = []
-    for kind, shape, cut, seed in runs:
-        tell = progress.part(f"{kind} {shape}, {cut:g} s, seed {seed}")
-        size = options.size
-        how = (shape, cut, seed, distance, options.silent)
-        outcomes.append(split(kind, size, *how))
-        rows = [asdict(one) for one in outcomes]
-        found = {"distance": asdict(distance), "splits": rows}
-        write(name, found, real_table(outcomes) + distance.in_words)
-        tell(1, 1)
-    _draw_real(name, outcomes)
-    return outcomes
+RECOVERY_TIMEOUT = 300.0
+"""Simulated seconds after which a cluster counts as never having recovered."""
 
 
-def _draw_real(name: str, outcomes: list[Split]) -> None:
-    """Medians until all see all; who never did counts as long as was waited."""
-    sides = list(dict.fromkeys(one.sides for one in outcomes))
-    times: dict[str, dict[str, list[float]]] = {}
-    for one in outcomes:
-        of_kind = times.setdefault(one.kind, {side: [] for side in sides})
-        of_kind[one.sides].append(min(one.all_see, LIMIT_S))
-    bars = {
-        kind: [statistics.median(of_kind[side]) for side in sides]
-        for kind, of_kind in times.items()
-    }
-    draw_bars(name, "All see all after the heal", sides, bars, "seconds, median")
+@dataclass(frozen=True)
+class Job:
+    """The parameters of one simulated run."""
+
+    protocol: str
+    size: int
+    shape: str
+    duration: float
+    seed: int
 
 
-def real_table(outcomes: list[Split]) -> str:
-    """Markdown: a row for each shape, length and kind."""
-    rows = ["| members | for | contact | all see all | all have all | wrong verdicts |"]
-    rows.append("|---|---|---|---|---|---|")
-    for key in dict.fromkeys((one.sides, one.kind, one.cut) for one in outcomes):
-        sides, kind, cut = key
-        runs = [one for one in outcomes if (one.sides, one.kind, one.cut) == key]
-        cells = [
-            f"{sides} {kind}",
-            f"{cut:g} s",
-            _spread([one.contact for one in runs]),
-            _spread([one.all_see for one in runs]),
-            _spread([one.all_have for one in runs]) if runs[0].said else "",
-            ", ".join(str(one.wrong_verdicts) for one in runs),
-        ]
-        rows.append(f"| {' | '.join(cells)} |")
-    return "\n".join(rows) + "\n"
+Results = Sequence[tuple[Job, HealTimes]]
 
 
-def _spread(times: list[float]) -> str:
-    """Median [least - most]."""
-    times = sorted(times)
-    return f"{_time(statistics.median(times))} [{_time(times[0])} - {_time(times[-1])}]"
-
-
-def _time(seconds: float) -> str:
-    return "never" if math.isinf(seconds) else f"{seconds:.1f} s"
-
-
-def simulated(options: argparse.Namespace) -> str:
-    """Play all in virtual time, write bench/results/partition_recovery*."""
-    cuts = [
-        Cut(kind, options.size, shape, seconds, options.first_seed + number)
-        for shape in options.shapes
-        for seconds in options.cuts
-        for kind in options.kinds
-        for number in range(options.seeds)
-    ]
-    heals = sweep.sweep(play, cuts, options.workers, options.dask)
-    played = list(zip(cuts, heals, strict=True))
-    name = "partition_recovery"
-    name += "" if options.size == 16 else f"-{options.size}"
-    name += f"-{options.name}" if options.name else ""
-    text = recovery_table(played)
-    outcomes = [asdict(cut) | asdict(heal) for cut, heal in played]
-    write(name, {"outcomes": outcomes}, text)
-    draw_shares(
-        name,
-        f"All see all, {options.size} members, all shapes and lengths of cut",
-        {
-            kind: [heal.all_see for cut, heal in played if cut.kind == kind]
-            for kind in options.kinds
-        },
-        "seconds from the heal",
-    )
-    return text
-
-
-def main() -> None:
-    """Run, print, write bench/results/partition_recovery*.{json,md,svg}."""
-    parser = asked.parser(__doc__)
-    asked.add_sim(parser, otherwise=True)
-    parser.add_argument("--size", type=asked.count(3), default=16, help="members")
-    lengths = asked.several(asked.amount())
-    parser.add_argument(
-        "--cuts", type=lengths, default="10,60", help="seconds, comma separated"
-    )
-    parser.add_argument(
-        "--shapes",
-        type=asked.several(asked.one_of(PARTITION_SHAPES)),
-        default=",".join(PARTITION_SHAPES),
-        help=f"of {', '.join(PARTITION_SHAPES)}; comma separated",
-    )
-    asked.add_name(parser)
-    parser.add_argument(
-        "--kinds",
-        type=asked.several(asked.one_of(KINDS)),
-        default=",".join(KINDS),
-        help=f"simulated: of {', '.join(KINDS)}",
-    )
-    asked.add_sweep(parser)
-    asked.add_real(parser, otherwise=True)
-    asked.add_beside(parser, only=True)
-    parser.add_argument(
-        "--silent", action="store_true", help="real: nobody says anything in the cut"
-    )
-    asked.add_distance(parser)
-    options = asked.read(parser)
-    if options.silent and not options.real:
-        parser.error("--silent is of real members: say --real as well")
-    if options.real:
-        text = real_table(real_outcomes(options))
-        print(text + asked.distance(options).in_words, end="")
+def main(argv: Sequence[str] | None = None) -> None:
+    """Run the benchmark, print a table and save the results."""
+    args = _parse_args(argv)
+    if args.redraw:
+        chart = real.draw_chart(args.redraw.stem, real.load_results(args.redraw))
+        if chart is None:
+            sys.exit("cannot draw: matplotlib and runs of gossipchat or Serf are needed")
+        print(chart)
+    elif args.real:
+        real.run(args)
     else:
-        print(simulated(options), end="")
+        _run_simulated(args)
+
+
+def simulate(job: Job) -> HealTimes:
+    """Simulate one partition and the recovery from it."""
+    return measure_partition_recovery(
+        PROTOCOLS[job.protocol],
+        size=job.size,
+        seed=job.seed,
+        shape=job.shape,
+        duration=job.duration,
+        timeout=RECOVERY_TIMEOUT,
+    )
+
+
+def format_table(results: Results) -> str:
+    """Format one row for each partition shape, size, duration and protocol."""
+    header = [
+        "Partition and protocol",
+        "First contact",
+        "All members alive",
+        "All messages delivered",
+        "False positives, all runs",
+    ]
+    rows = []
+    for label, group in group_by(results, lambda pair: _row_label(pair[0])).items():
+        runs = [times for _, times in group]
+        rows.append(
+            [
+                label,
+                _median_and_range([run.contact for run in runs]),
+                _median_and_range([run.all_see for run in runs]),
+                _median_and_range([run.all_have for run in runs]),
+                str(sum(run.wrong for run in runs)),
+            ]
+        )
+    note = "\nTimes are from the end of the partition: median [minimum - maximum].\n"
+    return markdown_table(header, rows) + note
+
+
+def draw_chart(name: str, results: Results) -> None:
+    """Draw each protocol's distribution of the time until all members are alive."""
+    by_protocol = group_by(results, lambda pair: pair[0].protocol)
+    size = results[0][0].size
+    draw_cdf(
+        name,
+        title=f"Time until all {size} members see each other as alive (simulated)",
+        samples={
+            protocol: [times.all_see for _, times in group]
+            for protocol, group in by_protocol.items()
+        },
+        x_label="Seconds after the partition ends, for all shapes and durations",
+    )
+
+
+def _run_simulated(args: Namespace) -> None:
+    jobs = [
+        Job(
+            protocol=protocol,
+            size=args.members,
+            shape=shape,
+            duration=duration,
+            seed=seed,
+        )
+        for shape in args.shapes
+        for duration in args.durations
+        for protocol in args.protocols
+        for seed in options.selected_seeds(args)
+    ]
+    outcomes = sweep(simulate, jobs, args.workers, args.dask)
+    results = list(zip(jobs, outcomes, strict=True))
+
+    name = "partition_recovery"
+    if args.members != DEFAULT_SIZE:
+        name += f"-{args.members}"
+    name += options.name_suffix(args)
+    table = format_table(results)
+    runs = [asdict(job) | asdict(times) for job, times in results]
+    save_results(name, {"runs": runs}, table)
+    draw_chart(name, results)
+    print(table, end="")
+
+
+def _row_label(job: Job) -> str:
+    sizes = reversed(PARTITION_SHAPES[job.shape](job.size))
+    return f"{'+'.join(map(str, sizes))} for {job.duration:g} s: {job.protocol}"
+
+
+def _median_and_range(times: Sequence[float | None]) -> str:
+    measured = [time for time in times if time is not None]
+    if not measured:
+        return ""
+    median = format_finite(statistics.median(measured), ".1f", " s")
+    minimum = format_finite(min(measured), ".1f")
+    maximum = format_finite(max(measured), ".1f")
+    return f"{median} [{minimum} - {maximum}]"
+
+
+def _parse_args(argv: Sequence[str] | None) -> Namespace:
+    parser = options.new_parser(__doc__)
+    options.add_mode(parser)
+    parser.add_argument(
+        "--members",
+        type=options.integer(3),
+        default=DEFAULT_SIZE,
+        help="cluster size (default: %(default)s)",
+    )
+    parser.add_argument(
+        "--durations",
+        type=options.list_of(options.number()),
+        default="10,60",
+        help="how long the partitions last, in seconds (default: %(default)s)",
+    )
+    options.add_list(
+        parser,
+        "--shapes",
+        PARTITION_SHAPES,
+        "whether to split off half of the members, a tenth or one member, or to split"
+        " three ways",
+    )
+    options.add_list(
+        parser,
+        "--protocols",
+        (FULL_STACK, MEMBERSHIP_ONLY, MEMBERLIST),
+        "protocols to simulate",
+    )
+    options.add_sweep(parser)
+    options.add_systems(parser, allow_only=True)
+    parser.add_argument(
+        "--no-messages",
+        action="store_true",
+        help="do not send messages during the partition (requires --real)",
+    )
+    options.add_network(parser, allow_loopback=False)
+    options.add_name(parser)
+    parser.add_argument(
+        "--redraw",
+        type=Path,
+        metavar="RESULT.json",
+        help="only redraw the chart from the saved results of a --real run",
+    )
+    args = options.parse(parser, argv)
+    options.require_real(parser, args, "--no-messages", is_given=args.no_messages)
+    return args
 
 
 if __name__ == "__main__":

@@ -1,16 +1,15 @@
 """
-What private rooms cost beside open ones: speed, disk, start and bytes that travel.
+Compare the speed, disk usage, startup time and traffic of private and public rooms.
 
-    python bench/private_rooms.py     # 100 rooms of three members, 30,000 lines
+Three real nodes share all the rooms. One node sends 64-character messages to each room
+in turn, as fast as it can. Traffic is the size of the encoded batches, which links
+carry unchanged, so it includes room keys and invitations. Runs alternate between public
+and private rooms, and the table shows the medians.
 
-Three real nodes; one says lines of 64 characters into all rooms in turn, as fast as it
-can. Bytes that travel are those of the runs, which links carry as they are, keys
-and invitations included. Open and private take turns; the medians are told.
+example:
+    python bench/private_rooms.py --rooms 100 --messages 30000
 """
 
-from __future__ import annotations
-
-import argparse
 import os
 import re
 import sqlite3
@@ -18,150 +17,226 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from argparse import Namespace
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, closing
 from pathlib import Path
 from random import Random
 from select import select
 from statistics import median
 
-from lab import paper
-
+from bench.harness import options
+from bench.harness.results import markdown_table, save_results
+from bench.harness.systems import GOSSIPCHAT
+from bench.harness.workload import MESSAGE_BYTES, NO_RATE_LIMIT
 from gossipchat.client.connection import Client, connect
 
-NAMES = ("anna", "bert", "cleo")
-UNDER_WAY = 200
-"""Lines that are said and not yet answered."""
+NODE_NAMES = ("alice", "bob", "carol")
+TIMEOUT = 300.0
 
-WITHIN = 300.0
-"""Seconds."""
+MAX_IN_FLIGHT = 200
+"""Maximum number of send requests that are waiting for a response."""
+
+TOTAL_BATCH_BYTES_QUERY = "SELECT sum(bytes) FROM feeds"
+IS_INDEXED_QUERY = (
+    "SELECT max(value) >= (SELECT max(n) FROM entries) FROM marks WHERE what = 'words'"
+)
+"""Whether the search index includes the newest entry."""
+
+METRIC_LABELS = {
+    "messages_per_second": "Messages per second",
+    "cpu_us_per_message": "CPU per message (µs)",
+    "disk_bytes_per_message": "Disk per message (bytes)",
+    "startup_ms": "Startup time (ms)",
+    "startup_cpu_ms": "Startup CPU (ms)",
+    "traffic_bytes_per_message": "Traffic per message, batched (bytes)",
+    "traffic_bytes_single_message": "Traffic for a single message (bytes)",
+}
+
+Metrics = dict[str, float]
 
 
 class Node:
-    """A node in *folder*, which runs between ``start`` and ``stop``."""
+    """A gossipchat process on loopback, with a client connection while it runs."""
 
-    def __init__(self, folder: Path, name: str) -> None:
-        self._data = folder / name
-        self._words = [sys.executable, "-m", "gossipchat.cli", "node"]
-        self._words += ["--data", str(self._data), "--name", name, "--nick", name]
-        self._words += ["--listen", "127.0.0.1:0", "--irc", "none", "--web", "none"]
-        self._words += ["--config", str(folder / "settings.toml")]
+    def __init__(self, directory: Path, name: str, settings_path: Path) -> None:
+        self._data_dir = directory / name
+        self._command = [GOSSIPCHAT.executable("gossipchat"), "node"]
+        self._command += ["--data", str(self._data_dir), "--name", name, "--nick", name]
+        self._command += ["--listen", "127.0.0.1:0", "--irc", "none", "--web", "none"]
+        self._command += ["--config", str(settings_path)]
 
-    def start(self, *more: str) -> str:
-        """Until it is up; its address."""
-        log = self._data.with_suffix(".log")
-        with log.open("wb") as out:
-            self._process = subprocess.Popen(
-                [*self._words, *more], stdout=out, stderr=out
-            )
-        until(lambda: " api=" in log.read_text(), 0.005)
-        self.client = connect(self._data)
-        return str(re.findall(r"gossipchat up: \S+ (\S+)", log.read_text())[0])
+    def start(self, seed: str | None = None) -> str:
+        """Start the node, wait until it is up and return its address."""
+        command = [*self._command, "--seed", seed] if seed else self._command
+        log_path = self._data_dir.with_suffix(".log")
+        with log_path.open("wb") as log:
+            self._process = subprocess.Popen(command, stdout=log, stderr=log)
+        _wait_until(lambda: " api=" in log_path.read_text(), interval=0.005)
+        self.client = connect(self._data_dir)
+        return str(re.findall(r"gossipchat up: \S+ (\S+)", log_path.read_text())[0])
 
     def stop(self) -> None:
+        """Stop the node and wait for it to exit."""
         self.client.close()
         self._process.terminate()
         self._process.wait()
 
-    def processor_s(self) -> float:
-        """What it has taken since its start."""
+    def cpu_seconds(self) -> float:
+        """Return the user and system CPU time that the process has used."""
         fields = Path(f"/proc/{self._process.pid}/stat").read_text().split()
         return (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")
 
-    def select(self, query: str) -> int:
-        """One number from its database."""
-        (path,) = self._data.glob("*-wal")
-        with closing(sqlite3.connect(str(path).removesuffix("-wal"))) as database:
-            return int(database.execute(query).fetchone()[0] or 0)
+    def query(self, sql: str, *parameters: object) -> int:
+        """Run a query that returns one integer on the node's database."""
+        (wal_path,) = self._data_dir.glob("*-wal")
+        with closing(sqlite3.connect(str(wal_path).removesuffix("-wal"))) as database:
+            return int(database.execute(sql, parameters).fetchone()[0] or 0)
 
 
-def until(condition: Callable[[], bool], pause: float = 0.05) -> None:
-    ends = time.monotonic() + WITHIN
-    while not condition():
-        if time.monotonic() > ends:
-            raise SystemExit("the nodes don't get on")
-        time.sleep(pause)
+def main(argv: Sequence[str] | None = None) -> None:
+    """Run the benchmark, print a table and save the results."""
+    args = _parse_args(argv)
+    results: dict[str, list[Metrics]] = {"public": [], "private": []}
+    for _ in range(args.rounds):
+        for room_type, runs in results.items():
+            with tempfile.TemporaryDirectory(prefix="gc-rooms-") as directory:
+                metrics = measure(
+                    Path(directory),
+                    private=room_type == "private",
+                    room_count=args.rooms,
+                    message_count=args.messages,
+                )
+            runs.append(metrics)
+    table = format_table(results)
+    save_results("private_rooms", results, table)
+    print(table)
 
 
-def say_all(client: Client, rooms: list[str], lines: int) -> None:
-    chance = Random(1)
-    words = [chance.randbytes(chance.randint(1, 4)).hex() for _ in range(5000)]
-    answered = 0
-    for number in range(lines):
-        text = " ".join(chance.choices(words, k=24))[:64]
-        client.send("say", room=rooms[number % len(rooms)], text=text)
-        while answered <= (number if number == lines - 1 else number - UNDER_WAY):
-            select([client], [], [], 0 if client.has_buffered_responses else WITHIN)
-            answered += len(list(client.receive()))
+def measure(
+    directory: Path, *, private: bool, room_count: int, message_count: int
+) -> Metrics:
+    """Start three nodes in the directory and measure one type of room."""
+    with ExitStack() as stack:
+        nodes = _start_nodes(directory, stack)
+        sender, receiver, _ = nodes
+        rooms = _create_rooms(sender.client, room_count, private=private)
+
+        started_at = time.monotonic()
+        cpu_before = sum(node.cpu_seconds() for node in nodes)
+        _send_messages(sender.client, rooms, message_count)
+        _wait_for_entries(nodes, kind="say", count=message_count)
+        elapsed = time.monotonic() - started_at
+        cpu_used = sum(node.cpu_seconds() for node in nodes) - cpu_before
+
+        traffic = sender.query(TOTAL_BATCH_BYTES_QUERY)
+        sender.client.request("say", room=rooms[0], text="x" * MESSAGE_BYTES)
+        _wait_until(lambda: receiver.query(IS_INDEXED_QUERY) > 0)
+        disk = receiver.query("PRAGMA page_count") * receiver.query("PRAGMA page_size")
+        restarts = [_time_restart(receiver) for _ in range(3)]
+        single_message_traffic = sender.query(TOTAL_BATCH_BYTES_QUERY) - traffic
+
+    return {
+        "messages_per_second": message_count / elapsed,
+        "cpu_us_per_message": 1e6 * cpu_used / message_count,
+        "disk_bytes_per_message": disk / message_count,
+        "startup_ms": 1000 * min(wall_time for wall_time, _ in restarts),
+        "startup_cpu_ms": 1000 * min(cpu_time for _, cpu_time in restarts),
+        "traffic_bytes_per_message": traffic / message_count,
+        "traffic_bytes_single_message": single_message_traffic,
+    }
 
 
-def measure(folder: Path, sign: str, count: int, lines: int) -> dict[str, float]:
-    """The figures of *count* rooms whose names begin with *sign*."""
-    (folder / "settings.toml").write_text("[chat]\nsay_rate = 0\n")
-    nodes = [Node(folder, name) for name in NAMES]
-    anna, bert = nodes[:2]
-    rooms = [f"{sign}room{number}" for number in range(count)]
-
-    def all_have(kind: str, many: int) -> None:
-        query = f"SELECT count(*) FROM entries WHERE kind = '{kind}'"  # noqa: S608
-        until(lambda: all(node.select(query) >= many for node in nodes))
-
-    with ExitStack() as running:
-        seed: list[str] = []
-        for node in nodes:
-            seed = ["--seed", node.start(*seed)]
-            running.callback(node.stop)
-        all_have("open", len(nodes))
-        for room in rooms:
-            anna.client.request("room", room=room, private=sign == "&")
-            for who in NAMES[1:] if sign == "&" else ():
-                anna.client.request("invite_to", room=room, user=who)
-        began, used = time.monotonic(), sum(node.processor_s() for node in nodes)
-        say_all(anna.client, rooms, lines)
-        all_have("say", lines)
-        took = time.monotonic() - began
-        used = sum(node.processor_s() for node in nodes) - used
-        runs = "SELECT sum(bytes) FROM feeds"
-        travelled = anna.select(runs)
-        anna.client.request("say", room=rooms[0], text="x" * 64)
-        indexed = "SELECT max(value) >= (SELECT max(n) FROM entries) FROM marks"
-        until(lambda: bert.select(f"{indexed} WHERE what = 'words'") > 0)
-        disk = bert.select("PRAGMA page_count") * bert.select("PRAGMA page_size")
-        starts = []
-        for _ in range(3):
-            bert.stop()
-            began = time.monotonic()
-            bert.start()
-            starts.append((time.monotonic() - began, bert.processor_s()))
-        return {
-            "lines a second": lines / took,
-            "processor, µs a line": used / lines * 1e6,
-            "on disk, bytes a line": disk / lines,
-            "start, ms": min(wall for wall, _ in starts) * 1000,
-            "start, ms of processor": min(used for _, used in starts) * 1000,
-            "travel, bytes a line": travelled / lines,
-            "travel, bytes of a line alone": anna.select(runs) - travelled,
-        }
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=(__doc__ or "").strip().split("\n")[0])
-    parser.add_argument("--rooms", type=int, default=100)
-    parser.add_argument("--lines", type=int, default=30_000)
-    parser.add_argument("--rounds", type=int, default=3)
-    given = parser.parse_args()
-    found: dict[str, list[dict[str, float]]] = {"#": [], "&": []}
-    for sign in "#&" * given.rounds:
-        with tempfile.TemporaryDirectory(prefix="gc-rooms-") as folder:
-            found[sign].append(measure(Path(folder), sign, given.rooms, given.lines))
+def format_table(results: Mapping[str, Sequence[Metrics]]) -> str:
+    """Format the median of each metric for public and private rooms."""
     rows = []
-    for what in found["#"][0]:
-        open_, private = (median(one[what] for one in found[sign]) for sign in "#&")
-        rows.append(
-            [what, f"{open_:.0f}", f"{private:.0f}", f"{private / open_ - 1:+.0%}"]
-        )
-    print(text := paper.table(["", "open", "private", ""], rows))
-    paper.write("private_rooms", {"open": found["#"], "private": found["&"]}, text)
+    for metric, label in METRIC_LABELS.items():
+        public = median(run[metric] for run in results["public"])
+        private = median(run[metric] for run in results["private"])
+        difference = private / public - 1
+        rows.append([label, f"{public:.0f}", f"{private:.0f}", f"{difference:+.0%}"])
+    return markdown_table(["Median", "Public", "Private", "Difference"], rows)
+
+
+def _start_nodes(directory: Path, stack: ExitStack) -> list[Node]:
+    settings_path = directory / "settings.toml"
+    settings_path.write_text(NO_RATE_LIMIT)
+    nodes = [Node(directory, name, settings_path) for name in NODE_NAMES]
+    seed = None
+    for node in nodes:
+        seed = node.start(seed)
+        stack.callback(node.stop)
+    # Every node begins its feed with an entry of this kind.
+    _wait_for_entries(nodes, kind="open", count=len(nodes))
+    return nodes
+
+
+def _create_rooms(client: Client, count: int, *, private: bool) -> list[str]:
+    prefix = "&" if private else "#"
+    rooms = [f"{prefix}room{number}" for number in range(count)]
+    for room in rooms:
+        client.request("room", room=room, private=private)
+        if private:
+            for nick in NODE_NAMES[1:]:
+                client.request("invite_to", room=room, user=nick)
+    return rooms
+
+
+def _send_messages(client: Client, rooms: Sequence[str], count: int) -> None:
+    # Use a fixed vocabulary, so that the search index grows as it does with real text.
+    rng = Random(1)
+    vocabulary = [rng.randbytes(rng.randint(1, 4)).hex() for _ in range(5000)]
+    in_flight = 0
+    for number in range(count):
+        text = " ".join(rng.choices(vocabulary, k=24))[:MESSAGE_BYTES]
+        client.send("say", room=rooms[number % len(rooms)], text=text)
+        in_flight += 1
+        while in_flight > MAX_IN_FLIGHT:
+            in_flight -= _count_responses(client)
+    while in_flight > 0:
+        in_flight -= _count_responses(client)
+
+
+def _count_responses(client: Client) -> int:
+    """Wait for responses, and return how many arrived."""
+    select([client], [], [], 0 if client.has_buffered_responses else TIMEOUT)
+    return len(client.receive())
+
+
+def _time_restart(node: Node) -> tuple[float, float]:
+    """Restart a node, and return the wall time and CPU time that it took to start."""
+    node.stop()
+    started_at = time.monotonic()
+    node.start()
+    return time.monotonic() - started_at, node.cpu_seconds()
+
+
+def _wait_for_entries(nodes: Sequence[Node], *, kind: str, count: int) -> None:
+    sql = "SELECT count(*) FROM entries WHERE kind = ?"
+    _wait_until(lambda: all(node.query(sql, kind) >= count for node in nodes))
+
+
+def _wait_until(condition: Callable[[], bool], interval: float = 0.05) -> None:
+    deadline = time.monotonic() + TIMEOUT
+    while not condition():
+        if time.monotonic() > deadline:
+            sys.exit(f"timed out after {TIMEOUT:g} s waiting for the nodes")
+        time.sleep(interval)
+
+
+def _parse_args(argv: Sequence[str] | None) -> Namespace:
+    parser = options.new_parser(__doc__)
+    default = " (default: %(default)s)"
+    parser.add_argument(
+        "--rooms", type=int, default=100, help="number of rooms" + default
+    )
+    parser.add_argument(
+        "--messages", type=int, default=30_000, help="messages per run" + default
+    )
+    parser.add_argument(
+        "--rounds", type=int, default=3, help="runs for each type of room" + default
+    )
+    return parser.parse_args(argv)
 
 
 if __name__ == "__main__":

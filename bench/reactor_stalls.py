@@ -1,13 +1,13 @@
 """
-How long a flood holds the reactor: turns of one whole node, in processor time.
+Measure how long a node blocks its reactor under packet floods and large tasks.
 
-A real node on 127.0.0.1 runs here under a loop of ours that looks at this thread's
-processor time before and after each turn of the reactor (its timers, and one look at
-its sockets). A second process throws small datagrams at it as fast as the kernel takes
-them; and it is given work that would be much at once (``lab.works``).
-Nothing may hold the reactor for more than 10 ms, or pings wait. Processor time, so that
-whatever else the machine does is not counted.
+An iteration of the reactor should never take more than 10 ms, because pings have to
+wait for it. This benchmark runs a complete node on 127.0.0.1, drives the reactor one
+iteration at a time and measures the CPU time of each, so other programs do not affect
+the result. The load is either a flood of small datagrams from a second process or one
+of the tasks in harness/bulk_tasks.py.
 
+example:
     python bench/reactor_stalls.py --seconds 5
 """
 
@@ -18,24 +18,28 @@ import subprocess
 import sys
 import time
 from base64 import b64encode
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import asdict, dataclass
+from functools import partial
 from random import Random
-from tempfile import TemporaryDirectory, mkdtemp
+from tempfile import TemporaryDirectory
 from typing import Any
 
-from lab import asked
-from lab.paper import table, write
-from lab.pictures import draw_bars
-from lab.progress import Progress
-from lab.works import WORKS, Begin
 from twisted.internet import reactor as global_reactor
 from twisted.internet.defer import Deferred
 
+from bench.harness import options
+from bench.harness.bulk_tasks import BULK_TASKS, PrepareTask
+from bench.harness.charts import draw_bars
+from bench.harness.progress import ProgressBar
+from bench.harness.results import markdown_table, save_results
 from gossipchat import Cluster
 from gossipchat.types import Address, NodeName
 from gossipchat.wire.memberlist import (
     OUR_VSN,
     Alive,
+    Message,
     Nack,
     Ping,
     Suspect,
@@ -46,211 +50,249 @@ from gossipchat.wire.packets import PacketCodec
 from gossipchat.wire.serf import UserEventMessage, encode_serf
 
 reactor: Any = global_reactor
-LIMIT_MS = 10.0
-COPIES = 2_000
-"""Different datagrams of each kind; they come round again."""
-CALM = 1.0
-"""Seconds between preparing a piece of work and beginning it."""
 
-VICTIM = NodeName("victim")
-NOWHERE = Address("127.0.0.1", 9)
-FOLDERS = TemporaryDirectory()
+STALL_THRESHOLD_MS = 10.0
 
+DISTINCT_DATAGRAMS = 2_000
+"""Number of different datagrams that a flood cycles through."""
 
-def claim(chance: Random, number: int) -> bytes:
-    """Somebody who never was."""
-    return encode(Alive(1, NodeName(f"ghost-{number}"), NOWHERE, b"", OUR_VSN))
+SETTLE_TIME = 1.0
+"""Seconds between preparing a task and starting it."""
+
+NODE_NAME = NodeName("victim")
 
 
-def event(chance: Random, number: int) -> bytes:
-    """An event that nobody has heard before."""
-    said = UserEventMessage(number + 1, f"e{number}", chance.randbytes(20), False)
-    return encode(UserMessage(encode_serf(said)))
+@dataclass(frozen=True)
+class IterationStats:
+    """The CPU time per reactor iteration under one kind of load."""
+
+    p50_ms: float
+    p99_ms: float
+    max_ms: float
+    stalls: int
+    """The number of iterations that took longer than ``STALL_THRESHOLD_MS``."""
+    iterations: int
+    datagram_rate: float | None
+    """Datagrams read per CPU second, or None if the load was not a flood."""
 
 
-def suspicion(chance: Random, number: int) -> bytes:
-    """An accusation of the node itself, which it denies."""
-    return encode(Suspect(number + 1, VICTIM, NodeName(f"ghost-{number}")))
+def _unknown_member(rng: Random, number: int) -> Message:
+    return Alive(
+        incarnation=1,
+        node=NodeName(f"ghost-{number}"),
+        address=Address("127.0.0.1", 9),
+        meta=b"",
+        vsn=OUR_VSN,
+    )
 
 
-KINDS: dict[str, Callable[[Random, int], bytes]] = {
-    "noise": lambda chance, number: chance.randbytes(40),
-    "nacks": lambda chance, number: encode(Nack(number)),
-    "pings": lambda chance, number: encode(Ping(number, VICTIM)),
-    "claims": claim,
-    "events": event,
-    "suspicions": suspicion,
+def _new_user_event(rng: Random, number: int) -> Message:
+    event = UserEventMessage(
+        ltime=number + 1, name=f"e{number}", payload=rng.randbytes(20), coalesce=False
+    )
+    return UserMessage(encode_serf(event))
+
+
+def _suspicion_of_node(rng: Random, number: int) -> Message:
+    accuser = NodeName(f"ghost-{number}")
+    return Suspect(incarnation=number + 1, node=NODE_NAME, by=accuser)
+
+
+MESSAGE_BUILDERS: dict[str, Callable[[Random, int], Message]] = {
+    "nacks": lambda rng, number: Nack(seq_no=number),
+    "pings": lambda rng, number: Ping(seq_no=number, node=NODE_NAME),
+    "alive messages": _unknown_member,
+    "user events": _new_user_event,
+    "suspicions": _suspicion_of_node,
 }
+RANDOM_BYTES = "random bytes"
+FLOODS = (RANDOM_BYTES, *MESSAGE_BUILDERS)
 
 
-def datagrams(kind: str) -> Iterator[bytes]:
-    """Those of one flood."""
-    chance, packets = Random(1), PacketCodec()
-    for number in range(COPIES):
-        part = KINDS[kind](chance, number)
-        yield part if kind == "noise" else packets.pack([part])
+def main(argv: Sequence[str] | None = None) -> None:
+    """Run the benchmark, print a table and save the results."""
+    args = _parse_args(argv)
+    if args.flood:
+        send_flood(args.flood, args.port)
+
+    loads: dict[str, Callable[[], IterationStats]] = {
+        f"flood of {flood}": partial(measure_flood, flood, args.seconds)
+        for flood in FLOODS
+    }
+    loads["flood without the cluster key"] = partial(
+        measure_flood, "nacks", args.seconds, encrypted=True
+    )
+    for label, prepare in BULK_TASKS.items():
+        loads[label] = partial(measure_task, prepare)
+
+    reactor.startRunning(installSignalHandlers=False)
+    progress = ProgressBar(stages=len(loads))
+    results = {}
+    for label, measure in loads.items():
+        report_progress = progress.start_stage(label)
+        results[label] = measure()
+        report_progress(1, 1)
+    reactor.stop()
+    _iterate()  # The shutdown triggers stop the reactor's threads.
+
+    table = _format_table(results)
+    data = {label: asdict(stats) for label, stats in results.items()}
+    save_results("reactor_stalls", {"seconds": args.seconds, "loads": data}, table)
+    draw_bars(
+        "reactor_stalls",
+        title="CPU time per reactor iteration",
+        groups=list(results),
+        series={
+            "p50": [stats.p50_ms for stats in results.values()],
+            "p99": [stats.p99_ms for stats in results.values()],
+            "maximum": [stats.max_ms for stats in results.values()],
+        },
+        x_label="Milliseconds",
+    )
+    print(table)
 
 
-def flood(kind: str, port: int) -> None:
-    """Throw until killed."""
-    thrown = list(datagrams(kind))
-    thrower = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-    thrower.connect(("127.0.0.1", port))
+def send_flood(flood: str, port: int) -> None:
+    """Send datagrams to a local port as fast as possible, until killed."""
+    rng = Random(1)
+    if flood == RANDOM_BYTES:
+        datagrams = [rng.randbytes(40) for _ in range(DISTINCT_DATAGRAMS)]
+    else:
+        codec = PacketCodec()
+        datagrams = [
+            codec.pack([encode(MESSAGE_BUILDERS[flood](rng, number))])
+            for number in range(DISTINCT_DATAGRAMS)
+        ]
+    sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+    sock.connect(("127.0.0.1", port))
     while True:
-        for datagram in thrown:
+        for datagram in datagrams:
             try:
-                thrower.send(datagram)
+                sock.send(datagram)
             except OSError:
                 time.sleep(0.001)
 
 
-def turn() -> float:
-    """One turn; the seconds of processor that it took."""
-    began = time.thread_time()
+def measure_flood(
+    flood: str, seconds: float, *, encrypted: bool = False
+) -> IterationStats:
+    """Flood a new node with unencrypted datagrams for a number of CPU seconds."""
+    with _running_node(encrypted=encrypted) as node:
+        flood_options = ["--flood", flood, "--port", str(node.address.port)]
+        flooder = subprocess.Popen([sys.executable, __file__, *flood_options])
+        try:
+            while _datagrams_received(node) < DISTINCT_DATAGRAMS:
+                _iterate()
+            received_before = _datagrams_received(node)
+            deadline = time.thread_time() + seconds
+            durations = _iterate_until(lambda: time.thread_time() >= deadline)
+            received = _datagrams_received(node) - received_before
+        finally:
+            flooder.kill()
+            flooder.wait()
+    return _summarize(durations, datagram_rate=received / seconds)
+
+
+def measure_task(prepare: PrepareTask) -> IterationStats:
+    """Run one bulk task on a new node, after the effects of preparing it have ended."""
+    with _running_node(encrypted=False) as node:
+        start_task = prepare(node)
+        settled_at = time.monotonic() + SETTLE_TIME
+        _iterate_until(lambda: time.monotonic() >= settled_at)
+        is_finished = start_task()
+        durations = _iterate_until(is_finished)
+    return _summarize(durations, datagram_rate=None)
+
+
+@contextmanager
+def _running_node(*, encrypted: bool) -> Iterator[Cluster]:
+    keyring = [b64encode(bytes(range(32))).decode()] if encrypted else None
+    with TemporaryDirectory() as data_dir:
+        node = Cluster(
+            "127.0.0.1:0", name=NODE_NAME, keyring=keyring, chat=True, data=data_dir
+        )
+        # Exclude existing objects from garbage collection, as a node does at startup.
+        gc.collect()
+        gc.freeze()
+        _wait_for(node.start())
+        yield node
+        _wait_for(node.stop())
+
+
+def _iterate() -> float:
+    """Run the due timers, poll the sockets once and return the CPU seconds used."""
+    started_at = time.thread_time()
     reactor.runUntilCurrent()
     reactor.doIteration(0.05)
-    return time.thread_time() - began
+    return time.thread_time() - started_at
 
 
-def turns(seconds: float) -> list[float]:
-    """The turns of so many seconds of processor."""
-    took: list[float] = []
-    ends = time.thread_time() + seconds
-    while time.thread_time() < ends:
-        took.append(turn())
-    return took
+def _iterate_until(condition: Callable[[], bool]) -> list[float]:
+    durations = []
+    while not condition():
+        durations.append(_iterate())
+    return durations
 
 
-def wait(fired: "Deferred[Any]") -> None:
-    """Turn until *fired* has."""
-    done: list[object] = []
-    fired.addBoth(done.append)
-    while not done:
-        turn()
+def _wait_for(deferred: "Deferred[Any]") -> None:
+    results: list[object] = []
+    deferred.addBoth(results.append)
+    _iterate_until(lambda: bool(results))
 
 
-def measure(kind: str, seconds: float, keyed: bool) -> dict[str, float]:
-    """One node under one flood."""
-    keys = [b64encode(bytes(range(32))).decode()] if keyed else None
-    node = Cluster("127.0.0.1:0", name=VICTIM, keyring=keys, chat=True, data=folder())
-    begin(node)
-    me = [sys.executable, __file__, "--flood", kind, "--port", str(node.address.port)]
-    thrower = subprocess.Popen(me)
-    try:
-        while read(node) < COPIES:
-            turn()
-        before = read(node)
-        took = turns(seconds)
-        rate = (read(node) - before) / seconds
-    finally:
-        thrower.kill()
-        thrower.wait()
-    wait(node.stop())
-    return {"rate": rate, **summed(took)}
-
-
-def folder() -> str:
-    """A new one, removed at the end of the process."""
-    return mkdtemp(dir=FOLDERS.name)
-
-
-def begin(node: Cluster) -> None:
-    """
-    Start it. What was made before is not looked through for garbage while it runs, as
-    in a node that twistd runs.
-    """
-    gc.collect()
-    gc.freeze()
-    wait(node.start())
-
-
-def measure_work(prepare: Callable[[Cluster], Begin]) -> dict[str, float]:
-    """One node with one piece of work; what preparing it leads to comes before."""
-    node = Cluster("127.0.0.1:0", name=VICTIM, chat=True, data=folder())
-    begin(node)
-    work = prepare(node)
-    calm = time.monotonic() + CALM
-    while time.monotonic() < calm:
-        turn()
-    done = work()
-    took: list[float] = []
-    while not done():
-        took.append(turn())
-    wait(node.stop())
-    return {"rate": 0.0, **summed(took)}
-
-
-def summed(seconds: list[float]) -> dict[str, float]:
-    """Turns, in milliseconds."""
-    took = sorted(1000 * each for each in seconds)
-    return {
-        "p50": took[len(took) // 2],
-        "p99": took[len(took) * 99 // 100],
-        "longest": took[-1],
-        "above": float(sum(one > LIMIT_MS for one in took)),
-        "turns": float(len(took)),
-    }
-
-
-def read(node: Cluster) -> int:
-    """Datagrams that the node has read so far."""
+def _datagrams_received(node: Cluster) -> int:
     counters: dict[str, int] = node.membership.transport.counters
     return counters["packets.received"]
 
 
-def main() -> None:
-    """Measure, print, write bench/results/turns.{json,md,svg}."""
-    parser = asked.parser(__doc__)
-    asked.add_real(parser)
-    parser.add_argument(
-        "--seconds", type=asked.amount(0.1), default=5.0, help="of processor, each"
+def _summarize(durations: Sequence[float], datagram_rate: float | None) -> IterationStats:
+    milliseconds = sorted(1000 * duration for duration in durations)
+    return IterationStats(
+        p50_ms=milliseconds[len(milliseconds) // 2],
+        p99_ms=milliseconds[len(milliseconds) * 99 // 100],
+        max_ms=milliseconds[-1],
+        stalls=sum(duration > STALL_THRESHOLD_MS for duration in milliseconds),
+        iterations=len(milliseconds),
+        datagram_rate=datagram_rate,
     )
-    parser.add_argument("--flood", choices=KINDS, help=argparse.SUPPRESS)
-    parser.add_argument("--port", type=int, help=argparse.SUPPRESS)
-    args = asked.read(parser)
-    if args.flood:
-        flood(args.flood, args.port)
-    reactor.startRunning(False)
-    plan = {kind: (kind, False) for kind in KINDS} | {
-        "what has no key": ("nacks", True)
-    }
-    progress = Progress(len(plan) + len(WORKS))
-    rows = {}
-    for told, (kind, keyed) in plan.items():
-        tell = progress.part(told)
-        rows[told] = measure(kind, args.seconds, keyed)
-        tell(1, 1)
-    for told, prepare in WORKS.items():
-        tell = progress.part(told)
-        rows[told] = measure_work(prepare)
-        tell(1, 1)
-    reactor.stop()
-    turn()  # in which its threads end
-    head = [
-        "a flood of, or",
-        "read a second of processor",
-        "p50, ms",
-        "p99",
-        "longest",
-        "above 10 ms",
+
+
+def _format_table(results: dict[str, IterationStats]) -> str:
+    header = [
+        "Load",
+        "Datagrams per CPU second",
+        "p50 (ms)",
+        "p99 (ms)",
+        "Maximum (ms)",
+        f"Iterations over {STALL_THRESHOLD_MS:g} ms",
     ]
-    text = table(
-        head,
+    rows = [
         [
-            [
-                kind,
-                f"{row['rate']:,.0f}" if row["rate"] else "-",
-                *(f"{row[figure]:.2f}" for figure in ("p50", "p99", "longest")),
-                f"{row['above']:.0f} of {row['turns']:,.0f}",
-            ]
-            for kind, row in rows.items()
-        ],
+            label,
+            f"{stats.datagram_rate:,.0f}" if stats.datagram_rate else "-",
+            f"{stats.p50_ms:.2f}",
+            f"{stats.p99_ms:.2f}",
+            f"{stats.max_ms:.2f}",
+            f"{stats.stalls} of {stats.iterations:,}",
+        ]
+        for label, stats in results.items()
+    ]
+    return markdown_table(header, rows)
+
+
+def _parse_args(argv: Sequence[str] | None) -> argparse.Namespace:
+    parser = options.new_parser(__doc__)
+    options.add_only_mode(parser, "--real")
+    parser.add_argument(
+        "--seconds",
+        type=options.number(0.1),
+        default=5.0,
+        help="CPU time to measure for each flood (default: %(default)s)",
     )
-    write("turns", {"seconds": args.seconds, "floods": rows}, text)
-    figures = ("p50", "p99", "longest")
-    bars = {one: [row[one] for row in rows.values()] for one in figures}
-    draw_bars("turns", "How long a flood holds the reactor", list(rows), bars, "ms")
-    print(text)
+    # The benchmark uses these options to run itself as the flooding process.
+    parser.add_argument("--flood", choices=FLOODS, help=argparse.SUPPRESS)
+    parser.add_argument("--port", type=int, help=argparse.SUPPRESS)
+    return options.parse(parser, argv)
 
 
 if __name__ == "__main__":

@@ -1,43 +1,47 @@
 """
-One page of all tables and pictures: RESULTS/README.md, which code hosts show.
+Collect all tables and charts in the results directory into a single README.md.
 
-    python bench/results_index.py                                      # of bench/results
-    BENCH_RESULTS=bench/results/short python bench/results_index.py    # of make bench
+examples:
+    python bench/results_index.py
+    BENCH_RESULTS=bench/results/short python bench/results_index.py
 """
 
+from collections.abc import Sequence
 from pathlib import Path
 
-from lab import asked
-from lab.paper import RESULTS
+from bench.harness import options
+from bench.harness.results import results_dir
 
-PAGE = "README.md"
-
-
-def main() -> None:
-    """Write it, and say where it is."""
-    asked.parser(__doc__).parse_args()
-    tables = sorted(path for path in RESULTS.glob("*.md") if path.name != PAGE)
-    pictures = sorted(RESULTS.glob("*.svg"))
-    parts = [_part(path, pictures) for path in tables]
-    page = RESULTS / PAGE
-    page.write_text("# What was measured\n\n" + "\n".join(parts), encoding="utf-8")
-    print(f"{len(tables)} tables and {len(pictures)} pictures: {page}")
+INDEX_NAME = "README.md"
 
 
-def _part(path: Path, pictures: list[Path]) -> str:
-    """One bench's: its name, its table, the pictures that are called as it is."""
-    shown = [
-        f"![{one.stem}]({one.name})\n"
-        for one in pictures
-        if one.stem == path.stem or _belongs(one, path)
+def main(argv: Sequence[str] | None = None) -> None:
+    """Write the index and print its path."""
+    options.new_parser(__doc__).parse_args(argv)
+    directory = results_dir()
+    reports = sorted(path for path in directory.glob("*.md") if path.name != INDEX_NAME)
+    charts = sorted(directory.glob("*.svg"))
+    sections = [_format_section(report, charts) for report in reports]
+    index = directory / INDEX_NAME
+    index.write_text("# Benchmark results\n\n" + "\n".join(sections), encoding="utf-8")
+    print(f"Wrote {len(reports)} reports and {len(charts)} charts to {index}")
+
+
+def _format_section(report: Path, charts: Sequence[Path]) -> str:
+    images = [
+        f"![{chart.stem}]({chart.name})\n"
+        for chart in charts
+        if _report_name(chart) == report.stem
     ]
-    return "\n".join([f"## {path.stem}\n", path.read_text(encoding="utf-8"), *shown])
+    text = report.read_text(encoding="utf-8")
+    return "\n".join([f"## {report.stem}\n", text, *images])
 
 
-def _belongs(picture: Path, path: Path) -> bool:
-    """Whether it is one of several of this table, and no table's of its own."""
-    own = picture.with_suffix(".md").exists()
-    return not own and picture.stem.rpartition("-")[0] == path.stem
+def _report_name(chart: Path) -> str:
+    """Return the report for a chart, which is named ``REPORT`` or ``REPORT-SUFFIX``."""
+    if chart.with_suffix(".md").exists():
+        return chart.stem
+    return chart.stem.rpartition("-")[0]
 
 
 if __name__ == "__main__":

@@ -1,55 +1,70 @@
 """
-How each cost grows with the members, simulated or real.
+Measure how costs grow with the size of the cluster.
 
-    whole peers   membership, links and chat, nobody has spoken: for each member a
-    second,
-                  datagrams, bytes and links; the processor time of a virtual minute
-    membership    our core on the arena's network (2 ± 1 ms one way, 1 % loss), idle for
-                  a minute: datagrams, bytes and full exchanges; then one vanishes:
-                  seconds until the first, then the last of the others knows
+By default, the benchmark simulates clusters that have already converged:
 
-All begin settled: everybody has known everybody for long. Processor time is of one
-core, and of this machine. Bytes are of datagrams, streams and links, without those of
-IP, UDP, TCP and TLS.
+  - Complete gossipchat nodes stay idle. The benchmark reports the datagrams, bytes and
+    links per member, and the CPU time needed to simulate a minute.
+  - The membership layer without links stays idle on a network with 2 ± 1 ms of one-way
+    delay and 1% packet loss. Then one host vanishes, and the benchmark also reports the
+    detection time.
 
-With --real each member is a process on a machine of its own (a network namespace with
-one card; needs root, ip and nft), and the seconds are real; with --with, Serf's agents
-or kinship go through the same in the same run, in clusters of their own; with --delay
-and --jitter, packets take so long. All start at once by one seed: the seconds, and
-those of the processor of all together, until all see all. After --settle they are idle
-for --seconds: processor, memory and what the cards sent, with all headers. Then one's
-cable is pulled. Once for each size and kind, unless --seeds says more. Where there can
-be no machines (or with --loopback) members are in one network on loopback: no bytes are
-counted, and the one is killed.
+Simulated byte counts exclude IP, UDP, TCP and TLS overhead.
 
+With --real, each member is a process in its own network namespace. This requires root,
+ip and nft, and can include Serf or kinship in the same run. All members start together
+from one seed, settle and then idle, and finally one host vanishes. Byte counts include
+all headers. Without namespaces, the members run on loopback, where traffic is not
+counted and the member is killed instead.
+
+examples:
     python bench/scale.py --sizes 16,128
     sudo python bench/scale.py --real --members 4,16 --with serf --with kinship
 """
 
-import argparse
 import time
+from argparse import Namespace
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from math import inf
 
-from lab import asked, real_scale, sweep
-from lab.chances import percentile
-from lab.paper import table, write
-from lab.pictures import draw_growth
-
+from bench.harness import options
+from bench.harness.charts import Curves, draw_scaling
+from bench.harness.protocols import FULL_STACK, MEMBERSHIP_ONLY, PROTOCOLS
+from bench.harness.results import markdown_table, save_results
+from bench.harness.stats import group_by, percentile
+from bench.harness.sweep import sweep
+from bench.real import scale as real
 from simulator.cluster import SimulatedCluster
-from simulator.experiments import LAB_NETWORK, GossipchatProtocol, Harness
+from simulator.experiments import LAB_NETWORK, Harness
 
-WHOLE, MEMBERSHIP = "whole peers", "membership"
+DEFAULT_SIZES = [16, 64, 256]
 
-SIZES = [16, 64, 256]
+COLUMNS = {
+    "datagrams": ("Datagrams/s", ".2f"),
+    "bytes": ("Bytes/s", ".0f"),
+    "link_bytes": ("Bytes/s over links", ".0f"),
+    "links": ("Links", ".1f"),
+    "first_detection": ("First detection (s)", ".1f"),
+    "last_detection": ("Detected by all (s)", ".2f"),
+    "cpu_per_minute": ("CPU, all members (s/min)", ".1f"),
+    "startup_cpu": ("Startup CPU, all members (s)", ".1f"),
+}
+"""The heading and number format for each field of ``Cost``."""
+
+CHARTED_METRICS = (
+    (FULL_STACK, "datagrams"),
+    (FULL_STACK, "bytes"),
+    (MEMBERSHIP_ONLY, "last_detection"),
+    (FULL_STACK, "cpu_per_minute"),
+)
 
 
 @dataclass(frozen=True)
-class Run:
-    """What is to be played."""
+class Job:
+    """The parameters of one simulated run."""
 
-    kind: str
+    protocol: str
     size: int
     seed: int
     seconds: float
@@ -57,176 +72,194 @@ class Run:
 
 @dataclass(frozen=True)
 class Cost:
-    """What it cost; None: this kind does not tell."""
+    """The measurements from one simulated run. A field is None if it does not apply."""
 
-    start_cpu: float | None = None
-    """Seconds of processor time for all members."""
-    cpu_a_minute: float | None = None
-    """Seconds of processor time of all members in a virtual minute."""
-    packets: float | None = None
-    """Datagrams a member a second, idle."""
+    startup_cpu: float | None = None
+    """CPU seconds to start all members."""
+    cpu_per_minute: float | None = None
+    """CPU seconds for all members per simulated minute."""
+    datagrams: float | None = None
+    """Datagrams sent per member and second."""
     bytes: float | None = None
-    """In datagrams, streams and links, a member a second, idle."""
+    """Bytes sent per member and second, in datagrams, streams and links."""
     link_bytes: float | None = None
-    """Of these over links."""
+    """The part of ``bytes`` that was sent over links."""
     links: float | None = None
-    """Of a member."""
-    first: float | None = None
-    """Seconds from a death until the first other member knows."""
-    last: float | None = None
-    """Until the last one does."""
+    """The average number of links per member."""
+    first_detection: float | None = None
+    """Seconds from a failure until the first member detected it."""
+    last_detection: float | None = None
+    """Seconds from a failure until the last member detected it."""
 
 
-def play(run: Run) -> Cost:
-    """One run."""
-    return _whole(run) if run.kind == WHOLE else _membership(run)
+Results = Sequence[tuple[Job, Cost]]
 
 
-def _whole(run: Run) -> Cost:
-    began = time.process_time()
-    world = SimulatedCluster(run.seed)
-    world.start_converged(run.size)
-    world.run(5)  # links grow
-    started, before = time.process_time(), world.traffic()
-    world.run(run.seconds)
-    spent, sent = time.process_time() - started, world.traffic().since(before)
-    each = run.size * run.seconds
-    links = [
-        len(node.peer.replication.links()) for node in world.running_nodes if node.peer
-    ]
-    return Cost(
-        start_cpu=started - began,
-        cpu_a_minute=spent * 60 / run.seconds,
-        packets=sent.packets / each,
-        bytes=(sent.packet_bytes + sent.stream_bytes + sent.link_bytes) / each,
-        link_bytes=sent.link_bytes / each,
-        links=sum(links) / run.size,
-    )
-
-
-def _membership(run: Run) -> Cost:
-    began = time.process_time()
-    arena = Harness(run.seed, GossipchatProtocol(), run.size, LAB_NETWORK)
-    started, before = time.process_time(), arena.traffic()
-    arena.run(run.seconds)
-    spent, sent = time.process_time() - started, arena.traffic().since(before)
-    found = arena.measure_detection(arena.rng.choice(arena.names), "vanished")
-    each = run.size * run.seconds
-    return Cost(
-        start_cpu=started - began,
-        cpu_a_minute=spent * 60 / run.seconds,
-        packets=sent.packets / each,
-        bytes=(sent.packet_bytes + sent.stream_bytes) / each,
-        first=found.first or inf,
-        last=found.last or inf,
-    )
-
-
-def main() -> None:
-    """Run, print, write bench/results/scale*.{json,md,svg}."""
-    options = _options()
-    if options.real:
-        real_scale.play_all(options)
+def main(argv: Sequence[str] | None = None) -> None:
+    """Run the benchmark, print a table and save the results."""
+    args = _parse_args(argv)
+    if args.real:
+        real.run(args)
     else:
-        simulated(options)
+        _run_simulated(args)
 
 
-def simulated(options: argparse.Namespace) -> None:
-    """Whole peers, and membership alone, in virtual time."""
-    sizes = options.sizes or SIZES
-    plan = [
-        (kind, size)
-        for kind, its in (
-            (WHOLE, options.whole or sizes),
-            (MEMBERSHIP, sizes),
-        )
-        for size in its
-    ]
-    runs = [
-        Run(kind, size, options.first_seed + seed, options.seconds)
-        for kind, size in sorted(plan, key=lambda one: one[1])
-        for seed in range(options.seeds)
-    ]
-    found = sweep.sweep(play, runs, options.workers, options.dask)
-    played = list(zip(runs, found, strict=True))
-    text = _table(played)
-    outcomes = [asdict(run) | asdict(cost) for run, cost in played]
-    name = "scale" + (f"-{options.name}" if options.name else "")
-    write(name, {"outcomes": outcomes}, text)
-    draw_growth(name, "What grows with the members", _curves(played), "members")
-    print(text, end="")
+def simulate(job: Job) -> Cost:
+    """Simulate one cluster."""
+    if job.protocol == FULL_STACK:
+        return _simulate_full_stack(job)
+    return _simulate_membership(job)
 
 
-def _options() -> argparse.Namespace:
-    parser = asked.parser(__doc__)
-    asked.add_sim(parser, otherwise=True)
-    asked.add_name(parser)
-    sizes, usual = asked.several(asked.count(3)), ",".join(map(str, SIZES))
-    parser.add_argument("--sizes", type=sizes, help=f"simulated: members ({usual})")
-    parser.add_argument("--whole", type=sizes, help="sizes of whole peers, if others")
-    parser.add_argument(
-        "--seconds", type=asked.amount(1), default=60.0, help="of idling"
+def _simulate_full_stack(job: Job) -> Cost:
+    cpu_at_start = time.process_time()
+    cluster = SimulatedCluster(job.seed)
+    cluster.start_converged(job.size)
+    cluster.run(5)  # Let the links open.
+    cpu_after_startup = time.process_time()
+
+    traffic_before = cluster.traffic()
+    cluster.run(job.seconds)
+    idle_cpu = time.process_time() - cpu_after_startup
+    traffic = cluster.traffic().since(traffic_before)
+
+    member_seconds = job.size * job.seconds
+    total_bytes = traffic.packet_bytes + traffic.stream_bytes + traffic.link_bytes
+    link_count = sum(
+        len(node.peer.replication.links()) for node in cluster.running_nodes if node.peer
     )
-    asked.add_sweep(parser, seeds=None)
-    real_scale.add_options(parser)
-    options = asked.read(parser)
-    asked.keep_apart(
-        parser, options, sim=("sizes", "whole"), real=("members", "settle")
+    return Cost(
+        startup_cpu=cpu_after_startup - cpu_at_start,
+        cpu_per_minute=idle_cpu * 60 / job.seconds,
+        datagrams=traffic.packets / member_seconds,
+        bytes=total_bytes / member_seconds,
+        link_bytes=traffic.link_bytes / member_seconds,
+        links=link_count / job.size,
     )
-    options.seeds = options.seeds or (1 if options.real else 3)
-    return options
 
 
-Played = Sequence[tuple[Run, Cost]]
+def _simulate_membership(job: Job) -> Cost:
+    cpu_at_start = time.process_time()
+    harness = Harness(job.seed, PROTOCOLS[MEMBERSHIP_ONLY], job.size, LAB_NETWORK)
+    cpu_after_startup = time.process_time()
+
+    traffic_before = harness.traffic()
+    harness.run(job.seconds)
+    idle_cpu = time.process_time() - cpu_after_startup
+    traffic = harness.traffic().since(traffic_before)
+    detection = harness.measure_detection(harness.rng.choice(harness.names), "vanished")
+
+    member_seconds = job.size * job.seconds
+    return Cost(
+        startup_cpu=cpu_after_startup - cpu_at_start,
+        cpu_per_minute=idle_cpu * 60 / job.seconds,
+        datagrams=traffic.packets / member_seconds,
+        bytes=(traffic.packet_bytes + traffic.stream_bytes) / member_seconds,
+        first_detection=detection.first or inf,
+        last_detection=detection.last or inf,
+    )
 
 
-def _groups(played: Played) -> dict[tuple[str, int], list[Cost]]:
-    groups: dict[tuple[str, int], list[Cost]] = {}
-    for run, cost in sorted(played, key=lambda one: (one[0].kind, one[0].size)):
-        groups.setdefault((run.kind, run.size), []).append(cost)
-    return groups
-
-
-def _middle(costs: Sequence[Cost], what: str) -> float | None:
-    """The median of what was told."""
-    known = [value for cost in costs if (value := getattr(cost, what)) is not None]
-    return percentile(known, 0.5) if known else None
-
-
-def _table(played: Played) -> str:
-    columns = {
-        "packets": ("datagrams /s", ".2f"),
-        "bytes": ("bytes /s", ".0f"),
-        "link_bytes": ("by links", ".0f"),
-        "links": ("links", ".1f"),
-        "first": ("first knows, s", ".1f"),
-        "last": ("last knows, s", ".2f"),
-        "cpu_a_minute": ("CPU s a minute, all", ".1f"),
-        "start_cpu": ("CPU s to start, all", ".1f"),
+def _run_simulated(args: Namespace) -> None:
+    sizes = args.sizes or DEFAULT_SIZES
+    sizes_by_protocol = {
+        FULL_STACK: args.full_stack_sizes or sizes,
+        MEMBERSHIP_ONLY: sizes,
     }
+    jobs = [
+        Job(protocol=protocol, size=size, seed=seed, seconds=args.seconds)
+        for protocol, protocol_sizes in sizes_by_protocol.items()
+        for size in sorted(protocol_sizes)
+        for seed in options.selected_seeds(args)
+    ]
+    costs = sweep(simulate, jobs, args.workers, args.dask)
+    results = list(zip(jobs, costs, strict=True))
+
+    name = "scale" + options.name_suffix(args)
+    table = _format_table(results)
+    runs = [asdict(job) | asdict(cost) for job, cost in results]
+    save_results(name, {"runs": runs}, table)
+    draw_scaling(name, title="Scaling with simulated members", curves=_curves(results))
+    print(table, end="")
+
+
+def _group_results(results: Results) -> dict[tuple[str, int], list[tuple[Job, Cost]]]:
+    return group_by(results, lambda pair: (pair[0].protocol, pair[0].size))
+
+
+def _median(results: Results, metric: str) -> float | None:
+    values = [getattr(cost, metric) for _, cost in results]
+    measured = [value for value in values if value is not None]
+    return percentile(measured, 0.5) if measured else None
+
+
+def _format_table(results: Results) -> str:
     rows = []
-    for (kind, size), costs in _groups(played).items():
-        cells = [(_middle(costs, what), form) for what, (_, form) in columns.items()]
-        shown = ["" if value is None else format(value, form) for value, form in cells]
-        rows.append([f"{kind}, n = {size}", *shown])
-    head = ("a member (medians)", *(title for title, _ in columns.values()))
-    return table(head, rows)
+    for (protocol, size), group in _group_results(results).items():
+        row = [f"{protocol}, {size} members"]
+        for metric, (_, number_format) in COLUMNS.items():
+            value = _median(group, metric)
+            row.append("" if value is None else format(value, number_format))
+        rows.append(row)
+    headings = [heading for heading, _ in COLUMNS.values()]
+    return markdown_table(["Median per member", *headings], rows)
 
 
-def _curves(played: Played) -> dict[str, list[tuple[float, float]]]:
-    wanted = {
-        "datagrams a member a second, whole peers": (WHOLE, "packets"),
-        "bytes a member a second, whole peers": (WHOLE, "bytes"),
-        "last knows of a death, s": (MEMBERSHIP, "last"),
-        "CPU s a virtual minute, whole peers": (WHOLE, "cpu_a_minute"),
-    }
+def _curves(results: Results) -> Curves:
     curves: dict[str, list[tuple[float, float]]] = {}
-    for label, (kind, what) in wanted.items():
-        for (one, size), costs in _groups(played).items():
-            value = _middle(costs, what)
-            if one == kind and value is not None and value < inf:
-                curves.setdefault(label, []).append((size, value))
+    for (protocol, size), group in _group_results(results).items():
+        for charted_protocol, metric in CHARTED_METRICS:
+            value = _median(group, metric)
+            if protocol == charted_protocol and value is not None and value < inf:
+                heading, _ = COLUMNS[metric]
+                curves.setdefault(f"{protocol}: {heading}", []).append((size, value))
     return curves
+
+
+def _parse_args(argv: Sequence[str] | None) -> Namespace:
+    parser = options.new_parser(__doc__)
+    options.add_mode(parser)
+    size_list = options.list_of(options.integer(3))
+    parser.add_argument(
+        "--seconds",
+        type=options.number(1),
+        default=60.0,
+        help="how long the members stay idle (default: %(default)s)",
+    )
+    parser.add_argument(
+        "--sizes",
+        type=size_list,
+        help=f"simulated cluster sizes (default: {','.join(map(str, DEFAULT_SIZES))})",
+    )
+    parser.add_argument(
+        "--full-stack-sizes",
+        type=size_list,
+        help="simulated cluster sizes for complete nodes (default: same as --sizes)",
+    )
+    options.add_sweep(parser, default_seeds=None)
+    options.add_name(parser)
+    parser.add_argument(
+        "--members",
+        type=size_list,
+        help=f"real cluster sizes (default: {','.join(map(str, real.DEFAULT_SIZES))})",
+    )
+    parser.add_argument(
+        "--settle",
+        type=options.number(),
+        help="seconds to wait before measuring real members"
+        f" (default: {real.DEFAULT_SETTLE_TIME:g})",
+    )
+    options.add_systems(parser)
+    options.add_network(parser)
+
+    args = options.parse(parser, argv)
+    options.require_real(parser, args, "--members", is_given=args.members is not None)
+    options.require_real(parser, args, "--settle", is_given=args.settle is not None)
+    if args.real and (args.sizes or args.full_stack_sizes):
+        parser.error("--sizes and --full-stack-sizes cannot be used with --real")
+    if args.seeds is None:
+        args.seeds = 1 if args.real else 3
+    return args
 
 
 if __name__ == "__main__":

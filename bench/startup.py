@@ -1,233 +1,290 @@
 """
-What a node costs before anybody talks: processor time until it is up, memory when it is
-idle, and which import takes how much of both.
+Measure the time and memory that a node needs to start.
 
-    bench/startup.py [--runs 7] [--with CHECKOUT] [--together 32 | --past 1000000]
+By default, the benchmark starts single nodes in several configurations. It reports the
+CPU time until each is up, its idle memory, and how much of both each package accounts
+for. --concurrent starts a whole cluster at once, and --history starts a node that has a
+large database. Wall-clock times are meaningful only on an otherwise idle machine.
 
-The seconds until all of ``--together`` list all count only on a quiet machine.
+examples:
+    python bench/startup.py --runs 7
+    python bench/startup.py --concurrent 32
+    python bench/startup.py --history 1000000 --with ../other-checkout
 """
 
 import json
+import signal
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
+from argparse import Namespace
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from statistics import median
 
-from lab import asked, members
-from lab.members import programs_of
-from lab.paper import table, write
+from bench.harness import options
+from bench.harness.connections import node_status, request_from_node
+from bench.harness.hosts import cpu_seconds, resident_bytes
+from bench.harness.results import markdown_table, save_results
+from bench.harness.systems import GOSSIPCHAT, System
 
-from gossipchat.client.connection import connect
-
-ROOT = Path(__file__).parents[1]
-NO_FACES = ("--web", "none", "--irc", "none")
-NODE = ("gossipchat", "node")
-KINDS = (
-    NODE,
-    (*NODE, *NO_FACES),
-    (*NODE, "--no-chat"),
+NO_FRONTENDS = ("--web", "none", "--irc", "none")
+COMMANDS = (
+    ("gossipchat", "node"),
+    ("gossipchat", "node", *NO_FRONTENDS),
+    ("gossipchat", "node", "--no-chat"),
     ("twistd", "-n", "--pidfile=", "gossipchat"),
 )
-IDLE_S = 1.5
+
 HOST = "127.79.46.1"
 FIRST_PORT = 17946
+STARTUP_TIMEOUT = 120.0
 
-BY_IMPORT = """
-import os, sys, time, _frozen_importlib as machinery
-statm, load, write = os.open("/proc/self/statm", 0), machinery._find_and_load, os.write
-costs, inside, last = {}, ["Python itself"], [0.0, 0.0]
-def charge():
-    pages = int(os.pread(statm, 99, 0).split()[1])
-    now = pages * os.sysconf("SC_PAGESIZE") / 1e6, time.process_time() * 1e3
-    sums = costs.setdefault(inside[-1], [0.0, 0.0])
-    sums[:] = [sum + new - old for sum, new, old in zip(sums, now, last)]
-    last[:] = now
-def counted(name, how):
-    top = name.partition(".")[0]
-    is_plain = top in sys.stdlib_module_names and top not in ("_hashlib", "_sqlite3")
-    charge()
-    inside.append("the rest of Python's library" if is_plain else top)
-    try:
-        return load(name, how)
-    finally:
-        charge()
-        inside.pop()
-def until_up(file, text):
-    if text.startswith(b"gossipchat up:"):
-        charge()
-        write(1, sys.modules["json"].dumps(costs).encode())
-        os._exit(0)
-    return write(file, text)
-charge()
-inside[0], machinery._find_and_load, os.write = "gossipchat, opening", counted, until_up
-from gossipchat.cli.main import main
-main()
-"""
-"""A node that prints, when it is up, the MB and ms of each package's own modules."""
+IDLE_TIME = 1.5
+"""Seconds between a node's startup and the measurement of its memory."""
 
-WRITE_PAST = """
+MIN_REPORTED_MEGABYTES = 0.2
+"""Packages that use less memory than this are omitted from the import table."""
+
+IMPORT_PROFILER = Path(__file__).parent / "harness" / "import_profiler.py"
+
+WRITE_HISTORY_SCRIPT = """
 import pathlib, sys
-from tests.e2e.harness.history import write_past
-write_past(pathlib.Path(sys.argv[1]), int(sys.argv[2]))
+try:
+    from tests.e2e.harness.history import write_history
+except ModuleNotFoundError:  # Commit e9a3bb0 and earlier.
+    from tests.processes.lab.past import write_past as write_history
+write_history(pathlib.Path(sys.argv[1]), int(sys.argv[2]))
 """
-"""Run in a version's checkout, so that each writes a database of its own format."""
+"""Runs in each version's checkout, so that each writes a database in its own format."""
+
+Sample = Sequence[float]
+"""The measurements from one run, in the order of the table's columns."""
 
 
-def main() -> None:
-    parser = asked.parser(__doc__)
-    parser.add_argument("--runs", type=asked.count(), default=7, help="of each kind")
-    version = asked.kind_or_version(())
-    parser.add_argument("--with", dest="other", type=version, help="another checkout")
-    only = parser.add_mutually_exclusive_group()
-    only.add_argument("--together", type=asked.count(), help="so many start at once")
-    only.add_argument("--past", type=asked.count(), help="one has so many messages")
-    options = parser.parse_args()
-    versions = [members.NODE, *filter(None, [options.other])]
-    plays: dict[str, Callable[[], Sequence[float]]] = {}
-    with ExitStack() as stack:
-        for version in versions:
-            programs = programs_of(version)
-            if options.together:
-                what = f"{version}: {options.together} nodes"
-                plays[what] = partial(together, programs, options.together)
-            elif options.past:
-                folder = stack.enter_context(past_of(version, options.past))
-                what = f"{version}: {options.past:,} messages"
-                plays[what] = partial(with_a_past, programs, folder)
-            else:
-                for kind in KINDS:
-                    if version == members.NODE or "--no-chat" not in kind:  # it is new
-                        what = f"{version}: `{' '.join(kind)}`"
-                        plays[what] = partial(alone, programs, kind)
-        found: dict[str, list[Sequence[float]]] = {what: [] for what in plays}
-        for _ in range(options.runs):  # in turns, so that all meet the same load
-            for what, play in plays.items():
-                found[what].append(play())
-    if options.together:
-        name, head = "start-together", ["all list all, s", "processor, s", "MB"]
-    elif options.past:
-        name, head = "start-past", ["first page shown, ms", "MB"]
+@dataclass(frozen=True)
+class RunningNode:
+    """A node process that has been launched but may not be up yet."""
+
+    process: "subprocess.Popen[bytes]"
+    data_dir: Path
+    log_path: Path
+
+    def wait_until_up(self) -> None:
+        """Wait for the node to print its startup line, or exit if it does not."""
+        deadline = time.monotonic() + STARTUP_TIMEOUT
+        while "gossipchat up:" not in self.log_path.read_text():
+            if time.monotonic() > deadline or self.process.poll() is not None:
+                sys.exit(f"a node did not start: {self.log_path.read_text()}")
+            time.sleep(0.02)
+
+    def cpu_seconds(self) -> float:
+        """Return the CPU time that the node has used."""
+        return cpu_seconds(self.process.pid)
+
+    def megabytes(self) -> float:
+        """Return the node's resident memory."""
+        return resident_bytes(self.process.pid) / 1e6
+
+
+def main(argv: Sequence[str] | None = None) -> None:
+    """Run the benchmark, print the tables and save the results."""
+    args = _parse_args(argv)
+    versions = [GOSSIPCHAT, args.other] if args.other else [GOSSIPCHAT]
+    if args.concurrent:
+        report = _benchmark_concurrent(versions, args.concurrent, args.runs)
+    elif args.history:
+        report = _benchmark_history(versions, args.history, args.runs)
     else:
-        name, head = "start", ["idle, MB", "processor until up, ms"]
-    text = medians(["median", *head], found)
-    if name == "start":
-        text += "\n" + medians(["by import", "MB", "ms"], by_import(options.runs))
-    write(name, {"runs": found}, text)
-    print(text, end="")
+        report = _benchmark_single(versions, args.runs)
+    print(report, end="")
 
 
-def alone(programs: Path, kind: Sequence[str]) -> tuple[float, float]:
-    """MB when it is idle, and ms of processor until it is up, in a new folder."""
-    with started(programs, *kind, "--listen", f"{HOST}:0") as (pid, folder):
-        wait_until_up(folder)
-        took = processor_s(pid)
-        time.sleep(IDLE_S)
-        return resident_mb(pid), took * 1e3
-
-
-def together(programs: Path, size: int) -> tuple[float, float, float]:
-    """Seconds until all list all, those of processor, and the median MB by then."""
-    command = (*NODE, *NO_FACES, "--seed", f"{HOST}:{FIRST_PORT}", "--listen")
-    began = time.monotonic()
-    with ExitStack() as stack:
-        nodes = dict(
-            stack.enter_context(
-                started(programs, *command, f"{HOST}:{port}", "--name", f"n{port}")
-            )
-            for port in range(FIRST_PORT, FIRST_PORT + size)
-        )
-        for folder in nodes.values():
-            wait_until_up(folder)
-            with connect(folder) as node:
-                while node.request("status")["members"]["alive"] < size:
-                    time.sleep(0.1)
-        took = time.monotonic() - began
-        return took, sum(map(processor_s, nodes)), median(map(resident_mb, nodes))
-
-
-@contextmanager
-def past_of(version: str, lines: int) -> Iterator[Path]:
-    """A data directory in which that version has written so many *lines*."""
-    with tempfile.TemporaryDirectory() as folder:
-        command = (
-            programs_of(version) / "python",
-            "-c",
-            WRITE_PAST,
-            folder,
-            f"{lines}",
-        )
-        subprocess.check_call(command, cwd=ROOT if version == members.NODE else version)
-        yield Path(folder)
-
-
-def with_a_past(programs: Path, data: Path) -> tuple[float, float]:
-    """Ms from its start until the node of *data* has shown a page, and MB by then."""
-    began = time.monotonic()
-    with started(programs, *NODE, "--listen", f"{HOST}:0", data=data) as (pid, folder):
-        wait_until_up(folder)
-        with connect(data) as node:
-            assert list(node.stream("history", room="lobby"))
-        return (time.monotonic() - began) * 1e3, resident_mb(pid)
-
-
-def by_import(runs: int) -> dict[str, list[Sequence[float]]]:
-    """MB and ms of each package that counts, in each run; the largest first."""
-    found: dict[str, list[Sequence[float]]] = {}
-    for _ in range(runs):
-        with tempfile.TemporaryDirectory() as folder:
-            options = (*NO_FACES, "--data", folder, "--listen", f"{HOST}:0")
-            command = (sys.executable, "-c", BY_IMPORT, "node", *options)
-            costs = json.loads(subprocess.check_output(command).splitlines()[-1])
-        for package, cost in costs.items():
-            found.setdefault(package, []).append(cost)
-    large = [package for package in found if found[package][0][0] >= 0.2]
-    return {one: found[one] for one in sorted(large, key=lambda p: -found[p][0][0])}
-
-
-@contextmanager
-def started(
-    programs: Path, program: str, *words: str, data: Path | None = None
-) -> Iterator[tuple[int, Path]]:
-    """The process of a node, and the folder of its log: its *data* too, by default."""
-    with tempfile.TemporaryDirectory() as folder, Path(folder, "log").open("w") as log:
-        command = (programs / program, *words, "--data", data or folder)
-        with subprocess.Popen(
-            command, stdout=log, cwd=folder, start_new_session=True
-        ) as process:
-            try:
-                yield process.pid, Path(folder)
-            finally:
-                process.kill()
-
-
-def wait_until_up(folder: Path) -> None:
-    until = time.monotonic() + 120
-    while "gossipchat up:" not in (said := (folder / "log").read_text()):
-        assert time.monotonic() < until, f"a node does not start: {said}"
-        time.sleep(0.02)
-
-
-def processor_s(pid: int) -> float:
-    threads = Path(f"/proc/{pid}/task").glob("*/schedstat")
-    return sum(int(one.read_text().split()[0]) for one in threads) / 1e9
-
-
-def resident_mb(pid: int) -> float:
-    status = Path(f"/proc/{pid}/status").read_text()
-    return int(status.partition("VmRSS:")[2].split()[0]) * 1024 / 1e6
-
-
-def medians(head: Sequence[str], found: dict[str, list[Sequence[float]]]) -> str:
+def format_medians(header: Sequence[str], samples: Mapping[str, list[Sample]]) -> str:
+    """Format one row for each label, with the median of each measurement."""
     rows = [
-        [what, *(f"{median(column):.1f}" for column in zip(*runs, strict=True))]
-        for what, runs in found.items()
+        [label, *(f"{median(column):.1f}" for column in zip(*runs, strict=True))]
+        for label, runs in samples.items()
     ]
-    return table(head, rows)
+    return markdown_table(header, rows)
+
+
+def _benchmark_single(versions: Sequence[System], runs: int) -> str:
+    cases = {
+        f"{version.name}: `{' '.join(command)}`": partial(_start_one, version, command)
+        for version in versions
+        for command in COMMANDS
+    }
+    samples = _run_interleaved(cases, runs)
+    header = ["Median", "Idle memory (MB)", "CPU until up (ms)"]
+    import_header = ["Package", "Memory (MB)", "CPU (ms)"]
+    report = format_medians(header, samples) + "\n"
+    report += format_medians(import_header, _profile_imports(runs))
+    save_results("startup", {"runs": samples}, report)
+    return report
+
+
+def _benchmark_concurrent(versions: Sequence[System], size: int, runs: int) -> str:
+    cases = {
+        f"{version.name}: {size} nodes": partial(_start_cluster, version, size)
+        for version in versions
+    }
+    samples = _run_interleaved(cases, runs)
+    header = ["Median", "Time to converge (s)", "CPU, all nodes (s)", "Memory (MB)"]
+    report = format_medians(header, samples)
+    save_results("startup-concurrent", {"runs": samples}, report)
+    return report
+
+
+def _benchmark_history(versions: Sequence[System], messages: int, runs: int) -> str:
+    with ExitStack() as stack:
+        cases = {}
+        for version in versions:
+            data_dir = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+            _write_history(version, data_dir, messages)
+            label = f"{version.name}: {messages:,} messages"
+            cases[label] = partial(_start_with_history, version, data_dir)
+        samples = _run_interleaved(cases, runs)
+    header = ["Median", "Time to first page of history (ms)", "Memory (MB)"]
+    report = format_medians(header, samples)
+    save_results("startup-history", {"runs": samples}, report)
+    return report
+
+
+def _run_interleaved(
+    cases: Mapping[str, Callable[[], Sample]], runs: int
+) -> dict[str, list[Sample]]:
+    """Alternate between the cases, so that background load affects them equally."""
+    samples: dict[str, list[Sample]] = {label: [] for label in cases}
+    for _ in range(runs):
+        for label, measure in cases.items():
+            samples[label].append(measure())
+    return samples
+
+
+def _start_one(version: System, command: Sequence[str]) -> Sample:
+    """Return the idle memory in MB and the startup CPU time in ms of a new node."""
+    program, *args = command
+    with _launch([version.executable(program), *args]) as node:
+        node.wait_until_up()
+        startup_cpu = node.cpu_seconds()
+        time.sleep(IDLE_TIME)
+        return node.megabytes(), 1000 * startup_cpu
+
+
+def _start_cluster(version: System, size: int) -> Sample:
+    """Return the time to converge, the total CPU time and the median memory in MB."""
+    command = [version.executable("gossipchat"), "node", *NO_FRONTENDS]
+    command += ["--seed", f"{HOST}:{FIRST_PORT}"]
+    started_at = time.monotonic()
+    with ExitStack() as stack:
+        nodes = [
+            stack.enter_context(_launch([*command, "--name", f"n{port}"], port=port))
+            for port in range(FIRST_PORT, FIRST_PORT + size)
+        ]
+        for node in nodes:
+            node.wait_until_up()
+            while node_status(node.data_dir)["members"]["alive"] < size:
+                time.sleep(0.1)
+        elapsed = time.monotonic() - started_at
+        total_cpu = sum(node.cpu_seconds() for node in nodes)
+        return elapsed, total_cpu, median(node.megabytes() for node in nodes)
+
+
+def _start_with_history(version: System, data_dir: Path) -> Sample:
+    """Return the ms until a node has served a page of history, and its memory in MB."""
+    started_at = time.monotonic()
+    with _launch([version.executable("gossipchat"), "node"], data_dir=data_dir) as node:
+        node.wait_until_up()
+        responses = request_from_node(data_dir, do="history", room="lobby")
+        assert any("item" in response for response in responses), "history is empty"
+        return 1000 * (time.monotonic() - started_at), node.megabytes()
+
+
+def _write_history(version: System, data_dir: Path, messages: int) -> None:
+    command = [version.executable("python"), "-c", WRITE_HISTORY_SCRIPT]
+    command += [str(data_dir), str(messages)]
+    subprocess.run(command, cwd=version.checkout, check=True)
+
+
+def _profile_imports(runs: int) -> dict[str, list[Sample]]:
+    """Return the memory and CPU time of each package, with the largest first."""
+    samples: dict[str, list[Sample]] = {}
+    for _ in range(runs):
+        with tempfile.NamedTemporaryFile() as output:
+            profiler = [sys.executable, "-P", str(IMPORT_PROFILER), output.name]
+            with _launch([*profiler, "node", *NO_FRONTENDS]) as node:
+                node.wait_until_up()
+                node.process.send_signal(signal.SIGUSR1)
+                node.process.wait()
+            for package, cost in json.load(output).items():
+                samples.setdefault(package, []).append(cost)
+
+    megabytes = {package: costs[0][0] for package, costs in samples.items()}
+    largest_first = sorted(samples, key=lambda package: -megabytes[package])
+    return {
+        package: samples[package]
+        for package in largest_first
+        if megabytes[package] >= MIN_REPORTED_MEGABYTES
+    }
+
+
+@contextmanager
+def _launch(
+    command: Sequence[str], *, port: int = 0, data_dir: Path | None = None
+) -> Iterator[RunningNode]:
+    """Run a node until the context exits, by default with an empty data directory."""
+    with tempfile.TemporaryDirectory() as work_dir:
+        data_dir = data_dir or Path(work_dir)
+        log_path = Path(work_dir, "log")
+        with log_path.open("wb") as log:
+            process = subprocess.Popen(
+                [*command, "--listen", f"{HOST}:{port}", "--data", data_dir],
+                stdout=log,
+                stderr=log,
+                cwd=work_dir,
+                start_new_session=True,
+            )
+        try:
+            yield RunningNode(process=process, data_dir=data_dir, log_path=log_path)
+        finally:
+            process.kill()
+            process.wait()
+
+
+def _parse_args(argv: Sequence[str] | None) -> Namespace:
+    parser = options.new_parser(__doc__)
+    parser.add_argument(
+        "--runs",
+        type=options.integer(),
+        default=7,
+        help="number of runs per configuration (default: %(default)s)",
+    )
+    parser.add_argument(
+        "--with",
+        dest="other",
+        type=options.system_or_checkout([]),
+        metavar="CHECKOUT",
+        help="also measure another gossipchat checkout",
+    )
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument(
+        "--concurrent",
+        type=options.integer(),
+        metavar="NODES",
+        help="start this many nodes at the same time",
+    )
+    mode.add_argument(
+        "--history",
+        type=options.integer(),
+        metavar="MESSAGES",
+        help="start a node whose database contains this many messages",
+    )
+    return parser.parse_args(argv)
 
 
 if __name__ == "__main__":

@@ -1,292 +1,341 @@
 """
-What real members carry: latency, the highest rate without loss, and what that costs.
+Measure message latency, the highest rate without loss, and the CPU cost of messages.
 
-Each member is a real process on a machine of its own. Three talks:
+The workloads are:
 
-    calm     10 messages a second by anybody: how long until it is shown, everywhere
-    one      one author speaks fast
-    all      all members speak, at rising rates: the highest one where everything is
-             everywhere, in order, 2 s after the last was said; the second rate
-             where it is not ends the curve
+    light    Random members send a total of 10 messages per second.
+    single   One member sends at a high rate.
+    all      Random members send at increasing rates. A rate is sustained if every
+             member has every message, in order, within 2 s of the last send. The
+             benchmark stops after two rates that are not sustained.
 
-A message has 64 bytes. It is timed from the request at its author's socket until a face
-of another node has its line. In `calm` every node is listened to; in the others some
-are (a face costs what a delivery costs), and all nodes count what they have. With
---with serf the same talks go as user events through an agent's RPC, in the same run.
-Needs root, ip, nft; without (or with --loopback) all members are in one network on
-loopback.
+Each message is 64 bytes long and is timed from the request on the sender's API socket
+to its delivery on another member's socket. In the light workload, the benchmark listens
+to every member. In the others, it listens to only a few, because listening has a cost,
+and it checks the remaining nodes' entry counts at the end. With --with serf, the same
+messages are sent as user events through Serf's RPC interface.
 
-*Stolen* is what the host of a virtual machine gave to others of the processor time that
-was wanted here: where that is much, latencies are the host's.
+Steal time is CPU time that a hypervisor withheld from this virtual machine. If it is
+high, the latencies say more about the machine than about the software.
 
+Each member is a process in its own network namespace, which requires root, ip and nft.
+Without namespaces, the members run on loopback.
+
+examples:
     sudo python bench/throughput.py --with serf
-    sudo python bench/throughput.py --talks calm --seconds 60
+    sudo python bench/throughput.py --workloads light --seconds 60
 """
 
 import json
-from collections.abc import Callable
+from argparse import Namespace
+from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass
 from random import Random
 from typing import Any
 
-from lab import asked
-from lab.chances import percentile
-from lab.cluster import Cluster
-from lab.distance import Distance
-from lab.members import AGENT
-from lab.paper import table, write
-from lab.pictures import draw_bars, draw_curves
-from lab.progress import Progress
-from lab.talk import UNLIMITED, Talk, Talking
+from bench.harness import options
+from bench.harness.charts import draw_bars, draw_lines
+from bench.harness.cluster import ProcessCluster
+from bench.harness.network_config import NetworkConfig
+from bench.harness.progress import ProgressBar
+from bench.harness.results import markdown_table, save_results
+from bench.harness.stats import group_by, percentile
+from bench.harness.systems import SERF, System
+from bench.harness.workload import NO_RATE_LIMIT, WorkloadResult, run_workload, warm_up
 
-SETTLE_S = 5.0
-"""Before a talk: joining, or the one before, dies down."""
+WORKLOADS = ("light", "single", "all")
+LIGHT_RATE = 10.0
 
-IN_TIME_S = 2.0
-"""After the last was said everything must be everywhere, or the rate is too high."""
+SETTLE_TIME = 5.0
+"""Seconds to wait before each workload, so that earlier activity has died down."""
 
-TALKS = ("calm", "one", "all")
+MAX_DRAIN_TIME = 2.0
+"""Seconds after the last send within which a sustained workload must be delivered."""
 
-CALM_RATE = 10.0
+MAX_FAILED_RATES = 2
 
-WARM_RATE = 20.0
-WARM_S = 6.0
-"""Talk before the first that counts, so that every author has its tree."""
+TABLE_HEADER = [
+    "System and workload",
+    "p50 (ms)",
+    "p99 (ms)",
+    "Last receiver, p99 (ms)",
+    "Lost",
+    "Reordered",
+    "Drain time (s)",
+    "Busy CPUs",
+    "CPU per delivery (µs)",
+    "Duplicates per batch",
+    "Steal time",
+]
+
+Row = dict[str, Any]
+"""The summary of one workload, as it is stored in the JSON result file."""
 
 
 @dataclass(frozen=True)
 class Plan:
-    """What is asked for on the command line."""
+    """The settings from the command line."""
 
     members: int
-    talks: tuple[str, ...]
+    workloads: Sequence[str]
     seed: int
     seconds: float
-    one_seconds: float
-    one_rate: float
-    rates: tuple[float, ...]
+    single_seconds: float
+    single_rate: float
+    rates: Sequence[float]
     listeners: int
-    distance: Distance
+    network: NetworkConfig
 
 
-def measure(kind: str, plan: Plan, progress: Progress) -> list[tuple[str, Talk]]:
-    """The talks of one kind, in two clusters."""
-    chance = Random(plan.seed)
-    talks = []
+class SystemBenchmark:
+    """Runs the planned workloads on one system."""
 
-    def play(cluster: Cluster, what: str, rate: float, seconds: float) -> Talk:
-        speakers = [cluster.members[0]] if what == "one" else cluster.members
-        cluster.watch(SETTLE_S)
-        name = f"{kind} {what} {rate:g}/s"
-        talking = Talking(cluster, chance)
-        talk = talking.play(speakers, rate, seconds, progress.part(name))
-        talks.append((what, talk))
-        return talk
+    def __init__(self, system: System, plan: Plan, progress: ProgressBar) -> None:
+        self._system = system
+        self._plan = plan
+        self._progress = progress
+        self._rng = Random(plan.seed)
 
-    def warm_up(cluster: Cluster) -> None:
-        cluster.watch(SETTLE_S)
-        talking = Talking(cluster, chance)
-        talking.play(cluster.members, WARM_RATE, WARM_S, lambda *_: None)
+    def run(self) -> list[Row]:
+        """Run the workloads and return a summary of each."""
+        rows: list[Row] = []
+        if "light" in self._plan.workloads:
+            rows.append(self._run_light_workload())
+        if "single" in self._plan.workloads or "all" in self._plan.workloads:
+            rows.extend(self._run_heavy_workloads())
+        return rows
 
-    if "calm" in plan.talks:
-        with Cluster(
-            kind, plan.members, listeners=plan.members, distance=plan.distance
+    def _run_light_workload(self) -> Row:
+        plan = self._plan
+        with ProcessCluster(
+            self._system, plan.members, listeners=plan.members, network=plan.network
         ) as cluster:
-            warm_up(cluster)
-            play(cluster, "calm", CALM_RATE, plan.seconds)
-    if plan.talks == ("calm",):
-        return talks
-    several = max(1, plan.listeners)
-    with Cluster(
-        kind,
-        plan.members,
-        listeners=several,
-        settings=UNLIMITED,
-        distance=plan.distance,
-    ) as cluster:
-        warm_up(cluster)
-        if "one" in plan.talks:
-            play(cluster, "one", plan.one_rate, plan.one_seconds)
-        missed = 0
-        for rate in plan.rates if "all" in plan.talks else ():
-            missed += not sustained(play(cluster, "all", rate, plan.seconds))
-            if missed == 2:
-                break  # a higher one would only take its time
-    return talks
+            self._warm_up(cluster)
+            return self._measure(cluster, "light", LIGHT_RATE, plan.seconds)
+
+    def _run_heavy_workloads(self) -> Iterator[Row]:
+        plan = self._plan
+        with ProcessCluster(
+            self._system,
+            plan.members,
+            listeners=plan.listeners,
+            settings=NO_RATE_LIMIT,
+            network=plan.network,
+        ) as cluster:
+            self._warm_up(cluster)
+            if "single" in plan.workloads:
+                seconds = plan.single_seconds
+                yield self._measure(cluster, "single", plan.single_rate, seconds)
+            if "all" in plan.workloads:
+                yield from self._increase_rate(cluster)
+
+    def _increase_rate(self, cluster: ProcessCluster) -> Iterator[Row]:
+        failed_rates = 0
+        for rate in self._plan.rates:
+            row = self._measure(cluster, "all", rate, self._plan.seconds)
+            yield row
+            if not row["sustained"]:
+                failed_rates += 1
+            if failed_rates == MAX_FAILED_RATES:
+                return
+
+    def _warm_up(self, cluster: ProcessCluster) -> None:
+        cluster.watch(SETTLE_TIME)
+        warm_up(cluster, self._rng)
+
+    def _measure(
+        self, cluster: ProcessCluster, workload: str, rate: float, seconds: float
+    ) -> Row:
+        cluster.watch(SETTLE_TIME)
+        label = f"{self._system.name} {workload} {rate:g}/s"
+        result = run_workload(
+            cluster,
+            self._rng,
+            senders=cluster.members[:1] if workload == "single" else cluster.members,
+            rate=rate,
+            seconds=seconds,
+            report_progress=self._progress.start_stage(label),
+        )
+        return _summarize(workload, result, self._plan.members)
 
 
-def sustained(talk: Talk) -> bool:
-    """Whether everything came everywhere, in order and in time."""
-    whole = talk.everywhere and not (talk.lost or talk.refused or talk.overtaken)
-    return whole and talk.drained <= IN_TIME_S
+def main(argv: Sequence[str] | None = None) -> None:
+    """Run the benchmark, print a table and save the results."""
+    args = _parse_args(argv)
+    plan = Plan(
+        members=args.members,
+        workloads=args.workloads,
+        seed=args.seed,
+        seconds=args.seconds,
+        single_seconds=args.single_seconds,
+        single_rate=args.single_rate,
+        rates=args.rates,
+        listeners=args.listeners,
+        network=options.selected_network(args),
+    )
+    name = f"throughput{plan.network.name_suffix}"
+    if tuple(plan.workloads) != WORKLOADS:
+        name = "-".join([name, *plan.workloads])
+
+    systems = options.selected_systems(args)
+    stages_per_system = sum(
+        len(plan.rates) if workload == "all" else 1 for workload in set(plan.workloads)
+    )
+    progress = ProgressBar(stages=len(systems) * stages_per_system)
+    rows: list[Row] = []
+    for system in systems:
+        rows += SystemBenchmark(system, plan, progress).run()
+        report = format_report(rows) + plan.network.footnote
+        save_results(name, {"plan": asdict(plan), "runs": rows}, report)
+    draw_charts(name, rows)
+    print(json.dumps(rows) if args.json else report)
 
 
-def as_row(what: str, talk: Talk, members: int) -> dict[str, Any]:
-    """For the JSON file: all figures, latencies as percentiles in milliseconds."""
-    figures = asdict(talk)
-    for name in ("latencies", "slowest"):
-        times = figures.pop(name)
-        for share in (50, 99, 100):
-            figures[f"{name}_p{share}_ms"] = 1000 * percentile(times, share / 100)
-    return {
-        "talk": what,
-        **figures,
-        "cores": talk.cores,
-        "us_each": talk.microseconds_each(members),
-        "sustained": sustained(talk),
-    }
+def format_report(rows: Sequence[Row]) -> str:
+    """Format a table of the workloads, followed by each system's highest rate."""
+    report = markdown_table(TABLE_HEADER, [_format_row(row) for row in rows])
+    for system, ramp in _ramps_by_system(rows).items():
+        sustained = [row["rate"] for row in ramp if row["sustained"]]
+        best = f"{max(sustained):g} messages/s" if sustained else "none of those tested"
+        report += f"\nHighest sustained rate for {system}: {best}\n"
+    return report
 
 
-COLUMNS: dict[str, Callable[[dict[str, Any]], str]] = {
-    "talk": lambda row: f"{row['kind']}: {row['talk']}, {row['rate']:g}/s",
-    "p50 ms": lambda row: f"{row['latencies_p50_ms']:.0f}",
-    "p99 ms": lambda row: f"{row['latencies_p99_ms']:.0f}",
-    "to the last, p99 ms": lambda row: f"{row['slowest_p99_ms']:.0f}",
-    "lost": lambda row: f"{_share(row['lost'], row)}",
-    "overtaken": lambda row: f"{_share(row['overtaken'], row)}",
-    "all there after, s": lambda row: _drained(row),
-    "cores": lambda row: f"{row['cores']:.2f}",
-    "µs a delivery": lambda row: f"{row['us_each']:.0f}",
-    "duplicates": lambda row: _ratio(row["duplicates"]),
-    "stolen": lambda row: _percent(row["stolen"]),
-}
+def draw_charts(name: str, rows: Sequence[Row]) -> None:
+    """Draw latency bars for the fixed-rate workloads, and curves for the rate ramp."""
+    fixed_rate_rows = [row for row in rows if row["workload"] != "all"]
+    if fixed_rate_rows:
+        _draw_latency_bars(name, fixed_rate_rows)
+
+    ramps = _ramps_by_system(rows)
+    if not ramps:
+        return
+    for suffix, field, y_label in (
+        ("cpu", "busy_cpus", "Busy CPUs"),
+        ("p99", "latencies_p99_ms", "p99 latency (ms)"),
+    ):
+        draw_lines(
+            f"{name}-{suffix}",
+            title="All members sending",
+            curves={
+                system: [(row["rate"], row[field]) for row in ramp]
+                for system, ramp in ramps.items()
+            },
+            x_label="Messages per second",
+            y_label=y_label,
+            log_y=suffix == "p99",
+        )
 
 
-def _share(times: int, row: dict[str, Any]) -> str:
-    deliveries = max(1, row["said"] * row["listeners"])
-    return f"{100 * times / deliveries:.1f} %" if times else "0"
+def _draw_latency_bars(name: str, rows: Sequence[Row]) -> None:
+    ranks = ("p50", "p99")
+    rates = dict.fromkeys((row["workload"], row["rate"]) for row in rows)
+    draw_bars(
+        name,
+        title="Message latency",
+        groups=[f"{rate:g} messages/s, {rank}" for _, rate in rates for rank in ranks],
+        series={
+            system: [row[f"latencies_{rank}_ms"] for row in group for rank in ranks]
+            for system, group in group_by(rows, lambda row: row["system"]).items()
+        },
+        x_label="Milliseconds",
+    )
 
 
-def _drained(row: dict[str, Any]) -> str:
-    return f"{row['drained']:.1f}" if row["everywhere"] else "never"
+def _ramps_by_system(rows: Sequence[Row]) -> dict[str, list[Row]]:
+    """Return the rows of the ``all`` workload, grouped by system."""
+    ramp_rows = [row for row in rows if row["workload"] == "all"]
+    return group_by(ramp_rows, lambda row: row["system"])
 
 
-def _percent(share: float | None) -> str:
-    return "-" if share is None else f"{100 * share:.0f} %"
+def _is_sustained(result: WorkloadResult) -> bool:
+    if result.lost or result.rejected or result.reordered:
+        return False
+    return result.fully_replicated and result.drain_time <= MAX_DRAIN_TIME
 
 
-def _ratio(value: float | None) -> str:
-    return "-" if value is None else f"{value:.2f}"
+def _summarize(workload: str, result: WorkloadResult, members: int) -> Row:
+    """Convert a result to a row, replacing the lists of latencies with percentiles."""
+    row = {"workload": workload, **asdict(result)}
+    for field in ("latencies", "last_latencies"):
+        latencies = row.pop(field)
+        for rank in (50, 99, 100):
+            row[f"{field}_p{rank}_ms"] = 1000 * percentile(latencies, rank / 100)
+    row["busy_cpus"] = result.busy_cpus
+    row["cpu_us_per_delivery"] = result.cpu_us_per_delivery(members)
+    row["sustained"] = _is_sustained(result)
+    return row
 
 
-def in_words(rows: list[dict[str, Any]]) -> str:
-    """A row a talk, and what can be sustained."""
-    cells = [[column(row) for column in COLUMNS.values()] for row in rows]
-    text = table(list(COLUMNS), cells)
-    for kind in dict.fromkeys(row["kind"] for row in rows if row["talk"] == "all"):
-        held = [
-            row["rate"]
-            for row in rows
-            if row["kind"] == kind and row["talk"] == "all" and row["sustained"]
-        ]
-        best = f"{max(held):g} a second" if held else "none of those tried"
-        text += f"\n{kind}: highest rate of all authors with nothing lost: {best}\n"
-    return text
+def _format_row(row: Row) -> list[str]:
+    deliveries = max(1, row["sent"] * row["listeners"])
+    return [
+        f"{row['system']}: {row['workload']}, {row['rate']:g}/s",
+        f"{row['latencies_p50_ms']:.0f}",
+        f"{row['latencies_p99_ms']:.0f}",
+        f"{row['last_latencies_p99_ms']:.0f}",
+        f"{row['lost'] / deliveries:.1%}" if row["lost"] else "0",
+        f"{row['reordered'] / deliveries:.1%}" if row["reordered"] else "0",
+        f"{row['drain_time']:.1f}" if row["fully_replicated"] else "never",
+        f"{row['busy_cpus']:.2f}",
+        f"{row['cpu_us_per_delivery']:.0f}",
+        "-" if row["duplicate_ratio"] is None else f"{row['duplicate_ratio']:.2f}",
+        "-" if row["steal_time"] is None else f"{row['steal_time']:.0%}",
+    ]
 
 
-def draw(name: str, rows: list[dict[str, Any]]) -> None:
-    """Calm and one author as bars; for all of them rate against CPU and latency."""
-    apart = [row for row in rows if row["talk"] != "all"]
-    if apart:
-        shares = {"half": "p50_ms", "99 of 100": "p99_ms"}
-        talks = list(dict.fromkeys(row["talk"] for row in apart))
-        bars = {
-            kind: [
-                row[f"latencies_{figure}"]
-                for figure in shares.values()
-                for row in apart
-                if row["kind"] == kind
-            ]
-            for kind in dict.fromkeys(row["kind"] for row in apart)
-        }
-        groups = [f"{talk}: {share}" for share in shares for talk in talks]
-        draw_bars(name, "Until others show a line", groups, bars, "milliseconds")
-    if len(apart) < len(rows):
-        _draw_all(name, rows)
-
-
-def _draw_all(name: str, rows: list[dict[str, Any]]) -> None:
-    curves: dict[str, dict[str, list[tuple[float, float]]]] = {"cores": {}, "p99": {}}
-    for row in rows:
-        if row["talk"] == "all":
-            for what, figure in (("cores", "cores"), ("p99", "latencies_p99_ms")):
-                curve = curves[what].setdefault(row["kind"], [])
-                curve.append((row["rate"], row[figure]))
-    title = "All members speak"
-    across = "messages a second"
-    draw_curves(f"{name}-cpu", title, curves["cores"], across, "processors busy")
-    draw_curves(f"{name}-p99", title, curves["p99"], across, "p99 latency, ms", True)
-
-
-def main() -> None:
-    """Measure, print, write bench/results/throughput*.{json,md,svg}."""
-    parser = asked.parser(__doc__)
-    asked.add_real(parser)
+def _parse_args(argv: Sequence[str] | None) -> Namespace:
+    parser = options.new_parser(__doc__)
+    options.add_only_mode(parser, "--real")
     parser.add_argument(
-        "--members", type=asked.count(2), default=16, help="of each kind"
+        "--members",
+        type=options.integer(2),
+        default=16,
+        help="cluster size (default: %(default)s)",
+    )
+    options.add_list(parser, "--workloads", WORKLOADS, "workloads to run")
+    parser.add_argument(
+        "--seconds",
+        type=options.number(1),
+        default=15.0,
+        help="duration of the 'light' workload and of each rate in the 'all' workload"
+        " (default: %(default)s)",
     )
     parser.add_argument(
-        "--talks",
-        type=asked.several(asked.one_of(TALKS)),
-        default=",".join(TALKS),
-        help=f"of {', '.join(TALKS)}; comma separated",
-    )
-    parser.add_argument(
-        "--seconds", type=asked.amount(1), default=15.0, help="of each talk"
-    )
-    parser.add_argument(
-        "--one-seconds",
-        type=asked.amount(1),
+        "--single-seconds",
+        type=options.number(1),
         default=60.0,
-        help="of the one author's talk",
+        help="duration of the 'single' workload (default: %(default)s)",
     )
     parser.add_argument(
-        "--one-rate", type=asked.amount(1), default=1000.0, help="of one author"
+        "--single-rate",
+        type=options.number(1),
+        default=1000.0,
+        help="messages per second in the 'single' workload (default: %(default)s)",
     )
     parser.add_argument(
         "--rates",
-        type=asked.several(asked.amount(1)),
+        type=options.list_of(options.number(1)),
         default="100,300,600,1000",
-        help="of all authors together",
+        help="total messages per second in the 'all' workload (default: %(default)s)",
     )
     parser.add_argument(
-        "--listeners", type=asked.count(), default=3, help="nodes with a face"
+        "--listeners",
+        type=options.integer(),
+        default=3,
+        help="number of members at which deliveries are timed in the 'single' and 'all'"
+        " workloads (default: %(default)s)",
     )
     parser.add_argument(
-        "--seed", type=asked.count(0), default=1, help="who speaks when"
+        "--seed",
+        type=options.integer(0),
+        default=1,
+        help="random seed for choosing the senders",
     )
-    asked.add_loopback(parser)
-    asked.add_beside(parser, AGENT)
-    asked.add_distance(parser)
-    asked.add_json(parser)
-    args = asked.read(parser)
-    rates = tuple(args.rates)
-    plan = Plan(
-        args.members,
-        tuple(args.talks),
-        args.seed,
-        args.seconds,
-        args.one_seconds,
-        args.one_rate,
-        rates,
-        args.listeners,
-        asked.distance(args),
-    )
-    name = f"throughput{plan.distance.in_name}"
-    if plan.talks != TALKS:
-        name = "-".join([name, *plan.talks])
-    kinds = asked.real_kinds(args)
-    of_all = len(rates) if "all" in plan.talks else 0
-    apart = sum(one in plan.talks for one in ("calm", "one"))
-    progress = Progress(len(kinds) * (apart + of_all))
-    rows: list[dict[str, Any]] = []
-    for kind in kinds:
-        talks = measure(kind, plan, progress)
-        rows += [as_row(what, talk, plan.members) for what, talk in talks]
-        text = in_words(rows) + plan.distance.in_words
-        write(name, {"plan": asdict(plan), "talks": rows}, text)
-    draw(name, rows)
-    print(json.dumps(rows) if args.json else text)
+    options.add_systems(parser, [SERF])
+    options.add_network(parser)
+    options.add_json(parser)
+    return options.parse(parser, argv)
 
 
 if __name__ == "__main__":

@@ -1,0 +1,1 @@
+"""Shared benchmark code: virtual networks, member processes, tables and charts."""

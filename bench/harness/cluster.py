@@ -1,0 +1,245 @@
+"""Start a cluster of real processes and record what each member reports, and when."""
+
+import selectors
+import shutil
+import time
+from collections.abc import Callable, Collection, Sequence
+from typing import NamedTuple, Self
+
+from bench.harness.cleanup import new_work_dir
+from bench.harness.connections import (
+    Connection,
+    MessageDelivered,
+    SendCompleted,
+    StatusReported,
+    SuspicionRaised,
+)
+from bench.harness.loopback import create_network
+from bench.harness.members import Member
+from bench.harness.namespaces import NamespaceNetwork
+from bench.harness.network_config import DEFAULT_NETWORK, NetworkConfig
+from bench.harness.packet_filter import PacketFilter
+from bench.harness.systems import System
+
+STARTUP_TIMEOUT = 120.0
+"""Seconds to wait for a member to start, or for a new cluster to converge."""
+
+POLL_INTERVAL = 0.1
+"""Maximum seconds between two checks of a condition."""
+
+
+class StatusChange(NamedTuple):
+    """A change in one member's view of another, timed by the monotonic clock."""
+
+    time: float
+    observer: str
+    subject: str
+    status: str
+
+
+class Delivery(NamedTuple):
+    """The delivery of a message at one member, timed by the monotonic clock."""
+
+    time: float
+    receiver: str
+    text: str
+
+
+class ProcessCluster:
+    """
+    A cluster whose members are processes of one system, each on its own host.
+
+    Entering the context starts the members and waits for them to converge. The cluster
+    has no background thread: events are recorded only while ``watch`` is running.
+
+    Args:
+        system: The program that the members run.
+        size: The number of members.
+        listeners: The number of members whose message deliveries are recorded.
+        settings: The contents of a TOML settings file for gossipchat nodes.
+        network: The network that connects the members.
+    """
+
+    def __init__(
+        self,
+        system: System,
+        size: int,
+        *,
+        listeners: int = 0,
+        settings: str = "",
+        network: NetworkConfig = DEFAULT_NETWORK,
+    ) -> None:
+        self.system = system
+        self.size = size
+        self.network = create_network(network)
+        self.members: list[Member] = []
+        self.views: dict[str, dict[str, str]] = {}
+        """The latest status of each member, by observer and then by subject."""
+        self.changes: list[StatusChange] = []
+        self.deliveries: list[Delivery] = []
+        self.send_results: list[SendCompleted] = []
+        self.startup_time = 0.0
+        """Seconds from the start of the first member until the cluster converged."""
+        self._listeners = listeners
+        self._settings = settings
+        self._selector = selectors.DefaultSelector()
+        self._connections: dict[str, Connection] = {}
+
+    def __enter__(self) -> Self:
+        """Start the members, and raise ``RuntimeError`` if they fail to converge."""
+        self._work_dir = new_work_dir()
+        self.network.__enter__()
+        try:
+            self._start_members()
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *exc_info: object) -> None:
+        """Kill the members and remove their hosts and files."""
+        for name in list(self._connections):
+            self._disconnect(name)
+        self.network.__exit__()
+        shutil.rmtree(self._work_dir, ignore_errors=True)
+
+    @property
+    def names(self) -> list[str]:
+        """The names of the members, in the order in which they were started."""
+        return [member.name for member in self.members]
+
+    @property
+    def packet_filter(self) -> PacketFilter:
+        """The filter that drops packets between hosts. Loopback has no such filter."""
+        assert isinstance(self.network, NamespaceNetwork), "namespaces are required"
+        return self.network.packet_filter
+
+    def restart(self, member: Member) -> None:
+        """Restart a killed member, with another member as its seed."""
+        seed = next(other for other in self.members if other is not member)
+        member.start(seed.address)
+        self._connect(member)
+
+    def send_message(self, sender: Member, number: int, text: str) -> None:
+        """Make a member send a message. The number identifies it in the results."""
+        self._connections[sender.name].send_message(number, text)
+
+    def watch(self, seconds: float, until: Callable[[], bool] | None = None) -> bool:
+        """
+        Record events for the given time, or until a condition becomes true.
+
+        Returns:
+            Whether the condition became true.
+        """
+        deadline = time.monotonic() + seconds
+        while True:
+            if until is not None and until():
+                return True
+            remaining = deadline - time.monotonic()
+            if remaining <= 0:
+                return False
+            timeout = min(remaining, POLL_INTERVAL) if until else remaining
+            ready = self._selector.select(timeout)
+            # Use one timestamp, so that the order of reading does not affect timings.
+            now = time.monotonic()
+            for key, _ in ready:
+                self._record_events(key.data, now)
+
+    def is_converged(self) -> bool:
+        """Return whether every member considers every other member alive."""
+        return self.all_report(self.members, self.members, "alive")
+
+    def all_report(
+        self, observers: Sequence[Member], subjects: Sequence[Member], status: str
+    ) -> bool:
+        """Return whether every observer reports the status for every other subject."""
+        return all(
+            self.views[observer.name].get(subject.name) == status
+            for observer in observers
+            for subject in subjects
+            if observer is not subject
+        )
+
+    def changes_since(self, start: float) -> list[StatusChange]:
+        """Return the status changes recorded at or after the given time."""
+        return [change for change in self.changes if change.time >= start]
+
+    def count_death_reports(self, since: float, among: Collection[str]) -> int:
+        """Count how often one of the named members has reported another one as dead."""
+        return sum(
+            change.status == "dead"
+            and change.subject in among
+            and change.observer in among
+            and change.observer != change.subject
+            for change in self.changes_since(since)
+        )
+
+    def _start_members(self) -> None:
+        for index in range(self.size):
+            member = Member(
+                self.network.add_host(),
+                self.system,
+                self._work_dir,
+                is_listener=index < self._listeners,
+                settings=self._settings,
+            )
+            self.members.append(member)
+
+        started_at = time.monotonic()
+        seed, *others = self.members
+        seed.start()
+        for member in others:
+            member.start(seed.address)
+        for member in self.members:
+            self._connect(member)
+        self._wait_for(self.is_converged, "the cluster to converge")
+        self.startup_time = time.monotonic() - started_at
+
+    def _connect(self, member: Member) -> None:
+        def try_to_connect() -> bool:
+            connection = member.connect()
+            if connection is None:
+                return False
+            self._disconnect(member.name)
+            self.views[member.name] = {}
+            self._connections[member.name] = connection
+            self._selector.register(connection, selectors.EVENT_READ, member.name)
+            return True
+
+        self._wait_for(try_to_connect, f"{member.name} to start")
+
+    def _disconnect(self, name: str) -> None:
+        connection = self._connections.pop(name, None)
+        if connection is not None:
+            self._selector.unregister(connection)
+            connection.close()
+
+    def _wait_for(self, condition: Callable[[], bool], description: str) -> None:
+        if not self.watch(STARTUP_TIMEOUT, until=condition):
+            raise RuntimeError(
+                f"{self.system.name}: timed out after {STARTUP_TIMEOUT:g} s"
+                f" waiting for {description}"
+            )
+
+    def _record_events(self, name: str, now: float) -> None:
+        events = self._connections[name].read()
+        if events is None:
+            self._disconnect(name)
+            return
+        for event in events:
+            match event:
+                case StatusReported(subject, status):
+                    if self.views[name].get(subject) != status:
+                        self.views[name][subject] = status
+                        self.changes.append(StatusChange(now, name, subject, status))
+                case SuspicionRaised(subject):
+                    self.changes.append(StatusChange(now, name, subject, "suspect"))
+                case MessageDelivered(text):
+                    self.deliveries.append(Delivery(now, name, text))
+                case SendCompleted():
+                    self.send_results.append(event)
+
+
+def ip_addresses(members: Sequence[Member]) -> list[str]:
+    """Return the IP addresses of the members' hosts."""
+    return [member.host.ip_address for member in members]

@@ -1,0 +1,297 @@
+"""
+Connections through which the harness observes a member and makes it send messages.
+
+Each system has its own protocol for this, and each connection class translates that
+protocol into the same events. This module speaks gossipchat's socket API directly
+instead of using the client library, so that it also works with other versions.
+"""
+
+import json
+import os
+import socket
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, NamedTuple, Protocol
+
+import msgpack
+
+READ_SIZE = 1 << 16
+
+MEMBERS_REQUEST_ID = 1
+TAIL_REQUEST_ID = 2
+FIRST_SEND_REQUEST_ID = 1000
+"""The request that sends message number n has this ID plus n."""
+
+SERF_LOG_STATUSES = {
+    "EventMemberJoin:": "alive",
+    "EventMemberFailed:": "dead",
+    "EventMemberLeave:": "left",
+}
+"""Markers of status changes in a Serf agent's log. The log is used because the agent
+coalesces member events, which delays its event stream by seconds."""
+
+
+class StatusReported(NamedTuple):
+    """The member reported that ``subject`` is alive, suspect, dead or has left."""
+
+    subject: str
+    status: str
+
+
+class SuspicionRaised(NamedTuple):
+    """A Serf agent suspects ``subject``. Agents do not log when a suspicion ends."""
+
+    subject: str
+
+
+class MessageDelivered(NamedTuple):
+    """The member delivered a message, which may be one of its own."""
+
+    text: str
+
+
+class SendCompleted(NamedTuple):
+    """The member responded to a send request. ``error`` is None on success."""
+
+    number: int
+    error: str | None
+
+
+Event = StatusReported | SuspicionRaised | MessageDelivered | SendCompleted
+
+
+class Connection(Protocol):
+    """A connection to one member."""
+
+    def fileno(self) -> int:
+        """Return the file descriptor to wait on."""
+
+    def read(self) -> list[Event] | None:
+        """Return the events that have arrived, or None if the member disconnected."""
+
+    def send_message(self, number: int, text: str) -> None:
+        """Make the member send a message. ``SendCompleted`` repeats the number."""
+
+    def close(self) -> None:
+        """Close the connection."""
+
+
+class NodeConnection:
+    """
+    A connection to the ``api.sock`` of a gossipchat node.
+
+    Raises:
+        OSError: The node is not listening yet.
+    """
+
+    def __init__(self, data_dir: Path, *, follow_messages: bool = False) -> None:
+        self._socket = _connect_to_node(data_dir)
+        self._writer = _NonBlockingWriter(self._socket)
+        self._partial_line = b""
+        self._request(MEMBERS_REQUEST_ID, do="members", follow=True)
+        if follow_messages:
+            self._request(TAIL_REQUEST_ID, do="tail", follow=True)
+
+    def fileno(self) -> int:
+        """Return the file descriptor to wait on."""
+        return self._socket.fileno()
+
+    def send_message(self, number: int, text: str) -> None:
+        """Make the node send a message to the lobby."""
+        self._request(FIRST_SEND_REQUEST_ID + number, do="say", room="lobby", text=text)
+
+    def read(self) -> list[Event] | None:
+        """Return the events that have arrived, or None if the node disconnected."""
+        data = _receive(self._socket)
+        if not data:
+            return None
+        self._writer.flush()
+        *lines, self._partial_line = (self._partial_line + data).split(b"\n")
+        return [event for line in lines for event in _node_events(json.loads(line))]
+
+    def close(self) -> None:
+        """Close the connection."""
+        self._socket.close()
+
+    def _request(self, request_id: int, **fields: object) -> None:
+        self._writer.write(_encode_request(request_id, fields))
+
+
+class SerfConnection:
+    """
+    An RPC connection to a Serf agent, which streams the agent's log and user events.
+
+    The protocol is a sequence of msgpack maps. Each request or response is a header
+    with a ``Seq`` field, optionally followed by a body.
+    """
+
+    def __init__(self, sock: socket.socket, *, follow_messages: bool = False) -> None:
+        self._socket = sock
+        self._writer = _NonBlockingWriter(self._socket)
+        self._unpacker = msgpack.Unpacker(raw=False, unicode_errors="replace")
+        self._request("handshake", seq=0, body={"Version": 1})
+        self._request("monitor", seq=1, body={"LogLevel": "INFO"})
+        if follow_messages:
+            self._request("stream", seq=2, body={"Type": "user"})
+
+    def fileno(self) -> int:
+        """Return the file descriptor to wait on."""
+        return self._socket.fileno()
+
+    def send_message(self, number: int, text: str) -> None:
+        """Make the agent broadcast a user event with the text as its payload."""
+        event = {"Name": "say", "Payload": text.encode(), "Coalesce": False}
+        self._request("event", seq=FIRST_SEND_REQUEST_ID + number, body=event)
+
+    def read(self) -> list[Event] | None:
+        """Return the events that have arrived, or None if the agent disconnected."""
+        data = _receive(self._socket)
+        if not data:
+            return None
+        self._writer.flush()
+        self._unpacker.feed(data)
+        return [event for fields in self._unpacker for event in _serf_events(fields)]
+
+    def close(self) -> None:
+        """Close the connection."""
+        self._socket.close()
+
+    def _request(self, command: str, seq: int, body: dict[str, Any]) -> None:
+        header = {"Command": command, "Seq": seq}
+        self._writer.write(msgpack.packb(header) + msgpack.packb(body))
+
+
+class KinshipConnection:
+    """A reader for the standard output of a ``kinship_member.py`` process."""
+
+    def __init__(self, process: "subprocess.Popen[bytes]") -> None:
+        assert process.stdout is not None
+        self._stdout = process.stdout
+        self._partial_line = b""
+
+    def fileno(self) -> int:
+        """Return the file descriptor to wait on."""
+        return self._stdout.fileno()
+
+    def send_message(self, number: int, text: str) -> None:
+        """Raise an error, because only kinship's membership is benchmarked."""
+        raise NotImplementedError
+
+    def read(self) -> list[Event] | None:
+        """Return the events that have arrived, or None if the process has exited."""
+        data = os.read(self.fileno(), READ_SIZE)
+        if not data:
+            return None
+        *lines, self._partial_line = (self._partial_line + data).split(b"\n")
+        rows = [json.loads(line) for line in lines]
+        return [StatusReported(row["name"], row["status"]) for row in rows]
+
+    def close(self) -> None:
+        """Close the pipe."""
+        self._stdout.close()
+
+
+def node_status(data_dir: Path) -> dict[str, Any]:
+    """Return a gossipchat node's response to a ``status`` request."""
+    status: dict[str, Any] = request_from_node(data_dir, do="status")[-1]["ok"]
+    return status
+
+
+def request_from_node(data_dir: Path, **fields: object) -> list[dict[str, Any]]:
+    """
+    Send one request to a gossipchat node over a new connection.
+
+    Returns:
+        The streamed items, if any, followed by the final response.
+
+    Raises:
+        RuntimeError: The node returned an error or closed the connection.
+    """
+    responses = []
+    with _connect_to_node(data_dir) as sock, sock.makefile("rb") as lines:
+        sock.sendall(_encode_request(1, fields))
+        for line in lines:
+            response = json.loads(line)
+            if "error" in response:
+                raise RuntimeError(f"request {fields} failed: {response['error']}")
+            if "id" not in response:
+                continue  # This is the node's greeting.
+            responses.append(response)
+            if "ok" in response:
+                return responses
+    raise RuntimeError(f"the node closed the connection during request {fields}")
+
+
+class _NonBlockingWriter:
+    """
+    Buffers the data that a socket cannot accept yet.
+
+    A node with too many unread responses stops reading requests. A blocking write would
+    then deadlock, because the same thread has to read those responses.
+    """
+
+    def __init__(self, sock: socket.socket) -> None:
+        self._socket = sock
+        self._buffer = bytearray()
+
+    def write(self, data: bytes) -> None:
+        self._buffer += data
+        self.flush()
+
+    def flush(self) -> None:
+        try:
+            while self._buffer:
+                sent = self._socket.send(self._buffer, socket.MSG_DONTWAIT)
+                del self._buffer[:sent]
+        except BlockingIOError:
+            pass  # The rest is sent on the next write or read.
+
+
+def _connect_to_node(data_dir: Path) -> socket.socket:
+    sock = socket.socket(socket.AF_UNIX)
+    try:
+        sock.connect(os.fspath(data_dir / "api.sock"))
+    except OSError:
+        sock.close()
+        raise
+    return sock
+
+
+def _encode_request(request_id: int, fields: dict[str, object]) -> bytes:
+    return json.dumps({"v": 1, "id": request_id, **fields}).encode() + b"\n"
+
+
+def _node_events(response: dict[str, Any]) -> Iterator[Event]:
+    match response:
+        case {"id": request_id, "item": member} if request_id == MEMBERS_REQUEST_ID:
+            yield StatusReported(member["name"], member["status"])
+        case {"item": message}:
+            yield MessageDelivered(message["text"])
+        case {"id": int(request_id)} if request_id >= FIRST_SEND_REQUEST_ID:
+            error = response["error"]["text"] if "error" in response else None
+            yield SendCompleted(request_id - FIRST_SEND_REQUEST_ID, error)
+
+
+def _serf_events(fields: dict[str, Any]) -> Iterator[Event]:
+    match fields:
+        case {"Seq": int(seq), "Error": error} if seq >= FIRST_SEND_REQUEST_ID:
+            yield SendCompleted(seq - FIRST_SEND_REQUEST_ID, error or None)
+        case {"Event": "user", "Payload": payload}:
+            text = payload if isinstance(payload, str) else payload.decode()
+            yield MessageDelivered(text)
+        case {"Log": line}:
+            words = line.split()
+            for marker, status in SERF_LOG_STATUSES.items():
+                if marker in words:
+                    yield StatusReported(words[words.index(marker) + 1], status)
+            # memberlist logs "Suspect NAME has failed, no acks received".
+            if "Suspect" in words and "failed," in words:
+                yield SuspicionRaised(words[words.index("Suspect") + 1])
+
+
+def _receive(sock: socket.socket) -> bytes:
+    try:
+        return sock.recv(READ_SIZE)
+    except ConnectionError:
+        return b""

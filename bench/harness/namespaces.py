@@ -1,0 +1,217 @@
+"""
+A virtual network in which each host is a Linux network namespace.
+
+The hosts are connected by a bridge in a namespace of its own. Traffic is counted at
+each host's interface, so it includes all headers, ARP and TCP acknowledgments. See
+``packet_filter`` for packet loss and partitions, and ``interfaces`` for delay.
+
+This requires root, ``ip``, ``nft`` and a kernel with veth support.
+"""
+
+import ctypes
+import os
+import shutil
+import socket
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Self
+
+from bench.harness.cleanup import (
+    NAMESPACE_DIR,
+    exit_on_termination_signals,
+    new_network_name,
+    remove_leftovers,
+    remove_namespace,
+)
+from bench.harness.hosts import Host, Usage
+from bench.harness.interfaces import (
+    HOST_INTERFACE,
+    InterfacePairs,
+    delay_unavailable_reason,
+    ip,
+)
+from bench.harness.network_config import DEFAULT_NETWORK, NetworkConfig
+from bench.harness.packet_filter import PacketFilter, nft
+
+SKIPPED_EXIT_STATUS = int(os.environ.get("BENCH_SKIPPED_STATUS", "1"))
+"""The exit status of a benchmark that cannot run any of the requested scenarios."""
+
+ARP_TABLE_SIZE = 16_384
+"""All namespaces share one ARP table. A cluster of 64 hosts needs four times the
+default limit of 1,024 entries."""
+
+CLONE_NEWNET = 0x40000000
+
+
+class NamespaceHost(Host):
+    """A network namespace with one interface that is connected to the bridge."""
+
+    def __init__(self, network_name: str, index: int, pairs: InterfacePairs) -> None:
+        name = f"{network_name}-{index}"
+        super().__init__(
+            name=name,
+            ip_address=f"10.77.{index // 250}.{index % 250 + 1}",
+            local_address="127.0.0.1",
+            command_prefix=("ip", "netns", "exec", name),
+        )
+        self._bridge_namespace = network_name
+        # Interface names are limited to 15 characters.
+        self._bridge_port = f"{network_name[-8:]}.{index}"
+        self._has_firewall = False
+
+        ip("netns", "add", name)
+        pairs.create(self._bridge_port, name)
+        self._configure_bridge_port("master", "bridge0", "up")
+        for interface in ("lo", HOST_INTERFACE):
+            ip("-n", name, "link", "set", interface, "up")
+        ip("-n", name, "address", "add", f"{self.ip_address}/16", "dev", HOST_INTERFACE)
+
+    def connect(self, port: int) -> socket.socket:
+        """Open a TCP connection to a port on the namespace's loopback interface."""
+        # A socket stays in the namespace of the thread that created it, so a
+        # short-lived thread can enter the namespace on our behalf.
+        with ThreadPoolExecutor(max_workers=1) as executor:
+            sock = executor.submit(self._enter_and_connect, port).result()
+        sock.settimeout(None)
+        return sock
+
+    def unplug(self) -> None:
+        """Disconnect the host from the bridge, so that it silently disappears."""
+        self._configure_bridge_port("down")
+
+    def plug_in(self) -> None:
+        """Reconnect the host to the bridge."""
+        self._configure_bridge_port("up")
+
+    def reject(self, ip_address: str) -> None:
+        """Add a firewall rule that rejects an address with TCP resets and ICMP."""
+        if not self._has_firewall:
+            self._has_firewall = True
+            hook = "{ type filter hook input priority 0; }"
+            nft(self.name, "add table inet firewall")
+            nft(self.name, f"add chain inet firewall inbound {hook}")
+        rule = f"add rule inet firewall inbound ip saddr {ip_address}"
+        nft(self.name, f"{rule} meta l4proto tcp reject with tcp reset")
+        nft(self.name, f"{rule} reject with icmp port-unreachable")
+
+    def clear_firewall(self) -> None:
+        """Remove the rules added by ``reject``."""
+        if self._has_firewall:
+            nft(self.name, "flush chain inet firewall inbound")
+
+    def usage(self) -> Usage:
+        """Return the resources used so far, including network traffic."""
+        counters = self._interface_counters()
+        return replace(
+            super().usage(),
+            bytes_received=counters[0],
+            packets_received=counters[1],
+            bytes_sent=counters[8],
+            packets_sent=counters[9],
+            udp_sent=self._protocol_counter("Udp", "OutDatagrams"),
+            tcp_sent=self._protocol_counter("Tcp", "OutSegs"),
+        )
+
+    def close(self) -> None:
+        """Kill the host's processes and remove its namespace."""
+        super().close()
+        remove_namespace(self.name)
+
+    def _configure_bridge_port(self, *settings: str) -> None:
+        ip("-n", self._bridge_namespace, "link", "set", self._bridge_port, *settings)
+
+    def _enter_and_connect(self, port: int) -> socket.socket:
+        libc = ctypes.CDLL(None, use_errno=True)
+        with (NAMESPACE_DIR / self.name).open("rb") as namespace:
+            if libc.setns(namespace.fileno(), CLONE_NEWNET) != 0:
+                raise OSError(ctypes.get_errno(), "setns failed")
+        return socket.create_connection((self.local_address, port), timeout=5)
+
+    def _interface_counters(self) -> list[int]:
+        """Return the interface's row of ``/proc/net/dev``."""
+        text = Path(f"/proc/{self.pid}/net/dev").read_text(encoding="ascii")
+        row = next(line for line in text.splitlines() if HOST_INTERFACE in line)
+        return [int(field) for field in row.partition(":")[2].split()]
+
+    def _protocol_counter(self, protocol: str, counter: str) -> int:
+        text = Path(f"/proc/{self.pid}/net/snmp").read_text(encoding="ascii")
+        rows = [line for line in text.splitlines() if line.startswith(f"{protocol}:")]
+        names, values = (row.split() for row in rows)
+        return int(values[names.index(counter)])
+
+
+class NamespaceNetwork:
+    """A bridge and its hosts, which exist for the duration of a ``with`` block."""
+
+    counts_traffic = True
+
+    def __init__(self, config: NetworkConfig = DEFAULT_NETWORK) -> None:
+        if config.delay_ms and (reason := delay_unavailable_reason()):
+            sys.exit(f"--delay requires TAP devices: {reason}")
+        self.name = new_network_name()
+        self.interface_pairs = InterfacePairs(self.name, config)
+        self.hosts: list[NamespaceHost] = []
+
+    def __enter__(self) -> Self:
+        """Create the bridge, or exit the program if namespaces are unavailable."""
+        exit_on_termination_signals()
+        remove_leftovers()
+        if reason := namespaces_unavailable_reason():
+            message = f"skipped: this benchmark requires network namespaces ({reason})"
+            print(message, file=sys.stderr)
+            sys.exit(SKIPPED_EXIT_STATUS)
+        ip("netns", "add", self.name)
+        ip("-n", self.name, "link", "add", "bridge0", "type", "bridge")
+        ip("-n", self.name, "link", "set", "bridge0", "up")
+        _enlarge_arp_table()
+        self.interface_pairs.start()
+        self.packet_filter = PacketFilter(self.name)
+        return self
+
+    def __exit__(self, *exc_info: object) -> None:
+        """Remove the hosts and the bridge."""
+        for host in self.hosts:
+            host.close()
+        self.interface_pairs.close()
+        remove_namespace(self.name)
+
+    def add_host(self) -> NamespaceHost:
+        """Create a host and connect it to the bridge."""
+        host = NamespaceHost(self.name, len(self.hosts), self.interface_pairs)
+        self.hosts.append(host)
+        return host
+
+
+def namespaces_unavailable_reason() -> str | None:
+    """Return why network namespaces cannot be used, or None if they can."""
+    if os.geteuid() != 0:
+        return "not running as root; try scripts/with-namespaces COMMAND"
+    for tool in ("ip", "nft", "unshare"):
+        if not shutil.which(tool):
+            return f"{tool} is not installed"
+    # In a container, even root may not be allowed to create a namespace.
+    attempt = subprocess.run(["unshare", "--net", "true"], capture_output=True)
+    if attempt.returncode != 0:
+        return "the kernel refused to create a network namespace"
+    return None
+
+
+def _enlarge_arp_table() -> None:
+    """
+    Raise the system-wide limits of the ARP table. The change is not reverted.
+
+    The limits are not visible in a user namespace, where the defaults are enough for
+    about 30 hosts.
+    """
+    directory = Path("/proc/sys/net/ipv4/neigh/default")
+    for name in ("gc_thresh3", "gc_thresh2", "gc_thresh1"):
+        limit = directory / name
+        if not limit.exists():
+            return
+        if int(limit.read_text(encoding="ascii")) < ARP_TABLE_SIZE:
+            with suppress(OSError):  # Some containers mount /proc/sys read-only.
+                limit.write_text(str(ARP_TABLE_SIZE), encoding="ascii")

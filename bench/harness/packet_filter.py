@@ -1,0 +1,57 @@
+"""
+Drop packets between hosts to create partitions and packet loss.
+
+Packets are dropped as the bridge forwards them, so the sender gets no feedback, as if a
+router had failed. Dropping them in the sender's namespace would make its system calls
+return errors. This requires ``nft`` with support for the bridge family.
+"""
+
+import subprocess
+from collections.abc import Sequence
+
+TABLE = "bridge bench"
+CHAIN = f"{TABLE} faults"
+
+
+class PacketFilter:
+    """The nftables rules of one bridge. Initially, all packets are forwarded."""
+
+    def __init__(self, bridge_namespace: str) -> None:
+        self._namespace = bridge_namespace
+        hook = "{ type filter hook forward priority 0; }"
+        nft(self._namespace, f"add table {TABLE}")
+        nft(self._namespace, f"add chain {CHAIN} {hook}")
+
+    def partition(self, groups: Sequence[Sequence[str]]) -> None:
+        """Drop all packets between different groups of IP addresses."""
+        for group in groups:
+            others = [ip for other in groups if other is not group for ip in other]
+            self._drop(f"ip saddr {_nft_set(group)} ip daddr {_nft_set(others)}")
+
+    def drop_randomly(self, fraction: float, destinations: Sequence[str] = ()) -> None:
+        """Drop a fraction of all IP packets, or of those sent to certain addresses."""
+        if destinations:
+            selector = f"ip daddr {_nft_set(destinations)}"
+        else:
+            selector = "meta protocol ip"
+        self._drop(f"{selector} numgen random mod 1000 < {fraction * 1000:.0f}")
+
+    def clear(self) -> None:
+        """Remove all rules, which ends any partition or packet loss."""
+        nft(self._namespace, f"flush chain {CHAIN}")
+
+    def _drop(self, condition: str) -> None:
+        nft(self._namespace, f"add rule {CHAIN} {condition} drop")
+
+
+def nft(namespace: str, command: str) -> None:
+    """Run an nft command in a namespace, and raise ``CalledProcessError`` on error."""
+    subprocess.run(
+        ["ip", "netns", "exec", namespace, "nft", command],
+        check=True,
+        capture_output=True,
+    )
+
+
+def _nft_set(addresses: Sequence[str]) -> str:
+    return "{ " + ", ".join(addresses) + " }"

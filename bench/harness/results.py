@@ -1,0 +1,72 @@
+"""Format benchmark results as Markdown tables, and save them with their raw data."""
+
+import json
+import math
+import os
+import platform
+import shlex
+import sys
+from collections.abc import Mapping, Sequence
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+from bench.harness.systems import REPOSITORY_ROOT, git_revision
+
+
+def results_dir() -> Path:
+    """Return the output directory: ``$BENCH_RESULTS``, or else ``bench/results``."""
+    return Path(os.environ.get("BENCH_RESULTS") or REPOSITORY_ROOT / "bench/results")
+
+
+def markdown_table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
+    """Format a table whose first column has labels and whose others have numbers."""
+    alignments = ["---"] + ["---:"] * (len(header) - 1)
+    return "".join(f"| {' | '.join(row)} |\n" for row in (header, alignments, *rows))
+
+
+def format_finite(value: float, spec: str, unit: str = "") -> str:
+    """Format a duration, or return "never" if it is infinite."""
+    return "never" if math.isinf(value) else f"{value:{spec}}{unit}"
+
+
+def save_results(name: str, data: Mapping[str, Any], report: str) -> None:
+    """
+    Write ``NAME.json`` and ``NAME.md`` to the results directory.
+
+    Both files also record when, how and on what system the benchmark was run.
+
+    Args:
+        name: The file name without an extension.
+        data: The raw results. Infinite values are written as ``null``.
+        report: The results as Markdown.
+    """
+    directory = results_dir()
+    directory.mkdir(parents=True, exist_ok=True)
+    metadata = _run_metadata()
+    document = json.dumps(_replace_infinities({**metadata, **data}), indent=2)
+    (directory / f"{name}.json").write_text(document + "\n", encoding="utf-8")
+    preamble = "".join(f"{key}: {value}  \n" for key, value in metadata.items())
+    (directory / f"{name}.md").write_text(f"{preamble}\n{report}", encoding="utf-8")
+
+
+def _run_metadata() -> dict[str, str]:
+    return {
+        "date": datetime.now(UTC).strftime("%Y-%m-%d %H:%M UTC"),
+        "commit": git_revision(REPOSITORY_ROOT) or "unknown",
+        "command": shlex.join(["python", *sys.argv]),
+        "python": platform.python_version(),
+        "load": f"{os.getloadavg()[1]:.1f} (5-minute average) on {os.cpu_count()} CPUs",
+        "platform": f"{platform.system()} {platform.release()} {platform.machine()}",
+    }
+
+
+def _replace_infinities(value: Any) -> Any:
+    match value:
+        case float() if math.isinf(value):
+            return None
+        case dict():
+            return {key: _replace_infinities(item) for key, item in value.items()}
+        case list() | tuple():
+            return [_replace_infinities(item) for item in value]
+    return value

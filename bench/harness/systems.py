@@ -1,0 +1,62 @@
+"""The programs that the real-process benchmarks can compare."""
+
+import subprocess
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+
+
+@dataclass(frozen=True)
+class System:
+    """A membership implementation whose members run as real processes."""
+
+    name: str
+    """The label used in tables and charts."""
+    bin_dir: Path | None = None
+    """The directory of the ``gossipchat`` command, or None for other programs."""
+    checkout: Path | None = None
+    """The source tree, if this is a version of gossipchat."""
+
+    @classmethod
+    def from_checkout(cls, checkout: Path) -> "System":
+        """Describe the version of gossipchat in another checkout with a ``.venv``."""
+        checkout = checkout.absolute()
+        return cls(
+            name=f"gossipchat {git_revision(checkout) or checkout.name}",
+            bin_dir=checkout / ".venv" / "bin",
+            checkout=checkout,
+        )
+
+    @property
+    def is_gossipchat(self) -> bool:
+        """Whether this is any version of gossipchat."""
+        return self.bin_dir is not None
+
+    @property
+    def can_send_messages(self) -> bool:
+        """Whether the harness can send messages through members of this system."""
+        return self != KINSHIP
+
+    def executable(self, name: str) -> str:
+        """Return the path of a command in this gossipchat version's environment."""
+        assert self.bin_dir is not None, f"{self.name} is not a version of gossipchat"
+        return str(self.bin_dir / name)
+
+
+REPOSITORY_ROOT = Path(__file__).parents[2]
+
+GOSSIPCHAT = System(
+    name="gossipchat", bin_dir=Path(sys.executable).parent, checkout=REPOSITORY_ROOT
+)
+SERF = System(name="serf")
+KINSHIP = System(name="kinship")
+
+
+def git_revision(checkout: Path) -> str | None:
+    """Return the short ID of the checked-out commit, or None if it is unknown."""
+    command = ["git", "-C", str(checkout), "rev-parse", "--short", "HEAD"]
+    try:
+        result = subprocess.run(command, capture_output=True, text=True)
+    except FileNotFoundError:
+        return None
+    return result.stdout.strip() if result.returncode == 0 else None

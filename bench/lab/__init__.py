@@ -1,1 +1,0 @@
-"""What the benches share: machines made of network namespaces, tables, pictures."""

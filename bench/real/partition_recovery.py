@@ -1,0 +1,370 @@
+"""Partition a cluster of real processes, end the partition and time the recovery."""
+
+import json
+import math
+import statistics
+import time
+from argparse import Namespace
+from collections.abc import Callable, Sequence
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from random import Random
+from typing import Any
+
+from bench.harness import options
+from bench.harness.charts import new_figure, save_figure
+from bench.harness.cluster import ProcessCluster, ip_addresses
+from bench.harness.members import Member
+from bench.harness.network_config import NetworkConfig
+from bench.harness.progress import ProgressBar
+from bench.harness.results import format_finite, markdown_table, save_results
+from bench.harness.stats import group_by
+from bench.harness.systems import GOSSIPCHAT, SERF, System
+from bench.harness.workload import NO_RATE_LIMIT
+from simulator.experiments import PARTITION_SHAPES, choose_sides
+
+MESSAGES_PER_SIDE = 20
+
+SETTLE_TIME = 5.0
+"""Seconds to wait before the partition, and to watch for late false positives."""
+
+MAX_START_OFFSET = 30.0
+"""Maximum extra seconds before the partition starts. Serf agents run some tasks every
+30 seconds, so a fixed start time would always hit the same point in that cycle."""
+
+RECOVERY_TIMEOUT = 90.0
+"""Seconds after which a cluster counts as never having recovered."""
+
+CHART_STYLES = {
+    GOSSIPCHAT.name: ("gossipchat", "#2563eb"),
+    SERF.name: ("Serf", "#a3abb8"),
+}
+"""The label and color of each system that the chart shows. The table shows them all."""
+
+TEXT_COLOR = "#1f2937"
+MUTED_TEXT_COLOR = "#6b7280"
+
+
+@dataclass(frozen=True)
+class Recovery:
+    """One run. Times are in seconds since the partition ended, or infinite if never."""
+
+    system: str
+    sides: str
+    """The sizes of the sides in ascending order, such as ``8+8`` or ``5+5+6``."""
+    duration: float
+    seed: int
+    first_contact: float
+    """When the first member considered a lost member alive again."""
+    members_converged: float
+    """When every member considered every other member alive."""
+    messages_converged: float
+    """When every member had every message. Infinite if no messages were sent."""
+    false_positives: int
+    """How often a member was reported dead after the partition ended."""
+    messages_sent: int
+
+
+def run(args: Namespace) -> None:
+    """Run the benchmark, saving the results after each run, and print the table."""
+    network = options.selected_network(args)
+    name = _result_name(args, network)
+    plan = [
+        (duration, shape, system, seed)
+        for duration in args.durations
+        for shape in args.shapes
+        for system in options.selected_systems(args)
+        for seed in range(args.seeds)
+    ]
+    progress = ProgressBar(stages=len(plan))
+    recoveries: list[Recovery] = []
+    for duration, shape, system, seed in plan:
+        report_progress = progress.start_stage(
+            f"{system.name} {shape}, {duration:g} s, seed {seed}"
+        )
+        recovery = measure(
+            system,
+            size=args.members,
+            shape=shape,
+            duration=duration,
+            seed=seed,
+            network=network,
+            send_messages=system.can_send_messages and not args.no_messages,
+        )
+        recoveries.append(recovery)
+        data = {"network": asdict(network), "runs": list(map(asdict, recoveries))}
+        save_results(name, data, format_table(recoveries) + network.footnote)
+        report_progress(1, 1)
+    draw_chart(name, recoveries)
+    print(format_table(recoveries) + network.footnote, end="")
+
+
+def measure(
+    system: System,
+    *,
+    size: int,
+    shape: str,
+    duration: float,
+    seed: int,
+    network: NetworkConfig,
+    send_messages: bool,
+) -> Recovery:
+    """Start a cluster, partition it for ``duration`` seconds and time its recovery."""
+    with ProcessCluster(
+        system, size, listeners=size, settings=NO_RATE_LIMIT, network=network
+    ) as cluster:
+        rng = Random(seed)
+        sides = choose_sides(rng, cluster.members, shape)[::-1]
+        cluster.watch(SETTLE_TIME + rng.random() * MAX_START_OFFSET)
+
+        cluster.deliveries.clear()
+        cluster.packet_filter.partition([ip_addresses(side) for side in sides])
+        texts: set[str] = set()
+        if send_messages:
+            texts = _send_from_each_side(cluster, sides, duration)
+        else:
+            cluster.watch(duration)
+        lost_pairs = _pairs_not_alive(cluster)
+
+        cluster.packet_filter.clear()
+        ended_at = time.monotonic()
+        members_time, messages_time = _wait_for_recovery(cluster, ended_at, texts)
+        cluster.watch(SETTLE_TIME)
+
+    return Recovery(
+        system=system.name,
+        sides="+".join(str(len(side)) for side in sides),
+        duration=duration,
+        seed=seed,
+        first_contact=_time_to_first_contact(cluster, ended_at, lost_pairs),
+        members_converged=members_time,
+        messages_converged=messages_time,
+        false_positives=cluster.count_death_reports(ended_at, among=cluster.names),
+        messages_sent=len(texts),
+    )
+
+
+def format_table(recoveries: Sequence[Recovery]) -> str:
+    """Format one row for each partition shape, system and duration."""
+    header = [
+        "Sides and system",
+        "Partition duration",
+        "First contact",
+        "All members alive",
+        "All messages delivered",
+        "False positives per run",
+    ]
+    rows = []
+    groups = group_by(recoveries, lambda run: (run.sides, run.system, run.duration))
+    for (sides, system, duration), runs in groups.items():
+        messages_cell = ""
+        if runs[0].messages_sent:
+            messages_cell = _median_and_range([run.messages_converged for run in runs])
+        rows.append(
+            [
+                f"{sides} {system}",
+                f"{duration:g} s",
+                _median_and_range([run.first_contact for run in runs]),
+                _median_and_range([run.members_converged for run in runs]),
+                messages_cell,
+                ", ".join(str(run.false_positives) for run in runs),
+            ]
+        )
+    note = "\nTimes are from the end of the partition: median [minimum - maximum].\n"
+    return markdown_table(header, rows) + note
+
+
+def load_results(path: Path) -> list[Recovery]:
+    """Read the runs from a JSON result file."""
+    runs = json.loads(path.read_text(encoding="utf-8"))["runs"]
+    # Infinite times are stored as null.
+    return [
+        Recovery(**{key: math.inf if val is None else val for key, val in run.items()})
+        for run in runs
+    ]
+
+
+def draw_chart(name: str, recoveries: Sequence[Recovery]) -> Path | None:
+    """
+    Draw the recovery times of gossipchat and Serf, with one panel per kind of recovery.
+
+    Returns:
+        The path of the SVG file, or None if matplotlib is not installed or neither
+        system was measured.
+    """
+    shown = [run for run in recoveries if run.system in CHART_STYLES]
+    if not shown:
+        return None
+    panels: dict[str, Callable[[Recovery], float]] = {
+        "All members see each other as alive": lambda run: run.members_converged
+    }
+    if all(run.messages_sent for run in shown):
+        panels["All members have all messages"] = lambda run: run.messages_converged
+
+    bars = group_by(shown, lambda run: (run.sides, run.duration, run.system))
+    height = 1.75 + 0.42 * len(bars)
+    figure = new_figure(width=9, height=height)
+    if figure is None:
+        return None
+
+    # Both panels have the same scale, so that their bars can be compared directly.
+    all_axes = figure.subplots(ncols=len(panels), sharex=True, sharey=True, squeeze=False)
+    for axes, (title, metric) in zip(all_axes[0], panels.items(), strict=True):
+        _draw_panel(axes, title, shown, metric)
+
+    size = sum(map(int, shown[0].sides.split("+")))
+    run_count = min(len(runs) for runs in bars.values())
+    subtitle = (
+        f"{size} real processes. Bars show the median of {run_count}"
+        f" {'run' if run_count == 1 else 'runs'}. Shorter is better."
+    )
+    _draw_header(figure, "Time to recover from a network partition", subtitle)
+    return save_figure(figure, name)
+
+
+def _draw_panel(
+    axes: Any,
+    title: str,
+    recoveries: Sequence[Recovery],
+    metric: Callable[[Recovery], float],
+) -> None:
+    """Draw one group of bars for each kind of partition, with a bar for each system."""
+    scenarios = group_by(recoveries, lambda run: (run.sides, run.duration))
+    position = 0.0
+    centers = []
+    for scenario_runs in scenarios.values():
+        by_system = group_by(scenario_runs, lambda run: run.system)
+        centers.append(position + (len(by_system) - 1) / 2)
+        for system, runs in by_system.items():
+            label, color = CHART_STYLES[system]
+            median = statistics.median(map(metric, runs))
+            length = min(median, RECOVERY_TIMEOUT)
+            bar = axes.barh(position, length, height=0.82, color=color, label=label)
+            axes.bar_label(
+                bar,
+                labels=[format_finite(median, ".1f", " s")],
+                padding=5,
+                color=color if system == GOSSIPCHAT.name else TEXT_COLOR,
+                weight="bold" if system == GOSSIPCHAT.name else "normal",
+            )
+            position += 1
+        position += 0.6
+
+    labels = [
+        f"{sides.replace('+', ' + ')} members,\napart for {duration:g} s"
+        for sides, duration in scenarios
+    ]
+    axes.set_yticks(centers, labels, color=TEXT_COLOR)
+    axes.yaxis.set_inverted(True)
+    axes.margins(x=0.2, y=0.08)
+    axes.set_title(title, loc="left", fontsize=11, color=TEXT_COLOR)
+    axes.set_xlabel("Seconds after the partition ends", color=MUTED_TEXT_COLOR)
+    axes.tick_params(length=0, pad=6)
+    axes.tick_params(axis="x", labelcolor=MUTED_TEXT_COLOR)
+    axes.grid(axis="x", color="#e5e7eb")
+    axes.set_axisbelow(True)
+    axes.spines[:].set_visible(False)
+
+
+def _draw_header(figure: Any, title: str, subtitle: str) -> None:
+    """Put the title, subtitle and legend in a strip of fixed height at the top."""
+    inch = 1 / figure.get_figheight()
+    figure.get_layout_engine().set(rect=(0, 0, 1, 1 - 0.72 * inch), w_pad=2.5)
+    figure.text(0.017, 1 - 0.33 * inch, title, size=14, weight="bold", color=TEXT_COLOR)
+    figure.text(0.017, 1 - 0.58 * inch, subtitle, color=MUTED_TEXT_COLOR)
+    handles, labels = figure.axes[0].get_legend_handles_labels()
+    legend_entries = dict(zip(labels, handles, strict=True))
+    figure.legend(
+        legend_entries.values(),
+        legend_entries.keys(),
+        loc="upper right",
+        ncols=len(legend_entries),
+        frameon=False,
+        fontsize=11,
+        handlelength=1.0,
+        labelcolor=TEXT_COLOR,
+    )
+
+
+def _result_name(args: Namespace, network: NetworkConfig) -> str:
+    name = f"partition_recovery-real-{args.members}"
+    if args.shapes != list(PARTITION_SHAPES):
+        name = "-".join([name, *args.shapes])
+    name += network.name_suffix
+    if args.no_messages:
+        name += "-no-messages"
+    return name + options.name_suffix(args)
+
+
+def _send_from_each_side(
+    cluster: ProcessCluster, sides: Sequence[Sequence[Member]], duration: float
+) -> set[str]:
+    """Send messages on every side at regular intervals, and return their texts."""
+    texts: set[str] = set()
+    for number in range(MESSAGES_PER_SIDE):
+        for side_index, side in enumerate(sides):
+            text = f"{number} of side {side_index}"
+            texts.add(text)
+            cluster.send_message(side[number % len(side)], len(texts), text)
+        cluster.watch(duration / MESSAGES_PER_SIDE)
+    return texts
+
+
+def _pairs_not_alive(cluster: ProcessCluster) -> set[tuple[str, str]]:
+    """Return the (observer, subject) pairs in which the subject is not seen alive."""
+    return {
+        (observer, subject)
+        for observer in cluster.names
+        for subject in cluster.names
+        if cluster.views[observer].get(subject) != "alive"
+    }
+
+
+def _wait_for_recovery(
+    cluster: ProcessCluster, ended_at: float, texts: set[str]
+) -> tuple[float, float]:
+    """Return the seconds until the member lists and the messages had converged."""
+    members_time = math.inf
+    messages_time = math.inf
+
+    def has_recovered() -> bool:
+        nonlocal members_time, messages_time
+        elapsed = time.monotonic() - ended_at
+        if math.isinf(members_time) and cluster.is_converged():
+            members_time = elapsed
+        if texts and math.isinf(messages_time) and _all_delivered(cluster, texts):
+            messages_time = elapsed
+        return members_time < math.inf and (not texts or messages_time < math.inf)
+
+    cluster.watch(RECOVERY_TIMEOUT, until=has_recovered)
+    return members_time, messages_time
+
+
+def _all_delivered(cluster: ProcessCluster, texts: set[str]) -> bool:
+    delivered = {
+        (delivery.receiver, delivery.text)
+        for delivery in cluster.deliveries
+        if delivery.text in texts
+    }
+    return len(delivered) == len(texts) * len(cluster.members)
+
+
+def _time_to_first_contact(
+    cluster: ProcessCluster, ended_at: float, lost_pairs: set[tuple[str, str]]
+) -> float:
+    if not lost_pairs:
+        return 0.0
+    contact_times = [
+        change.time - ended_at
+        for change in cluster.changes_since(ended_at)
+        if change.status == "alive" and (change.observer, change.subject) in lost_pairs
+    ]
+    return min(contact_times, default=math.inf)
+
+
+def _median_and_range(times: Sequence[float]) -> str:
+    median, minimum, maximum = (
+        format_finite(value, ".1f", " s")
+        for value in (statistics.median(times), min(times), max(times))
+    )
+    return f"{median} [{minimum} - {maximum}]"
