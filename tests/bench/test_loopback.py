@@ -1,74 +1,80 @@
-"""Where real members cannot have machines of their own, they are on loopback."""
+"""Tests for the benchmarks' fallback to loopback when namespaces are unavailable."""
 
-from importlib import import_module
 from pathlib import Path
-from types import ModuleType
 
 import pytest
 
-BENCH = Path(__file__).parents[2] / "bench"
+from bench.harness.loopback import (
+    LoopbackHost,
+    should_use_loopback,
+    supported_scenarios,
+)
+from bench.harness.namespaces import SKIPPED_EXIT_STATUS
+from bench.harness.network_config import DEFAULT_NETWORK, NetworkConfig
+
+LOOPBACK = NetworkConfig(loopback=True)
 
 
-@pytest.fixture
-def loopback(monkeypatch: pytest.MonkeyPatch) -> ModuleType:
-    """The bench's module, which lies beside the package."""
-    monkeypatch.syspath_prepend(str(BENCH))
-    return import_module("lab.loopback")
+def works_on_loopback(fault: str) -> bool:
+    return fault == "killed"
 
 
-def test_without_what_namespaces_need_members_are_on_loopback(
-    loopback: ModuleType,
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
+def test_loopback_is_used_with_an_explanation_if_namespaces_are_unavailable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))  # Hide the ip command.
+
+    assert should_use_loopback(requested=False)
+
+    notice = capsys.readouterr().err
+    assert "on the loopback interface" in notice
+    assert "not running as root" in notice or "ip is not installed" in notice
+
+
+def test_loopback_is_used_if_requested() -> None:
+    assert should_use_loopback(requested=True)
+
+
+def test_scenarios_that_need_namespaces_are_skipped_with_a_notice_on_loopback(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    """Here there is no ip, whoever asks; why is told."""
-    monkeypatch.setenv("PATH", str(tmp_path))
-    assert loopback.on_loopback(False)
-    told = capsys.readouterr().err
-    assert "on loopback" in told
-    assert "not root" in told or "there is no ip" in told
+    faults = ["killed", "vanished"]
+
+    assert supported_scenarios(faults, LOOPBACK, works_on_loopback) == ["killed"]
+
+    notice = capsys.readouterr().err
+    assert notice.startswith("skipped: vanished (")
+    assert "root or user namespaces" in notice
 
 
-def test_loopback_can_be_asked_for(loopback: ModuleType) -> None:
-    """As root, too."""
-    assert loopback.on_loopback(True)
-
-
-def test_what_needs_a_network_of_its_own_is_left_out_and_told(
-    loopback: ModuleType, capsys: pytest.CaptureFixture[str]
+def test_no_scenarios_are_skipped_with_namespaces(
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
-    """The rest goes on; with machines there is nothing to leave out."""
-    both = ["killed", "vanished"]
-    fits = {"killed"}.__contains__
-    here = loopback.Distance(loopback=True)
-    assert loopback.possible(both, fits, here) == ["killed"]
-    told = capsys.readouterr().err
-    assert told.startswith("left out: vanished (")
-    assert "root or user namespaces" in told
-    assert loopback.possible(both, fits, loopback.Distance()) == both
+    faults = ["killed", "vanished"]
+
+    assert supported_scenarios(faults, DEFAULT_NETWORK, works_on_loopback) == faults
     assert not capsys.readouterr().err
 
 
-def test_a_bench_with_nothing_left_ends(loopback: ModuleType) -> None:
-    """Its status is for scripts/on-machines, which takes it for well."""
-    here = loopback.Distance(loopback=True)
-    with pytest.raises(SystemExit) as ended:
-        loopback.possible(["vanished"], {"killed"}.__contains__, here)
-    assert ended.value.code == loopback.LEFT_OUT
+def test_benchmark_exits_if_every_scenario_is_skipped() -> None:
+    with pytest.raises(SystemExit) as exc_info:
+        supported_scenarios(["vanished"], LOOPBACK, works_on_loopback)
+
+    assert exc_info.value.code == SKIPPED_EXIT_STATUS
 
 
-def test_a_place_runs_a_process_and_ends_it(
-    loopback: ModuleType, tmp_path: Path
+def test_loopback_host_reports_memory_but_no_traffic_and_kills_its_process_on_close(
+    tmp_path: Path,
 ) -> None:
-    """Its processor and memory are counted; bytes are nobody's there."""
-    place = loopback.Place("127.0.0.1", "gc-place")
+    host = LoopbackHost(name="gc-host", ip_address="127.0.0.1")
     with (tmp_path / "log").open("wb") as log:
-        process = place.start(["sleep", "600"], log, tmp_path)
+        process = host.start(["sleep", "600"], log, tmp_path)
+
     try:
-        counted = place.counted()
-        assert counted.rss > 0
-        assert counted.bytes_sent == counted.packets_sent == 0
+        usage = host.usage()
+        assert usage.rss > 0
+        assert usage.bytes_sent == usage.packets_sent == 0
     finally:
-        place.close()
+        host.close()
+
     assert process.poll() is not None

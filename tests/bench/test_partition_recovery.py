@@ -1,22 +1,39 @@
-"""Cuts in the simulator, as the bench plays and tells them."""
+"""Tests for the partition-recovery benchmark."""
 
-from importlib import import_module
-from pathlib import Path
+from bench.harness.protocols import FULL_STACK, MEMBERSHIP_ONLY
+from bench.harness.systems import REPOSITORY_ROOT
+from bench.partition_recovery import Job, format_table, simulate
+from bench.real import partition_recovery as real
 
-import pytest
+
+def half_split(protocol: str) -> Job:
+    return Job(protocol=protocol, size=4, shape="half", duration=10.0, seed=3)
 
 
-def test_whole_peers_heal_and_have_what_was_said(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """Their membership alone heals as well, and has no history."""
-    monkeypatch.syspath_prepend(Path(__file__).parents[2] / "bench")
-    bench = import_module("partition_recovery")
-    cuts = [bench.Cut(kind, 4, "half", 10.0, 3) for kind in list(bench.KINDS)[:2]]
-    whole, alone = map(bench.play, cuts)
-    assert 0 < whole.contact <= whole.all_see < 5
-    assert 0 < whole.all_have < 5
-    assert alone.all_have is None
-    assert whole.wrong == alone.wrong == 0
-    text = bench.recovery_table([(cuts[0], whole)])
-    assert "half of 4, 10 s: gossipchat" in text
+def test_simulated_nodes_recover_members_and_messages_without_false_positives() -> None:
+    job = half_split(FULL_STACK)
+
+    times = simulate(job)
+
+    assert 0 < times.contact <= times.all_see < 5
+    assert times.all_have is not None
+    assert 0 < times.all_have < 5
+    assert times.wrong == 0
+    assert "2+2 for 10 s: gossipchat" in format_table([(job, times)])
+
+
+def test_simulated_membership_layer_reports_no_message_recovery_time() -> None:
+    times = simulate(half_split(MEMBERSHIP_ONLY))
+
+    assert times.all_have is None
+    assert times.wrong == 0
+
+
+def test_saved_real_results_can_be_loaded_and_reproduce_their_table() -> None:
+    """``--redraw`` depends on the JSON files matching the current result format."""
+    paths = list(REPOSITORY_ROOT.glob("bench/results/partition_recovery-real-*.json"))
+
+    assert paths
+    for path in paths:
+        report = path.with_suffix(".md").read_text(encoding="utf-8")
+        assert real.format_table(real.load_results(path)) in report

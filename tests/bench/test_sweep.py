@@ -1,4 +1,4 @@
-"""Sweeps: the same tasks in the same order, on all cores or on a Dask cluster."""
+"""Tests for distributing simulations over local processes or a Dask cluster."""
 
 import json
 import os
@@ -8,54 +8,56 @@ from pathlib import Path
 
 import pytest
 
-BENCH = Path(__file__).parents[2] / "bench"
-PATIENCE_S = 240
+from bench.harness.systems import REPOSITORY_ROOT
 
-SWEEPS = """
+TIMEOUT = 240
+
+SCRIPT = """
 import json
 from distributed import LocalCluster
-from lab.sweep import sweep
-from simulator.experiments import OurTeam, crash
+from bench.harness.sweep import sweep
+from simulator.experiments import GossipchatProtocol, measure_crash_detection
 
-def play(seed):
-    return crash(OurTeam(), 4, seed).last
+def simulate(seed):
+    return measure_crash_detection(GossipchatProtocol(), 4, seed).last
 
 if __name__ == "__main__":
-    here = sweep(play, range(6), 2)
+    local_results = sweep(simulate, range(6), workers=2)
     with LocalCluster(
         n_workers=2, threads_per_worker=1, host="127.0.0.1", dashboard_address=None
     ) as cluster:
-        there = sweep(play, range(6), dask=cluster.scheduler_address)
-    print(json.dumps([here, there]))
+        dask_results = sweep(simulate, range(6), dask=cluster.scheduler_address)
+    print(json.dumps([local_results, dask_results]))
 """
 
 
 @pytest.mark.full
-def test_a_dask_cluster_plays_the_same_runs(tmp_path: Path) -> None:
-    """A local one, real: a scheduler and two worker processes, on 127.0.0.1."""
-    pytest.importorskip(
-        "distributed", reason="comes with requirements/dask.txt (make test)"
-    )
-    script = tmp_path / "sweeps.py"
-    script.write_text(SWEEPS, encoding="utf-8")
-    patient = {
-        "DASK_DISTRIBUTED__COMM__TIMEOUTS__CONNECT": f"{PATIENCE_S}s",
-        "DASK_DISTRIBUTED__COMM__TIMEOUTS__TCP": f"{PATIENCE_S}s",
-    }
-    own = {
-        "PYTHONPATH": os.pathsep.join([str(BENCH), str(BENCH.parent)]),
+def test_sweep_on_a_dask_cluster_gives_the_same_results_as_a_local_sweep(
+    tmp_path: Path,
+) -> None:
+    """The test starts a real scheduler and two worker processes on 127.0.0.1."""
+    pytest.importorskip("distributed", reason="install requirements/dask.txt")
+    script = tmp_path / "compare_sweeps.py"
+    script.write_text(SCRIPT, encoding="utf-8")
+    environment = {
+        **os.environ,
+        "PYTHONPATH": str(REPOSITORY_ROOT),
         "DASK_CONFIG": str(tmp_path),
         "DASK_TEMPORARY_DIRECTORY": str(tmp_path),
+        "DASK_DISTRIBUTED__COMM__TIMEOUTS__CONNECT": f"{TIMEOUT}s",
+        "DASK_DISTRIBUTED__COMM__TIMEOUTS__TCP": f"{TIMEOUT}s",
     }
-    done = subprocess.run(
+
+    process = subprocess.run(
         [sys.executable, str(script)],
-        env={**os.environ, **patient, **own},
+        env=environment,
         capture_output=True,
         text=True,
-        timeout=PATIENCE_S,
+        timeout=TIMEOUT,
         cwd=tmp_path,
     )
-    assert done.returncode == 0, done.stderr
-    here, there = json.loads(done.stdout)
-    assert len(here) == 6
-    assert there == here
+
+    assert process.returncode == 0, process.stderr
+    local_results, dask_results = json.loads(process.stdout)
+    assert len(local_results) == 6
+    assert dask_results == local_results

@@ -1,0 +1,53 @@
+"""Tests for the validation of the benchmarks' command-line options."""
+
+from importlib import import_module
+
+import pytest
+
+EXPECTED_ERRORS = {
+    "partition_recovery --durations ten": "--durations: 'ten' is not a number",
+    "partition_recovery --members 1": "--members: 1 must be at least 3",
+    "partition_recovery --workers 0": "--workers: 0 must be at least 1",
+    "partition_recovery --protocols consul": "--protocols: 'consul' is not one of ",
+    "partition_recovery --name ../x": "--name: '../x' may contain only letters",
+    "partition_recovery --with serf": "--with requires --real",
+    "partition_recovery --no-messages": "--no-messages requires --real",
+    "partition_recovery --sim --real": "--real: not allowed with argument --sim",
+    "partition_recovery --real --shapes four": "--shapes: 'four' is not one of ",
+    "crash_detection --loopback": "--loopback requires --real",
+    "crash_detection --faults bored": "--faults: 'bored' is not one of ",
+    "crash_detection --faults fenced": "--faults fenced requires --real",
+    "crash_detection --real --faults x": "--faults: 'x' is not one of killed, ",
+    "crash_detection --delay 2": "--delay requires --real",
+    "false_positives --scenarios stall,x": "--scenarios: 'x' is not one of stall, ",
+    "false_positives --jitter 2": "--jitter requires --real",
+    "broadcast --losses 150": "--losses: 150 must be between 0 and 90",
+    "broadcast --real --delay 1 --jitter 2": "--jitter must not exceed --delay",
+    "scale --full-stack-sizes 0": "--full-stack-sizes: 0 must be at least 3",
+    "scale --members 4,8": "--members requires --real",
+    "scale --settle 5": "--settle requires --real",
+    "scale --real --members 2": "--members: 2 must be at least 3",
+    "scale --real --sizes 4": "--sizes and --full-stack-sizes cannot be used with",
+    "scale --with kinship": "--with requires --real",
+    "ablation --seeds 0": "--seeds: 0 must be at least 1",
+    "throughput --rates fast": "--rates: 'fast' is not a number",
+    "idle --members 0": "--members: 0 must be at least 2",
+    "idle --encrypt": "--encrypt requires --real",
+    "idle --with serf": "--with requires --real",
+    "idle --real --with consul": "'consul' is not serf or kinship or a gossipchat ",
+    "idle --delay slow": "--delay: 'slow' is not a number",
+    "startup --with serf": "'serf' is not a gossipchat checkout with a .venv",
+}
+
+
+@pytest.mark.parametrize("command", EXPECTED_ERRORS)
+def test_invalid_option_causes_a_usage_error_that_explains_the_problem(
+    command: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    benchmark, *argv = command.split()
+
+    with pytest.raises(SystemExit) as exc_info:
+        import_module(f"bench.{benchmark}").main(argv)
+
+    assert exc_info.value.code == 2
+    assert EXPECTED_ERRORS[command] in capsys.readouterr().err.splitlines()[-1]
