@@ -11,7 +11,7 @@ variant gets the same random seeds. The scenarios are:
     loss              40% of all packets are lost for a minute
     pause             ten times, one process pauses for 2 s
 
-example:
+Example:
     python bench/ablation.py --members 16 --seeds 3
 """
 

@@ -18,7 +18,7 @@ With --real, each member is a process in its own network namespace. This require
 ip and nft, and can include Serf's user events in the same run. Without namespaces, the
 members run on loopback, and the scenarios with packet loss are skipped.
 
-examples:
+Examples:
     python bench/broadcast.py --sizes 16,32 --seeds 3
     sudo python bench/broadcast.py --real --sizes 16 --seeds 2 --with serf
 """
@@ -149,7 +149,9 @@ def _prepare_cluster(job: Job) -> tuple[SimulatedCluster, str, list[SimulatedNod
     return cluster, sender, [cluster.nodes[name] for name in receivers]
 
 
-def _drop_prune_frames(source: Hashable, target: Hashable, frame: Frame) -> Frame | None:
+def _drop_prune_frames(
+    source: Hashable, target: Hashable, frame: Frame
+) -> Frame | None:
     """Keep every link eager, which turns the broadcast trees into flooding."""
     return None if isinstance(frame, Prune) else frame
 

@@ -20,7 +20,7 @@ With --real, each member is a process in its own network namespace. This require
 ip and nft, and can include Serf or kinship in the same run. Without namespaces, the
 members run on loopback, where they can only be killed or frozen.
 
-examples:
+Examples:
     python bench/crash_detection.py --sizes 16,128 --seeds 10
     sudo python bench/crash_detection.py --real --members 16 --with serf --with kinship
 """

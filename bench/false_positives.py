@@ -24,9 +24,9 @@ ip and nft, and can include Serf or kinship in the same run. The faults are:
     lossP       P% of all packets are lost.
     inboundP    A quarter of the members lose P% of their incoming packets.
 
-Without namespaces, the members run on loopback, where only frozen and slow are possible.
+Without namespaces, the members run on loopback, where only frozen and slow can run.
 
-examples:
+Examples:
     python bench/false_positives.py
     python bench/false_positives.py --members 128 --seeds 3 --scenarios stall,crash
     sudo python bench/false_positives.py --real --members 16 --seconds 60 --with serf
@@ -267,7 +267,8 @@ def _alarms_for(results: Results, protocol: str, label: str) -> list[Alarms]:
     return [
         outcome
         for job, outcome in results
-        if isinstance(outcome, Alarms) and (job.protocol, job.label) == (protocol, label)
+        if isinstance(outcome, Alarms)
+        and (job.protocol, job.label) == (protocol, label)
     ]
 
 

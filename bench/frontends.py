@@ -12,7 +12,7 @@ The scenarios are:
 The node, the browser and tmux are real. The other members are sockets in this process
 that only respond to pings. The output is one JSON object, with times in milliseconds.
 
-example:
+Example:
     python bench/frontends.py web --messages 100000 --members 500
 """
 

@@ -12,7 +12,7 @@ where traffic is not counted.
 With --with serf, half of the members are Serf agents, unless --separate gives each
 system its own cluster. kinship and other versions of gossipchat always run separately.
 
-examples:
+Examples:
     python bench/idle.py --sizes 16,64,256 --minutes 1
     sudo python bench/idle.py --real --members 16 --minutes 2 --separate --with serf
 """

@@ -5,7 +5,7 @@ All clients run in this process. Each client joins one room, and randomly chosen
 send messages at a fixed total rate. If ngIRCd is installed, the benchmark is repeated
 against it for comparison. Unlike gossipchat, ngIRCd does not store messages.
 
-example:
+Example:
     python bench/irc_load.py --clients 500 --rooms 50
 """
 
@@ -222,7 +222,9 @@ def _parse_args(argv: Sequence[str] | None) -> Namespace:
     parser.add_argument(
         "--clients", type=int, default=500, help="number of clients" + default
     )
-    parser.add_argument("--rooms", type=int, default=50, help="number of rooms" + default)
+    parser.add_argument(
+        "--rooms", type=int, default=50, help="number of rooms" + default
+    )
     parser.add_argument(
         "--rate", type=float, default=100.0, help="total messages per second" + default
     )

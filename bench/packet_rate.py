@@ -13,7 +13,7 @@ thread's CPU time, so other programs do not affect the result. The cases are:
 
 Each case runs with and without encryption.
 
-example:
+Example:
     python bench/packet_rate.py --seconds 1
 """
 
@@ -87,7 +87,9 @@ class NodeUnderTest:
 
     def __init__(self, seed: int, *, encrypted: bool) -> None:
         self._rng = Random(seed)
-        self.codec = PacketCodec(KeyRing([self._rng.randbytes(32)]) if encrypted else None)
+        self.codec = PacketCodec(
+            KeyRing([self._rng.randbytes(32)]) if encrypted else None
+        )
         self.now = 100.0
         self._timers: dict[object, None] = {}
         self._metadata = [self._new_metadata(index) for index in range(CLUSTER_SIZE)]
@@ -131,7 +133,9 @@ class NodeUnderTest:
     def find_message(self, packet: bytes, message_type: type[M]) -> M:
         """Decode a packet and return its first message of the given type."""
         messages = self.codec.unpack(packet).messages
-        return next(message for message in messages if isinstance(message, message_type))
+        return next(
+            message for message in messages if isinstance(message, message_type)
+        )
 
     def gossip_packet(self, *, incarnation: int, offset: int) -> bytes:
         """Fill a packet with alive messages for consecutive members from an offset."""
@@ -328,7 +332,9 @@ def _format_table(rates: Sequence[Rate]) -> str:
 def _parse_args(argv: Sequence[str] | None) -> Namespace:
     parser = options.new_parser(__doc__)
     options.add_only_mode(parser, "--sim")
-    parser.add_argument("--seed", type=options.integer(0), default=1, help="random seed")
+    parser.add_argument(
+        "--seed", type=options.integer(0), default=1, help="random seed"
+    )
     parser.add_argument(
         "--seconds",
         type=options.number(0.01),

@@ -17,7 +17,7 @@ round trip after the partition, when no member can know that it has ended.
 With --real, each member is a process in its own network namespace. This requires root,
 ip and nft, and can include Serf or kinship in the same run.
 
-examples:
+Examples:
     python bench/partition_recovery.py --members 16 --seeds 5
     sudo python bench/partition_recovery.py --real --durations 30 --seeds 3 --with serf
 """
@@ -68,7 +68,9 @@ def main(argv: Sequence[str] | None = None) -> None:
     if args.redraw:
         chart = real.draw_chart(args.redraw.stem, real.load_results(args.redraw))
         if chart is None:
-            sys.exit("cannot draw: matplotlib and runs of gossipchat or Serf are needed")
+            sys.exit(
+                "cannot draw: matplotlib and runs of gossipchat or Serf are needed"
+            )
         print(chart)
     elif args.real:
         real.run(args)

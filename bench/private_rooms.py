@@ -6,7 +6,7 @@ in turn, as fast as it can. Traffic is the size of the encoded batches, which li
 carry unchanged, so it includes room keys and invitations. Runs alternate between public
 and private rooms, and the table shows the medians.
 
-example:
+Example:
     python bench/private_rooms.py --rooms 100 --messages 30000
 """
 

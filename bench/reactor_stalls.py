@@ -7,7 +7,7 @@ iteration at a time and measures the CPU time of each, so other programs do not 
 the result. The load is either a flood of small datagrams from a second process or one
 of the tasks in harness/bulk_tasks.py.
 
-example:
+Example:
     python bench/reactor_stalls.py --seconds 5
 """
 
@@ -245,7 +245,9 @@ def _datagrams_received(node: Cluster) -> int:
     return counters["packets.received"]
 
 
-def _summarize(durations: Sequence[float], datagram_rate: float | None) -> IterationStats:
+def _summarize(
+    durations: Sequence[float], datagram_rate: float | None
+) -> IterationStats:
     milliseconds = sorted(1000 * duration for duration in durations)
     return IterationStats(
         p50_ms=milliseconds[len(milliseconds) // 2],

@@ -1,7 +1,7 @@
 """
 Collect all tables and charts in the results directory into a single README.md.
 
-examples:
+Examples:
     python bench/results_index.py
     BENCH_RESULTS=bench/results/short python bench/results_index.py
 """

@@ -17,7 +17,7 @@ from one seed, settle and then idle, and finally one host vanishes. Byte counts 
 all headers. Without namespaces, the members run on loopback, where traffic is not
 counted and the member is killed instead.
 
-examples:
+Examples:
     python bench/scale.py --sizes 16,128
     sudo python bench/scale.py --real --members 4,16 --with serf --with kinship
 """
@@ -126,7 +126,9 @@ def _simulate_full_stack(job: Job) -> Cost:
     member_seconds = job.size * job.seconds
     total_bytes = traffic.packet_bytes + traffic.stream_bytes + traffic.link_bytes
     link_count = sum(
-        len(node.peer.replication.links()) for node in cluster.running_nodes if node.peer
+        len(node.peer.replication.links())
+        for node in cluster.running_nodes
+        if node.peer
     )
     return Cost(
         startup_cpu=cpu_after_startup - cpu_at_start,

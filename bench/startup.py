@@ -6,7 +6,7 @@ CPU time until each is up, its idle memory, and how much of both each package ac
 for. --concurrent starts a whole cluster at once, and --history starts a node that has a
 large database. Wall-clock times are meaningful only on an otherwise idle machine.
 
-examples:
+Examples:
     python bench/startup.py --runs 7
     python bench/startup.py --concurrent 32
     python bench/startup.py --history 1000000 --with ../other-checkout

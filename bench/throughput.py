@@ -21,7 +21,7 @@ high, the latencies say more about the machine than about the software.
 Each member is a process in its own network namespace, which requires root, ip and nft.
 Without namespaces, the members run on loopback.
 
-examples:
+Examples:
     sudo python bench/throughput.py --with serf
     sudo python bench/throughput.py --workloads light --seconds 60
 """

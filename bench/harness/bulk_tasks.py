@@ -79,7 +79,8 @@ def prepare_status_request(node: Cluster) -> StartTask:
     peer = AuthorKey((1).to_bytes(32))
     driver.feed(LinkOpened(link=FAKE_LINK, peer=peer, dialed=True))
     feeds = [
-        FeedId(AuthorKey(number.to_bytes(32)), 7) for number in range(MISSING_FEED_COUNT)
+        FeedId(AuthorKey(number.to_bytes(32)), 7)
+        for number in range(MISSING_FEED_COUNT)
     ]
     for chunk in batched(feeds, FEEDS_PER_FRAME):
         inventory = tuple(FeedRanges.of(feed, ((1, 100),)) for feed in chunk)

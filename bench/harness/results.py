@@ -30,6 +30,11 @@ def format_finite(value: float, spec: str, unit: str = "") -> str:
     return "never" if math.isinf(value) else f"{value:{spec}}{unit}"
 
 
+def format_run_count(count: int) -> str:
+    """Format a number of runs, as in "1 run" or "5 runs"."""
+    return "1 run" if count == 1 else f"{count} runs"
+
+
 def save_results(name: str, data: Mapping[str, Any], report: str) -> None:
     """
     Write ``NAME.json`` and ``NAME.md`` to the results directory.

@@ -119,7 +119,11 @@ def run_workload(
 def warm_up(cluster: ProcessCluster, rng: Random) -> None:
     """Send messages from all members, so that each one's broadcast tree can form."""
     run_workload(
-        cluster, rng, senders=cluster.members, rate=WARM_UP_RATE, seconds=WARM_UP_SECONDS
+        cluster,
+        rng,
+        senders=cluster.members,
+        rate=WARM_UP_RATE,
+        seconds=WARM_UP_SECONDS,
     )
 
 

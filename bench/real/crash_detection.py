@@ -23,7 +23,12 @@ from bench.harness.members import Member
 from bench.harness.namespaces import NamespaceHost
 from bench.harness.network_config import NetworkConfig
 from bench.harness.progress import ProgressBar
-from bench.harness.results import format_finite, markdown_table, save_results
+from bench.harness.results import (
+    format_finite,
+    format_run_count,
+    markdown_table,
+    save_results,
+)
 from bench.harness.stats import group_by
 from bench.harness.systems import System
 
@@ -145,6 +150,7 @@ def format_table(results: Sequence[CrashResult]) -> str:
     rows = []
     groups = group_by(results, lambda run: (run.fault, run.system))
     for (fault, system), runs in groups.items():
+        run_count = format_run_count(len(runs))
         if fault in FIREWALL_FAULTS:
             detection_cells = ["-", "-"]
         else:
@@ -154,7 +160,7 @@ def format_table(results: Sequence[CrashResult]) -> str:
             ]
         rows.append(
             [
-                f"{fault}: {system}, {runs[0].size} members, {len(runs)} runs",
+                f"{fault}: {system}, {runs[0].size} members, {run_count}",
                 _median_and_range([run.first_suspicion for run in runs]),
                 *detection_cells,
                 str(sum(run.false_positives for run in runs)),
@@ -234,7 +240,9 @@ def _inject(cluster: ProcessCluster, fault: str, victim: Member, peer: Member) -
         case "rejected":
             return _put_firewall_between(victim, [peer])
         case "fenced":
-            blocked = [other for other in cluster.members if other not in (victim, peer)]
+            blocked = [
+                other for other in cluster.members if other not in (victim, peer)
+            ]
             return _put_firewall_between(victim, blocked)
     raise ValueError(f"unknown fault {fault!r}")
 

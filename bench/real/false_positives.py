@@ -22,7 +22,12 @@ from bench.harness.loopback import supported_scenarios
 from bench.harness.members import Member
 from bench.harness.network_config import NetworkConfig
 from bench.harness.progress import ProgressBar
-from bench.harness.results import format_finite, markdown_table, save_results
+from bench.harness.results import (
+    format_finite,
+    format_run_count,
+    markdown_table,
+    save_results,
+)
 from bench.harness.stats import group_by
 from bench.harness.systems import System
 
@@ -224,9 +229,10 @@ def format_table(results: Sequence[FaultResult]) -> str:
     rows = []
     groups = group_by(results, lambda run: (run.fault, run.system))
     for (fault, system), runs in groups.items():
+        run_count = format_run_count(len(runs))
         rows.append(
             [
-                f"{fault}: {system}, {runs[0].size} members, {len(runs)} runs",
+                f"{fault}: {system}, {runs[0].size} members, {run_count}",
                 str(sum(run.tally.false_positives for run in runs)),
                 str(sum(run.tally.raised_by_healthy for run in runs)),
                 str(sum(run.tally.false_reports for run in runs)),

@@ -71,7 +71,9 @@ class MemberPoller:
             rows = json.loads(output)["members"] if output else []
             return sum(row["status"] == "alive" for row in rows)
         program = member.system.executable("gossipchat")
-        output = member.host.run(program, "status", "--json", f"--data={member.data_dir}")
+        output = member.host.run(
+            program, "status", "--json", f"--data={member.data_dir}"
+        )
         return int(json.loads(output)["members"]["alive"]) if output else 0
 
     def wait_for_alive(self, count: int) -> None:
@@ -79,7 +81,9 @@ class MemberPoller:
         deadline = time.monotonic() + STARTUP_TIMEOUT
         while self.count_alive() != count:
             if time.monotonic() > deadline:
-                sys.exit(f"timed out waiting for {self._member.name} to see all members")
+                sys.exit(
+                    f"timed out waiting for {self._member.name} to see all members"
+                )
             time.sleep(0.5)
 
     def _count_from_kinship_output(self) -> int:
@@ -201,7 +205,9 @@ def curves(results: Mapping[int, MetricsBySystem]) -> Curves:
     """Return each system's CPU time, memory and bytes sent by cluster size."""
     first = next(iter(results.values()))
     return {
-        f"{system}: {label}": [(size, results[size][system][metric]) for size in results]
+        f"{system}: {label}": [
+            (size, results[size][system][metric]) for size in results
+        ]
         for metric, label in _measured_metrics(first).items()
         if metric in ("cpu_s", "rss", "bytes_sent")
         for system in first

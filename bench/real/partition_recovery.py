@@ -17,7 +17,12 @@ from bench.harness.cluster import ProcessCluster, ip_addresses
 from bench.harness.members import Member
 from bench.harness.network_config import NetworkConfig
 from bench.harness.progress import ProgressBar
-from bench.harness.results import format_finite, markdown_table, save_results
+from bench.harness.results import (
+    format_finite,
+    format_run_count,
+    markdown_table,
+    save_results,
+)
 from bench.harness.stats import group_by
 from bench.harness.systems import GOSSIPCHAT, SERF, System
 from bench.harness.workload import NO_RATE_LIMIT
@@ -177,11 +182,11 @@ def format_table(recoveries: Sequence[Recovery]) -> str:
 def load_results(path: Path) -> list[Recovery]:
     """Read the runs from a JSON result file."""
     runs = json.loads(path.read_text(encoding="utf-8"))["runs"]
-    # Infinite times are stored as null.
-    return [
-        Recovery(**{key: math.inf if val is None else val for key, val in run.items()})
-        for run in runs
-    ]
+    for fields in runs:
+        for name, value in fields.items():
+            if value is None:  # JSON has no infinity, so it is stored as null.
+                fields[name] = math.inf
+    return [Recovery(**fields) for fields in runs]
 
 
 def draw_chart(name: str, recoveries: Sequence[Recovery]) -> Path | None:
@@ -207,16 +212,15 @@ def draw_chart(name: str, recoveries: Sequence[Recovery]) -> Path | None:
     if figure is None:
         return None
 
-    # Both panels have the same scale, so that their bars can be compared directly.
-    all_axes = figure.subplots(ncols=len(panels), sharex=True, sharey=True, squeeze=False)
+    all_axes = figure.subplots(ncols=len(panels), sharey=True, squeeze=False)
     for axes, (title, metric) in zip(all_axes[0], panels.items(), strict=True):
         _draw_panel(axes, title, shown, metric)
 
     size = sum(map(int, shown[0].sides.split("+")))
     run_count = min(len(runs) for runs in bars.values())
     subtitle = (
-        f"{size} real processes. Bars show the median of {run_count}"
-        f" {'run' if run_count == 1 else 'runs'}. Shorter is better."
+        f"{size} real processes, median of {format_run_count(run_count)}."
+        " Shorter is better. The panels have separate scales."
     )
     _draw_header(figure, "Time to recover from a network partition", subtitle)
     return save_figure(figure, name)
@@ -244,6 +248,7 @@ def _draw_panel(
                 bar,
                 labels=[format_finite(median, ".1f", " s")],
                 padding=5,
+                bbox={"facecolor": "white", "edgecolor": "none", "pad": 1},
                 color=color if system == GOSSIPCHAT.name else TEXT_COLOR,
                 weight="bold" if system == GOSSIPCHAT.name else "normal",
             )

@@ -128,7 +128,9 @@ def measure(
             wait=cluster.watch,
         )
         if not cluster.is_converged():
-            raise RuntimeError(f"{system.name}: an idle cluster of {size} lost a member")
+            raise RuntimeError(
+                f"{system.name}: an idle cluster of {size} lost a member"
+            )
         fault = "killed" if network.loopback else "vanished"
         crash, _ = measure_fault(cluster, fault, seed)
 

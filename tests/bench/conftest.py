@@ -8,7 +8,7 @@ import pytest
 
 @pytest.fixture
 def restore_signal_handlers() -> Iterator[None]:
-    """Restore the signal handlers that a benchmark replaces when it creates a network."""
+    """Restore the signal handlers that creating a benchmark network replaces."""
     signums = (signal.SIGTERM, signal.SIGHUP)
     handlers = {signum: signal.getsignal(signum) for signum in signums}
     yield

@@ -7,7 +7,9 @@ from simulator.experiments import Alarms
 
 
 def loss_run(percent: int, false_positives: int) -> tuple[Job, Alarms]:
-    job = Job(protocol="SWIM", size=6, scenario="loss", level=percent, seed=1, seconds=9)
+    job = Job(
+        protocol="SWIM", size=6, scenario="loss", level=percent, seed=1, seconds=9
+    )
     alarms = Alarms(
         verdicts=2 * false_positives,
         deaths=false_positives,

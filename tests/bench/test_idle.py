@@ -65,8 +65,15 @@ def test_table_has_a_ratio_column_for_each_other_system() -> None:
 def test_serf_can_share_a_cluster_with_gossipchat_but_kinship_cannot() -> None:
     systems = [GOSSIPCHAT, SERF, KINSHIP]
 
-    assert idle.plan_clusters(systems, separate=False) == [[GOSSIPCHAT, SERF], [KINSHIP]]
-    assert idle.plan_clusters(systems, separate=True) == [[GOSSIPCHAT], [SERF], [KINSHIP]]
+    assert idle.plan_clusters(systems, separate=False) == [
+        [GOSSIPCHAT, SERF],
+        [KINSHIP],
+    ]
+    assert idle.plan_clusters(systems, separate=True) == [
+        [GOSSIPCHAT],
+        [SERF],
+        [KINSHIP],
+    ]
     assert idle.plan_clusters([GOSSIPCHAT], separate=False) == [[GOSSIPCHAT]]
     assert idle.describe_layout([GOSSIPCHAT, KINSHIP], separate=False) == "separate"
     assert idle.describe_layout(systems, separate=False) == "mixed"

@@ -54,7 +54,9 @@ def test_table_has_a_row_per_size_grouped_by_system() -> None:
 def test_table_for_a_loopback_run_names_the_fault_and_omits_traffic() -> None:
     result = make_result("gossipchat", 3, last_detection=0.2)
 
-    table = format_table([replace(result, idle_metrics=LOOPBACK_METRICS, fault="killed")])
+    table = format_table(
+        [replace(result, idle_metrics=LOOPBACK_METRICS, fault="killed")]
+    )
 
     assert "fault: killed" in table
     assert "bytes" not in table
@@ -75,7 +77,9 @@ def test_chart_omits_timeouts_and_metrics_that_were_not_measured() -> None:
     results = [
         make_result("gossipchat", 4, last_detection=2.5),
         make_result("gossipchat", 16, last_detection=inf),
-        replace(make_result("serf", 4, last_detection=6.5), idle_metrics=LOOPBACK_METRICS),
+        replace(
+            make_result("serf", 4, last_detection=6.5), idle_metrics=LOOPBACK_METRICS
+        ),
     ]
 
     points = curves(results)
