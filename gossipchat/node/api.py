@@ -1,6 +1,8 @@
 """
-All that a face may know of a node: ``ChatNode``, the values that it speaks in, and a
-port to listen on. Faces import this module and no other.
+The node's interface for frontends.
+
+Frontends import this module and no other part of the node. It provides ``ChatNode``,
+the types that its methods take and return, and a helper for listening on a port.
 """
 
 from contextlib import suppress
@@ -66,42 +68,67 @@ def listen_for_frontend(
     data_dir: Path,
 ) -> Any:
     """
-    Listen for *face*, on this machine alone unless *asked* has ``interface=``.
+    Start listening for a frontend, on loopback unless the endpoint has ``interface=``.
 
-    *asked*: a Twisted endpoint, such as ``tcp:8080``; None: port *usual*, or where that
-    is taken a free one, which is kept in *folder* for the next starts, so that
-    bookmarks go on working. Raises Refused with a sentence.
+    If no endpoint is configured and the default port is in use, a free port is chosen.
+    That port is saved and reused after a restart, so that bookmarks keep working.
+
+    Args:
+        reactor: The reactor to listen with.
+        factory: The frontend's protocol factory.
+        frontend: The name of the frontend's command-line option, such as ``web``.
+        endpoint: A Twisted server endpoint such as ``tcp:8080``, or None.
+        default_port: The port to try if ``endpoint`` is None.
+        data_dir: The directory in which an automatically chosen port is saved.
+
+    Returns:
+        The listening port.
+
+    Raises:
+        RefusedError: The endpoint is invalid, or its port cannot be bound.
     """
     if endpoint is not None:
-        return _listen(reactor, factory, f"--{frontend} {endpoint}", endpoint)
-    path = data_dir / f"{frontend}-port.json"
+        return _listen(reactor, factory, endpoint, label=f"--{frontend} {endpoint}")
+
+    port_file = data_dir / f"{frontend}-port.json"
+    preferred_port = read_json(port_file, int) or default_port
     try:
-        return _listen(
-            reactor, factory, frontend, f"tcp:{read_json(path, int) or default_port}"
-        )
+        return _listen(reactor, factory, f"tcp:{preferred_port}", label=frontend)
     except RefusedError:
-        port = _listen(reactor, factory, frontend, "tcp:0")
-    with suppress(StoreError):  # then the next start finds another one
-        write_json(path, port.getHost().port)
+        port = _listen(reactor, factory, "tcp:0", label=frontend)
+    # If the port cannot be saved, the next start just picks another free one.
+    with suppress(StoreError):
+        write_json(port_file, port.getHost().port)
     return port
 
 
-def _listen(reactor: Any, factory: Any, what: str, where: str) -> Any:
+def _listen(reactor: Any, factory: Any, endpoint: str, *, label: str) -> Any:
+    """Listen on an endpoint. Error messages are prefixed with the label."""
     try:
-        kind, _, port = where.partition(":")
-        if kind == "tcp" and port.isdecimal():
+        scheme, _, port = endpoint.partition(":")
+        if scheme == "tcp" and port.isdecimal():
             return reactor.listenTCP(int(port), factory, interface="127.0.0.1")
-        from twisted.internet.endpoints import serverFromString  # costs 4 MB
+        return _listen_on_endpoint(reactor, factory, endpoint)
+    except (CannotListenError, OverflowError) as exc:
+        # A port above 65535 causes an OverflowError.
+        cause = getattr(exc, "socketError", exc)
+        reason = getattr(cause, "strerror", None) or cause
+        raise RefusedError(f"{label}: {reason}") from None
+    except (ValueError, TypeError, OSError) as exc:
+        raise RefusedError(
+            f"{label}: {exc}; expected an endpoint such as tcp:8080"
+        ) from None
 
-        if "interface=" not in where:
-            where += ":interface=127.0.0.1"
-        outcome: list[Any] = []
-        serverFromString(reactor, where).listen(factory).addBoth(outcome.append)
-        if isinstance(outcome[0], Failure):
-            outcome[0].raiseException()
-        return outcome[0]
-    except (CannotListenError, OverflowError) as problem:  # or a port above 65535
-        why = getattr(problem, "socketError", problem)
-        raise RefusedError(f"{what}: {getattr(why, 'strerror', None) or why}") from None
-    except (ValueError, TypeError, OSError) as problem:
-        raise RefusedError(f"{what}: {problem}; write it as tcp:8080") from None
+
+def _listen_on_endpoint(reactor: Any, factory: Any, endpoint: str) -> Any:
+    # This module is large, and most nodes use only plain TCP ports.
+    from twisted.internet.endpoints import serverFromString
+
+    if "interface=" not in endpoint:
+        endpoint += ":interface=127.0.0.1"
+    # TCP and SSL endpoints bind synchronously, so the Deferred has already fired.
+    results: list[Any] = []
+    serverFromString(reactor, endpoint).listen(factory).addBoth(results.append)
+    if isinstance(results[0], Failure):
+        results[0].raiseException()
+    return results[0]

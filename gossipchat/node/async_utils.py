@@ -1,16 +1,19 @@
 """
-How a node is called, and calls back: checked arguments, answers that Twisted and
-asyncio can await, watchers, and calls that are put off.
+Helpers for callbacks and Deferreds, and the decorator for the library's public API.
+
+``Watchers`` and ``Signal`` deliver values to several subscribers. ``CoalescedCall``
+merges repeated requests for the same work. ``public_api`` checks argument types and
+makes the result awaitable under both Twisted and asyncio.
 """
 
 import math
 from collections.abc import Callable, Coroutine, Generator, Mapping, Sequence
 from functools import partial, wraps
-from inspect import Parameter, iscoroutinefunction, signature
+from inspect import Parameter, Signature, iscoroutinefunction, signature
 from types import NoneType, UnionType
 from typing import Any, Generic, ParamSpec, TypeVar, Union, get_args, get_type_hints
 
-from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -23,60 +26,78 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 Unsubscribe = Callable[[], None]
-"""Ends a subscription; a second call does nothing."""
+"""A function that ends a subscription. Calling it again has no effect."""
 
 
 class Watchers(Generic[T]):
-    """Calls all who watch, as they came; and *emptied* when the last one has gone."""
+    """
+    A list of callbacks that are called in the order in which they subscribed.
+
+    Args:
+        on_empty: Called whenever the last remaining watcher unsubscribes.
+    """
 
     def __init__(self, on_empty: Callable[[], object] = lambda: None) -> None:
-        self._emptied = on_empty
-        self._watching: dict[Unsubscribe, Callable[[T], None]] = {}
+        self._on_empty = on_empty
+        self._watchers: dict[Unsubscribe, Callable[[T], None]] = {}
 
     def __len__(self) -> int:
-        return len(self._watching)
+        return len(self._watchers)
 
     def add(self, watcher: Callable[[T], None]) -> Unsubscribe:
-        def stop() -> None:
-            if self._watching.pop(stop, None) and not self._watching:
-                self._emptied()
+        """Subscribe a watcher, and return the function that unsubscribes it."""
 
-        self._watching[stop] = watcher
-        return stop
+        def unsubscribe() -> None:
+            was_subscribed = self._watchers.pop(unsubscribe, None) is not None
+            if was_subscribed and not self._watchers:
+                self._on_empty()
+
+        self._watchers[unsubscribe] = watcher
+        return unsubscribe
 
     def notify(self, value: T) -> None:
-        """A watcher that raises is logged, and is told of the next thing as well."""
-        for stop, watcher in list(self._watching.items()):
+        """
+        Call every watcher with a value.
+
+        If a watcher raises, the exception is logged and the watcher stays subscribed.
+        """
+        for unsubscribe, watcher in list(self._watchers.items()):
+            if unsubscribe not in self._watchers:
+                continue  # An earlier watcher has just unsubscribed this one.
             try:
-                if stop in self._watching:  # an earlier one may have ended it
-                    watcher(value)
+                watcher(value)
             except Exception:
-                who = getattr(watcher, "__qualname__", watcher)
-                log.failure("the watcher {who} raised", who=who)
+                name = getattr(watcher, "__qualname__", watcher)
+                log.failure("watcher {name} raised an exception", name=name)
 
 
 class Signal(Generic[T]):
-    """Something that happens once, for all who wait for it, before and after."""
+    """A one-time result that any number of callers can wait for, even afterward."""
 
     def __init__(self) -> None:
-        self._waiting: list[Deferred[T]] = []
-        self._outcome: list[Any] = []
+        self._waiters: list[Deferred[T]] = []
+        self._has_fired = False
+        self._result: Any = None
 
     def wait(self) -> Deferred[T]:
-        if self._outcome:
-            return succeed(self._outcome[0])
-        self._waiting.append(Deferred(self._waiting.remove))
-        return self._waiting[-1]
+        """Return a new Deferred that fires with the result."""
+        if self._has_fired:
+            return succeed(self._result)
+        waiter: Deferred[T] = Deferred(canceller=self._waiters.remove)
+        self._waiters.append(waiter)
+        return waiter
 
     def fire(self, outcome: T | Failure) -> None:
-        """The first *outcome* counts."""
-        self._outcome = self._outcome or [outcome]
-        while self._waiting:
-            self._waiting.pop(0).callback(self._outcome[0])
+        """Deliver a result or failure to all waiters. Only the first one is used."""
+        if not self._has_fired:
+            self._has_fired = True
+            self._result = outcome
+        while self._waiters:
+            self._waiters.pop(0).callback(self._result)
 
 
 class CoalescedCall:
-    """A *call* that is made once, however often it was asked for meanwhile."""
+    """A delayed call that runs only once, however often it is scheduled meanwhile."""
 
     def __init__(self, reactor: IReactorTime, call: Callable[[], object]) -> None:
         self._reactor = reactor
@@ -84,14 +105,14 @@ class CoalescedCall:
         self._timer: IDelayedCall | None = None
 
     def schedule(self, seconds: float) -> None:
-        """Make it in so many *seconds*, unless it is due sooner."""
+        """Run the call after a delay, unless it is already due sooner."""
         if self._timer is None or not self._timer.active():
             self._timer = self._reactor.callLater(seconds, self._call)
         elif self._timer.getTime() > self._reactor.seconds() + seconds:
             self._timer.reset(seconds)
 
     def cancel(self) -> bool:
-        """Returns whether it was still to be made."""
+        """Cancel the call, and return whether it was pending."""
         if self._timer is None or not self._timer.active():
             return False
         self._timer.cancel()
@@ -99,107 +120,99 @@ class CoalescedCall:
 
 
 def deferred(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Deferred[T]]:
-    """A coroutine function that begins when it is called, and returns a Deferred."""
-    return wraps(method)(lambda *a, **k: Deferred.fromCoroutine(method(*a, **k)))
+    """Decorate a coroutine function to start immediately and return a Deferred."""
+
+    @wraps(method)
+    def start(*args: P.args, **kwargs: P.kwargs) -> Deferred[T]:
+        return Deferred.fromCoroutine(method(*args, **kwargs))
+
+    return start
 
 
 def call_in_worker(
-    reactor: Any, ask: Callable[..., None], *given: Any
+    reactor: Any, submit: Callable[..., None], *args: Any
 ) -> Deferred[Any]:
-    """What *ask* calls back with on a thread of its own; fails if that is an error."""
-    fires: Deferred[Any] = Deferred()
-    ask(*given, partial(reactor.callFromThread, fires.callback))
-    return fires.addCallback(lambda it: fail(it) if isinstance(it, Exception) else it)
+    """
+    Wrap a function that reports its result by calling back from a worker thread.
+
+    Args:
+        reactor: The reactor in whose thread the Deferred fires.
+        submit: A function such as ``Store.read``, whose last argument is the callback.
+        *args: The arguments that precede the callback.
+
+    Returns:
+        A Deferred that fires with the result, or fails if the result is an exception.
+    """
+    finished: Deferred[Any] = Deferred()
+    submit(*args, partial(reactor.callFromThread, finished.callback))
+    return finished.addCallback(_fail_if_exception)
+
+
+def _fail_if_exception(result: object) -> object:
+    return Failure(result) if isinstance(result, Exception) else result
 
 
 def public_api(method: Callable[P, T]) -> Callable[P, T]:
     """
-    A method for other people's programs.
+    Decorate a method that applications call through the library.
 
-    It raises UsageError, and does nothing, when an argument is of another type than its
-    signature says. What it promises can be awaited under Twisted and asyncio.
+    The decorated method raises ``UsageError`` without running if an argument does not
+    match its type annotation. If the method returns a Deferred, the caller gets a
+    ``PortableDeferred``, which asyncio code can also await.
     """
-    takes = signature(method)
-    hints: dict[str, Any] = {}
+    method_signature = signature(method)
     name = method.__qualname__.removesuffix(".__init__").rpartition(".")[2]
+    hints: dict[str, Any] = {}
 
     @wraps(method)
-    def checked(*given: Any, **named: Any) -> Any:
-        if not hints:  # at the first call: types may be defined below their use
+    def checked(*args: Any, **kwargs: Any) -> Any:
+        if not hints:
+            # Annotations may refer to classes that are defined after the method, so
+            # they cannot be evaluated before the first call.
             hints.update(get_type_hints(method))
-        try:
-            arguments = takes.bind(*given, **named).arguments
-        except TypeError:
-            arguments = {}  # the call itself will say it better
-        for argument, value in arguments.items():
-            parameter = takes.parameters[argument]
-            for one in value if parameter.kind is Parameter.VAR_POSITIONAL else [value]:
-                if not _fits(one, hints.get(argument, Any)):
-                    raise UsageError(f"{name}: {argument} is {_misfit(one, parameter)}")
-        answer = method(*given, **named)
-        if not isinstance(answer, Deferred):
-            return answer
-        for_all: Deferred[Any] = PortableDeferred(lambda _: answer.cancel())
-        answer.chainDeferred(for_all)
-        return for_all
+        for parameter, value in _bind_arguments(method_signature, args, kwargs):
+            if not _matches_type(value, hints.get(parameter.name, Any)):
+                raise UsageError(f"{name}: {_describe_mismatch(parameter, value)}")
+
+        result = method(*args, **kwargs)
+        if not isinstance(result, Deferred):
+            return result
+        portable: Deferred[Any] = PortableDeferred(lambda _: result.cancel())
+        result.chainDeferred(portable)
+        return portable
 
     return checked
 
 
-def _fits(value: Any, hint: Any) -> bool:
-    """Whether *value* is what *hint* says, all through."""
-    origin, inner = getattr(hint, "__origin__", hint), get_args(hint)
-    if origin is Union or isinstance(hint, UnionType):
-        return any(_fits(value, one) for one in inner)
-    if origin is float:
-        return math.isfinite(value) if isinstance(value, float) else type(value) is int
-    if origin is Callable:
-        unheard = inner[-1] in (None, NoneType) and iscoroutinefunction(value)
-        return callable(value) and not unheard
-    if origin is Mapping and isinstance(value, Mapping):
-        return all(_fits(k, inner[0]) and _fits(v, inner[1]) for k, v in value.items())
-    if origin is Sequence and isinstance(value, Sequence):
-        lacks_brackets = isinstance(value, str | bytes)
-        return not lacks_brackets and all(_fits(one, inner[0]) for one in value)
-    return origin is Any or isinstance(value, origin)
-
-
-def _misfit(value: object, parameter: Parameter) -> str:
-    if iscoroutinefunction(value):
-        return "a coroutine function, but must be a plain one: nobody would await it"
-    is_secret = "key" in parameter.name
-    came = type(value).__name__ if is_secret else short_repr(value)
-    return f"{came}, but must be {parameter.annotation}"
-
-
 class PortableDeferred(Deferred[T]):
-    """A Deferred that Twisted's coroutines and asyncio's can await."""
+    """A Deferred that both Twisted coroutines and asyncio tasks can await."""
 
     def __await__(self) -> Generator[Deferred[Any], None, T]:
         if self.called and not self.paused:
             return (yield from super().__await__())
-        outcome: list[T | Failure] = []
-        wait = _Wait(lambda _: self.cancel())
-        self.addBoth(outcome.append).addCallback(wait.callback)
-        yield wait
-        if isinstance(outcome[0], Failure):
-            outcome[0].raiseException()
-        return outcome[0]
+        results: list[T | Failure] = []
+        wakeup = _Wakeup(lambda _: self.cancel())
+        self.addBoth(results.append).addCallback(wakeup.callback)
+        yield wakeup
+        result = results[0]
+        if isinstance(result, Failure):
+            result.raiseException()
+        return result
 
 
-class _Wait(Deferred[None]):
+class _Wakeup(Deferred[None]):
     """
-    What a coroutine yields to whoever runs it.
+    The object that a suspended coroutine yields to its event loop.
 
-    Twisted sees a Deferred. A task of asyncio sees something "duck-type compatible"
-    with its futures (as asyncio/futures.py calls it): what has the attribute
-    ``_asyncio_future_blocking``, and these methods.
+    Twisted treats it as a Deferred. An asyncio task treats it as a future, because it
+    is "duck-type compatible" as defined by ``asyncio.isfuture``: it has the
+    ``_asyncio_future_blocking`` attribute and the methods below.
     """
 
     _asyncio_future_blocking = True
 
     def get_loop(self) -> Any:
-        import asyncio  # only its tasks come here; others are spared its 3 MB
+        import asyncio  # Only asyncio tasks call this method.
 
         return asyncio.get_running_loop()
 
@@ -211,3 +224,57 @@ class _Wait(Deferred[None]):
 
     def cancel(self, msg: object = None) -> None:
         super().cancel()
+
+
+def _bind_arguments(
+    method_signature: Signature, args: Sequence[Any], kwargs: Mapping[str, Any]
+) -> list[tuple[Parameter, Any]]:
+    """Pair each argument with its parameter, treating each of ``*args`` separately."""
+    try:
+        arguments = method_signature.bind(*args, **kwargs).arguments
+    except TypeError:
+        return []  # The call itself will raise a more informative TypeError.
+    pairs = []
+    for name, value in arguments.items():
+        parameter = method_signature.parameters[name]
+        values = value if parameter.kind is Parameter.VAR_POSITIONAL else [value]
+        pairs += [(parameter, item) for item in values]
+    return pairs
+
+
+def _matches_type(value: Any, hint: Any) -> bool:
+    """Check a value against a type annotation, including the items of containers."""
+    origin = getattr(hint, "__origin__", hint)
+    type_args = get_args(hint)
+    if origin is Union or isinstance(hint, UnionType):
+        return any(_matches_type(value, option) for option in type_args)
+    if origin is float:
+        return math.isfinite(value) if isinstance(value, float) else type(value) is int
+    if origin is Callable:
+        result_is_ignored = type_args[-1] in (None, NoneType)
+        return callable(value) and not (
+            result_is_ignored and iscoroutinefunction(value)
+        )
+    if origin is Mapping and isinstance(value, Mapping):
+        key_type, item_type = type_args
+        return all(
+            _matches_type(key, key_type) and _matches_type(item, item_type)
+            for key, item in value.items()
+        )
+    if origin is Sequence and isinstance(value, Sequence):
+        if isinstance(value, str | bytes):
+            return False  # The caller probably forgot to put the string in a list.
+        return all(_matches_type(item, type_args[0]) for item in value)
+    return origin is Any or isinstance(value, origin)
+
+
+def _describe_mismatch(parameter: Parameter, value: object) -> str:
+    if iscoroutinefunction(value):
+        return (
+            f"{parameter.name} must be a regular function; a coroutine function would"
+            " never be awaited"
+        )
+    # Keys are secret, and error messages end up in logs.
+    is_secret = "key" in parameter.name
+    actual = type(value).__name__ if is_secret else short_repr(value)
+    return f"{parameter.name} must be {parameter.annotation}, not {actual}"

@@ -1,8 +1,8 @@
 """
-The data directory: its lock, who this node is, the cluster's keys, and what a member
-without a database remembers. docs/reference/storage-format.md lists the files.
+Manage the data directory: its lock, the node's identity, the key ring and JSON files.
 
-What can't be opened or read raises StoreError with a sentence.
+docs/reference/storage-format.md lists the files. A file that cannot be opened or read
+causes a ``StoreError`` whose message is suitable for showing to the user.
 """
 
 import fcntl
@@ -31,158 +31,181 @@ from gossipchat.wire import keyring
 log = Logger()
 
 WRITE_DELAY = 1.0
-"""Seconds for which changes of members are collected. Counters are written at once:
-they keep a command that was obeyed from being obeyed again after a restart."""
+"""Seconds for which changes to the member list are collected before being written."""
 
 
 def lock_data_dir(path: Path) -> int:
-    """Make the directory if need be, and lock it until this descriptor is closed."""
+    """
+    Create the data directory if necessary, and lock it against other nodes.
+
+    Returns:
+        A file descriptor that holds the lock until it is closed.
+
+    Raises:
+        StoreError: The directory is in use, inaccessible or writable by other users.
+    """
     try:
-        with suppress(FileExistsError):  # what it is then, the next step tells
+        # If the path exists but is not a directory, opening the lock file says so.
+        with suppress(FileExistsError):
             path.mkdir(mode=0o700, parents=True)
-        _check_owner(path)
+        _check_permissions(path)
         lock = os.open(path / "lock", os.O_RDWR | os.O_CREAT, 0o600)
-    except OSError as problem:
-        raise _unusable(path, problem) from None
+    except OSError as exc:
+        raise _unusable_directory_error(path, exc) from None
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except OSError:
         os.close(lock)
         raise StoreError(
-            f"{path} is in use: a node runs on it already; stop that one"
-            " (`gossipchat leave --data DIR`) or choose another with --data DIR"
+            f"{path} is in use by another node; stop that node"
+            " (`gossipchat leave --data DIR`) or choose another directory with"
+            " --data DIR"
         ) from None
     return lock
 
 
-def _check_owner(path: Path) -> None:
-    """
-    Who owns the directory, or may write there, can take this node's place. The groups
-    of this process are trusted: containers are given their volumes so.
-    """
-    found = path.stat()
-    if found.st_uid not in (0, os.geteuid()):
-        raise StoreError(
-            f"{path} is another user's (number {found.st_uid}), who could read what is"
-            " said here: run the node as that user, give the directory to this one with"
-            " `chown`, or choose another with --data DIR"
-        )
-    is_our_group = found.st_gid in (os.getegid(), *os.getgroups())
-    if found.st_mode & (0o002 if is_our_group else 0o022):
-        raise StoreError(
-            f"other users may write in {path}, and could read what is said here: take"
-            f" that from them with `chmod go-w {path}`, or choose another directory"
-            " with --data DIR"
-        )
-
-
-def _unusable(path: Path, problem: OSError) -> StoreError:
-    why = f"{problem.strerror}; choose another with --data DIR"
-    return StoreError(f"can't use the data directory {path}: {why}")
-
-
 def read_identity(data_dir: Path) -> Ed25519PrivateKey:
-    """The node's own key, made at the first call; without a folder at each."""
+    """
+    Load the node's identity key, generating and saving one on first use.
+
+    A member without a data directory gets a new key every time.
+    """
     if data_dir == NO_DATA_DIR:
         return Ed25519PrivateKey.generate()
     path = data_dir / "identity.json"
     try:
         if not path.exists():
-            new = msgspec.json.encode({"ed25519": os.urandom(32)})
-            replace_file(path, new + b"\n", sync=True)
-        _keep_private(path)
+            content = msgspec.json.encode({"ed25519": os.urandom(32)})
+            replace_file(path, content + b"\n", sync=True)
+        _restrict_to_owner(path)
         saved = json.loads(path.read_bytes())
         return Ed25519PrivateKey.from_private_bytes(convert(saved["ed25519"], bytes))
-    except OSError as problem:
-        raise _unusable(data_dir, problem) from None
+    except OSError as exc:
+        raise _unusable_directory_error(data_dir, exc) from None
     except (ValueError, KeyError, TypeError):
         raise StoreError(
-            f"{path} holds no identity: restore it from a backup, or move it away"
-            " and this node starts as somebody new"
+            f"{path} is not a valid identity file; restore it from a backup, or move"
+            " it aside to start this node with a new identity"
         ) from None
 
 
 def read_keyring(path: Path, is_ours: bool) -> keyring.KeyRing:
-    """The cluster's keys. Unless the file *has_local_invitation*, others decide who may read it."""
+    """
+    Load the cluster's keys from a file in Serf's key ring format.
+
+    Args:
+        path: The key ring file.
+        is_ours: Whether the node manages the file. If so, the file is made readable
+            only by its owner. Otherwise its permissions are left alone.
+    """
     try:
         if is_ours:
-            _keep_private(path)
-        listed = msgspec.json.decode(path.read_bytes(), type=list[str])
-        return keyring.KeyRing(list(map(keyring.parse_key, listed)))
-    except OSError as why:
-        raise StoreError(f"can't read the key ring {path}: {why.strerror}") from None
+            _restrict_to_owner(path)
+        encoded_keys = msgspec.json.decode(path.read_bytes(), type=list[str])
+        return keyring.KeyRing([keyring.parse_key(key) for key in encoded_keys])
+    except OSError as exc:
+        raise StoreError(f"cannot read the key ring {path}: {exc.strerror}") from None
     except (UsageError, ValueError):
         raise StoreError(
-            f"{path} is no key ring: want a JSON array of base64 keys of 16, 24"
-            " or 32 bytes (`gossipchat keygen --write` makes one)"
+            f"{path} is not a valid key ring; expected a JSON array of base64 keys of"
+            " 16, 24 or 32 bytes (`gossipchat keygen --write` creates one)"
         ) from None
 
 
 class KeyringManager(Struct):
     """
-    Changes the cluster's keys, one task after the other. The file comes first: a key
-    that is used but not kept would lock the node out of its cluster at its next start.
+    Apply key operations to the key ring, one at a time.
+
+    Each change is written to disk before it takes effect. A node that used a key
+    without persisting it would be locked out of its cluster after a restart.
     """
 
     ring: keyring.KeyRing | None
+    """The keys in use, or None if the cluster is not encrypted."""
     path: Path | None
-    """None: the keys live in memory only."""
+    """The key ring file, or None if the keys exist only in memory."""
     in_thread: Callable[..., Deferred[Any]]
+    """Runs a blocking function in a worker thread."""
     on_change: Callable[[], None]
+    """Called after the keys have changed."""
     lock: DeferredLock = msgspec.field(default_factory=DeferredLock)
+    """Held while an operation is in progress."""
 
     @deferred
     async def perform(self, task: events.KeyTask) -> events.KeyTaskDone:
-        """Fires with how it went, once the keys are changed and on disk."""
-        ring, why = self.ring, ""
+        """Perform a key operation, and report its result once it has been persisted."""
+        ring = self.ring
         if ring is None:
-            why = "this node has no key ring: its cluster is not encrypted"
-            return events.KeyTaskDone(task.task, False, why)
+            return events.KeyTaskDone(
+                task=task.task,
+                ok=False,
+                message="this node has no key ring; its cluster is not encrypted",
+            )
+        error = ""
         async with self.lock:
             try:
                 if task.operation != "list":
-                    await self._change(ring, task.operation, task.key or b"")
-            except UsageError as mistake:
-                why = str(mistake)
-            except OSError as problem:
-                why = f"can't write the key ring {self.path}: {problem.strerror}"
-            keys = tuple(map(keyring.format_key, ring.keys))
-        return events.KeyTaskDone(task.task, not why, why, keys, keys[0])
+                    await self._modify(ring, task.operation, task.key or b"")
+            except UsageError as exc:
+                error = str(exc)
+            except OSError as exc:
+                error = f"cannot write the key ring {self.path}: {exc.strerror}"
+            keys = tuple(keyring.format_key(key) for key in ring.keys)
+        return events.KeyTaskDone(
+            task=task.task, ok=not error, message=error, keys=keys, primary=keys[0]
+        )
 
-    async def _change(self, ring: keyring.KeyRing, operation: str, key: bytes) -> None:
-        wanted = keyring.KeyRing(ring.keys)
-        getattr(wanted, operation)(key)  # install, use or remove
-        if wanted.keys != ring.keys:
-            if self.path is not None:  # a link to the file stays a link
-                text = keyring.format_keyring_file(wanted.keys).encode()
-                await self.in_thread(replace_file, self.path.resolve(), text, sync=True)
-            getattr(ring, operation)(key)
-            self.on_change()
+    async def _modify(self, ring: keyring.KeyRing, operation: str, key: bytes) -> None:
+        updated = keyring.KeyRing(ring.keys)
+        _apply_key_operation(updated, operation, key)
+        if updated.keys == ring.keys:
+            return
+        if self.path is not None:
+            content = keyring.format_keyring_file(updated.keys).encode()
+            # Resolve the path so that a symlink's target is replaced, not the symlink.
+            await self.in_thread(replace_file, self.path.resolve(), content, sync=True)
+        _apply_key_operation(ring, operation, key)
+        self.on_change()
 
 
 class DelayedFile(CoalescedCall):
-    """Keeps what *get* gives then in *path*, ``within`` a time; a fault is logged."""
+    """
+    A JSON file that is written some time after ``schedule`` is called.
 
-    def __init__(self, clock: IReactorTime, path: Path, get: Callable[[], Any]) -> None:
-        super().__init__(clock, lambda: self._write(path, get()))
+    A failed write is logged, but only once until a write succeeds again.
+
+    Args:
+        clock: The reactor that times the delay.
+        path: The file to write.
+        get_value: Returns the file's content at the time of the write.
+    """
+
+    def __init__(
+        self, clock: IReactorTime, path: Path, get_value: Callable[[], Any]
+    ) -> None:
+        super().__init__(clock, self._write)
+        self._path = path
+        self._get_value = get_value
         self._is_failing = False
 
     def flush(self) -> None:
+        """Write the file immediately if a write is pending."""
         if self.cancel():
-            self._call()
+            self._write()
 
-    def _write(self, path: Path, value: object) -> None:
+    def _write(self) -> None:
         try:
-            write_json(path, value)
-            self._is_failing = False
-        except StoreError as why:
+            write_json(self._path, self._get_value())
+        except StoreError as exc:
             if not self._is_failing:
-                log.error("{why}", why=str(why))
+                log.error("{error}", error=str(exc))
             self._is_failing = True
+        else:
+            self._is_failing = False
 
 
-class _Known(Struct):
-    name: bytes  # it may be no proper text
+class _SavedMember(Struct):
+    name: bytes  # Member names come from the network and need not be valid UTF-8.
     host: str
     port: int
     key: AuthorKey | None
@@ -190,86 +213,188 @@ class _Known(Struct):
     left: bool
 
 
-class _Kept(Struct):
-    members: list[_Known] = []
+class _SavedMembership(Struct):
+    members: list[_SavedMember] = []
     counters: dict[str, int] = {}
 
 
 class MemberFile(DelayedFile):
-    """Whom a member without chat knows, and its counters, unless it has no folder."""
+    """
+    The member list and counters of a node without chat, stored in ``members.json``.
+
+    A node with chat stores them in its database. A member without a data directory
+    does not store them at all.
+    """
 
     def __init__(self, reactor: IReactorTime, data_dir: Path) -> None:
-        path, self._has_folder = data_dir / "members.json", data_dir != NO_DATA_DIR
-        if not (kept := read_json(path, _Kept)) and os.path.exists(path):
-            log.warn("{path} can't be read, and begins anew", path=str(path))
-        kept = kept or _Kept()
-        known = {one.name.decode(errors="surrogateescape"): one for one in kept.members}
-        self._known, self._counters = known, kept.counters
-        super().__init__(reactor, path, lambda: _Kept([*known.values()], kept.counters))
+        path = data_dir / "members.json"
+        super().__init__(reactor, path, self._snapshot)
+        self._has_data_dir = data_dir != NO_DATA_DIR
+
+        saved = read_json(path, _SavedMembership)
+        if saved is None:
+            if os.path.exists(path):
+                log.warn(
+                    "cannot read {path}; starting with an empty member list",
+                    path=str(path),
+                )
+            saved = _SavedMembership()
+        self._members: dict[str, _SavedMember] = {
+            member.name.decode(errors="surrogateescape"): member
+            for member in saved.members
+        }
+        self._counters: dict[str, int] = saved.counters
 
     def open(self) -> tuple[tuple[events.PersistMember, ...], dict[str, int]]:
-        """Members, the last one seen first, and counters. Their loss costs a search."""
-        members = []
-        for name, one in sorted(self._known.items(), key=lambda it: -it[1].wall_ms):
-            rest = Address(one.host, one.port), one.key, one.wall_ms, one.left
-            members.append(events.PersistMember(NodeName(name), *rest))
+        """Return the saved members, most recently seen first, and the counters."""
+        members = [
+            events.PersistMember(
+                name=NodeName(name),
+                address=Address(saved.host, saved.port),
+                key=saved.key,
+                wall_ms=saved.wall_ms,
+                left=saved.left,
+            )
+            for name, saved in self._members.items()
+        ]
+        members.sort(key=lambda member: -member.wall_ms)
         return tuple(members), dict(self._counters)
 
     def remember(self, changes: Iterable[object]) -> None:
-        """As the store's."""
-        for change in changes if self._has_folder else ():
+        """Persist changes to members and counters, like ``Store.remember``."""
+        if not self._has_data_dir:
+            return
+        for change in changes:
             self.schedule(WRITE_DELAY)
             match change:
                 case events.PersistMember(name, address, key, wall_ms, left):
-                    raw = name.encode(errors="surrogateescape")
-                    self._known[name] = _Known(raw, *address, key, wall_ms, left)
+                    self._members[name] = _SavedMember(
+                        name=name.encode(errors="surrogateescape"),
+                        host=address.host,
+                        port=address.port,
+                        key=key,
+                        wall_ms=wall_ms,
+                        left=left,
+                    )
                 case events.ForgetMember(name):
-                    self._known.pop(name, None)
-                case events.PersistCounter(what, value):
-                    self._counters[what] = value
+                    self._members.pop(name, None)
+                case events.PersistCounter(counter, value):
+                    # Counters stop the node from handling an event or query again
+                    # after a restart, so they cannot wait.
+                    self._counters[counter] = value
                     self.flush()
+
+    def _snapshot(self) -> _SavedMembership:
+        return _SavedMembership(
+            members=list(self._members.values()), counters=self._counters
+        )
 
 
 def write_json(path: Path, value: object, sync: bool = False) -> None:
-    """Replace *path* by *value*, with *sync* durably. Raises StoreError."""
+    """
+    Atomically replace a file with the JSON encoding of a value.
+
+    Args:
+        path: The file to write.
+        value: Any value that msgspec can encode.
+        sync: Whether to wait until the change is durable.
+
+    Raises:
+        StoreError: The file cannot be written.
+    """
     try:
-        text = msgspec.json.encode(value)
-    except UnicodeEncodeError:  # a member's name may be any bytes; this is slower
-        text = json.dumps(msgspec.to_builtins(value)).encode()
+        content = msgspec.json.encode(value)
+    except UnicodeEncodeError:
+        # A member's name may contain surrogates. The standard library's encoder is
+        # slower, but can escape them.
+        content = json.dumps(msgspec.to_builtins(value)).encode()
     try:
-        replace_file(path, text, sync)
-    except OSError as problem:
-        raise StoreError(f"can't write {path}: {problem.strerror}") from None
+        replace_file(path, content, sync=sync)
+    except OSError as exc:
+        raise StoreError(f"cannot write {path}: {exc.strerror}") from None
 
 
 def read_json(path: Path | None, expected_type: Any = Any) -> Any:
-    """What is in *path*; None: nothing, or nothing that is of the type *shape*."""
+    """Read a JSON file, or return None if it is missing, invalid or the wrong type."""
+    if path is None:
+        return None
     try:
-        return path and convert(json.loads(path.read_bytes()), expected_type)
+        return convert(json.loads(path.read_bytes()), expected_type)
     except (OSError, ValueError, RecursionError):
         return None
 
 
 def replace_file(path: Path, content: bytes, sync: bool = False) -> None:
-    """Write it (0600) whole or not at all, with *sync* durably. Raises OSError."""
-    beside = path.with_name(path.name + ".new")
-    beside.unlink(missing_ok=True)  # it might be a link, or open to others
-    with open(beside, "xb", opener=partial(os.open, mode=0o600)) as file:
+    """
+    Atomically replace a file with one that only its owner can read.
+
+    Args:
+        path: The file to write.
+        content: The new content.
+        sync: Whether to wait until the change is durable.
+
+    Raises:
+        OSError: The file cannot be written.
+    """
+    temporary = path.with_name(path.name + ".new")
+    # Never reuse an existing file: it could be a link, or readable by other users.
+    temporary.unlink(missing_ok=True)
+    with open(temporary, "xb", opener=partial(os.open, mode=0o600)) as file:
         file.write(content)
         if sync:
             file.flush()
             os.fsync(file)
-    beside.replace(path)
+    temporary.replace(path)
     if sync:
-        folder = os.open(path.parent, os.O_RDONLY)
+        directory = os.open(path.parent, os.O_RDONLY)
         try:
-            os.fsync(folder)
+            os.fsync(directory)
         finally:
-            os.close(folder)
+            os.close(directory)
 
 
-def _keep_private(path: Path) -> None:
-    """It was copied here, perhaps. Where a link leads to, somebody else decides."""
+def _apply_key_operation(ring: keyring.KeyRing, operation: str, key: bytes) -> None:
+    operations = {"install": ring.install, "use": ring.use, "remove": ring.remove}
+    operations[operation](key)
+
+
+def _check_permissions(path: Path) -> None:
+    """
+    Reject a data directory that another user owns or can write to.
+
+    Such a user could replace the node's files and impersonate it. Root and the groups
+    of this process are trusted, because that is how containers get access to volumes.
+    """
+    stat = path.stat()
+    if stat.st_uid not in (0, os.geteuid()):
+        raise StoreError(
+            f"{path} belongs to another user (uid {stat.st_uid}), who could read this"
+            " node's messages; run the node as that user, take ownership with `chown`,"
+            " or choose another directory with --data DIR"
+        )
+    is_our_group = stat.st_gid in (os.getegid(), *os.getgroups())
+    forbidden_bits = 0o002 if is_our_group else 0o022
+    if stat.st_mode & forbidden_bits:
+        raise StoreError(
+            f"{path} is writable by other users, who could read this node's messages;"
+            f" run `chmod go-w {path}` or choose another directory with --data DIR"
+        )
+
+
+def _unusable_directory_error(path: Path, exc: OSError) -> StoreError:
+    return StoreError(
+        f"cannot use the data directory {path}: {exc.strerror}; choose another with"
+        " --data DIR"
+    )
+
+
+def _restrict_to_owner(path: Path) -> None:
+    """
+    Make a secret file private, in case it was copied here with loose permissions.
+
+    A symlink's target, or a file that we may not change, is managed by someone else
+    and is left as it is.
+    """
     if path.stat().st_mode & 0o077 and not path.is_symlink():
-        with suppress(OSError):  # not ours, but readable: that is how it was meant
+        with suppress(OSError):
             path.chmod(0o600)

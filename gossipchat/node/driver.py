@@ -1,10 +1,9 @@
 """
-The driver: brings the peer what happens, and carries out what it decides.
+Connect the sans-I/O state machines to the network, the clock and the disk.
 
-``peer.Peer`` knows no clock, socket or disk. What those bring goes into ``Driver.feed``
-as events; each event's effects are carried out in ``_do``, one case for each kind. All
-of it runs in the reactor's thread, one event after the other; the disk answers from its
-own threads.
+``Driver.feed`` passes an event to the ``Peer`` and carries out the effects that it
+returns. Events are handled one at a time in the reactor thread. The store works in its
+own threads and reports back through ``Driver.feed_from_thread``.
 """
 
 from __future__ import annotations
@@ -12,7 +11,6 @@ from __future__ import annotations
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Hashable
-from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -43,13 +41,20 @@ if TYPE_CHECKING:
 log = Logger()
 
 STALL_THRESHOLD = 0.2
-"""A timer this many seconds late means that the process did not run."""
+"""Seconds by which a timer must be late for the process to count as having stalled."""
+
 SETTLE_TIMEOUT = 2.0
-"""Seconds that a stop waits for the disk, so that what was said is answered."""
+"""Maximum seconds that shutdown waits for pending messages to be written to disk."""
+
+SETTLE_POLL_INTERVAL = 0.005
+"""Seconds between checks for pending messages during shutdown."""
+
 REVEAL_RETRY_MS = 60_000
-"""After the disk has failed, what is due is looked for again after this time."""
+"""Milliseconds until the search for held-back messages is retried after a disk
+error."""
+
 DISK_ERROR_LOG_INTERVAL = 600.0
-"""Seconds until a disk that fails is logged again."""
+"""Minimum seconds between log entries about failed writes."""
 
 UNTRUSTED_EVENTS = (
     membership.PacketReceived,
@@ -58,9 +63,11 @@ UNTRUSTED_EVENTS = (
     membership.PacketRejected,
     replication.FrameReceived,
     replication.FramesReceived,
-    replication.Salvaged,  # or it would end the node at each start
+    # Salvage resumes after a restart, so a bad batch would crash the node every time.
+    replication.Salvaged,
 )
-"""Events that are dropped when handling them fails; at others the node ends."""
+"""Events that are dropped if handling them raises an exception. An exception from any
+other event shuts the node down."""
 
 BEST_EFFORT_EFFECTS = (
     membership.SendPacket,
@@ -71,276 +78,409 @@ BEST_EFFORT_EFFECTS = (
     Notify,
     Count,
 )
-"""Effects that may fail: packets get lost, links break, and watchers have mistakes."""
+"""Effects that may fail without harm. The protocols already cope with lost packets and
+broken links, and the state machines do not depend on watchers."""
 
-STOPPING = "the node is stopping: this was not answered"
+STOPPING = "the request was not completed because the node is shutting down"
 
 
-class _Asker(Struct):
-    question: Event
-    fires: Deferred[Any]
+class _PendingRequest(Struct):
+    request: Event
+    result: Deferred[Any]
     on_reply: Callable[[QueryReply], None] | None
 
 
-@dataclass(eq=False)
 class Driver:
-    """Runs a peer on real sockets, clocks and disks."""
+    """
+    Run a ``Peer`` on a real reactor.
 
-    _peer: Peer
-    _transport: Transport
-    _store: Store
-    """Without chat only its ``remember`` is called."""
-    _keys: KeyringManager
-    _told: Callable[[object], None]
-    """Takes each happening (what ``Notify`` holds) and each ``Line``, in order."""
-    _crashed: Callable[[], None]
-    """The peer has raised on a timer or on own input: its state can't be trusted any
-    more, so the node ends (the log is safe)."""
+    Args:
+        peer: The combined state machines.
+        transport: The network transport, which also provides the reactor and timers.
+        store: The database. A node without chat passes a ``MemberFile`` instead, since
+            it only ever needs ``remember``.
+        keys: Applies changes to the key ring.
+        on_event: Called in order with the event of each ``Notify`` effect and with each
+            delivered chat message.
+        on_crash: Called if a bug has left the peer in a state that cannot be trusted.
+            The node must then shut down. Data on disk is not affected.
 
-    def __post_init__(self) -> None:
-        self._reactor, self._links = self._transport.reactor, self._transport.links
-        self._events: deque[Event] = deque()
-        self._from_threads: deque[Event] = deque()
-        self._threads_called = False
-        self._busy = False
-        self._stopped = False
-        self._awake_since = 0.0
-        self._disk_logged = float("-inf")
-        self._askers: dict[Hashable, _Asker] = {}
-        self._logged: set[tuple[str, type, type]] = set()
+    Attributes:
+        counts: The totals of all ``Count`` effects, and the driver's own counters.
+        commit_durations: The times from submitting a write until it was on disk.
+    """
+
+    def __init__(
+        self,
+        peer: Peer,
+        transport: Transport,
+        store: Store,
+        keys: KeyringManager,
+        on_event: Callable[[object], None],
+        on_crash: Callable[[], None],
+    ) -> None:
         self.counts: Counter[str] = Counter()
         self.commit_durations = DurationHistogram()
-        """From handing a batch to the store until it is on disk."""
+        self._peer = peer
+        self._transport = transport
+        self._reactor = transport.reactor
+        self._links = transport.links
+        self._store = store
+        self._keys = keys
+        self._on_event = on_event
+        self._on_crash = on_crash
+        self._events: deque[Event] = deque()
+        self._events_from_threads: deque[Event] = deque()
+        self._is_wakeup_pending = False
+        self._is_handling = False
+        self._is_stopped = False
+        self._last_stall_ended_at = 0.0
+        self._disk_error_logged_at = float("-inf")
+        self._pending: dict[Hashable, _PendingRequest] = {}
+        self._logged_bugs: set[tuple[str, type, type]] = set()
+        self._effect_handlers = self._build_effect_handlers()
 
-    # --- events in ----------------------------------------------------------
+    # --- Events -----------------------------------------------------------------------
 
     def feed(self, event: Event) -> None:
-        """Let the peer handle *event*, after those already under way."""
+        """
+        Pass an event to the peer and carry out the resulting effects.
+
+        If an effect leads to another call of this method, the new event is queued until
+        all effects of the current event have been carried out.
+        """
         self._events.append(event)
-        if self._busy or self._stopped:
+        if self._is_handling or self._is_stopped:
             return
-        self._busy = True
+        self._is_handling = True
         try:
-            while self._events and not self._stopped:
-                for effect in self._handled(self._events.popleft()):
-                    self._carry_out(effect)
+            while self._events and not self._is_stopped:
+                for effect in self._handle(self._events.popleft()):
+                    self._perform(effect)
         finally:
-            self._busy = False
+            self._is_handling = False
 
     def feed_from_thread(self, event: Event) -> None:
-        """``feed`` for other threads; what comes together wakes the reactor once."""
-        self._from_threads.append(event)
-        if not self._threads_called:
-            self._threads_called = True
-            self._reactor.callFromThread(self._feed_from_threads)
-
-    def _feed_from_threads(self) -> None:
-        self._threads_called = False  # first: what comes from now on calls again
-        while self._from_threads:
-            self.feed(self._from_threads.popleft())
+        """Feed an event from another thread. A burst wakes the reactor only once."""
+        self._events_from_threads.append(event)
+        if not self._is_wakeup_pending:
+            self._is_wakeup_pending = True
+            self._reactor.callFromThread(self._drain_events_from_threads)
 
     def request(
-        self, question: Any, on_reply: Callable[[QueryReply], None] | None = None
+        self, request: Any, on_reply: Callable[[QueryReply], None] | None = None
     ) -> Deferred[Any]:
         """
-        Feed *question*, an event whose ``ask`` no other one has; fires with its
-        outcome, fails with Refused. *on_reply* is called with each reply to a query.
+        Feed a request event and wait for the peer to complete it.
+
+        Args:
+            request: An event with a unique ``request_id``.
+            on_reply: For a query, called with each ack and response.
+
+        Returns:
+            A Deferred that fires with the result, or fails with ``RefusedError``.
         """
-        if self._stopped:
+        if self._is_stopped:
             return fail(RefusedError(STOPPING))
-        asker = self._askers[question.request_id] = _Asker(
-            question, Deferred(), on_reply
+        result: Deferred[Any] = Deferred()
+        self._pending[request.request_id] = _PendingRequest(
+            request=request, result=result, on_reply=on_reply
         )
-        self.feed(question)
-        return asker.fires
+        self.feed(request)
+        return result
 
     async def settled(self) -> None:
-        """Until all that was said until now is answered, or SETTLING is over."""
-        until, askers = self._reactor.seconds() + SETTLE_TIMEOUT, self._askers
-        said = {ask for ask in askers if type(askers[ask].question) is chat.SayRequest}
-        while not said.isdisjoint(askers) and self._reactor.seconds() < until:
-            await deferLater(self._reactor, 0.005)
+        """Wait up to ``SETTLE_TIMEOUT`` for messages sent so far to be acknowledged."""
+        deadline = self._reactor.seconds() + SETTLE_TIMEOUT
+        sends = {
+            request_id
+            for request_id, pending in self._pending.items()
+            if type(pending.request) is chat.SayRequest
+        }
+        while not sends.isdisjoint(self._pending):
+            if self._reactor.seconds() >= deadline:
+                return
+            await deferLater(self._reactor, SETTLE_POLL_INTERVAL)
 
     def stop(self) -> None:
-        """Take no more events; the timers end with the transport."""
-        self._stopped = True
-        for ask in list(self._askers):
-            self._answer(ask, RefusedError(STOPPING))
+        """Stop handling events, and fail all pending requests."""
+        # Timers belong to the transport, which cancels them when it stops.
+        self._is_stopped = True
+        for request_id in list(self._pending):
+            self._finish_request(request_id, RefusedError(STOPPING))
 
-    def _handled(self, event: Event) -> list[Effect]:
+    def _drain_events_from_threads(self) -> None:
+        # Clear the flag first, or an event that arrives after the loop would be missed.
+        self._is_wakeup_pending = False
+        while self._events_from_threads:
+            self.feed(self._events_from_threads.popleft())
+
+    def _handle(self, event: Event) -> list[Effect]:
         try:
             return self._peer.handle(event, Moment(self._reactor.seconds(), wall_ms()))
-        except Exception as problem:
+        except Exception as exc:
             if isinstance(event, UNTRUSTED_EVENTS):
-                return [Notify(HandlingFailed(event, problem))]
-            self._crash("a mistake in gossipchat keeps it from working")
+                return [Notify(HandlingFailed(item=event, exc=exc))]
+            self._crash("internal error while handling an event")
             return []
 
-    def _crash(self, why: str) -> None:
-        log.failure("the node ends: {why}", why=why)
-        self._stopped = True
-        self._crashed()
+    # --- Containing bugs --------------------------------------------------------------
 
-    def _drop(self, counter: str, what: object, problem: Exception) -> None:
+    def _crash(self, reason: str) -> None:
+        log.failure("shutting down: {reason}", reason=reason)
+        self._is_stopped = True
+        self._on_crash()
+
+    def _drop(self, counter: str, item: object, exc: Exception) -> None:
         """
-        A mistake of ours costs *what*, and its link. Each kind is logged once: a packet
-        that finds one can be sent again and again, and must not fill the disk.
+        Drop an event or effect that triggered a bug, and close its link if it has one.
+
+        Each kind of failure is logged only once. Otherwise an attacker who found a bug
+        could fill the disk by sending the same packet repeatedly.
         """
         self.counts[counter] += 1
-        kind, failure = (counter, type(what), type(problem)), Failure(problem)
-        if kind not in self._logged:
-            self._logged.add(kind)
-            log.failure("a mistake in gossipchat: something was dropped", failure)
-        if isinstance(what, replication.FramesReceived):
-            # handle them one by one, so that only the bad one is lost; those that were
-            # handled already are recognised
-            self._events.extendleft(reversed(what.frames))
-        elif isinstance(what, replication.FrameReceived | replication.SendFrames):
-            self._links.end(what.link, "error")
-            self.feed(replication.LinkEnded(what.link, "error"))
+        bug = (counter, type(item), type(exc))
+        if bug not in self._logged_bugs:
+            self._logged_bugs.add(bug)
+            log.failure(
+                "internal error; dropped a {item_type}",
+                Failure(exc),
+                item_type=type(item).__name__,
+            )
+        if isinstance(item, replication.FramesReceived):
+            # Retry the frames individually so that only the bad one is lost. Any that
+            # were already handled are recognized as duplicates.
+            self._events.extendleft(reversed(item.frames))
+        elif isinstance(item, replication.FrameReceived | replication.SendFrames):
+            self._links.end(item.link, "error")
+            self.feed(replication.LinkEnded(link=item.link, reason="error"))
 
-    # --- effects out --------------------------------------------------------
+    # --- Effects ----------------------------------------------------------------------
 
-    def _carry_out(self, effect: Effect) -> None:
+    def _build_effect_handlers(self) -> dict[type, Callable[[Any], None]]:
+        return {
+            StartTimer: self._start_timer,
+            Count: self._count,
+            Notify: self._notify,
+            chat.Deliver: self._deliver,
+            # Requests
+            effects.RequestCompleted: self._complete_request,
+            effects.RequestRejected: self._reject_request,
+            membership.QueryReplyReceived: self._forward_query_reply,
+            # Network
+            membership.SendPacket: self._send_packet,
+            membership.OpenStream: self._open_stream,
+            membership.RespondOnStream: self._respond_on_stream,
+            membership.CheckIdentity: self._check_identity,
+            replication.Dial: self._dial,
+            replication.SendFrames: self._send_frames,
+            replication.EndLink: self._end_link,
+            # Disk
+            chat.Persist: self._persist,
+            chat.Reveal: self._reveal,
+            chat.Reread: self._reread,
+            chat.RememberRoom: self._remember,
+            chat.RereadsFinished: self._remember,
+            effects.Rename: self._rename_feed,
+            replication.Load: self._load,
+            membership.PersistMember: self._remember_member,
+            membership.ForgetMember: self._remember,
+            membership.PersistCounter: self._remember,
+            membership.KeyTask: self._perform_key_task,
+        }
+
+    def _perform(self, effect: Effect) -> None:
         """
-        What can't be done and nobody relies on is left undone; without the rest the
-        peer would wait for ever, so the node ends. Raises nothing: a reader that
-        raises is dropped by the reactor, and the node would receive nothing more.
+        Carry out one effect, without ever raising.
+
+        The reactor removes a reader that raises, after which the node would receive
+        nothing more. If an essential effect fails, the peer would wait forever for its
+        result, so the node shuts down instead.
         """
+        handler = self._effect_handlers.get(type(effect))
+        if handler is None:
+            return
         try:
-            self._do(effect)
-        except Exception as problem:
+            handler(effect)
+        except Exception as exc:
             if isinstance(effect, BEST_EFFORT_EFFECTS):
-                self._drop("effects.failed", effect, problem)
+                self._drop("effects.failed", effect, exc)
             else:
-                self._crash("it can't do what all else waits for")
+                self._crash(f"internal error while performing {type(effect).__name__}")
 
-    def _do(self, effect: Effect) -> None:
-        match effect:
-            case membership.SendPacket(to, parts, crc):
-                self._transport.send_packet(to, parts, crc)
-            case StartTimer(key, delay):
-                due = self._reactor.seconds() + delay
-                self._transport.call_later(delay, self._timer_fired, key, due)
-            case Count(what, by):
-                self.counts[what] += by
-            case Notify(HandlingFailed(what, problem)):
-                self._drop("messages.failed", what, problem)
-            case Notify(happening):
-                self._told(happening)
-            case replication.SendFrames(link, frames):
-                if self._links.send(link, frames):
-                    self.feed(replication.Drained(link))
-            case chat.Persist():
-                self._persist(effect)
-            case chat.Deliver(lines):
-                for line in lines:
-                    self._told(line)
-            case effects.RequestCompleted(ask, outcome):
-                self._answer(ask, outcome)
-            case effects.RequestRejected(ask, why, wait):
-                self._answer(
-                    ask, RateLimitError(why, wait) if wait else RefusedError(why)
-                )
-            case membership.QueryReplyReceived(ask, reply):
-                if (asker := self._askers.get(ask)) and asker.on_reply:
-                    with log.failuresHandled("whoever sent a query raised at a reply"):
-                        asker.on_reply(reply)
-            case chat.Reveal():
-                later = chat.Revealed((), effect.now_ms + REVEAL_RETRY_MS)
-                self._store.reveal(effect, partial(self._disk_answered, later))
-            case chat.Reread():
-                failed = chat.RereadDone((), effect, failed=True)
-                self._store.reread(effect, partial(self._disk_answered, failed))
-            case chat.RememberRoom() | chat.RereadsFinished():
-                self._store.remember((effect,))
-            case membership.OpenStream():
-                self._transport.open_stream(effect)
-            case membership.RespondOnStream(MessageStream() as stream, message):
-                stream.respond(message)
-            case replication.Dial(peer, address):
-                self._links.dial(peer, address)
-            case replication.EndLink(link, reason):
-                self._links.end(link, reason)
-            case effects.Rename():
-                self._store.rename(effect)
-            case replication.Load():
-                self._load(effect)
-            case membership.PersistMember():
-                self._store.remember((replace(effect, wall_ms=wall_ms()),))
-            case membership.ForgetMember() | membership.PersistCounter():
-                self._store.remember((effect,))
-            case membership.KeyTask():
-                self._keys.perform(effect).addCallback(self.feed)
-            case membership.CheckIdentity(key, address):
-                self._links.check_key(key, address)
-
-    def _answer(self, ask: Hashable, outcome: object) -> None:
-        """An answer that nobody waits for (any more) is dropped."""
-        if asker := self._askers.pop(ask, None):
-            if isinstance(outcome, RefusedError):
-                outcome = Failure(outcome)
-            asker.fires.callback(outcome)
+    def _start_timer(self, timer: StartTimer) -> None:
+        due = self._reactor.seconds() + timer.delay
+        self._transport.call_later(timer.delay, self._timer_fired, timer.key, due)
 
     def _timer_fired(self, key: Hashable, due: float) -> None:
-        """
-        After a stall, what lies in the sockets is older than the timers: it is read
-        first, and the peer is told, so that nobody is blamed for our own pause.
-        """
         now = self._reactor.seconds()
-        gap = now - due
-        if gap > STALL_THRESHOLD and due >= self._awake_since:
-            self._awake_since = now
+        lateness = now - due
+        if lateness > STALL_THRESHOLD and due >= self._last_stall_ended_at:
+            # Acks may have arrived during the stall. Read them and tell the peer about
+            # the stall before any timeout fires, so that no member is suspected for it.
+            self._last_stall_ended_at = now
             self.counts["stalls"] += 1
-            self.counts["stalls.ms"] += round(gap * 1000)
+            self.counts["stalls.ms"] += round(lateness * 1000)
             self._transport.drain_udp()
-            self.feed(effects.Stalled(gap))
+            self.feed(effects.Stalled(lateness))
         self.feed(effects.TimerFired(key))
 
-    def _persist(self, batch: chat.Persist) -> None:
-        began = self._reactor.seconds()
+    def _count(self, count: Count) -> None:
+        self.counts[count.name] += count.amount
 
-        def done(outcome: chat.Persisted | GossipChatError) -> None:
-            if isinstance(outcome, GossipChatError):
-                failed = chat.PersistFailed(batch.number, str(outcome))
-                self.feed_from_thread(failed)
-                if began - self._disk_logged >= DISK_ERROR_LOG_INTERVAL:
-                    self._disk_logged = began
-                    log.error("nothing can be kept: {why}", why=str(outcome))
-            else:
-                # in the writer's thread, and in no other
-                self.commit_durations = self.commit_durations.with_sample(
-                    self._reactor.seconds() - began
-                )
-                self.feed_from_thread(outcome)
+    def _notify(self, notification: Notify) -> None:
+        event = notification.event
+        if isinstance(event, HandlingFailed):
+            self._drop("messages.failed", event.item, event.exc)
+        else:
+            self._on_event(event)
 
-        self._store.persist(batch, done)
+    def _deliver(self, delivery: chat.Deliver) -> None:
+        for message in delivery.messages:
+            self._on_event(message)
 
-    def _disk_answered(self, instead: Event, told: Event | GossipChatError) -> None:
-        self.feed_from_thread(instead if isinstance(told, GossipChatError) else told)
+    # --- Effects: requests ------------------------------------------------------------
+
+    def _complete_request(self, completed: effects.RequestCompleted) -> None:
+        self._finish_request(completed.request_id, completed.result)
+
+    def _reject_request(self, rejected: effects.RequestRejected) -> None:
+        error = RefusedError(rejected.reason)
+        if rejected.retry_after:
+            error = RateLimitError(rejected.reason, rejected.retry_after)
+        self._finish_request(rejected.request_id, error)
+
+    def _finish_request(self, request_id: Hashable, result: object) -> None:
+        """Fire the Deferred of a request, if the request is still pending."""
+        pending = self._pending.pop(request_id, None)
+        if pending is None:
+            return
+        if isinstance(result, RefusedError):
+            pending.result.errback(Failure(result))
+        else:
+            pending.result.callback(result)
+
+    def _forward_query_reply(self, received: membership.QueryReplyReceived) -> None:
+        pending = self._pending.get(received.request_id)
+        if pending is not None and pending.on_reply is not None:
+            with log.failuresHandled("a query's reply callback raised an exception"):
+                pending.on_reply(received.reply)
+
+    # --- Effects: network -------------------------------------------------------------
+
+    def _send_packet(self, packet: membership.SendPacket) -> None:
+        self._transport.send_packet(packet.to, packet.parts, packet.crc)
+
+    def _open_stream(self, request: membership.OpenStream) -> None:
+        self._transport.open_stream(request)
+
+    def _respond_on_stream(self, response: membership.RespondOnStream) -> None:
+        if isinstance(response.stream, MessageStream):
+            response.stream.respond(response.message)
+
+    def _check_identity(self, check: membership.CheckIdentity) -> None:
+        self._links.check_key(check.key, check.address)
+
+    def _dial(self, dial: replication.Dial) -> None:
+        self._links.dial(dial.peer, dial.address)
+
+    def _send_frames(self, send: replication.SendFrames) -> None:
+        has_room_for_more = self._links.send(send.link, send.frames)
+        if has_room_for_more:
+            self.feed(replication.Drained(send.link))
+
+    def _end_link(self, end: replication.EndLink) -> None:
+        self._links.end(end.link, end.reason)
+
+    # --- Effects: disk ----------------------------------------------------------------
+
+    def _persist(self, write: chat.Persist) -> None:
+        started_at = self._reactor.seconds()
+        self._store.persist(write, partial(self._write_finished, write, started_at))
+
+    def _write_finished(
+        self,
+        write: chat.Persist,
+        started_at: float,
+        result: chat.Persisted | GossipChatError,
+    ) -> None:
+        if not isinstance(result, GossipChatError):
+            # Only the store's writer thread reports success, so no lock is needed.
+            duration = self._reactor.seconds() - started_at
+            self.commit_durations = self.commit_durations.with_sample(duration)
+            self.feed_from_thread(result)
+            return
+        reason = str(result)
+        self.feed_from_thread(chat.PersistFailed(number=write.number, reason=reason))
+        if started_at - self._disk_error_logged_at >= DISK_ERROR_LOG_INTERVAL:
+            self._disk_error_logged_at = started_at
+            log.error("cannot store messages: {reason}", reason=reason)
+
+    def _reveal(self, request: chat.Reveal) -> None:
+        retry = chat.Revealed(messages=(), next_due_ms=request.now_ms + REVEAL_RETRY_MS)
+        self._store.reveal(request, partial(self._feed_result, on_error=retry))
+
+    def _reread(self, request: chat.Reread) -> None:
+        failed = chat.RereadDone(messages=(), remaining=request, failed=True)
+        self._store.reread(request, partial(self._feed_result, on_error=failed))
+
+    def _feed_result(self, result: Event | GossipChatError, *, on_error: Event) -> None:
+        self.feed_from_thread(
+            on_error if isinstance(result, GossipChatError) else result
+        )
 
     def _load(self, load: replication.Load) -> None:
-        where = (load.feed, load.first, load.last)
+        def on_result(result: object) -> None:
+            # The result is an exception if the read failed.
+            batches = tuple(result) if isinstance(result, list) else ()
+            loaded = replication.Loaded(
+                link=load.link,
+                feed=load.feed,
+                first=load.first,
+                last=load.last,
+                batches=batches,
+            )
+            self.feed_from_thread(loaded)
 
-        def done(runs: object) -> None:
-            found = tuple(runs) if isinstance(runs, list) else ()
-            self.feed_from_thread(replication.Loaded(load.link, *where, found))
+        self._store.read(
+            lambda reader: reader.batches(
+                load.feed, load.first, load.last, load.max_bytes
+            ),
+            on_result,
+        )
 
-        self._store.read(lambda reader: reader.batches(*where, load.max_bytes), done)
+    def _remember(self, change: Any) -> None:
+        self._store.remember((change,))
+
+    def _remember_member(self, member: membership.PersistMember) -> None:
+        # The membership state machine has no wall clock.
+        self._remember(replace(member, wall_ms=wall_ms()))
+
+    def _rename_feed(self, rename: effects.Rename) -> None:
+        self._store.rename(rename)
+
+    def _perform_key_task(self, task: membership.KeyTask) -> None:
+        self._keys.perform(task).addCallback(self.feed)
 
 
 def use_monotonic_clock(reactor: Any, clock: Callable[[], float] | None = None) -> None:
     """
-    Let *reactor* time its calls, those that wait included, by a clock nobody can set.
+    Make a reactor schedule its delayed calls, including pending ones, monotonically.
 
-    Twisted goes by the time of day. Set back by an hour, every call would wait for an
-    hour, and a node would neither probe nor gossip; set ahead, all would be due at
-    once. BOOTTIME counts sleep, too, so a laptop that wakes knows that it has stalled.
+    Twisted uses the wall clock. If that were set back by an hour, the node would stop
+    probing and gossiping for an hour. If it were set forward, every timeout would
+    expire immediately.
+
+    Args:
+        reactor: The reactor to modify.
+        clock: The clock to use. The default is ``CLOCK_BOOTTIME`` where available. It
+            keeps running during suspend, so a laptop notices the stall when it wakes.
     """
-    kind = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-    clock = clock or partial(time.clock_gettime, kind)
-    ahead = clock() - reactor.seconds()
+    if clock is None:
+        clock_id = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+        clock = partial(time.clock_gettime, clock_id)
+    offset = clock() - reactor.seconds()
     reactor.seconds = clock
     for call in reactor.getDelayedCalls():
-        call.time += ahead
+        call.time += offset
         call.seconds = clock

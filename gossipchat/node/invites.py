@@ -1,10 +1,14 @@
 """
-How a second machine comes in: one line with an address and the cluster's key, which is
-made here and taken there.
+Create and accept invite codes, which let a node on another host join the cluster.
 
-A node that was started without options listens on loopback and has no key. So what is
-agreed is kept in its folder, ``network.json`` and ``keyring.json``, and the node starts
-again. What its command line or configuration file says still comes first.
+An invite code contains up to three seed addresses, the cluster's key and its label::
+
+    gossipchat:10.0.0.2:7946,10.0.0.3:7946/KEY/LABEL
+
+A node that was started without options listens on loopback and has no key. To invite or
+accept, it saves new settings to ``network.json`` and ``keyring.json`` in its data
+directory and restarts. The command line and the configuration file take precedence over
+those settings.
 """
 
 from base64 import b64decode, urlsafe_b64encode
@@ -21,6 +25,7 @@ from gossipchat.membership.events import Member, Status
 from gossipchat.net.addresses import resolve_local_addresses
 from gossipchat.node.data_dir import read_json, replace_file, write_json
 from gossipchat.node.settings import (
+    ALL_INTERFACES,
     DEFAULT_PORT,
     NETWORK_FILE,
     NodeSettings,
@@ -30,113 +35,176 @@ from gossipchat.types import split_host_port
 from gossipchat.wire.keyring import KeyRing, format_keyring_file
 
 SCHEME = "gossipchat:"
-ALL_INTERFACES = "0.0.0.0"  # noqa: S104
+
 MAX_ADDRESSES = 3
-"""In an invitation: the first one's machine may be off tomorrow."""
+"""Maximum number of seeds in an invite code. There are several because the inviter's
+host may be offline by the time the code is used."""
 
 
 class InviteManager(Struct):
     """
-    Makes and takes lines such as ``gossipchat:10.0.0.2:7946,10.0.0.3:7946/KEY/LABEL``.
-    What raises GossipChatError has changed nothing.
+    Create and accept invite codes on behalf of a running node.
+
+    A method that raises ``GossipChatError`` leaves the node's settings unchanged.
     """
 
     settings: NodeSettings
     reload_settings: Callable[[], NodeSettings]
-    """Gives the settings as they would be at a start now."""
+    """Returns the settings that the node would have if it restarted now."""
     keyring: KeyRing | None
     members: Callable[[], list[Member]]
     restart: Callable[[], None]
 
     @property
     def is_open(self) -> bool:
-        """Whether other machines can be invited. If not, see ``open``."""
+        """Whether the node can create invites, which takes a key and network access."""
         return self.keyring is not None and not is_loopback(self.settings.listen[0])
 
     def create(self, local_name: str) -> str:
+        """
+        Return an invite code whose first seed is this node.
+
+        Args:
+            local_name: This node's name in the member list.
+
+        Raises:
+            RefusedError: The node is not open to other hosts. See ``open``.
+        """
         if self.keyring is None or not self.is_open:
             raise RefusedError(
-                "This node talks with this machine alone. To let others in it must"
-                " listen to the network, with a key that keeps strangers out, and start"
-                " again."
+                "This node is not set up for invites yet. To invite someone, it must"
+                " restart with an encryption key and listen on the network."
             )
-        living = [m for m in self.members() if m.status is Status.ALIVE and m.key]
-        living.sort(key=lambda one: one.name != local_name)
-        places = [str(m.address) for m in living if not is_loopback(m.address.host)]
-        first = ",".join(list(dict.fromkeys(places))[:MAX_ADDRESSES])
+        # Members without an identity key are Serf agents, which are not used as seeds.
+        nodes = [
+            member
+            for member in self.members()
+            if member.status is Status.ALIVE
+            and member.key
+            and not is_loopback(member.address.host)
+        ]
+        nodes.sort(key=lambda member: member.name != local_name)
+        addresses = list(dict.fromkeys(str(member.address) for member in nodes))
+
+        seeds = ",".join(addresses[:MAX_ADDRESSES])
         key = urlsafe_b64encode(self.keyring.primary).decode().rstrip("=")
         label = quote(self.settings.label, safe="")
-        return f"{SCHEME}{first}/{key}/{label}".removesuffix("/")
+        return f"{SCHEME}{seeds}/{key}/{label}".removesuffix("/")
 
     def open(self) -> None:
-        """Listen to the network from now on, with a key: starts the node again."""
-        self._restart_with({"label": self.settings.label}, urandom(32))
+        """Restart the node so that it listens on the network and has a key."""
+        self._restart_with({"label": self.settings.label}, key=urandom(32))
 
     def accept(self, code: str) -> None:
-        """Join the cluster that *line* invites to: starts the node again."""
-        text = "".join(code.split())  # as it was pasted, over two rows perhaps
-        places, _, rest = text.removeprefix(SCHEME).partition("/")
-        secret, _, label = rest.partition("/")
-        network: dict[str, Any] = {"seed": places.split(",")}
-        try:
-            if not text.startswith(SCHEME):
-                raise ValueError
-            for address in network["seed"]:
-                split_host_port(address)
-            padded = secret + "=" * (-len(secret) % 4)
-            key = KeyRing([b64decode(padded, b"-_", validate=True)]).primary
-            network["label"] = unquote(label, errors="strict")
-        except (ValueError, UsageError):
-            raise UsageError(
-                "that is no invitation: paste the whole line that `gossipchat invite`"
-                " prints, from gossipchat: to its end"
-            ) from None
-        if self.keyring is not None and key not in self.keyring.keys:
+        """
+        Restart the node so that it joins the cluster described by an invite code.
+
+        Raises:
+            UsageError: The code is malformed.
+            RefusedError: The node belongs to another cluster, or was started with
+                options that would override the invite.
+        """
+        invite = _parse_invite(code)
+        if self.keyring is not None and invite.key not in self.keyring.keys:
             raise RefusedError(
-                "this node has the key of another cluster: choose another directory"
-                " with --data DIR, or move its keyring.json away and start it again"
+                "this node has the key of another cluster; choose another directory"
+                " with --data DIR, or move its keyring.json aside and restart it"
             )
-        self._restart_with(network, key)
+        network = {"seed": invite.seeds, "label": invite.label}
+        self._restart_with(network, key=invite.key)
 
     def _restart_with(self, network: dict[str, Any], key: bytes) -> None:
-        """Keep *network* for the next start, and *key* unless there is one."""
-        known = [one for one in self.members() if one.status is not Status.LEFT]
-        if self.keyring is None and len(known) > 1:
+        """Save network settings, and the key if the node has none, then restart."""
+        members = [
+            member for member in self.members() if member.status is not Status.LEFT
+        ]
+        if self.keyring is None and len(members) > 1:
             raise RefusedError(
-                "this node's cluster has other members and no key: to let machines in,"
-                " give every node one key ring (`gossipchat keygen --write`), and"
+                "this node's cluster has other members and no key; to use invites, give"
+                " every node the same key ring (`gossipchat keygen --write`) and"
                 " restart them all"
             )
-        host, port = self.settings.listen
-        if is_loopback(host):
-            resolve_local_addresses((ALL_INTERFACES, port or DEFAULT_PORT), None)
-            network["listen"] = f"{ALL_INTERFACES}:{port or DEFAULT_PORT}"
-        network["nick"] = self.settings.nick  # tomorrow no option shall be needed
-        if self.settings.name:
-            network["name"] = self.settings.name
+        network = network | self._current_options()
+
         path = self.settings.data / NETWORK_FILE
-        before = read_json(path, dict)
-        write_json(path, {**(before or {}), **network}, sync=True)
+        previous = read_json(path, dict)
+        write_json(path, (previous or {}) | network, sync=True)
         try:
-            then = self.reload_settings()
-            seeds = set(map(split_host_port, network.get("seed", ())))
-            for option, is_overruled in (
-                ("listen", "listen" in network and is_loopback(then.listen[0])),
-                ("seed", not seeds.issubset(then.seeds)),
-                ("label", then.label != network["label"]),
-            ):
-                if is_overruled:
-                    raise RefusedError(
-                        f"this node was started with --{option}, which comes first:"
-                        " start it again without that, and repeat this"
-                    )
+            self._check_not_overridden(network)
             if self.keyring is None:
-                ring = format_keyring_file((key,)).encode()
-                replace_file(path.with_name("keyring.json"), ring, sync=True)
-        except (GossipChatError, OSError) as problem:
+                self._save_key(key)
+        except GossipChatError:
             with suppress(OSError):
-                path.unlink() if before is None else write_json(path, before)
-            if isinstance(problem, OSError):
-                raise RefusedError(f"can't write the key: {problem.strerror}") from None
+                if previous is None:
+                    path.unlink()
+                else:
+                    write_json(path, previous)
             raise
         self.restart()
+
+    def _current_options(self) -> dict[str, str]:
+        """Return the options to save so that future starts need no command line."""
+        options = {}
+        host, port = self.settings.listen
+        if is_loopback(host):
+            port = port or DEFAULT_PORT
+            # Raises if this host has no address that other hosts could reach.
+            resolve_local_addresses((ALL_INTERFACES, port), None)
+            options["listen"] = f"{ALL_INTERFACES}:{port}"
+        options["nick"] = self.settings.nick
+        if self.settings.name:
+            options["name"] = self.settings.name
+        return options
+
+    def _check_not_overridden(self, network: dict[str, Any]) -> None:
+        """Check that the saved settings would take effect after a restart."""
+        effective = self.reload_settings()
+        seeds = {split_host_port(seed) for seed in network.get("seed", ())}
+        if "listen" in network and is_loopback(effective.listen[0]):
+            option = "--listen"
+        elif not seeds.issubset(effective.seeds):
+            option = "--seed"
+        elif effective.label != network["label"]:
+            option = "--label"
+        else:
+            return
+        raise RefusedError(
+            f"this node was started with {option}, which would override the invite;"
+            " restart it without that option and try again"
+        )
+
+    def _save_key(self, key: bytes) -> None:
+        content = format_keyring_file((key,)).encode()
+        try:
+            replace_file(self.settings.data / "keyring.json", content, sync=True)
+        except OSError as exc:
+            raise RefusedError(f"cannot save the key: {exc.strerror}") from None
+
+
+class _Invite(Struct, frozen=True):
+    seeds: list[str]
+    key: bytes
+    label: str
+
+
+def _parse_invite(code: str) -> _Invite:
+    # A pasted code may have been wrapped across lines.
+    text = "".join(code.split())
+    seed_list, _, rest = text.removeprefix(SCHEME).partition("/")
+    encoded_key, _, encoded_label = rest.partition("/")
+    seeds = seed_list.split(",")
+    padding = "=" * (-len(encoded_key) % 4)
+    try:
+        if not text.startswith(SCHEME):
+            raise ValueError("missing scheme")
+        for seed in seeds:
+            split_host_port(seed)
+        key = b64decode(encoded_key + padding, altchars=b"-_", validate=True)
+        KeyRing([key])  # Validates the key's length.
+        label = unquote(encoded_label, errors="strict")
+    except (ValueError, UsageError):
+        raise UsageError(
+            "invalid invite code; paste the whole code printed by `gossipchat invite`,"
+            " starting with 'gossipchat:'"
+        ) from None
+    return _Invite(seeds=seeds, key=key, label=label)

@@ -1,6 +1,9 @@
 """
-A node's log for people: ``EventLog`` says what is worth a line, ``LogOutput`` where the
-lines go. Texts from the network are quoted, so that nobody can forge a line.
+Produce the node's log.
+
+``EventLog`` decides which events are worth logging, and ``LogOutput`` formats the log
+and writes it to its destination. Text that comes from the network is escaped, so that a
+peer cannot forge a log line.
 """
 
 import json
@@ -14,7 +17,14 @@ from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import asdict
-from twisted.logger import ILogObserver, LogEvent, Logger, eventAsText, formatTime
+from twisted.logger import (
+    ILogObserver,
+    LogEvent,
+    Logger,
+    LogLevel,
+    eventAsText,
+    formatTime,
+)
 from zope.interface import implementer
 
 from gossipchat.effects import LinkLost, LinkMade, MemberForgotten, WarningRaised
@@ -22,220 +32,337 @@ from gossipchat.membership import events
 from gossipchat.membership.events import Joined, JoinFailed, MemberChanged, Status
 from gossipchat.node.async_utils import Unsubscribe, Watchers
 from gossipchat.replication.events import ForkSeen
-from gossipchat.types import LOG_LEVELS, AuthorKey
+from gossipchat.types import LOG_LEVELS, Address, AuthorKey
 
 log = Logger("gossipchat")
 
-MAX_SUBJECTS, MAX_REASONS = 1000, 16
-"""Hosts, seeds and members of which it is remembered what was logged; and how much."""
-MAX_LINE_BURST, LINES_PER_SECOND = 5000, 5.0
-"""At once, and for long (50 MB a day): a cluster of thousands is met in a moment, but
-whoever has the key could tell of new members for ever, and fill the disk."""
-MAX_RECENT = 512
-"""Lines that `monitor` begins with, as Serf's."""
+MAX_SUBJECTS = 1000
+"""Maximum number of hosts, seeds and members for which past warnings are remembered in
+order to suppress repeats."""
 
-STATUS_WORDS = {
+MAX_REASONS = 16
+"""Maximum number of past warnings that are remembered per host, seed or member."""
+
+MAX_LINE_BURST = 5000
+"""Number of events that can be logged in a burst, such as when the node joins a cluster
+with thousands of members."""
+
+LINES_PER_SECOND = 5.0
+"""Sustained rate limit for logged events, about 50 MB per day. Without it, anyone with
+the cluster's key could fill the disk by inventing members."""
+
+MAX_RECENT = 512
+"""Number of past log lines that ``gossipchat monitor`` shows, as in Serf."""
+
+STATUS_PHRASES = {
     Status.ALIVE: "is alive",
-    Status.SUSPECT: "does not answer",
+    Status.SUSPECT: "is suspect",
     Status.DEAD: "is dead",
     Status.LEFT: "has left",
 }
+
 COPIED_KEY_WARNING = (
-    "somebody else speaks in this node's name: a copy of this machine that was made"
-    " while it ran, or a stolen key. What both said is kept and marked; end one of the"
-    " two, or move its identity.json away"
+    "another process is signing messages with this node's identity, so either this host"
+    " was cloned while running or its key was stolen. Messages from both are stored and"
+    " flagged. Stop one of the two, or move its identity.json aside"
 )
 
 
 class EventLog:
-    """Writes happenings to the log; a complaint that repeats is written once."""
+    """
+    Log the node's notable events, with a rate limit and without repeating warnings.
+
+    Args:
+        now: Returns the current time in seconds.
+    """
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
-        self._lines_left = float(MAX_LINE_BURST)
-        self._counted_at = now()
-        self._left_out = 0
-        self._reasons: dict[str, tuple[str, ...]] = {}
-        """What was logged about whom."""
+        self._tokens = float(MAX_LINE_BURST)
+        self._refilled_at = now()
+        self._suppressed_count = 0
+        self._logged_reasons: dict[str, tuple[str, ...]] = {}
         self._has_joined = False
 
-    def write(self, happening: object) -> None:
-        """Log *happening*, if it is worth a line."""
-        match happening:
-            case MemberChanged(member, was, why) if member.status is not was:
-                level = log.warn if member.status is Status.DEAD else log.info
-                who = f"member {member.name!r} at {member.address}"
-                because = f" ({why})" if why else ""
-                self._write(level, f"{who} {STATUS_WORDS[member.status]}{because}")
-                if was is Status.ALIVE:  # if it is a seed, its silence is news again
-                    self._reasons.pop(f"can't join by {member.address}", None)
+    def write(self, event: object) -> None:
+        """Log an event if an operator would want to know about it."""
+        match event:
+            case MemberChanged() if event.member.status is not event.previous_status:
+                self._log_status_change(event)
             case MemberForgotten(name):
-                self._write(log.info, f"member {str(name)!r} is forgotten")
+                self._write(LogLevel.info, f"member {str(name)!r} was forgotten")
             case Joined(address):
-                was_away = self._reasons.pop(f"can't join by {address}", None)
-                if was_away or not self._has_joined:
-                    self._has_joined = True
-                    self._write(log.info, f"joined the cluster by {address}")
-            case JoinFailed(where, why):
-                because = why.replace(str(where), "it")
-                self._warn_once(f"can't join by {where}", f"{because}; trying again")
-            case WarningRaised(name, what):
-                self._warn_once(f"member {str(name)!r}", what)
-            case events.PacketRejected(source, why):
-                # By what was wrong, not by the bytes: any sender can vary those.
-                reason = why.partition(":")[0]
-                self._warn_once(f"packets from {source.host!r}", why, reason)
+                self._log_join(address)
+            case JoinFailed(address, reason):
+                self._warn_once(_join_subject(address), f"{reason}; retrying")
+            case WarningRaised(name, message):
+                self._warn_once(f"member {str(name)!r}", message)
+            case events.PacketRejected(source, reason):
+                # The text after the colon quotes the packet. A sender could vary it
+                # endlessly, so it is ignored when looking for repeats.
+                self._warn_once(
+                    f"packets from {source.host!r}",
+                    reason,
+                    reason=reason.partition(":")[0],
+                    is_spoofable=True,
+                )
             case ForkSeen(is_local=True):
-                self._warn_once("this node's key", COPIED_KEY_WARNING)
+                self._warn_once("identity conflict", COPIED_KEY_WARNING)
             case ForkSeen(feed, seq):
                 self._warn_once(
                     f"author {feed.author.hex()[:8]}/{feed.epoch}",
-                    f"signed two different entries {seq}: a copied machine, or a stolen"
-                    " key",
+                    f"signed two different entries with sequence number {seq}; its host"
+                    " was cloned or its key was stolen",
                 )
 
-    def _warn_once(self, subject: str, what: str, reason: str | None = None) -> None:
-        """Warn, unless the same was logged about *subject* for the same *reason*."""
-        reason = reason or what
-        known = self._reasons.get(subject, ())
-        if reason in known:
-            return
-        if len(self._reasons) >= MAX_SUBJECTS:
-            if subject.startswith("packets from"):
-                return  # whoever forges a thousand senders doesn't fill the disk
-            self._reasons.clear()
-        self._reasons[subject] = (*known[1 - MAX_REASONS :], reason)
-        self._write(log.warn, f"{subject}: {what}")
+    def _log_status_change(self, change: MemberChanged) -> None:
+        member = change.member
+        level = LogLevel.warn if member.status is Status.DEAD else LogLevel.info
+        phrase = STATUS_PHRASES[member.status]
+        text = f"member {member.name!r} at {member.address} {phrase}"
+        if change.reason:
+            text += f" ({change.reason})"
+        self._write(level, text)
+        if change.previous_status is Status.ALIVE:
+            # If this member is a seed, the next failure to join it is worth logging.
+            self._logged_reasons.pop(_join_subject(member.address), None)
 
-    def _write(self, level: Callable[..., None], text: str) -> None:
-        """Log it, unless too much was logged just before; then how much, afterwards."""
+    def _log_join(self, address: Address) -> None:
+        """Log the first join, and any join through a seed that had been failing."""
+        earlier_failures = self._logged_reasons.pop(_join_subject(address), None)
+        if earlier_failures or not self._has_joined:
+            self._has_joined = True
+            self._write(LogLevel.info, f"joined the cluster through {address}")
+
+    def _warn_once(
+        self,
+        subject: str,
+        message: str,
+        *,
+        reason: str | None = None,
+        is_spoofable: bool = False,
+    ) -> None:
+        """
+        Log a warning unless it repeats an earlier one about the same subject.
+
+        Args:
+            subject: What the warning is about. This is the prefix of the log line.
+            message: The rest of the log line.
+            reason: The text that identifies a repeat. The default is ``message``.
+            is_spoofable: Whether an attacker can invent subjects of this kind. Such
+                warnings are dropped while the table of subjects is full.
+        """
+        reason = reason or message
+        logged = self._logged_reasons.get(subject, ())
+        if reason in logged:
+            return
+        if len(self._logged_reasons) >= MAX_SUBJECTS:
+            if is_spoofable:
+                return
+            self._logged_reasons.clear()
+        self._logged_reasons[subject] = (*logged, reason)[-MAX_REASONS:]
+        self._write(LogLevel.warn, f"{subject}: {message}")
+
+    def _write(self, level: Any, text: str) -> None:
+        """Log a line, subject to a token bucket. Suppressed lines are counted."""
         now = self._now()
-        gained = (now - self._counted_at) * LINES_PER_SECOND
-        self._lines_left = min(MAX_LINE_BURST, self._lines_left + gained)
-        self._counted_at = now
-        if self._lines_left < 1:
-            self._left_out += 1
+        refill = (now - self._refilled_at) * LINES_PER_SECOND
+        self._tokens = min(MAX_LINE_BURST, self._tokens + refill)
+        self._refilled_at = now
+        if self._tokens < 1:
+            self._suppressed_count += 1
             return
-        self._lines_left -= 1
-        if self._left_out:
-            log.warn("{count} more lines were left out here", count=self._left_out)
-            self._left_out = 0
-        level("{text}", text=escape_unprintable(text))
+        self._tokens -= 1
+        if self._suppressed_count:
+            log.warn(
+                "{count} log lines were suppressed by the rate limit",
+                count=self._suppressed_count,
+            )
+            self._suppressed_count = 0
+        log.emit(level, "{text}", text=escape_unprintable(text))
 
 
-def log_details(happening: object, name_of: Callable[[AuthorKey], str | None]) -> None:
-    """Log what helps to find a fault, at the level debug. Payloads are left out."""
-    match happening:
-        case events.UserEventReceived(_, name, payload):
-            text = f"event {name!r} came, with {len(payload)} bytes"
-        case events.QueryReceived(_, name, payload, source):
-            text = f"query {name!r} came from {source!r}, with {len(payload)} bytes"
-        case MemberChanged(member, was) if member.status is was:
-            text = f"member {member.name!r} at {member.address} is updated"
+def log_details(event: object, name_of: Callable[[AuthorKey], str | None]) -> None:
+    """
+    Log routine events at the debug level. Payloads are never logged.
+
+    Args:
+        event: An event from the node.
+        name_of: Returns the name of the member with a given identity key, if known.
+    """
+    match event:
+        case events.UserEventReceived(name=name, payload=payload):
+            text = f"received event {name!r} ({len(payload)} bytes)"
+        case events.QueryReceived(name=name, payload=payload, source=source):
+            text = f"received query {name!r} from {source!r} ({len(payload)} bytes)"
+        case MemberChanged(member, previous_status) if member.status is previous_status:
+            text = f"member {member.name!r} at {member.address} was updated"
         case LinkMade(peer):
-            text = f"connected with {name_of(peer) or peer.hex()[:8]!r}"
+            text = f"link to {name_of(peer) or peer.hex()[:8]!r} opened"
         case LinkLost(peer, reason):
-            who = name_of(peer) or peer.hex()[:8]
-            text = f"the connection with {who!r} has ended: {reason or 'broken'}"
+            peer_name = name_of(peer) or peer.hex()[:8]
+            text = f"link to {peer_name!r} closed: {reason or 'connection lost'}"
         case _:
             return
     log.debug("{text}", text=escape_unprintable(text))
 
 
 def escape_unprintable(text: str) -> str:
-    """*text* with what could end a line, or steer a terminal, written out."""
+    """Escape the characters that could end a log line or control a terminal."""
     if text.isprintable():
         return text
-    return "".join(one if one.isprintable() else repr(one)[1:-1] for one in text)
+    return "".join(char if char.isprintable() else repr(char)[1:-1] for char in text)
 
 
 class LogLine(Struct, frozen=True):
-    """One thing that was logged; a traceback is part of its *message*."""
+    """One log entry."""
 
     time: str
-    """ISO 8601, in UTC."""
+    """The time in ISO 8601 format, in UTC."""
     level: str
     message: str
+    """The text of the entry, including its traceback if it has one."""
 
     def is_at_least(self, level: str) -> bool:
-        """Whether it is as grave as *level*, or graver."""
+        """Return whether this entry is at least as severe as the given level."""
+        # The values are syslog priorities, so lower means more severe.
         return LOG_LEVELS[self.level] <= LOG_LEVELS[level]
 
 
 @implementer(ILogObserver)
 class LogOutput:
     """
-    Takes all that this process logs, from any thread, and writes it in the *form*
-    ``text`` or ``json`` if it reaches *level*, which may be changed at any time.
+    The log observer for a node's process. It may be called from any thread.
+
+    Args:
+        reactor: The reactor in whose thread watchers are called.
+        level: The least severe level to write. The attribute of the same name can be
+            changed at any time.
+        log_format: Either ``text`` or ``json``.
     """
 
     def __init__(
         self, reactor: Any, level: str = "info", log_format: str = "text"
     ) -> None:
         self.level = level
-        self._form = log_format
+        self._format = log_format
         self._reactor = reactor
         self._recent: deque[LogLine] = deque(maxlen=MAX_RECENT)
         self._watchers: Watchers[LogLine] = Watchers()
-        self._file: Any = sys.stdout  # twistd replaces it later
-        self._write: Callable[[int, str], None] = self._to_file
+        # Save the real stdout now, because twistd later redirects it to the log.
+        self._file: Any = sys.stdout
+        self._write: Callable[[int, str], None] = self._write_to_file
+        self._destination_records_time = False
 
-    def open(self, twistd: Mapping[str, Any]) -> None:
-        """Write where these options of *twistd* say. Raises OSError."""
-        is_daemon = not twistd.get("nodaemon", True)
-        path = twistd.get("logfile") or ("twistd.log" if is_daemon else "-")
-        if twistd.get("syslog"):
-            import syslog
+    def open(self, twistd_options: Mapping[str, Any]) -> None:
+        """
+        Select syslog, a log file or standard output, according to twistd's options.
 
-            syslog.openlog(twistd["prefix"])
-            self._write = syslog.syslog
+        Raises:
+            OSError: The destination cannot be opened.
+        """
+        is_daemon = not twistd_options.get("nodaemon", True)
+        default_path = "twistd.log" if is_daemon else "-"
+        path = twistd_options.get("logfile") or default_path
+        if twistd_options.get("syslog"):
+            self._open_syslog(twistd_options["prefix"])
         elif path != "-":
-            from twisted.python.logfile import LogFile
-
-            file = self._file = LogFile.fromFullPath(path)
-            rotate = self._reactor.callFromThread
-            signal.signal(signal.SIGUSR1, lambda *_: rotate(file.rotate))
+            self._open_file(path)
         elif is_daemon:
             raise OSError(0, "a daemon has no standard output", path)
-        elif journal := os.environ.get("JOURNAL_STREAM"):
-            # the variable alone may be inherited from far above: see systemd.exec(5)
-            found = os.fstat(self._file.fileno())
-            if journal == f"{found.st_dev}:{found.st_ino}":
-                self._write = lambda level, row: self._to_file(level, f"<{level}>{row}")
+        elif _is_systemd_journal(self._file):
+            self._write = self._write_to_journal
+            self._destination_records_time = True
 
     def recent(self, level: str) -> list[LogLine]:
-        """The last lines of *level* or graver."""
+        """Return the recent log entries of the given level or above."""
         return [line for line in self._recent if line.is_at_least(level)]
 
     def watch(self, level: str, watcher: Callable[[LogLine], None]) -> Unsubscribe:
-        """Call *told* with each such line from now on, written or not."""
-        return self._watchers.add(
-            lambda one: watcher(one) if one.is_at_least(level) else None
-        )
+        """
+        Call a watcher with each new log entry of the given level or above.
+
+        This includes entries that are below the level at which the log is written.
+        """
+
+        def notify_if_severe_enough(line: LogLine) -> None:
+            if line.is_at_least(level):
+                watcher(line)
+
+        return self._watchers.add(notify_if_severe_enough)
 
     def __call__(self, event: LogEvent) -> None:
-        level = event["log_level"].name
-        if level == "debug" and self.level != "debug" and not self._watchers:
+        """Write a Twisted log event and pass it to the watchers."""
+        is_debug = event["log_level"].name == "debug"
+        if is_debug and self.level != "debug" and not self._watchers:
             return
-        when = datetime.fromtimestamp(event["log_time"], UTC).replace(tzinfo=None)
-        text = eventAsText(event, includeTimestamp=False, includeSystem=False)
-        text = text.rstrip("\n").encode(errors="backslashreplace").decode()
-        line = LogLine(when.isoformat(timespec="milliseconds") + "Z", level, text)
-        self._reactor.callFromThread(self._tell, line)
+        line = _to_log_line(event)
+        self._reactor.callFromThread(self._publish, line)
         if not line.is_at_least(self.level):
             return
-        if self._form == "json":
-            text = json.dumps(asdict(line))
-        elif self._write == self._to_file:  # the others keep time and level themselves
-            text = text.replace("\n", "\n\t")
-            text = f"{formatTime(event['log_time'])} [{level}] {text}"
-        for row in text.split("\n"):
-            self._write(LOG_LEVELS[level], row)
 
-    def _tell(self, line: LogLine) -> None:
+        if self._format == "json":
+            text = json.dumps(asdict(line))
+        elif self._destination_records_time:
+            text = line.message
+        else:
+            indented = line.message.replace("\n", "\n\t")
+            text = f"{formatTime(event['log_time'])} [{line.level}] {indented}"
+        for row in text.split("\n"):
+            self._write(LOG_LEVELS[line.level], row)
+
+    def _open_syslog(self, prefix: str) -> None:
+        import syslog
+
+        syslog.openlog(prefix)
+        self._write = syslog.syslog
+        self._destination_records_time = True
+
+    def _open_file(self, path: str) -> None:
+        from twisted.python.logfile import LogFile
+
+        file = LogFile.fromFullPath(path)
+        self._file = file
+        # twistd rotates its own log file on SIGUSR1, so do the same.
+        signal.signal(
+            signal.SIGUSR1, lambda *_: self._reactor.callFromThread(file.rotate)
+        )
+
+    def _publish(self, line: LogLine) -> None:
         self._recent.append(line)
         self._watchers.notify(line)
 
-    def _to_file(self, priority: int, row: str) -> None:
+    def _write_to_file(self, priority: int, row: str) -> None:
         self._file.write(row + "\n")
         self._file.flush()
+
+    def _write_to_journal(self, priority: int, row: str) -> None:
+        self._write_to_file(priority, f"<{priority}>{row}")
+
+
+def _join_subject(address: Address) -> str:
+    return f"cannot join through {address}"
+
+
+def _to_log_line(event: LogEvent) -> LogLine:
+    time = datetime.fromtimestamp(event["log_time"], UTC).replace(tzinfo=None)
+    text = eventAsText(event, includeTimestamp=False, includeSystem=False)
+    return LogLine(
+        time=time.isoformat(timespec="milliseconds") + "Z",
+        level=event["log_level"].name,
+        message=text.rstrip("\n").encode(errors="backslashreplace").decode(),
+    )
+
+
+def _is_systemd_journal(file: Any) -> bool:
+    """
+    Return whether a file is connected to the systemd journal.
+
+    ``JOURNAL_STREAM`` may have been inherited from a distant ancestor, so it has to be
+    compared with the file's device and inode numbers. See systemd.exec(5).
+    """
+    journal_stream = os.environ.get("JOURNAL_STREAM")
+    if not journal_stream:
+        return False
+    stat = os.fstat(file.fileno())
+    return journal_stream == f"{stat.st_dev}:{stat.st_ino}"

@@ -1,21 +1,23 @@
-"""What a node does for its database beside its work, a little at a time."""
+"""Background jobs that verify, trim and salvage the database in small steps."""
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from msgspec import Struct
+from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from gossipchat.errors import GossipChatError
+from gossipchat.log.batch import Batch
 from gossipchat.log.ranges import Ranges, span
 from gossipchat.net.connections import wall_ms
 from gossipchat.node.async_utils import call_in_worker
 from gossipchat.peer import Event
-from gossipchat.replication.events import Salvaged
+from gossipchat.replication.events import CorruptionFound, Salvaged
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.repair import salvage, verify_batches
 from gossipchat.store.store import Store
@@ -24,109 +26,169 @@ from gossipchat.types import EntryId, FeedId
 log = Logger("gossipchat")
 
 FIRST_CHECK_DELAY = 10.0
-"""Seconds after the start at which the check begins, and at the latest a trim."""
+"""Seconds after startup at which verification begins. The first trim is no later."""
+
 STEP_PAUSE = 0.25
-"""Seconds between two steps of either: about a thirtieth of one core."""
+"""Seconds between steps of verifying or trimming, which keeps the job to about 3% of a
+CPU core."""
+
 GROWTH_CHECK_INTERVAL = 5.0
-"""Seconds between two looks at how much has come since the last trim: who joins a
-long past can be brought all of it long before ``trim_interval`` is over."""
+"""Seconds between checks of how much the database has grown. A new node can backfill a
+very long history well before ``trim_interval`` has passed."""
+
 GROWTH_DIVISOR = 8
-"""When one part in so many of ``max_bytes`` has come, the database is trimmed."""
-SALVAGE_DELAY, SALVAGE_STEP_PAUSE = 1.0, 0.1
-"""Seconds until a salvage begins, and between its steps: 0.3 MB a second."""
+"""The database is trimmed early once it has grown by ``max_bytes`` divided by this."""
+
+SALVAGE_DELAY = 1.0
+"""Seconds after startup at which salvaging begins."""
+
+SALVAGE_STEP_PAUSE = 0.1
+"""Seconds between steps of salvaging, which limits it to about 0.3 MB per second."""
+
 SALVAGE_ROUND_PAUSE = 15.0
-"""Seconds until it is looked whether all of it was kept, and while the disk fails."""
+"""Seconds between passes over the corrupt database. This is also the retry interval
+while the new database is failing."""
+
 MAX_SALVAGE_ROUNDS = 5
-"""What was not kept by then is something that would never be."""
+"""Maximum number of passes over the corrupt database. A batch that has been rejected
+this many times is assumed to be unusable."""
 
 
 class StoreMaintenance(Struct):
-    """Three jobs, which run from the start on until they are done or cancelled."""
+    """The database's background jobs. Each runs until it finishes or is canceled."""
 
     reactor: Any
     store: Store
     feed: Callable[[Event], None]
+    """Passes an event to the peer."""
     warnings: dict[str, str]
-    """What a person should know is put here, by kind, for as long as it goes on."""
+    """The node's active warnings by kind. The jobs add and remove their own."""
 
     async def check(self, last_n: int) -> None:
         """
-        Look once at every run up to the arrival number *last_n*, and fetch damaged
-        ones; what came since the start was checked then.
+        Verify every stored batch once, and request corrupt ones from other members.
+
+        Args:
+            last_n: The highest arrival number at startup. Later batches were verified
+                when they arrived.
         """
         await deferLater(self.reactor, FIRST_CHECK_DELAY)
         steps = verify_batches(self.store.reader, last_n)
         try:
-            while (found := await self._next(steps)) is not None:
-                for damaged in found:
-                    log.warn(
-                        "entries {run.first} to {run.last} of author {author} were"
-                        " damaged on disk: other members are asked for them",
-                        run=damaged.segment,
-                        author=f"{damaged.feed.author.hex()[:8]}/{damaged.feed.epoch}",
-                    )
-                    self.feed(damaged)
+            while (corruptions := await self._next_step(steps)) is not None:
+                for corruption in corruptions:
+                    _log_corruption(corruption)
+                    self.feed(corruption)
                 await deferLater(self.reactor, STEP_PAUSE)
-        except GossipChatError as why:
-            self.warnings["check"] = str(why)
-            log.error("the database could not be checked: {why}", why=str(why))
+        except GossipChatError as exc:
+            self.warnings["check"] = str(exc)
+            log.error("cannot verify the database: {error}", error=str(exc))
 
     async def trim(self, config: StoreConfig) -> None:
-        """Remove what is too old or too much, for ever."""
-        reactor, store, quota = self.reactor, self.store, config.author_bytes_per_day
+        """Periodically delete the entries that exceed the retention limits."""
         delay = min(config.trim_interval, FIRST_CHECK_DELAY)
         while True:
-            due = reactor.seconds() + delay
-            while (left := due - reactor.seconds()) > 0:
-                await deferLater(reactor, min(left, GROWTH_CHECK_INTERVAL))
-                if 0 < config.max_bytes < GROWTH_DIVISOR * store.bytes_since_trim:
-                    break
-            delay = config.trim_interval
-            with suppress(GossipChatError):  # the status tells of a disk that fails
-                for raised in await call_in_worker(
-                    reactor, store.trim, config, wall_ms()
-                ):
-                    self.feed(raised)
-                    delay = STEP_PAUSE
-            self.warnings.pop("quota", None)
-            if 0 < quota < (said := store.local_bytes_today):
-                self.warnings["quota"] = (
-                    f"this node has said {said / 2**20:.0f} MiB today: others keep the"
-                    f" newest {quota / 2**20:.0f} MiB of that, unless"
-                    " author_bytes_per_day in their settings is more"
+            await self._wait_until_trim_is_due(delay, config)
+            raised_floors = ()
+            # A failing disk is already reported in the node's status.
+            with suppress(GossipChatError):
+                raised_floors = await call_in_worker(
+                    self.reactor, self.store.trim, config, wall_ms()
                 )
+            for raised_floor in raised_floors:
+                self.feed(raised_floor)
+            # One step deletes only a little, so continue soon if it found anything.
+            delay = STEP_PAUSE if raised_floors else config.trim_interval
+            self._update_quota_warning(config.author_bytes_per_day)
 
-    async def salvage(self, aside: Path, holds: Callable[[EntryId], bool]) -> None:
+    async def salvage(
+        self, corrupt_path: Path, holds: Callable[[EntryId], bool]
+    ) -> None:
         """
-        Read through the database that was moved *aside* until the peer *holds* all that
-        can be read, since nobody else may have it. What other members bring meanwhile
-        is not taken again. Cancelled, or if it fails, it begins anew at the next start.
+        Recover the readable batches of a corrupt database that was moved aside.
+
+        This node may have had the only copy of some of them. Batches that other members
+        supply in the meantime are skipped. If the job is canceled or fails, it starts
+        over the next time the node starts.
+
+        Args:
+            corrupt_path: The corrupt database.
+            holds: Returns whether the node already has an entry.
         """
-        reactor, store = self.reactor, self.store
-        await deferLater(reactor, SALVAGE_DELAY)
+        await deferLater(self.reactor, SALVAGE_DELAY)
         for _ in range(MAX_SALVAGE_ROUNDS):
-            all_held, steps = True, salvage(aside)
-            seen = defaultdict[FeedId, Ranges](Ranges)
-            while (runs := await self._next(steps)) is not None:
-                while not store.ok:
-                    await deferLater(reactor, SALVAGE_ROUND_PAUSE)
-                lacking = []
-                for run in runs:  # a second one at a place is of another branch
-                    id, met = EntryId._make((*run.signed, run.first)), seen[run.signed]
-                    if met.within(run.first, run.last) or not holds(id):
-                        lacking.append(run.encoded)
-                    seen[run.signed] = met.union(span(run.first, run.last))
-                if lacking:
-                    all_held = False
-                    self.feed(Salvaged(tuple(lacking)))
-                await deferLater(reactor, SALVAGE_STEP_PAUSE)
-            if all_held:
+            found_missing = await self._salvage_round(corrupt_path, holds)
+            if not found_missing:
                 break
-            await deferLater(reactor, SALVAGE_ROUND_PAUSE)
-        store.end_salvage()
+            await deferLater(self.reactor, SALVAGE_ROUND_PAUSE)
+        self.store.end_salvage()
 
-    def _next(self, steps: Iterator[object]) -> Any:
-        """Take the next of *steps* on the reading thread; fires with it, or None."""
+    async def _wait_until_trim_is_due(self, delay: float, config: StoreConfig) -> None:
+        """Wait for the delay to pass, or until the database has grown a lot."""
+        due = self.reactor.seconds() + delay
+        while (remaining := due - self.reactor.seconds()) > 0:
+            await deferLater(self.reactor, min(remaining, GROWTH_CHECK_INTERVAL))
+            if 0 < config.max_bytes < GROWTH_DIVISOR * self.store.bytes_since_trim:
+                return
+
+    def _update_quota_warning(self, daily_quota: int) -> None:
+        self.warnings.pop("quota", None)
+        written = self.store.local_bytes_today
+        if 0 < daily_quota < written:
+            self.warnings["quota"] = (
+                f"this node has sent {written / 2**20:.0f} MiB today; other nodes"
+                f" retain only the newest {daily_quota / 2**20:.0f} MiB unless their"
+                " author_bytes_per_day setting is higher"
+            )
+
+    async def _salvage_round(
+        self, corrupt_path: Path, holds: Callable[[EntryId], bool]
+    ) -> bool:
+        """Offer all missing batches to the peer, and return whether there were any."""
+        found_missing = False
+        steps = salvage(corrupt_path)
+        seen = defaultdict[FeedId, Ranges](Ranges)
+        while (batches := await self._next_step(steps)) is not None:
+            while not self.store.ok:
+                await deferLater(self.reactor, SALVAGE_ROUND_PAUSE)
+            missing = _select_missing(batches, seen, holds)
+            if missing:
+                found_missing = True
+                self.feed(Salvaged(missing))
+            await deferLater(self.reactor, SALVAGE_STEP_PAUSE)
+        return found_missing
+
+    def _next_step(self, steps: Iterator[object]) -> Deferred[Any]:
+        """Advance an iterator in the store's reader thread. None means it is done."""
         return call_in_worker(
             self.reactor, self.store.read, lambda _: next(steps, None)
         )
+
+
+def _select_missing(
+    batches: Iterable[Batch],
+    seen: defaultdict[FeedId, Ranges],
+    holds: Callable[[EntryId], bool],
+) -> tuple[bytes, ...]:
+    """Return the encoded batches that the node may lack, and add all to ``seen``."""
+    missing = []
+    for batch in batches:
+        feed = batch.signed
+        first_entry = EntryId(author=feed.author, epoch=feed.epoch, seq=batch.first)
+        # A second batch at the same position belongs to another branch of a fork, which
+        # the node may lack even though it has an entry with that ID.
+        is_other_branch = seen[feed].within(batch.first, batch.last)
+        if is_other_branch or not holds(first_entry):
+            missing.append(batch.encoded)
+        seen[feed] = seen[feed].union(span(batch.first, batch.last))
+    return tuple(missing)
+
+
+def _log_corruption(corruption: CorruptionFound) -> None:
+    log.warn(
+        "entries {first} to {last} of author {author} are corrupt on disk; requesting"
+        " them from other members",
+        first=corruption.segment.first,
+        last=corruption.segment.last,
+        author=f"{corruption.feed.author.hex()[:8]}/{corruption.feed.epoch}",
+    )

@@ -1,20 +1,16 @@
 """
-A member that runs: what it opens and closes, and what it can be asked about members.
+A running cluster member: its lifecycle, and its membership and Serf operations.
 
-``gossipchat node`` adds chat (``chat_node``) and a process around it (``service``); a
-member of the library is this inside of somebody else's program (``cluster``).
+``RunningMember`` has two users. The library (``gossipchat.cluster``) embeds it in an
+application. A standalone node extends it with chat (``chat_node``) and runs it as a
+service (``service``).
 """
 
 import os
-import re
-import secrets
-import socket
 from collections import Counter, deque
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
-from contextlib import suppress
 from enum import Enum
 from functools import partial
-from random import Random
 from typing import Any, TypeVar
 
 from msgspec import Struct
@@ -24,9 +20,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from gossipchat import __version__
 from gossipchat.chat.events import ChatMessage
-from gossipchat.chat.messages import AuthorIntroduction
 from gossipchat.effects import (
     LeaveRequest,
     MemberForgotten,
@@ -40,11 +34,9 @@ from gossipchat.errors import (
     RefusedError,
     UsageError,
 )
-from gossipchat.log.feed import MAX_BRANCHES, Author
-from gossipchat.membership import events, identity
+from gossipchat.log.feed import MAX_BRANCHES
+from gossipchat.membership import events
 from gossipchat.membership.events import KeysResult, Member, QueryReply, Status
-from gossipchat.membership.machine import Membership
-from gossipchat.membership.members import LocalNode
 from gossipchat.membership.serf.queries import MAX_RESPONSE_BYTES
 from gossipchat.membership.serf.serf import estimate_rtt
 from gossipchat.net.addresses import (
@@ -55,14 +47,16 @@ from gossipchat.net.addresses import (
 from gossipchat.net.connections import ClockOffsetMeasured, wall_ms
 from gossipchat.net.discovery import Discovery
 from gossipchat.net.transport import Transport
-from gossipchat.node import async_utils, data_dir
+from gossipchat.node import data_dir
 from gossipchat.node.async_utils import (
     Signal,
     Unsubscribe,
     Watchers,
+    call_in_worker,
     deferred,
     public_api,
 )
+from gossipchat.node.bootstrap import make_peer
 from gossipchat.node.driver import Driver
 from gossipchat.node.log_events import EventLog
 from gossipchat.node.seeds import AdvertisedAddress, Seeds, watch_bound_address
@@ -73,9 +67,8 @@ from gossipchat.node.status import (
     NodeStatus,
     StatusWatch,
 )
-from gossipchat.peer import Event, Peer
+from gossipchat.peer import Event
 from gossipchat.replication.events import LinkOpened
-from gossipchat.replication.machine import Replication
 from gossipchat.store.reader import Reader
 from gossipchat.store.startup import StoredState
 from gossipchat.types import Address, AuthorKey, NodeName, split_host_port
@@ -84,74 +77,90 @@ from gossipchat.wire.memberlist import PushPull
 from gossipchat.wire.serf import QueryResponse, encode_serf
 
 log = Logger()
-Found = TypeVar("Found")
+
+T = TypeVar("T")
 
 LIVE_STATUSES = (Status.ALIVE, Status.SUSPECT)
+
 LEAVE_TIMEOUT = 4.0
-"""Seconds that the news of our leaving may take; a stop takes 5 in all."""
+"""Maximum seconds spent announcing a leave, so that shutdown takes at most 5 s."""
+
 JOIN_GRACE = 0.5
-"""Seconds that a goodbye waits for joins under way: who is just taking us in must not
-be left to find that we have failed."""
+"""Seconds that a leave waits for joins in progress. Otherwise a seed that is just
+adding this node would miss the leave, and later declare the node dead."""
+
 MAX_EVENTS = 128
-"""User events that are remembered, each at most a packet long."""
+"""Number of recent user events that are retained. Each fits in one packet."""
+
 FEEDS_PER_TURN = 256
-"""Looked at in one turn of the reactor for ``status``: some 2 ms."""
-MAX_SILENCED = 8
-"""So many are named in the status."""
+"""Number of feeds that ``status`` examines per reactor turn, about 2 ms of work."""
+
+MAX_BLOCKED_AUTHOR_WARNINGS = 8
+"""Maximum number of blocked authors that are listed in the status."""
+
 OLDER_VERSION_WARNING = (
-    "runs an older gossipchat, so not all that is said passes: upgrade it"
+    "is running an older version of gossipchat and may miss some messages; upgrade it"
 )
 
 
 class UserEvent(Struct, frozen=True):
-    """A Serf user event, of any member, this one included."""
+    """A Serf user event from any member, including this one."""
 
     ltime: int
-    """Its Lamport time: of two, the one that was sent later in knowledge of the other
-    has the greater."""
+    """The event's Lamport time. It is higher than that of every event that the sender
+    had seen."""
     name: str
     payload: bytes
     received_ms: int
-    """Wall time at which it came here, in milliseconds since 1970."""
+    """The time at which this member received the event, in Unix milliseconds."""
 
 
 class ChangeKind(Enum):
-    """What happened to a member, as Serf tells programs; a suspicion is no news."""
+    """The kinds of member event that Serf reports. Suspicions are not reported."""
 
     JOINED = "joined"
-    """It is new, or back."""
+    """The member is new, or has come back."""
     FAILED = "failed"
-    """It is dead; it may come back."""
+    """The member was declared dead. It may come back."""
     LEFT = "left"
-    """It said goodbye, or was told to be gone for good."""
+    """The member left gracefully, or was forced to leave."""
     UPDATED = "updated"
-    """It lives on with other tags, or at another address."""
+    """The member's tags or address changed."""
 
 
 class Change(Struct, frozen=True):
-    """What happened to *member*, which is as it is after that."""
+    """A change to the member list."""
 
     kind: ChangeKind
     member: Member
+    """The member as it is after the change."""
 
 
 class MemberReaped(Struct, frozen=True):
-    """*member*, of which there was news, is remembered no more."""
+    """A member that appeared in an earlier ``Change`` was removed from the list."""
 
     member: Member
 
 
 class RunningMember:
     """
-    The member that *settings* describe: ``open``, ``start``, ``leave``, ``close``.
+    A cluster member with real sockets, timers and storage.
 
-    Its Deferreds fail with a ``GossipChatError`` whose text is made for people; after a
-    ``UsageError``, such as ``Refused``, nothing has happened.
+    Call ``open`` and ``start`` to run the member, and ``leave`` and ``close`` to stop
+    it. Its Deferreds fail with a ``GossipChatError`` whose message can be shown to the
+    user. After a ``UsageError``, including ``RefusedError``, nothing has changed.
 
     Args:
-        told: takes every happening and every line; the log has them already.
-        crashed: is called when nothing goes on any more; ``close`` follows.
-        keyring: the cluster's keys, if not from a file; changes are not kept then.
+        settings: The member's settings.
+        reactor: The reactor to run on.
+        on_event: Called with every event and chat message, after it has been logged.
+        on_crash: Called if the member can no longer work. The caller must ``close`` it.
+        keyring: The cluster's keys, if they do not come from a file. Changes to these
+            keys are not persisted.
+
+    Attributes:
+        keyring: The keys in use, or None if the cluster is not encrypted.
+        left: Fires when the leave has been announced, or the member has stopped.
     """
 
     def __init__(
@@ -164,286 +173,302 @@ class RunningMember:
     ) -> None:
         self.settings = settings
         self.keyring = keyring
-        """Shared by all who encrypt and decrypt; None: there are no keys."""
         self.has_chat = not settings.no_chat
         self.left: Signal[None] = Signal()
-        """The others are told that we leave, or there is nobody left to tell them."""
         self._reactor = reactor
-        self._told = on_event
-        self._crashed = on_crash
+        self._on_event = on_event
+        self._on_crash = on_crash
+        # One cleanup function per open resource. ``close`` runs them in reverse order.
         self._closers: list[Callable[[], Any]] = []
-        """What closes all that is open, in the order in which it was opened."""
         self._started: Signal[None] = Signal()
         self._jobs: list[Deferred[None]] = []
         self._is_leaving = False
         self._event_log = EventLog(reactor.seconds)
-        self._troubles = ActiveWarnings(reactor.seconds)
+        self._warnings = ActiveWarnings(reactor.seconds)
         self._status_watch = StatusWatch(reactor, self.status)
         self._member_watchers: Watchers[Member] = Watchers()
         self._event_watchers: Watchers[UserEvent] = Watchers()
-        self._events: deque[UserEvent] = deque(maxlen=MAX_EVENTS)
-        self._last_news: dict[NodeName, Change] = {}
+        self._recent_events: deque[UserEvent] = deque(maxlen=MAX_EVENTS)
+        self._last_changes: dict[NodeName, Change] = {}
 
-    # --- start and end ------------------------------------------------------
+    # --- Lifecycle --------------------------------------------------------------------
 
     def open(
         self, listen: Address, advertise: Address | None, allow_offline: bool = False
     ) -> None:
         """
-        Open all that a member needs; blocks for a moment. Others know nothing of it
-        before ``start``. Raises GossipChatError with a sentence; ``close`` then, too.
+        Open the data directory and bind the sockets. This blocks briefly.
 
-        One that *may_be_offline* starts though the machine has no address yet.
+        Other members do not learn about this one until ``start`` is called.
+
+        Args:
+            listen: The address to bind.
+            advertise: The address to advertise, or None to determine it automatically.
+            allow_offline: Whether to start even if this host has no network address.
+
+        Raises:
+            GossipChatError: The member cannot run. The caller must still ``close`` it.
         """
-        settings, reactor, folder = self.settings, self._reactor, self.settings.data
-        if folder != NO_DATA_DIR:
-            self._closers.append(partial(os.close, data_dir.lock_data_dir(folder)))
-        own = data_dir.read_identity(folder)
-        ring_file = settings.keyring_file if self.keyring is None else None
-        if ring_file is not None:
-            self.keyring = data_dir.read_keyring(ring_file, settings.keyring is None)
-        config, label = settings.config_for("net"), settings.label.encode()
-        net = self.transport = Transport(
-            reactor, config, self._received, own, self.keyring, label, self.has_chat
+        settings = self.settings
+        if settings.data != NO_DATA_DIR:
+            lock = data_dir.lock_data_dir(settings.data)
+            self._closers.append(partial(os.close, lock))
+        identity = data_dir.read_identity(settings.data)
+        keyring_file = settings.keyring_file if self.keyring is None else None
+        if keyring_file is not None:
+            is_ours = settings.keyring is None
+            self.keyring = data_dir.read_keyring(keyring_file, is_ours=is_ours)
+
+        self.transport = Transport(
+            reactor=self._reactor,
+            config=settings.config_for("net"),
+            on_event=self._handle_network_event,
+            identity=identity,
+            keyring=self.keyring,
+            label=settings.label.encode(),
+            has_log=self.has_chat,
         )
-        self.key = net.key
+        self.key = self.transport.key
+        storage, stored = self._open_storage()
+        bound = self.transport.start(listen)
+        self._closers.append(self.transport.stop)
+        self._advertised = self._choose_address(bound, advertise, allow_offline)
 
-        memory: Any
-        if self.has_chat:
-            from gossipchat.store.store import Store  # others are spared its memory
-
-            broke = partial(reactor.callFromThread, self._store_failed)
-            memory = self.store = Store(settings.data / "gossipchat.db", broke)
-            stored = self.store.open(local_author=self.key)
-            self._closers.append(partial(net.in_thread, self.store.close))
-        else:
-            memory = data_dir.MemberFile(reactor, folder)
-            members, counters = memory.open()
-            stored = StoredState({}, members, counters, 0)
-            self._closers.append(memory.flush)
-
-        bound = net.start(listen)
-        self._closers.append(net.stop)
-        try:
-            address = choose_advertise_address(bound, advertise)
-        except AddressUnavailableError as why:
-            if not allow_offline:
-                raise
-            log.warn("starting offline: {why}", why=str(why))
-            address = bound._replace(host="127.0.0.1")
-        is_known = advertise is not None or address == bound
-        self._own_address = AdvertisedAddress(
-            address, is_known, source_address_for, self._moved
+        self.peer = make_peer(settings, self.transport, self.address, stored)
+        self.transport.name = self.name
+        keys = data_dir.KeyringManager(
+            ring=self.keyring,
+            path=keyring_file,
+            in_thread=self.transport.in_thread,
+            on_change=self.transport.links.keys_changed,
         )
-
-        peer = self.peer = make_peer(settings, net, address, stored)
-        net.name, changed = self.name, net.links.keys_changed
-        keys = data_dir.KeyringManager(self.keyring, ring_file, net.in_thread, changed)
-        self.driver = Driver(peer, net, memory, keys, self._happened, self._fail)
-        self._closers += [keys.lock.acquire, self.driver.stop, self._end_jobs]
-        self._clocks = ClockWarnings(
-            self.name, self.peer.name_of, self.driver.feed, self._happened
+        self.driver = Driver(
+            peer=self.peer,
+            transport=self.transport,
+            store=storage,
+            keys=keys,
+            on_event=self._handle_event,
+            on_crash=self._fail,
         )
-        self._up_since, self.started_ms = reactor.seconds(), wall_ms()
-        self._plan_search(stored, bound, is_known)
+        # Acquiring the lock waits for any write to the key ring to finish.
+        self._closers += [keys.lock.acquire, self.driver.stop, self._cancel_jobs]
+        self._clock_warnings = ClockWarnings(
+            local_name=self.name,
+            name_of=self.peer.name_of,
+            feed=self.driver.feed,
+            on_warning=self._handle_event,
+        )
+        self._opened_at = self._reactor.seconds()
+        self.started_ms = wall_ms()
+
+        self._schedule_joins(stored)
+        self._schedule_discovery(bound)
+        self._schedule_address_checks(bound)
         if self.has_chat:
             self._open_chat(stored)
 
-    def _plan_search(self, stored: StoredState, bound: Address, is_known: bool) -> None:
-        """How others are found, and our own address unless that *is_known*."""
-        settings, keyring, name = self.settings, self.keyring, self.name
-        membership, look_up = self.peer.membership, partial(resolve, self._reactor)
-        seeds = self._seeds = Seeds(
-            self._reactor,
-            look_up,
-            self._join,
-            membership.has_live_member_at,
-            self._troubles.local,
-        )
-        self._closers.append(seeds.stop)
-        for seed in settings.seeds:
-            self._plan(seeds.keep_trying, *seed)
-        remembered = [one.address for one in stored.members if one.name != name]
-        self._plan(seeds.try_remembered, remembered)
-        if keyring is not None and settings.uses_discovery:
-            told, living = self.address if is_known else None, membership.live_keys
-            lan = Discovery(self.transport, keyring, bound, told, living, seeds.join)
-            self._plan(lan.run)
-        elif settings.discover:
-            raise RefusedError(
-                "members discover each other by their key, and there is none: make one"
-                " with `gossipchat keygen --write` and copy it to every node"
-            )
-        if not is_known:
-            guess = partial(choose_advertise_address, bound)
-            self._plan(self._own_address.watch, self._reactor, guess)
-        elif not is_loopback(bound.host):
-            self._plan(watch_bound_address, self._reactor, name, bound, self._happened)
-
-    def _open_chat(self, stored: StoredState) -> None:
-        from gossipchat.node.maintenance import StoreMaintenance
-
-        upkeep = StoreMaintenance(
-            self._reactor, self.store, self.driver.feed, self._troubles.local
-        )
-        if stored.recovery_notice:  # the database had to begin anew
-            self._troubles.local["aside"] = stored.recovery_notice
-            log.error("{what}", what=stored.recovery_notice)
-        self._plan(upkeep.check, stored.last_n)
-        self._plan(upkeep.trim, self.settings.config_for("store"))
-        if stored.salvage_from is not None:
-            self._plan(upkeep.salvage, stored.salvage_from, self.peer.replication.holds)
-
-    def _plan(self, job: Callable[..., Coroutine[Any, Any, None]], *args: Any) -> None:
-        """Let *job* go on beside the peer, from the start until it leaves or ends."""
-        running = self._started.wait().addCallback(lambda _: deferred(job)(*args))
-        self._jobs.append(running.addErrback(_job_ended))
-
-    def _end_jobs(self) -> None:
-        for job in self._jobs:
-            job.cancel()
-
     def start(self) -> None:
-        """Be a member, and look for the others. The reactor runs."""
+        """Start the protocol and look for other members, once the reactor runs."""
         self.driver.feed(Started())
         self._started.fire(None)
 
     @deferred
     async def join_any(self, seeds: Sequence[str]) -> int:
         """
-        Ask all of *seeds* (``HOST:PORT``) to let us join, once; how many addresses have
-        answered. Raises Refused when none did, UsageError for what is no address.
+        Make one attempt to join through each of the given ``HOST:PORT`` seeds.
+
+        Returns:
+            The number of addresses at which the join succeeded.
+
+        Raises:
+            UsageError: A seed is not in the form ``HOST:PORT``.
+            RefusedError: No join succeeded.
         """
-        addresses: dict[Address, None] = {}
-        problems = []
-        for host, port in list(map(split_host_port, seeds)):
+        parsed_seeds = [split_host_port(seed) for seed in seeds]
+        addresses: list[Address] = []
+        errors = []
+        for host, port in parsed_seeds:
             try:
-                addresses |= dict.fromkeys(await resolve(self._reactor, host, port))
-            except AddressUnavailableError as unknown:
-                problems.append(str(unknown))
-        answers = list(map(self._seeds.join, addresses))
-        silent = [why for answer in answers if (why := await answer) is not None]
-        if len(silent) == len(answers):
-            raise RefusedError(f"nobody let us join: {'; '.join(problems + silent)}")
-        return len(answers) - len(silent)
+                addresses += await resolve(self._reactor, host, port)
+            except AddressUnavailableError as exc:
+                errors.append(str(exc))
+
+        joins = [self._seeds.join(address) for address in dict.fromkeys(addresses)]
+        joined_count = 0
+        for join in joins:
+            error = await join
+            if error is None:
+                joined_count += 1
+            else:
+                errors.append(error)
+        if not joined_count:
+            raise RefusedError(f"could not join the cluster: {'; '.join(errors)}")
+        return joined_count
 
     def leave(self) -> Deferred[None]:
         """
-        Tell the others; fires when the news is out, or after LEAVE_TIMEOUT. A node's
-        process ends then.
+        Announce that this member is leaving. A standalone node then exits.
+
+        Returns:
+            A Deferred that fires once the announcement has been sent, or after
+            ``LEAVE_TIMEOUT``.
         """
         if not self._is_leaving:
             self._is_leaving = True
-            self._end_jobs()
-            later, joined = self.transport.call_later, self._seeds.stop(JOIN_GRACE)
-            later(LEAVE_TIMEOUT, self.left.fire, None)
-            joined.addBoth(lambda _: later(0, self.driver.feed, LeaveRequest()))
+            self._cancel_jobs()
+            call_later = self.transport.call_later
+            joins_finished = self._seeds.stop(JOIN_GRACE)
+            call_later(LEAVE_TIMEOUT, self.left.fire, None)
+            joins_finished.addBoth(
+                lambda _: call_later(0, self.driver.feed, LeaveRequest())
+            )
         return self.left.wait()
 
     async def close(self) -> None:
-        """Close what is open, last things first; what fails keeps nothing else open."""
+        """Release all resources. A failure is logged and does not stop the cleanup."""
         while self._closers:
-            with log.failuresHandled("something could not be closed"):
+            with log.failuresHandled("error while closing the node"):
                 await maybeDeferred(self._closers.pop())
         self.left.fire(None)
 
-    # --- members ------------------------------------------------------------
+    # --- Members ----------------------------------------------------------------------
 
     @property
     def name(self) -> NodeName:
-        """What this member is called: not its own name while another one has that."""
+        """This member's name, or its fallback name during a name conflict."""
         return self.peer.membership.name
 
     @property
     def address(self) -> Address:
-        """What others are told."""
-        return self._own_address.address
+        """The address that this member advertises."""
+        return self._advertised.address
 
     @property
     def tags(self) -> dict[str, str]:
-        us = self.member_named(self.name)
-        return us.tags if us else {}
+        """This member's current tags."""
+        local = self.member_named(self.name)
+        return local.tags if local else {}
 
     def members(self) -> list[Member]:
-        """Every member known, this one included, by name."""
+        """Return all known members, including this one, sorted by name."""
         return self.peer.membership.members()
 
     def names(self) -> list[NodeName]:
-        """Their names, sorted: who shows thousands asks for each when it is shown."""
+        """Return the sorted member names. This is much cheaper than ``members``."""
         return self.peer.membership.names()
 
     @public_api
     def member_named(self, name: str) -> Member | None:
+        """Return the member with the given name, or None if there is none."""
         return self.peer.membership.member(NodeName(name))
 
     @public_api
     def watch_members(self, watcher: Callable[[Member], None]) -> Unsubscribe:
-        """Call *watcher* with each member whose status, address or tags changed."""
+        """Call a watcher with each member whose status, address or tags change."""
         return self._member_watchers.add(watcher)
 
     def changed_ms(self, member: Member) -> int:
-        """Wall time at which the status of *member* changed last."""
-        return wall_ms() - int((self._reactor.seconds() - member.changed_at) * 1000)
+        """Return the time of a member's last status change, in Unix milliseconds."""
+        age = self._reactor.seconds() - member.changed_at
+        return wall_ms() - int(age * 1000)
 
     @public_api
     @deferred
     async def forget(self, name: str) -> None:
-        """Forget a dead member, on all nodes."""
+        """
+        Remove a member that is dead or has left from every node's member list.
+
+        Raises:
+            RefusedError: The member is unknown or still alive.
+        """
         member = self.member_named(name)
         if name == self.name:
-            raise RefusedError("a node can't forget itself; `gossipchat leave` ends it")
-        if member is None:
             raise RefusedError(
-                f"nobody here is called {name}; see `gossipchat members`"
+                "a node cannot forget itself; use `gossipchat leave` instead"
             )
-        if (status := member.status) in LIVE_STATUSES:
-            raise RefusedError(f"{name} is {status.value}: only the dead are forgotten")
+        if member is None:
+            raise RefusedError(f"no member named {name}; see `gossipchat members`")
+        if member.status in LIVE_STATUSES:
+            raise RefusedError(
+                f"{name} is {member.status.value}; only dead members can be forgotten"
+            )
         self.driver.feed(events.ForgetMemberRequest(member.name))
 
     @public_api
-    def set_tags(
+    @deferred
+    async def set_tags(
         self, put: Mapping[str, str], drop: Sequence[str]
-    ) -> Deferred[dict[str, str]]:
-        """Change this member's tags, until its next start. Fires with all it has."""
-        asked = events.TagsRequest(object(), dict(put), tuple(drop))
-        return execute(check_tags, put).addCallback(
-            lambda _: self.driver.request(asked)
+    ) -> dict[str, str]:
+        """
+        Change this member's tags until it restarts.
+
+        Args:
+            put: The tags to add or update.
+            drop: The names of the tags to remove.
+
+        Returns:
+            All of the member's tags after the change.
+        """
+        check_tags(put)
+        request = events.TagsRequest(
+            request_id=object(), put=dict(put), drop=tuple(drop)
         )
+        tags: dict[str, str] = await self.driver.request(request)
+        return tags
 
     @public_api
     def rtt(self, name: str, other: str | None = None) -> Deferred[float]:
-        """Seconds from *one* to *other* (None: this member) and back, as estimated."""
-        return execute(
-            estimate_rtt, self.peer.membership.state, name, other or self.name
-        )
+        """
+        Estimate the round-trip time between two members, in seconds.
+
+        Args:
+            name: The name of one member.
+            other: The name of the other member. The default is this member.
+        """
+        state = self.peer.membership.state
+        return execute(estimate_rtt, state, name, other or self.name)
 
     @public_api
     def reachability(self) -> Deferred[events.Reachability]:
-        """Ask all members to ack. Fires with who has, and who of the living not."""
-        return self.driver.request(events.ReachabilityRequest(object()))
+        """Request an ack from every member, and report which live ones sent none."""
+        return self.driver.request(events.ReachabilityRequest(request_id=object()))
 
-    # --- events, queries and keys -------------------------------------------
+    # --- Events, queries and keys -----------------------------------------------------
 
     @public_api
     def event(
         self, name: str, payload: bytes, coalesce: bool = True
     ) -> Deferred[UserEvent]:
         """
-        Tell all members of a user event. Fires once it is on its way.
-        *coalesce*: programs that fall behind may be given the last of that name alone.
+        Broadcast a user event to all members.
+
+        Args:
+            name: The event's name.
+            payload: The event's content.
+            coalesce: Whether a Serf agent may skip this event in favor of a newer one
+                with the same name.
+
+        Returns:
+            A Deferred that fires with the event once it has been queued for gossip.
         """
-        sent = self.driver.request(
-            events.UserEventRequest(object(), name, payload, coalesce)
+        request = events.UserEventRequest(
+            request_id=object(), name=name, payload=payload, coalesce=coalesce
         )
-        return sent.addCallback(UserEvent, name, payload, wall_ms())
+        queued = self.driver.request(request)
+        sent_ms = wall_ms()
+        return queued.addCallback(
+            lambda ltime: UserEvent(
+                ltime=ltime, name=name, payload=payload, received_ms=sent_ms
+            )
+        )
 
     def recent_events(self) -> list[UserEvent]:
-        """The last user events that came here, oldest first."""
-        return list(self._events)
+        """Return the most recently received user events, oldest first."""
+        return list(self._recent_events)
 
     @public_api
     def watch_events(self, watcher: Callable[[UserEvent], None]) -> Unsubscribe:
-        """Call *watcher* with each user event, our own included."""
+        """Call a watcher with each user event, including those sent by this member."""
         return self._event_watchers.add(watcher)
 
     @public_api
@@ -457,80 +482,103 @@ class RunningMember:
         tags: Mapping[str, str] | None = None,
     ) -> Deferred[events.QueryResult]:
         """
-        Ask all members, or only those of *names* (if there are any) whose *tags* match
-        all of these regular expressions (as Go has them). *on_reply* is called with
-        each ack and answer until *timeout* seconds are over (None: Serf's default for
-        so many members); then it fires.
+        Send a Serf query and collect replies until it times out.
+
+        Args:
+            name: The query's name.
+            payload: The query's content.
+            timeout: Seconds to wait, or None for Serf's default for this cluster size.
+            on_reply: Called with each ack and each response.
+            names: If not empty, only the members with these names are queried.
+            tags: If given, only members whose tags match all of these regular
+                expressions (in Go's syntax) are queried.
+
+        Returns:
+            A Deferred that fires when the timeout has passed.
         """
-        filters = tuple(map(NodeName, names)), tuple((tags or {}).items())
-        asked = events.QueryRequest(
-            object(), name, payload, timeout, *filters, acks=True
+        request = events.QueryRequest(
+            request_id=object(),
+            name=name,
+            payload=payload,
+            timeout=timeout,
+            names=tuple(NodeName(member_name) for member_name in names),
+            tags=tuple((tags or {}).items()),
+            acks=True,
         )
-        return self.driver.request(asked, on_reply)
+        return self.driver.request(request, on_reply)
 
     def respond(self, query: events.QueryReceived, payload: bytes) -> None:
-        """Answer the query that *came*. Raises UsageError if *payload* is too long."""
-        sample = encode_serf(QueryResponse(*query.query, self.name, 0, bytes(256)))
-        if len(payload) > (room := MAX_RESPONSE_BYTES - len(sample) + 256):
-            raise UsageError(f"an answer has {room} bytes at most")
-        self.driver.feed(events.LocalQueryResponse(query.query, payload))
+        """Respond to a query, or raise ``UsageError`` if the payload is too large."""
+        limit = _max_response_payload(query, self.name)
+        if len(payload) > limit:
+            raise UsageError(f"a query response can be at most {limit} bytes")
+        self.driver.feed(events.LocalQueryResponse(query=query.query, payload=payload))
 
     @public_api
     @deferred
     async def keys(self, operation: str, key: bytes | None = None) -> KeysResult:
         """
-        ``list`` the keys of all members (*key* None), or ``install``, ``use`` or
-        ``remove`` *key* on all of them. Fires when all have answered or time is over,
-        with the keys as they are then.
+        List or change the encryption keys of all members.
+
+        Args:
+            operation: One of ``list``, ``install``, ``use`` and ``remove``.
+            key: The key to operate on, or None for ``list``.
+
+        Returns:
+            The result once all members have responded or the operation has timed out.
+            It includes the keys that the members have afterward.
+
+        Raises:
+            RefusedError: The cluster is not encrypted.
         """
         if self.keyring is None:
             raise RefusedError(
-                "this node has no keys, so its cluster is open: to close it, give every"
-                " node one key ring (`gossipchat keygen --write`) and restart them all"
+                "this node has no keys, so its cluster is not encrypted; to encrypt it,"
+                " give every node the same key ring (`gossipchat keygen --write`) and"
+                " restart them all"
             )
-        asked = events.KeysRequest(object(), operation, key)
-        done: KeysResult = await self.driver.request(asked)
-        if operation != "list":
-            with suppress(
-                RefusedError
-            ):  # it is done, whether or not all say what they have
-                held = await self.keys("list")
-                return replace(done, primary=held.primary, keys=held.keys)
-        return done
+        request = events.KeysRequest(request_id=object(), operation=operation, key=key)
+        result: KeysResult = await self.driver.request(request)
+        if operation == "list":
+            return result
+        try:
+            listing = await self.keys("list")
+        except RefusedError:
+            return result  # The change was made, even though the listing failed.
+        return replace(result, primary=listing.primary, keys=listing.keys)
 
-    # --- status -------------------------------------------------------------
+    # --- Status -----------------------------------------------------------------------
 
     @public_api
     @deferred
     async def status(self) -> NodeStatus:
-        """How this member is doing."""
-        membership, replication = self.peer.membership, self.peer.replication
-        behind: Counter[AuthorKey] = Counter()
-        store_ok, store_bytes = True, 0
+        """Return this member's health and its view of the cluster."""
+        behind: dict[AuthorKey, int] = {}
+        store_ok = True
+        store_bytes = 0
         if self.has_chat:
-            feeds = replication.offered_feeds()  # thousands, just after a join
-            for first in range(0, len(feeds), FEEDS_PER_TURN):
-                if first:
-                    await deferLater(self._reactor, 0)
-                behind.update(replication.behind(feeds[first : first + FEEDS_PER_TURN]))
+            behind = await self._count_missing_entries()
             try:
                 store_bytes = await self._read(lambda reader: reader.bytes_on_disk())
                 store_ok = self.store.ok
             except GossipChatError:
                 store_ok = False
-        members = membership.statuses()
-        linked = map(self.peer.name_of, replication.links())
+
+        membership = self.peer.membership
+        replication = self.peer.replication
+        statuses = membership.statuses()
+        status_counts = Counter(statuses.values())
+        dead = [name for name, status in statuses.items() if status is Status.DEAD]
+        linked = [self.peer.name_of(key) for key in replication.links()]
         return NodeStatus(
-            members={**dict.fromkeys(Status, 0), **Counter(members.values())},
-            unreachable=tuple(
-                sorted(name for name in members if members[name] is Status.DEAD)
-            ),
-            linked=tuple(sorted(filter(None, linked))),
-            warnings=self._troubles.list(*self._troubles_of_log()),
-            uptime_s=self._reactor.seconds() - self._up_since,
+            members={status: status_counts[status] for status in Status},
+            unreachable=tuple(sorted(dead)),
+            linked=tuple(sorted(name for name in linked if name)),
+            warnings=self._warnings.list(*self._storage_warnings()),
+            uptime_s=self._reactor.seconds() - self._opened_at,
             counts=dict(sorted(self.driver.counts.items())),
             entries=replication.entries,
-            behind=dict(behind),
+            behind=behind,
             store_ok=store_ok,
             store_bytes=store_bytes,
             refused_name=membership.state.names.preferred_name,
@@ -538,166 +586,322 @@ class RunningMember:
             silent_seeds=tuple(sorted(self._seeds.unreached)),
         )
 
-    def _troubles_of_log(self) -> Iterator[str]:
-        if self.has_chat and self.store.failure:
-            so = "what is said here is refused, and nothing of others is kept"
-            yield f"{self.store.failure}; until then {so}"
-        if self.peer.replication.limit_reached:
-            yield (
-                "more authors (or starts of them) than this node may know have spoken,"
-                " and what they say is not taken: raise max_authors, max_unknown_authors and"
-                " max_feeds in [replication] of its --config FILE"
-            )
-        for author in self.peer.replication.blocked_authors[:MAX_SILENCED]:
-            name = "this node" if author == self.key else self.peer.name_of(author)
-            yield (
-                f"so many copies of {name or 'the node ' + author.hex()[:8]} have run"
-                f" at once (more than {MAX_BRANCHES} branches of what it said) that"
-                " what it says is passed on no longer: give it a new identity"
-            )
+    @deferred
+    async def metrics(self) -> str:
+        """Return this member's metrics in Prometheus's text format."""
+        # Importing prometheus_client takes about 0.1 s, and most nodes never need it.
+        from gossipchat.node.metrics import NodeMetrics
 
-    def metrics(self) -> Deferred[str]:
-        """The status in Prometheus' text format."""
-        from gossipchat.node.metrics import metrics_text
-
-        return self.status().addCallback(metrics_text, self)
+        status = await self.status()
+        state = self.peer.membership.state
+        metrics = NodeMetrics(
+            status=status,
+            has_chat=self.has_chat,
+            started_ms=self.started_ms,
+            health_score=state.health_score,
+            traffic=self.transport.counters,
+            probe_durations=state.probing.durations,
+            commit_durations=self.driver.commit_durations,
+        )
+        return metrics.to_text()
 
     def watch_status(self, watcher: Callable[[NodeStatus], None]) -> Unsubscribe:
-        """Call *watcher* in a moment, and whenever more than counters has changed."""
+        """Call a watcher with the status now and on each change, ignoring counters."""
         return self._status_watch.add(watcher)
 
-    # --- what happens meanwhile ---------------------------------------------
+    async def _count_missing_entries(self) -> dict[AuthorKey, int]:
+        replication = self.peer.replication
+        missing: Counter[AuthorKey] = Counter()
+        # Right after a join there can be thousands of feeds, so yield between chunks.
+        feeds = replication.offered_feeds()
+        for start in range(0, len(feeds), FEEDS_PER_TURN):
+            if start:
+                await deferLater(self._reactor, 0)
+            missing.update(replication.behind(feeds[start : start + FEEDS_PER_TURN]))
+        return dict(missing)
 
-    def _happened(self, happening: object) -> None:
-        if isinstance(happening, ChatMessage):  # there may be thousands a second
-            self._told(happening)
+    def _storage_warnings(self) -> Iterator[str]:
+        replication = self.peer.replication
+        if self.has_chat and self.store.failure:
+            yield (
+                f"{self.store.failure}; until this is fixed, the node cannot send or"
+                " store messages"
+            )
+        if replication.limit_reached:
+            yield (
+                "the limit on authors or feeds has been reached, so messages from new"
+                " ones are dropped; raise max_authors, max_unknown_authors and"
+                " max_feeds under [replication] in the node's --config FILE"
+            )
+        for author in replication.blocked_authors[:MAX_BLOCKED_AUTHOR_WARNINGS]:
+            name = "this node" if author == self.key else self.peer.name_of(author)
+            yield (
+                f"too many copies of {name or 'node ' + author.hex()[:8]} have run at"
+                f" the same time (its feed has more than {MAX_BRANCHES} branches), so"
+                " its messages are no longer forwarded; give it a new identity"
+            )
+
+    # --- Opening ----------------------------------------------------------------------
+
+    def _open_storage(self) -> tuple[Any, StoredState]:
+        """Open the database, or the member file if chat is off, and load its state."""
+        if not self.has_chat:
+            member_file = data_dir.MemberFile(self._reactor, self.settings.data)
+            members, counters = member_file.open()
+            self._closers.append(member_file.flush)
+            stored = StoredState(feeds={}, members=members, counters=counters, last_n=0)
+            return member_file, stored
+
+        # A member without chat never loads the store.
+        from gossipchat.store.store import Store
+
+        self.store = Store(
+            self.settings.data / "gossipchat.db",
+            on_crash=partial(self._reactor.callFromThread, self._store_crashed),
+        )
+        stored = self.store.open(local_author=self.key)
+        self._closers.append(partial(self.transport.in_thread, self.store.close))
+        return self.store, stored
+
+    def _choose_address(
+        self, bound: Address, advertise: Address | None, allow_offline: bool
+    ) -> AdvertisedAddress:
+        try:
+            address = choose_advertise_address(bound, advertise)
+        except AddressUnavailableError as exc:
+            if not allow_offline:
+                raise
+            log.warn("starting offline: {error}", error=str(exc))
+            address = Address("127.0.0.1", bound.port)
+        return AdvertisedAddress(
+            address=address,
+            is_settled=advertise is not None or address == bound,
+            route_to=source_address_for,
+            on_change=self._address_changed,
+        )
+
+    def _schedule_joins(self, stored: StoredState) -> None:
+        self._seeds = Seeds(
+            reactor=self._reactor,
+            resolve=partial(resolve, self._reactor),
+            request_join=self._request_join,
+            is_live_at=self.peer.membership.has_live_member_at,
+            warnings=self._warnings.local,
+        )
+        self._closers.append(self._seeds.stop)
+        for host, port in self.settings.seeds:
+            self._add_job(self._seeds.keep_trying, host, port)
+        remembered = [
+            member.address for member in stored.members if member.name != self.name
+        ]
+        self._add_job(self._seeds.try_remembered, remembered)
+
+    def _schedule_discovery(self, bound: Address) -> None:
+        if self.keyring is not None and self.settings.uses_discovery:
+            discovery = Discovery(
+                net=self.transport,
+                keyring=self.keyring,
+                bound=bound,
+                advertise=self.address if self._advertised.is_settled else None,
+                live_keys=self.peer.membership.live_keys,
+                join=self._seeds.join,
+            )
+            self._add_job(discovery.run)
+        elif self.settings.discover:
+            raise RefusedError(
+                "members cannot discover each other without a shared key; create one"
+                " with `gossipchat keygen --write` and copy it to every node"
+            )
+
+    def _schedule_address_checks(self, bound: Address) -> None:
+        if not self._advertised.is_settled:
+            guess = partial(choose_advertise_address, bound)
+            self._add_job(self._advertised.watch, self._reactor, guess)
+        elif not is_loopback(bound.host):
+            self._add_job(
+                watch_bound_address, self._reactor, self.name, bound, self._handle_event
+            )
+
+    def _open_chat(self, stored: StoredState) -> None:
+        """Finish opening a member that has chat. ``ChatNode`` extends this."""
+        # A member without chat never loads the store.
+        from gossipchat.node.maintenance import StoreMaintenance
+
+        if stored.recovery_notice:
+            self._warnings.local["recovery"] = stored.recovery_notice
+            log.error("{notice}", notice=stored.recovery_notice)
+        maintenance = StoreMaintenance(
+            reactor=self._reactor,
+            store=self.store,
+            feed=self.driver.feed,
+            warnings=self._warnings.local,
+        )
+        self._add_job(maintenance.check, stored.last_n)
+        self._add_job(maintenance.trim, self.settings.config_for("store"))
+        if stored.salvage_from is not None:
+            holds = self.peer.replication.holds
+            self._add_job(maintenance.salvage, stored.salvage_from, holds)
+
+    def _add_job(
+        self, job: Callable[..., Coroutine[Any, Any, None]], *args: Any
+    ) -> None:
+        """Run a background job from ``start`` until the member leaves or closes."""
+        running = self._started.wait().addCallback(lambda _: deferred(job)(*args))
+        self._jobs.append(running.addErrback(_log_job_failure))
+
+    def _cancel_jobs(self) -> None:
+        for job in self._jobs:
+            job.cancel()
+
+    # --- Handling events --------------------------------------------------------------
+
+    def _handle_network_event(self, event: Event | ClockOffsetMeasured) -> None:
+        """Inspect an event from the transport, and pass it on to the peer."""
+        match event:
+            case ClockOffsetMeasured():
+                self._handle_event(event)
+                return
+            case LinkOpened():
+                self._check_peer_version(event)
+            case events.PacketRejected():
+                self.driver.counts["dropped.undecodable"] += 1
+                self._handle_event(event)
+            case events.StreamReceived(message=PushPull()):
+                # Do this first, so that our response advertises the right address.
+                self._advertised.member_contacted(event.source.host)
+        self.driver.feed(event)
+
+    def _check_peer_version(self, link: LinkOpened) -> None:
+        name = self.peer.name_of(link.peer)
+        if not name:
             return
-        self._event_log.write(happening)
-        self._clocks.handle_event(happening)
-        self._troubles.handle_event(happening)
-        self._status_watch.refresh()
-        match happening:
-            case events.MemberChanged(member, was):
-                if member.status is not was:
-                    self.driver.counts[f"members.{member.status.value}"] += 1
-                if member.status is Status.ALIVE and member.name != self.name:
-                    self._seeds.unreached.clear()
-                self._member_watchers.notify(member)
-                if news := classify_change(member, self._last_news.get(member.name)):
-                    change = self._last_news[member.name] = Change(news, member)
-                    self._told(change)
-            case MemberForgotten(name) if last := self._last_news.pop(name, None):
-                if (
-                    last.member.status in LIVE_STATUSES
-                ):  # a second name that is given up
-                    gone = replace(last.member, status=Status.LEFT)
-                    self._told(Change(ChangeKind.LEFT, gone))
-                self._told(MemberReaped(last.member))
-            case events.UserEventReceived(ltime, event_name, payload):
-                event = UserEvent(ltime, event_name, payload, wall_ms())
-                self._events.append(event)
-                self._event_watchers.notify(event)
-                self._told(event)
+        if link.is_older:
+            self._handle_event(
+                WarningRaised(
+                    member=name, message=OLDER_VERSION_WARNING, kind="version"
+                )
+            )
+        else:
+            self._handle_event(WarningCleared(member=name, kind="version"))
+
+    def _handle_event(self, event: object) -> None:
+        """Log an event from the peer, react to it, and pass it on to the owner."""
+        # Chat messages can arrive by the thousand, so they skip the bookkeeping.
+        if not isinstance(event, ChatMessage):
+            self._event_log.write(event)
+            self._clock_warnings.handle_event(event)
+            self._warnings.handle_event(event)
+            self._status_watch.refresh()
+            self._dispatch(event)
+        self._on_event(event)
+
+    def _dispatch(self, event: object) -> None:
+        match event:
+            case events.MemberChanged():
+                self._member_changed(event.member, event.previous_status)
+            case MemberForgotten(name):
+                self._member_forgotten(name)
+            case events.UserEventReceived():
+                self._user_event_received(event)
             case events.Joined(address):
-                self._own_address.member_contacted(address.host)
+                self._advertised.member_contacted(address.host)
                 self._seeds.join_finished(address, None)
-            case events.JoinFailed(address, why):
-                self._seeds.join_finished(address, why)
+            case events.JoinFailed(address, reason):
+                self._seeds.join_finished(address, reason)
             case events.NameChanged(name):
                 self.transport.name = name
             case events.LeaveDone():
                 self.left.fire(None)
-        self._told(happening)
 
-    def _received(self, event: Event | ClockOffsetMeasured) -> None:
-        match event:
-            case ClockOffsetMeasured():
-                return self._happened(event)
-            case LinkOpened(peer=key) if name := self.peer.name_of(key):
-                older = WarningRaised(name, OLDER_VERSION_WARNING, "version")
-                over = WarningCleared(name, "version")
-                self._happened(older if event.is_older else over)
-            case events.PacketRejected():
-                self.driver.counts["dropped.undecodable"] += 1
-                self._happened(event)
-            case events.StreamReceived(message=PushPull()):
-                self._own_address.member_contacted(
-                    event.source.host
-                )  # so that our answer has it
-        self.driver.feed(event)
+    def _member_changed(self, member: Member, previous_status: Status | None) -> None:
+        if member.status is not previous_status:
+            self.driver.counts[f"members.{member.status.value}"] += 1
+        if member.status is Status.ALIVE and member.name != self.name:
+            self._seeds.unreached.clear()
+        self._member_watchers.notify(member)
 
-    def _moved(self, address: Address) -> None:
-        log.info("others are told that this node is at {address} now", address=address)
+        kind = classify_change(member, self._last_changes.get(member.name))
+        if kind is not None:
+            change = Change(kind=kind, member=member)
+            self._last_changes[member.name] = change
+            self._on_event(change)
+
+    def _member_forgotten(self, name: NodeName) -> None:
+        last_change = self._last_changes.pop(name, None)
+        if last_change is None:
+            return
+        member = last_change.member
+        if member.status in LIVE_STATUSES:
+            # A live member is forgotten when it gives up its fallback name.
+            departed = replace(member, status=Status.LEFT)
+            self._on_event(Change(kind=ChangeKind.LEFT, member=departed))
+        self._on_event(MemberReaped(member))
+
+    def _user_event_received(self, received: events.UserEventReceived) -> None:
+        event = UserEvent(
+            ltime=received.ltime,
+            name=received.name,
+            payload=received.payload,
+            received_ms=wall_ms(),
+        )
+        self._recent_events.append(event)
+        self._event_watchers.notify(event)
+        self._on_event(event)
+
+    def _address_changed(self, address: Address) -> None:
+        log.info("now advertising {address}", address=address)
         self.driver.feed(events.AddressChanged(address))
 
-    def _join(self, address: Address) -> None:
-        self._own_address.before_join(address.host)
+    def _request_join(self, address: Address) -> None:
+        self._advertised.before_join(address.host)
         self.driver.feed(events.JoinClusterRequest(address))
 
-    def _store_failed(self, problem: BaseException) -> None:
-        log.failure("the database stopped working", Failure(problem))
+    def _store_crashed(self, exc: BaseException) -> None:
+        log.failure("the database stopped working", Failure(exc))
         self._fail()
 
     def _fail(self) -> None:
-        self._crashed()
+        self._on_crash()
         self.left.fire(None)
 
-    def _read(self, question: Callable[[Reader], Found]) -> Deferred[Found]:
-        return async_utils.call_in_worker(self._reactor, self.store.read, question)
-
-
-def _job_ended(why: Failure) -> None:
-    if not why.check(CancelledError):
-        log.failure("the upkeep of this node has failed", failure=why)
+    def _read(self, query: Callable[[Reader], T]) -> Deferred[T]:
+        """Run a database query in the store's reader thread."""
+        return call_in_worker(self._reactor, self.store.read, query)
 
 
 def classify_change(member: Member, last: Change | None) -> ChangeKind | None:
-    """What *member*, as it is now, means to programs that were *last* told that."""
+    """
+    Decide how to report an update to a member, following Serf's member events.
+
+    Args:
+        member: The member after the update.
+        last: The last change that was reported for this member, if any.
+
+    Returns:
+        The kind of change, or None if there is nothing new to report.
+    """
     if member.status not in LIVE_STATUSES:
-        gone = ChangeKind.LEFT if member.status is Status.LEFT else ChangeKind.FAILED
-        return gone if last and last.kind is not gone else None
+        kind = ChangeKind.LEFT if member.status is Status.LEFT else ChangeKind.FAILED
+        return kind if last is not None and last.kind is not kind else None
     if last is None or last.member.status not in LIVE_STATUSES:
         return ChangeKind.JOINED
-    is_same = (last.member.tags, last.member.address) == (member.tags, member.address)
-    return None if is_same else ChangeKind.UPDATED
+    if member.tags != last.member.tags or member.address != last.member.address:
+        return ChangeKind.UPDATED
+    return None
 
 
-def make_peer(
-    settings: NodeSettings, net: Transport, address: Address, stored: StoredState
-) -> Peer:
-    """The peer that remembers what is *stored*."""
-    chance, now_ms = Random(secrets.randbits(64)), wall_ms()
-    own, key, label, budget = net.identity, net.key, net.label, net.packets.budget
-    host = re.sub("[^A-Za-z0-9]", "-", socket.gethostname().partition(".")[0])
-    name = NodeName(settings.name or f"{host.strip('-') or 'node'}-{key.hex()[:4]}")
-    tags = dict(settings.tags)
-    tags[identity.IDENTITY_TAG] = identity.identity_tag(own, name, label)
-    if settings.no_chat:
-        is_guest = settings.name is None and settings.data == NO_DATA_DIR
-        tags[identity.KIND_TAG] = (
-            identity.GUEST_KIND if is_guest else identity.MEMBER_KIND
-        )
-    second = identity.fallback_name(name, key)
-    spare = second, identity.identity_tag(own, second, label)
-    me = LocalNode(name, address, key, tags, stored.counters, spare, now_ms)
-    config = settings.config_for("membership")
-    membership = Membership(me, config, chance, label, budget, stored.members)
-    config = settings.config_for("replication")
-    if settings.no_chat:
-        links = Replication(key, config, chance, {}, has_log=False)
-        return Peer(membership, links, None)
-    from gossipchat.chat.machine import Chat  # others are spared its memory
-
-    # fresh random bits at each start: an id that was used can't come again,
-    # whatever became of the disk meanwhile
-    author = Author(own, secrets.randbits(64))
-    replication = Replication(key, config, chance, stored.feeds, author)
-    last_own = None
-    for id, feed in stored.feeds.items():
-        if id.author == key and (held := feed.segments):
-            last_own = id.epoch, held[-1].last, held[-1].tip
-    told = AuthorIntroduction(name, last_own, __version__, settings.nick)
-    chat = Chat(
-        author, told, settings.config_for("chat"), stored, os.urandom, log=replication
+def _max_response_payload(query: events.QueryReceived, sender: NodeName) -> int:
+    """Return the largest payload that fits in a response to the given query."""
+    # The sample is long enough to need the same length prefix as the largest payload.
+    sample_payload = bytes(256)
+    ltime, query_id = query.query
+    sample = QueryResponse(
+        ltime=ltime, id=query_id, sender=sender, flags=0, payload=sample_payload
     )
-    return Peer(membership, replication, chat)
+    overhead = len(encode_serf(sample)) - len(sample_payload)
+    return MAX_RESPONSE_BYTES - overhead
+
+
+def _log_job_failure(failure: Failure) -> None:
+    if not failure.check(CancelledError):
+        log.failure("a background job failed", failure=failure)

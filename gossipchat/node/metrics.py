@@ -1,87 +1,215 @@
 """
-A node's status in Prometheus' text format. docs/how-to/monitor.md explains the names.
+Format a node's metrics for Prometheus. docs/reference/metrics.md describes them.
 
-No member, room or nick is a label: there is no bound to how many there are.
+Members, rooms and nicks are never used as labels, because their number is unbounded.
 """
 
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import accumulate
-from types import SimpleNamespace
 
-from prometheus_client import core, generate_latest
+from msgspec import Struct
+from prometheus_client import generate_latest
+from prometheus_client.core import (
+    CounterMetricFamily,
+    GaugeMetricFamily,
+    HistogramMetricFamily,
+    Metric,
+)
 
 from gossipchat import __version__
-from gossipchat.node.member import RunningMember
+from gossipchat.membership.events import Status
 from gossipchat.node.status import NodeStatus
 from gossipchat.types import DURATION_BOUNDS, DurationHistogram
 
-Value = float | DurationHistogram | tuple[str, dict[str, int]]
-"""A number; a histogram; or a label, and a number for each of its values."""
+PREFIX = "gossipchat_"
 
 
-def metrics_text(status: NodeStatus, node: RunningMember) -> str:
-    """The numbers of *node*; without chat, none about the log and its disk."""
-    families = [_family(*row) for row in _rows(status, node)]
-    return generate_latest(SimpleNamespace(collect=lambda: families)).decode()
+class NodeMetrics(Struct, frozen=True, kw_only=True):
+    """A snapshot of a node's measurements, usable as a Prometheus collector."""
+
+    status: NodeStatus
+    has_chat: bool
+    started_ms: int
+    """The wall-clock time at which the node started."""
+    health_score: int
+    traffic: Counter[str]
+    """The transport's counters."""
+    probe_durations: DurationHistogram
+    commit_durations: DurationHistogram
+
+    def to_text(self) -> str:
+        """Return the metrics in Prometheus's text exposition format."""
+        return generate_latest(self).decode()
+
+    def collect(self) -> Iterable[Metric]:
+        """Yield all metrics. A node without chat has none about storage."""
+        yield _labeled(
+            "build_info",
+            "Always 1. The label gives the gossipchat version.",
+            "version",
+            {__version__: 1},
+        )
+        yield _single(
+            "start_time_seconds",
+            "Unix time at which the node started.",
+            self.started_ms / 1000,
+        )
+        yield from self._membership_metrics()
+        yield from self._network_metrics()
+        yield _single(
+            "warnings",
+            "Number of warnings shown by `gossipchat status`.",
+            len(self.status.warnings),
+        )
+        yield _single(
+            "reactor_stall_seconds_total",
+            "Total duration of process stalls longer than 0.2 s.",
+            self._count("stalls.ms") / 1000,
+        )
+        if self.has_chat:
+            yield from self._storage_metrics()
+
+    def _count(self, name: str) -> int:
+        return self.status.counts.get(name, 0)
+
+    def _membership_metrics(self) -> Iterator[Metric]:
+        members = self.status.members
+        yield _labeled(
+            "cluster_members",
+            "Number of known members, including this node.",
+            "status",
+            {status.value: count for status, count in members.items()},
+        )
+        yield _single(
+            "cluster_health_score",
+            "Lifeguard's local health score. 0 is healthy; higher is worse.",
+            self.health_score,
+        )
+        yield _single(
+            "alone",
+            "1 if no other member is alive or suspect, otherwise 0.",
+            members[Status.ALIVE] + members[Status.SUSPECT] <= 1,
+        )
+        yield _labeled(
+            "member_status_changes_total",
+            "Number of times that a member changed to each status.",
+            "status",
+            {
+                status.value: self._count(f"members.{status.value}")
+                for status in members
+            },
+        )
+        yield _single("probes_total", "Probes started.", self._count("probes"))
+        yield _single(
+            "probe_failures_total",
+            "Probes that got no direct or indirect ack.",
+            self._count("probes.failed"),
+        )
+        yield _histogram(
+            "probe_duration_seconds", "Time from ping to ack.", self.probe_durations
+        )
+
+    def _network_metrics(self) -> Iterator[Metric]:
+        yield _labeled(
+            "packets_total",
+            "UDP packets sent and received.",
+            "direction",
+            self._traffic_by_direction("packets"),
+        )
+        yield _labeled(
+            "packet_bytes_total",
+            "Bytes sent and received over UDP.",
+            "direction",
+            self._traffic_by_direction("packet_bytes"),
+        )
+        yield _labeled(
+            "dropped_total",
+            "Incoming packets, streams and frames that were dropped.",
+            "reason",
+            self._drops_by_reason(),
+        )
+        yield _single(
+            "links",
+            "Number of members to which this node has a link.",
+            len(self.status.linked),
+        )
+        yield _single(
+            "heals_total", "Heals started after a partition.", self._count("heals")
+        )
+
+    def _storage_metrics(self) -> Iterator[Metric]:
+        status = self.status
+        yield _single("entries", "Log entries that this node has.", status.entries)
+        yield _single(
+            "entries_missing",
+            "Log entries that neighbors have and this node lacks.",
+            sum(status.behind.values()),
+        )
+        yield _labeled(
+            "batches_total",
+            "Signed batches of entries sent, accepted, or dropped as duplicates.",
+            "outcome",
+            {
+                outcome: self._count(f"batches.{outcome}")
+                for outcome in ("sent", "accepted", "duplicate")
+            },
+        )
+        yield _single(
+            "store_up",
+            "1 if the database is accepting writes, otherwise 0.",
+            status.store_ok,
+        )
+        yield _single(
+            "store_size_bytes", "Size of the database on disk.", status.store_bytes
+        )
+        yield _histogram(
+            "store_commit_duration_seconds",
+            "Time from submitting a write until it is on disk.",
+            self.commit_durations,
+        )
+
+    def _traffic_by_direction(self, counter: str) -> dict[str, int]:
+        return {
+            direction: self.traffic[f"{counter}.{direction}"]
+            for direction in ("sent", "received")
+        }
+
+    def _drops_by_reason(self) -> dict[str, int]:
+        drops = {
+            name.removeprefix("dropped.").replace("-", "_"): count
+            for name, count in self.status.counts.items()
+            if name.startswith("dropped.")
+        }
+        # During a flood the transport reports only a sample of undecodable input to
+        # the peer, so use the transport's own complete count.
+        drops["undecodable"] = sum(
+            self.traffic[f"{kind}.dropped"] for kind in ("packets", "streams", "frames")
+        )
+        return drops
 
 
-def _rows(status: NodeStatus, node: RunningMember) -> Iterator[tuple[str, str, Value]]:
-    counts, traffic = node.driver.counts, node.transport.counters
-    membership, commits = node.peer.membership, node.driver.commit_durations
-    members = {one.value: count for one, count in status.members.items()}
-    yield "build_info", "Always 1.", ("version", {__version__: 1})
-    yield "start_time_seconds", "Since 1970.", node.started_ms / 1000
-    yield "cluster_members", "Members, with this one.", ("status", members)
-    doubt = "How much this node doubts itself; 0 is healthy."
-    yield "cluster_health_score", doubt, membership.state.health_score
-    is_alone = members["alive"] + members["suspect"] <= 1
-    yield "alone", "1 while no other member is known to live.", is_alone
-    changes = "status", {one: counts[f"members.{one}"] for one in members}
-    yield "member_status_changes_total", "How often a member got this status.", changes
-    yield "probes_total", "Probes begun.", counts["probes"]
-    yield "probe_failures_total", "Probes without any answer.", counts["probes.failed"]
-    probes = membership.state.probing.durations
-    yield "probe_duration_seconds", "From ping to ack.", probes
-    for name, what in ("packets", "UDP packets."), ("packet_bytes", "Bytes over UDP."):
-        ways = {way: traffic[f"{name}.{way}"] for way in ("sent", "received")}
-        yield f"{name}_total", what, ("direction", ways)
-    dropped = {
-        name.removeprefix("dropped.").replace("-", "_"): count
-        for name, count in counts.items()
-        if name.startswith("dropped.")
-    }
-    # of a flood the peer is told only a little; the transport counts all of it
-    kinds = ("packets", "streams", "frames")
-    dropped["undecodable"] = sum(traffic[f"{kind}.dropped"] for kind in kinds)
-    yield "dropped_total", "What came and was not used.", ("reason", dropped)
-    yield "links", "Members that there is a connection to.", len(status.linked)
-    yield "heals_total", "Heals after a split.", counts["heals"]
-    yield "warnings", "Warnings in `gossipchat status`.", len(status.warnings)
-    stalls = "How long the process stood still, in pauses above 0.2 s."
-    yield "reactor_stall_seconds_total", stalls, counts["stalls.ms"] / 1000
-    if not node.has_chat:
-        return
-    yield "entries", "Entries of all logs that are here.", status.entries
-    missing = sum(status.behind.values())
-    yield "entries_missing", "Entries that only others have.", missing
-    runs = {one: counts[f"batches.{one}"] for one in ("sent", "accepted", "duplicate")}
-    yield "batches_total", "Signed batches of entries.", ("what", runs)
-    yield "store_up", "1 while the disk takes what is said.", status.store_ok
-    yield "store_size_bytes", "The database on disk.", status.store_bytes
-    yield "store_commit_duration_seconds", "Until a batch is on disk.", commits
+def _family_type(name: str) -> type[CounterMetricFamily | GaugeMetricFamily]:
+    """Follow the Prometheus convention that only counters end in ``_total``."""
+    return CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
 
 
-def _family(name: str, what: str, value: Value) -> core.Metric:
-    name = f"gossipchat_{name}"
-    if isinstance(value, DurationHistogram):
-        bounds = [*map(str, DURATION_BOUNDS), "+Inf"]
-        buckets = list(zip(bounds, accumulate(value.counts), strict=True))
-        return core.HistogramMetricFamily(name, what, buckets, value.seconds)
-    is_counter = name.endswith("_total")
-    kind = core.CounterMetricFamily if is_counter else core.GaugeMetricFamily
-    if not isinstance(value, tuple):
-        return kind(name, what, value)
-    family = kind(name, what, labels=[value[0]])
-    for one, count in value[1].items():
-        family.add_metric([one], count)
+def _single(name: str, description: str, value: float) -> Metric:
+    return _family_type(name)(PREFIX + name, description, value=value)
+
+
+def _labeled(
+    name: str, description: str, label: str, values: Mapping[str, int]
+) -> Metric:
+    family = _family_type(name)(PREFIX + name, description, labels=[label])
+    for label_value, value in values.items():
+        family.add_metric([label_value], value)
     return family
+
+
+def _histogram(name: str, description: str, histogram: DurationHistogram) -> Metric:
+    bounds = [*map(str, DURATION_BOUNDS), "+Inf"]
+    buckets = list(zip(bounds, accumulate(histogram.counts), strict=True))
+    return HistogramMetricFamily(
+        PREFIX + name, description, buckets=buckets, sum_value=histogram.seconds
+    )

@@ -1,9 +1,9 @@
 """
-How a node finds its cluster, and stays to be found: its seeds, and its own address.
+Join the cluster through seeds, and keep the advertised address up to date.
 
-A seed is tried for ever, its name resolved anew each time, for as long as no live
-member is where it leads: so a node finds its cluster whenever that comes up, and two
-halves that share a seed find each other again.
+A seed is retried for as long as no live member has its address, and its host name is
+resolved again for every attempt. A node therefore finds its cluster whenever that
+cluster comes up, and two sides of a partition that share a seed find each other again.
 """
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
@@ -27,177 +27,225 @@ from gossipchat.types import Address, NodeName
 
 log = Logger("gossipchat")
 
-MIN_RETRY_DELAY, MAX_RETRY_DELAY = 0.5, 15.0
-"""Seconds from one try of a seed to the next: at first, and in the end."""
+MIN_RETRY_DELAY = 0.5
+"""Seconds before the first retry of a seed. The delay doubles with each attempt."""
+
+MAX_RETRY_DELAY = 15.0
+"""Maximum seconds between attempts to join through a seed. This is also the interval
+once the node has joined."""
+
 REMEMBERED_PER_ATTEMPT = 3
-"""How many remembered members are tried a time while nobody has answered."""
-GONE = "this member is gone"
+"""Number of members from the previous run that are contacted in each attempt."""
+
 ADDRESS_CHECK_INTERVAL = 5.0
-"""Seconds from one look at this machine's addresses to the next."""
+"""Seconds between checks that this host still has the node's address."""
+
+STOPPED_REASON = "this member has stopped"
 
 
 class Seeds(Struct):
-    """Asks for joins, and knows what has become of them."""
+    """Start joins, retry them, and track which seeds have not responded."""
 
     reactor: IReactorTime
     resolve: Callable[[str, int], Awaitable[Sequence[Address]]]
     request_join: Callable[[Address], None]
-    """``answered`` follows."""
+    """Starts a join. The owner must report the result by calling ``join_finished``."""
     is_live_at: Callable[[Address], bool]
-    """Whether a live member, or this node, is there."""
+    """Returns whether a live member, including this node, has the given address."""
     warnings: dict[str, str]
-    """A sentence is kept here for each seed that is not there."""
+    """The node's active warnings. Each unreachable seed has an entry."""
     unreached: set[str] = field(default_factory=set)
-    """The seeds, but for this node itself, until it has met any other member."""
-    _asked: dict[Address, Signal[str | None]] = field(default_factory=dict)
-    _found: dict[str, Sequence[Address]] = field(default_factory=dict)
+    """Seeds that have not responded. The owner clears this on seeing another member."""
+    _pending: dict[Address, Signal[str | None]] = field(default_factory=dict)
+    _resolved: dict[str, Sequence[Address]] = field(default_factory=dict)
     _has_joined: bool = False
     _is_stopped: bool = False
 
     def join(self, address: Address) -> Deferred[str | None]:
-        """Ask whoever is at *address* to let us join, once; why they did not."""
-        if self._is_stopped:
-            return succeed(GONE)
-        answer = self._asked.setdefault(address, Signal()).wait()
-        self.request_join(address)
-        return answer
+        """
+        Make one attempt to join through an address.
 
-    def join_finished(self, address: Address, why_not: str | None) -> None:
-        self._has_joined |= why_not is None
-        for seed, addresses in self._found.items():
+        Returns:
+            A Deferred that fires with None on success, or with the reason for failure.
+        """
+        if self._is_stopped:
+            return succeed(STOPPED_REASON)
+        result = self._pending.setdefault(address, Signal()).wait()
+        self.request_join(address)
+        return result
+
+    def join_finished(self, address: Address, error: str | None) -> None:
+        """Record the result of a join. ``error`` is None if the join succeeded."""
+        if error is None:
+            self._has_joined = True
+        for seed, addresses in self._resolved.items():
             if address in addresses:
-                self._note(seed, why_not, addresses)
-        if asked := self._asked.pop(address, None):
-            asked.fire(why_not)
+                self._update_warning(seed, addresses, error)
+        pending = self._pending.pop(address, None)
+        if pending is not None:
+            pending.fire(error)
 
     async def keep_trying(self, host: str, port: int) -> None:
-        """Try one seed until this is cancelled."""
+        """Join through a seed whenever it is not a live member, until canceled."""
         seed = str(Address(host, port))
         self.unreached.add(seed)
-        for wait in self._waits():
-            try:
-                found = self._found[seed] = await self.resolve(host, port)
-            except GossipChatError as why:
-                if str(why) not in self.warnings.get(seed, ""):
-                    log.warn("can't join by {a}: {why}; trying again", a=seed, why=why)
-                self._note(seed, str(why), found := ())
-            for address in found:
+        for delay in self._retry_delays():
+            addresses = await self._resolve_seed(seed, host, port)
+            for address in addresses:
                 if self.is_live_at(address):
-                    self._note(seed, None, found)
+                    self._update_warning(seed, addresses, error=None)
                 else:
                     self.join(address)
-            await deferLater(self.reactor, wait)
+            await deferLater(self.reactor, delay)
 
-    async def try_remembered(self, where: Sequence[Address]) -> None:
-        """Try *where* members lived when this node last ran, until somebody answers."""
-        waits, count = self._waits(), min(REMEMBERED_PER_ATTEMPT, len(where))
-        while where and not self._has_joined:
-            for address in SystemRandom().sample(where, count):
+    async def try_remembered(self, addresses: Sequence[Address]) -> None:
+        """Try the addresses of members from the previous run until a join succeeds."""
+        delays = self._retry_delays()
+        sample_size = min(REMEMBERED_PER_ATTEMPT, len(addresses))
+        while addresses and not self._has_joined:
+            for address in SystemRandom().sample(addresses, sample_size):
                 if not self.is_live_at(address):
                     self.join(address)
-            await deferLater(self.reactor, next(waits))
+            await deferLater(self.reactor, next(delays))
 
     def stop(self, grace: float = 0) -> Deferred[Any]:
-        """Ask nobody more. Joins under way have *grace* seconds; fires after them."""
-        self._is_stopped = True
-        for address in [] if grace else list(self._asked):
-            self.join_finished(address, GONE)
-        waits = [asked.wait() for asked in self._asked.values()]
-        return DeferredList(waits, consumeErrors=True).addTimeout(grace, self.reactor)
+        """
+        Stop starting joins.
 
-    def _note(self, seed: str, why_not: str | None, at: Sequence[Address]) -> None:
-        if why_not is None or any(map(self.is_live_at, at)):
+        Args:
+            grace: Seconds to wait for joins in progress. With 0 they fail immediately.
+
+        Returns:
+            A Deferred that fires when those joins have finished or the time is up.
+        """
+        self._is_stopped = True
+        if not grace:
+            for address in list(self._pending):
+                self.join_finished(address, STOPPED_REASON)
+        joins = [pending.wait() for pending in self._pending.values()]
+        return DeferredList(joins, consumeErrors=True).addTimeout(grace, self.reactor)
+
+    async def _resolve_seed(self, seed: str, host: str, port: int) -> Sequence[Address]:
+        """Return a seed's addresses, or warn and return none if the lookup fails."""
+        try:
+            addresses = await self.resolve(host, port)
+        except GossipChatError as exc:
+            error = str(exc)
+            is_repeat = error in self.warnings.get(seed, "")
+            if not is_repeat:
+                log.warn(
+                    "cannot join through {seed}: {error}; retrying",
+                    seed=seed,
+                    error=error,
+                )
+            self._update_warning(seed, (), error)
+            return ()
+        self._resolved[seed] = addresses
+        return addresses
+
+    def _update_warning(
+        self, seed: str, addresses: Sequence[Address], error: str | None
+    ) -> None:
+        # A seed with several addresses needs to be reachable at only one of them.
+        if error is None or any(self.is_live_at(address) for address in addresses):
             self.warnings.pop(seed, None)
             self.unreached.discard(seed)
         else:
-            why = why_not.replace(seed, "it")
-            self.warnings[seed] = f"no contact with the seed {seed}: {why}"
+            self.warnings[seed] = f"cannot join through seed {seed}: {error}"
 
-    def _waits(self) -> Iterator[float]:
-        wait = MIN_RETRY_DELAY
+    def _retry_delays(self) -> Iterator[float]:
+        delay = MIN_RETRY_DELAY
         while True:
-            yield MAX_RETRY_DELAY if self._has_joined else wait
-            wait = min(MAX_RETRY_DELAY, 2 * wait)
+            yield MAX_RETRY_DELAY if self._has_joined else delay
+            delay = min(MAX_RETRY_DELAY, 2 * delay)
 
 
 @dataclass(eq=False)
 class AdvertisedAddress:
     """
-    The address that others are told of this node.
+    The address at which other members are told to contact this node.
 
-    A node that listens on all addresses, and was not told which one others reach, has
-    to guess. The way to the outside is the first guess; but members may all be on
-    another network of this machine. So until one was met by that way, the address
-    counts by which the first member was met.
+    A node that listens on all interfaces and has no ``--advertise`` has to guess this
+    address, normally from the default route. The members may be on another network,
+    though. The node therefore advertises the local address that routes to the member it
+    last had contact with, until a contact confirms the original guess.
     """
 
     address: Address
     is_settled: bool
-    """Meeting members changes it no more."""
+    """Whether the address is configured or confirmed, so contacts cannot change it."""
     route_to: Callable[[str], str | None]
-    """The own address by which this machine reaches a host, if it does."""
+    """Returns the local IP address that routes to a host, or None if there is none."""
     on_change: Callable[[Address], None]
     is_local: Callable[[str], bool] = is_local_address
+    """Returns whether this host currently has an IP address."""
 
     def __post_init__(self) -> None:
-        self._guess, self._has_met = self.address, self.is_settled
+        self._guess = self.address
+        self._has_had_contact = self.is_settled
 
     def before_join(self, host: str) -> None:
-        """Whoever is at *host* is to be asked to let us join."""
-        if not self._has_met:
-            self._meet(host)
+        """Advertise the address that routes to a seed, if no member is known yet."""
+        if not self._has_had_contact:
+            self._use_route_to(host)
 
     def member_contacted(self, host: str) -> None:
-        """A member is at *host*."""
-        if not self.is_settled and (own := self._meet(host)):
-            self._has_met = True
-            self.is_settled = own == self._guess.host
+        """Advertise the address that routes to a member, unless already settled."""
+        if self.is_settled:
+            return
+        local_host = self._use_route_to(host)
+        if local_host is not None:
+            self._has_had_contact = True
+            self.is_settled = local_host == self._guess.host
 
-    def _meet(self, host: str) -> str | None:
-        """Tell others by which address we reach *host*, unless it is this machine."""
-        own = self.route_to(host)
-        if own is None or own == host or is_loopback(own):
+    async def watch(self, reactor: IReactorTime, guess: Callable[[], Address]) -> None:
+        """
+        Guess again whenever this host loses the advertised address, until canceled.
+
+        This happens when a laptop moves to another network, or starts without one. A
+        new default route, such as a VPN, is no reason to change an address that still
+        exists, because the members may not be on the new network.
+        """
+        while True:
+            await deferLater(reactor, ADDRESS_CHECK_INTERVAL)
+            host = self.address.host
+            if self.is_local(host) and not is_loopback(host):
+                continue
+            with suppress(UsageError):  # The host is still offline.
+                self._guess = guess()
+                self._has_had_contact = False
+                self.is_settled = False
+                self._set_address(self._guess)
+
+    def _use_route_to(self, host: str) -> str | None:
+        """Advertise and return the IP that routes to a host, if that host is remote."""
+        local_host = self.route_to(host)
+        if local_host is None or local_host == host or is_loopback(local_host):
             return None
-        self._tell(self.address._replace(host=own))
-        return own
+        self._set_address(Address(local_host, self.address.port))
+        return local_host
 
-    def _tell(self, address: Address) -> None:
+    def _set_address(self, address: Address) -> None:
         if address != self.address:
             self.address = address
             self.on_change(address)
 
-    async def watch(self, reactor: IReactorTime, guess: Callable[[], Address]) -> None:
-        """
-        Make another *guess* when the address that others know is gone, as when a laptop
-        comes into another network, or has started without one.
-
-        As long as it is there it stays: a new way to the outside (a VPN) is no reason
-        to move, for the others may not be there.
-        """
-        while True:
-            await deferLater(reactor, ADDRESS_CHECK_INTERVAL)
-            if self.is_local(self.address.host) and not is_loopback(self.address.host):
-                continue
-            with suppress(UsageError):  # no network: wait for one
-                self._guess = guess()
-                self._has_met = self.is_settled = False
-                self._tell(self._guess)
-
 
 async def watch_bound_address(
-    reactor: IReactorTime, name: NodeName, bound: Address, told: Callable[..., None]
+    reactor: IReactorTime,
+    name: NodeName,
+    bound: Address,
+    on_warning: Callable[[WarningRaised | WarningCleared], None],
 ) -> None:
-    """Warn while this machine lacks the one address that the node *name* listens on."""
-    what = (
-        f"{bound.host} is no address of this machine any more, so nobody reaches this"
-        " node: start it again with another --listen; one that listens on 0.0.0.0"
-        " follows such changes"
+    """Warn whenever this host lacks the IP address that the node is bound to."""
+    message = (
+        f"this host no longer has the address {bound.host}, so the node is unreachable;"
+        " restart it with a different --listen address, or with 0.0.0.0 to follow"
+        " address changes automatically"
     )
     while True:
         await deferLater(reactor, ADDRESS_CHECK_INTERVAL)
-        is_here = is_local_address(bound.host)
-        told(
-            WarningCleared(name, "listen")
-            if is_here
-            else WarningRaised(name, what, "listen")
-        )
+        if is_local_address(bound.host):
+            on_warning(WarningCleared(member=name, kind="listen"))
+        else:
+            on_warning(WarningRaised(member=name, message=message, kind="listen"))

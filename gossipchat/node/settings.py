@@ -1,9 +1,9 @@
 """
-What a node is told at its start: addresses, names, files, timings.
+A node's validated settings, from its command line and configuration file.
 
-The command line and the file of ``--config`` both end up here, checked. A new setting
-of the node is a field of ``NodeSettings`` and a row of ``options``; one of membership,
-chat and so on is a field of that folder's ``config.py``: see ``TABLES``.
+To add a node option, add a field to ``NodeSettings`` and declare the option in
+``gossipchat.tap``. To add a setting for one of the packages in ``TABLES``, add a field
+to the dataclass in that package's ``config`` module.
 """
 
 import ipaddress
@@ -20,53 +20,72 @@ from gossipchat.membership.identity import MAX_NAME_BYTES, RESERVED_TAGS
 from gossipchat.types import escape_invisible
 
 DEFAULT_PORT = 7946
+ALL_INTERFACES = "0.0.0.0"  # noqa: S104
 MAX_LABEL_BYTES = 255
+
 NO_DATA_DIR = Path("/nonexistent")
-"""The ``data`` of a member that keeps nothing on disk."""
+"""Placeholder data directory for a member that stores nothing on disk."""
+
 NETWORK_FILE = "network.json"
-"""In ``data``: the settings that an invitation has left."""
+"""The file in the data directory where ``invite`` and ``accept`` save settings."""
 
 HostPort = tuple[str, int]
+"""A host name or IP address, and a port."""
 
 TABLES = ("membership", "replication", "chat", "store", "net")
-"""The tables of the file, each named after a folder. Users may set those fields of its
-``config.py`` that name their ``least`` value; only tests and benches vary the rest."""
-
-_TYPE_WORDS = {bool: "true or false", int: "a whole number", float: "a number"}
+"""The configuration file's tables of tunable settings, each named after a package.
+Users can set the fields of that package's config class that declare a minimum value.
+The other fields exist for tests and benchmarks."""
 
 EVENT_TYPES = (
-    *("member-join", "member-leave", "member-failed", "member-update", "member-reap"),
-    *("user", "query", "*"),
+    "member-join",
+    "member-leave",
+    "member-failed",
+    "member-update",
+    "member-reap",
+    "user",
+    "query",
+    "*",
 )
+
+_TYPE_DESCRIPTIONS = {bool: "true or false", int: "an integer", float: "a number"}
 
 
 class EventHandler(NamedTuple):
-    """A *command* for the shell, and the *types* of events that it is run for."""
+    """A shell command, and the types of event that it runs for."""
 
     types: tuple[str, ...]
     command: str
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """``[TYPE,…=]COMMAND``, as Serf writes it. Raises UsageError."""
-        before, equals, command = text.partition("=")
-        if not equals:
-            before, command = "*", text
-        types = tuple(one.strip() or "*" for one in before.split(","))
-        for one in types:
-            if one not in EVENT_TYPES and not one.startswith(("user:", "query:")):
+        """
+        Parse Serf's ``[TYPE,...=]COMMAND`` syntax.
+
+        Raises:
+            UsageError: An event type is unknown, or the command is invalid.
+        """
+        if "=" in text:
+            type_list, _, command = text.partition("=")
+        else:
+            type_list = "*"
+            command = text
+        types = tuple(name.strip() or "*" for name in type_list.split(","))
+        for name in types:
+            if name not in EVENT_TYPES and not name.startswith(("user:", "query:")):
                 raise UsageError(
-                    f"--event-handler: {one!r} is no type of event; there are"
-                    f" user:NAME, query:NAME, {', '.join(EVENT_TYPES)}. A command with"
-                    " = in it needs a type before it, such as *="
+                    f"--event-handler: unknown event type {name!r}; expected one of"
+                    f" user:NAME, query:NAME, {', '.join(EVENT_TYPES)}. If the command"
+                    " contains '=', put a type in front of it, such as '*='"
                 )
         if not command.strip() or "\0" in command:
-            raise UsageError(f"--event-handler {text!r}: write it as [TYPE=]COMMAND")
-        return cls(types, command)
+            raise UsageError(f"--event-handler {text!r}: expected [TYPE=]COMMAND")
+        return cls(types=types, command=command)
 
-    def wants(self, kind: str, name: str) -> bool:
-        """Whether it is run for an event of *kind*, which may have a *name*."""
-        return not {"*", kind, f"{kind}:", f"{kind}:{name}"}.isdisjoint(self.types)
+    def matches(self, kind: str, name: str) -> bool:
+        """Return whether this handler runs for an event of the given type and name."""
+        patterns = {"*", kind, f"{kind}:", f"{kind}:{name}"}
+        return not patterns.isdisjoint(self.types)
 
     def __str__(self) -> str:
         return f"{','.join(self.types)}={self.command}"
@@ -75,8 +94,13 @@ class EventHandler(NamedTuple):
 @dataclass(frozen=True)
 class NodeSettings:
     """
-    How one node shall run: what each option means is said in ``options.Options``. Paths
-    are absolute. Raises UsageError with a sentence.
+    The settings of one node.
+
+    Most fields correspond to the command-line option of the same name, which is
+    described in docs/reference/node-options.md. Paths must be absolute.
+
+    Raises:
+        UsageError: A setting is invalid.
     """
 
     data: Path
@@ -100,113 +124,157 @@ class NodeSettings:
     log_level: str = "info"
     log_format: str = "text"
     irc_config: Mapping[str, object] = field(default_factory=dict)
-    """The ``[irc]`` table of the configuration file."""
+    """The configuration file's ``[irc]`` table, which the IRC frontend validates."""
     overrides: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
-    """Single settings by table and name, over those of *profile*."""
+    """Settings that override the profile's defaults, by table and then by name."""
 
     def __post_init__(self) -> None:
-        for where, given in (("data", self.data), ("keyring", self.keyring)):
-            if given and (not given.is_absolute() or "\0" in str(given)):
-                raise ConfigError(where, str(given), "must be an absolute path")
+        _check_path("data", self.data)
+        _check_path("keyring", self.keyring)
         if self.profile not in ("lan", "wan", "local"):
             raise ConfigError("profile", self.profile, "must be lan, wan or local")
         if self.log_format not in ("text", "json"):
             raise ConfigError("log-format", self.log_format, "must be text or json")
-        if (name := self.name) is not None:
-            is_plain = name == escape_invisible(name) == " ".join(name.split())
-            if not (is_plain and 1 <= len(name.encode()) <= MAX_NAME_BYTES):
-                rule = "no character that can't be seen but single spaces inside"
-                needs = f"must have 1 to {MAX_NAME_BYTES} bytes, and {rule}"
-                raise ConfigError("name", name, needs)
-        if (
-            not is_valid_unicode(self.label)
-            or len(self.label.encode()) > MAX_LABEL_BYTES
-        ):
-            needs = f"must be text of {MAX_LABEL_BYTES} bytes at most"
-            raise ConfigError("label", self.label, needs)
+        if self.name is not None:
+            _check_name(self.name)
+        _check_label(self.label)
         validate_nick(self.nick)
         check_tags(self.tags)
-        if own := [tag for tag in RESERVED_TAGS if tag in self.tags]:
-            raise UsageError(f"tag {own[0]} is this program's own; choose another name")
+        for tag in RESERVED_TAGS:
+            if tag in self.tags:
+                raise UsageError(
+                    f"the tag {tag!r} is reserved by gossipchat; choose another name"
+                )
         for table in self.overrides:
             self.config_for(table)
 
     def config_for(self, table: str) -> Any:
-        """The settings of *table*: those of *profile*, with *overrides*."""
-        config, changes = table_config(table), self.overrides.get(table, {})
-        least = {f.name: f.metadata["least"] for f in fields(config) if f.metadata}
-        for name, value in changes.items():
-            where = f"{table}.{name}"
-            if name not in least:
-                raise UsageError(f"{where} is no setting; there are {', '.join(least)}")
-            wanted = config.__annotations__[name]
-            if type(value) not in ((int, float) if wanted is float else (wanted,)):
-                raise ConfigError(where, value, f"must be {_TYPE_WORDS[wanted]}")
-            if not least[name] <= value < 2**63:
-                raise ConfigError(where, value, f"must be from {least[name]} to 2^63")
-        return replace(getattr(config, self.profile, config)(), **changes)
+        """
+        Build a package's config object from the profile's defaults and the overrides.
+
+        Args:
+            table: One of ``TABLES``.
+
+        Raises:
+            UsageError: An override is unknown, has the wrong type or is out of range.
+        """
+        config_class = table_config(table)
+        overrides = self.overrides.get(table, {})
+        for name, value in overrides.items():
+            _check_override(config_class, table, name, value)
+        # A config class has a constructor for each profile that changes its defaults.
+        make_defaults = getattr(config_class, self.profile, config_class)
+        return replace(make_defaults(), **overrides)
 
     @property
     def socket(self) -> Path:
-        """DIR/api.sock, where the CLI and scripts ask."""
+        """The path of the Unix socket that serves the client API."""
         return self.data / "api.sock"
 
     @property
     def keyring_file(self) -> Path | None:
-        """Where the cluster's keys are: the one given, DIR/keyring.json, or nowhere."""
-        beside = self.data / "keyring.json"
+        """The configured key ring, or else the data directory's if it has one."""
+        if self.keyring is not None:
+            return self.keyring
+        default = self.data / "keyring.json"
         try:
-            return self.keyring or (beside if beside.exists() else None)
-        except OSError:  # as in another user's folder: who opens it will say so
-            return beside
+            return default if default.exists() else None
+        except OSError:
+            # The directory is inaccessible. Opening the file will report that properly.
+            return default
 
     @property
     def uses_discovery(self) -> bool:
-        """Whether members are looked for on the LAN, if there is a key."""
+        """Whether the node looks for members on the LAN, provided that it has a key."""
         if self.discover is None:
             return not (self.open or is_loopback(self.listen[0]))
         return self.discover
 
     @property
     def lacks_key(self) -> bool:
-        """Whether this node would be open to a network without having been told so."""
+        """Whether the node would listen on the network without a key or ``--open``."""
         return not (self.open or is_loopback(self.listen[0]) or self.keyring_file)
 
     def require_key(self) -> None:
-        """Raises Refused with what to do if it ``lacks_key``."""
+        """Raise ``RefusedError`` if the node must not start without a key."""
         if self.lacks_key:
             raise RefusedError(
-                f"{self.listen[0]} can be reached from other machines, and there is no"
-                f" key: make one with `gossipchat keygen --write --data {self.data}`"
-                f" and copy {self.data}/keyring.json to every node, or run without one"
-                " with --open"
+                f"refusing to listen on {self.listen[0]} without a key, because other"
+                " hosts could connect; create one with `gossipchat keygen --write"
+                f" --data {self.data}` and copy {self.data}/keyring.json to every node,"
+                " or pass --open to run without encryption"
             )
 
 
 def check_tags(tags: Mapping[str, str]) -> None:
-    """Raises UsageError unless *tags* can go over the wire."""
-    if not all(map(is_valid_unicode, [*tags, *tags.values()])):
-        raise UsageError("a tag is text in UTF-8")
+    """Raise ``UsageError`` if the tags cannot be sent to other members."""
+    if not all(is_valid_unicode(text) for text in [*tags, *tags.values()]):
+        raise UsageError("tag names and values must be valid UTF-8")
     if "" in tags:
-        raise UsageError("a tag needs a name")
+        raise UsageError("a tag name cannot be empty")
 
 
 def table_config(table: str) -> Any:
-    """The dataclass of *table*'s settings. Raises UsageError when there is none."""
+    """Return the config class for one of ``TABLES``, or raise ``UsageError``."""
     if table not in TABLES:
-        raise UsageError(f"[{table}] is no table; there are {', '.join(TABLES)}")
+        raise UsageError(
+            f"unknown table [{table}]; expected one of {', '.join(TABLES)}"
+        )
     module = import_module(f"gossipchat.{table}.config")
     return getattr(module, f"{table.capitalize()}Config")
 
 
 def is_valid_unicode(text: str) -> bool:
-    """Whether *text* is Unicode through and through."""
+    """Return whether a string is free of surrogates and can be encoded as UTF-8."""
     return not re.search("[\ud800-\udfff]", text)
 
 
 def is_loopback(host: str) -> bool:
-    """Whether only this machine can reach *host* (an address, or ``localhost``)."""
+    """Return whether a host is ``localhost`` or a loopback IP address."""
     try:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:
         return host == "localhost"
+
+
+def _check_path(option: str, path: Path | None) -> None:
+    if path is not None and (not path.is_absolute() or "\0" in str(path)):
+        raise ConfigError(option, str(path), "must be an absolute path")
+
+
+def _check_name(name: str) -> None:
+    is_printable = name == escape_invisible(name) and name == " ".join(name.split())
+    if not (is_printable and 1 <= len(name.encode()) <= MAX_NAME_BYTES):
+        raise ConfigError(
+            "name",
+            name,
+            f"must be 1 to {MAX_NAME_BYTES} bytes of visible characters, with only"
+            " single spaces between words",
+        )
+
+
+def _check_label(label: str) -> None:
+    if not is_valid_unicode(label) or len(label.encode()) > MAX_LABEL_BYTES:
+        raise ConfigError(
+            "label", label, f"must be UTF-8 text of at most {MAX_LABEL_BYTES} bytes"
+        )
+
+
+def _check_override(config_class: Any, table: str, name: str, value: Any) -> None:
+    minimums = {
+        setting.name: setting.metadata["least"]
+        for setting in fields(config_class)
+        if setting.metadata
+    }
+    full_name = f"{table}.{name}"
+    if name not in minimums:
+        raise UsageError(
+            f"unknown setting {full_name}; expected one of {', '.join(minimums)}"
+        )
+    expected_type = config_class.__annotations__[name]
+    accepted_types = (int, float) if expected_type is float else (expected_type,)
+    if type(value) not in accepted_types:
+        description = _TYPE_DESCRIPTIONS[expected_type]
+        raise ConfigError(full_name, value, f"must be {description}")
+    if not minimums[name] <= value < 2**63:
+        raise ConfigError(full_name, value, f"must be from {minimums[name]} to 2^63")

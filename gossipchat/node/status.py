@@ -1,7 +1,6 @@
-"""How a node is doing: its status, the warnings in it, and those who follow it."""
+"""A node's status, the warnings that it contains, and subscriptions to it."""
 
 from collections.abc import Callable
-from operator import attrgetter
 
 from msgspec import Struct, field
 from twisted.internet.defer import Deferred
@@ -17,222 +16,296 @@ from gossipchat.replication.events import ForkSeen
 from gossipchat.types import AuthorKey, NodeName
 
 MAX_WARNINGS = 100
-"""Of what members are warned of, and of hosts that send nonsense: so many each."""
+"""Maximum number of warnings about members. The same limit applies separately to
+warnings about hosts that send undecodable packets."""
+
 UNDECODABLE_WARNING_TTL = 60.0
-"""Seconds without another unreadable packet of a host after which that is over: four
-tries of a node that looks for its seeds."""
-STATUS_POLL_INTERVAL, STATUS_REFRESH_DELAY = 1.0, 0.1
-"""Seconds to the next look at a status that is watched; and when something happened."""
+"""Seconds after a host's last undecodable packet until its warning is cleared. A node
+with the wrong key retries its seeds four times in this period."""
+
+STATUS_POLL_INTERVAL = 1.0
+"""Seconds between status checks while the status is being watched."""
+
+STATUS_REFRESH_DELAY = 0.1
+"""Seconds from an event until a watched status is checked."""
+
 MAX_CLOCK_ERROR = 10.0
-"""Seconds beside the median from which on a clock is named: as late as a line may be
-before it is marked as late. Machines that ask a time server are within one."""
-ANOTHER_KEY = (
-    "it is sealed with a key that is not in our ring, so one of the two has an old or a"
-    " wrong keyring.json"
+"""Seconds by which a clock may differ from the median before it causes a warning. This
+matches the delay after which a message is marked as late. Hosts that use NTP are within
+one second of each other."""
+
+WRONG_KEY_REASON = (
+    "they are encrypted with a key that is not in this node's key ring, so one of the"
+    " two hosts has an outdated or wrong keyring.json"
 )
 
 
 class StatusWarning(Struct, frozen=True):
-    """Something a person should know of *member* (None: of this node itself)."""
+    """A problem that the node's operator should know about."""
 
     member: NodeName | None
+    """The member concerned, or None if the warning is not about a specific member."""
     text: str
 
 
 class NodeStatus(Struct, frozen=True):
-    """How this node is doing."""
+    """A snapshot of a node's health and its view of the cluster."""
 
     members: dict[Status, int]
+    """The number of members with each status, including this node."""
     unreachable: tuple[NodeName, ...]
-    """Members that are dead as seen from here."""
+    """The members that this node considers dead."""
     linked: tuple[NodeName, ...]
-    """Members that there is a link to now."""
+    """The members to which this node has a link."""
     warnings: tuple[StatusWarning, ...]
     uptime_s: float
     counts: dict[str, int] = field(default_factory=dict)
-    """What happened so many times since the start, by name; a handful of names."""
+    """Event counters since startup, by name."""
     entries: int = 0
+    """The number of log entries that this node has."""
     behind: dict[AuthorKey, int] = field(default_factory=dict)
-    """Entries known to exist that are not here yet, by author."""
+    """The number of entries that are known to exist but have not arrived, by author."""
     store_ok: bool = True
     store_bytes: int = 0
     refused_name: NodeName | None = None
-    """This node's own name, while another member has it; it goes on under another."""
+    """The configured name, if it is taken and the node is using a fallback name."""
     is_leaving: bool = False
     silent_seeds: tuple[str, ...] = ()
-    """Its seeds, for as long as this node has met no other member since its start."""
+    """The seeds that have not responded, until the node finds any other member."""
 
     @property
     def healthy(self) -> bool:
-        """Whether it has found its cluster, all there live, and nothing is missing."""
-        return self.store_ok and not (
-            self.unreachable or self.behind or self.silent_seeds
-        )
+        """Whether the node has joined, sees no dead members and has every entry."""
+        has_problem = self.unreachable or self.behind or self.silent_seeds
+        return self.store_ok and not has_problem
+
+
+class _UndecodableSender(Struct, frozen=True):
+    last_seen: float
+    warning: str
 
 
 class ActiveWarnings:
-    """The warnings of the status: each thing once, for as long as it goes on."""
+    """
+    The warnings in a node's status. Each is listed once, for as long as it applies.
+
+    Args:
+        now: Returns the current time in seconds.
+
+    Attributes:
+        local: Warnings about this node, by kind. Other components add and remove their
+            own entries.
+    """
 
     def __init__(self, now: Callable[[], float]) -> None:
-        self._now = now
         self.local: dict[str, str] = {}
-        """Of this node itself, by kind: who finds one puts it here, and removes it."""
-        self._of_members: dict[tuple[NodeName, str], str] = {}
-        self._unreadable: dict[str, tuple[float, str]] = {}
-        """Hosts, when they last sent what can't be read, and why it can't."""
+        self._now = now
+        self._by_member: dict[tuple[NodeName, str], str] = {}
+        self._undecodable: dict[str, _UndecodableSender] = {}
 
-    def handle_event(self, happening: object) -> None:
-        """Remember *happening*, if it begins or ends a trouble."""
-        match happening:
-            case WarningRaised(member, what, kind):
-                key = member, kind or what
-                if len(self._of_members) < MAX_WARNINGS or key in self._of_members:
-                    self._of_members[key] = what
-            case WarningCleared(member, kind):
-                self._of_members.pop((member, kind), None)
+    def handle_event(self, event: object) -> None:
+        """Add or remove the warnings that an event affects."""
+        match event:
+            case WarningRaised(name, message, kind):
+                key = (name, kind or message)
+                if key in self._by_member or len(self._by_member) < MAX_WARNINGS:
+                    self._by_member[key] = message
+            case WarningCleared(name, kind):
+                self._by_member.pop((name, kind), None)
             case MemberChanged(member) if member.status is Status.LEFT:
-                self.handle_event(MemberForgotten(member.name))
+                self._clear_member(member.name)
             case MemberForgotten(name):
-                for key in [one for one in self._of_members if one[0] == name]:
-                    del self._of_members[key]
+                self._clear_member(name)
             case ForkSeen(is_local=True):
                 self.local["key"] = COPIED_KEY_WARNING
-            case PacketRejected((host, _), why, another_key):
-                if host in self._unreadable or len(self._hosts()) < MAX_WARNINGS:
-                    why = ANOTHER_KEY if another_key else why
-                    what = f"what {host} sends can't be read: {why}"
-                    self._unreadable[host] = self._now(), what
+            case PacketRejected():
+                self._record_undecodable(event)
 
-    def list(self, *now: str) -> tuple[StatusWarning, ...]:
-        """All that goes on; *now*: what else is wrong with this node."""
-        return (
-            *(StatusWarning(None, what) for what in (*now, *self.local.values())),
-            *(
-                StatusWarning(name, what)
-                for (name, _), what in self._of_members.items()
-            ),
-            *(StatusWarning(None, what) for _, what in self._hosts().values()),
+    def list(self, *extra: str) -> tuple[StatusWarning, ...]:
+        """Return the active warnings, preceded by any extra ones about this node."""
+        self._expire_undecodable()
+        warnings = [
+            StatusWarning(member=None, text=text)
+            for text in (*extra, *self.local.values())
+        ]
+        for (name, _), text in self._by_member.items():
+            warnings.append(StatusWarning(member=name, text=text))
+        for sender in self._undecodable.values():
+            warnings.append(StatusWarning(member=None, text=sender.warning))
+        return tuple(warnings)
+
+    def _clear_member(self, name: NodeName) -> None:
+        self._by_member = {
+            key: text for key, text in self._by_member.items() if key[0] != name
+        }
+
+    def _record_undecodable(self, packet: PacketRejected) -> None:
+        host = packet.source.host
+        if host not in self._undecodable:
+            self._expire_undecodable()
+            if len(self._undecodable) >= MAX_WARNINGS:
+                return
+        reason = WRONG_KEY_REASON if packet.unknown_key else packet.reason
+        self._undecodable[host] = _UndecodableSender(
+            last_seen=self._now(),
+            warning=f"cannot decode packets from {host}: {reason}",
         )
 
-    def _hosts(self) -> dict[str, tuple[float, str]]:
-        oldest = self._now() - UNDECODABLE_WARNING_TTL
-        self._unreadable = {h: u for h, u in self._unreadable.items() if u[0] >= oldest}
-        return self._unreadable
+    def _expire_undecodable(self) -> None:
+        cutoff = self._now() - UNDECODABLE_WARNING_TTL
+        self._undecodable = {
+            host: sender
+            for host, sender in self._undecodable.items()
+            if sender.last_seen >= cutoff
+        }
 
 
 class ClockWarnings(Struct):
     """
-    Says whose clock is wrong: each clock is compared with the median of all of those we
-    are connected with.
+    Warn about clocks that differ from the median of this node and its neighbors.
 
-    A wrong clock loses nothing (the order of what is said doesn't rest on it), but
-    lines show wrong times, and what a clock far ahead dates is held back for a day.
+    A wrong clock does not cause messages to be lost or misordered. It does cause wrong
+    timestamps, and messages dated far in the future are held back for up to a day.
     """
 
     local_name: NodeName
     name_of: Callable[[AuthorKey], NodeName | None]
     feed: Callable[[ClocksCompared], None]
+    """Tells the chat state machine how far the median is ahead of the local clock."""
     on_warning: Callable[[WarningRaised | WarningCleared], None]
-    _ahead: dict[AuthorKey, float] = field(default_factory=dict)
+    _offsets: dict[AuthorKey, float] = field(default_factory=dict)
+    """The seconds by which each neighbor's clock is ahead of the local clock."""
     _warned: set[NodeName] = field(default_factory=set)
-    _median_ms: int | None = None
-    """As chat was told; None: nothing, while nobody knows whose clock is right."""
+    _reported_median_ms: int | None = None
 
-    def handle_event(self, happening: object) -> None:
-        """A clock was read, or the connection with its node has ended."""
-        match happening:
-            case ClockOffsetMeasured(peer, ahead):
-                self._ahead[peer] = ahead
-                self._compare()
-            case LinkLost(peer) if peer in self._ahead:
-                del self._ahead[peer]
-                self._compare()
+    def handle_event(self, event: object) -> None:
+        """Compare the clocks again if one was measured or its link has closed."""
+        match event:
+            case ClockOffsetMeasured(peer, offset):
+                self._offsets[peer] = offset
+                self._compare_clocks()
+            case LinkLost(peer) if peer in self._offsets:
+                del self._offsets[peer]
+                self._compare_clocks()
 
-    def _compare(self) -> None:
-        clocks = sorted([0.0, *self._ahead.values()])
-        # of two in the middle the one nearer to ours: a single peer must not move it
-        median = min(clocks[(len(clocks) - 1) // 2], clocks[len(clocks) // 2], key=abs)
-        off = {self.name_of(key): ahead - median for key, ahead in self._ahead.items()}
-        off[self.local_name] = -median
-        wrong = {it: by for it, by in off.items() if it and abs(by) > MAX_CLOCK_ERROR}
-        # two clocks that don't agree say nothing about the time
-        is_pair = len(clocks) == 2
-        agree = is_pair and clocks[1] - clocks[0] <= MAX_CLOCK_ERROR
-        if agree or len(clocks) > 2 or self._median_ms is not None:
-            before, self._median_ms = self._median_ms, round(median * 1000)
-            if before != self._median_ms:
-                self.feed(ClocksCompared(self._median_ms))
-        warned, self._warned = self._warned, set(wrong)
-        for name in sorted(warned - self._warned):
-            self.on_warning(WarningCleared(name, "clock"))
-        for name in sorted(self._warned - warned):
-            whose = "this machine's" if name == self.local_name else "its"
-            way = "ahead of" if wrong[name] > 0 else "behind"
-            cure = "most members' clocks: set it"
-            if is_pair:
-                cure = "this machine's: set the one that is wrong"
-            what = f"{whose} clock is {format_duration(abs(wrong[name]))} {way} {cure}"
-            self.on_warning(WarningRaised(name, what, "clock"))
+    def _compare_clocks(self) -> None:
+        offsets = sorted([0.0, *self._offsets.values()])
+        # With an even number of clocks, use the middle one that is closer to ours, so
+        # that a single neighbor cannot move the median.
+        lower_middle = offsets[(len(offsets) - 1) // 2]
+        upper_middle = offsets[len(offsets) // 2]
+        median = min(lower_middle, upper_middle, key=abs)
+        self._report_median(offsets, median)
+
+        errors = self._find_wrong_clocks(median)
+        previously_warned = self._warned
+        self._warned = set(errors)
+        for name in sorted(previously_warned - self._warned):
+            self.on_warning(WarningCleared(member=name, kind="clock"))
+        for name in sorted(self._warned - previously_warned):
+            message = self._describe_error(name, errors[name])
+            self.on_warning(WarningRaised(member=name, message=message, kind="clock"))
+
+    def _report_median(self, offsets: list[float], median: float) -> None:
+        """Report changes of the median, once there is reason to trust it."""
+        # If there are only two clocks and they disagree, either one could be wrong.
+        pair_agrees = len(offsets) == 2 and offsets[1] - offsets[0] <= MAX_CLOCK_ERROR
+        is_trusted = pair_agrees or len(offsets) > 2
+        if not is_trusted and self._reported_median_ms is None:
+            return
+        median_ms = round(median * 1000)
+        if median_ms != self._reported_median_ms:
+            self._reported_median_ms = median_ms
+            self.feed(ClocksCompared(median_ms))
+
+    def _find_wrong_clocks(self, median: float) -> dict[NodeName, float]:
+        """Return the seconds by which each wrong clock is ahead of the median."""
+        errors = {
+            self.name_of(key): offset - median for key, offset in self._offsets.items()
+        }
+        errors[self.local_name] = -median
+        return {
+            name: error
+            for name, error in errors.items()
+            if name and abs(error) > MAX_CLOCK_ERROR
+        }
+
+    def _describe_error(self, name: NodeName, error: float) -> str:
+        owner = "this host's" if name == self.local_name else "its"
+        direction = "ahead of" if error > 0 else "behind"
+        problem = f"{owner} clock is {format_duration(abs(error))} {direction}"
+        if len(self._offsets) == 1:
+            return f"{problem} this host's; correct whichever clock is wrong"
+        return f"{problem} most members' clocks and should be corrected"
 
 
 def format_duration(seconds: float) -> str:
-    """A span of time as people say it, in its largest unit."""
-    for unit, length in ("days", 86_400), ("hours", 3_600), ("minutes", 60):
+    """Format a duration in the largest unit of which it contains at least two."""
+    for unit, length in (("days", 86_400), ("hours", 3_600), ("minutes", 60)):
         if round(seconds) >= 2 * length:
             return f"{seconds / length:.0f} {unit}"
     return f"{seconds:.0f} seconds"
 
 
 class StatusWatch:
-    """Tells of changes. A *look* asks the disk, so there is none without watchers."""
+    """
+    Notify watchers of changes to a node's status.
+
+    Computing the status queries the database, so it is polled only while there are
+    watchers.
+    """
 
     def __init__(
-        self, reactor: IReactorTime, look: Callable[[], Deferred[NodeStatus]]
+        self, reactor: IReactorTime, get_status: Callable[[], Deferred[NodeStatus]]
     ) -> None:
-        self._look = look
-        self._next = CoalescedCall(reactor, self._tell)
-        self._watchers: Watchers[NodeStatus] = Watchers(self._next.cancel)
-        self._is_looking = False
+        self._get_status = get_status
+        self._next_poll = CoalescedCall(reactor, self._poll)
+        self._watchers: Watchers[NodeStatus] = Watchers(on_empty=self._next_poll.cancel)
+        self._is_polling = False
 
     def add(self, watcher: Callable[[NodeStatus], None]) -> Unsubscribe:
-        told = None
+        """Call a watcher with the current status, and then whenever it changes."""
+        last_reported = None
 
-        def tell_if_changed(status: NodeStatus) -> None:
-            nonlocal told
-            before, told = told, _for_people(status)
-            if told != before:
+        def notify_if_changed(status: NodeStatus) -> None:
+            nonlocal last_reported
+            current = _significant_fields(status)
+            if current != last_reported:
+                last_reported = current
                 watcher(status)
 
-        stop = self._watchers.add(tell_if_changed)
-        self._next.schedule(0)
-        return stop
+        unsubscribe = self._watchers.add(notify_if_changed)
+        self._next_poll.schedule(0)
+        return unsubscribe
 
     def refresh(self, within: float = STATUS_REFRESH_DELAY) -> None:
+        """Check the status within the given number of seconds, if it is watched."""
         if self._watchers:
-            self._next.schedule(within)
+            self._next_poll.schedule(within)
 
     @deferred
-    async def _tell(self) -> None:
-        if self._is_looking:
-            return self.refresh()
-        self._is_looking = True
+    async def _poll(self) -> None:
+        if self._is_polling:
+            self.refresh()
+            return
+        self._is_polling = True
         try:
-            self._watchers.notify(await self._look())
+            self._watchers.notify(await self._get_status())
         finally:
-            self._is_looking = False
+            self._is_polling = False
         self.refresh(STATUS_POLL_INTERVAL)
 
 
-_for_people = attrgetter(
-    *(
-        "members",
-        "unreachable",
-        "linked",
-        "warnings",
-        "behind",
-        "store_ok",
-        "refused_name",
-    ),
-    *("is_leaving", "silent_seeds"),
-)
-"""A status without the numbers that change all the time."""
+def _significant_fields(status: NodeStatus) -> tuple[object, ...]:
+    """Return a status without its counters and sizes, which change constantly."""
+    return (
+        status.members,
+        status.unreachable,
+        status.linked,
+        status.warnings,
+        status.behind,
+        status.store_ok,
+        status.refused_name,
+        status.is_leaving,
+        status.silent_seeds,
+    )

@@ -1,0 +1,120 @@
+"""Build a node's state machines from its settings and its stored state."""
+
+import os
+import re
+import secrets
+import socket
+from random import Random
+
+from gossipchat import __version__
+from gossipchat.chat.messages import AuthorIntroduction
+from gossipchat.log.feed import Author
+from gossipchat.membership import identity
+from gossipchat.membership.machine import Membership
+from gossipchat.membership.members import LocalNode
+from gossipchat.net.connections import wall_ms
+from gossipchat.net.transport import Transport
+from gossipchat.node.settings import NO_DATA_DIR, NodeSettings
+from gossipchat.peer import Peer
+from gossipchat.replication.machine import Replication
+from gossipchat.store.startup import StoredState
+from gossipchat.types import Address, AuthorKey, NodeName
+
+
+def make_peer(
+    settings: NodeSettings, transport: Transport, address: Address, stored: StoredState
+) -> Peer:
+    """
+    Create the membership, replication and chat state machines.
+
+    Args:
+        settings: The node's settings.
+        transport: Supplies the node's identity, label and packet size limit.
+        address: The address to advertise.
+        stored: The state that was persisted by earlier runs.
+    """
+    rng = Random(secrets.randbits(64))
+    local_node = _make_local_node(settings, transport, address, stored)
+    membership = Membership(
+        local_node,
+        settings.config_for("membership"),
+        rng,
+        label=transport.label,
+        budget=transport.packets.budget,
+        stored_members=stored.members,
+    )
+    replication_config = settings.config_for("replication")
+    if settings.no_chat:
+        replication = Replication(
+            transport.key, replication_config, rng, feeds={}, has_log=False
+        )
+        return Peer(membership, replication, chat=None)
+
+    # A member without chat never loads this package.
+    from gossipchat.chat.machine import Chat
+
+    # A new random epoch on every start guarantees that an entry ID is never reused,
+    # even if the database was lost or restored from a backup.
+    author = Author(transport.identity, epoch=secrets.randbits(64))
+    replication = Replication(
+        transport.key, replication_config, rng, feeds=stored.feeds, author=author
+    )
+    introduction = AuthorIntroduction(
+        name=local_node.name,
+        last=_end_of_previous_feed(transport.key, stored),
+        program=__version__,
+        nick=settings.nick,
+    )
+    chat = Chat(
+        author,
+        introduction,
+        settings.config_for("chat"),
+        stored,
+        random_bytes=os.urandom,
+        log=replication,
+    )
+    return Peer(membership, replication, chat)
+
+
+def _make_local_node(
+    settings: NodeSettings, transport: Transport, address: Address, stored: StoredState
+) -> LocalNode:
+    def identity_tag(name: NodeName) -> str:
+        return identity.identity_tag(transport.identity, name, transport.label)
+
+    name = NodeName(settings.name or _default_name(transport.key))
+    tags = dict(settings.tags)
+    tags[identity.IDENTITY_TAG] = identity_tag(name)
+    if settings.no_chat:
+        is_guest = settings.name is None and settings.data == NO_DATA_DIR
+        kind = identity.GUEST_KIND if is_guest else identity.MEMBER_KIND
+        tags[identity.KIND_TAG] = kind
+    fallback_name = identity.fallback_name(name, transport.key)
+    return LocalNode(
+        name=name,
+        address=address,
+        key=transport.key,
+        tags=tags,
+        counters=stored.counters,
+        fallback=(fallback_name, identity_tag(fallback_name)),
+        started_ms=wall_ms(),
+    )
+
+
+def _default_name(key: AuthorKey) -> str:
+    """Return the short host name followed by the first hex digits of the key."""
+    hostname = socket.gethostname().partition(".")[0]
+    sanitized = re.sub("[^A-Za-z0-9]", "-", hostname).strip("-")
+    return f"{sanitized or 'node'}-{key.hex()[:4]}"
+
+
+def _end_of_previous_feed(
+    key: AuthorKey, stored: StoredState
+) -> tuple[int, int, bytes] | None:
+    """Return the epoch, last sequence number and tip of our latest non-empty feed."""
+    end = None
+    for feed_id, feed in stored.feeds.items():
+        if feed_id.author == key and feed.segments:
+            last_segment = feed.segments[-1]
+            end = (feed_id.epoch, last_segment.last, last_segment.tip)
+    return end
