@@ -1,309 +1,507 @@
 """
-The options of a node, and the service that `twistd gossipchat` makes of them.
+The twistd plugin: a node's command-line options, and the service built from them.
 
-To add an option, add a row to ``Options.optParameters``, and a case to ``_read_one``
-unless it is plain text; the configuration file knows it then, too. To add a face, add
-it to ``makeService``.
+To add an option, declare it in ``Options``, list it in ``HELP_SECTIONS`` and add a
+field to ``NodeSettings``. If its value is not plain text, also add a parser to
+``_TEXT_PARSERS``. The configuration file then accepts the option too.
 
-twistd parses the options, asks ``makeService`` for a service, forks, and only then
-starts it: so nothing here opens or binds anything.
+twistd parses the options, calls ``makeService``, forks, and only then starts the
+service. Nothing in this module may therefore open a socket or the database.
 """
 
 from __future__ import annotations
 
 import getpass
 import os
-from collections.abc import Iterator, Mapping
+import textwrap
+import tomllib
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from twisted.application.service import IService
 from twisted.python import usage
 
 from gossipchat import __version__
 from gossipchat.chat.messages import clean_nick
-from gossipchat.cli.node import light_imports
 from gossipchat.client.connection import DATA_DIR_ENV_VAR, default_data_dir
 from gossipchat.errors import RefusedError, UsageError
 from gossipchat.node.data_dir import read_json
-from gossipchat.node.settings import NETWORK_FILE, TABLES, EventHandler, NodeSettings
+from gossipchat.node.settings import (
+    NETWORK_FILE,
+    TABLES,
+    EventHandler,
+    HostPort,
+    NodeSettings,
+)
 from gossipchat.types import log_level, split_host_port
 
+if TYPE_CHECKING:
+    from gossipchat.frontends.irc.config import IrcSettings
+    from gossipchat.node.chat_node import ChatNode
+    from gossipchat.node.process import ProcessControl
+    from gossipchat.node.service import NodeService
+
 MAX_SOCKET_PATH_BYTES = 107
-"""A Linux sockaddr_un has 108 bytes, one of them the end."""
-SETTING_OF = {"seed": "seeds", "event-handler": "event_handlers"}
-"""Options that may be repeated, and their settings."""
+"""Maximum length of a Unix socket's path on Linux, excluding the terminating NUL."""
+
+REPEATABLE_OPTIONS = {"seed": "seeds", "event-handler": "event_handlers"}
+"""The options that can be given several times, and their ``NodeSettings`` fields."""
+
 FLAGS = ("open", "no-chat")
+
 ALL_TABLES = ("tag", *TABLES)
+"""The names in the configuration file whose values must be tables."""
+
+INVITE_OPTIONS = ("listen", "seed", "label", "name", "nick")
+"""The options that ``gossipchat invite`` and ``accept`` save in the data directory."""
+
+HELP_SECTIONS = {
+    "Joining a cluster": (
+        "seed HOST:PORT",
+        "listen HOST:PORT",
+        "advertise HOST:PORT",
+        "discover yes|no",
+        "label TEXT",
+        "profile lan|wan|local",
+    ),
+    "Encryption": ("keyring FILE", "open"),
+    "Identity and storage": ("name NAME", "nick NICK", "data DIR"),
+    "Connecting clients": ("irc ENDPOINT", "web ENDPOINT", "socket-group GROUP"),
+    "Using the node like a Serf agent": (
+        "no-chat",
+        "tag KEY=VALUE",
+        "event-handler [TYPE=]COMMAND",
+    ),
+    "Logging and monitoring": (
+        "log-level LEVEL",
+        "log-format text|json",
+        "metrics ENDPOINT",
+    ),
+    "General": ("config FILE", "version", "help"),
+}
+"""The layout of ``--help``: each option's name and argument, grouped by task."""
+
+HELP_EPILOG = (
+    "An ENDPOINT is a Twisted server endpoint such as tcp:8080, or 'none' to turn the"
+    " server off. It accepts only local connections unless it names an interface, as in"
+    " tcp:8080:interface=0.0.0.0."
+)
+
+HELP_WIDTH = 80
+HELP_INDENT = " " * 8
 
 
 def makeService(options: Options) -> IService:
-    """The node, not started. Raises SystemExit when it would be refused anyway."""
-    with light_imports():
-        from twisted.internet import reactor
+    """
+    Create the service for twistd, without starting it.
 
-        from gossipchat.frontends.irc.config import parse_irc_settings
-        from gossipchat.frontends.socket import SocketFrontend
-        from gossipchat.node.api import ChatNode
-        from gossipchat.node.driver import use_monotonic_clock
-        from gossipchat.node.service import NodeService
+    Raises:
+        SystemExit: The node cannot run with these options.
+    """
+    # These imports are deferred so that --help and usage errors are fast, and so that
+    # importing this module does not install a reactor.
+    from twisted.internet import reactor
+
+    from gossipchat.node.driver import use_monotonic_clock
+    from gossipchat.node.process import ProcessControl
 
     use_monotonic_clock(reactor)
-    settings = options.settings
     try:
-        settings.require_key()
-        irc = parse_irc_settings(settings.irc_config)
-    except UsageError as refusal:
-        raise SystemExit(f"gossipchat: {refusal}") from None
+        return build_service(options, reactor, ProcessControl(reactor))
+    except UsageError as exc:
+        raise SystemExit(f"gossipchat: {exc}") from None
 
-    def faces(node: ChatNode) -> Iterator[IService]:
-        """What is off is not imported."""
-        yield SocketFrontend(
-            node, settings.socket, reactor, group=settings.socket_group
-        )
-        take_over = None
-        if settings.irc != "none" and node.has_chat:
-            from gossipchat.frontends.irc.server import IrcFrontend
 
-            irc_face = IrcFrontend(node, settings.irc, irc, settings.data, reactor)
-            take_over = irc_face.take_over
-            yield irc_face
-        if settings.web != "none" and node.has_chat:
-            from gossipchat.frontends.web.server import WebFrontend
+def build_service(
+    options: Options, reactor: Any, process: ProcessControl
+) -> NodeService:
+    """
+    Create the service for parsed options, with the given reactor and process.
 
-            yield WebFrontend(node, settings.web, settings.data, reactor, irc=take_over)
-        if settings.metrics != "none":
-            from gossipchat.frontends.metrics import MetricsFrontend
+    Raises:
+        UsageError: The node needs a key, or the IRC settings are invalid.
+    """
+    from gossipchat.frontends.irc.config import parse_irc_settings
+    from gossipchat.node.service import NodeService
 
-            yield MetricsFrontend(node, settings.metrics, settings.data, reactor)
-
-    return NodeService(settings, reactor, faces, options.read, options.parent)
+    settings = options.settings
+    settings.require_key()
+    irc_settings = parse_irc_settings(settings.irc_config)
+    return NodeService(
+        settings=settings,
+        reactor=reactor,
+        process=process,
+        make_frontends=lambda node: _make_frontends(node, irc_settings, reactor),
+        reload_settings=options.read,
+        twistd_options=options.parent,
+    )
 
 
 class Options(usage.Options):
-    """The options of a node, each with the sentence that ``--help`` prints."""
+    """
+    The command-line options of a node.
 
-    synopsis = "[options]"
-    longdesc = "Runs a gossipchat node: chat and cluster membership without a server."
+    Attributes:
+        settings: The resulting settings, available once the options have been parsed.
+    """
+
+    longdesc = "Run a gossipchat node: peer-to-peer chat and cluster membership."
 
     optFlags = [  # noqa: RUF012
-        ["open", None, "Run beyond loopback without a key."],
-        ["no-chat", None, "Be a member only: keep and pass on nothing people say."],
-    ]
+        ["open", None, "Allow --listen on a network address without a key. Anyone who"
+         " can reach the port can then join and read public rooms."],
+        ["no-chat", None, "Take part in membership, events and queries only. Do not"
+         " store or forward chat messages."],
+    ]  # fmt: skip
 
     optParameters = [  # noqa: RUF012
-        ["listen", "l", None, "HOST:PORT of the cluster, UDP and TCP, port 0 for any"
-         " free one. [default: 127.0.0.1:7946]"],
-        ["advertise", None, None, "HOST:PORT that others are told. [default: what"
-         " --listen says]"],
-        ["discover", None, None, "yes or no: find members of the same key on the LAN."
-         " [default: yes with a key beyond loopback]"],
-        ["name", None, None, "The member's name, unique in the cluster."
-         " [default: HOST-xxxx]"],
-        ["data", None, None, "Directory of identity, log and sockets."
-         f" [default: {default_data_dir()}]"],
-        ["keyring", None, None, "The cluster's keys, as Serf's keyring file."
-         " [default: keyring.json in --data, if it is there]"],
-        ["label", None, None, "memberlist's label: keeps clusters apart that meet by"
-         " accident."],
-        ["profile", None, None, "Timings: lan, wan or local. [default: lan]"],
-        ["nick", None, None, "Who speaks when nobody is named. [default: your login"
-         " name]"],
-        ["irc", None, None, "Where IRC clients connect, or none. [default: tcp:6667,"
-         " or a free port, on this machine alone]"],
-        ["web", None, None, "Where browsers find the page, or none. [default: tcp:8080,"
-         " or a free port, on this machine alone]"],
-        ["metrics", None, None, "Where /metrics, /livez and /readyz are served, such as"
-         " tcp:9746. [default: none]"],
-        ["socket-group", None, None, "A group whose members may use this node as its"
-         " own user does."],
-        ["log-level", None, None, "debug, info, warn or error. [default: info]"],
-        ["log-format", None, None, "text or json. [default: text]"],
-        ["config", None, None, "TOML file with these names and every setting; the"
-         " command line wins."],
+        ["listen", "l", None, "Address for cluster traffic, both UDP and TCP. Port 0"
+         " picks a free port. Default: 127.0.0.1:7946."],
+        ["advertise", None, None, "Address at which other members can reach this node,"
+         " for example behind NAT. Default: derived from the listen address."],
+        ["discover", None, None, "Find members with the same key on the LAN. Default:"
+         " yes if the node has a key and listens on the network."],
+        ["name", None, None, "Name of this node, unique in the cluster. Default: the"
+         " host name and a short suffix."],
+        ["data", None, None, "Directory for the node's identity, messages and API"
+         f" socket. Default: {default_data_dir()}"],
+        ["keyring", None, None, "The cluster's encryption keys, in Serf's key ring"
+         " format. Default: keyring.json in the data directory, if it exists."],
+        ["label", None, None, "memberlist label. Nodes with different labels ignore"
+         " each other, which prevents clusters from merging by accident."],
+        ["profile", None, None, "Timing profile for failure detection and gossip."
+         " Default: lan."],
+        ["nick", None, None, "Your nick in the chat. Default: your login name."],
+        ["irc", None, None, "Where to serve IRC clients. Default: tcp:6667, or a free"
+         " port if that is in use."],
+        ["web", None, None, "Where to serve the web UI. Default: tcp:8080, or a free"
+         " port if that is in use."],
+        ["metrics", None, None, "Where to serve /metrics, /livez and /readyz, for"
+         " example tcp:9746. Default: none."],
+        ["socket-group", None, None, "Give this Unix group full access to the node"
+         " through its API socket."],
+        ["log-level", None, None, "Least severe level to log: debug, info, warn or"
+         " error. Default: info."],
+        ["log-format", None, None, "Format of log lines. Default: text."],
+        ["config", None, None, "Read options and tunable settings from a TOML file."
+         " The command line takes precedence."],
     ]  # fmt: skip
 
     settings: NodeSettings
-    """What the options mean; there once they are parsed."""
 
-    def opt_seed(self, where: str) -> None:
-        """HOST:PORT of any member to join by. May be repeated."""
-        self.setdefault("seed", []).append(where)
+    # Twisted uses the docstrings of the opt_ methods as their help text.
+
+    def opt_seed(self, address: str) -> None:
+        """Join the cluster through the member at this address. Can be repeated."""
+        self.setdefault("seed", []).append(address)
 
     opt_s = opt_seed
 
     def opt_tag(self, pair: str) -> None:
-        """KEY=VALUE for others to see, as Serf's. May be repeated."""
-        key, equals, value = pair.partition("=")
-        if not key or not equals:
-            raise usage.UsageError(f"--tag {pair}: write it as KEY=VALUE")
+        """Set a tag that other members can see and filter by. Can be repeated."""
+        key, separator, value = pair.partition("=")
+        if not key or not separator:
+            raise usage.UsageError(f"--tag {pair}: expected KEY=VALUE")
         self.setdefault("tag", {})[key] = value
 
     def opt_event_handler(self, handler: str) -> None:
-        """[TYPE=]COMMAND to run at events and queries, as Serf's. May be repeated."""
+        """Run a shell command on cluster events or queries. Can be repeated."""
         self.setdefault("event-handler", []).append(handler)
 
     def opt_version(self) -> None:
-        """Display the version and exit."""
+        """Print the version and exit."""
         print(f"gossipchat {__version__}")
         raise SystemExit(0)
 
     def getSynopsis(self) -> str:  # noqa: N802
-        """The first line of ``--help``."""
-        return "Usage: gossipchat node [options]    (or: twistd gossipchat [options])"
+        """Return the usage lines at the top of ``--help``."""
+        return (
+            "Usage: gossipchat node [OPTIONS]\n"
+            "   or: twistd [TWISTD OPTIONS] gossipchat [OPTIONS]\n"
+        )
 
-    def parseArgs(self, *rest: str) -> None:
-        """What is no option has no meaning here. Raises twisted's UsageError."""
-        if rest:
+    def getUsage(self, width: int | None = None) -> str:  # noqa: N802
+        """Return the body of ``--help``, with the options grouped by task."""
+        width = width or HELP_WIDTH
+        sections = [self.longdesc]
+        for title, options in HELP_SECTIONS.items():
+            entries = [self._describe_option(option, width) for option in options]
+            sections.append("\n".join([f"{title}:", *entries]))
+        sections.append(textwrap.fill(HELP_EPILOG, width))
+        return "\n\n".join(sections)
+
+    def parseArgs(self, *args: str) -> None:
+        """Reject positional arguments."""
+        if args:
             raise usage.UsageError(
-                f"{' '.join(rest)}: no option asks for that; a value stands right"
-                " behind its option, as in --seed HOST:PORT"
+                f"unexpected argument {' '.join(args)!r}; a value must directly follow"
+                " its option, as in --seed HOST:PORT"
             )
 
     def postOptions(self) -> None:
-        """Check everything; raises as ``read``."""
+        """Validate the options and build ``settings``."""
         self.settings = self.read()
 
     def read(self) -> NodeSettings:
         """
-        What the options mean, with the file as it is now. Raises twisted's UsageError,
-        with our sentence; InvalidConfigFile when the file is to blame.
+        Build the settings from the command line and the current configuration file.
+
+        Raises:
+            ConfigFileError: A configuration file is invalid.
+            twisted.python.usage.UsageError: The command line is invalid.
         """
-        typed = {name: value for name, value in self.items() if value not in (None, 0)}
-        typed |= {flag: True for flag in FLAGS if flag in typed}
-        config = typed.pop("config", None)
-        if os.environ.get(DATA_DIR_ENV_VAR):  # before the file: commands ask there, too
-            typed.setdefault("data", str(default_data_dir()))
+        # Twisted stores None for a parameter that was not given, and 0 or 1 for a flag.
+        command_line = {
+            name: True if name in FLAGS else value
+            for name, value in self.items()
+            if value not in (None, 0)
+        }
+        config_path = command_line.pop("config", None)
+        # The environment overrides the file, because clients do not read the file and
+        # must still find the node's socket.
+        if os.environ.get(DATA_DIR_ENV_VAR):
+            command_line.setdefault("data", str(default_data_dir()))
+
+        # Check the command line by itself first, so that errors name the right source.
         try:
-            settings = build_settings(typed, {})
-        except InvalidConfigFile:
+            settings = build_settings(command_line, {})
+        except ConfigFileError:
             raise
-        except UsageError as mistake:
-            raise usage.UsageError(str(mistake)) from None
+        except UsageError as exc:
+            raise usage.UsageError(str(exc)) from None
+        if not config_path:
+            return settings
         try:
-            return (
-                build_settings(typed, _configured(Path(config))) if config else settings
-            )
-        except UsageError as mistake:
-            raise InvalidConfigFile(f"--config {config}: {mistake}") from None
+            return build_settings(command_line, _read_config_file(Path(config_path)))
+        except UsageError as exc:
+            raise ConfigFileError(f"--config {config_path}: {exc}") from None
+
+    def _describe_option(self, option: str, width: int) -> str:
+        name = option.partition(" ")[0]
+        short_name = {"seed": "-s, ", "listen": "-l, "}.get(name, "")
+        description = textwrap.fill(
+            " ".join(self.docs[name].split()),
+            width,
+            initial_indent=HELP_INDENT,
+            subsequent_indent=HELP_INDENT,
+            break_long_words=False,
+            break_on_hyphens=False,
+        )
+        return f"  {short_name}--{option}\n{description}"
 
 
-class InvalidConfigFile(usage.UsageError, RefusedError):
-    """What was typed is right, what a file says is not."""
+class ConfigFileError(usage.UsageError, RefusedError):
+    """The command line is valid, but a file that provides further settings is not."""
 
 
 def build_settings(
     command_line: Mapping[str, Any], config_file: Mapping[str, Any]
 ) -> NodeSettings:
     """
-    What was *typed*, over what the configuration file says, over what an invitation has
-    left in the data directory. Raises UsageError with a sentence.
+    Combine all sources of options into a node's settings.
+
+    The command line overrides the configuration file, which overrides the options that
+    an invite saved in the data directory. Tags are merged individually.
+
+    Args:
+        command_line: The options from the command line, by name.
+        config_file: The contents of the configuration file.
+
+    Raises:
+        UsageError: An option is invalid.
     """
-    config_file = dict(config_file)
-    irc_config = {}
-    if isinstance(config_file.get("irc"), dict):
-        irc_config = dict(config_file.pop("irc"))
-        if "listen" in irc_config:
-            config_file["irc"] = irc_config.pop("listen")
-    given = {**config_file, **command_line}
-    data = _read("data", given["data"]) if "data" in given else default_data_dir()
-    agreed = read_json(data / NETWORK_FILE, dict)
-    if agreed is None and os.access(data / NETWORK_FILE, os.R_OK):
-        cure = "delete it, and repeat `gossipchat invite` or `accept`"
-        raise InvalidConfigFile(f"{data / NETWORK_FILE} is damaged: {cure}")
-    for name in ("listen", "seed", "label", "name", "nick"):
-        if agreed and name in agreed and name not in given:
-            try:
-                _read(name, given.setdefault(name, agreed[name]))
-            except UsageError as mistake:
-                raise InvalidConfigFile(f"{data / NETWORK_FILE}: {mistake}") from None
-    plain: dict[str, Any] = {"data": data, "nick": _login_name()} | {
-        SETTING_OF.get(name, name.replace("-", "_")): _read(name, value)
-        for name, value in given.items()
-        if name not in ALL_TABLES
-    }
+    config_file, irc_config = _split_irc_table(config_file)
+    options = {**config_file, **command_line}
+    if "data" in options:
+        data_dir = _parse_option("data", options["data"])
+    else:
+        data_dir = default_data_dir()
+    options |= _read_invite_options(data_dir, overridden=options)
+
+    values: dict[str, Any] = {"data": data_dir, "nick": _default_nick()}
+    for name, value in options.items():
+        if name not in ALL_TABLES:
+            field_name = REPEATABLE_OPTIONS.get(name, name.replace("-", "_"))
+            values[field_name] = _parse_option(name, value)
     settings = NodeSettings(
         tags={**config_file.get("tag", {}), **command_line.get("tag", {})},
-        overrides={
-            table: config_file[table] for table in TABLES if table in config_file
-        },
+        overrides={name: config_file[name] for name in TABLES if name in config_file},
         irc_config=irc_config,
-        **plain,
+        **values,
     )
-    if (size := len(os.fsencode(settings.socket))) > MAX_SOCKET_PATH_BYTES:
+
+    path_length = len(os.fsencode(settings.socket))
+    if path_length > MAX_SOCKET_PATH_BYTES:
         raise UsageError(
-            f"{settings.socket} has {size} bytes, and a socket's path ends at"
-            f" {MAX_SOCKET_PATH_BYTES}: choose a shorter --data DIR"
+            f"the socket path {settings.socket} is {path_length} bytes long, but the"
+            f" limit is {MAX_SOCKET_PATH_BYTES}; choose a shorter --data DIR"
         )
     return settings
 
 
-def _login_name() -> str:
+def _make_frontends(
+    node: ChatNode, irc_settings: IrcSettings, reactor: Any
+) -> Iterator[IService]:
+    """Create the frontends that are enabled. The others are never imported."""
+    from gossipchat.frontends.socket import SocketFrontend
+
+    settings = node.settings
+    yield SocketFrontend(node, settings.socket, reactor, group=settings.socket_group)
+    take_over = None
+    if settings.irc != "none" and node.has_chat:
+        from gossipchat.frontends.irc.server import IrcFrontend
+
+        irc = IrcFrontend(node, settings.irc, irc_settings, settings.data, reactor)
+        take_over = irc.take_over
+        yield irc
+    if settings.web != "none" and node.has_chat:
+        from gossipchat.frontends.web.server import WebFrontend
+
+        yield WebFrontend(node, settings.web, settings.data, reactor, irc=take_over)
+    if settings.metrics != "none":
+        from gossipchat.frontends.metrics import MetricsFrontend
+
+        yield MetricsFrontend(node, settings.metrics, settings.data, reactor)
+
+
+def _default_nick() -> str:
+    """Derive a valid nick from the login name."""
     try:
         return clean_nick(getpass.getuser()).lstrip("#:~?") or "user"
     except (KeyError, OSError):
         return "user"
 
 
-def _configured(path: Path) -> dict[str, Any]:
-    """What the TOML file *path* says; its paths count from where it is."""
-    import tomllib  # 6 ms, and most nodes have no file
+# --- Files ----------------------------------------------------------------------------
 
+
+def _read_config_file(path: Path) -> dict[str, Any]:
+    """Read a TOML file, resolving relative paths against the file's directory."""
     try:
-        told = tomllib.loads(path.read_text(encoding="utf-8"))
-    except OSError as problem:
-        raise UsageError(problem.strerror) from None
-    except ValueError as problem:
-        raise UsageError(f"is no TOML: {problem}") from None
-    options = {str(row[0]) for row in Options.optParameters} - {"config"}
-    known = sorted({*options, *FLAGS, *SETTING_OF, *ALL_TABLES})
-    for name, value in told.items():
-        if name not in known:
-            raise UsageError(f"{name} is no setting; there are {', '.join(known)}")
+        config = tomllib.loads(path.read_text(encoding="utf-8"))
+    except OSError as exc:
+        raise UsageError(exc.strerror) from None
+    except ValueError as exc:
+        raise UsageError(f"invalid TOML: {exc}") from None
+
+    parameters = {str(row[0]) for row in Options.optParameters} - {"config"}
+    known_names = sorted({*parameters, *FLAGS, *REPEATABLE_OPTIONS, *ALL_TABLES})
+    for name, value in config.items():
+        if name not in known_names:
+            raise UsageError(
+                f"unknown setting {name}; expected one of {', '.join(known_names)}"
+            )
         if name in ALL_TABLES and not isinstance(value, dict):
-            raise UsageError(f"{name} is a table, [{name}]")
+            raise UsageError(f"{name} must be a table, written as [{name}]")
         if name in ("data", "keyring") and value and isinstance(value, str):
-            told[name] = str(path.absolute().parent / os.path.expanduser(value))
-    if not all(isinstance(value, str) for value in told.get("tag", {}).values()):
-        raise UsageError("a tag's value is text, in quotes")
-    return told
+            config[name] = str(path.absolute().parent / os.path.expanduser(value))
+    if not all(isinstance(value, str) for value in config.get("tag", {}).values()):
+        raise UsageError("tag values must be strings in quotes")
+    return config
 
 
-def _read(name: str, value: object) -> Any:
-    """The setting that the option *name* means with *value*, typed or in the file."""
-    if name in SETTING_OF:
-        several = value if isinstance(value, list) else [value]
-        return tuple(_read_one(name, one) for one in several)
-    return _read_one(name, value)
+def _split_irc_table(
+    config_file: Mapping[str, Any],
+) -> tuple[dict[str, Any], dict[str, Any]]:
+    """
+    Separate the ``[irc]`` table from the rest of a configuration file.
+
+    TOML does not allow a key and a table with the same name. A file that has the table
+    therefore gives the ``irc`` option as the table's ``listen`` key.
+    """
+    options = dict(config_file)
+    if not isinstance(options.get("irc"), dict):
+        return options, {}
+    irc_config = dict(options.pop("irc"))
+    if "listen" in irc_config:
+        options["irc"] = irc_config.pop("listen")
+    return options, irc_config
 
 
-def _read_one(name: str, value: object) -> object:
-    match name, value:
-        case "open" | "no-chat" | "discover", bool():
-            return value
-        case "open" | "no-chat", _:
-            raise UsageError(f"{name} = {value!r}: want true or false")
-        case "discover", _:
-            if value not in ("yes", "no"):
-                raise UsageError(f"--{name} {value}: write yes or no")
-            return value == "yes"
-        case "seed" | "listen" | "advertise", str(text):
-            try:
-                return split_host_port(text)
-            except UsageError as mistake:
-                raise UsageError(f"--{name} {mistake}") from None
-        case "data" | "keyring", "":  # as from a variable that is not set
-            raise UsageError(f"--{name} is empty: name a path")
-        case "data" | "keyring", str(text):
-            return Path(os.path.abspath(os.path.expanduser(text)))
-        case "irc" | "web" | "metrics", str(text):
-            if text != "none" and not text.startswith(("tcp:", "ssl:")):
-                raise UsageError(f"--{name} {text}: write it as tcp:8080, or none")
-            return text
-        case "event-handler", str(text):
-            return EventHandler.parse(text)
-        case "log-level", str(text):
-            return log_level(text)
-        case _, str(text):
-            return text
-    raise UsageError(f"{name} = {value!r}: want text")
+def _read_invite_options(
+    data_dir: Path, overridden: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Read and validate the options saved by an invite, except overridden ones."""
+    path = data_dir / NETWORK_FILE
+    saved = read_json(path, dict)
+    if saved is None:
+        if os.access(path, os.R_OK):
+            raise ConfigFileError(
+                f"{path} is corrupt; delete it and run `gossipchat invite` or"
+                " `gossipchat accept` again"
+            )
+        return {}
+    options = {
+        name: saved[name]
+        for name in INVITE_OPTIONS
+        if name in saved and name not in overridden
+    }
+    try:
+        for name, value in options.items():
+            _parse_option(name, value)
+    except UsageError as exc:
+        raise ConfigFileError(f"{path}: {exc}") from None
+    return options
+
+
+# --- Option values --------------------------------------------------------------------
+
+
+def _parse_option(name: str, value: object) -> Any:
+    """Convert an option's value, from the command line or a file, to its setting."""
+    if name in REPEATABLE_OPTIONS:
+        values = value if isinstance(value, list) else [value]
+        return tuple(_parse_value(name, item) for item in values)
+    return _parse_value(name, value)
+
+
+def _parse_value(name: str, value: object) -> object:
+    if name in (*FLAGS, "discover") and isinstance(value, bool):
+        return value
+    if name in FLAGS:
+        raise UsageError(f"{name} = {value!r}: expected true or false")
+    if name == "discover":
+        if value not in ("yes", "no"):
+            raise UsageError(f"--discover {value}: expected yes or no")
+        return value == "yes"
+    if not isinstance(value, str):
+        raise UsageError(f"{name} = {value!r}: expected a string")
+    parser = _TEXT_PARSERS.get(name)
+    return parser(name, value) if parser else value
+
+
+def _parse_address(name: str, text: str) -> HostPort:
+    try:
+        return split_host_port(text)
+    except UsageError as exc:
+        raise UsageError(f"--{name} {exc}") from None
+
+
+def _parse_path(name: str, text: str) -> Path:
+    # An unset shell variable must not silently select the working directory.
+    if not text:
+        raise UsageError(f"--{name} is empty; expected a path")
+    return Path(os.path.abspath(os.path.expanduser(text)))
+
+
+def _parse_endpoint(name: str, text: str) -> str:
+    if text != "none" and not text.startswith(("tcp:", "ssl:")):
+        raise UsageError(
+            f"--{name} {text}: expected an endpoint such as tcp:8080, or none"
+        )
+    return text
+
+
+_TEXT_PARSERS: dict[str, Callable[[str, str], object]] = {
+    "seed": _parse_address,
+    "listen": _parse_address,
+    "advertise": _parse_address,
+    "data": _parse_path,
+    "keyring": _parse_path,
+    "irc": _parse_endpoint,
+    "web": _parse_endpoint,
+    "metrics": _parse_endpoint,
+    "event-handler": lambda _, text: EventHandler.parse(text),
+    "log-level": lambda _, text: log_level(text),
+}

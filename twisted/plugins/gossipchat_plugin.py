@@ -1,14 +1,15 @@
 """
-Tells twistd that `twistd gossipchat` exists.
+Register ``twistd gossipchat``.
 
-twistd reads every plugin at each start, so nothing heavy is imported here.
+twistd may import every plugin when it starts, so this module refers to the
+implementation by name instead of importing it.
 """
 
 from twisted.application.service import ServiceMaker
 
 gossipchat = ServiceMaker(
-    "gossipchat",
-    "gossipchat.tap",
-    "chat and cluster membership without a server",
-    "gossipchat",
+    name="gossipchat",
+    module="gossipchat.tap",
+    description="Peer-to-peer chat and cluster membership.",
+    tapname="gossipchat",
 )
