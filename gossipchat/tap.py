@@ -252,7 +252,7 @@ class Options(usage.Options):
             twisted.python.usage.UsageError: The command line is invalid.
         """
         # Twisted stores None for a parameter that was not given, and 0 or 1 for a flag.
-        command_line = {
+        command_line: dict[str, Any] = {
             name: True if name in FLAGS else value
             for name, value in self.items()
             if value not in (None, 0)

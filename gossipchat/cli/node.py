@@ -20,9 +20,12 @@ def run_node(args: Sequence[str]) -> None:
     # Every command imports this module, but only this one needs Twisted.
     from twisted.application.service import ServiceMaker
     from twisted.python import usage
-    from twisted.scripts.twistd import ServerOptions, runApp
+    from twisted.scripts.twistd import (  # type: ignore[attr-defined]
+        ServerOptions,
+        runApp,
+    )
 
-    plugin = ServiceMaker(  # type: ignore[no-untyped-call]
+    plugin = ServiceMaker(
         "gossipchat", "gossipchat.tap", "Run a gossipchat node.", "gossipchat"
     )
 

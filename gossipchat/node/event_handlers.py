@@ -171,7 +171,7 @@ class EventHandlers:
             self._warn,
             label,
             "is slow",
-            f"still running after {SLOW_HANDLER_THRESHOLD:.0f} s, delaying other events",
+            f"still running after {SLOW_HANDLER_THRESHOLD:.0f} s, delaying the queue",
         )
         failure = await process.ended
         if slow_warning.active():

@@ -1,7 +1,7 @@
 """Background jobs that verify, trim and salvage the database in small steps."""
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -17,7 +17,7 @@ from gossipchat.log.ranges import Ranges, span
 from gossipchat.net.connections import wall_ms
 from gossipchat.node.async_utils import call_in_worker
 from gossipchat.peer import Event
-from gossipchat.replication.events import CorruptionFound, Salvaged
+from gossipchat.replication.events import CorruptionFound, FloorRaised, Salvaged
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.repair import salvage, verify_batches
 from gossipchat.store.store import Store
@@ -89,7 +89,7 @@ class StoreMaintenance(Struct):
         delay = min(config.trim_interval, FIRST_CHECK_DELAY)
         while True:
             await self._wait_until_trim_is_due(delay, config)
-            raised_floors = ()
+            raised_floors: Sequence[FloorRaised] = ()
             # A failing disk is already reported in the node's status.
             with suppress(GossipChatError):
                 raised_floors = await call_in_worker(
