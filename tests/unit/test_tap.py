@@ -1,4 +1,4 @@
-"""From the command line and a file to the settings of a node."""
+"""Tests for turning the command line and the configuration file into settings."""
 
 import shlex
 from dataclasses import replace
@@ -6,51 +6,62 @@ from pathlib import Path
 from typing import Any, cast
 
 import pytest
-from twisted.python.usage import UsageError as WrongOption
+from twisted.python import usage
 
 from gossipchat.client.connection import default_data_dir
 from gossipchat.errors import ConfigError, RefusedError
 from gossipchat.node.settings import TABLES, NodeSettings
-from gossipchat.tap import Options
+from gossipchat.tap import HELP_SECTIONS, HELP_WIDTH, Options
 
 
 @pytest.fixture(autouse=True)
-def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def isolated_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "etc").mkdir()
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_DATA_HOME", "/data")
 
 
-def parsed(line: str = "", file: str = "") -> NodeSettings:
-    """What the command *line* gives, with a configuration *file* in ./etc."""
-    Path("etc/node.toml").write_text(file, encoding="utf-8")
+def parse(command_line: str = "", config: str = "") -> NodeSettings:
+    """Parse a command line, together with ./etc/node.toml if it has any content."""
+    args = shlex.split(command_line)
+    if config:
+        Path("etc/node.toml").write_text(config, encoding="utf-8")
+        args.insert(0, "--config=etc/node.toml")
     options: Any = Options()  # type: ignore[no-untyped-call]
-    options.parseOptions(["--config=etc/node.toml"] * bool(file) + shlex.split(line))
+    options.parseOptions(args)
     return cast(NodeSettings, options.settings)
 
 
-def test_without_options_there_are_defaults(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A start must not fail for how somebody is called."""
-    for login, nick in ("al", "al"), ("A " + "x" * 50, "A" + "x" * 31), (" ", "user"):
-        monkeypatch.setenv("LOGNAME", login)
-        assert parsed() == NodeSettings(Path("/data/gossipchat"), nick=nick)
-    assert parsed().listen == ("127.0.0.1", 7946)
+@pytest.mark.parametrize(
+    ("login_name", "expected_nick"),
+    [("al", "al"), ("A " + "x" * 50, "A" + "x" * 31), (" ", "user")],
+)
+def test_defaults_are_valid_whatever_the_login_name(
+    monkeypatch: pytest.MonkeyPatch, login_name: str, expected_nick: str
+) -> None:
+    monkeypatch.setenv("LOGNAME", login_name)
+
+    assert parse() == NodeSettings(Path("/data/gossipchat"), nick=expected_nick)
+    assert parse().listen == ("127.0.0.1", 7946)
 
 
-def test_the_environment_can_name_the_folder(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Before the file, so that commands and node agree; ``--data`` counts more."""
+def test_data_dir_variable_overrides_the_file_but_not_the_command_line(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Clients use the variable too, so the node and its clients always agree."""
+    config = 'data = "/from-file"'
     monkeypatch.setenv("HOME", "/home/al")
+
     monkeypatch.setenv("GOSSIPCHAT_DATA", "~/node")
-    assert (
-        parsed("", 'data = "/file"').data == Path("/home/al/node") == default_data_dir()
-    )
-    assert parsed("--data /typed", 'data = "/file"').data == Path("/typed")
+    assert parse(config=config).data == Path("/home/al/node") == default_data_dir()
+    assert parse("--data /from-option", config).data == Path("/from-option")
+
     monkeypatch.setenv("GOSSIPCHAT_DATA", "")
-    assert parsed("", 'data = "/file"').data == Path("/file")
+    assert parse(config=config).data == Path("/from-file")
 
 
 @pytest.mark.parametrize(
-    ("line", "file", "setting", "value"),
+    ("command_line", "config", "setting", "value"),
     [
         ("--seed a:1 -s b:2", 'seed = ["a:1", "b:2"]', "seeds", (("a", 1), ("b", 2))),
         ("-l [::1]:0", 'listen = "[::1]:0"', "listen", ("::1", 0)),
@@ -59,78 +70,111 @@ def test_the_environment_can_name_the_folder(monkeypatch: pytest.MonkeyPatch) ->
         ("--discover no", "discover = false", "discover", False),
         ("--label blue", 'label = "blue"', "label", "blue"),
         ("--irc none", 'irc = "none"', "irc", "none"),
+        ("--irc tcp:7000", '[irc]\nlisten = "tcp:7000"', "irc", "tcp:7000"),
         ("--tag k== --tag r=", 'tag = {k="=", r=""}', "tags", {"k": "=", "r": ""}),
     ],
 )
-def test_a_file_has_the_same_names(
-    line: str, file: str, setting: str, value: Any
+def test_option_has_the_same_effect_on_the_command_line_and_in_the_file(
+    command_line: str, config: str, setting: str, value: Any
 ) -> None:
-    assert parsed(line) == parsed("", file) == replace(parsed(), **{setting: value})
+    expected = replace(parse(), **{setting: value})
+
+    assert parse(command_line) == expected
+    assert parse(config=config) == expected
 
 
-def test_paths_are_absolute(tmp_path: Path) -> None:
-    """A daemon runs elsewhere. Those of the file count from where that is."""
-    assert parsed("--data d").data == parsed("", 'data = "../d"').data == tmp_path / "d"
-    assert parsed("", 'keyring = "k"').keyring == tmp_path / "etc/k"
-    assert parsed("", 'keyring = "~/k"').keyring == Path.home() / "k"
-    assert len(str(parsed("--data /" + "x" * 97).socket)) == 107
+def test_irc_table_still_applies_when_the_command_line_sets_the_endpoint() -> None:
+    settings = parse("--irc tcp:7001", '[irc]\nlisten = "tcp:7000"\nmotd = "Hello"')
+
+    assert settings.irc == "tcp:7001"
+    assert settings.irc_config == {"motd": "Hello"}
+
+
+def test_paths_are_made_absolute_relative_to_their_source(tmp_path: Path) -> None:
+    """A daemon may change its working directory, so relative paths would break."""
+    assert parse("--data d").data == tmp_path / "d"
+    assert parse(config='data = "../d"').data == tmp_path / "d"
+    assert parse(config='keyring = "k"').keyring == tmp_path / "etc/k"
+    assert parse(config='keyring = "~/k"').keyring == Path.home() / "k"
     with pytest.raises(ConfigError, match="absolute"):
         NodeSettings(Path("data"))
 
 
-@pytest.mark.parametrize("text", ['{"listen": 5}', ""])
-def test_what_an_invitation_has_left_is_named_when_it_is_damaged(text: str) -> None:
-    Path("network.json").write_text(text)
-    with pytest.raises(RefusedError, match=r"network\.json(: listen = 5| is damaged)"):
-        parsed("--data .")
+def test_socket_path_of_maximum_length_is_accepted() -> None:
+    assert len(str(parse("--data /" + "x" * 97).socket)) == 107
 
 
-def test_the_command_line_wins_over_the_file_and_tags_one_by_one() -> None:
-    file = 'nick = "al"\nname = "x"\nseed = "a:1"\n[tag]\nrole = "web"\nsite = "here"'
-    settings = parsed("--nick bo --seed b:2 --tag role=db", file)
-    assert (settings.nick, settings.name, settings.seeds) == ("bo", "x", (("b", 2),))
+@pytest.mark.parametrize("content", ['{"listen": 5}', ""])
+def test_error_names_the_network_file_if_it_is_invalid(content: str) -> None:
+    Path("network.json").write_text(content)
+
+    with pytest.raises(RefusedError, match=r"network\.json(: listen = 5| is corrupt)"):
+        parse("--data .")
+
+
+def test_command_line_overrides_the_file_and_tags_are_merged() -> None:
+    config = """
+        nick = "al"
+        name = "x"
+        seed = "a:1"
+        [tag]
+        role = "web"
+        site = "here"
+    """
+
+    settings = parse("--nick bo --seed b:2 --tag role=db", config)
+
+    assert settings.nick == "bo"
+    assert settings.name == "x"
+    assert settings.seeds == (("b", 2),)
     assert settings.tags == {"role": "db", "site": "here"}
 
 
 @pytest.mark.parametrize("profile", ["lan", "wan", "local"])
-def test_tables_change_single_settings_of_a_profile(profile: str) -> None:
-    file = "[membership]\ntcp_pings = false\n[chat]\nsay_rate = 1"
-    tables = {
-        one: parsed(f"--profile {profile}", file).config_for(one) for one in TABLES
+def test_tables_override_individual_settings_of_the_profile(profile: str) -> None:
+    config = "[membership]\ntcp_pings = false\n[chat]\nsay_rate = 1"
+
+    settings = parse(f"--profile {profile}", config)
+
+    configs = {table: settings.config_for(table) for table in TABLES}
+    config_class = type(configs["membership"])
+    presets = {
+        "lan": config_class,
+        "wan": config_class.wan,
+        "local": config_class.local,
     }
-    lan = type(tables["membership"])
-    preset = {"lan": lan, "wan": lan.wan, "local": lan.local}[profile]()
-    assert tables["membership"] == replace(preset, tcp_pings=False)
-    assert tables["chat"].say_rate == 1
+    assert configs["membership"] == replace(presets[profile](), tcp_pings=False)
+    assert configs["chat"].say_rate == 1
 
 
-WRONG_OPTIONS = {
+INVALID_COMMAND_LINES = {
     "--nonsense": "nonsense",
     "--seed host:99999": "65535",
     "--seed ::1:7946": r"\[::1\]:7946",
     "--listen localhost": "HOST:PORT",
     "--advertise :7": "HOST:PORT",
     "--tag nonsense": "KEY=VALUE",
-    "--tag gc=x": "gc",
+    "--tag gc=x": "'gc' is reserved",
     "--profile sluggish": "lan, wan or local",
     "--name ''": "1 to 128",
     "--name " + "x" * 129: "1 to 128",
-    "--name 'a\nb'": "be seen",
-    "--name \udcff": "be seen",
+    "--name 'a\nb'": "visible characters",
+    "--name \udcff": "visible characters",
     "--label " + "x" * 256: "255",
-    "--label \udcff": "text",
-    "--nick 'a b'": "no space",
+    "--label \udcff": "UTF-8",
+    "--nick 'a b'": "space",
     "--nick ''": "1 to 32",
-    "--nick #bot": "in front",
+    "--nick #bot": "start with|in front",
     "--data ''": "--data is empty",
-    "--data /" + "ä" * 49: "107: choose a shorter --data",
+    "--data /" + "ä" * 49: "107; choose a shorter --data",
     "--web 8080": "tcp:8080, or none",
     "--config /nonexistent": "/nonexistent",
-    "surplus": "surplus: no option",
+    "surplus": "unexpected argument 'surplus'",
 }
-WRONG_FILES = {
-    "nick = ": "is no TOML",
-    "sed = 'a:1'": "sed is no setting",
+
+INVALID_CONFIG_FILES = {
+    "nick = ": "invalid TOML",
+    "sed = 'a:1'": "unknown setting sed",
     "data = ''": "data is empty",
     "nick = 7": "nick = 7",
     "open = 'yes'": "true or false",
@@ -138,13 +182,14 @@ WRONG_FILES = {
     "membership = 7": r"\[membership\]",
     "tag = 'a=b'": r"\[tag\]",
     "tag.role = 7": "quotes",
-    "membership.max_relays = 1": "max_relays is no setting; there are probe_interval, ",
+    "irc.listen = 7": "irc = 7",
+    "membership.max_relays = 1": "max_relays; expected one of probe_interval, ",
     "membership.probe_timeout = 'long'": "'long', but it must be a number",
     "membership.probe_timeout = true": "membership.probe_timeout",
-    "membership.probe_timeout = 1.0": r"below probe_interval \(1.0\)",
+    "membership.probe_timeout = 1.0": r"probe_interval \(1.0\)",
     "membership.probe_interval = 0": "from 0.01",
-    "membership.indirect_checks = 1.5": "a whole number",
-    "membership.verification_window = 0.8": "0.90 or more",
+    "membership.indirect_checks = 1.5": "an integer",
+    "membership.verification_window = 0.8": r"0\.90",
     "membership.tcp_timeout = inf": "inf",
     "membership.tcp_pings = 1": "true or false",
     "replication.max_authors = 70000": "not exceed max_feeds",
@@ -155,30 +200,51 @@ WRONG_FILES = {
 }
 
 
-def test_what_is_wrong_is_refused_with_a_sentence() -> None:
-    for line, why in WRONG_OPTIONS.items():
-        with pytest.raises(WrongOption, match=why):
-            parsed(line)
-    for file, why in WRONG_FILES.items():
-        with pytest.raises(WrongOption, match=f"^--config etc/node.toml: .*{why}"):
-            parsed("", file)
+def test_invalid_command_line_is_rejected_with_an_explanation() -> None:
+    for command_line, message in INVALID_COMMAND_LINES.items():
+        with pytest.raises(usage.UsageError, match=message):
+            parse(command_line)
+
+
+def test_invalid_config_file_is_rejected_with_its_path_and_an_explanation() -> None:
+    for config, message in INVALID_CONFIG_FILES.items():
+        expected = f"^--config etc/node.toml: .*{message}"
+        with pytest.raises(usage.UsageError, match=expected):
+            parse(config=config)
 
 
 @pytest.mark.parametrize(
-    ("line", "lacks_key", "discovers"),
+    ("command_line", "lacks_key", "uses_discovery"),
     [
-        *((f"-l {own}:1", False, False) for own in ("127.9.9.9", "[::1]", "localhost")),
-        *((f"-l {far}:1", True, True) for far in ("0.0.0.0", "[::]", "chat.example")),  # noqa: S104
+        ("-l 127.9.9.9:1", False, False),
+        ("-l [::1]:1", False, False),
+        ("-l localhost:1", False, False),
+        ("-l 0.0.0.0:1", True, True),
+        ("-l [::]:1", True, True),
+        ("-l chat.example:1", True, True),
         ("--discover yes", False, True),
         ("-l 10.0.0.1:1 --open", False, False),
         ("-l 10.0.0.1:1 --keyring k --discover no", False, False),
         ("-l 10.0.0.1:1 --data .", False, True),
     ],
 )
-def test_beyond_loopback(line: str, lacks_key: bool, discovers: bool) -> None:
-    """A key is required, and members are discovered."""
+def test_listening_on_the_network_requires_a_key_and_enables_discovery(
+    command_line: str, lacks_key: bool, uses_discovery: bool
+) -> None:
     Path("keyring.json").touch()
-    assert (parsed(line).lacks_key, parsed(line).uses_discovery) == (
-        lacks_key,
-        discovers,
-    )
+
+    settings = parse(command_line)
+
+    assert settings.lacks_key == lacks_key
+    assert settings.uses_discovery == uses_discovery
+
+
+def test_help_lists_every_option_once_with_its_full_description() -> None:
+    options: Any = Options()  # type: ignore[no-untyped-call]
+    listed = [entry.split()[0] for group in HELP_SECTIONS.values() for entry in group]
+    help_text = str(options)
+
+    assert sorted(listed) == sorted(name.rstrip("=") for name in options.longOpt)
+    for name in listed:
+        assert " ".join(options.docs[name].split()) in " ".join(help_text.split())
+    assert max(len(line) for line in help_text.splitlines()) <= HELP_WIDTH

@@ -1,4 +1,4 @@
-"""What the tests of a node's parts share."""
+"""Helpers shared by the tests of the node's components."""
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -10,22 +10,25 @@ from twisted.logger import capturedLogs
 
 
 class Reactor(Clock):
-    def callFromThread(self, call: Callable[..., Any], *given: Any) -> None:
-        call(*given)
+    """A fake clock whose ``callFromThread`` makes the call immediately."""
+
+    def callFromThread(self, call: Callable[..., Any], *args: Any) -> None:
+        call(*args)
 
 
 def outcome(deferred: Deferred[Any]) -> list[Any]:
-    """Gets what *deferred* fires with, or its exception."""
-    got: list[Any] = []
-    deferred.addErrback(lambda why: why.value).addCallback(got.append)
-    return got
+    """Return a list that receives the Deferred's result or exception when it fires."""
+    results: list[Any] = []
+    deferred.addErrback(lambda failure: failure.value).addCallback(results.append)
+    return results
 
 
 @contextmanager
-def logging_failures(*kinds: type) -> Iterator[None]:
+def logging_failures(*exception_types: type) -> Iterator[None]:
+    """Assert that the block logs failures of exactly these types, in this order."""
     with capturedLogs() as logged:
         yield
-    failures = [one for one in logged if "log_failure" in one]
-    assert [one["log_failure"].type for one in failures] == list(kinds)
-    for one in failures:
-        one["expected"] = True  # see ``clean_reactor``
+    failures = [event for event in logged if "log_failure" in event]
+    assert [event["log_failure"].type for event in failures] == list(exception_types)
+    for event in failures:
+        event["expected"] = True  # The ``clean_reactor`` fixture ignores these.

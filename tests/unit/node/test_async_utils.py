@@ -1,4 +1,4 @@
-"""Watchers are called back, and signals waited for."""
+"""Tests for ``Watchers`` and ``Signal``."""
 
 from collections.abc import Callable
 
@@ -8,29 +8,41 @@ from gossipchat.node.async_utils import Signal, Watchers
 from tests.unit.node.builders import logging_failures
 
 
-def test_each_watcher_hears_until_it_stops_though_one_raises() -> None:
-    changed, seen = list[int](), list[int]()
-    watchers: Watchers[int] = Watchers(lambda: changed.append(len(watchers)))
-    stops = watchers.add(list[int]().remove), watchers.add(seen.append)
+def test_watchers_are_notified_until_they_unsubscribe_even_if_one_raises() -> None:
+    def broken_watcher(value: int) -> None:
+        raise ValueError
+
+    sizes_when_empty: list[int] = []
+    received: list[int] = []
+    watchers: Watchers[int] = Watchers(lambda: sizes_when_empty.append(len(watchers)))
+    unsubscribes = [watchers.add(broken_watcher), watchers.add(received.append)]
+
     with logging_failures(ValueError, ValueError):
         watchers.notify(1)
         watchers.notify(2)
-    for stop in 2 * stops:
-        stop()
+    for unsubscribe in unsubscribes * 2:  # Unsubscribing twice is harmless.
+        unsubscribe()
     watchers.notify(3)
-    assert (seen, changed) == ([1, 2], [0])
+
+    assert received == [1, 2]
+    assert sizes_when_empty == [0]
 
 
-def test_a_watcher_that_an_earlier_one_has_stopped_hears_nothing() -> None:
+def test_watcher_unsubscribed_by_an_earlier_watcher_is_not_called() -> None:
     watchers: Watchers[str] = Watchers()
-    watchers.add(lambda _: stop())
-    stop: Callable[[], None] = watchers.add(pytest.fail)
-    watchers.notify("it was called")
+    watchers.add(lambda _: unsubscribe())
+    unsubscribe: Callable[[], None] = watchers.add(pytest.fail)
+
+    watchers.notify("the unsubscribed watcher was called")
 
 
-def test_thousands_may_wait_for_a_signal_again_when_it_has_come() -> None:
-    signal, got = Signal[int](), list[int]()
+def test_thousands_of_waiters_can_wait_on_a_signal_again_while_it_fires() -> None:
+    """A recursive implementation would overflow the stack."""
+    signal = Signal[int]()
+    results: list[int] = []
     for _ in range(2000):
-        signal.wait().addCallback(lambda _: signal.wait()).addCallback(got.append)
+        signal.wait().addCallback(lambda _: signal.wait()).addCallback(results.append)
+
     signal.fire(1)
-    assert got == [1] * 2000
+
+    assert results == [1] * 2000

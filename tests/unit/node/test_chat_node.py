@@ -1,7 +1,6 @@
-"""A node on a peer and a store that are made up: its pages, status, news and end."""
+"""Tests for ``ChatNode`` with a mock peer and store: history, status and lifecycle."""
 
 from collections import Counter
-from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest.mock import MagicMock
@@ -13,7 +12,12 @@ from twisted.python.failure import Failure
 from gossipchat.chat.events import Kicked
 from gossipchat.effects import BackfillRequest, Gap, MemberForgotten
 from gossipchat.membership.events import Member, MemberChanged, Status
-from gossipchat.node.chat_node import BACKFILL_STALL_TIMEOUT, BACKFILL_TIMEOUT, ChatNode
+from gossipchat.node.chat_node import (
+    BACKFILL_STALL_TIMEOUT,
+    BACKFILL_TIMEOUT,
+    POLL_INTERVAL,
+    ChatNode,
+)
 from gossipchat.node.member import FEEDS_PER_TURN, Change
 from gossipchat.node.settings import NodeSettings
 from gossipchat.node.status import (
@@ -21,136 +25,208 @@ from gossipchat.node.status import (
     STATUS_REFRESH_DELAY,
     NodeStatus,
 )
-from gossipchat.types import Address, AuthorKey, FeedId, NodeName
-from tests.unit.chat.builders import LOBBY
+from gossipchat.types import Address, AuthorKey, FeedId, NodeName, RoomName
 from tests.unit.node.builders import Reactor, logging_failures, outcome
 
-FEED, OTHER = FeedId(AuthorKey(b"a" * 32), 7), FeedId(AuthorKey(b"b" * 32), 7)
+LOBBY = RoomName("#lobby")
+FEED = FeedId(AuthorKey(b"a" * 32), 7)
+OTHER_FEED = FeedId(AuthorKey(b"b" * 32), 7)
 
 
-class Node(ChatNode):
-    """Its database has no lines, and all ``holes`` are in every page."""
+class MockedNode(ChatNode):
+    """
+    A node whose database has no messages and reports all of ``gaps`` in every page.
+
+    Attributes:
+        fed: The events that the node has passed to its driver.
+        emitted: The events that the node has passed to its owner.
+        read_count: The number of database queries so far.
+    """
 
     peer: Any
     driver: Any
 
-    def __init__(self, folder: Path = Path("/nowhere"), nick: str = "amy") -> None:
-        self.clock, self.looks = Reactor(), 0
-        self.holes, self.fed, self.told = list[Gap](), list[Any](), list[Any]()
-        settings = NodeSettings(folder, nick=nick)
-        super().__init__(settings, self.clock, self.told.append, pytest.fail)
-        self.key, self._up_since = FEED.author, 0
-        self.peer = self.transport = self._clocks = self._seeds = MagicMock()
-        self.peer.replication = MagicMock(gaps=lambda: self.holes, limit_reached=False)
+    def __init__(self, data_dir: Path = Path("/nowhere"), nick: str = "amy") -> None:
+        self.clock = Reactor()
+        self.read_count = 0
+        self.gaps: list[Gap] = []
+        self.fed: list[Any] = []
+        self.emitted: list[Any] = []
+        super().__init__(
+            NodeSettings(data_dir, nick=nick),
+            self.clock,
+            on_event=self.emitted.append,
+            on_crash=pytest.fail,
+        )
+        self.key = FEED.author
+        self._opened_at = 0
+        self._clock_warnings = MagicMock()
+        self._seeds = MagicMock()
+        self.transport = MagicMock()
+        self.peer = MagicMock()
+        self.peer.replication = MagicMock(gaps=lambda: self.gaps, limit_reached=False)
         self.peer.chat.presence.validate_session = lambda session: session
         self.driver = MagicMock(feed=self.fed.append, counts=Counter())
-        self.store = MagicMock(failure="", read=self.ask)
-        self._open_chat(MagicMock(aside=None))
+        self.store = MagicMock(failure="", read=self._run_query)
+        self._open_chat(MagicMock())
         self.fed.clear()
 
-    def ask(self, question: Any, answered: Any) -> None:
-        self.looks += 1
-        reader = MagicMock(history=lambda *_: [], gaps_in=lambda *_: self.holes)
-        reader.find_by_token = lambda author, token: {"kept": "its id"}.get(token)
-        answered(question(reader))
+    def emit(self, event: object) -> None:
+        """Simulate an event from the peer."""
+        self._handle_event(event)
 
-    def page(self, *holes: Gap) -> list[Any]:
-        self.holes = list(holes)
-        return outcome(self.history("#lobby", None, 50, False))
+    def request_page(self, *gaps: Gap) -> list[Any]:
+        """Request a page of history that has the given gaps."""
+        self.gaps = list(gaps)
+        return outcome(self.history("#lobby", before=None, limit=50, all_kinds=False))
 
-    def then_lacks(self, *holes: Gap) -> None:
-        self.holes = list(holes)
-        self.clock.advance(0.05)
+    def poll_with_gaps(self, *gaps: Gap) -> None:
+        """Replace the gaps, and let the node check on them once."""
+        self.gaps = list(gaps)
+        self.clock.advance(POLL_INTERVAL)
+
+    def _run_query(self, query: Any, on_result: Any) -> None:
+        self.read_count += 1
+        reader = MagicMock(history=lambda *_: [], gaps_in=lambda *_: self.gaps)
+        reader.find_by_token = lambda _, token: {"stored": "stored id"}.get(token)
+        on_result(query(reader))
 
 
-def test_the_same_token_is_one_message_unless_that_has_failed() -> None:
-    node, writes = Node(), [Deferred[Any](), Deferred[Any]()]
+def test_sends_with_the_same_token_share_one_write_and_can_retry_a_failure() -> None:
+    node = MockedNode()
+    writes = [Deferred[Any](), Deferred[Any]()]
     node.driver.request.side_effect = writes
-    say = partial(node.say, "#lobby", "hello", "say", None)
-    for write, end in zip(writes, (Failure(OSError()), "an id"), strict=True):
-        told = list[object]()
-        for token in ("kept", "new", "new"):
-            say(token).addBoth(told.append)
-        write.callback(end)
-        assert told == ["its id", end, end]
+
+    for write, result in zip(writes, (Failure(OSError()), "new id"), strict=True):
+        results: list[object] = []
+        for token in ("stored", "new", "new"):
+            sent = node.say("#lobby", "hello", kind="say", nick=None, token=token)
+            sent.addBoth(results.append)
+        write.callback(result)
+        assert results == ["stored id", result, result]
 
 
-def test_a_session_that_ends_during_a_kick_does_not_undo_it() -> None:
-    """Faces see the line first; what they tell then has the room still."""
-    node = Node()
-    node.login("bob", None).join(LOBBY)
-    node.login("bob", None).end()
-    node._happened(Kicked("bob", LOBBY))
-    assert [one.rooms for one in node.fed[-1].sessions] == [()]
+def test_session_that_ends_during_a_kick_does_not_undo_the_kick() -> None:
+    """
+    Frontends see the kick message before the node gets the ``Kicked`` event. If one
+    ends a session in between, it publishes a state that still includes the room.
+    """
+    node = MockedNode()
+    node.login("bob", account=None).join(LOBBY)
+    node.login("bob", account=None).end()
+
+    node.emit(Kicked("bob", LOBBY))
+
+    assert [session.rooms for session in node.fed[-1].sessions] == [()]
 
 
-def test_a_page_without_holes_costs_one_look() -> None:
-    node = Node()
-    assert (node.page(), node.looks, node.fed) == ([[]], 1, [])
+def test_history_page_without_gaps_takes_one_query_and_no_backfill() -> None:
+    node = MockedNode()
+
+    assert node.request_page() == [[]]
+    assert node.read_count == 1
+    assert node.fed == []
 
 
-@pytest.mark.parametrize("newer", [(), (Gap(FEED, 201, 202), Gap(OTHER, 1, 3))])
-def test_a_page_waits_for_what_it_lacks_but_not_for_newer_lines(newer: Any) -> None:
-    node, holes = Node(), (Gap(FEED, 1, 200), Gap(FEED, 1, 100))
-    page = node.page(holes[0])
-    node.then_lacks(holes[1])
-    assert (page, node.fed) == ([], [BackfillRequest((hole,)) for hole in holes])
-    node.then_lacks(*newer)
+@pytest.mark.parametrize(
+    "newer_gaps",
+    [
+        pytest.param((), id="no-newer-gaps"),
+        pytest.param((Gap(FEED, 201, 202), Gap(OTHER_FEED, 1, 3)), id="newer-gaps"),
+    ],
+)
+def test_history_waits_for_its_initial_gaps_but_not_for_newer_ones(
+    newer_gaps: tuple[Gap, ...],
+) -> None:
+    node = MockedNode()
+    initial_gap = Gap(FEED, 1, 200)
+    smaller_gap = Gap(FEED, 1, 100)
+
+    page = node.request_page(initial_gap)
+    node.poll_with_gaps(smaller_gap)
+    assert page == []
+    assert node.fed == [
+        BackfillRequest((initial_gap,)),
+        BackfillRequest((smaller_gap,)),
+    ]
+
+    node.poll_with_gaps(*newer_gaps)
     assert page == [[]]
 
 
 @pytest.mark.parametrize(
-    ("pace", "seconds"), [(0, BACKFILL_STALL_TIMEOUT), (1, BACKFILL_TIMEOUT)]
+    ("entries_per_poll", "timeout"),
+    [
+        pytest.param(0, BACKFILL_STALL_TIMEOUT, id="stalled"),
+        pytest.param(1, BACKFILL_TIMEOUT, id="slow"),
+    ],
 )
-def test_nobody_waits_long_for_a_page(pace: int, seconds: float) -> None:
-    node = Node()
-    page = node.page(Gap(FEED, 1, 200))
-    for step in range(round(seconds / 0.05) + 1):
-        node.then_lacks(Gap(FEED, 1, 200 - pace * step))
-    assert page == [[]] and not node.clock.getDelayedCalls()
+def test_history_returns_an_incomplete_page_when_backfill_times_out(
+    entries_per_poll: int, timeout: float
+) -> None:
+    node = MockedNode()
+    page = node.request_page(Gap(FEED, 1, 200))
+
+    for poll in range(round(timeout / POLL_INTERVAL) + 1):
+        node.poll_with_gaps(Gap(FEED, 1, 200 - entries_per_poll * poll))
+
+    assert page == [[]]
+    assert not node.clock.getDelayedCalls()
 
 
-def test_the_status_counts_what_is_lacking_a_few_feeds_a_turn() -> None:
-    """3,000 feeds at once held the reactor for 20 ms."""
-    node, feeds = Node(), [FEED] * (2 * FEEDS_PER_TURN + 1)
+def test_status_counts_missing_entries_over_several_reactor_turns() -> None:
+    """Examining 3,000 feeds in a single turn blocks the reactor for 20 ms."""
+    node = MockedNode()
+    feeds = [FEED] * (2 * FEEDS_PER_TURN + 1)
     replication = node.peer.replication
     replication.offered_feeds.return_value = feeds
-    replication.behind.side_effect = lambda some: {FEED.author: len(some)}
-    told = outcome(node.status())
-    assert (replication.behind.call_count, told) == (1, [])
+    replication.behind.side_effect = lambda chunk: {FEED.author: len(chunk)}
+
+    results = outcome(node.status())
+    assert replication.behind.call_count == 1
+    assert results == []
+
     node.clock.pump([0, 0])
-    assert told[0].behind == {FEED.author: len(feeds)}
+    assert results[0].behind == {FEED.author: len(feeds)}
 
 
-def test_the_status_names_the_dead_and_who_is_passed_on_no_longer() -> None:
-    node = Node()
+def test_status_lists_dead_members_and_blocked_authors() -> None:
+    node = MockedNode()
     node.peer.membership.statuses = lambda: {"zoe": Status.DEAD, "amy": Status.DEAD}
     node.peer.replication.blocked_authors = [node.key]
+
     (status,) = outcome(node.status())
+
     assert status.members == dict.fromkeys(Status, 0) | {Status.DEAD: 2}
     assert status.unreachable == ("amy", "zoe")
-    assert "copies of this node have run at once" in status.warnings[0].text
+    assert "too many copies of this node" in status.warnings[0].text
 
 
-def test_who_watches_the_status_hears_it_at_once_and_when_it_changes() -> None:
-    node, seen, late = Node(), list[NodeStatus](), list[NodeStatus]()
-    stop = node.watch_status(seen.append)
+def test_status_watcher_gets_the_current_status_and_then_only_changes() -> None:
+    node = MockedNode()
+    first: list[NodeStatus] = []
+    second: list[NodeStatus] = []
+
+    unsubscribe_first = node.watch_status(first.append)
     node.clock.pump([0, STATUS_POLL_INTERVAL, STATUS_POLL_INTERVAL])
     node.peer.membership.statuses = lambda: {"bob": Status.DEAD}
-    node._happened("something")
+    node.emit("any event")
     node.clock.advance(STATUS_REFRESH_DELAY)
-    assert [one.unreachable for one in seen] == [(), ("bob",)]
-    stop_late = node.watch_status(late.append)
+    assert [status.unreachable for status in first] == [(), ("bob",)]
+
+    unsubscribe_second = node.watch_status(second.append)
     node.clock.advance(0)
-    assert (len(seen), len(late)) == (2, 1)
-    stop()
-    stop_late()
-    node._happened("something")
-    assert not node.clock.getDelayedCalls(), "nobody looks while nobody watches"
+    assert len(first) == 2
+    assert len(second) == 1
+
+    unsubscribe_first()
+    unsubscribe_second()
+    node.emit("any event")
+    assert not node.clock.getDelayedCalls(), "the status is polled without watchers"
 
 
 @pytest.mark.parametrize(
-    ("steps", "news"),
+    ("updates", "expected_changes"),
     [
         ("alive suspect alive", "joined"),
         ("alive suspect dead alive", "joined failed joined"),
@@ -161,28 +237,60 @@ def test_who_watches_the_status_hears_it_at_once_and_when_it_changes() -> None:
         ("alive tagged forgotten forgotten alive", "joined updated left joined"),
     ],
 )
-def test_programs_are_told_news_once_and_no_suspicion(steps: str, news: str) -> None:
-    node, bob = Node(), NodeName("bob")
-    for step in steps.split():
-        status = Status.__members__.get(step.upper(), Status.ALIVE)
-        where = Address("192.0.2.1", 2 if step == "moved" else 1)
-        tags = {"a": "1"} if step == "tagged" else {}
-        changed = MemberChanged(Member(bob, where, status, 1, None, tags), None)
-        node._happened(MemberForgotten(bob) if step == "forgotten" else changed)
-    assert [c.kind.value for c in node.told if isinstance(c, Change)] == news.split()
+def test_each_member_change_is_reported_once_and_suspicions_are_not_reported(
+    updates: str, expected_changes: str
+) -> None:
+    node = MockedNode()
+    name = NodeName("bob")
+
+    for update in updates.split():
+        member = Member(
+            name=name,
+            address=Address("192.0.2.1", 2 if update == "moved" else 1),
+            status=Status.__members__.get(update.upper(), Status.ALIVE),
+            incarnation=1,
+            key=None,
+            tags={"role": "web"} if update == "tagged" else {},
+        )
+        if update == "forgotten":
+            node.emit(MemberForgotten(name))
+        else:
+            node.emit(MemberChanged(member, previous_status=None))
+
+    changes = [event.kind.value for event in node.emitted if isinstance(event, Change)]
+    assert changes == expected_changes.split()
 
 
-def test_a_chosen_nick_stays_until_the_settings_name_another(tmp_path: Path) -> None:
-    Node(tmp_path, "anna").rename("ann")
-    assert [Node(tmp_path, nick).nick for nick in ("anna", "bert")] == ["ann", "bert"]
-    for more, nick in ("", "anna"), (', "nick": "an", "of a later version": 1', "an"):
-        (tmp_path / "nick.json").write_text('{"in_place_of": "anna"' + more + "}")
-        assert Node(tmp_path, "anna").nick == nick
+def test_renamed_nick_survives_restarts_until_the_configured_nick_changes(
+    tmp_path: Path,
+) -> None:
+    MockedNode(tmp_path, nick="anna").rename("ann")
+
+    assert MockedNode(tmp_path, nick="anna").nick == "ann"
+    assert MockedNode(tmp_path, nick="bert").nick == "bert"
 
 
-def test_all_is_closed_though_something_fails() -> None:
-    node, closed = Node(), list[str]()
+@pytest.mark.parametrize(
+    ("content", "expected_nick"),
+    [
+        ('{"in_place_of": "anna"}', "anna"),
+        ('{"in_place_of": "anna", "nick": "an", "future_field": 1}', "an"),
+    ],
+)
+def test_nick_file_may_have_missing_or_unknown_fields(
+    tmp_path: Path, content: str, expected_nick: str
+) -> None:
+    (tmp_path / "nick.json").write_text(content)
+
+    assert MockedNode(tmp_path, nick="anna").nick == expected_nick
+
+
+def test_close_releases_remaining_resources_after_one_fails() -> None:
+    node = MockedNode()
+    closed: list[str] = []
     node._closers += [lambda: closed.append("port"), Path("/nowhere").rmdir]
+
     with logging_failures(FileNotFoundError):
         Deferred.fromCoroutine(node.close())
+
     assert closed == ["port"]

@@ -1,4 +1,4 @@
-"""The data directory: nobody else reads what is secret, and what is kept comes back."""
+"""Tests for the data directory: permissions, the key ring and the member file."""
 
 import os
 from collections.abc import Iterator
@@ -17,12 +17,14 @@ from gossipchat.membership.events import (
     PersistCounter,
     PersistMember,
 )
-from gossipchat.node import data_dir
 from gossipchat.node.data_dir import (
+    WRITE_DELAY,
     KeyringManager,
     MemberFile,
     lock_data_dir,
+    read_identity,
     read_keyring,
+    replace_file,
 )
 from gossipchat.node.settings import NO_DATA_DIR
 from gossipchat.store.store import Store
@@ -30,146 +32,224 @@ from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.keyring import KeyRing, format_key, format_keyring_file
 from tests.unit.node.builders import outcome
 
-OLD, NEW = bytes(16), bytes(range(16))
-RING = format_keyring_file([OLD]).encode()
-BEN = PersistMember(NodeName("b\udcffn"), Address("10.0.0.1", 1), AuthorKey(OLD), 5)
-CLEO = PersistMember(NodeName("cleo"), Address("2001:db8::1", 1), None, 9, left=True)
+OLD_KEY = bytes(16)
+NEW_KEY = bytes(range(16))
+KEYRING_CONTENT = format_keyring_file([OLD_KEY]).encode()
+
+BEN = PersistMember(
+    name=NodeName("b\udcffn"),  # A name from the network need not be valid UTF-8.
+    address=Address("10.0.0.1", 1),
+    key=AuthorKey(bytes(16)),
+    wall_ms=5,
+)
+CLEO = PersistMember(
+    name=NodeName("cleo"),
+    address=Address("2001:db8::1", 1),
+    key=None,
+    wall_ms=9,
+    left=True,
+)
 
 
 @pytest.fixture(autouse=True)
-def careless() -> Iterator[None]:
-    """Of a user who lets everybody read, and write, everything."""
-    before = os.umask(0)
+def permissive_umask() -> Iterator[None]:
+    """Make sure that no test passes merely because of the user's umask."""
+    previous = os.umask(0)
     yield
-    os.umask(before)
+    os.umask(previous)
 
 
-def modes(folder: Path) -> set[int]:
-    return {file.stat().st_mode & 0o777 for file in folder.iterdir()}
+def file_modes(directory: Path) -> set[int]:
+    return {file.stat().st_mode & 0o777 for file in directory.iterdir()}
 
 
-def test_all_is_ours_alone_even_when_it_was_put_back_open(tmp_path: Path) -> None:
+def test_files_are_private_even_if_restored_with_loose_permissions(
+    tmp_path: Path,
+) -> None:
     os.close(lock_data_dir(tmp_path))
-    data_dir.replace_file(tmp_path / "keyring.json", RING)
-    key = data_dir.read_identity(tmp_path).public_key()
-    assert modes(tmp_path) == {0o600}
+    replace_file(tmp_path / "keyring.json", KEYRING_CONTENT)
+    public_key = read_identity(tmp_path).public_key()
+    assert file_modes(tmp_path) == {0o600}
+
     for _ in range(2):
         store = Store(tmp_path / "gossipchat.db")
         store.open()
-        assert data_dir.read_identity(tmp_path).public_key() == key
+        assert read_identity(tmp_path).public_key() == public_key
         read_keyring(tmp_path / "keyring.json", is_ours=True)
-        found = modes(tmp_path)
+        modes_while_open = file_modes(tmp_path)
         store.close()
-        assert found == {0o600}
+        assert modes_while_open == {0o600}
         for file in tmp_path.glob("*.*"):
             file.chmod(0o644)
 
 
-def test_a_key_ring_elsewhere_or_behind_a_link_is_left_open(tmp_path: Path) -> None:
-    (tmp_path / "shared").write_bytes(RING)
+def test_external_or_symlinked_keyring_keeps_its_permissions(tmp_path: Path) -> None:
+    (tmp_path / "shared").write_bytes(KEYRING_CONTENT)
     (tmp_path / "link").symlink_to("shared")
+
     read_keyring(tmp_path / "shared", is_ours=False)
     read_keyring(tmp_path / "link", is_ours=True)
-    assert modes(tmp_path) == {0o666}
+
+    assert file_modes(tmp_path) == {0o666}
 
 
-def test_a_broken_key_ring_is_explained_and_not_printed(tmp_path: Path) -> None:
-    for text in "", "[]", "{}", "[1]", '["AAAA"]', '["not base64"]', "[" * 100_000:
-        (tmp_path / "ring").write_text(text)
-        with pytest.raises(StoreError, match=r"ring is no key ring: want .* one\)$"):
+def test_invalid_keyring_error_explains_the_format_without_quoting_the_file(
+    tmp_path: Path,
+) -> None:
+    contents = ["", "[]", "{}", "[1]", '["AAAA"]', '["not base64"]', "[" * 100_000]
+    expected = r"ring is not a valid key ring; expected .* creates one\)$"
+    for content in contents:
+        (tmp_path / "ring").write_text(content)
+        with pytest.raises(StoreError, match=expected):
             read_keyring(tmp_path / "ring", is_ours=False)
 
 
-@pytest.mark.parametrize("link", [os.symlink, os.link])
-def test_no_secret_is_written_into_what_was_there(tmp_path: Path, link: Any) -> None:
-    theirs, secret = tmp_path / "theirs", tmp_path / "secret"
-    theirs.touch()
-    link(theirs, tmp_path / "secret.new")
-    data_dir.replace_file(secret, b"{}")
-    assert (theirs.read_text(), secret.read_text()) == ("", "{}")
+@pytest.mark.parametrize("make_link", [os.symlink, os.link])
+def test_replace_file_does_not_write_through_a_planted_link(
+    tmp_path: Path, make_link: Any
+) -> None:
+    attackers_file = tmp_path / "attacker"
+    attackers_file.touch()
+    make_link(attackers_file, tmp_path / "secret.new")
+
+    replace_file(tmp_path / "secret", b"{}")
+
+    assert attackers_file.read_text() == ""
+    assert (tmp_path / "secret").read_text() == "{}"
 
 
-def test_our_group_may_write_in_the_directory_but_no_others(tmp_path: Path) -> None:
+def test_data_dir_may_be_writable_by_our_group_but_not_by_others(
+    tmp_path: Path,
+) -> None:
     os.chown(tmp_path, -1, os.getegid())
     tmp_path.chmod(0o775)
     os.close(lock_data_dir(tmp_path))
+
     tmp_path.chmod(0o757)
     with pytest.raises(StoreError, match=r"chmod go-w .*--data DIR"):
         lock_data_dir(tmp_path)
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a directory away")
-def test_a_directory_of_another_user_is_refused(tmp_path: Path) -> None:
-    """Its owner can replace all that is in it."""
+@pytest.mark.skipif(os.geteuid() != 0, reason="changing a file's owner requires root")
+def test_data_dir_owned_by_another_user_is_rejected(tmp_path: Path) -> None:
+    """The owner of a directory can replace every file in it."""
     os.chown(tmp_path, 65534, 65534)
-    with pytest.raises(StoreError, match=r"another user's.*chown"):
+
+    with pytest.raises(StoreError, match=r"belongs to another user.*chown"):
         lock_data_dir(tmp_path)
+
     assert list(tmp_path.iterdir()) == []
 
 
-def test_keys_are_kept_before_they_are_used_one_task_a_time(tmp_path: Path) -> None:
-    clock, ring, path = Clock(), KeyRing([OLD]), tmp_path / "keyring.json"
+def test_key_changes_are_serialized_and_persisted_before_they_take_effect(
+    tmp_path: Path,
+) -> None:
+    clock = Clock()
+    ring = KeyRing([OLD_KEY])
+    path = tmp_path / "keyring.json"
     path.symlink_to("real.json")
-    used: list[object] = []
-    slowly = partial(deferLater, clock, 1)
-    keeper = KeyringManager(ring, path, slowly, lambda: used.append(ring.keys))
-    for task in ("install", NEW), ("use", NEW), ("remove", OLD):
-        done = outcome(keeper.perform(KeyTask(7, *task)))
-    assert ring.keys == (OLD,)
-    for keys in (OLD, NEW), (NEW, OLD), (NEW,):
+    applied: list[object] = []
+    manager = KeyringManager(
+        ring=ring,
+        path=path,
+        in_thread=partial(deferLater, clock, 1),  # Each write takes one second.
+        on_change=lambda: applied.append(ring.keys),
+    )
+
+    manager.perform(KeyTask(7, "install", NEW_KEY))
+    manager.perform(KeyTask(7, "use", NEW_KEY))
+    last_result = outcome(manager.perform(KeyTask(7, "remove", OLD_KEY)))
+    assert ring.keys == (OLD_KEY,)
+
+    for expected_keys in [(OLD_KEY, NEW_KEY), (NEW_KEY, OLD_KEY), (NEW_KEY,)]:
         clock.advance(1)
-        assert used.pop() == read_keyring(path, False).keys == keys
-    assert (done[0].task, done[0].ok, done[0].primary) == (7, True, format_key(NEW))
-    assert path.is_symlink() and modes(tmp_path) == {0o600}
+        assert applied.pop() == expected_keys
+        assert read_keyring(path, is_ours=False).keys == expected_keys
+
+    (done,) = last_result
+    assert done.task == 7
+    assert done.ok
+    assert done.primary == format_key(NEW_KEY)
+    assert path.is_symlink()
+    assert file_modes(tmp_path) == {0o600}
 
 
 @pytest.mark.parametrize(
-    ("operation", "key", "why"),
+    ("operation", "key", "error"),
     [
-        ("list", None, ""),
-        ("install", OLD, ""),
-        ("use", OLD, ""),
-        ("use", NEW, "install it first"),
-        ("remove", OLD, "primary"),
-        ("install", b"short", "16, 24 or 32"),
-        ("install", NEW, "/nowhere/ring: No such file"),
+        pytest.param("list", None, "", id="list"),
+        pytest.param("install", OLD_KEY, "", id="install-existing-key"),
+        pytest.param("use", OLD_KEY, "", id="use-primary-key"),
+        pytest.param("use", NEW_KEY, "install it first", id="use-unknown-key"),
+        pytest.param("remove", OLD_KEY, "primary", id="remove-primary-key"),
+        pytest.param("install", b"short", "16, 24 or 32", id="invalid-key"),
+        pytest.param(
+            "install", NEW_KEY, "/nowhere/ring: No such file", id="disk-error"
+        ),
     ],
 )
-def test_keys_that_stay_as_they_are(operation: str, key: bytes, why: str) -> None:
-    keeper = KeyringManager(KeyRing([OLD]), Path("/nowhere/ring"), execute, pytest.fail)
-    (done,) = outcome(keeper.perform(KeyTask(7, operation, key)))
-    assert (done.ok, done.keys) == (not why, (format_key(OLD),))
-    assert why in done.message
-    keeper.ring = None
-    (done,) = outcome(keeper.perform(KeyTask(7, operation, key)))
-    assert not done.ok and "no key ring" in done.message
+def test_redundant_or_failed_key_operation_leaves_the_keys_unchanged(
+    operation: str, key: bytes | None, error: str
+) -> None:
+    manager = KeyringManager(
+        ring=KeyRing([OLD_KEY]),
+        path=Path("/nowhere/ring"),
+        in_thread=execute,
+        on_change=pytest.fail,
+    )
+
+    (done,) = outcome(manager.perform(KeyTask(7, operation, key)))
+    assert done.ok == (not error)
+    assert done.keys == (format_key(OLD_KEY),)
+    assert error in done.message
+
+    manager.ring = None
+    (done,) = outcome(manager.perform(KeyTask(7, operation, key)))
+    assert not done.ok
+    assert "no key ring" in done.message
 
 
-def test_members_are_kept_in_a_moment_and_counters_at_once(tmp_path: Path) -> None:
-    """Over a damaged file. Who was alive last comes first."""
+def test_member_file_saves_members_after_a_delay_and_counters_immediately(
+    tmp_path: Path,
+) -> None:
+    """The file starts out corrupt. Members are loaded most recently seen first."""
     (tmp_path / "members.json").write_text('{"members": [{"name"')
-    reopen = partial(MemberFile, clock := Clock(), tmp_path)
-    file = reopen()
+    clock = Clock()
+
+    def saved_members() -> tuple[PersistMember, ...]:
+        return MemberFile(clock, tmp_path).open()[0]
+
+    file = MemberFile(clock, tmp_path)
     file.remember([BEN, CLEO])
-    assert reopen().open()[0] == ()
-    clock.advance(data_dir.WRITE_DELAY)
-    assert reopen().open()[0] == (CLEO, BEN)
+    assert saved_members() == ()
+    clock.advance(WRITE_DELAY)
+    assert saved_members() == (CLEO, BEN)
+
     file.remember([PersistCounter("clock", 7), ForgetMember(BEN.name)])
-    assert reopen().open()[1] == {"clock": 7}
+    _, counters = MemberFile(clock, tmp_path).open()
+    assert counters == {"clock": 7}
+
     file.flush()
-    assert (reopen().open()[0], clock.getDelayedCalls()) == ((CLEO,), [])
+    assert saved_members() == (CLEO,)
+    assert clock.getDelayedCalls() == []
 
 
-def test_the_file_of_members_keeps_its_shape(tmp_path: Path) -> None:
-    """Else an upgraded node finds nobody, and obeys old events again."""
-    cleo = '"name":"Y2xlbw==","host":"2001:db8::1","port":1,"key":null,"wall_ms":9'
-    text = '{"members":[{' + cleo + ',"left":true}],"counters":{"clock":7}}'
-    (tmp_path / "members.json").write_text(text)
+def test_member_file_format_is_stable(tmp_path: Path) -> None:
+    """Otherwise an upgraded node would forget its cluster and replay old events."""
+    (tmp_path / "members.json").write_text(
+        '{"members":[{"name":"Y2xlbw==","host":"2001:db8::1","port":1,"key":null,'
+        '"wall_ms":9,"left":true}],"counters":{"clock":7}}'
+    )
+
     assert MemberFile(Clock(), tmp_path).open() == ((CLEO,), {"clock": 7})
 
 
-@pytest.mark.parametrize("folder", [NO_DATA_DIR, Path("/nowhere")])
-def test_members_that_can_not_be_kept_stop_nobody(folder: Path) -> None:
-    file = MemberFile(clock := Clock(), folder)
-    file.remember([BEN, PersistCounter("clock", 1)])
+@pytest.mark.parametrize("data_dir", [NO_DATA_DIR, Path("/nowhere")], ids=str)
+def test_member_file_without_a_writable_directory_does_not_raise_or_retry(
+    data_dir: Path,
+) -> None:
+    clock = Clock()
+
+    MemberFile(clock, data_dir).remember([BEN, PersistCounter("clock", 1)])
+
     assert clock.getDelayedCalls() == []

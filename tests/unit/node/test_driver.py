@@ -1,8 +1,9 @@
-"""The driver: what a mistake of ours takes with it, and who is answered."""
+"""Tests for the driver: containing bugs, completing requests, and the reactor clock."""
 
 from typing import Any
 
 from twisted.internet.defer import Deferred
+from twisted.internet.selectreactor import SelectReactor
 from twisted.internet.task import Clock
 
 from gossipchat.chat.events import Persisted, Reveal, SayRequest
@@ -13,123 +14,232 @@ from gossipchat.effects import (
     RequestCompleted,
     RequestRejected,
 )
-from gossipchat.membership import events
-from gossipchat.membership.events import QueryReply, QueryReplyReceived
-from gossipchat.node.driver import SETTLE_TIMEOUT, STOPPING, Driver
-from gossipchat.replication import events as links
+from gossipchat.membership.events import (
+    QueryReply,
+    QueryReplyReceived,
+    ReachabilityRequest,
+    SendPacket,
+)
+from gossipchat.node.driver import SETTLE_TIMEOUT, STOPPING, Driver, use_monotonic_clock
+from gossipchat.replication.events import (
+    Drained,
+    FrameReceived,
+    FramesReceived,
+    LinkEnded,
+    SendFrames,
+)
 from gossipchat.types import Address, NodeName
 from tests.unit.node.builders import logging_failures, outcome
 
-GOOD: Any = "a frame"
-BAD: Any = "a frame at which the peer and the transport raise"
+GOOD_FRAME: Any = "good frame"
+BAD_FRAME: Any = "bad frame"
+"""Both the fake peer and the fake links raise ``ValueError`` on this frame."""
+
+LINK_WITH_ROOM = 2
 
 
-class Shell(Clock):
-    """A driver's reactor, peer and transport. A list is handled as its effects."""
+class Harness(Clock):
+    """
+    A driver, and a single fake that serves as its reactor, peer, transport and store.
+
+    The fake has no methods for sending packets or using the disk, so those effects fail
+    with ``AttributeError``.
+    """
 
     def __init__(self) -> None:
         super().__init__()
-        self.handled, self.ended, self.woken = list[Any](), list[Any](), list[Any]()
-        self.callFromThread = self.woken.append
-        me: Any = self
-        self.reactor = self.links = me
-        self.driver = Driver(me, me, me, me, print, lambda: self.end("all"))
+        self.handled: list[Any] = []
+        self.ended_links: list[Any] = []
+        self.wakeups: list[Any] = []
+        self.crash_count = 0
+        fake: Any = self
+        self.reactor = fake
+        self.links = fake
+        self.driver = Driver(
+            peer=fake,
+            transport=fake,
+            store=fake,
+            keys=fake,
+            on_event=print,
+            on_crash=self._record_crash,
+        )
 
-    def do(self, *effects: object) -> None:
+    def perform(self, *effects: object) -> None:
+        """Make the peer return these effects to the driver."""
         self.driver.feed(list(effects))  # type: ignore[arg-type]
 
-    def ask(self, ask: int, on_reply: Any = None) -> list[Any]:
-        return outcome(self.driver.request(events.ReachabilityRequest(ask), on_reply))
+    def request(self, request_id: int, on_reply: Any = None) -> list[Any]:
+        return outcome(self.driver.request(ReachabilityRequest(request_id), on_reply))
+
+    def callFromThread(self, call: Any) -> None:
+        self.wakeups.append(call)
 
     def handle(self, event: object, moment: object) -> list[object]:
         if isinstance(event, list):
             return event
-        if BAD in repr(event):
+        if BAD_FRAME in repr(event):
             raise ValueError
         self.handled.append(event)
         return []
 
-    def end(self, link: object, reason: str = "") -> None:
-        self.ended.append(link)
+    def end(self, link: object, reason: str) -> None:
+        self.ended_links.append(link)
 
     def send(self, link: int, frames: tuple[object, ...]) -> bool:
-        frames.index(GOOD)
-        return link == 2
+        if BAD_FRAME in frames:
+            raise ValueError
+        return link == LINK_WITH_ROOM
+
+    def _record_crash(self) -> None:
+        self.crash_count += 1
 
 
-def test_of_frames_that_came_together_the_bad_one_goes_alone() -> None:
-    shell = Shell()
-    frames = tuple(map(links.FrameReceived, (1, 3, 4), (GOOD, BAD, GOOD)))
+def test_only_the_bad_frame_is_dropped_when_frames_arrive_together() -> None:
+    harness = Harness()
+    first = FrameReceived(link=1, frame=GOOD_FRAME)
+    bad = FrameReceived(link=3, frame=BAD_FRAME)
+    last = FrameReceived(link=4, frame=GOOD_FRAME)
+
     with logging_failures(ValueError, ValueError):
-        shell.driver.feed(links.FramesReceived(frames))
-    assert shell.ended == [3]
-    assert shell.handled == [frames[0], frames[2], links.LinkEnded(3, "error")]
+        harness.driver.feed(FramesReceived((first, bad, last)))
+
+    assert harness.handled == [first, last, LinkEnded(3, "error")]
+    assert harness.ended_links == [3]
+    assert harness.crash_count == 0
 
 
-def test_a_frame_that_fails_either_way_ends_its_link_and_nothing_else() -> None:
-    shell, failed = Shell(), HandlingFailed(links.FrameReceived(3, BAD), ValueError())
+def test_failure_to_handle_or_send_a_frame_closes_only_its_link() -> None:
+    harness = Harness()
+    failed = HandlingFailed(FrameReceived(link=3, frame=BAD_FRAME), ValueError())
+
     with logging_failures(ValueError, ValueError):
-        shell.do(Notify(failed), links.SendFrames(7, (BAD,)), Count("then"))
-    assert shell.ended == [3, 7]
-    assert shell.driver.counts == {"messages.failed": 1, "effects.failed": 1, "then": 1}
+        harness.perform(Notify(failed), SendFrames(7, (BAD_FRAME,)), Count("later"))
+
+    assert harness.ended_links == [3, 7]
+    assert harness.crash_count == 0
+    assert harness.driver.counts == {
+        "messages.failed": 1,
+        "effects.failed": 1,
+        "later": 1,
+    }
 
 
-def test_what_nobody_relies_on_is_logged_once_and_the_rest_ends_the_node() -> None:
-    shell, sent = Shell(), events.SendPacket(Address("127.0.0.1", 1), ())
+def test_failed_best_effort_effect_is_logged_once_but_essential_one_crashes() -> None:
+    harness = Harness()
+    packet = SendPacket(to=Address("127.0.0.1", 1), parts=())
+
     with logging_failures(AttributeError):
-        shell.do(sent, sent, sent)
-    assert (shell.ended, shell.driver.counts["effects.failed"]) == ([], 3)
+        harness.perform(packet, packet, packet)
+    assert harness.crash_count == 0
+    assert harness.driver.counts["effects.failed"] == 3
+
     with logging_failures(AttributeError):
-        shell.do(Reveal(1, 1))
-    assert shell.ended == ["all"]
+        harness.perform(Reveal(now_ms=1, wall_ms=1))
+    assert harness.crash_count == 1
+    assert harness.ended_links == []
 
 
-def test_a_link_with_room_is_drained_at_once() -> None:
-    shell = Shell()
-    shell.do(links.SendFrames(1, (GOOD,)), links.SendFrames(2, (GOOD,)))
-    assert shell.handled == [links.Drained(2)]
+def test_link_with_buffer_space_is_reported_as_drained_immediately() -> None:
+    harness = Harness()
+
+    harness.perform(
+        SendFrames(1, (GOOD_FRAME,)), SendFrames(LINK_WITH_ROOM, (GOOD_FRAME,))
+    )
+
+    assert harness.handled == [Drained(LINK_WITH_ROOM)]
 
 
-def test_answers_that_come_together_wake_the_reactor_once() -> None:
-    shell, answers = Shell(), [Persisted(number, 1) for number in range(3)]
-    for together in answers[:2], answers[2:]:
-        for answer in together:
-            shell.driver.feed_from_thread(answer)
-        shell.woken.pop()()
-    assert (shell.handled, shell.woken) == (answers, [])
+def test_burst_of_events_from_a_thread_wakes_the_reactor_once() -> None:
+    harness = Harness()
+    events = [Persisted(number=number, first_n=1) for number in range(3)]
+
+    for burst in (events[:2], events[2:]):
+        for event in burst:
+            harness.driver.feed_from_thread(event)
+        wakeup = harness.wakeups.pop()
+        wakeup()
+
+    assert harness.handled == events
+    assert harness.wakeups == []
 
 
-def test_each_who_asks_is_answered_once_be_it_by_a_stop() -> None:
-    shell = Shell()
-    one, two, three = shell.ask(1), shell.ask(2), shell.ask(3)
-    shell.do(
+def test_each_request_finishes_exactly_once_and_stopping_fails_the_rest() -> None:
+    harness = Harness()
+    rejected = harness.request(1)
+    completed = harness.request(2)
+    pending = harness.request(3)
+
+    harness.perform(
         RequestCompleted(2, "yes"),
         RequestRejected(1, "no"),
-        RequestCompleted(2, ""),
-        RequestRejected(9, ""),
+        RequestCompleted(2, "duplicate"),
+        RequestRejected(9, "unknown request"),
     )
-    shell.driver.stop()
-    told = [str(each) for each in one + two + three + shell.ask(4)]
-    assert told == ["no", "yes", STOPPING, STOPPING]
+    harness.driver.stop()
+    after_stop = harness.request(4)
+
+    results = [str(result) for result in rejected + completed + pending + after_stop]
+    assert results == ["no", "yes", STOPPING, STOPPING]
 
 
-def test_replies_come_until_the_end_though_who_asked_raises() -> None:
-    shell, heard = (
-        Shell(),
-        QueryReplyReceived(1, QueryReply(NodeName("bob"), b"", ack=False)),
-    )
-    told = shell.ask(1, list[object]().remove)
+def test_query_replies_are_delivered_until_the_end_even_if_callback_raises() -> None:
+    def broken_callback(reply: QueryReply) -> None:
+        raise ValueError
+
+    harness = Harness()
+    reply = QueryReplyReceived(1, QueryReply(NodeName("bob"), b"", ack=False))
+    results = harness.request(1, on_reply=broken_callback)
+
     with logging_failures(ValueError, ValueError):
-        shell.do(heard, heard, RequestCompleted(1, "end"), heard)
-    assert told == ["end"]
+        harness.perform(reply, reply, RequestCompleted(1, "done"), reply)
+
+    assert results == ["done"]
 
 
-def test_an_end_waits_a_while_for_what_is_said_but_not_for_questions() -> None:
-    shell = Shell()
-    shell.ask(1)
-    assert Deferred.fromCoroutine(shell.driver.settled()).called
-    shell.driver.request(SayRequest(2, "say", "#lobby", "amy", "hello"))
-    settled = outcome(Deferred.fromCoroutine(shell.driver.settled()))
+def test_settled_waits_a_limited_time_for_messages_but_not_other_requests() -> None:
+    harness = Harness()
+    harness.request(1)
+    assert Deferred.fromCoroutine(harness.driver.settled()).called
+
+    harness.driver.request(SayRequest(2, "say", "#lobby", "amy", "hello"))
+    settled = outcome(Deferred.fromCoroutine(harness.driver.settled()))
     assert settled == []
-    shell.advance(SETTLE_TIMEOUT)
+
+    harness.advance(SETTLE_TIMEOUT)
     assert settled == [None]
+
+
+class WallClockReactor(SelectReactor):
+    """A real reactor that is stepped by hand, and whose wall clock can be set."""
+
+    wall_time = 1.8e9
+
+    def seconds(self) -> float:  # type: ignore[override]
+        return self.wall_time
+
+    def installWaker(self) -> None:
+        """Open no sockets, since no other thread needs to wake this reactor."""
+
+
+def test_setting_the_wall_clock_does_not_affect_delayed_calls() -> None:
+    """This holds for calls scheduled both before and after switching the clock."""
+    reactor: Any = WallClockReactor()  # type: ignore[no-untyped-call]
+    monotonic = Clock()
+    fired: list[str] = []
+    reactor.callLater(5, fired.append, "before")
+    postponed = reactor.callLater(1, fired.append, "postponed")
+
+    use_monotonic_clock(reactor, monotonic.seconds)
+    reactor.callLater(6, fired.append, "after")
+    postponed.reset(8)
+
+    def advance(seconds: float, wall_clock_jump: float = 0) -> list[str]:
+        monotonic.advance(seconds)
+        reactor.wall_time += wall_clock_jump
+        reactor.runUntilCurrent()
+        return fired
+
+    assert advance(4, wall_clock_jump=1e9) == []
+    assert advance(1, wall_clock_jump=-2e9) == ["before"]
+    assert advance(1) == ["before", "after"]
+    assert advance(2) == ["before", "after", "postponed"]

@@ -1,4 +1,4 @@
-"""Handlers that are slow: others decide how often they are to run."""
+"""Tests for event handlers that cannot keep up with their events."""
 
 from unittest.mock import Mock
 
@@ -15,20 +15,31 @@ from gossipchat.node.settings import EventHandler
 from gossipchat.types import NodeName
 
 
-def test_a_slow_handler_is_named_once_and_little_waits_for_it() -> None:
-    clock, node = Clock(), Mock(tags={})
-    node.name, node.settings.event_handlers = "amy", [EventHandler.parse("uptime")]
+def test_slow_handler_has_a_bounded_queue_and_each_problem_is_logged_once() -> None:
+    clock = Clock()
     reactor = Mock(callLater=clock.callLater, seconds=clock.seconds)
+    node = Mock(tags={})
+    node.name = "amy"
+    node.settings.event_handlers = [EventHandler.parse("uptime")]
     handlers = EventHandlers(reactor, node)
+
     with capturedLogs() as logged:
-        for number in range(2 * MAX_QUEUED_EVENTS):
-            handlers.handle_event(
-                QueryReceived((number, 1), "up", b"", NodeName("bob"), 1.0)
+        for ltime in range(2 * MAX_QUEUED_EVENTS):
+            query = QueryReceived(
+                query=(ltime, 1),
+                name="up",
+                payload=b"",
+                source=NodeName("bob"),
+                deadline=1.0,
             )
+            handlers.handle_event(query)
         clock.pump([0, SLOW_HANDLER_THRESHOLD])
+        # Finishing one process spawns the next, until the queue is empty.
         while not (process := reactor.spawnProcess.call_args.args[0]).ended.called:
             process.childDataReceived(1, b"3 days")
             process.ended.callback("")
+
     assert reactor.spawnProcess.call_count == MAX_QUEUED_EVENTS
-    text = "\n".join(map(formatEvent, logged))
-    assert [*map(text.count, ["are dropped", "takes long", "too late"])] == [1, 1, 1]
+    log_text = "\n".join(formatEvent(event) for event in logged)
+    for warning in ("are being dropped", "is slow", "responded too late"):
+        assert log_text.count(warning) == 1, warning

@@ -1,4 +1,4 @@
-"""Invitations: one line, made here and taken there."""
+"""Tests for creating and accepting invite codes."""
 
 from functools import partial
 from pathlib import Path
@@ -8,57 +8,93 @@ import pytest
 from gossipchat.errors import RefusedError, UsageError
 from gossipchat.membership.events import Member, Status
 from gossipchat.node.data_dir import read_keyring
-from gossipchat.node.invites import ALL_INTERFACES, InviteManager
+from gossipchat.node.invites import InviteManager
+from gossipchat.node.settings import ALL_INTERFACES
 from gossipchat.tap import build_settings
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.keyring import KeyRing
 
 KEY = bytes(range(32))
-LINE = "gossipchat:10.0.0.2:7946/AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8"
+CODE = "gossipchat:10.0.0.2:7946/AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8"
 
 
-def node(data: Path, key: bytes = b"", hosts: str = "", **typed: str) -> InviteManager:
-    """It knows members at *hosts*, called so. A restart leaves a file."""
+def start_node(
+    data_dir: Path, key: bytes = b"", member_hosts: str = "", **options: str
+) -> InviteManager:
+    """
+    Return the invite manager of a node that was started with the given options.
+
+    Each member is named after its host. A restart creates the file ``restarted``.
+    """
     members = [
-        Member(NodeName(host), Address(host, 1), Status.ALIVE, 1, AuthorKey(KEY))
-        for host in hosts.split()
+        Member(
+            name=NodeName(host),
+            address=Address(host, 1),
+            status=Status.ALIVE,
+            incarnation=1,
+            key=AuthorKey(KEY),
+        )
+        for host in member_hosts.split()
     ]
-    read = partial(build_settings, {"data": str(data), **typed}, {})
-    ring = KeyRing([key]) if key else None
-    return InviteManager(read(), read, ring, members.copy, (data / "restarted").touch)
+    load_settings = partial(build_settings, {"data": str(data_dir), **options}, {})
+    return InviteManager(
+        settings=load_settings(),
+        reload_settings=load_settings,
+        keyring=KeyRing([key]) if key else None,
+        members=members.copy,
+        restart=(data_dir / "restarted").touch,
+    )
 
 
-@pytest.mark.parametrize(("label", "size"), [("", 16), ("work", 24), ("ä %2/", 32)])
-def test_who_accepts_has_all_at_the_next_start(
-    tmp_path: Path, label: str, size: int
+@pytest.mark.parametrize(("label", "key_size"), [("", 16), ("work", 24), ("ä %2/", 32)])
+def test_accepted_invite_supplies_seeds_key_and_label_after_restart(
+    tmp_path: Path, label: str, key_size: int
 ) -> None:
-    """However the line was wrapped. Who invites comes first, then two others."""
+    """The code may be wrapped. Its seeds are the inviter and then two other members."""
+    key = KEY[:key_size]
     hosts = "127.0.0.1 10.0.0.1 10.0.0.2 10.0.0.3 fd00::1"
-    host = node(tmp_path, KEY[:size], hosts, listen="[::]:1", label=label)
-    line = host.create("fd00::1")
-    (tmp_path / "network.json").write_text('{"label": "of before", "later": [1]}')
-    node(tmp_path).accept(f" {line[:30]}\n  {line[30:]}\n")
+    inviter = start_node(tmp_path, key, hosts, listen="[::]:1", label=label)
+    code = inviter.create(local_name="fd00::1")
+    (tmp_path / "network.json").write_text('{"label": "old", "future_field": [1]}')
+
+    start_node(tmp_path).accept(f" {code[:30]}\n  {code[30:]}\n")
+
     assert (tmp_path / "restarted").exists()
-    settings = node(tmp_path).settings
+    settings = start_node(tmp_path).settings
     assert settings.seeds == (("fd00::1", 1), ("10.0.0.1", 1), ("10.0.0.2", 1))
-    assert (settings.listen, settings.label) == ((ALL_INTERFACES, 7946), label)
-    assert read_keyring(tmp_path / "keyring.json", True).keys == (KEY[:size],)
-    assert node(tmp_path, listen="[::1]:7").settings.listen == ("::1", 7)
+    assert settings.listen == (ALL_INTERFACES, 7946)
+    assert settings.label == label
+    assert read_keyring(tmp_path / "keyring.json", is_ours=True).keys == (key,)
+    # The command line still takes precedence.
+    assert start_node(tmp_path, listen="[::1]:7").settings.listen == ("::1", 7)
 
 
-def test_what_is_refused_changes_nothing(tmp_path: Path) -> None:
-    for line in "", "hi", LINE[1:], LINE[:24], LINE[:-9], "gossipchat:/", LINE + "/%ff":
-        with pytest.raises(UsageError, match="paste the whole line"):
-            node(tmp_path).accept(line)
-    for call, why in (
-        (partial(node(tmp_path).create, "zoe"), "this machine alone"),
-        (node(tmp_path, hosts="a b").open, "other members and no key"),
-        (partial(node(tmp_path, hosts="a b").accept, LINE), "other members and no key"),
-        (partial(node(tmp_path, b"x" * 16).accept, LINE), "another cluster"),
-        (node(tmp_path, listen="127.0.0.1:7000").open, "started with --listen"),
-        (partial(node(tmp_path, seed="a:1").accept, LINE), "started with --seed"),
-        (partial(node(tmp_path, label="x").accept, LINE), "started with --label"),
-    ):
-        with pytest.raises(RefusedError, match=why):
-            call()
+@pytest.mark.parametrize(
+    "code", ["", "hi", CODE[1:], CODE[:24], CODE[:-9], "gossipchat:/", CODE + "/%ff"]
+)
+def test_malformed_invite_code_is_rejected_without_changing_anything(
+    tmp_path: Path, code: str
+) -> None:
+    with pytest.raises(UsageError, match="paste the whole code"):
+        start_node(tmp_path).accept(code)
+
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_refused_invite_operation_leaves_the_data_dir_unchanged(tmp_path: Path) -> None:
+    node = partial(start_node, tmp_path)
+    refusals = [
+        (partial(node().create, "zoe"), "not set up for invites"),
+        (node(member_hosts="a b").open, "other members and no key"),
+        (partial(node(member_hosts="a b").accept, CODE), "other members and no key"),
+        (partial(node(key=b"x" * 16).accept, CODE), "another cluster"),
+        (node(listen="127.0.0.1:7000").open, "started with --listen"),
+        (partial(node(seed="a:1").accept, CODE), "started with --seed"),
+        (partial(node(label="x").accept, CODE), "started with --label"),
+    ]
+
+    for operation, message in refusals:
+        with pytest.raises(RefusedError, match=message):
+            operation()
+
     assert list(tmp_path.iterdir()) == []

@@ -1,4 +1,4 @@
-"""Log and status say each thing once, whoever tries to fill them."""
+"""Tests that the log and the status warnings are deduplicated and bounded."""
 
 from typing import Any
 
@@ -19,76 +19,161 @@ from gossipchat.node.log_events import MAX_LINE_BURST, MAX_SUBJECTS, EventLog
 from gossipchat.node.status import MAX_WARNINGS, UNDECODABLE_WARNING_TTL, ActiveWarnings
 from gossipchat.types import Address, NodeName
 
-BOB, SEED, OTHER = NodeName("bob"), Address("10.0.0.1", 1), Address("10.0.0.2", 1)
-AWAY, JOINED = JoinFailed(SEED, "10.0.0.1:1 refused"), Joined(SEED, 2)
-UDP, CLOCK = WarningRaised(BOB, "blocked", "udp"), WarningRaised(BOB, "ahead", "clock")
-DEAD = MemberChanged(Member(BOB, SEED, Status.DEAD, 1), Status.ALIVE)
-LEFT = MemberChanged(Member(BOB, SEED, Status.LEFT, 1), None)
-FORGED = [PacketRejected(Address(f"fd00::{n}", 1), "x: y") for n in range(1500)]
-SEALED = [PacketRejected(Address("10.0.0.9", port), "", True) for port in (1, 2)]
+BOB = NodeName("bob")
+SEED = Address("10.0.0.1", 1)
+OTHER_SEED = Address("10.0.0.2", 1)
+
+JOIN_FAILED = JoinFailed(SEED, "connection refused")
+JOINED = Joined(SEED, members=2)
+UDP_WARNING = WarningRaised(BOB, "UDP is blocked", kind="udp")
+CLOCK_WARNING = WarningRaised(BOB, "clock is ahead", kind="clock")
+BOB_DIED = MemberChanged(Member(BOB, SEED, Status.DEAD, 1), Status.ALIVE)
+BOB_LEFT = MemberChanged(Member(BOB, SEED, Status.LEFT, 1), None)
+SPOOFED_PACKETS = [
+    PacketRejected(Address(f"fd00::{number}", 1), "type: got 99")
+    for number in range(1500)
+]
+WRONG_KEY_PACKETS = [
+    PacketRejected(Address("10.0.0.9", port), "", unknown_key=True) for port in (1, 2)
+]
 
 
-def told(*steps: Any) -> tuple[list[str], list[str]]:
-    """The log and the warnings after these happenings; a number lets seconds pass."""
+def play(steps: list[Any]) -> tuple[list[str], list[str]]:
+    """
+    Return the log lines and active warnings that result from a sequence of steps.
+
+    A step is either an event, or a number of seconds by which to advance the clock.
+    """
     clock = Clock()
-    log, troubles = EventLog(clock.seconds), ActiveWarnings(clock.seconds)
+    event_log = EventLog(clock.seconds)
+    active = ActiveWarnings(clock.seconds)
     with capturedLogs() as logged:
         for step in steps:
-            clock.advance(step if isinstance(step, float) else 0)
-            log.write(step)
-            troubles.handle_event(step)
-    disk, *warnings = [f"{one.member}: {one.text}" for one in troubles.list("disk")]
-    assert disk == "None: disk", "it comes first"
-    ours = [one for one in logged if one["log_namespace"] == "gossipchat"]
-    return list(map(formatEvent, ours)), warnings
+            if isinstance(step, float):
+                clock.advance(step)
+            else:
+                event_log.write(step)
+                active.handle_event(step)
+
+    first, *warnings = [
+        f"{warning.member}: {warning.text}" for warning in active.list("disk is full")
+    ]
+    assert first == "None: disk is full", "extra warnings must come first"
+    lines = [
+        formatEvent(event) for event in logged if event["log_namespace"] == "gossipchat"
+    ]
+    return lines, warnings
 
 
 @pytest.mark.parametrize(
-    ("steps", "lines"),
+    ("steps", "expected_lines"),
     [
-        ([AWAY, AWAY], ["can't join by 10.0.0.1:1: it refused; trying again"]),
-        ([AWAY, JOINED, AWAY], ["can't", "joined the cluster by 10.0.0.1:1", "can't"]),
-        ([Joined(OTHER, 2), JOINED, AWAY, JOINED, JOINED], [".2:1", "can't", "joined"]),
-        ([AWAY, DEAD, AWAY], ["can't", "is dead", "can't"]),
-        ([AWAY, JoinFailed(SEED, "another")] * 5, ["refused", "another"]),
-        ([PacketRejected(SEED, f"type: got {n}") for n in range(99)], ["got 0"]),
-        ([*FORGED, AWAY], ["packets from"] * MAX_SUBJECTS + ["can't join"]),
-        (
-            [*[DEAD] * (MAX_LINE_BURST + 500), 0.2, MemberForgotten(BOB)],
-            ["is dead"] * MAX_LINE_BURST
-            + ["500 more lines were left out", "forgotten"],
+        pytest.param(
+            [JOIN_FAILED, JOIN_FAILED],
+            ["cannot join through 10.0.0.1:1: connection refused; retrying"],
+            id="repeated-join-failure",
         ),
-        ([JoinFailed(SEED, "no\nok\x1b[2J \u202eö")], ["no\\nok\\x1b[2J \\u202eö"]),
+        pytest.param(
+            [JOIN_FAILED, JOINED, JOIN_FAILED],
+            ["cannot join", "joined the cluster through 10.0.0.1:1", "cannot join"],
+            id="join-failure-after-success",
+        ),
+        pytest.param(
+            [Joined(OTHER_SEED, members=2), JOINED, JOIN_FAILED, JOINED, JOINED],
+            ["through 10.0.0.2:1", "cannot join", "joined"],
+            id="later-join-is-logged-only-after-a-failure",
+        ),
+        pytest.param(
+            [JOIN_FAILED, BOB_DIED, JOIN_FAILED],
+            ["cannot join", "is dead", "cannot join"],
+            id="join-failure-after-seed-dies",
+        ),
+        pytest.param(
+            [JOIN_FAILED, JoinFailed(SEED, "timed out")] * 5,
+            ["refused", "timed out"],
+            id="alternating-reasons",
+        ),
+        pytest.param(
+            [PacketRejected(SEED, f"type: got {number}") for number in range(99)],
+            ["got 0"],
+            id="varying-packet-contents",
+        ),
+        pytest.param(
+            [*SPOOFED_PACKETS, JOIN_FAILED],
+            ["packets from"] * MAX_SUBJECTS + ["cannot join"],
+            id="spoofed-senders",
+        ),
+        pytest.param(
+            [*[BOB_DIED] * (MAX_LINE_BURST + 500), 0.2, MemberForgotten(BOB)],
+            [
+                *["is dead"] * MAX_LINE_BURST,
+                "500 log lines were suppressed",
+                "forgotten",
+            ],
+            id="rate-limit",
+        ),
+        pytest.param(
+            [JoinFailed(SEED, "no\nok\x1b[2J \u202eö")],
+            ["no\\nok\\x1b[2J \\u202eö"],
+            id="control-characters-are-escaped",
+        ),
     ],
 )
-def test_the_log_says_each_thing_once(steps: list[Any], lines: list[str]) -> None:
-    for part, line in zip(lines, told(*steps)[0], strict=True):
-        assert part in line
+def test_event_log_suppresses_repeats_and_floods(
+    steps: list[Any], expected_lines: list[str]
+) -> None:
+    lines, _ = play(steps)
+
+    for expected, line in zip(expected_lines, lines, strict=True):
+        assert expected in line
 
 
 @pytest.mark.parametrize(
-    ("steps", "lines"),
+    ("steps", "expected_warnings"),
     [
-        (
-            [UDP, WarningRaised(BOB, "still", "udp"), CLOCK],
-            ["bob: still", "bob: ahead"],
+        pytest.param(
+            [UDP_WARNING, WarningRaised(BOB, "updated", kind="udp"), CLOCK_WARNING],
+            ["bob: updated", "bob: clock is ahead"],
+            id="same-kind-replaces",
         ),
-        ([UDP, CLOCK, WarningCleared(BOB, "udp"), DEAD], ["ahead"]),
-        ([UDP, LEFT], []),
-        ([UDP, MemberForgotten(BOB)], []),
-        (
-            [*SEALED, UNDECODABLE_WARNING_TTL - 1],
-            ["10.0.0.9 sends can't be read: it is sealed"],
+        pytest.param(
+            [UDP_WARNING, CLOCK_WARNING, WarningCleared(BOB, "udp"), BOB_DIED],
+            ["clock is ahead"],
+            id="cleared-by-kind-but-not-by-death",
         ),
-        ([*SEALED, UNDECODABLE_WARNING_TTL + 1], []),
-        ([*FORGED, *SEALED], ["fd00::"] * MAX_WARNINGS),
-        ([*FORGED, UNDECODABLE_WARNING_TTL + 1, *SEALED], ["10.0.0.9"]),
-        (
-            [WarningRaised(NodeName(f"{n}"), "x") for n in range(999)],
-            ["x"] * MAX_WARNINGS,
+        pytest.param([UDP_WARNING, BOB_LEFT], [], id="member-left"),
+        pytest.param([UDP_WARNING, MemberForgotten(BOB)], [], id="member-forgotten"),
+        pytest.param(
+            [*WRONG_KEY_PACKETS, UNDECODABLE_WARNING_TTL - 1],
+            ["cannot decode packets from 10.0.0.9: they are encrypted"],
+            id="wrong-key",
+        ),
+        pytest.param(
+            [*WRONG_KEY_PACKETS, UNDECODABLE_WARNING_TTL + 1],
+            [],
+            id="wrong-key-expires",
+        ),
+        pytest.param(
+            [*SPOOFED_PACKETS, *WRONG_KEY_PACKETS],
+            ["fd00::"] * MAX_WARNINGS,
+            id="sender-limit",
+        ),
+        pytest.param(
+            [*SPOOFED_PACKETS, UNDECODABLE_WARNING_TTL + 1, *WRONG_KEY_PACKETS],
+            ["10.0.0.9"],
+            id="expired-senders-free-up-space",
+        ),
+        pytest.param(
+            [WarningRaised(NodeName(f"m{number}"), "slow") for number in range(999)],
+            ["slow"] * MAX_WARNINGS,
+            id="member-limit",
         ),
     ],
 )
-def test_a_warning_stands_while_it_goes_on(steps: list[Any], lines: list[str]) -> None:
-    for part, line in zip(lines, told(*steps)[1], strict=True):
-        assert part in line
+def test_status_warning_is_listed_for_as_long_as_it_applies(
+    steps: list[Any], expected_warnings: list[str]
+) -> None:
+    _, warnings = play(steps)
+
+    for expected, warning in zip(expected_warnings, warnings, strict=True):
+        assert expected in warning

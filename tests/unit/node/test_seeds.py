@@ -1,5 +1,6 @@
-"""Seeds are tried for ever; others are told an address at which they reach us."""
+"""Tests for retrying seeds and for choosing the advertised address."""
 
+from collections.abc import Sequence
 from typing import Any
 
 import pytest
@@ -16,130 +17,219 @@ from gossipchat.node.seeds import (
 )
 from gossipchat.types import Address
 
-A, B = Address("127.0.0.1", 1), Address("127.0.0.1", 2)
-OUT, IN = Address("192.0.2.1", 7946), Address("10.0.0.1", 7946)
+A = Address("127.0.0.1", 1)
+B = Address("127.0.0.1", 2)
+PUBLIC = Address("192.0.2.1", 7946)
+"""This host's address on the network with the default route."""
+PRIVATE = Address("10.0.0.1", 7946)
+"""This host's address on a second network."""
 
 
-class Search(Clock):
-    """The name of its seed leads to what is *found*."""
+class Harness(Clock):
+    """
+    A ``Seeds`` object that is trying the seed ``db1:1``.
 
-    def __init__(self, found: Any, *remembered: Address) -> None:
+    Attributes:
+        dns_result: The seed's addresses, or a Deferred for a lookup that is still in
+            progress. With an empty list, the lookup fails.
+        attempts: The addresses of all join attempts so far.
+        live: The addresses of live members.
+    """
+
+    def __init__(self, dns_result: Any, remembered: Sequence[Address] = ()) -> None:
         super().__init__()
-        self.found, self.asked, self.living = found, list[Address](), set[Address]()
-        ways = self.resolve, self.asked.append, self.living.__contains__
-        self.seeds = Seeds(self, *ways, {})
-        self.told = self.seeds.warnings.values()
-        Deferred.fromCoroutine(self.seeds.keep_trying("a", 1))
+        self.dns_result = dns_result
+        self.attempts: list[Address] = []
+        self.live: set[Address] = set()
+        self.seeds = Seeds(
+            reactor=self,
+            resolve=self._resolve,
+            request_join=self.attempts.append,
+            is_live_at=lambda address: address in self.live,
+            warnings={},
+        )
+        Deferred.fromCoroutine(self.seeds.keep_trying("db1", 1))
         Deferred.fromCoroutine(self.seeds.try_remembered(remembered))
 
-    def resolve(self, host: str, port: int) -> Deferred[Any]:
-        if isinstance(self.found, Deferred):
-            return self.found
-        return (
-            succeed(self.found)
-            if self.found
-            else fail(AddressUnavailableError("unknown"))
-        )
+    @property
+    def warnings(self) -> list[str]:
+        return list(self.seeds.warnings.values())
 
-    def after(self, rounds: int) -> list[Address]:
-        self.pump([MAX_RETRY_DELAY] * rounds)
-        return self.asked
+    def retry(self, times: int) -> list[Address]:
+        """Let the retry timer expire several times, and return the new attempts."""
+        count_before = len(self.attempts)
+        self.pump([MAX_RETRY_DELAY] * times)
+        return self.attempts[count_before:]
 
-
-def test_a_seed_is_tried_for_ever_while_nobody_lives_where_its_name_leads() -> None:
-    search = Search([A])
-    assert search.after(20) == [A] * 21
-    search.living.add(A)
-    assert search.after(3)[21:] == []
-    search.living.clear()
-    search.found = [A, B]
-    assert search.after(1)[21:] == [A, B]
+    def _resolve(self, host: str, port: int) -> Deferred[Any]:
+        if isinstance(self.dns_result, Deferred):
+            return self.dns_result
+        if not self.dns_result:
+            return fail(AddressUnavailableError("unknown host"))
+        return succeed(self.dns_result)
 
 
-def test_a_name_is_looked_up_once_at_a_time() -> None:
-    """A name service that is silent must not be asked more and more."""
-    search = Search(slow := Deferred[Any]())
-    search.found = [A]
-    assert search.after(5) == []
-    slow.errback(AddressUnavailableError("unknown"))
-    assert search.after(1) == [A]
+def test_seed_is_resolved_and_retried_whenever_no_live_member_has_its_address() -> None:
+    harness = Harness([A])
+    assert harness.attempts == [A]
+    assert harness.retry(20) == [A] * 20
+
+    harness.live.add(A)
+    assert harness.retry(3) == []
+
+    harness.live.clear()
+    harness.dns_result = [A, B]
+    assert harness.retry(1) == [A, B]
 
 
-def test_a_name_that_leads_nowhere_is_logged_once() -> None:
+def test_seed_is_not_looked_up_again_while_a_lookup_is_in_progress() -> None:
+    """Otherwise lookups would pile up when the DNS server does not respond."""
+    slow_lookup = Deferred[Any]()
+    harness = Harness(slow_lookup)
+    harness.dns_result = [A]
+
+    harness.retry(5)
+    assert harness.attempts == []
+
+    slow_lookup.errback(AddressUnavailableError("unknown host"))
+    harness.retry(1)
+    assert harness.attempts == [A]
+
+
+def test_unresolvable_seed_is_logged_once_and_shown_as_a_warning() -> None:
     with capturedLogs() as logged:
-        (search := Search([])).after(3)
-    assert sum("join by a:1: unknown" in formatEvent(one) for one in logged) == 1
-    assert list(search.told) == ["no contact with the seed a:1: unknown"]
+        harness = Harness([])
+        harness.retry(3)
+
+    log_text = "\n".join(formatEvent(event) for event in logged)
+    assert log_text.count("cannot join through db1:1: unknown host") == 1
+    assert harness.warnings == ["cannot join through seed db1:1: unknown host"]
 
 
-def test_the_remembered_are_tried_until_somebody_answers() -> None:
-    search = Search([], A, B)
-    search.seeds.join_finished(B, None)
-    assert sorted(search.after(3)) == [A, B]
+def test_remembered_members_are_tried_only_until_a_join_succeeds() -> None:
+    harness = Harness([], remembered=[A, B])
+
+    harness.seeds.join_finished(B, error=None)
+    harness.retry(3)
+
+    assert sorted(harness.attempts) == [A, B]
 
 
-@pytest.mark.parametrize("it_joins_us", [False, True])
-def test_a_silent_seed_is_a_warning_until_it_is_a_member(it_joins_us: bool) -> None:
-    search = Search([A])
-    search.seeds.join_finished(A, "nothing listens there")
-    search.after(1)
-    search.seeds.join_finished(A, "a:1 has another key")
-    assert list(search.told) == ["no contact with the seed a:1: it has another key"]
-    search.after(1)
-    search.living.add(A) if it_joins_us else search.seeds.join_finished(A, None)
-    search.after(1)
-    assert not search.told and not search.seeds.unreached
+@pytest.mark.parametrize("seed_joins_us", [False, True])
+def test_seed_warning_shows_the_latest_error_until_the_seed_is_a_member(
+    seed_joins_us: bool,
+) -> None:
+    harness = Harness([A])
+    harness.seeds.join_finished(A, "connection refused")
+    harness.retry(1)
+    harness.seeds.join_finished(A, "wrong key")
+    assert harness.warnings == ["cannot join through seed db1:1: wrong key"]
+
+    harness.retry(1)
+    if seed_joins_us:
+        harness.live.add(A)
+    else:
+        harness.seeds.join_finished(A, error=None)
+    harness.retry(1)
+
+    assert not harness.warnings
+    assert not harness.seeds.unreached
 
 
-def test_a_join_by_hand_ends_the_warning_at_once() -> None:
-    search = Search([A])
-    search.seeds.join_finished(A, "nothing listens there")
-    search.seeds.join(A)
-    search.seeds.join_finished(A, None)
-    assert not search.told
+def test_successful_manual_join_clears_the_seed_warning_immediately() -> None:
+    harness = Harness([A])
+    harness.seeds.join_finished(A, "connection refused")
+
+    harness.seeds.join(A)
+    harness.seeds.join_finished(A, error=None)
+
+    assert not harness.warnings
 
 
-def test_one_address_of_several_is_enough() -> None:
-    search = Search([A, B])
-    search.living.add(B)
-    search.seeds.join_finished(A, "no route")
-    search.seeds.join_finished(OUT, "remembered, and gone")
-    assert not search.told and not search.seeds.unreached
+def test_seed_with_several_addresses_causes_no_warning_if_one_is_live() -> None:
+    harness = Harness([A, B])
+    harness.live.add(B)
+
+    harness.seeds.join_finished(A, "no route to host")
+    harness.seeds.join_finished(PUBLIC, "a remembered member, not a seed")
+
+    assert not harness.warnings
+    assert not harness.seeds.unreached
 
 
-def test_an_address_is_replaced_when_it_is_gone_and_there_is_another() -> None:
-    """Another way to the outside, such as a VPN, is no reason to move."""
-    clock, has, told = Clock(), list[Address](), list[Address]()
+def test_advertised_address_changes_only_when_lost_and_another_is_available() -> None:
+    """An additional network, such as a VPN, is no reason to change the address."""
+    clock = Clock()
+    host_addresses: list[Address] = []
+    changes: list[Address] = []
 
     def guess() -> Address:
-        if not has:
-            raise AddressUnavailableError("no way to anywhere")
-        return has[-1]
+        if not host_addresses:
+            raise AddressUnavailableError("no network")
+        return host_addresses[-1]
 
-    own = AdvertisedAddress(
-        OUT, False, str, told.append, lambda host: host in dict(has)
-    )
-    Deferred.fromCoroutine(own.watch(clock, guess))
-    for has[:], moves in ([OUT, IN], 0), ([], 0), ([IN], 1), ([IN], 1), ([OUT], 2):
+    def changes_after_host_has(*addresses: Address) -> list[Address]:
+        host_addresses[:] = addresses
         clock.advance(ADDRESS_CHECK_INTERVAL)
-        assert told == [IN, OUT][:moves]
+        return changes
+
+    advertised = AdvertisedAddress(
+        address=PUBLIC,
+        is_settled=False,
+        route_to=lambda host: host,
+        on_change=changes.append,
+        is_local=lambda host: any(address.host == host for address in host_addresses),
+    )
+    Deferred.fromCoroutine(advertised.watch(clock, guess))
+
+    assert changes_after_host_has(PUBLIC, PRIVATE) == []
+    assert changes_after_host_has() == []
+    assert changes_after_host_has(PRIVATE) == [PRIVATE]
+    assert changes_after_host_has(PRIVATE) == [PRIVATE]
+    assert changes_after_host_has(PUBLIC) == [PRIVATE, PUBLIC]
 
 
 @pytest.mark.parametrize(
-    ("steps", "moves"),
+    ("steps", "expected_changes"),
     [
-        ("met:10.0.0.2 met:10.0.0.3", [IN]),
-        ("ask:10.0.0.2 ask:8.0.0.1 met:10.0.0.2 ask:8.0.0.1", [IN, OUT, IN]),
-        ("met:10.0.0.2 met:8.0.0.1 met:10.0.0.3", [IN, OUT]),  # containers reach both
-        ("met:10.0.0.1 met:127.0.0.1", []),  # they are on this machine
+        pytest.param(
+            "contact:10.0.0.2 contact:10.0.0.3",
+            [PRIVATE],
+            id="members-on-second-network",
+        ),
+        pytest.param(
+            "join:10.0.0.2 join:8.0.0.1 contact:10.0.0.2 join:8.0.0.1",
+            [PRIVATE, PUBLIC, PRIVATE],
+            id="joins-count-only-before-first-contact",
+        ),
+        pytest.param(
+            "contact:10.0.0.2 contact:8.0.0.1 contact:10.0.0.3",
+            [PRIVATE, PUBLIC],
+            id="default-route-wins-once-confirmed",
+        ),
+        pytest.param(
+            "contact:10.0.0.1 contact:127.0.0.1", [], id="members-on-this-host"
+        ),
     ],
 )
-@pytest.mark.parametrize("is_given", [False, True])
-def test_of_two_networks_the_members_one_is_told(
-    steps: str, moves: list[Address], is_given: bool
+@pytest.mark.parametrize("is_configured", [False, True])
+def test_host_on_two_networks_advertises_the_address_that_routes_to_members(
+    steps: str, expected_changes: list[Address], is_configured: bool
 ) -> None:
-    told, routes = list[Address](), {"10": IN.host, "8.": OUT.host, "12": A.host}
-    own = AdvertisedAddress(OUT, is_given, lambda host: routes[host[:2]], told.append)
-    for what, host in (step.split(":") for step in steps.split()):
-        {"ask": own.before_join, "met": own.member_contacted}[what](host)
-    assert told == ([] if is_given else moves)
+    routes = {"10": PRIVATE.host, "8": PUBLIC.host, "127": "127.0.0.1"}
+    changes: list[Address] = []
+    advertised = AdvertisedAddress(
+        address=PUBLIC,
+        is_settled=is_configured,
+        route_to=lambda host: routes[host.partition(".")[0]],
+        on_change=changes.append,
+    )
+
+    for step in steps.split():
+        action, _, host = step.partition(":")
+        if action == "join":
+            advertised.before_join(host)
+        else:
+            advertised.member_contacted(host)
+
+    assert changes == ([] if is_configured else expected_changes)

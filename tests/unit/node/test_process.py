@@ -1,0 +1,92 @@
+"""Tests for startup reports and signal handling. Each runs in a process of its own."""
+
+import subprocess
+import sys
+from textwrap import dedent
+
+import pytest
+
+PRELUDE = """
+import os
+import signal
+
+from gossipchat.node.process import StartupReporter, install_signal_handlers
+
+reporter = StartupReporter()
+
+
+class PrintingReactor:
+    def callFromThread(self, callback_name):
+        print(callback_name)
+
+
+def hang_up(previous_handler, reload=None):
+    signal.signal(signal.SIGHUP, previous_handler)
+    install_signal_handlers(PrintingReactor(), "stop", reload)
+    signal.raise_signal(signal.SIGHUP)
+"""
+
+
+def run(code: str) -> tuple[int, bytes, bytes]:
+    """Run the code, then print ``continued``. Return the status, stdout and stderr."""
+    program = f"{PRELUDE}\n{dedent(code)}\nprint('continued')"
+    result = subprocess.run(
+        [sys.executable, "-c", program], capture_output=True, timeout=120
+    )
+    return result.returncode, result.stdout, result.stderr
+
+
+def test_foreground_startup_failure_prints_the_error_and_exits_with_1() -> None:
+    assert run("raise reporter.failed('disk is full')") == (1, b"", b"disk is full\n")
+
+
+def test_parent_prints_a_daemons_startup_error_even_if_it_is_not_utf8() -> None:
+    code = r"""
+        if os.fork() == 0:
+            os.close(2)
+            raise reporter.failed('/\udce9')
+    """
+    assert run(code) == (1, b"", b"/\xe9\n")
+
+
+def test_parent_continues_once_the_daemon_has_started() -> None:
+    code = """
+        if os.fork() == 0:
+            reporter.succeeded()
+            os._exit(0)
+    """
+    assert run(code) == (0, b"continued\n", b"")
+
+
+def test_parent_fails_if_the_daemon_exits_without_reporting() -> None:
+    code = """
+        if os.fork() == 0:
+            os._exit(9)
+    """
+    assert run(code) == (1, b"", b"the node exited during startup\n")
+
+
+def test_fork_after_startup_is_not_treated_as_daemonizing() -> None:
+    code = """
+        reporter.succeeded()
+        if os.fork() == 0:
+            os._exit(0)
+    """
+    assert run(code) == (0, b"continued\n", b"")
+
+
+@pytest.mark.parametrize(
+    ("code", "expected_callback"),
+    [
+        pytest.param("hang_up(signal.SIG_DFL)", b"stop", id="terminal-closed"),
+        pytest.param(
+            "hang_up(signal.SIG_IGN); hang_up(signal.SIG_IGN, 'reload')",
+            b"reload",
+            id="nohup",
+        ),
+    ],
+)
+def test_sighup_reloads_if_possible_and_otherwise_stops_unless_ignored(
+    code: str, expected_callback: bytes
+) -> None:
+    assert run(code) == (0, expected_callback + b"\ncontinued\n", b"")
