@@ -84,7 +84,7 @@ def clean_reactor(request: pytest.FixtureRequest) -> Iterator[None]:
     failures: list[LogEvent] = []
 
     def record_failure(event: LogEvent) -> None:
-        if "log_failure" in event and "expected" not in event:
+        if "log_failure" in event:
             failures.append(event)
 
     readers_before, timers_before = reactor_resources()
@@ -101,7 +101,9 @@ def clean_reactor(request: pytest.FixtureRequest) -> Iterator[None]:
     assert timers <= timers_before, "the test left timers running"
     if is_trial_test(request.node):
         return  # Trial checks for failures itself, and knows which ones were flushed.
-    tracebacks = [event["log_failure"].getTraceback() for event in failures]
+    # A test marks a failure as expected only after it has been logged.
+    unexpected = [event for event in failures if "expected" not in event]
+    tracebacks = [event["log_failure"].getTraceback() for event in unexpected]
     assert not tracebacks, "unhandled failures:\n" + "\n".join(tracebacks)
 
 
