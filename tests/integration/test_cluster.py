@@ -80,7 +80,11 @@ async def test_who_stops_has_failed_and_the_status_says_so(start: Start) -> None
     one, told = await start("one", profile="local"), list[str]()
     two = await start("two", one)
     assert (await one.status()).healthy
-    for name, why in ("one", "itself"), ("two", "only the dead"), ("x", "nobody"):
+    for name, why in (
+        ("one", "itself"),
+        ("two", "only dead members"),
+        ("x", "no member"),
+    ):
         with pytest.raises(RefusedError, match=why):
             await one.membership.forget(name)
     one.subscribe(lambda change: told.append(change.kind.value))
@@ -184,7 +188,7 @@ async def test_without_the_key_nobody_joins(start: Start) -> None:
     one = await start("one", keyring=[KEY])
     caller = Cluster(seeds=[str(one.address)], keyring=[OTHER_KEY])
     async with caller:
-        with pytest.raises(RefusedError, match="nobody let us join"):
+        with pytest.raises(RefusedError, match="could not join"):
             await caller.join()
         assert not (await caller.status()).healthy
         await start("three", caller, keyring=[OTHER_KEY])
@@ -198,8 +202,11 @@ async def test_a_start_that_fails_names_arguments(start: Start, tmp_path: Path) 
     for two, advice in (
         (Cluster(str(one.address)), "taken: choose another with listen=HOST:PORT"),
         (Cluster(advertise="0.0.0.0:1"), "^advertise=0.0.0.0:1: other members"),
-        (Cluster(data=folder), "leave --data DIR`. or choose another with data=DIR"),
-        (Cluster("0.0.0.0:0", data=tmp_path / ("x" * 300)), "can't use the data dir"),
+        (
+            Cluster(data=folder),
+            "leave --data DIR`. or choose another directory with data=DIR",
+        ),
+        (Cluster("0.0.0.0:0", data=tmp_path / ("x" * 300)), "cannot use the data dir"),
     ):
         for why in advice, "once":
             with pytest.raises(GossipChatError, match=why):
@@ -221,7 +228,7 @@ async def test_a_join_ends_with_its_member_during_a_look_up(start: Start) -> Non
     one = await start("one")
     joining = one.join("localhost:1")
     await one.stop()
-    with pytest.raises(RefusedError, match="gone"):
+    with pytest.raises(RefusedError, match="has stopped"):
         await joining
 
 
@@ -246,7 +253,7 @@ async def test_a_wrong_argument_is_named_and_changes_nothing(start: Start) -> No
         (lambda: Cluster(tags={"gc": "x"}), "gc"),
         (lambda: Cluster(chat=True), "folder"),
         (lambda: Cluster(discover=True), "give keyring"),
-        (lambda: Cluster(overrides={"membership": {"haste": 1}}), "no setting"),
+        (lambda: Cluster(overrides={"membership": {"haste": 1}}), "unknown setting"),
         (lambda: Cluster(overrides={"kitchen": {}}), "membership, replication"),
         (lambda: Cluster(reactor=asyncio), "reactor is"),
         (lambda: one.set_tags({"http": 8080}), "put is"),

@@ -66,7 +66,7 @@ def test_another_key_or_none_keeps_both_out(lab: Lab, keyed: str) -> None:
     agent = SerfAgent(lab, "agent", *options)
     node = lab.start("node", seeds=[agent])
     assert agent.run_cli("join", node.address).returncode != 0
-    lab.wait_for(lambda: "trying again" in node.output(), "the node says what is wrong")
+    lab.wait_for(lambda: "retrying" in node.output(), "the node says what is wrong")
     assert_none_is_let_in(agent, node)
 
 

@@ -221,7 +221,7 @@ def test_a_full_disk_fires_two_alerts_for_that_node_alone(
         assert get(bert, "/livez")[0] == 200
         assert "disk" in bert.run_in_process("status", "--check").last_line
         lab.assert_holds(lambda: not metric(bert, "store_up"), "it stays down", 6)
-        assert bert.output().count("[error] nothing can be kept: the disk") in (1, 2)
+        assert bert.output().count("[error] cannot store messages: ") in (1, 2)
         filler.unlink()
         seen.calm_down(4)
         assert get(bert, "/readyz")[0] == 200

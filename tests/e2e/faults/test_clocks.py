@@ -20,7 +20,7 @@ def test_a_wrong_clock_is_named_and_keeps_nobody_from_talking(lab: Lab) -> None:
     others = lab.cluster("anna", "ben")
     lab.wait_for_each(others, lambda node: node.links() == 1, "both are linked")
     carl = lab.start("carl", seeds=others)
-    off = "its clock is 2 hours ahead of most members' clocks: set it"
+    off = "its clock is 2 hours ahead of most members' clocks"
     warned = [{"member": "carl", "text": off}]
     lab.wait_for_each(others, lambda node: node.status()["warnings"] == warned)
     own = [{"member": "carl", "text": off.replace("its", "this machine's")}]

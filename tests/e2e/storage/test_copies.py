@@ -134,9 +134,7 @@ def test_both_branches_of_a_fork_are_read_by_all_alike(lab: Lab) -> None:
     rows = cleo.history()
     assert {row["text"] for row in rows if row.get("fork")} == texts - {"both"}
     assert not set(said_by_anna) & {row["id"] for row in rows}  # she is renamed, too
-    lab.wait_for(
-        lambda: "speaks in this node's name" in anna.output(), "anna is warned"
-    )
+    lab.wait_for(lambda: "with this node's identity" in anna.output(), "anna is warned")
     again = anna.say("alone again")
     lab.wait_for_each(nodes, lambda node: again in node.ids(), "and goes on")
 

@@ -79,7 +79,7 @@ def test_a_run_that_has_rotted_is_mended_while_the_node_runs(lab: Lab) -> None:
     rotten = encoded[:-1] + bytes([encoded[-1] ^ 4])
     sql(ben, "UPDATE runs SET encoded = ? WHERE n = ?", rotten, n)
     ben.restart()
-    lab.wait_for(lambda: "were damaged on disk" in ben.output(), "it is found")
+    lab.wait_for(lambda: "are corrupt on disk" in ben.output(), "it is found")
     lab.wait_for(lambda: ben.entries() == anna.entries(), "ben has it all again")
     lab.wait_for(lambda: ben.ids() == said, "and tells it")
     assert arrived(ben) == before, "nothing was shown twice"

@@ -119,7 +119,7 @@ def test_a_changed_address_is_followed_or_named(wired: NamespaceLab) -> None:
         ip(wired, name, "address", "add", f"172.30.0.{number}/24", "dev", INTERFACE)
     moved = {"anna": "172.30.0.1:7946", "ben": "172.30.0.2:7946"}
     wired.wait_for_each([anna, ben], lambda one: addresses(one) == moved, "moved", 120)
-    warning = "is no address of this machine any more"
+    warning = "this host no longer has the address"
     wired.wait_for(lambda: warning in str(cleo.run_json("status")), "cleo says why")
     ip(wired, "cleo", "address", "add", f"{wired.host_of('cleo')}/16", "dev", INTERFACE)
     wired.wait_for(lambda: warning not in str(cleo.run_json("status")), "and no longer")

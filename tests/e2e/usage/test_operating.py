@@ -33,10 +33,10 @@ def logs(node: NodeProcess, text: str) -> None:
 
 def test_handlers_that_go_wrong_are_named_and_answer_nothing(lab: Lab) -> None:
     wrong = {
-        "query:a=echo no disk; exit 3": "exit status 3 at query: no disk",
+        "query:a=echo no disk; exit 3": "exit status 3 on query event: no disk",
         "query:a=no-such-program": "no-such-program: not found",
         "query:a=kill -9 $$": "signal 9",
-        "query:a=head -c 5000000 /dev/zero": "printed too much",
+        "query:a=head -c 5000000 /dev/zero": "produced too much output",
     }
     anna = lab.start("anna", "--no-chat", *handlers(*wrong))
     assert [one["ack"] for one in anna.run_json("query", "a", "--timeout=1")] == [True]
@@ -57,7 +57,7 @@ def test_a_handler_that_hangs_holds_up_later_events_but_no_query(lab: Lab) -> No
     with anna.connect() as client:
         for _ in range(1030):
             client.request("event", name="many")
-    logs(anna, "user events are dropped")
+    logs(anna, "user events are being dropped")
     assert answer(anna, "$(id)") == f"$(id)\n{anna.data_dir}\n"
     order = lab.home / "order"
     assert not order.exists()
@@ -90,8 +90,8 @@ def test_a_hangup_changes_handlers_and_log_level(lab: Lab) -> None:
             [handler], lambda h: h in anna.run_in_process("info").stdout, "read"
         )
         assert answer(anna, "word") == f"{word}\n"
-    assert "[debug] query 'word' came from 'anna'" in anna.output()
-    assert "next start" not in anna.output()
+    assert "[debug] received query 'word' from 'anna'" in anna.output()
+    assert "restart the node" not in anna.output()
 
 
 def test_monitor_shows_the_past_and_more_than_the_log(lab: Lab) -> None:
@@ -114,7 +114,7 @@ def test_the_journal_gets_priorities_and_other_files_none(lab: Lab) -> None:
     stream = f"JOURNAL_STREAM={journal.stat().st_dev}:{journal.stat().st_ino}"
     lab.command_prefixes["anna"] = lab.command_prefixes["bert"] = ("env", stream)
     anna = lab.start("anna", "--seed", f"{lab.host}:1")
-    logs(anna, "\n<4>can't join by")
+    logs(anna, "\n<4>cannot join through")
     assert "\n<6>member 'anna'" in anna.output()
     bert = lab.start("bert", "--log-format=json")
     assert bert.stop() == 0
@@ -158,8 +158,8 @@ def test_the_group_reaches_the_socket_and_no_file(lab: Lab) -> None:
 @pytest.mark.parametrize(
     ("option", "sentence"),
     [
-        ("--event-handler=member-joined=x", "'member-joined' is no type of event"),
-        ("--event-handler=user=", "write it as [TYPE=]COMMAND"),
+        ("--event-handler=member-joined=x", "unknown event type 'member-joined'"),
+        ("--event-handler=user=", "expected [TYPE=]COMMAND"),
         ("--log-level=loud", "unknown log level 'loud'"),
         ("--log-format=xml", "must be text or json"),
         ("--socket-group=nobody-at-all", "no such group"),

@@ -90,10 +90,12 @@ def test_a_hangup_has_the_settings_read_again(lab: Lab) -> None:
     Path(path).write_text('nick = "al"\n[tag]\nrole = "db"\n', encoding="utf-8")
     anna.signal(signal.SIGHUP)
     lab.wait_for(lambda: tags() == {"role": "db"}, "the tags have changed")
-    lab.wait_for(lambda: "nick will change at the next start" in anna.output(), "told")
+    lab.wait_for(lambda: "apply changes to: nick" in anna.output(), "told")
     Path(path).write_text("nonsense", encoding="utf-8")
     anna.signal(signal.SIGHUP)
-    lab.wait_for(lambda: "the settings stay" in anna.output(), "the mistake is told")
+    lab.wait_for(
+        lambda: "configuration not reloaded" in anna.output(), "the mistake is told"
+    )
     assert tags() == {"role": "db"}
 
 
