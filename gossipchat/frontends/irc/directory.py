@@ -34,7 +34,7 @@ MAX_NODE_NAMES = 20_000
 """Maximum number of node names remembered: twice the size limit of a cluster."""
 
 
-class Directory:
+class UserDirectory:
     """
     Who is online, which rooms they are in, and which of them are connected here.
 

@@ -12,7 +12,7 @@ from twisted.logger import Logger
 from gossipchat.errors import RateLimitError, StoreError
 from gossipchat.frontends.irc.config import IrcSettings
 from gossipchat.frontends.irc.delivery import DeliveryPositions
-from gossipchat.frontends.irc.directory import Directory
+from gossipchat.frontends.irc.directory import UserDirectory
 from gossipchat.frontends.irc.presence import PartitionNotices, PresenceRelay
 from gossipchat.frontends.irc.private_rooms import PrivateRoomRelay
 from gossipchat.frontends.irc.read_markers import ReadMarkers
@@ -67,7 +67,7 @@ class Network:
 
         saved = read_json(state_path)
         self.delivery = DeliveryPositions(_saved_table(saved, "seen"))
-        self.directory = Directory(node, self.server_name, self.delivery)
+        self.directory = UserDirectory(node, self.server_name, self.delivery)
         self.read_markers = ReadMarkers(self.directory, _saved_table(saved, "read"))
         self.private_rooms = PrivateRoomRelay(self.directory, reactor)
         self._presence = PresenceRelay(self.directory, reactor, wall_ms)

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from twisted.internet.interfaces import IReactorTime
 
 from gossipchat.frontends.irc.client import LocalUser
-from gossipchat.frontends.irc.directory import Directory
+from gossipchat.frontends.irc.directory import UserDirectory
 from gossipchat.frontends.irc.protocol import Reply
 from gossipchat.frontends.irc.rendering import render_join
 from gossipchat.node.api import (
@@ -60,7 +60,7 @@ class PresenceRelay:
     """
 
     def __init__(
-        self, directory: Directory, clock: IReactorTime, wall_ms: Callable[[], int]
+        self, directory: UserDirectory, clock: IReactorTime, wall_ms: Callable[[], int]
     ) -> None:
         self._directory = directory
         self._clock = clock
@@ -285,7 +285,7 @@ class PresenceRelay:
 class PartitionNotices:
     """Send one notice when nodes become unreachable, and one when all have returned."""
 
-    def __init__(self, directory: Directory, clock: IReactorTime) -> None:
+    def __init__(self, directory: UserDirectory, clock: IReactorTime) -> None:
         self._directory = directory
         self._clock = clock
         self._unreachable: dict[NodeName, bool] = {}

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from twisted.internet.interfaces import IReactorTime
 
 from gossipchat.frontends.irc.client import LocalUser
-from gossipchat.frontends.irc.directory import Directory
+from gossipchat.frontends.irc.directory import UserDirectory
 from gossipchat.frontends.irc.protocol import Reply
 from gossipchat.frontends.irc.rendering import render_join, source_and_tags
 from gossipchat.node.api import (
@@ -41,7 +41,7 @@ class PrivateRoomRelay:
     last received (``LocalUser.private_views``), and sends the differences.
     """
 
-    def __init__(self, directory: Directory, clock: IReactorTime) -> None:
+    def __init__(self, directory: UserDirectory, clock: IReactorTime) -> None:
         self._directory = directory
         self._clock = clock
         self._rooms_to_sync: set[str] = set()

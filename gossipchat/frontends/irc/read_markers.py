@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from twisted.internet.defer import Deferred
 
 from gossipchat.frontends.irc.client import LocalUser
-from gossipchat.frontends.irc.directory import Directory
+from gossipchat.frontends.irc.directory import UserDirectory
 from gossipchat.frontends.irc.protocol import Reply
 from gossipchat.frontends.irc.rendering import format_time
 from gossipchat.node.api import ReadMark
@@ -33,7 +33,7 @@ class ReadMarkers:
     """
 
     def __init__(
-        self, directory: Directory, saved: Mapping[str, Mapping[str, int]]
+        self, directory: UserDirectory, saved: Mapping[str, Mapping[str, int]]
     ) -> None:
         self._directory = directory
         self.times: BoundedDict[str, BoundedDict[str, int]] = BoundedDict(MAX_ACCOUNTS)

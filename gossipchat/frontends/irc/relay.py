@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 
 from gossipchat.frontends.irc.client import IrcClient, Response
-from gossipchat.frontends.irc.directory import Directory
+from gossipchat.frontends.irc.directory import UserDirectory
 from gossipchat.frontends.irc.presence import PresenceRelay
 from gossipchat.frontends.irc.private_rooms import PrivateRoomRelay
 from gossipchat.frontends.irc.protocol import Reply
@@ -70,7 +70,7 @@ class MessageRelay:
 
     def __init__(
         self,
-        directory: Directory,
+        directory: UserDirectory,
         presence: PresenceRelay,
         private_rooms: PrivateRoomRelay,
         clock: IReactorTime,

@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from typing import NamedTuple
 
 from gossipchat.frontends.irc.client import IrcClient
-from gossipchat.frontends.irc.directory import Directory
+from gossipchat.frontends.irc.directory import UserDirectory
 from gossipchat.frontends.irc.protocol import (
     MAX_LINE_BYTES,
     Reply,
@@ -97,7 +97,7 @@ class RenderedMessage(NamedTuple):
 
 
 def render_message(
-    directory: Directory, message: ChatMessage, target: str
+    directory: UserDirectory, message: ChatMessage, target: str
 ) -> RenderedMessage | None:
     """
     Render a chat message, or return None if it has no equivalent in IRC.
@@ -118,7 +118,7 @@ def render_message(
 
 
 def source_and_tags(
-    directory: Directory, message: ChatMessage
+    directory: UserDirectory, message: ChatMessage
 ) -> tuple[str, dict[str, str]]:
     """Return the ``nick!user@host`` of a message's author, and the message's tags."""
     source, user = directory.identify(message.id.author, message.nick)
@@ -134,7 +134,11 @@ def source_and_tags(
 
 
 def render_join(
-    directory: Directory, client: IrcClient, source: str, user: User | None, room: str
+    directory: UserDirectory,
+    client: IrcClient,
+    source: str,
+    user: User | None,
+    room: str,
 ) -> Reply:
     """
     Build a JOIN line, in the ``extended-join`` form if the recipient supports it.
