@@ -271,10 +271,10 @@ def _matches_type(value: Any, hint: Any) -> bool:
 def _describe_mismatch(parameter: Parameter, value: object) -> str:
     if iscoroutinefunction(value):
         return (
-            f"{parameter.name} must be a regular function; a coroutine function would"
-            " never be awaited"
+            f"{parameter.name} is a coroutine function, but must be a regular function"
+            " because its result is never awaited"
         )
     # Keys are secret, and error messages end up in logs.
     is_secret = "key" in parameter.name
     actual = type(value).__name__ if is_secret else short_repr(value)
-    return f"{parameter.name} must be {parameter.annotation}, not {actual}"
+    return f"{parameter.name} is {actual}, but must be {parameter.annotation}"
