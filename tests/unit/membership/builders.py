@@ -1,10 +1,10 @@
-"""What membership's tests are not about: a node under its own clock, and its peers."""
+"""A harness that runs one membership state machine, and builders for its input."""
 
 from dataclasses import replace
 from heapq import heappop, heappush
 from itertools import count
 from random import Random
-from typing import Any, TypeVar, cast
+from typing import Any, Self, TypeVar, cast
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
@@ -26,64 +26,120 @@ from gossipchat.membership.machine import Membership
 from gossipchat.membership.members import LocalNode
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire import memberlist
+from gossipchat.wire.frames import MembershipFrame
 from gossipchat.wire.memberlist import Alive, NodeState, PushPull, UserMessage, Vsn
 from gossipchat.wire.serf import SerfMessage, decode_serf, encode_serf, encode_tags
 from simulator.baselines import as_memberlist
 
-LAN = MembershipConfig()
-PLAIN = as_memberlist(LAN)
-"""With memberlist's rules alone: what many tests are about."""
-ME, BOB, EVE = map(NodeName, ("me", "bob", "eve"))
-ALIVE, SUSPECT, DEAD, LEFT = Status
+LAN_CONFIG = MembershipConfig()
+
+MEMBERLIST_CONFIG = as_memberlist(LAN_CONFIG)
+"""Settings with gossipchat's extensions turned off. Tests turn on the ones they
+need."""
+
+ME = NodeName("me")
+"""The name of the node under test."""
+BOB = NodeName("bob")
+EVE = NodeName("eve")
+
 MY_ADDRESS = Address("10.0.0.1", 7946)
-MY_SECRET = Ed25519PrivateKey.from_private_bytes(b"m" * 32)
+MY_PRIVATE_KEY = Ed25519PrivateKey.from_private_bytes(b"m" * 32)
+MY_KEY = AuthorKey(MY_PRIVATE_KEY.public_key().public_bytes_raw())
+MY_TAGS = {"role": "test"}
 
-Effected = TypeVar("Effected")
-
-
-def key_of(secret: Ed25519PrivateKey) -> AuthorKey:
-    return AuthorKey(secret.public_key().public_bytes_raw())
+T = TypeVar("T")
 
 
-def secret_of(name: str) -> Ed25519PrivateKey:
+def quiet_config(
+    base: MembershipConfig = MEMBERLIST_CONFIG, **overrides: Any
+) -> MembershipConfig:
+    """Turn off periodic push/pulls, reconnects and reaping, to keep traffic simple."""
+    quiet = replace(
+        base, push_pull_interval=DAY, reconnect_interval=DAY, reap_interval=DAY
+    )
+    return replace(quiet, **overrides)
+
+
+def private_key_of(name: str) -> Ed25519PrivateKey:
+    """Derive a deterministic private key from a member's name."""
     return Ed25519PrivateKey.from_private_bytes(name.encode().ljust(32, b"."))
 
 
-def myself(heard: int | None = 0) -> LocalNode:
-    """Its last life *heard* events and queries up to that time; None: it is new."""
-    counters = {} if heard is None else {"event-heard": heard, "query-heard": heard}
-    return LocalNode(ME, MY_ADDRESS, key_of(MY_SECRET), {"role": "test"}, counters)
+def key_of(name: str) -> AuthorKey:
+    """Return the public key that corresponds to ``private_key_of(name)``."""
+    return AuthorKey(private_key_of(name).public_key().public_bytes_raw())
 
 
 def address_of(name: str) -> Address:
-    """Each name's own, the same in all tests."""
+    """Derive a deterministic address from a member's name."""
     number = sum(name.encode()) * 31 + len(name)
     return Address(f"10.1.{number // 250 % 250}.{number % 250 + 1}", 7946)
 
 
-def proven(name: str, secret: Ed25519PrivateKey | None = None) -> bytes:
-    """The meta of a member with an identity, by default its own."""
-    proof = identity_tag(secret or secret_of(name), NodeName(name), b"")
-    return encode_tags({IDENTITY_TAG: proof})
+def signed_meta(name: str, private_key: Ed25519PrivateKey | None = None) -> bytes:
+    """Build metadata with a valid identity tag, by default for the member's own key."""
+    tag = identity_tag(private_key or private_key_of(name), NodeName(name), b"")
+    return encode_tags({IDENTITY_TAG: tag})
+
+
+def numbered_names(size: int) -> list[NodeName]:
+    """Return the names n0, n1, n2 and so on."""
+    return [NodeName(f"n{number}") for number in range(size)]
+
+
+def versions(digits: str) -> Vsn:
+    """
+    Parse six digits as a ``Vsn``.
+
+    They are the minimum, maximum and current versions of memberlist's protocol,
+    followed by the same three for Serf's.
+    """
+    return cast(Vsn, tuple(map(int, digits)))
+
+
+def local_node(last_seen_ltime: int | None = 0) -> LocalNode:
+    """
+    Describe the node under test.
+
+    Args:
+        last_seen_ltime: The Lamport time of the newest user event and query that the
+            node saw before it restarted, or None if it has never run before.
+    """
+    counters = {}
+    if last_seen_ltime is not None:
+        counters = {"event-heard": last_seen_ltime, "query-heard": last_seen_ltime}
+    return LocalNode(ME, MY_ADDRESS, MY_KEY, tags=dict(MY_TAGS), counters=counters)
 
 
 def alive(
-    name: str = BOB,
+    name: str,
     incarnation: int = 1,
     meta: bytes = b"",
     vsn: Vsn = memberlist.OUR_VSN,
     address: Address | None = None,
 ) -> Alive:
-    where = address or address_of(name)
-    return Alive(incarnation, NodeName(name), where, meta, vsn)
+    """Build an alive message. Without ``meta``, the member looks like a Serf agent."""
+    return Alive(
+        incarnation=incarnation,
+        node=NodeName(name),
+        address=address or address_of(name),
+        meta=meta,
+        vsn=vsn,
+    )
 
 
-def suspect(name: str = BOB, incarnation: int = 1, by: str = EVE) -> memberlist.Suspect:
-    return memberlist.Suspect(incarnation, NodeName(name), NodeName(by))
+def signed_alive(name: str, incarnation: int = 1) -> Alive:
+    """Build an alive message for a gossipchat node, which has an identity tag."""
+    return alive(name, incarnation, meta=signed_meta(name))
 
 
-def dead(name: str = BOB, incarnation: int = 1, by: str = EVE) -> memberlist.Dead:
-    return memberlist.Dead(incarnation, NodeName(name), NodeName(by))
+def suspect(name: str, incarnation: int = 1, by: str = EVE) -> memberlist.Suspect:
+    return memberlist.Suspect(incarnation, node=NodeName(name), by=NodeName(by))
+
+
+def dead(name: str, incarnation: int = 1, by: str = EVE) -> memberlist.Dead:
+    """Build a dead message. If ``by`` is the member itself, it is a leave message."""
+    return memberlist.Dead(incarnation, node=NodeName(name), by=NodeName(by))
 
 
 def listed(
@@ -93,156 +149,196 @@ def listed(
     meta: bytes = b"",
     vsn: str = "152255",
 ) -> NodeState:
-    where = MY_ADDRESS if name == ME else address_of(name)
-    return NodeState(NodeName(name), where, meta, incarnation, state, versions(vsn))
+    """Build the description of one member in a push/pull."""
+    return NodeState(
+        name=NodeName(name),
+        address=MY_ADDRESS if name == ME else address_of(name),
+        meta=meta,
+        incarnation=incarnation,
+        state=state,
+        vsn=versions(vsn),
+    )
 
 
-def versions(digits: str) -> Vsn:
-    return cast(Vsn, tuple(map(int, digits)))
-
-
-def crowd(size: int) -> list[NodeName]:
-    return [NodeName(f"n{number}") for number in range(size)]
+def stored(name: str, left: bool = False) -> events.PersistMember:
+    """Build the record of a member that was on disk when the node started."""
+    return events.PersistMember(NodeName(name), address_of(name), left=left)
 
 
 def serf(message: SerfMessage) -> UserMessage:
+    """Wrap a Serf message in a memberlist user message."""
     return UserMessage(encode_serf(message))
 
 
 class Effects(list[events.Effect]):
-    """What a node has brought about."""
+    """A list of effects, with methods for finding the interesting ones."""
 
-    def of(self, kind: type[Effected]) -> list[Effected]:
+    def of(self, kind: type[T]) -> list[T]:
+        """Return the effects of the given type."""
         return [effect for effect in self if isinstance(effect, kind)]
 
-    def notified(self, kind: type[Effected]) -> list[Effected]:
-        """The happenings of that kind."""
-        told = [effect.event for effect in self.of(Notify)]
-        return [happening for happening in told if isinstance(happening, kind)]
+    def notified(self, kind: type[T]) -> list[T]:
+        """Return the notifications of the given type."""
+        notifications = [effect.event for effect in self.of(Notify)]
+        return [event for event in notifications if isinstance(event, kind)]
 
-    def changes(self) -> list[tuple[str, Status]]:
-        members = (change.member for change in self.notified(events.MemberChanged))
-        return [(member.name, member.status) for member in members]
+    def status_changes(self) -> list[tuple[str, Status]]:
+        """Return the name and new status from each ``MemberChanged`` notification."""
+        changes = self.notified(events.MemberChanged)
+        return [(change.member.name, change.member.status) for change in changes]
 
     def warnings(self) -> list[str]:
-        return [warned.message for warned in self.notified(WarningRaised)]
+        """Return the text of each warning that was raised."""
+        return [warning.message for warning in self.notified(WarningRaised)]
 
-    def counted(self) -> list[str]:
+    def counters(self) -> list[str]:
+        """Return the name of each counter that was incremented."""
         return [effect.name for effect in self.of(Count)]
 
-    def sent(self, kind: type[Effected], to: str = "") -> list[Effected]:
-        """All messages of that kind in all packets, or in those *to* that member."""
-        told = (one for at, one in self.sent_to() if not to or at == address_of(to))
-        return [message for message in told if isinstance(message, kind)]
-
-    def framed(self, kind: type[Effected]) -> list[Effected]:
-        told = (one.frame for one in self.of(SendOverLinks))
-        return [frame for frame in told if isinstance(frame, kind)]
-
-    def pushed(self) -> list[tuple[OpenStream, PushPull]]:
-        opened = self.of(OpenStream)
+    def all_sent(self) -> list[tuple[Address, memberlist.Message]]:
+        """Return every message that was sent over UDP, with its destination."""
         return [
-            (one, one.message) for one in opened if isinstance(one.message, PushPull)
+            (packet.to, memberlist.decode(part))
+            for packet in self.of(events.SendPacket)
+            for part in packet.parts
         ]
 
-    def sent_to(self) -> list[tuple[Address, memberlist.Message]]:
-        """Each message in each packet, with where it goes."""
-        packets = self.of(events.SendPacket)
+    def destinations(self) -> list[Address]:
+        """Return the destination of every message that was sent over UDP."""
+        return [address for address, _ in self.all_sent()]
+
+    def sent(self, kind: type[T], to: str | None = None) -> list[T]:
+        """Return the UDP messages of a type, optionally only those to one member."""
         return [
-            (one.to, memberlist.decode(part)) for one in packets for part in one.parts
+            message
+            for address, message in self.all_sent()
+            if isinstance(message, kind) and (to is None or address == address_of(to))
         ]
 
-    def serf_sent(self, kind: type[Effected]) -> list[Effected]:
-        """All of Serf's messages of that kind in all packets."""
-        told = [decode_serf(user.body) for user in self.sent(UserMessage)]
-        return [message for message in told if isinstance(message, kind)]
+    def serf_sent(self, kind: type[T]) -> list[T]:
+        """Return the Serf messages of the given type that were sent over UDP."""
+        messages = [decode_serf(wrapper.body) for wrapper in self.sent(UserMessage)]
+        return [message for message in messages if isinstance(message, kind)]
+
+    def frames(self, kind: type[T]) -> list[T]:
+        """Return the frames of the given type that were sent over links."""
+        frames = [effect.frame for effect in self.of(SendOverLinks)]
+        return [frame for frame in frames if isinstance(frame, kind)]
+
+    def push_pulls(self) -> list[tuple[OpenStream, PushPull]]:
+        """Return the stream and the request of each push/pull that was started."""
+        return [
+            (opened, opened.message)
+            for opened in self.of(OpenStream)
+            if isinstance(opened.message, PushPull)
+        ]
 
 
-class Driven:
-    """One node whose timers fire as its clock is advanced; it records its effects."""
+class Harness:
+    """
+    One membership state machine with a fake clock, which records all of its effects.
+
+    Args:
+        config: The membership settings.
+        local: The description of the node. The default is ``local_node()``.
+        stored_members: The members that were on disk at startup.
+        budget: The bytes available for messages in a packet.
+        seed: The seed for the node's random number generator.
+        auto_ack: Whether the node's UDP pings are acked immediately.
+    """
 
     def __init__(
         self,
-        config: MembershipConfig | None = None,
-        me: LocalNode | None = None,
-        remembered: tuple[events.PersistMember, ...] = (),
+        config: MembershipConfig = MEMBERLIST_CONFIG,
+        *,
+        local: LocalNode | None = None,
+        stored_members: tuple[events.PersistMember, ...] = (),
         budget: int = 1400,
         seed: int = 0,
-        answered: bool = False,
+        auto_ack: bool = False,
     ) -> None:
-        """*answered*: whoever is pinged answers at once."""
         self.now = 100.0
-        self._answered = answered
-        self.payloads: dict[Address, bytes] = {}
-        """What the acks of whoever is pinged there bring along."""
-        self.silent: set[Address] = set()
-        """Where nobody answers all the same."""
         self.effects = Effects()
-        own = me or myself(), config or PLAIN, Random(seed)
-        self.membership = Membership(*own, budget=budget, stored_members=remembered)
+        self.ack_payloads: dict[Address, bytes] = {}
+        """The payload to include in the automatic acks from each address."""
+        self.unresponsive: set[Address] = set()
+        """The addresses that do not ack, even if ``auto_ack`` is set."""
+        self.membership = Membership(
+            local or local_node(),
+            config,
+            Random(seed),
+            budget=budget,
+            stored_members=stored_members,
+        )
+        self._auto_ack = auto_ack
         self._timers: list[tuple[float, int, object]] = []
-        self._order = count()
+        self._timer_ids = count()
 
-    def start(self, *members: str) -> "Driven":
-        """Started, and told of *members*; what was effected so far is dropped."""
-        self.feed(Started())
-        self.hear(*(alive(name) for name in members))
+    def start(self, *agents: str) -> Self:
+        """Start the node, introduce some Serf agents and clear the recorded effects."""
+        self.handle(Started())
+        self.receive(*(alive(name) for name in agents))
         self.effects.clear()
         return self
 
-    def meet(self, *members: str) -> "Driven":
-        """The same for *members* with an identity."""
-        self.hear(*(alive(name, meta=proven(name)) for name in members))
+    def add_nodes(self, *names: str) -> Self:
+        """Introduce some gossipchat nodes and clear the recorded effects."""
+        self.receive(*(signed_alive(name) for name in names))
         self.effects.clear()
         return self
 
-    def feed(self, event: events.Event) -> Effects:
-        """What *event* brings about at once."""
+    def handle(self, event: events.Event) -> Effects:
+        """Deliver an event to the node, and return its immediate effects."""
         effects = Effects(self.membership.handle(event, self.now))
-        for failed in effects.notified(HandlingFailed):
-            raise failed.exc
+        for failure in effects.notified(HandlingFailed):
+            raise failure.exc
         for timer in effects.of(StartTimer):
             due = self.now + timer.delay
-            heappush(self._timers, (due, next(self._order), timer.key))
+            heappush(self._timers, (due, next(self._timer_ids), timer.key))
         self.effects += effects
-        for to, message in effects.sent_to() if self._answered else ():
-            if isinstance(message, memberlist.Ping) and to not in self.silent:
-                self.hear(
-                    memberlist.Ack(message.seq_no, self.payloads.get(to)), source=to
-                )
+        if self._auto_ack:
+            self._ack_pings(effects)
         return effects
 
-    def hear(
+    def receive(
         self, *messages: memberlist.Message, source: Address | None = None
     ) -> Effects:
-        """A packet brings *messages*."""
-        where = source or address_of(BOB)
-        return self.feed(events.PacketReceived(where, messages))
+        """Deliver messages in a single packet, which by default comes from Bob."""
+        return self.handle(events.PacketReceived(source or address_of(BOB), messages))
 
-    def push(self, *nodes: NodeState, state: bytes = b"") -> Effects:
-        """A push/pull brings *nodes*, and Serf's *state*."""
-        theirs = PushPull(False, nodes, state)
-        return self.feed(events.StreamReceived("stream", address_of(BOB), theirs))
+    def receive_push_pull(self, *nodes: NodeState, user_state: bytes = b"") -> Effects:
+        """Deliver a push/pull request from Bob."""
+        request = PushPull(join=False, nodes=nodes, user_state=user_state)
+        return self.handle(events.StreamReceived("stream", address_of(BOB), request))
 
-    def next_sent(self, kind: type[Effected]) -> Effected:
-        """Let time pass until such a message is sent."""
-        return next(one for _ in range(999) for one in self.fire_next().sent(kind))
+    def receive_frame(self, peer: AuthorKey, frame: MembershipFrame) -> Effects:
+        """Deliver a frame over the link from a peer."""
+        return self.handle(events.MembershipFrameReceived(peer, frame))
 
     def advance(self, seconds: float) -> Effects:
-        """Let time pass and timers fire; what they bring about."""
-        before, end = len(self.effects), self.now + seconds
+        """Advance the clock, and return the effects of the timers that fire."""
+        first = len(self.effects)
+        end = self.now + seconds
         while self._timers and self._timers[0][0] <= end + 1e-9:
-            self.fire_next()
+            self.fire_next_timer()
         self.now = end
-        return Effects(self.effects[before:])
+        return Effects(self.effects[first:])
 
-    def fire_next(self) -> Effects:
-        """Let time pass until one timer fires; what that brings about at once."""
+    def fire_next_timer(self) -> Effects:
+        """Advance the clock to the next timer, and return its immediate effects."""
         self.now, _, key = heappop(self._timers)
-        return self.feed(TimerFired(key))
+        return self.handle(TimerFired(key))
+
+    def advance_until_sent(self, kind: type[T]) -> T:
+        """Advance the clock until a message of this type is sent, and return it."""
+        for _ in range(999):
+            messages = self.fire_next_timer().sent(kind)
+            if messages:
+                return messages[0]
+        raise AssertionError(f"the node never sent a {kind.__name__}")
 
     def advance_until(self, name: str, status: Status, limit: float) -> float:
-        """Seconds until *name* is *status*."""
+        """Advance the clock until a member has a status. Return the elapsed time."""
         start = self.now
         while self.status(name) is not status and self._timers:
             self.advance(max(0.0, self._timers[0][0] - self.now))
@@ -250,32 +346,39 @@ class Driven:
         return self.now - start
 
     def member(self, name: str) -> events.Member:
+        """Return a member, which must be known."""
         member = self.membership.member(NodeName(name))
         assert member is not None
         return member
 
     def status(self, name: str) -> Status | None:
+        """Return a member's status, or None if the member is unknown."""
         member = self.membership.member(NodeName(name))
         return member.status if member is not None else None
 
-    def status_after(self, seconds: float, name: str = BOB) -> Status | None:
+    def status_after(self, seconds: float, name: str) -> Status | None:
+        """Advance the clock, then return a member's status."""
         self.advance(seconds)
         return self.status(name)
 
     def incarnation(self, name: str) -> int | None:
+        """Return a member's incarnation, or None if the member is unknown."""
         member = self.membership.member(NodeName(name))
         return member.incarnation if member is not None else None
 
+    def _ack_pings(self, effects: Effects) -> None:
+        for address, message in effects.all_sent():
+            if (
+                isinstance(message, memberlist.Ping)
+                and address not in self.unresponsive
+            ):
+                ack = memberlist.Ack(message.seq_no, self.ack_payloads.get(address))
+                self.receive(ack, source=address)
 
-def idle(*members: str, config: MembershipConfig | None = None) -> Driven:
-    """A node that has told all its news, and whose pings are answered."""
-    node = Driven(quiet(config), answered=True).start(*members)
+
+def idle_node(*agents: str, config: MembershipConfig = MEMBERLIST_CONFIG) -> Harness:
+    """Start a node whose pings are acked, and wait until it has nothing to gossip."""
+    node = Harness(quiet_config(config), auto_ack=True).start(*agents)
     node.advance(12)
     node.effects.clear()
     return node
-
-
-def quiet(config: MembershipConfig | None = None, **changed: Any) -> MembershipConfig:
-    """Without the rarer timers, for tests that count what is sent."""
-    rare = ("push_pull_interval", "reconnect_interval", "reap_interval")
-    return replace(config or PLAIN, **dict.fromkeys(rare, cast(Any, DAY)) | changed)

@@ -1,4 +1,4 @@
-"""How a member dies: by memberlist's timer, by quorum and death check, or by proof."""
+"""Tests for declaring members dead: timeouts, verifications, death and crash checks."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -20,468 +20,662 @@ from gossipchat.membership.death import (
     MAX_DEATH_CHECKS,
 )
 from gossipchat.membership.events import (
-    MembershipFrameReceived,
     OpenStream,
+    SendPacket,
+    Status,
     StreamFailed,
+    StreamResponseReceived,
 )
 from gossipchat.membership.members import LocalNode
-from gossipchat.wire import memberlist
 from gossipchat.wire.frames import Claims, Verified, Verify
-from gossipchat.wire.memberlist import Ack, Dead, IndirectPing, Ping, Suspect, encode
+from gossipchat.wire.memberlist import (
+    Ack,
+    Dead,
+    IndirectPing,
+    Ping,
+    State,
+    Suspect,
+    encode,
+)
 from tests.unit.membership import builders as b
-from tests.unit.membership.builders import BOB, EVE, ME, Driven, alive, dead, suspect
+from tests.unit.membership.builders import (
+    BOB,
+    EVE,
+    ME,
+    Harness,
+    alive,
+    dead,
+    signed_alive,
+    suspect,
+)
+
+# --- Suspicion timeouts ---------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
-    ("config", "members", "by", "seconds"),
+    ("config", "cluster_size", "accusers", "expected_seconds"),
     [
-        (b.LAN, 3, "a", 4),  # too few to confirm it
-        (b.LAN, 4, "aa", 24),
-        (b.LAN, 4, "abb", 11.381),  # a live agent took 11.40 s
-        (b.LAN, 10, "abcde", 4),
-        (b.LAN, 11, "a", 24.984),
-        (b.LAN, 16, "abc", 4.816),
-        (b.LAN, 1000, "abc", 12),
-        (b.LAN.wan(), 6, "a", 180),
-        (b.LAN.wan(), 6, "abcde", 30),
+        (b.LAN_CONFIG, 3, "a", 4),  # The cluster is too small for confirmations.
+        (b.LAN_CONFIG, 4, "aa", 24),
+        (b.LAN_CONFIG, 4, "abb", 11.381),  # A real Serf agent took 11.40 seconds.
+        (b.LAN_CONFIG, 10, "abcde", 4),
+        (b.LAN_CONFIG, 11, "a", 24.984),
+        (b.LAN_CONFIG, 16, "abc", 4.816),
+        (b.LAN_CONFIG, 1000, "abc", 12),
+        (MembershipConfig.wan(), 6, "a", 180),
+        (MembershipConfig.wan(), 6, "abcde", 30),
     ],
 )
-def test_an_agent_is_declared_dead_when_memberlist_does(
-    config: MembershipConfig, members: int, by: str, seconds: float
+def test_serf_agent_is_declared_dead_after_the_same_timeout_as_in_memberlist(
+    config: MembershipConfig, cluster_size: int, accusers: str, expected_seconds: float
 ) -> None:
-    """Lifeguard's curve. Each letter of *by* is somebody who suspects it."""
-    node = Driven(b.quiet(config), answered=True).start(BOB, *b.crowd(members - 2))
-    node.hear(*(suspect(by=name) for name in by))
-    assert node.advance_until(BOB, b.DEAD, limit=200) == pytest.approx(seconds)
+    """Each letter of ``accusers`` is the name of a member that suspects Bob."""
+    others = b.numbered_names(cluster_size - 2)
+    node = Harness(b.quiet_config(config), auto_ack=True).start(BOB, *others)
+
+    node.receive(*(suspect(BOB, by=accuser) for accuser in accusers))
+
+    elapsed = node.advance_until(BOB, Status.DEAD, limit=200)
+    assert elapsed == pytest.approx(expected_seconds)
     assert "declared by me" in node.effects.notified(events.MemberChanged)[-1].reason
 
 
-def test_a_late_confirmation_ends_the_time_at_once() -> None:
-    """Refire at once if the time is already past."""
-    node = Driven(b.quiet(), answered=True).start(BOB, EVE, "joe")
-    node.hear(suspect(by=EVE))
-    assert node.status_after(15.0) is b.SUSPECT
-    node.hear(suspect(by="joe"))
-    assert node.status_after(0.0) is b.DEAD
+def test_confirmation_that_moves_the_deadline_into_the_past_expires_the_timeout() -> (
+    None
+):
+    node = Harness(b.quiet_config(), auto_ack=True).start(BOB, EVE, "joe")
+    node.receive(suspect(BOB, by=EVE))
+    assert node.status_after(15.0, BOB) is Status.SUSPECT
+
+    node.receive(suspect(BOB, by="joe"))
+
+    assert node.status_after(0.0, BOB) is Status.DEAD
 
 
-def test_a_refuted_suspicion_has_no_effect_later() -> None:
-    """Its timer finds nothing to do."""
-    node = Driven(b.quiet(), answered=True).start(BOB, EVE, "joe")
-    node.hear(suspect(by=EVE))
+def test_timer_of_a_refuted_suspicion_does_not_shorten_a_later_suspicion() -> None:
+    node = Harness(b.quiet_config(), auto_ack=True).start(BOB, EVE, "joe")
+    node.receive(suspect(BOB, by=EVE))
     node.advance(10)
-    node.hear(alive(incarnation=2))
+    node.receive(alive(BOB, incarnation=2))
     node.advance(10)
-    node.hear(suspect(incarnation=2, by=EVE))
-    assert node.status(BOB) is b.SUSPECT
-    assert node.advance_until(BOB, b.DEAD, limit=60.0) > 20
+
+    node.receive(suspect(BOB, incarnation=2, by=EVE))
+
+    assert node.status(BOB) is Status.SUSPECT
+    assert node.advance_until(BOB, Status.DEAD, limit=60.0) > 20
 
 
-def test_each_confirmation_is_passed_on_once() -> None:
-    """Confirmations matter to everyone's timers."""
-    node = Driven(b.quiet()).start(BOB, EVE, "joe", "ann")
-    node.hear(suspect(by=EVE), suspect(by="joe"), suspect(by=EVE))
-    told = node.advance(0.2).sent(Suspect)
-    assert {claim.by for claim in told if claim.node == BOB} <= {"joe", ME}
+def test_repeated_suspicion_from_the_same_accuser_is_not_gossiped_again() -> None:
+    """Joe's confirmation replaces Eve's suspicion in the queue, and stays there."""
+    node = Harness(b.quiet_config()).start(BOB, EVE, "joe", "ann")
+
+    node.receive(suspect(BOB, by=EVE), suspect(BOB, by="joe"), suspect(BOB, by=EVE))
+
+    gossiped = node.advance(0.2).sent(Suspect)
+    assert {claim.by for claim in gossiped if claim.node == BOB} <= {"joe", ME}
 
 
-def test_a_stall_gives_suspects_their_time_again() -> None:
-    """The refutation may be what we have slept through."""
-    node = Driven(b.quiet(), answered=True).start(BOB)
-    node.hear(suspect(by=EVE))
+def test_stall_restarts_suspicion_timeouts_without_starting_new_timers() -> None:
+    """
+    The node may have missed a refutation during the stall. Starting timers for
+    thousands of suspects could cause another stall.
+    """
+    node = Harness(b.quiet_config(), auto_ack=True).start(BOB)
+    node.receive(suspect(BOB, by=EVE))
     node.advance(3.9)
-    assert node.feed(Stalled(2.0)) == [], "timers for thousands would stall it again"
-    assert node.status_after(3.9) is b.SUSPECT
-    assert node.status_after(0.2) is not b.SUSPECT
+
+    assert node.handle(Stalled(2.0)) == []
+
+    assert node.status_after(3.9, BOB) is Status.SUSPECT
+    assert node.status_after(0.2, BOB) is not Status.SUSPECT
 
 
-# --- The quorum.
+# --- Verification ---------------------------------------------------------------------
 
-QUORUM = b.quiet(b.LAN, probe_interval=900.0, ring_probing=False)
-"""No probes come between."""
+VERIFIER_CONFIG = b.quiet_config(b.LAN_CONFIG, probe_interval=900.0, ring_probing=False)
+"""The default settings, with probes so rare that they do not interfere."""
+
 OTHERS = (EVE, "ann", "joe")
-"""With us they are four, so each of them is of the quorum."""
+"""With the node under test, these make four members, so all of them are verifiers."""
 
 
-class Checking(Driven):
-    """Bob is suspected *by* somebody. He and the *silent* answer nothing."""
+class Verifier(Harness):
+    """
+    A node that has just learned that Bob is suspected. Bob does not respond to it.
+
+    Args:
+        accuser: The member that suspects Bob.
+        others: The other members of the cluster.
+        unresponsive: The members that, like Bob, do not ack pings.
+        config: The membership settings.
+    """
 
     def __init__(
         self,
-        by: str = EVE,
+        accuser: str = EVE,
         others: Sequence[str] = OTHERS,
-        silent: Sequence[str] = (),
-        config: MembershipConfig = QUORUM,
+        unresponsive: Sequence[str] = (),
+        config: MembershipConfig = VERIFIER_CONFIG,
     ) -> None:
-        super().__init__(config, answered=True)
-        self.silent, self.by_tcp = set(map(b.address_of, (BOB, *silent))), False
-        self.start().meet(BOB, *others).hear(suspect(by=by))
+        super().__init__(config, auto_ack=True)
+        self.unresponsive = {b.address_of(name) for name in (BOB, *unresponsive)}
+        self.tcp_pings_succeed = False
+        self.start().add_nodes(BOB, *others)
+        self.receive(suspect(BOB, by=accuser))
 
-    def feed(self, event: events.Event) -> b.Effects:
-        effects = super().feed(event)
-        for dial in effects.of(OpenStream):
-            answer = events.StreamResponseReceived(dial.stream, Ack(1))
-            self.feed(answer if self.by_tcp else StreamFailed(dial.stream, "timed out"))
+    def handle(self, event: events.Event) -> b.Effects:
+        effects = super().handle(event)
+        for opened in effects.of(OpenStream):
+            if self.tcp_pings_succeed:
+                self.handle(StreamResponseReceived(opened.stream, Ack(1)))
+            else:
+                self.handle(StreamFailed(opened.stream, "timed out"))
         return effects
 
 
-def test_a_suspect_is_tried_in_every_way_and_then_declared_dead() -> None:
-    """Every 200 ms; from the second try on by each helper once, and once by TCP."""
-    node = Checking()
+def test_verifier_tries_direct_indirect_and_tcp_pings_before_declaring_death() -> None:
+    """
+    It pings Bob every 200 ms. From the second attempt on, it also uses each helper once
+    and tries TCP once.
+    """
+    node = Verifier()
     assert not node.effects.sent(IndirectPing)
+
     node.advance(1.45)
+
     assert len(node.effects.sent(Ping, to=BOB)) == 8
-    assert node.effects.sent(Suspect, to=BOB).count(suspect(by=ME)) >= 8
+    assert node.effects.sent(Suspect, to=BOB).count(suspect(BOB, by=ME)) >= 8
     assert len(node.effects.sent(IndirectPing)) == 3
-    (dial,) = node.effects.of(OpenStream)
-    assert dial.to == b.address_of(BOB) and dial.timeout == pytest.approx(1.3)
-    assert (node.status_after(0.195), node.status_after(0.01)) == (b.SUSPECT, b.DEAD)
-    assert dead(by=ME) in node.effects.sent(Dead)
+    (tcp_ping,) = node.effects.of(OpenStream)
+    assert tcp_ping.to == b.address_of(BOB)
+    assert tcp_ping.timeout == pytest.approx(1.3)
+
+    assert node.status_after(0.195, BOB) is Status.SUSPECT
+    assert node.status_after(0.01, BOB) is Status.DEAD
+    assert dead(BOB, by=ME) in node.effects.sent(Dead)
 
 
-@pytest.mark.parametrize(("by", "tries"), [(ME, 5), (EVE, 2)])
-def test_the_quorum_is_told_our_suspicion_until_it_acks(by: str, tries: int) -> None:
-    """At once by who suspects first, after three failed tries by the others."""
-    node = Checking(by, silent=["joe"])
+@pytest.mark.parametrize(("accuser", "pings_to_joe"), [(ME, 5), (EVE, 2)])
+def test_verifier_resends_its_suspicion_to_other_verifiers_until_they_ack(
+    accuser: str, pings_to_joe: int
+) -> None:
+    """The first accuser starts immediately. Others wait for three failed pings."""
+    node = Verifier(accuser, unresponsive=["joe"])
+
     node.advance(0.95)
-    assert [len(node.effects.sent(Ping, to=name)) for name in OTHERS] == [1, 1, tries]
+
+    ping_counts = [len(node.effects.sent(Ping, to=name)) for name in OTHERS]
+    assert ping_counts == [1, 1, pings_to_joe]
 
 
-@pytest.mark.parametrize("by_tcp", [False, True])
-def test_one_answer_saves_the_suspect(by_tcp: bool) -> None:
-    node = Checking()
-    node.by_tcp = by_tcp
-    late = node.advance(1.3).sent(Ping, to=BOB)[-1]
-    if not by_tcp:
-        node.hear(Ack(late.seq_no))
-    assert node.status_after(4) is b.SUSPECT
-    node.hear(alive(BOB, 2, b.proven(BOB)))
+@pytest.mark.parametrize("transport", ["udp", "tcp"])
+def test_single_ack_prevents_a_suspect_from_being_declared_dead(transport: str) -> None:
+    node = Verifier()
+    node.tcp_pings_succeed = transport == "tcp"
+    last_ping = node.advance(1.3).sent(Ping, to=BOB)[-1]
+    if transport == "udp":
+        node.receive(Ack(last_ping.seq_no))
+    assert node.status_after(4, BOB) is Status.SUSPECT
+
+    # The pings stop once Bob refutes.
+    node.receive(signed_alive(BOB, incarnation=2))
     assert not node.advance(2).sent(Ping, to=BOB)
 
 
-def test_who_hears_too_few_others_declares_nobody_dead() -> None:
-    """It may be cut off itself. A new suspicion lets it begin again."""
-    node = Checking(silent=["ann", "joe"])
-    assert node.status_after(10) is b.SUSPECT
-    node.silent = {b.address_of(BOB)}
-    node.hear(suspect(by="joe"))
-    assert node.status_after(1.7) is b.DEAD
+def test_verifier_that_reaches_too_few_other_members_does_not_declare_death() -> None:
+    """Its own network may be at fault. A new suspicion restarts the verification."""
+    node = Verifier(unresponsive=["ann", "joe"])
+    assert node.status_after(10, BOB) is Status.SUSPECT
+
+    node.unresponsive = {b.address_of(BOB)}
+    node.receive(suspect(BOB, by="joe"))
+
+    assert node.status_after(1.7, BOB) is Status.DEAD
 
 
-@pytest.mark.parametrize("others", [0, 6])
-def test_whom_nobody_answers_knows_within_seconds_that_it_is_alone(others: int) -> None:
-    node = Checking(ME, b.crowd(others), silent=b.crowd(others))
-    (told,) = node.advance(6).warnings()
-    assert "alone" in told and not node.membership.live_keys()
-    back = node.hear(alive(BOB, 3, b.proven(BOB)))
-    assert back.notified(WarningCleared) == [WarningCleared(ME, "alone")]
+@pytest.mark.parametrize("other_members", [0, 6])
+def test_isolated_node_warns_within_seconds_that_it_is_alone(
+    other_members: int,
+) -> None:
+    others = b.numbered_names(other_members)
+    node = Verifier(accuser=ME, others=others, unresponsive=others)
+
+    (warning,) = node.advance(6).warnings()
+    assert "alone" in warning
+    assert not node.membership.live_keys()
+
+    effects = node.receive(signed_alive(BOB, incarnation=3))
+    assert effects.notified(WarningCleared) == [WarningCleared(ME, "alone")]
 
 
-def test_whom_nobody_answers_keeps_its_suspicions_to_itself() -> None:
-    """Or on its return all would check and refute them. An answer ends that."""
+def test_isolated_node_does_not_spread_suspicions_until_it_gets_an_ack() -> None:
+    """Otherwise, the cluster would have to refute them all when the partition ends."""
+    others = b.numbered_names(12)
+    node = Verifier(accuser=ME, others=others, unresponsive=others)
 
-    def spreads(seconds: float) -> bool:
-        told = node.advance(seconds).sent_to()
-        return any(type(m) is Suspect and to != b.address_of(m.node) for to, m in told)
+    def spreads_suspicions_within(seconds: float) -> bool:
+        return any(
+            isinstance(message, Suspect) and address != b.address_of(message.node)
+            for address, message in node.advance(seconds).all_sent()
+        )
 
-    node = Checking(ME, b.crowd(12), silent=b.crowd(12))
-    assert spreads(0.9) and not spreads(0.2)
-    node.silent = {b.address_of(BOB)}
-    assert spreads(0.4)
+    # The node takes 0.9 seconds to notice that it is isolated.
+    assert spreads_suspicions_within(0.9)
+    assert not spreads_suspicions_within(0.2)
 
-
-def test_who_alone_suspects_declares_nobody_dead() -> None:
-    node = Checking(by=ME)
-    assert node.status_after(2) is b.SUSPECT
-    node.hear(suspect(by="joe"))
-    assert node.status_after(0.4) is b.DEAD
+    node.unresponsive = {b.address_of(BOB)}
+    assert spreads_suspicions_within(0.4)
 
 
-@pytest.mark.parametrize(("stalled_at", "takes"), [(1.4, 1.65), (1.6, 0.15)])
-def test_a_stall_begins_either_check_anew(stalled_at: float, takes: float) -> None:
-    node = Checking()
+def test_sole_accuser_waits_for_a_second_accuser_before_declaring_death() -> None:
+    node = Verifier(accuser=ME)
+    assert node.status_after(2, BOB) is Status.SUSPECT
+
+    node.receive(suspect(BOB, by="joe"))
+
+    assert node.status_after(0.4, BOB) is Status.DEAD
+
+
+@pytest.mark.parametrize(
+    ("stalled_at", "expected_seconds"),
+    [
+        pytest.param(1.4, 1.65, id="during-verification"),
+        pytest.param(1.6, 0.15, id="during-death-check"),
+    ],
+)
+def test_stall_restarts_the_check_in_progress(
+    stalled_at: float, expected_seconds: float
+) -> None:
+    node = Verifier()
     node.advance(stalled_at)
-    node.feed(Stalled(0.5))
-    assert node.advance_until(BOB, b.DEAD, limit=2) == pytest.approx(takes)
+
+    node.handle(Stalled(0.5))
+
+    elapsed = node.advance_until(BOB, Status.DEAD, limit=2)
+    assert elapsed == pytest.approx(expected_seconds)
 
 
-@pytest.mark.parametrize("answers", [False, True])
-def test_the_slow_timer_begins_a_check_that_needs_nobody_else(answers: bool) -> None:
-    node = Checking(ME, config=replace(QUORUM, probe_interval=1, suspicion_max_mult=1))
-    assert node.status_after(4.2) is b.SUSPECT
-    if answers:
-        node.silent.clear()
-    status = b.SUSPECT if answers else b.DEAD
-    assert node.status_after(1.5) is node.status_after(6) is status
+@pytest.mark.parametrize(
+    ("bob_responds", "expected"), [(False, Status.DEAD), (True, Status.SUSPECT)]
+)
+def test_suspicion_timeout_starts_a_verification_that_needs_no_second_accuser(
+    bob_responds: bool, expected: Status
+) -> None:
+    config = replace(VERIFIER_CONFIG, probe_interval=1, suspicion_max_mult=1)
+    node = Verifier(accuser=ME, config=config)
+    assert node.status_after(4.2, BOB) is Status.SUSPECT
+
+    if bob_responds:
+        node.unresponsive.clear()
+
+    assert node.status_after(1.5, BOB) is expected
+    assert node.status_after(6, BOB) is expected
 
 
-def test_a_suspect_not_declared_dead_is_pinged_on_once_a_period() -> None:
-    node = Checking(ME, b.crowd(100), config=replace(QUORUM, probe_interval=1))
+def test_suspect_is_pinged_once_per_period_after_an_inconclusive_verification() -> None:
+    config = replace(VERIFIER_CONFIG, probe_interval=1)
+    node = Verifier(accuser=ME, others=b.numbered_names(100), config=config)
     node.advance(3.5)
+
     assert len(node.advance(5).sent(Ping, to=BOB)) == 5
 
 
-def test_four_check_each_suspicion_and_the_others_ask_only_when_it_is_old() -> None:
-    """Each finds out by itself whether it is one of the four; no agent is."""
-    nodes, quorums = list[Driven](), set[tuple[Driven, ...]]()
-    for name in b.crowd(12):
-        me = LocalNode(name, b.address_of(name), b.key_of(b.secret_of(name)))
-        node = Driven(replace(QUORUM, probe_interval=1), me, answered=True).start(EVE)
-        nodes.append(node.meet(BOB, *b.crowd(12)))
-    for number in range(1, 9):
-        quorum = tuple(
-            one for one in nodes if one.hear(suspect(BOB, number)).sent(Ping)
+def test_exactly_four_nodes_verify_each_suspicion_without_coordinating() -> None:
+    """
+    Eve is a Serf agent, so she is never chosen. The verifiers change with the
+    incarnation. The other nodes ping the suspect only once the suspicion has lasted a
+    while.
+    """
+    config = replace(VERIFIER_CONFIG, probe_interval=1)
+    names = b.numbered_names(12)
+    nodes = []
+    for name in names:
+        local = LocalNode(name, b.address_of(name), b.key_of(name))
+        node = Harness(config, local=local, auto_ack=True).start(EVE)
+        nodes.append(node.add_nodes(BOB, *names))
+
+    verifier_sets = set()
+    for incarnation in range(1, 9):
+        verifiers = tuple(
+            node for node in nodes if node.receive(suspect(BOB, incarnation)).sent(Ping)
         )
-        assert len(quorum) == 4
-        quorums.add(quorum)
-    assert len(quorums) > 2
-    other = next(one for one in nodes if one not in quorum)
-    assert len(other.advance(2.9).sent(Ping)) <= 3
-    assert len(other.advance(4).sent(Ping, to=BOB)) >= 3
+        assert len(verifiers) == 4
+        verifier_sets.add(verifiers)
+    assert len(verifier_sets) > 2
+
+    bystander = next(node for node in nodes if node not in verifiers)
+    assert len(bystander.advance(2.9).sent(Ping)) <= 3
+    assert len(bystander.advance(4).sent(Ping, to=BOB)) >= 3
 
 
-def test_old_suspects_are_pinged_in_turn() -> None:
-    names = b.crowd(3)
-    node = Driven(replace(QUORUM, probe_interval=1, max_verifications=0), answered=True)
-    node.start().meet(*b.crowd(100)).hear(*map(suspect, names))
+def test_long_standing_suspects_are_pinged_round_robin() -> None:
+    config = replace(VERIFIER_CONFIG, probe_interval=1, max_verifications=0)
+    node = Harness(config, auto_ack=True).start().add_nodes(*b.numbered_names(100))
+    suspects = b.numbered_names(3)
+    node.receive(*map(suspect, suspects))
     node.advance(4)
-    told = node.advance(6)
-    assert all(suspect(name, by=ME) in told.sent(Suspect, to=name) for name in names)
+
+    effects = node.advance(6)
+
+    for name in suspects:
+        assert suspect(name, by=ME) in effects.sent(Suspect, to=name)
 
 
-def test_quorum_checks_are_bounded() -> None:
-    node = Checking(ME, config=replace(QUORUM, max_verifications=2))
-    effects = node.hear(*(suspect(name, by=ME) for name in OTHERS))
-    assert effects.counted() == [
+def test_number_of_concurrent_verifications_is_limited() -> None:
+    node = Verifier(accuser=ME, config=replace(VERIFIER_CONFIG, max_verifications=2))
+
+    effects = node.receive(*(suspect(name, by=ME) for name in OTHERS))
+
+    assert effects.counters() == [
         "verifications.started",
         "verifications.skipped",
         "verifications.skipped",
     ]
 
 
-def test_not_all_are_told_in_whose_names_somebody_suspects() -> None:
-    node = Checking(ME, b.crowd(3 * MAX_ACCUSERS))
-    node.hear(*(suspect(by=name) for name in b.crowd(3 * MAX_ACCUSERS)))
-    assert (
-        MAX_ACCUSERS
-        <= len(node.advance(0.25).of(events.SendPacket))
-        <= 2 * MAX_ACCUSERS
-    )
+def test_verifier_contacts_only_a_limited_number_of_accusers() -> None:
+    """A malicious member can send suspicions in the name of every other member."""
+    accusers = b.numbered_names(3 * MAX_ACCUSERS)
+    node = Verifier(accuser=ME, others=accusers)
+
+    node.receive(*(suspect(BOB, by=name) for name in accusers))
+
+    packets = node.advance(0.25).of(SendPacket)
+    assert MAX_ACCUSERS <= len(packets) <= 2 * MAX_ACCUSERS
 
 
-# --- The death check.
+# --- Death checks ---------------------------------------------------------------------
+
+CHECK_DEATHS_CONFIG = b.quiet_config(check_deaths=True)
 
 
-def knowing(*names: str) -> Driven:
-    return Driven(replace(QUORUM, verifier_count=0)).start().meet(*names, *OTHERS)
+def non_verifier(*names: str) -> Harness:
+    """Start a node that runs death checks, but never verifies suspicions."""
+    config = replace(VERIFIER_CONFIG, verifier_count=0)
+    return Harness(config).start().add_nodes(*names, *OTHERS)
 
 
-def test_a_death_is_passed_on_at_once_and_believed_after_our_own_pings() -> None:
-    """The last of them leave as late as an answer can still come."""
-    node = knowing(BOB)
-    effects = node.hear(dead())
+def test_death_report_is_forwarded_immediately_but_accepted_only_after_a_check() -> (
+    None
+):
+    """The check takes 150 ms. Its last two pings are sent just before the end."""
+    node = non_verifier(BOB)
+
+    effects = node.receive(dead(BOB))
     assert all(effects.sent(Dead, to=name) for name in OTHERS)
     assert effects.sent(Suspect, to=BOB)
-    pings = [len(node.advance(wait).sent(Ping, to=BOB)) for wait in (0.14, 0.009)]
-    assert (pings, node.status(BOB)) == ([1, 2], b.SUSPECT)
-    assert node.status_after(0.002) is b.DEAD
+
+    assert len(node.advance(0.14).sent(Ping, to=BOB)) == 1
+    assert len(node.advance(0.009).sent(Ping, to=BOB)) == 2
+    assert node.status(BOB) is Status.SUSPECT
+    assert node.status_after(0.002, BOB) is Status.DEAD
 
 
-def test_who_answers_us_or_refutes_is_not_dead() -> None:
-    """Whoever says so, and however often; a later word is looked into anew."""
-    node = knowing(BOB)
-    ping = node.hear(dead()).sent(Ping)[-1]
-    node.hear(dead(by="ann"), Ack(ping.seq_no))
-    assert node.status_after(5) is b.SUSPECT
-    assert node.hear(dead()).sent(Ping)
-    node.hear(alive(BOB, 2, b.proven(BOB)), dead())
-    assert node.status_after(5) is b.ALIVE
+def test_death_report_is_rejected_if_the_member_acks_or_refutes() -> None:
+    node = non_verifier(BOB)
+    ping = node.receive(dead(BOB)).sent(Ping)[-1]
+
+    node.receive(dead(BOB, by="ann"), Ack(ping.seq_no))
+    assert node.status_after(5, BOB) is Status.SUSPECT
+
+    # A later report starts a new check.
+    assert node.receive(dead(BOB)).sent(Ping)
+    node.receive(signed_alive(BOB, incarnation=2), dead(BOB))
+    assert node.status_after(5, BOB) is Status.ALIVE
 
 
-def test_goodbyes_agents_and_too_many_deaths_are_believed_at_once() -> None:
-    names = b.crowd(MAX_DEATH_CHECKS + 3)
-    node = knowing(BOB, *names)
-    node.hear(dead(by=BOB), alive("agent"), dead("agent"), *map(dead, names))
-    assert (node.status(BOB), node.status("agent")) == (b.LEFT, b.DEAD)
-    assert [name for name in names if node.status(name) is b.DEAD] == names[-3:]
+def test_death_check_is_skipped_for_leaves_serf_agents_and_reports_over_the_limit() -> (
+    None
+):
+    names = b.numbered_names(MAX_DEATH_CHECKS + 3)
+    node = non_verifier(BOB, *names)
+
+    node.receive(dead(BOB, by=BOB), alive("agent"), dead("agent"), *map(dead, names))
+
+    assert node.status(BOB) is Status.LEFT
+    assert node.status("agent") is Status.DEAD
+    assert [name for name in names if node.status(name) is Status.DEAD] == names[-3:]
 
 
-ASKS_FIRST = b.quiet(check_deaths=True)
+def test_death_report_from_a_dead_or_recently_returned_member_is_ignored() -> None:
+    """Eve's reports probably describe what she saw from the far side of a partition."""
+    node = Harness(CHECK_DEATHS_CONFIG, auto_ack=True).start(BOB, EVE)
+    node.receive(suspect(EVE, by=BOB))
+    node.receive(dead(EVE, by=BOB))
 
+    effects = node.receive(dead(BOB, by=EVE))
+    assert node.status(BOB) is Status.ALIVE
+    assert "dropped.untrusted_accuser" in effects.counters()
 
-def test_the_word_of_the_dead_counts_for_nothing() -> None:
-    """Eve speaks from beyond a cut; also just after she came back."""
-    node = Driven(ASKS_FIRST, answered=True).start(BOB, EVE)
-    node.hear(suspect(EVE, by=BOB))
-    node.hear(dead(EVE, by=BOB))
-    effects = node.hear(dead(BOB))
-    assert node.status(BOB) is b.ALIVE
-    assert "dropped.untrusted_accuser" in effects.counted()
-    node.hear(alive(EVE, 2))
-    node.hear(dead(BOB), dead(BOB))
-    assert node.status(BOB) is b.ALIVE
+    node.receive(alive(EVE, incarnation=2))
+    node.receive(dead(BOB, by=EVE), dead(BOB, by=EVE))
+    assert node.status(BOB) is Status.ALIVE
+
     node.advance(31)
-    node.hear(dead(BOB))
-    assert node.status(BOB) is b.DEAD
+    node.receive(dead(BOB, by=EVE))
+    assert node.status(BOB) is Status.DEAD
 
 
-def test_the_word_of_those_who_were_only_remembered_counts() -> None:
-    """Our own restart was no cut."""
-    eve = events.PersistMember(EVE, b.address_of(EVE))
-    node = Driven(ASKS_FIRST, remembered=(eve,)).start(BOB, EVE)
-    node.hear(dead(BOB))
-    assert node.status(BOB) is b.DEAD
+def test_death_report_from_a_member_restored_from_disk_is_trusted() -> None:
+    """Eve was listed as dead only because this node restarted."""
+    node = Harness(CHECK_DEATHS_CONFIG, stored_members=(b.stored(EVE),)).start(BOB, EVE)
+
+    node.receive(dead(BOB, by=EVE))
+
+    assert node.status(BOB) is Status.DEAD
 
 
 @pytest.mark.parametrize(
-    ("incarnation", "asked"), [(7, MAX_ACCUSED_PINGS), (1, MAX_ACCUSED_PINGS), (0, 0)]
+    ("incarnation", "expected_count"),
+    [(7, MAX_ACCUSED_PINGS), (1, MAX_ACCUSED_PINGS), (0, 0)],
 )
-def test_who_is_dead_in_a_push_pull_is_only_asked(incarnation: int, asked: int) -> None:
-    """To refute just that. Some in a second, each once; nobody who has done so."""
-    node = Driven(ASKS_FIRST).start(*b.crowd(30))
-    for name in sorted(b.crowd(30) * 2):
-        node.push(b.listed(name, memberlist.State.DEAD, incarnation))
-    told = node.effects.sent(Suspect)
-    assert len(told) == len(set(told)) == asked and not node.effects.changes()
-    assert all(one.incarnation == incarnation for one in told)
+def test_member_listed_as_dead_in_a_push_pull_is_only_prompted_to_refute(
+    incarnation: int, expected_count: int
+) -> None:
+    """Prompts are rate-limited, and none is sent if the member already refuted."""
+    names = b.numbered_names(30)
+    node = Harness(CHECK_DEATHS_CONFIG).start(*names)
+
+    for name in sorted(names * 2):
+        node.receive_push_pull(b.listed(name, State.DEAD, incarnation))
+
+    suspicions = node.effects.sent(Suspect)
+    assert len(suspicions) == len(set(suspicions)) == expected_count
+    assert all(suspicion.incarnation == incarnation for suspicion in suspicions)
+    assert not node.effects.status_changes()
 
 
-# --- The proof.
+# --- Crash checks ---------------------------------------------------------------------
 
-PROOF = b.quiet(confirm_crashes=True, urgent_gossip=True)
-KEYS = {name: b.key_of(b.secret_of(name)) for name in (BOB, *OTHERS)}
+CRASH_CONFIG = b.quiet_config(confirm_crashes=True, urgent_gossip=True)
 NONCE = b"12345678"
-ENDED = Claims((encode(dead()),))
+BOB_CRASHED = Claims(messages=(encode(dead(BOB)),))
 
 
-def linked(*others: str) -> Driven:
-    """It has links to Bob, whose node had another name before, and to *others*."""
-    node = Driven(PROOF).start()
-    node.hear(
-        alive("before", meta=b.proven("before", b.secret_of(BOB))), dead("before")
-    )
+def node_linked_to_bob_and(*others: str) -> Harness:
+    """Start a node with links, and a dead record of Bob under an earlier name."""
+    node = Harness(CRASH_CONFIG).start()
+    old_meta = b.signed_meta("before", b.private_key_of(BOB))
+    node.receive(alive("before", meta=old_meta), dead("before"))
     for name in (BOB, *others):
-        node.meet(name).feed(LinkMade(KEYS[name]))
+        node.add_nodes(name)
+        node.handle(LinkMade(b.key_of(name)))
     return node
 
 
-def lose_bob(node: Driven, found: str, refused: bool = True) -> None:
-    """His link breaks. Each other one has *found* him: Gone, There, or says nothing."""
-    (dial,) = node.feed(LinkLost(KEYS[BOB])).of(OpenStream)
-    assert dial.to == b.address_of(BOB)
-    for asked in node.feed(StreamFailed(dial.stream, "…", refused)).framed(Verify):
-        for name, letter in zip(OTHERS, found.rstrip("-"), strict=False):
-            node.feed(
-                MembershipFrameReceived(
-                    KEYS[name], Verified(asked.nonce, letter == "g")
-                )
-            )
-
-
-@pytest.mark.parametrize(
-    ("found", "dead_after"), [("ggg", 0.15), ("g", 0.15), ("gg-", 0.5)]
-)
-def test_a_process_that_others_find_gone_too_is_dead(
-    found: str, dead_after: float
+def break_link_to_bob(
+    node: Harness, reports: Sequence[str] = ("gone",) * 3, refused: bool = True
 ) -> None:
-    """That is told at once, over all links and by UDP."""
-    node = linked(*OTHERS[: len(found)])
-    lose_bob(node, found)
-    assert node.advance_until(BOB, b.DEAD, limit=1) == pytest.approx(dead_after)
-    assert SendOverLinks(Claims((encode(dead(by=ME)),))) in node.effects
-    assert dead(by=ME) in node.effects.sent(Dead) and node.member(BOB).crash_confirmed
+    """
+    Break the link to Bob, fail the resulting TCP ping and deliver witness reports.
+
+    Args:
+        node: The node under test.
+        reports: One of "gone", "running" and "no response" for each of ``OTHERS``.
+        refused: Whether the TCP ping is refused, as opposed to failing in another way.
+    """
+    (tcp_ping,) = node.handle(LinkLost(b.key_of(BOB))).of(OpenStream)
+    assert tcp_ping.to == b.address_of(BOB)
+    effects = node.handle(StreamFailed(tcp_ping.stream, "failed", refused=refused))
+    for request in effects.frames(Verify):
+        for name, report in zip(OTHERS, reports, strict=False):
+            if report != "no response":
+                response = Verified(request.nonce, gone=report == "gone")
+                node.receive_frame(b.key_of(name), response)
 
 
 @pytest.mark.parametrize(
-    ("found", "refused"), [("gtg", True), ("g--", True), ("", True), ("ggg", False)]
+    ("reports", "expected_seconds"),
+    [
+        (["gone", "gone", "gone"], 0.15),
+        (["gone"], 0.15),
+        (["gone", "gone", "no response"], 0.5),
+    ],
 )
-def test_anything_less_is_no_proof(found: str, refused: bool) -> None:
-    node = linked(*OTHERS[: len(found)])
-    lose_bob(node, found, refused)
-    assert node.status_after(0.9) is b.ALIVE
+def test_crash_confirmed_by_witnesses_is_announced_over_links_and_udp(
+    reports: list[str], expected_seconds: float
+) -> None:
+    node = node_linked_to_bob_and(*OTHERS[: len(reports)])
+
+    break_link_to_bob(node, reports)
+
+    elapsed = node.advance_until(BOB, Status.DEAD, limit=1)
+    assert elapsed == pytest.approx(expected_seconds)
+    assert node.member(BOB).crash_confirmed
+    claim = dead(BOB, by=ME)
+    assert SendOverLinks(Claims(messages=(encode(claim),))) in node.effects
+    assert claim in node.effects.sent(Dead)
 
 
-@pytest.mark.parametrize("way", range(4))
-def test_an_answer_to_either_ping_a_helper_or_tcp_saves_it(way: int) -> None:
-    node = linked(*OTHERS).meet("emma")
-    lose_bob(node, "ggg")
+@pytest.mark.parametrize(
+    ("reports", "refused"),
+    [
+        pytest.param(["gone", "running", "gone"], True, id="witness-disagrees"),
+        pytest.param(
+            ["gone", "no response", "no response"], True, id="too-few-respond"
+        ),
+        pytest.param([], True, id="no-witnesses"),
+        pytest.param(["gone", "gone", "gone"], False, id="connection-not-refused"),
+    ],
+)
+def test_crash_is_not_confirmed_without_enough_evidence(
+    reports: list[str], refused: bool
+) -> None:
+    node = node_linked_to_bob_and(*OTHERS[: len(reports)])
+
+    break_link_to_bob(node, reports, refused=refused)
+
+    assert node.status_after(0.9, BOB) is Status.ALIVE
+
+
+@pytest.mark.parametrize("acked", ["first", "second", "indirect", "tcp"])
+def test_ack_to_any_ping_cancels_a_crash_check(acked: str) -> None:
+    node = node_linked_to_bob_and(*OTHERS).add_nodes("emma")
+    break_link_to_bob(node)
     node.advance(0.1)
     first, second = node.effects.sent(Ping, to=BOB)
-    (relayed,) = node.effects.sent(IndirectPing, to="emma")
-    if way < 3:
-        node.hear(Ack((first.seq_no, second.seq_no, relayed.seq_no)[way]))
+    (indirect,) = node.effects.sent(IndirectPing, to="emma")
+    seq_nos = {
+        "first": first.seq_no,
+        "second": second.seq_no,
+        "indirect": indirect.seq_no,
+    }
+
+    if acked == "tcp":
+        tcp_ping = node.effects.of(OpenStream)[0]
+        node.handle(StreamResponseReceived(tcp_ping.stream, Ack(1)))
     else:
-        node.feed(
-            events.StreamResponseReceived(node.effects.of(OpenStream)[0].stream, Ack(1))
-        )
-    assert node.status_after(0.8) is b.ALIVE
+        node.receive(Ack(seq_nos[acked]))
+
+    assert node.status_after(0.8, BOB) is Status.ALIVE
 
 
-def test_a_proof_is_void_once_its_member_has_restarted() -> None:
-    node = linked(*OTHERS)
-    lose_bob(node, "ggg")
-    node.hear(alive(BOB, 2, b.proven(BOB)))
-    assert node.status_after(0.9) is b.ALIVE
+def test_crash_check_is_discarded_if_the_member_restarts_in_the_meantime() -> None:
+    node = node_linked_to_bob_and(*OTHERS)
+    break_link_to_bob(node)
+
+    node.receive(signed_alive(BOB, incarnation=2))
+
+    assert node.status_after(0.9, BOB) is Status.ALIVE
 
 
-def test_processes_are_checked_once_each_and_a_few_at_a_time() -> None:
-    node = linked().meet(*b.crowd(20))
-    for name in sorted(b.crowd(20) * 2):
-        node.feed(MembershipFrameReceived(KEYS[BOB], Verify(NONCE, name, 1)))
+def test_crash_checks_are_deduplicated_and_limited_in_number() -> None:
+    """Each of 20 members is requested twice. The last four exceed the limit."""
+    names = b.numbered_names(20)
+    node = node_linked_to_bob_and().add_nodes(*names)
+
+    for name in sorted(names * 2):
+        node.receive_frame(b.key_of(BOB), Verify(NONCE, name, incarnation=1))
+
     assert len(node.effects.of(OpenStream)) == 16
-    assert node.effects.framed(Verified) == [Verified(NONCE, gone=False)] * 8
+    assert node.effects.frames(Verified) == [Verified(NONCE, gone=False)] * 8
 
 
-def test_a_refused_tcp_ping_is_a_hint_and_a_link_that_is_closed_is_none() -> None:
-    node = linked(*OTHERS)
-    assert node.feed(LinkLost(KEYS[BOB], "leaving")) == []
-    (dial,) = node.advance(1.5).of(OpenStream)
-    effects = node.feed(StreamFailed(dial.stream, "refused", refused=True))
-    assert effects.of(OpenStream)[0].to == dial.to
+def test_refused_tcp_ping_starts_a_crash_check_but_a_cleanly_closed_link_does_not() -> (
+    None
+):
+    node = node_linked_to_bob_and(*OTHERS)
+    assert node.handle(LinkLost(b.key_of(BOB), reason="leaving")) == []
+
+    (tcp_ping,) = node.advance(1.5).of(OpenStream)
+    effects = node.handle(StreamFailed(tcp_ping.stream, "refused", refused=True))
+    assert effects.of(OpenStream)[0].to == tcp_ping.to
 
 
 @pytest.mark.parametrize(("incarnation", "gone"), [(1, True), (2, False)])
-def test_who_is_asked_checks_that_incarnation(incarnation: int, gone: bool) -> None:
-    node = linked(*OTHERS)
-    effects = node.feed(
-        MembershipFrameReceived(KEYS[EVE], Verify(NONCE, BOB, incarnation))
-    )
-    for dial in effects.of(OpenStream):
-        node.feed(StreamFailed(dial.stream, "refused", refused=True))
-    assert node.status_after(0.2) is b.ALIVE
-    assert SendOverLinks(Verified(NONCE, gone), (KEYS[EVE],)) in node.effects
+def test_witness_confirms_a_crash_only_for_the_incarnation_that_it_knows(
+    incarnation: int, gone: bool
+) -> None:
+    """A witness only reports its result. It does not declare the member dead itself."""
+    node = node_linked_to_bob_and(*OTHERS)
+
+    effects = node.receive_frame(b.key_of(EVE), Verify(NONCE, BOB, incarnation))
+    for tcp_ping in effects.of(OpenStream):
+        node.handle(StreamFailed(tcp_ping.stream, "refused", refused=True))
+
+    assert node.status_after(0.2, BOB) is Status.ALIVE
+    response = SendOverLinks(Verified(NONCE, gone=gone), to=(b.key_of(EVE),))
+    assert response in node.effects
 
 
-def test_a_death_that_was_only_heard_of_proves_nothing() -> None:
-    node, asked = (
-        linked(*OTHERS),
-        MembershipFrameReceived(KEYS[EVE], Verify(NONCE, BOB, 1)),
-    )
-    node.hear(dead())
-    assert node.feed(asked).framed(Verified) == [Verified(NONCE, gone=False)]
-    node.feed(MembershipFrameReceived(KEYS["ann"], ENDED))
-    assert node.feed(asked).framed(Verified) == [Verified(NONCE, gone=True)]
+def test_witness_does_not_report_an_ordinary_death_as_a_crash() -> None:
+    node = node_linked_to_bob_and(*OTHERS)
+    request = Verify(NONCE, BOB, incarnation=1)
+
+    node.receive(dead(BOB))
+    effects = node.receive_frame(b.key_of(EVE), request)
+    assert effects.frames(Verified) == [Verified(NONCE, gone=False)]
+
+    node.receive_frame(b.key_of("ann"), BOB_CRASHED)
+    effects = node.receive_frame(b.key_of(EVE), request)
+    assert effects.frames(Verified) == [Verified(NONCE, gone=True)]
 
 
-def test_a_proven_death_is_believed_and_told_on() -> None:
-    """Not by who has a link to the member; and no leap, which would circle for ever."""
-    node = linked(*OTHERS)
-    node.feed(MembershipFrameReceived(KEYS[EVE], ENDED))
-    node.feed(LinkLost(KEYS[BOB]))
-    node.feed(MembershipFrameReceived(KEYS[EVE], Claims((encode(dead(BOB, 2**31)),))))
-    assert node.status(BOB) is b.ALIVE and not node.effects.framed(Claims)
-    effects = node.feed(MembershipFrameReceived(KEYS[EVE], ENDED))
-    assert (
-        node.status(BOB) is b.DEAD
-        and SendOverLinks(ENDED, exclude=KEYS[EVE]) in effects
-    )
+def test_crash_confirmation_is_accepted_and_forwarded_only_if_it_is_plausible() -> None:
+    node = node_linked_to_bob_and(*OTHERS)
+    eve = b.key_of(EVE)
+
+    # This node still has a link to Bob, which a crash would have closed.
+    node.receive_frame(eve, BOB_CRASHED)
+    node.handle(LinkLost(b.key_of(BOB)))
+    # No node applies this incarnation, so a forwarded claim would circulate forever.
+    implausible = Claims(messages=(encode(dead(BOB, incarnation=2**31)),))
+    node.receive_frame(eve, implausible)
+    assert node.status(BOB) is Status.ALIVE
+    assert not node.effects.frames(Claims)
+
+    effects = node.receive_frame(eve, BOB_CRASHED)
+    assert node.status(BOB) is Status.DEAD
+    assert SendOverLinks(BOB_CRASHED, exclude=eve) in effects
 
 
-def test_people_are_told_of_a_proof_though_the_death_was_known() -> None:
-    node = linked(*OTHERS)
-    node.hear(dead())
-    node.feed(MembershipFrameReceived(KEYS[EVE], ENDED))
-    assert node.feed(MembershipFrameReceived(KEYS["ann"], ENDED)) == []
-    node.hear(alive(BOB, 2, b.proven(BOB)))
-    told = node.effects.notified(events.MemberChanged)
-    assert [change.member.crash_confirmed for change in told] == [False, True, False]
+def test_crash_confirmation_for_an_already_dead_member_is_reported_once() -> None:
+    node = node_linked_to_bob_and(*OTHERS)
+    node.receive(dead(BOB))
+
+    node.receive_frame(b.key_of(EVE), BOB_CRASHED)
+    assert node.receive_frame(b.key_of("ann"), BOB_CRASHED) == []
+    node.receive(signed_alive(BOB, incarnation=2))
+
+    changes = node.effects.notified(events.MemberChanged)
+    assert [change.member.crash_confirmed for change in changes] == [False, True, False]

@@ -1,4 +1,4 @@
-"""How the dead are looked for, and come back."""
+"""Tests for reconnecting to dead members and recovering from partitions."""
 
 from dataclasses import replace
 
@@ -7,287 +7,430 @@ import pytest
 from gossipchat.effects import LinkMade, SendOverLinks, WantLink
 from gossipchat.membership import events
 from gossipchat.membership.config import MembershipConfig
-from gossipchat.membership.events import MembershipFrameReceived, StreamResponseReceived
+from gossipchat.membership.events import Status, StreamResponseReceived
 from gossipchat.membership.heal import FLOOD_INTERVAL, HEAL_REQUEST_TTL, RETRY_INTERVAL
 from gossipchat.types import NodeName
-from gossipchat.wire import memberlist
 from gossipchat.wire.frames import Claims, Heal
-from gossipchat.wire.memberlist import Ack, Ping, PushPull, State, Suspect, encode
+from gossipchat.wire.memberlist import (
+    Ack,
+    Alive,
+    Dead,
+    NodeState,
+    Ping,
+    PushPull,
+    State,
+    Suspect,
+    encode,
+)
 from gossipchat.wire.serf import LeaveIntent
 from tests.unit.membership import builders as b
-from tests.unit.membership.builders import BOB, EVE, ME, Driven, alive, dead, suspect
+from tests.unit.membership.builders import (
+    BOB,
+    EVE,
+    ME,
+    Harness,
+    alive,
+    dead,
+    signed_alive,
+    suspect,
+)
 
-HEALS = b.quiet(reconnect_pings=b.LAN.reconnect_pings, heal=True)
-BOBS_KEY = b.key_of(b.secret_of(BOB))
-PEER = b.key_of(b.secret_of("peer"))
+HEAL_CONFIG = b.quiet_config(reconnect_pings=b.LAN_CONFIG.reconnect_pings, heal=True)
+BOBS_KEY = b.key_of(BOB)
+PEER = b.key_of("peer")
 
 
-def tagged(*names: str) -> Driven:
-    return Driven(HEALS).start().meet(*names)
+def alive_claims(*names: str, incarnation: int) -> Claims:
+    """Build a Claims frame with an alive message for each of the given nodes."""
+    messages = tuple(encode(signed_alive(name, incarnation)) for name in names)
+    return Claims(messages=messages)
 
 
-def without_bob(*others: str, config: MembershipConfig = HEALS) -> Driven:
-    """Bob is dead and silent, the *others* answer."""
-    node = Driven(config, answered=True).start().meet(BOB, *others)
-    node.silent.add(b.address_of(BOB))
-    node.hear(dead())
+def node_with_members(*names: str) -> Harness:
+    """Start a node that knows the given live members, each with an identity key."""
+    return Harness(HEAL_CONFIG).start().add_nodes(*names)
+
+
+def node_with_bob_dead(*others: str, config: MembershipConfig = HEAL_CONFIG) -> Harness:
+    """Start a node that considers Bob dead. Every member except Bob acks its pings."""
+    node = Harness(config, auto_ack=True).start().add_nodes(BOB, *others)
+    node.unresponsive.add(b.address_of(BOB))
+    node.receive(dead(BOB))
     return node
 
 
-def ping_of(name: NodeName, at: str = "") -> Ping:
-    return Ping(7, ME, b.address_of(at or name), name)
+def ping_from(name: NodeName, address_of: str | None = None) -> Ping:
+    """Build a ping from a member, optionally sent from another member's address."""
+    source = b.address_of(address_of or name)
+    return Ping(seq_no=7, node=ME, source=source, source_node=name)
 
 
-@pytest.mark.parametrize(("others", "least", "most"), [(0, 600, 600), (14, 30, 70)])
-def test_the_living_share_short_pings_to_the_dead(
-    others: int, least: int, most: int
+def heal_requests(effects: b.Effects) -> dict[NodeName, int]:
+    """Collect the names and incarnations from all Heal frames that were sent."""
+    return dict(request for frame in effects.frames(Heal) for request in frame.members)
+
+
+@pytest.mark.parametrize(
+    ("other_members", "min_pings", "max_pings"), [(0, 600, 600), (14, 30, 70)]
+)
+def test_live_members_share_the_work_of_pinging_a_dead_member(
+    other_members: int, min_pings: int, max_pings: int
 ) -> None:
-    pings = without_bob(*b.crowd(others)).advance(600).sent(Ping, to=BOB)
-    assert least <= len(pings) <= most
+    """
+    A lone node pings once per period. With 15 live members, each sends 1.25 / 15 pings
+    per period, or about 50 in 600 seconds. The pings omit the name to stay small.
+    """
+    node = node_with_bob_dead(*b.numbered_names(other_members))
+
+    pings = node.advance(600).sent(Ping, to=BOB)
+
+    assert min_pings <= len(pings) <= max_pings
     assert max(len(encode(ping)) for ping in pings) <= 20
 
 
-@pytest.mark.parametrize("here", [True, False])
-def test_they_are_pinged_long_after_they_are_listed_no_more(here: bool) -> None:
-    node = without_bob(config=replace(HEALS, dead_timeout=60.0, reap_interval=15.0))
-    assert node.status_after(120) is None and node.advance(10).sent(Ping)
-    pruned = b.serf(LeaveIntent(3, BOB, prune=True))
-    node.feed(events.ForgetMemberRequest(BOB)) if here else node.hear(pruned)
+@pytest.mark.parametrize("forgotten_locally", [True, False])
+def test_reaped_member_is_pinged_until_it_is_explicitly_forgotten(
+    forgotten_locally: bool,
+) -> None:
+    """A partition can last longer than a dead member stays in the member list."""
+    config = replace(HEAL_CONFIG, dead_timeout=60.0, reap_interval=15.0)
+    node = node_with_bob_dead(config=config)
+    node.advance(120)
+    assert node.status(BOB) is None
+    assert node.advance(10).sent(Ping)
+
+    if forgotten_locally:
+        node.handle(events.ForgetMemberRequest(BOB))
+    else:
+        node.receive(b.serf(LeaveIntent(3, BOB, prune=True)))
+
     assert not node.advance(10).sent(Ping)
 
 
-def test_who_came_back_and_has_left_since_is_not_looked_for() -> None:
-    soon = replace(HEALS, dead_timeout=60.0, left_timeout=60.0, reap_interval=15.0)
-    node = without_bob(config=soon)
+def test_reaped_member_that_returns_and_then_leaves_is_no_longer_pinged() -> None:
+    config = replace(
+        HEAL_CONFIG, dead_timeout=60.0, left_timeout=60.0, reap_interval=15.0
+    )
+    node = node_with_bob_dead(config=config)
     node.advance(120)
-    node.hear(alive(BOB, 2, b.proven(BOB)), dead(BOB, 2, by=BOB))
-    assert node.status_after(120) is None and not node.advance(10).sent(Ping)
+
+    bob_returns = signed_alive(BOB, incarnation=2)
+    bob_leaves = dead(BOB, incarnation=2, by=BOB)
+    node.receive(bob_returns, bob_leaves)
+    node.advance(120)
+
+    assert node.status(BOB) is None
+    assert not node.advance(10).sent(Ping)
 
 
-def test_who_answers_is_asked_by_name_and_then_greeted() -> None:
-    """Another node may live there by now. Our incarnation rises once for each cut."""
-    node = without_bob()
+def test_dead_member_that_acks_is_pinged_by_name_and_then_greeted() -> None:
+    """
+    Another node may have taken over the address, so the node confirms Bob's identity
+    before greeting him. It increments its own incarnation only once per partition.
+    """
+    node = node_with_bob_dead()
+
     for _ in range(2):
-        first = node.advance(2).sent(Ping)[-1]
-        (again,) = node.hear(Ack(first.seq_no)).sent(Ping)
-        assert (first.node, again.node) == ("", BOB)
-        greeting = node.hear(Ack(again.seq_no)).sent(object, to=BOB)
-        assert list(map(type, greeting)) == [Ping, Suspect, memberlist.Alive]
+        anonymous_ping = node.advance(2).sent(Ping)[-1]
+        assert anonymous_ping.node == ""
+
+        (named_ping,) = node.receive(Ack(anonymous_ping.seq_no)).sent(Ping)
+        assert named_ping.node == BOB
+
+        greeting = node.receive(Ack(named_ping.seq_no)).sent(object, to=BOB)
+        message_types = [type(message) for message in greeting]
+        assert message_types == [Ping, Suspect, Alive]
         assert node.incarnation(ME) == 2
-    late = node.advance(2).sent(Ping)[-1]
-    node.hear(alive(BOB, 2, b.proven(BOB)))
-    (again,) = node.hear(Ack(late.seq_no)).sent(Ping)  # it may not know us
-    assert again.source_node == ME and node.hear(Ack(again.seq_no)) == []
+
+    # Bob is marked alive while a ping is in flight. He may still consider us dead, so
+    # he gets a ping that identifies us, but he no longer needs a greeting.
+    anonymous_ping = node.advance(2).sent(Ping)[-1]
+    node.receive(signed_alive(BOB, incarnation=2))
+    (named_ping,) = node.receive(Ack(anonymous_ping.seq_no)).sent(Ping)
+    assert named_ping.source_node == ME
+    assert node.receive(Ack(named_ping.seq_no)) == []
 
 
-@pytest.mark.parametrize(("count", "within"), [(5, 5), (40, 80)])
-def test_the_dead_are_pinged_in_turn(count: int, within: int) -> None:
-    node = tagged(*b.crowd(count))
-    node.hear(*(dead(name, by=ME) for name in b.crowd(count)))
-    effects = node.advance(within)
-    assert all(effects.sent(Ping, to=name) for name in b.crowd(count))
+def test_dead_member_pinging_from_new_address_gets_one_suspicion_per_interval() -> None:
+    """
+    Bob pings twice per interval and gets one suspicion. Eve gets none: she is a Serf
+    agent with no identity key, so she could not prove that she has moved.
+    """
+    node = node_with_bob_dead()
+    node.receive(alive(EVE), dead(EVE, by=ME))
+    pings = [ping_from(name, address_of="carl") for name in (BOB, BOB, EVE)]
 
-
-def test_the_dead_that_ping_from_elsewhere_hear_that_they_are_suspected() -> None:
-    """Once in a while; but no agent, which could not show that it has moved."""
-    node = without_bob()
-    node.hear(alive(EVE), dead(EVE, by=ME))
     for _ in range(2):
-        effects = node.hear(*(ping_of(name, at="carl") for name in (BOB, BOB, EVE)))
-        assert effects.sent(Suspect, to="carl") == [suspect(by=ME)]
+        effects = node.receive(*pings)
+        assert effects.sent(Suspect, to="carl") == [suspect(BOB, by=ME)]
         assert not effects.sent(Ping)
         node.now += RETRY_INTERVAL
 
 
-def test_who_is_said_to_have_left_and_pings_us_is_told_to_refute() -> None:
-    """An old disk may remember a goodbye of long ago, and tell it to others."""
-    node = without_bob()
-    node.hear(b.serf(LeaveIntent(3, BOB)))
-    assert node.status(BOB) is b.LEFT
-    assert node.hear(ping_of(BOB)).sent(Suspect, to=BOB) == [suspect(by=ME)]
+def test_new_link_triggers_a_ping_only_if_the_peer_is_considered_dead() -> None:
+    (ping,) = node_with_bob_dead().handle(LinkMade(BOBS_KEY)).sent(Ping)
+    assert ping.node == BOB
+
+    assert node_with_bob_dead().handle(LinkMade(PEER)) == []
 
 
-def test_who_is_dead_and_makes_a_link_is_pinged_at_once() -> None:
-    (ping,) = without_bob().feed(LinkMade(BOBS_KEY)).sent(Ping)
-    assert ping.node == BOB and not without_bob().feed(LinkMade(PEER))
+def test_node_joins_through_an_unknown_sender_only_if_it_knows_no_members() -> None:
+    """Pings from two senders in quick succession start only one push/pull."""
+    lone_node = node_with_members()
+    push_pulls = lone_node.receive(ping_from(BOB), ping_from(EVE)).push_pulls()
+    assert len(push_pulls) == 1
+
+    node_in_cluster = node_with_members(EVE)
+    assert not node_in_cluster.receive(ping_from(BOB)).push_pulls()
 
 
-def test_who_knows_nobody_joins_by_whoever_pings_it() -> None:
-    assert len(tagged().hear(ping_of(BOB), ping_of(EVE)).pushed()) == 1
-    assert not tagged(EVE).hear(ping_of(BOB)).pushed()
+@pytest.mark.parametrize(
+    ("remote_members", "expected_requests"),
+    [
+        pytest.param(
+            [b.listed(BOB), b.listed(EVE, State.DEAD, incarnation=3)],
+            {BOB: 1, EVE: 3},
+            id="each-side-considers-the-other-dead",
+        ),
+        pytest.param(
+            [b.listed(BOB, incarnation=5)],
+            {BOB: 1, EVE: 1},
+            id="other-side-has-forgotten-eve",
+        ),
+        pytest.param(
+            [b.listed(BOB), b.listed(EVE, State.DEAD, incarnation=2**32 - 1)],
+            {BOB: 1},
+            id="implausible-incarnation-is-ignored",
+        ),
+        pytest.param(
+            [b.listed(EVE, State.LEFT)],
+            {EVE: 1},
+            id="other-side-believes-eve-left",
+        ),
+        pytest.param(
+            [b.listed(BOB, State.DEAD), b.listed(EVE)],
+            {},
+            id="both-sides-agree",
+        ),
+    ],
+)
+def test_members_alive_on_only_one_side_are_listed_in_heal_frame(
+    remote_members: list[NodeState], expected_requests: dict[NodeName, int]
+) -> None:
+    """
+    On our side, Bob is dead and Eve is alive. Bob pings us, so we compare member lists
+    with him. The Heal frame gives the incarnation that each member must exceed.
+    """
+    node = node_with_bob_dead(EVE)
+
+    ((open_stream, request),) = node.receive(ping_from(BOB)).push_pulls()
+    assert {member.name for member in request.nodes} == {ME, EVE}
+    assert WantLink(BOBS_KEY, b.address_of(BOB)) in node.effects
+
+    node.advance(FLOOD_INTERVAL)
+    response = PushPull(join=False, nodes=tuple(remote_members))
+    effects = node.handle(StreamResponseReceived(open_stream.stream, response))
+    assert heal_requests(effects) == expected_requests
+
+    # The link to Bob opens after the flood, so the requests are repeated on it.
+    effects = node.handle(LinkMade(BOBS_KEY))
+    assert heal_requests(effects) == expected_requests
 
 
-def test_who_was_where_we_are_now_is_not_contacted() -> None:
-    """A node that was killed and came back under another name would ask itself."""
-    node = Driven(HEALS).start()
-    node.hear(alive("before", address=b.MY_ADDRESS), dead("before"))
-    assert node.status("before") is b.DEAD
+def test_node_listed_in_heal_frame_bumps_incarnation_and_forwards_once() -> None:
+    node = node_with_members(BOB)
+    heal = Heal(members=((ME, 5),))
+
+    effects = node.receive_frame(PEER, heal)
+    assert SendOverLinks(heal, exclude=PEER) in effects
+
+    (claims,) = node.advance(FLOOD_INTERVAL).frames(Claims)
+    assert len(claims.messages) == 1
+    assert node.incarnation(ME) == 6
+
+    assert node.receive_frame(PEER, heal) == []
+
+
+def test_overlapping_heal_frames_are_coalesced_so_each_name_is_forwarded_once() -> None:
+    """
+    Hundreds of members can make contact at the same time. The second round shows that
+    the same names are forwarded again after a later partition.
+    """
+    names = [NodeName(f"m{number}") for number in range(100)]
+    node = node_with_members(*names)
+
+    for _ in range(2):
+        node.effects.clear()
+        for start in range(len(names)):
+            requests = tuple((name, 1) for name in names[start : start + 10])
+            node.receive_frame(PEER, Heal(members=requests))
+        node.advance(HEAL_REQUEST_TTL)
+
+        forwarded = node.effects.frames(Heal)
+        assert [name for frame in forwarded for name, _ in frame.members] == names
+        # The first frame is forwarded immediately. The other 90 names are collected
+        # and sent in frames of at most 64.
+        assert [len(frame.members) for frame in forwarded] == [10, 64, 26]
+
+
+def test_heal_frame_with_unknown_name_or_implausible_incarnation_is_ignored() -> None:
+    node = node_with_members(BOB)
+    unknown_member = (NodeName("nobody"), 1)
+    implausible_incarnation = (ME, 2_000_000)
+    heal = Heal(members=(unknown_member, implausible_incarnation))
+
+    assert node.receive_frame(PEER, heal) == []
+
+
+def test_heal_discards_death_reports_that_have_not_been_gossiped_yet() -> None:
+    """They would otherwise reach the other side, where those members are healthy."""
+    node = node_with_members(BOB, "carl")
+    node.receive(dead(BOB))
+
+    node.receive_frame(PEER, Heal(members=((ME, 1),)))
+
+    assert dead(BOB) not in node.advance(3).sent(Dead)
+
+
+def test_members_that_are_still_dead_shortly_after_a_heal_are_pinged() -> None:
+    node = node_with_members(BOB, "carl")
+    node.receive(dead(BOB), dead("carl"))
+
+    node.receive_frame(PEER, Heal(members=((ME, 1),)))
+
+    effects = node.advance(0.4)
+    assert effects.sent(Ping, to=BOB)
+    assert effects.sent(Ping, to="carl")
+
+
+def test_alive_messages_that_arrive_together_are_flooded_in_one_frame() -> None:
+    """
+    Bob has already refuted, so the node floods his alive message immediately. The other
+    alive messages are collected and follow 10 ms later.
+    """
+    names = b.numbered_names(20)
+    node = node_with_members(BOB, *names)
+
+    node.receive_frame(PEER, Heal(members=((BOB, 0),)))
+    for name in names:
+        node.receive_frame(PEER, alive_claims(name, incarnation=7))
+
+    assert node.effects.frames(Claims) == [alive_claims(BOB, incarnation=1)]
+    combined = SendOverLinks(alive_claims(*names, incarnation=7), exclude=PEER)
+    assert combined in node.advance(FLOOD_INTERVAL)
+    assert not node.advance(0.1).frames(Claims)
+
+
+@pytest.mark.parametrize(
+    ("seconds_dead", "incarnation", "expected"),
+    [(0, 2, Status.ALIVE), (0, 1, Status.DEAD), (90, 1, Status.ALIVE)],
+)
+def test_alive_message_in_a_claims_frame_revives_a_member_if_it_is_newer(
+    seconds_dead: int, incarnation: int, expected: Status
+) -> None:
+    """Once Bob has left the SWIM table, any incarnation counts as newer."""
+    node = node_with_bob_dead()
+    node.advance(seconds_dead)
+
+    node.receive_frame(PEER, alive_claims(BOB, incarnation=incarnation))
+
+    assert node.status(BOB) is expected
+
+
+def test_malformed_message_in_a_claims_frame_is_skipped() -> None:
+    node = node_with_members(BOB)
+    frame = Claims(messages=(b"\xff\xff", encode(signed_alive(EVE))))
+
+    effects = node.receive_frame(PEER, frame)
+
+    assert node.status(EVE) is Status.ALIVE
+    assert effects.counters() == ["dropped.malformed_claim"]
+
+
+@pytest.mark.parametrize(("dead_count", "seconds"), [(5, 5), (40, 80)])
+def test_dead_members_are_pinged_round_robin(dead_count: int, seconds: int) -> None:
+    names = b.numbered_names(dead_count)
+    node = node_with_members(*names)
+    node.receive(*(dead(name, by=ME) for name in names))
+
+    effects = node.advance(seconds)
+
+    assert all(effects.sent(Ping, to=name) for name in names)
+
+
+def test_departed_member_that_pings_us_is_prompted_to_refute() -> None:
+    """A node with an old data directory can spread a leave intent from long ago."""
+    node = node_with_bob_dead()
+    node.receive(b.serf(LeaveIntent(3, BOB)))
+    assert node.status(BOB) is Status.LEFT
+
+    effects = node.receive(ping_from(BOB))
+
+    assert effects.sent(Suspect, to=BOB) == [suspect(BOB, by=ME)]
+
+
+def test_dead_member_at_our_own_address_is_not_pinged() -> None:
+    """A node that restarted under a new name would otherwise ping itself."""
+    node = Harness(HEAL_CONFIG).start()
+    node.receive(alive("before", address=b.MY_ADDRESS), dead("before"))
+    assert node.status("before") is Status.DEAD
+
     assert not node.advance(60).sent(Ping)
 
 
 @pytest.mark.parametrize(
-    ("others", "by", "least", "most"),
-    [(0, EVE, 50, 50), (9, EVE, 1, 12), (0, BOB, 0, 0)],
-)
-def test_the_dead_are_tried_as_serf_does(
-    others: int, by: str, least: int, most: int
-) -> None:
-    """By a join every 30 s, with probability dead / living; nobody who has left."""
-    node = without_bob(*b.crowd(others), config=b.quiet(reconnect_interval=30))
-    node.hear(dead(by=by))
-    tries = node.advance(1500).pushed()
-    assert least <= len(tries) <= most
-    answer = PushPull(True, (b.listed(BOB, meta=b.proven(BOB)),))
-    for dial, told in tries:
-        node.feed(StreamResponseReceived(dial.stream, answer))
-        assert (dial.to, told.join) == (b.address_of(BOB), True)
-        assert node.status(BOB) is b.ALIVE
-
-
-def old(name: str, left: bool = False) -> events.PersistMember:
-    return events.PersistMember(NodeName(name), b.address_of(name), left=left)
-
-
-def test_what_the_disk_knew_is_listed_as_dead_until_heard_of() -> None:
-    """With its key; and that it left, if it did."""
-    bob = events.PersistMember(BOB, b.address_of(BOB), BOBS_KEY)
-    node = Driven(b.quiet(), remembered=(bob, old(EVE, left=True))).start()
-    assert (node.status(BOB), node.status(EVE)) == (b.DEAD, b.LEFT)
-    assert node.member(BOB).key == BOBS_KEY
-    assert not node.membership.has_live_member_at(b.address_of(BOB))
-    node.hear(alive(meta=b.proven(BOB, b.secret_of(EVE))))
-    assert node.status(BOB) is b.DEAD
-    node.hear(alive(meta=b.proven(BOB)))
-    assert node.status(BOB) is b.ALIVE
-
-
-def test_our_own_name_in_the_disk_is_not_another_member() -> None:
-    """Nobody is looked for who is ourselves."""
-    node = Driven(HEALS, remembered=(old("me"),)).start()
-    assert not node.advance(10).sent(Ping)
-    assert node.status("me") is b.ALIVE
-
-
-def test_no_more_is_taken_from_the_disk_than_fits() -> None:
-    """max_members, this node included: those that were alive last."""
-    many = tuple(old(f"n{number}") for number in range(20))
-    node = Driven(b.quiet(max_members=5), remembered=many).start()
-    assert node.membership.names() == ["me", "n0", "n1", "n2", "n3"]
-
-
-@pytest.mark.parametrize(
-    ("theirs", "named"),
+    ("other_members", "declared_by", "min_attempts", "max_attempts"),
     [
-        ([b.listed(BOB), b.listed(EVE, State.DEAD, 3)], {BOB: 1, EVE: 3}),
-        ([b.listed(BOB, incarnation=5)], {BOB: 1, EVE: 1}),
-        ([b.listed(BOB), b.listed(EVE, State.DEAD, 2**32 - 1)], {BOB: 1}),
-        ([b.listed(EVE, State.LEFT)], {EVE: 1}),
-        ([b.listed(BOB, State.DEAD), b.listed(EVE)], {}),
+        pytest.param(0, EVE, 50, 50, id="only-live-member"),
+        pytest.param(9, EVE, 1, 12, id="ten-live-members"),
+        pytest.param(0, BOB, 0, 0, id="bob-left"),
     ],
 )
-def test_who_differs_is_named_to_all(
-    theirs: list[memberlist.NodeState], named: object
+def test_node_tries_to_rejoin_dead_members_over_tcp_as_serf_does(
+    other_members: int, declared_by: str, min_attempts: int, max_attempts: int
 ) -> None:
-    """With the incarnation to beat. We list only the living, and ask for a link."""
-    node = without_bob(EVE)
-    ((dial, ours),) = node.hear(ping_of(BOB)).pushed()
-    assert {one.name for one in ours.nodes} == {ME, EVE}
-    assert WantLink(BOBS_KEY, b.address_of(BOB)) in node.effects
-    node.advance(FLOOD_INTERVAL)
-    told = node.feed(
-        StreamResponseReceived(dial.stream, PushPull(False, tuple(theirs)))
-    )
-    for effects in (told, node.feed(LinkMade(BOBS_KEY))):
-        assert dict(row for one in effects.framed(Heal) for row in one.members) == named
+    """Every 30 seconds, the node makes an attempt with probability dead / live."""
+    config = b.quiet_config(reconnect_interval=30)
+    node = node_with_bob_dead(*b.numbered_names(other_members), config=config)
+    node.receive(dead(BOB, by=declared_by))
+
+    attempts = node.advance(1500).push_pulls()
+
+    assert min_attempts <= len(attempts) <= max_attempts
+    response = PushPull(join=True, nodes=(b.listed(BOB, meta=b.signed_meta(BOB)),))
+    for opened, request in attempts:
+        node.handle(StreamResponseReceived(opened.stream, response))
+        assert opened.to == b.address_of(BOB)
+        assert request.join
+        assert node.status(BOB) is Status.ALIVE
 
 
-def told(incarnation: int, *names: str) -> Claims:
-    return Claims(
-        tuple(encode(alive(name, incarnation, b.proven(name))) for name in names)
-    )
+def test_member_restored_from_disk_is_dead_until_it_returns_with_its_key() -> None:
+    bob = events.PersistMember(BOB, b.address_of(BOB), key=BOBS_KEY)
+    eve = b.stored(EVE, left=True)
+    node = Harness(b.quiet_config(), stored_members=(bob, eve)).start()
+    assert node.status(BOB) is Status.DEAD
+    assert node.status(EVE) is Status.LEFT
+    assert node.member(BOB).key == BOBS_KEY
+    assert not node.membership.has_live_member_at(b.address_of(BOB))
+
+    node.receive(alive(BOB, meta=b.signed_meta(BOB, b.private_key_of(EVE))))
+    assert node.status(BOB) is Status.DEAD
+
+    node.receive(signed_alive(BOB))
+    assert node.status(BOB) is Status.ALIVE
 
 
-def test_who_is_named_raises_its_incarnation_and_passes_it_on_once() -> None:
-    node, heal = tagged(BOB), Heal(((ME, 5),))
-    assert SendOverLinks(heal, exclude=PEER) in node.feed(
-        MembershipFrameReceived(PEER, heal)
-    )
-    (claims,) = node.advance(FLOOD_INTERVAL).framed(Claims)
-    assert (len(claims.messages), node.incarnation(ME)) == (1, 6)
-    assert node.feed(MembershipFrameReceived(PEER, heal)) == []
+def test_stored_member_with_our_own_name_is_not_restored() -> None:
+    node = Harness(HEAL_CONFIG, stored_members=(b.stored(ME),)).start()
+
+    assert not node.advance(10).sent(Ping)
+    assert node.status(ME) is Status.ALIVE
 
 
-def test_many_heals_that_name_the_same_go_on_as_one() -> None:
-    """Hundreds may make contact in one moment. A later cut names them anew."""
-    names = [NodeName(f"m{number}") for number in range(100)]
-    node = tagged(*names)
-    for _ in range(2):
-        node.effects.clear()
-        for first in range(len(names)):
-            named = tuple((name, 1) for name in names[first : first + 10])
-            node.feed(MembershipFrameReceived(PEER, Heal(named)))
-        node.advance(HEAL_REQUEST_TTL)
-        heals = node.effects.framed(Heal)
-        assert [name for heal in heals for name, _ in heal.members] == names
-        assert [len(heal.members) for heal in heals] == [10, 64, 26]
+def test_stored_members_are_restored_in_order_up_to_max_members() -> None:
+    stored = tuple(map(b.stored, b.numbered_names(20)))
 
+    node = Harness(b.quiet_config(max_members=5), stored_members=stored).start()
 
-def test_made_up_names_and_leaps_go_nowhere() -> None:
-    heal = Heal(((NodeName("nobody"), 1), (ME, 2_000_000)))
-    assert tagged(BOB).feed(MembershipFrameReceived(PEER, heal)) == []
-
-
-def test_a_heal_drops_the_deaths_that_wait() -> None:
-    """Else they would be told to the other side, which is well."""
-    node = tagged(BOB, "carl")
-    node.hear(dead(BOB))
-    node.feed(MembershipFrameReceived(PEER, Heal(((ME, 1),))))
-    told = [message for _, message in node.advance(3).sent_to()]
-    assert dead(BOB) not in told
-
-
-def test_the_still_dead_are_looked_for() -> None:
-    """The only one alive is lowest in any hash."""
-    node = tagged(BOB, "carl")
-    node.hear(dead(BOB), dead("carl"))
-    node.feed(MembershipFrameReceived(PEER, Heal(((ME, 1),))))
-    sought = {to for to, m in node.advance(0.4).sent_to() if isinstance(m, Ping)}
-    assert sought >= {b.address_of(BOB), b.address_of("carl")}
-
-
-def test_claims_of_one_moment_are_flooded_together() -> None:
-    """Who knows that a named one has risen says so at once; others follow in 10 ms."""
-    node = tagged(BOB, *b.crowd(20))
-    node.feed(MembershipFrameReceived(PEER, Heal(((BOB, 0),))))
-    for name in b.crowd(20):
-        node.feed(MembershipFrameReceived(PEER, told(7, name)))
-    assert node.effects.framed(Claims) == [told(1, BOB)]
-    assert SendOverLinks(told(7, *b.crowd(20)), exclude=PEER) in node.advance(
-        FLOOD_INTERVAL
-    )
-    assert not node.advance(0.1).framed(Claims)
-
-
-@pytest.mark.parametrize(
-    ("dead_for", "incarnation", "status"),
-    [(0, 2, b.ALIVE), (0, 1, b.DEAD), (90, 1, b.ALIVE)],
-)
-def test_a_claim_over_a_link_counts(
-    dead_for: int, incarnation: int, status: object
-) -> None:
-    """At any incarnation, once SWIM has forgotten the member."""
-    node = without_bob()
-    node.advance(dead_for)
-    node.feed(MembershipFrameReceived(PEER, told(incarnation, BOB)))
-    assert node.status(BOB) is status
-
-
-def test_rubbish_among_claims_is_skipped() -> None:
-    node, whole = tagged(BOB), told(1, EVE)
-    effects = node.feed(
-        MembershipFrameReceived(PEER, Claims((b"\xff\xff", *whole.messages)))
-    )
-    assert (node.status(EVE), effects.counted()) == (
-        b.ALIVE,
-        ["dropped.malformed_claim"],
-    )
+    assert node.membership.names() == ["me", "n0", "n1", "n2", "n3"]

@@ -1,4 +1,4 @@
-"""Whose a name is: who answers at its last address keeps it; and the tag gc."""
+"""Tests for name conflicts, address changes and the identity tag."""
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 
@@ -6,7 +6,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gossipchat.membership import events
-from gossipchat.membership.events import OpenStream, StreamResponseReceived
+from gossipchat.membership.config import MembershipConfig
+from gossipchat.membership.events import (
+    LeaveDone,
+    OpenStream,
+    Status,
+    StreamResponseReceived,
+)
 from gossipchat.membership.identity import (
     IDENTITY_TAG,
     fallback_name,
@@ -18,174 +24,230 @@ from gossipchat.types import Address, NodeName
 from gossipchat.wire.memberlist import OUR_VSN, Ack, NodeState, Ping, PushPull, State
 from gossipchat.wire.serf import encode_tags
 from tests.unit.membership import builders as b
-from tests.unit.membership.builders import BOB, EVE, ME, Driven, alive, dead
+from tests.unit.membership.builders import BOB, EVE, ME, Harness, alive, dead
 
-NEW = Address("10.8.8.8", 7946)
-SECRET = b.secret_of(BOB)
-KEY, EVES_KEY = b.key_of(SECRET), b.key_of(b.secret_of(EVE))
-SECOND = fallback_name(ME, b.key_of(b.MY_SECRET))
+NEW_ADDRESS = Address("10.8.8.8", 7946)
+BOBS_PRIVATE_KEY = b.private_key_of(BOB)
+BOBS_KEY = b.key_of(BOB)
+MY_FALLBACK_NAME = fallback_name(ME, b.MY_KEY)
 
 
-def known(meta: bytes = b"") -> Driven:
-    node = Driven(b.quiet(), answered=True).start(EVE)
-    node.hear(alive(meta=meta))
+def node_that_knows_bob(meta: bytes = b"") -> Harness:
+    node = Harness(b.quiet_config(), auto_ack=True).start(EVE)
+    node.receive(alive(BOB, meta=meta))
     node.effects.clear()
     return node
 
 
-def test_who_answers_at_its_address_keeps_its_name() -> None:
-    """Whatever is gossiped, a goodbye included; people are told once."""
-    node = known()
-    node.hear(dead(incarnation=7, by=BOB))
-    claim = alive(incarnation=9, address=NEW)
-    node.hear(claim)
+def finish_handshake(node: Harness, check: events.CheckIdentity, found: bool) -> None:
+    node.handle(events.IdentityChecked(check.key, check.address, found=found))
+
+
+def newcomer_with_rival(
+    rival_state: State = State.ALIVE, rival_responds: bool = True
+) -> Harness:
+    """Join through Bob, whose member list already has our name at ``NEW_ADDRESS``."""
+    local = LocalNode(ME, b.MY_ADDRESS, b.MY_KEY, fallback=(MY_FALLBACK_NAME, ""))
+    node = Harness(b.quiet_config(), local=local, auto_ack=True).start()
+    if not rival_responds:
+        node.unresponsive.add(NEW_ADDRESS)
+
+    (opened,) = node.handle(events.JoinClusterRequest(b.address_of(BOB))).of(OpenStream)
+    rival = NodeState(
+        name=ME,
+        address=NEW_ADDRESS,
+        meta=b"",
+        incarnation=3,
+        state=rival_state,
+        vsn=OUR_VSN,
+    )
+    response = PushPull(join=True, nodes=(b.listed(BOB), rival))
+    node.handle(StreamResponseReceived(opened.stream, response))
+    return node
+
+
+# --- Other members' names -------------------------------------------------------------
+
+
+def test_member_that_responds_at_its_old_address_keeps_its_name() -> None:
+    """An attacker forges Bob's leave message and then claims his name, twice."""
+    node = node_that_knows_bob()
+    node.receive(dead(BOB, incarnation=7, by=BOB))
+    claim = alive(BOB, incarnation=9, address=NEW_ADDRESS)
+
+    node.receive(claim)
     node.advance(5)
-    node.hear(claim)
+    node.receive(claim)
+
     assert node.member(BOB).address == b.address_of(BOB)
     assert len(node.effects.warnings()) == 1
 
 
-def test_a_name_that_nobody_answers_to_is_free() -> None:
-    """Whatever its incarnation was; helpers are asked as well."""
-    node = known()
-    node.silent.add(b.address_of(BOB))
-    node.hear(dead(incarnation=7))
-    node.hear(alive(incarnation=1, address=NEW))
+def test_name_moves_to_a_new_address_if_the_old_address_does_not_respond() -> None:
+    """The new claim is accepted even though its incarnation is lower."""
+    node = node_that_knows_bob()
+    node.unresponsive.add(b.address_of(BOB))
+    node.receive(dead(BOB, incarnation=7))
+
+    node.receive(alive(BOB, incarnation=1, address=NEW_ADDRESS))
     node.advance(3)
-    assert (node.status(BOB), node.member(BOB).address) == (b.ALIVE, NEW)
+
+    assert node.status(BOB) is Status.ALIVE
+    assert node.member(BOB).address == NEW_ADDRESS
 
 
-def test_a_key_counts_once_it_is_proven_at_that_address() -> None:
-    """Anybody can copy a tag, or make one for another's address."""
-    node = known(b.proven(BOB))
-    claim = alive(incarnation=2, meta=b.proven(BOB, b.secret_of(EVE)))
-    (asked,) = node.hear(claim).of(events.CheckIdentity)
-    assert asked == events.CheckIdentity(EVES_KEY, b.address_of(BOB))
-    node.feed(events.IdentityChecked(asked.key, asked.address, found=False))
-    assert node.member(BOB).key == b.key_of(b.secret_of(BOB))
-    assert not node.hear(claim), "no second handshake at once"
+def test_new_key_is_accepted_only_after_a_handshake_finds_it_at_the_address() -> None:
+    """Anyone can sign an identity tag for another member's name."""
+    node = node_that_knows_bob(b.signed_meta(BOB))
+    claim = alive(BOB, incarnation=2, meta=b.signed_meta(BOB, b.private_key_of(EVE)))
+
+    (check,) = node.receive(claim).of(events.CheckIdentity)
+    assert check == events.CheckIdentity(b.key_of(EVE), b.address_of(BOB))
+    finish_handshake(node, check, found=False)
+    assert node.member(BOB).key == BOBS_KEY
+
+    # A failed handshake is not retried for a few seconds.
+    assert not node.receive(claim)
     node.advance(4)
-    node.hear(claim)
-    node.feed(events.IdentityChecked(asked.key, asked.address, found=True))
-    assert node.member(BOB).key == EVES_KEY
+
+    node.receive(claim)
+    finish_handshake(node, check, found=True)
+    assert node.member(BOB).key == b.key_of(EVE)
 
 
-def test_a_new_address_that_is_not_reached_is_tried_for_half_a_minute() -> None:
-    """Nobody may tell of it again; and it may be forged."""
-    node = known(b.proven(BOB))
-    node.hear(dead(), alive(incarnation=2, meta=b.proven(BOB), address=NEW))
-    tried = []
+def test_claim_with_an_unreachable_new_address_is_retried_for_thirty_seconds() -> None:
+    """The claim may never be gossiped again, but it may also be forged."""
+    node = node_that_knows_bob(b.signed_meta(BOB))
+    moved = alive(BOB, incarnation=2, meta=b.signed_meta(BOB), address=NEW_ADDRESS)
+    node.receive(dead(BOB), moved)
+
+    retry_times = []
     for second in range(60):
-        node.feed(events.IdentityChecked(KEY, NEW, found=False))
-        tried += [second] * len(node.advance(1).of(events.CheckIdentity))
-    assert len(tried) >= 6 and 25 <= tried[-1] <= 30
+        node.handle(events.IdentityChecked(BOBS_KEY, NEW_ADDRESS, found=False))
+        retry_times += [second] * len(node.advance(1).of(events.CheckIdentity))
+
+    assert len(retry_times) >= 6
+    assert 25 <= retry_times[-1] <= 30
 
 
-def test_who_has_no_key_is_believed_when_the_one_of_before_is_gone() -> None:
-    """A Serf agent in its place."""
-    node = known(b.proven(BOB))
-    (asked,) = node.hear(alive(incarnation=2)).of(events.CheckIdentity)
-    node.feed(events.IdentityChecked(asked.key, asked.address, found=True))
+def test_serf_agent_replaces_a_node_only_once_the_old_key_is_gone() -> None:
+    node = node_that_knows_bob(b.signed_meta(BOB))
+    claim_without_key = alive(BOB, incarnation=2)
+
+    (check,) = node.receive(claim_without_key).of(events.CheckIdentity)
+    finish_handshake(node, check, found=True)
     assert node.member(BOB).key is not None
-    node.hear(alive(incarnation=2))
-    node.feed(events.IdentityChecked(asked.key, asked.address, found=False))
+
+    node.receive(claim_without_key)
+    finish_handshake(node, check, found=False)
     assert node.member(BOB).key is None
 
 
-def test_checks_of_names_and_keys_are_bounded() -> None:
-    names = b.crowd(65)
-    node = Driven(b.quiet()).start().meet(*names)
-    moved = node.hear(*(alive(name, address=NEW) for name in names))
-    assert moved.counted() == ["name_checks.started"] * 64 + [
-        "dropped.name_check_limit"
+def test_number_of_concurrent_name_checks_and_handshakes_is_limited() -> None:
+    names = b.numbered_names(65)
+    node = Harness(b.quiet_config()).start().add_nodes(*names)
+
+    effects = node.receive(*(alive(name, address=NEW_ADDRESS) for name in names))
+    expected = ["name_checks.started"] * 64 + ["dropped.name_check_limit"]
+    assert effects.counters() == expected
+
+    effects = node.receive(*(alive(name, incarnation=2) for name in names))
+    assert len(effects.of(events.CheckIdentity)) == 64
+
+
+# --- This node's own name -------------------------------------------------------------
+
+
+def test_newcomer_uses_its_fallback_name_until_its_preferred_name_is_free() -> None:
+    node = newcomer_with_rival()
+    assert node.effects.notified(events.NameChanged) == [
+        events.NameChanged(name=MY_FALLBACK_NAME, previous_name=ME, preferred_name=ME)
     ]
-    keyless = node.hear(*(alive(name, 2) for name in names))
-    assert len(keyless.of(events.CheckIdentity)) == 64
+    assert node.member(ME).address == NEW_ADDRESS
+    assert any(MY_FALLBACK_NAME in warning for warning in node.effects.warnings())
 
+    node.unresponsive.add(NEW_ADDRESS)
+    node.receive(dead(ME, incarnation=3))
 
-def newcomer(*silent: Address, held: State = State.ALIVE) -> Driven:
-    """It joins by Bob, who knows another by its name, at ``NEW``."""
-    me = LocalNode(ME, b.MY_ADDRESS, b.key_of(b.MY_SECRET), fallback=(SECOND, ""))
-    node = Driven(b.quiet(), me, answered=True).start()
-    node.silent.update(silent)
-    (joining,) = node.feed(events.JoinClusterRequest(b.address_of(BOB))).of(OpenStream)
-    nodes = b.listed(BOB), NodeState(ME, NEW, b"", 3, held, OUR_VSN)
-    node.feed(StreamResponseReceived(joining.stream, PushPull(True, nodes)))
-    return node
-
-
-def test_a_newcomer_gives_way_and_takes_its_name_when_it_is_free() -> None:
-    """It goes on all the time, and says so."""
-    node = newcomer()
-    (changed,) = node.effects.notified(events.NameChanged)
-    assert changed == events.NameChanged(SECOND, ME, ME)
-    assert node.member(ME).address == NEW
-    assert any(SECOND in told for told in node.effects.warnings())
-    node.silent.add(NEW)
-    node.hear(dead(ME, 3))
-    back = node.advance(10)
-    assert back.notified(events.NameChanged) == [events.NameChanged(ME, SECOND, None)]
+    assert node.advance(10).notified(events.NameChanged) == [
+        events.NameChanged(name=ME, previous_name=MY_FALLBACK_NAME, preferred_name=None)
+    ]
     assert node.member(ME).address == b.MY_ADDRESS
-    assert not node.effects.notified(events.LeaveDone)
+    assert not node.effects.notified(LeaveDone)
 
 
-def test_a_claim_of_our_name_where_nobody_is_is_outbid() -> None:
-    """What others remember of the one who had it before."""
-    node = newcomer(NEW)
+def test_newcomer_keeps_its_name_and_bumps_incarnation_if_the_rival_is_gone() -> None:
+    node = newcomer_with_rival(rival_responds=False)
+
     node.advance(3)
+
     assert node.incarnation(ME) == 4
 
 
-def test_we_answer_to_our_present_name_alone() -> None:
-    """Or others would find the name taken here, too."""
-    node = newcomer()
-    assert not node.hear(Ping(5, ME, NEW, BOB)).sent(Ack)
-    assert node.hear(Ping(6, SECOND, NEW, BOB)).sent(Ack)
+def test_renamed_node_acks_only_pings_for_its_current_name() -> None:
+    """Otherwise, other members would conclude that it still uses its old name."""
+    node = newcomer_with_rival()
+
+    assert not node.receive(Ping(5, ME, NEW_ADDRESS, BOB)).sent(Ack)
+    assert node.receive(Ping(6, MY_FALLBACK_NAME, NEW_ADDRESS, BOB)).sent(Ack)
 
 
-def test_a_rival_for_our_second_name_takes_nothing_from_us() -> None:
-    node = newcomer()
-    node.hear(alive(SECOND, address=b.address_of(EVE)))
-    assert (node.status(SECOND), node.membership.state.names.preferred_name) == (
-        b.ALIVE,
-        ME,
-    )
+def test_conflict_over_the_fallback_name_does_not_rename_the_node_again() -> None:
+    node = newcomer_with_rival()
+
+    node.receive(alive(MY_FALLBACK_NAME, address=b.address_of(EVE)))
+
+    assert node.status(MY_FALLBACK_NAME) is Status.ALIVE
+    assert node.membership.state.names.preferred_name == ME
 
 
-def test_a_newcomer_gives_way_to_one_that_is_wrongly_held_gone() -> None:
-    for held in (State.SUSPECT, State.DEAD, State.LEFT):
-        assert newcomer(held=held).membership.name == SECOND
+def test_newcomer_yields_to_a_responsive_rival_even_if_the_seed_lists_it_as_gone() -> (
+    None
+):
+    for rival_state in (State.SUSPECT, State.DEAD, State.LEFT):
+        assert newcomer_with_rival(rival_state).membership.name == MY_FALLBACK_NAME
 
 
-def test_the_second_name_tells_the_key() -> None:
-    """Other digits where the first has them already; and never too long."""
-    digits = KEY.hex()
-    assert fallback_name("web", KEY) == f"web-{digits[:4]}"
-    assert fallback_name(f"web-{digits[:4]}", KEY).endswith(digits[:8])
-    assert len(fallback_name("ü" * 64, KEY).encode()) <= 128
+def test_fallback_name_appends_digits_of_the_key_within_the_length_limit() -> None:
+    digits = BOBS_KEY.hex()
+
+    assert fallback_name("web", BOBS_KEY) == f"web-{digits[:4]}"
+    assert fallback_name(f"web-{digits[:4]}", BOBS_KEY).endswith(digits[:8])
+    assert len(fallback_name("ü" * 64, BOBS_KEY).encode()) <= 128
 
 
-def test_the_tag_has_this_form_for_ever() -> None:
-    """``1.`` and base64url of key and signature: other versions must read it."""
-    value = identity_tag(SECRET, BOB, b"lab")
-    raw = urlsafe_b64decode(value[2:])
+# --- The identity tag -----------------------------------------------------------------
+
+
+def test_identity_tag_has_the_documented_format() -> None:
+    """The format cannot change, because other versions must be able to read it."""
+    value = identity_tag(BOBS_PRIVATE_KEY, BOB, b"lab")
+
     assert value.startswith("1.")
-    assert raw[:32] == KEY
-    said = b"gossipchat identity 1\0" + b"\0\3bob" + b"lab"
-    SECRET.public_key().verify(raw[32:], said)
+    decoded = urlsafe_b64decode(value[2:])
+    assert decoded[:32] == BOBS_KEY
+    signed_data = b"gossipchat identity 1\0" + b"\0\3bob" + b"lab"
+    BOBS_PRIVATE_KEY.public_key().verify(decoded[32:], signed_data)
 
 
-def test_a_tag_is_for_one_name_and_one_cluster_and_is_checked_once() -> None:
-    meta = encode_tags({IDENTITY_TAG: identity_tag(SECRET, BOB, b"lab")})
+def test_identity_tag_is_valid_for_one_name_and_cluster_and_results_are_cached() -> (
+    None
+):
+    meta = encode_tags({IDENTITY_TAG: identity_tag(BOBS_PRIVATE_KEY, BOB, b"lab")})
+    assert len(meta) <= 142
     verified_key.cache_clear()
-    assert verified_key(meta, BOB, b"lab") == KEY and len(meta) <= 142
+
+    assert verified_key(meta, BOB, b"lab") == BOBS_KEY
     for name, label in [("bo", b"blab"), ("bob", b""), ("eve", b"lab")] * 2:
         assert verified_key(meta, NodeName(name), label) is None
-    assert verified_key.cache_info().misses == 4
-    assert (verified_key.cache_info().maxsize or 0) >= b.quiet().max_members
+
+    cache_info = verified_key.cache_info()
+    assert cache_info.misses == 4
+    assert (cache_info.maxsize or 0) >= MembershipConfig().max_members
 
 
 @given(st.text(max_size=100), st.binary(min_size=96, max_size=96))
-def test_a_made_up_tag_is_refused(text: str, raw: bytes) -> None:
-    for value in (text, "1." + urlsafe_b64encode(raw).decode()):
+def test_forged_identity_tag_is_rejected(text: str, random_bytes: bytes) -> None:
+    well_formed = "1." + urlsafe_b64encode(random_bytes).decode()
+    for value in (text, well_formed):
         assert verified_key(encode_tags({IDENTITY_TAG: value}), BOB, b"") is None

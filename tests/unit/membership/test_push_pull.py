@@ -1,140 +1,216 @@
-"""Push/pull: when and with whom, what is swapped, and what is made of it."""
+"""Tests for push/pulls: when they start, what they carry and how they are merged."""
 
 from functools import partial
 
 import pytest
+from msgspec.structs import replace
 
 from gossipchat.effects import Count, HandlingFailed, Notify
 from gossipchat.membership import events
 from gossipchat.membership.config import MembershipConfig
-from gossipchat.membership.events import Effect, StreamFailed, StreamResponseReceived
-from gossipchat.membership.pacing import MAX_WAITING_BYTES, STEPS_PER_SLICE, WorkQueue
+from gossipchat.membership.events import (
+    Effect,
+    Status,
+    StreamFailed,
+    StreamResponseReceived,
+    UserEventReceived,
+)
+from gossipchat.membership.pacing import (
+    MAX_WAITING_BYTES,
+    STEPS_PER_SLICE,
+    Step,
+    WorkQueue,
+)
 from gossipchat.membership.push_pull import MAX_CATCH_UPS, run_periodic_push_pull
 from gossipchat.types import NodeName
-from gossipchat.wire import memberlist
 from gossipchat.wire import serf as wire
-from gossipchat.wire.memberlist import Ack, Err, Message, Ping, PushPull, State
-from gossipchat.wire.serf import Coordinate, JoinIntent, SerfState, encode_serf
+from gossipchat.wire.memberlist import (
+    Ack,
+    Alive,
+    Err,
+    Message,
+    Ping,
+    PushPull,
+    State,
+    Suspect,
+    UserMessage,
+)
+from gossipchat.wire.serf import (
+    Coordinate,
+    EventsAt,
+    JoinIntent,
+    LeaveIntent,
+    SerfState,
+    UserEventMessage,
+    decode_as,
+    encode_serf,
+    encode_tags,
+)
 from tests.unit.membership import builders as b
-from tests.unit.membership.builders import BOB, EVE, ME, Driven, alive, dead, suspect
+from tests.unit.membership.builders import BOB, EVE, ME, Harness, alive, dead, suspect
 
 SEED = b.address_of(BOB)
 
 
-def join(node: Driven, answer: Message | None) -> b.Effects:
-    """What follows at once from the seed's *answer*."""
-    ((dial, told),) = node.feed(events.JoinClusterRequest(SEED)).pushed()
-    assert (dial.to, dial.timeout, told.join) == (SEED, 10.0, True)
-    failed = StreamFailed(dial.stream, "connection refused", True)
-    return node.feed(StreamResponseReceived(dial.stream, answer) if answer else failed)
-
-
-def answer_in(effects: b.Effects) -> PushPull:
-    (answer,) = effects.of(events.RespondOnStream)
-    assert isinstance(answer.message, PushPull)
-    return answer.message
-
-
-def test_a_join_is_told_when_all_its_members_are_known() -> None:
-    """Then we say that we are here, and look again while that brings members."""
-    node = Driven(b.quiet(), answered=True).start()
-    effects = join(node, PushPull(True, tuple(map(b.listed, b.crowd(24)))))
-    assert not effects.notified(events.Joined)
-    assert node.advance(0).notified(events.Joined) == [events.Joined(SEED, 24)]
-    assert len(node.membership.members()) == 25
-    for _ in range(2):
-        ((dial, _told),) = node.advance(1).pushed()
-        node.feed(
-            StreamResponseReceived(dial.stream, PushPull(False, (b.listed(EVE),)))
+def join(node: Harness, response: Message | None) -> b.Effects:
+    """Join through the seed. If ``response`` is None, the connection is refused."""
+    ((opened, request),) = node.handle(events.JoinClusterRequest(SEED)).push_pulls()
+    assert opened.to == SEED
+    assert opened.timeout == 10.0
+    assert request.join
+    if response is None:
+        return node.handle(
+            StreamFailed(opened.stream, "connection refused", refused=True)
         )
-    assert not node.advance(5).pushed()
+    return node.handle(StreamResponseReceived(opened.stream, response))
+
+
+def response_in(effects: b.Effects) -> PushPull:
+    """Return the node's response to a push/pull, and fail if it sent none."""
+    (response,) = effects.of(events.RespondOnStream)
+    assert isinstance(response.message, PushPull)
+    return response.message
+
+
+def serf_state_of(node: Harness) -> SerfState:
+    """Fetch the node's Serf state with an empty push/pull."""
+    state = wire.decode_serf(response_in(node.receive_push_pull()).user_state)
+    assert isinstance(state, SerfState)
+    return state
+
+
+def test_join_is_reported_after_the_merge_and_followed_up_while_members_appear() -> (
+    None
+):
+    node = Harness(b.quiet_config(), auto_ack=True).start()
+    nodes = tuple(map(b.listed, b.numbered_names(24)))
+
+    effects = join(node, PushPull(join=True, nodes=nodes))
+    assert not effects.notified(events.Joined)
+    assert node.advance(0).notified(events.Joined) == [events.Joined(SEED, members=24)]
+    assert len(node.membership.members()) == 25
+
+    # The first follow-up adds Eve, so there is a second one, which adds no members.
+    for _ in range(2):
+        ((opened, _request),) = node.advance(1).push_pulls()
+        response = PushPull(join=False, nodes=(b.listed(EVE),))
+        node.handle(StreamResponseReceived(opened.stream, response))
+    assert not node.advance(5).push_pulls()
     assert node.effects.serf_sent(JoinIntent)[0].node == ME
 
 
 @pytest.mark.parametrize(
-    ("answer", "says"),
+    ("response", "expected_reason"),
     [
         (None, "connection refused"),
         (Err("wrong key"), "the seed rejected the join: wrong key"),
         (Ack(1), "the seed responded with Ack"),
         (
-            PushPull(True, (b.listed(BOB, vsn="152244"),)),
+            PushPull(join=True, nodes=(b.listed(BOB, vsn="152244"),)),
             "the seed's cluster is incompatible",
         ),
     ],
 )
-def test_a_join_that_fails_says_why(answer: Message | None, says: str) -> None:
-    node = Driven(b.quiet()).start()
-    (failed,) = join(node, answer).notified(events.JoinFailed)
-    assert says in failed.reason and node.status(BOB) is None
-
-
-@pytest.mark.parametrize(
-    ("others", "times"), [(1, 6), (31, 6), (32, 3), (63, 3), (64, 2)]
-)
-def test_exchanges_are_rarer_in_a_large_cluster(others: int, times: int) -> None:
-    node = Driven(answered=True).start(*b.crowd(others))
-    assert [told.join for _, told in node.advance(180).pushed()] == [False] * times
-
-
-def test_the_answer_of_an_exchange_is_merged_and_told_to_all() -> None:
-    node = Driven(answered=True).start(BOB)
-    stream = node.advance(30).pushed()[0][0].stream
-    assert node.feed(StreamFailed(stream, "timed out")) == []
-    refused = node.feed(StreamResponseReceived(stream, Err("no")))
-    assert refused.counted() == ["push_pulls.refused"]
-    theirs = PushPull(False, (b.listed(EVE),), b"", rejected=2)
-    assert node.feed(StreamResponseReceived(stream, theirs)).counted() == [
-        "dropped.node_state"
-    ]
-    assert alive(EVE) in node.advance(1).sent(memberlist.Alive)
-
-
-def test_a_stream_may_bring_a_ping_for_us_or_a_user_message_and_nothing_else() -> None:
-    node, by_stream = Driven().start(BOB), partial(events.StreamReceived, "s", SEED)
-    for name in (ME, NodeName("")):
-        assert node.feed(by_stream(Ping(5, name))) == [
-            events.RespondOnStream("s", Ack(5))
-        ]
-    assert not node.feed(by_stream(Ping(5, BOB))).of(events.RespondOnStream)
-    node.feed(by_stream(b.serf(wire.LeaveIntent(3, BOB))))
-    assert serf_state(node).ltime == 4
-    for message in (Ack(1), Err("what?"), alive(EVE)):
-        assert node.feed(by_stream(message)) == []
-        assert node.feed(StreamResponseReceived("unknown", message)) == []
-
-
-@pytest.mark.parametrize("joins", [True, False])
-def test_the_answer_is_what_swim_listed_before(joins: bool) -> None:
-    old = events.PersistMember(NodeName("old"), b.address_of("old"))
-    node, theirs = (
-        Driven(remembered=(old,)).start(BOB),
-        PushPull(joins, (b.listed(EVE),)),
-    )
-    answer = answer_in(node.feed(events.StreamReceived("s", SEED, theirs)))
-    us = b.listed(ME, meta=wire.encode_tags({"role": "test"}))
-    assert answer.nodes == (us, b.listed(BOB))
-    assert answer.join is joins
-    assert set(serf_state(node).status_ltimes) == {ME, BOB, EVE}
-
-
-@pytest.mark.parametrize("state", [State.SUSPECT, State.DEAD, State.LEFT])
-def test_a_listed_goodbye_is_believed_and_a_death_is_our_suspicion(
-    state: State,
+def test_failed_join_reports_the_reason(
+    response: Message | None, expected_reason: str
 ) -> None:
-    """Nothing is, of strangers and of who had a name before. Our own is refuted."""
-    node = Driven(b.quiet()).start(BOB).meet(EVE)
-    node.push(*(b.listed(name, state, 7) for name in (BOB, EVE, "joe")))
-    assert node.effects.changes() == [
-        (BOB, b.LEFT if state is State.LEFT else b.SUSPECT)
-    ]
-    assert {claim.by for claim in node.advance(0.5).sent(memberlist.Suspect)} <= {ME}
-    node.push(b.listed(ME, state, 7, b.proven(ME)))
-    assert (node.status(ME), node.incarnation(ME)) == (b.ALIVE, 8)
+    node = Harness(b.quiet_config()).start()
+
+    (failure,) = join(node, response).notified(events.JoinFailed)
+
+    assert expected_reason in failure.reason
+    assert node.status(BOB) is None
 
 
 @pytest.mark.parametrize(
-    ("state", "vsn", "faulty"),
+    ("other_members", "expected_count"), [(1, 6), (31, 6), (32, 3), (63, 3), (64, 2)]
+)
+def test_periodic_push_pulls_are_less_frequent_in_a_large_cluster(
+    other_members: int, expected_count: int
+) -> None:
+    node = Harness(auto_ack=True).start(*b.numbered_names(other_members))
+
+    push_pulls = node.advance(180).push_pulls()
+
+    assert len(push_pulls) == expected_count
+    assert not any(request.join for _, request in push_pulls)
+
+
+def test_push_pull_response_is_merged_and_gossiped_and_errors_are_counted() -> None:
+    node = Harness(auto_ack=True).start(BOB)
+    opened, _request = node.advance(30).push_pulls()[0]
+    stream = opened.stream
+
+    assert node.handle(StreamFailed(stream, "timed out")) == []
+    effects = node.handle(StreamResponseReceived(stream, Err("no")))
+    assert effects.counters() == ["push_pulls.refused"]
+
+    response = PushPull(join=False, nodes=(b.listed(EVE),), rejected=2)
+    effects = node.handle(StreamResponseReceived(stream, response))
+    assert effects.counters() == ["dropped.node_state"]
+    assert alive(EVE) in node.advance(1).sent(Alive)
+
+
+def test_incoming_stream_accepts_pings_and_user_messages_but_ignores_others() -> None:
+    node = Harness().start(BOB)
+
+    def receive_on_stream(message: Message) -> b.Effects:
+        return node.handle(events.StreamReceived("s", SEED, message))
+
+    for name in (ME, NodeName("")):
+        assert receive_on_stream(Ping(5, name)) == [events.RespondOnStream("s", Ack(5))]
+    assert not receive_on_stream(Ping(5, BOB)).of(events.RespondOnStream)
+
+    receive_on_stream(b.serf(LeaveIntent(3, BOB)))
+    assert serf_state_of(node).ltime == 4
+
+    for message in (Ack(1), Err("what?"), alive(EVE)):
+        assert receive_on_stream(message) == []
+        assert node.handle(StreamResponseReceived("unknown", message)) == []
+
+
+@pytest.mark.parametrize("is_join", [True, False])
+def test_response_lists_the_swim_table_as_it_was_before_the_merge(
+    is_join: bool,
+) -> None:
+    node = Harness(stored_members=(b.stored("old"),)).start(BOB)
+    request = PushPull(join=is_join, nodes=(b.listed(EVE),))
+
+    response = response_in(node.handle(events.StreamReceived("s", SEED, request)))
+
+    assert response.nodes == (b.listed(ME, meta=encode_tags(b.MY_TAGS)), b.listed(BOB))
+    assert response.join is is_join
+    assert set(serf_state_of(node).status_ltimes) == {ME, BOB, EVE}
+
+
+@pytest.mark.parametrize(
+    ("state", "expected"),
+    [
+        (State.SUSPECT, Status.SUSPECT),
+        (State.DEAD, Status.SUSPECT),
+        (State.LEFT, Status.LEFT),
+    ],
+)
+def test_merge_accepts_a_departure_but_treats_a_death_as_a_suspicion(
+    state: State, expected: Status
+) -> None:
+    """
+    Only Bob changes. Joe is unknown, and Eve is listed without her key, so that record
+    describes a previous owner of her name. A claim about this node is refuted.
+    """
+    node = Harness(b.quiet_config()).start(BOB).add_nodes(EVE)
+
+    node.receive_push_pull(*(b.listed(name, state, 7) for name in (BOB, EVE, "joe")))
+    assert node.effects.status_changes() == [(BOB, expected)]
+    assert {claim.by for claim in node.advance(0.5).sent(Suspect)} <= {ME}
+
+    node.receive_push_pull(b.listed(ME, state, incarnation=7, meta=b.signed_meta(ME)))
+    assert node.status(ME) is Status.ALIVE
+    assert node.incarnation(ME) == 8
+
+
+@pytest.mark.parametrize(
+    ("state", "vsn", "is_rejected"),
     [
         (State.ALIVE, "152254", False),
         (State.ALIVE, "152244", True),
@@ -144,177 +220,248 @@ def test_a_listed_goodbye_is_believed_and_a_death_is_our_suspicion(
         (State.SUSPECT, "156255", True),
     ],
 )
-def test_one_member_outside_the_versions_of_the_living_fails_all(
-    state: State, vsn: str, faulty: bool
+def test_one_member_with_incompatible_versions_causes_the_push_pull_to_be_rejected(
+    state: State, vsn: str, is_rejected: bool
 ) -> None:
-    """As in memberlist, the other side sees a normal answer. People are told once."""
-    node = Driven().start()
+    """As in memberlist, the sender still gets a normal response."""
+    node = Harness().start()
+
     for _ in range(2):
-        answer_in(node.push(b.listed(BOB), b.listed(EVE, state, vsn=vsn)))
-    assert (node.status(BOB) is None) == len(node.effects.warnings()) == faulty
+        response_in(
+            node.receive_push_pull(b.listed(BOB), b.listed(EVE, state, vsn=vsn))
+        )
+
+    assert (node.status(BOB) is None) == is_rejected
+    assert len(node.effects.warnings()) == (1 if is_rejected else 0)
 
 
-def test_news_is_taken_in_a_few_at_a_time_and_one_exchange_after_the_other() -> None:
-    """Who is known already takes no portion."""
-    node = Driven().start(*b.crowd(50))
-    turns = [node.push(*map(b.listed, b.crowd(50 + 2 * STEPS_PER_SLICE)))]
-    turns += [node.push(b.listed(EVE)), node.fire_next(), node.fire_next()]
-    assert [len(effects.changes()) for effects in turns] == [
-        STEPS_PER_SLICE,
-        0,
-        STEPS_PER_SLICE,
-        1,
+def test_push_pulls_are_merged_in_slices_and_in_order_of_arrival() -> None:
+    """The 50 members that are already known do not count toward a slice."""
+    node = Harness().start(*b.numbered_names(50))
+    names = b.numbered_names(50 + 2 * STEPS_PER_SLICE)
+
+    slices = [
+        node.receive_push_pull(*map(b.listed, names)),
+        node.receive_push_pull(b.listed(EVE)),
+        node.fire_next_timer(),
+        node.fire_next_timer(),
     ]
 
+    members_added = [len(effects.status_changes()) for effects in slices]
+    assert members_added == [STEPS_PER_SLICE, 0, STEPS_PER_SLICE, 1]
 
-def test_what_waits_is_bounded() -> None:
-    node, vast = Driven().start(), bytes(MAX_WAITING_BYTES)
-    node.push(*map(b.listed, b.crowd(2 * STEPS_PER_SLICE)))
-    assert node.push(b.listed(EVE), state=vast).counted() == ["dropped.push_pull_limit"]
-    (failed,) = join(node, PushPull(True, (), vast)).notified(events.JoinFailed)
-    assert "busy merging" in failed.reason
+
+def test_push_pull_is_dropped_while_the_work_queue_is_full() -> None:
+    node = Harness().start()
+    huge_state = bytes(MAX_WAITING_BYTES)
+    node.receive_push_pull(*map(b.listed, b.numbered_names(2 * STEPS_PER_SLICE)))
+
+    effects = node.receive_push_pull(b.listed(EVE), user_state=huge_state)
+    assert effects.counters() == ["dropped.push_pull_limit"]
+    effects = join(node, PushPull(join=True, nodes=(), user_state=huge_state))
+    (failure,) = effects.notified(events.JoinFailed)
+    assert "busy merging" in failure.reason
+
+    # An empty queue accepts a push/pull of any size.
     node.advance(0)
-    assert node.push(b.listed(EVE), state=vast).changes() == [(EVE, b.ALIVE)]
+    effects = node.receive_push_pull(b.listed(EVE), user_state=huge_state)
+    assert effects.status_changes() == [(EVE, Status.ALIVE)]
 
 
-def test_a_step_that_raises_ends_neither_the_work_nor_the_node() -> None:
-    """It came from the network, though a timer brings it."""
-    whats = iter(["before", "", "after"])
+def test_work_queue_reports_an_exception_in_one_step_and_runs_the_rest() -> None:
+    def broken_step(now: float) -> list[Effect]:
+        raise ValueError("broken")
 
-    def step(now: float) -> list[Effect]:
-        what = next(whats)
-        assert what
-        return [Count(what)]
+    def counting_step(name: str, now: float) -> list[Effect]:
+        return [Count(name)]
 
-    first, broke, last = WorkQueue().submit([step] * 3, 0, 0.0)
-    assert (first, last) == (Count("before"), Count("after"))
-    assert isinstance(broke, Notify) and isinstance(broke.event, HandlingFailed)
+    steps: list[Step] = [
+        partial(counting_step, "before"),
+        broken_step,
+        partial(counting_step, "after"),
+    ]
 
+    first, failure, last = WorkQueue().submit(steps, size=0, now=0.0)
 
-# --- Serf's half.
-
-
-def serf_state(node: Driven) -> SerfState:
-    state = wire.decode_serf(answer_in(node.push()).user_state)
-    assert isinstance(state, SerfState)
-    return state
+    assert first == Count("before")
+    assert isinstance(failure, Notify)
+    assert isinstance(failure.event, HandlingFailed)
+    assert last == Count("after")
 
 
-def test_intents_and_clocks_are_swapped() -> None:
-    """Who is about to leave is left out: others would take its time for a join's."""
-    node = Driven().start(BOB, EVE)
-    node.hear(b.serf(JoinIntent(7, EVE)), b.serf(wire.LeaveIntent(9, BOB)))
-    assert serf_state(node) == SerfState(10, {ME: 0, EVE: 7}, (), 1, (), 1)
-    node.hear(dead(by=BOB), dead(EVE, by=EVE))  # Eve has left, too, without an intent
-    assert serf_state(node) == SerfState(
-        10, {ME: 0, BOB: 9, EVE: 7}, (BOB, EVE), 1, (), 1
+# --- Serf's state ---------------------------------------------------------------------
+
+
+def test_serf_state_lists_intent_times_but_omits_members_that_are_leaving() -> None:
+    """The receiver would mistake the time of Bob's leave intent for that of a join."""
+    node = Harness().start(BOB, EVE)
+
+    node.receive(b.serf(JoinIntent(7, EVE)), b.serf(LeaveIntent(9, BOB)))
+    assert serf_state_of(node) == SerfState(
+        ltime=10, status_ltimes={ME: 0, EVE: 7}, event_ltime=1, query_ltime=1
+    )
+
+    # Eve also counts as having left, although she sent no leave intent.
+    node.receive(dead(BOB, by=BOB), dead(EVE, by=EVE))
+    assert serf_state_of(node) == SerfState(
+        ltime=10,
+        status_ltimes={ME: 0, BOB: 9, EVE: 7},
+        left_members=(BOB, EVE),
+        event_ltime=1,
+        query_ltime=1,
     )
 
 
-def test_their_state_becomes_ours_and_is_not_gossiped() -> None:
-    """Events come in the order of their times, which is not that of Serf's ring."""
-    node = Driven(b.quiet(), answered=True).start(BOB, EVE)
-    said = tuple(wire.EventsAt(at, (("e", b"x"),)) for at in (512, 513, 3, 4))
-    theirs = SerfState(50, {BOB: 5}, (BOB,), 514, said, 70)
-    effects = node.push(b.listed(BOB, State.LEFT), state=encode_serf(theirs))
-    heard = effects.notified(events.UserEventReceived)
-    assert [event.ltime for event in heard] == [3, 4, 512, 513]
-    assert not node.advance(3).sent(memberlist.UserMessage)
-    assert serf_state(node) == SerfState(
-        50, {ME: 0, BOB: 6, EVE: 0}, (BOB,), 514, said, 70
+def test_remote_serf_state_is_merged_in_lamport_order_and_not_gossiped() -> None:
+    """Serf sends events in the order of its ring buffer, which wraps around at 512."""
+    node = Harness(b.quiet_config(), auto_ack=True).start(BOB, EVE)
+    remote = SerfState(
+        ltime=50,
+        status_ltimes={BOB: 5},
+        left_members=(BOB,),
+        event_ltime=514,
+        events=tuple(EventsAt(ltime, (("e", b"x"),)) for ltime in (512, 513, 3, 4)),
+        query_ltime=70,
+    )
+
+    effects = node.receive_push_pull(
+        b.listed(BOB, State.LEFT), user_state=encode_serf(remote)
+    )
+
+    received = effects.notified(UserEventReceived)
+    assert [event.ltime for event in received] == [3, 4, 512, 513]
+    assert not node.advance(3).sent(UserMessage)
+    assert serf_state_of(node) == replace(remote, status_ltimes={ME: 0, BOB: 6, EVE: 0})
+
+
+def test_implausibly_high_lamport_times_in_a_push_pull_are_ignored() -> None:
+    node = Harness(b.quiet_config()).start(BOB)
+    max_time = 2**64 - 1
+    remote = SerfState(
+        ltime=max_time,
+        status_ltimes={BOB: max_time},
+        event_ltime=max_time,
+        events=(EventsAt(max_time, (("e", b""),)),),
+        query_ltime=max_time,
+    )
+
+    effects = node.receive_push_pull(user_state=encode_serf(remote))
+
+    assert not effects.notified(UserEventReceived)
+    assert serf_state_of(node) == SerfState(
+        ltime=1, status_ltimes={ME: 0, BOB: 0}, event_ltime=1, query_ltime=1
     )
 
 
-def test_absurd_times_are_not_taken_over() -> None:
-    node, end = Driven(b.quiet()).start(BOB), 2**64 - 1
-    theirs = SerfState(
-        end, {BOB: end}, (), end, (wire.EventsAt(end, (("e", b""),)),), end
-    )
-    assert not node.push(state=encode_serf(theirs)).notified(events.UserEventReceived)
-    assert serf_state(node) == SerfState(1, {ME: 0, BOB: 0}, (), 1, (), 1)
+def test_node_listed_as_left_in_a_push_pull_refutes_with_a_newer_join_intent() -> None:
+    node = Harness(b.quiet_config()).start(BOB)
+    remote = SerfState(ltime=9, status_ltimes={ME: 5}, left_members=(ME,))
+
+    node.receive_push_pull(user_state=encode_serf(remote))
+
+    intents = node.advance(2).serf_sent(JoinIntent)
+    assert {intent.node for intent in intents} == {ME}
+    assert all(intent.ltime > 6 for intent in intents)
 
 
-def test_a_leave_implied_about_us_is_refuted() -> None:
-    """Or others would show us as leaving for ever."""
-    node = Driven(b.quiet()).start(BOB)
-    theirs = SerfState(ltime=9, status_ltimes={ME: 5}, left_members=(ME,))
-    node.push(state=encode_serf(theirs))
-    told = node.advance(2).serf_sent(JoinIntent)
-    assert {(join.node, join.ltime > 6) for join in told} == {(ME, True)}
+@pytest.mark.parametrize("malformed", [b"\x02\xff", b"\x00", b"\x03abc", b"\xff" * 40])
+def test_members_are_merged_even_if_the_serf_state_is_malformed(
+    malformed: bytes,
+) -> None:
+    node = Harness().start()
+
+    effects = node.receive_push_pull(b.listed(BOB), user_state=malformed)
+
+    assert effects.counters() == ["dropped.user_state"]
+    assert node.status(BOB) is Status.ALIVE
 
 
-@pytest.mark.parametrize("junk", [b"\x02\xff", b"\x00", b"\x03abc", b"\xff" * 40])
-def test_an_unreadable_user_state_costs_only_itself(junk: bytes) -> None:
-    """The members were merged before."""
-    node = Driven().start()
-    effects = node.push(b.listed(BOB), state=junk)
-    assert effects.counted() == ["dropped.user_state"]
-    assert node.status(BOB) is b.ALIVE
+# --- Digests --------------------------------------------------------------------------
+
+FREQUENT_CONFIG = b.quiet_config(push_pull_interval=4.0)
+CATCH_UP_CONFIG = b.quiet_config(catch_up=True)
+
+OURS = b"ours"
+"""A placeholder for the node's own digest."""
 
 
-# --- Digests.
+def digest_of(node: Harness, pinged_by: NodeName = BOB) -> bytes:
+    """Ping the node, and return the digest in its ack."""
+    (ack,) = node.receive(Ping(7, ME, source_node=pinged_by)).sent(Ack)
+    coordinate = decode_as(Coordinate, ack.payload)
+    assert coordinate is not None
+    return coordinate.digest
 
 
-def digest_of(node: Driven, asker: NodeName = BOB) -> bytes:
-    (ack,) = node.hear(Ping(7, ME, source_node=asker)).sent(Ack)
-    return (wire.decode_as(Coordinate, ack.payload) or Coordinate()).digest
-
-
-def hearing(config: MembershipConfig, *digests: bytes) -> Driven:
-    """The acks of Bob and Eve carry these *digests*."""
-    node = Driven(config, answered=True).start().meet(BOB, EVE)
-    for name, digest in zip((BOB, EVE), digests, strict=True):
-        told = digest_of(node) if digest == b"ours" else digest
-        node.payloads[b.address_of(name)] = encode_serf(Coordinate(digest=told))
+def node_receiving_digests(
+    config: MembershipConfig, bobs: bytes, eves: bytes
+) -> Harness:
+    """Start a node whose probes Bob and Eve ack with the given digests."""
+    node = Harness(config, auto_ack=True).start().add_nodes(BOB, EVE)
+    for name, digest in ((BOB, bobs), (EVE, eves)):
+        coordinate = Coordinate(digest=digest_of(node) if digest == OURS else digest)
+        node.ack_payloads[b.address_of(name)] = encode_serf(coordinate)
     return node
 
 
-OFTEN = b.quiet(push_pull_interval=4.0)
-CATCHING_UP = b.quiet(catch_up=True)
-
-
 @pytest.mark.parametrize(
-    ("config", "bobs", "eves", "made"),
+    ("config", "bobs", "eves", "expected_count"),
     [
-        (OFTEN, b"ours", b"ours", 1),  # one in thirty is made in any case
-        (OFTEN, b"ours", b"new.", 30),
-        (OFTEN, b"", b"", 30),
-        (CATCHING_UP, b"new.", b"new.", MAX_CATCH_UPS),  # we are the odd one out
-        (CATCHING_UP, b"new.", b"old.", 0),
-        (CATCHING_UP, b"ours", b"ours", 0),
+        pytest.param(
+            FREQUENT_CONFIG, OURS, OURS, 1, id="29-of-30-skipped-if-all-match"
+        ),
+        pytest.param(
+            FREQUENT_CONFIG, OURS, b"new.", 30, id="none-skipped-if-one-differs"
+        ),
+        pytest.param(FREQUENT_CONFIG, b"", b"", 30, id="none-skipped-without-digests"),
+        pytest.param(CATCH_UP_CONFIG, b"new.", b"new.", MAX_CATCH_UPS, id="catch-up"),
+        pytest.param(
+            CATCH_UP_CONFIG, b"new.", b"old.", 0, id="no-catch-up-if-others-differ"
+        ),
+        pytest.param(CATCH_UP_CONFIG, OURS, OURS, 0, id="no-catch-up-if-all-match"),
     ],
 )
-def test_digests_say_whether_exchanges_are_needed(
-    config: MembershipConfig, bobs: bytes, eves: bytes, made: int
+def test_digests_in_acks_determine_how_many_push_pulls_are_started(
+    config: MembershipConfig, bobs: bytes, eves: bytes, expected_count: int
 ) -> None:
-    assert len(hearing(config, bobs, eves).advance(120).pushed()) == made
+    node = node_receiving_digests(config, bobs, eves)
+
+    assert len(node.advance(120).push_pulls()) == expected_count
 
 
-def test_old_digests_count_for_nothing() -> None:
-    """Neither of some periods ago, nor of before our own has changed."""
-    node = hearing(OFTEN, b"ours", b"ours")
-    assert not node.advance(8).pushed()
-    assert b.Effects(
-        run_periodic_push_pull(node.membership.state, node.now + 5)
-    ).pushed()
-    node = hearing(CATCHING_UP, b"new.", b"new.")
+def test_outdated_digests_neither_skip_nor_trigger_a_push_pull() -> None:
+    # Matching digests no longer count after a few probe periods.
+    node = node_receiving_digests(FREQUENT_CONFIG, OURS, OURS)
+    assert not node.advance(8).push_pulls()
+    effects = run_periodic_push_pull(node.membership.state, node.now + 5)
+    assert b.Effects(effects).push_pulls()
+
+    # Differing digests do not count if ours has changed since they arrived.
+    node = node_receiving_digests(CATCH_UP_CONFIG, b"new.", b"new.")
     for incarnation in range(1, 12):
-        node.hear(alive("joe", incarnation))
-        assert not node.advance(1).pushed()
+        node.receive(alive("joe", incarnation))
+        assert not node.advance(1).push_pulls()
 
 
 @pytest.mark.parametrize(
-    ("news", "differs"),
+    ("update", "changes_digest"),
     [
         (alive("joe"), True),
-        (alive(EVE, 2), True),
+        (alive(EVE, incarnation=2), True),
         (dead(EVE, by=BOB), True),
-        (b.serf(wire.UserEventMessage(3, "deploy", b"", coalesce=True)), True),
+        (b.serf(UserEventMessage(3, "deploy", b"", coalesce=True)), True),
         (suspect(EVE, by=BOB), False),
     ],
 )
-def test_a_digest_is_of_who_lives_and_of_events(news: Message, differs: bool) -> None:
-    """In whatever order they were met. Agents are told none."""
-    one, other = Driven().start(EVE).meet(BOB), Driven().start().meet(BOB)
-    other.hear(alive(EVE), news)
-    assert (digest_of(one) != digest_of(other), digest_of(one, EVE)) == (differs, b"")
+def test_digest_covers_live_members_their_incarnations_and_user_events(
+    update: Message, changes_digest: bool
+) -> None:
+    """The two nodes learn of Bob and Eve in opposite orders, which must not matter."""
+    unchanged = Harness().start(EVE).add_nodes(BOB)
+    updated = Harness().start().add_nodes(BOB)
+
+    updated.receive(alive(EVE), update)
+
+    assert (digest_of(unchanged) != digest_of(updated)) == changes_digest
+    # Eve is a Serf agent, so she is not sent a digest.
+    assert digest_of(unchanged, pinged_by=EVE) == b""

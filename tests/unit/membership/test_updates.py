@@ -1,4 +1,4 @@
-"""Claims as a node hears them: what it believes, tells, keeps on disk, and refutes."""
+"""Tests for applying claims: what a node accepts, gossips, persists and refutes."""
 
 from random import Random
 from typing import Any
@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from gossipchat.effects import MemberForgotten, WarningCleared
 from gossipchat.membership import events
 from gossipchat.membership.config import DAY, MembershipConfig
-from gossipchat.membership.events import Status
+from gossipchat.membership.events import PersistCounter, Status
 from gossipchat.membership.members import MAX_INCARNATION_JUMP, LocalNode
 from gossipchat.membership.push_pull import current_digest
 from gossipchat.membership.refutation import MAX_INCARNATION
@@ -18,311 +18,426 @@ from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.memberlist import Alive, Dead, Message, Ping, State, Suspect
 from gossipchat.wire.serf import JoinIntent, LeaveIntent, encode_tags
 from tests.unit.membership import builders as b
-from tests.unit.membership.builders import BOB, EVE, ME, Driven, alive, dead, suspect
+from tests.unit.membership.builders import (
+    BOB,
+    EVE,
+    ME,
+    Harness,
+    alive,
+    dead,
+    signed_alive,
+    suspect,
+)
 
 
-def claim(state: State, incarnation: int) -> Alive | Suspect | Dead:
-    goodbye = dead(BOB, incarnation, by=BOB)
-    told = alive(BOB, incarnation), suspect(BOB, incarnation), dead(BOB, incarnation)
-    return (*told, goodbye)[state]
+def claim_about_bob(state: State, incarnation: int) -> Alive | Suspect | Dead:
+    match state:
+        case State.ALIVE:
+            return alive(BOB, incarnation)
+        case State.SUSPECT:
+            return suspect(BOB, incarnation)
+        case State.DEAD:
+            return dead(BOB, incarnation)
+        case State.LEFT:
+            return dead(BOB, incarnation, by=BOB)
 
 
-@pytest.mark.parametrize("held", State)
-@pytest.mark.parametrize("told", State)
-def test_the_greater_claim_wins(held: State, told: State) -> None:
-    """By (incarnation, state); but none leaps, and no suspicion wakes the dead."""
-    for incarnation in (4, 5, 6, 5 + MAX_INCARNATION_JUMP, 6 + MAX_INCARNATION_JUMP):
-        node = Driven().start()
-        node.hear(alive(BOB, 5), claim(held, 5))
-        leaps = (
-            "dropped.implausible_incarnation"
-            in node.hear(claim(told, incarnation)).counted()
-        )
-        assert leaps == (incarnation > 5 + MAX_INCARNATION_JUMP)
-        ignored = leaps or (told is State.SUSPECT and held >= State.DEAD)
-        number, state = (5, held) if ignored else max((5, held), (incarnation, told))
-        assert (node.incarnation(BOB), node.status(BOB)) == (number, Status[state.name])
+@pytest.mark.parametrize("current", State)
+@pytest.mark.parametrize("claimed", State)
+def test_claim_with_the_higher_incarnation_or_worse_state_wins(
+    current: State, claimed: State
+) -> None:
+    """
+    There are two exceptions: an implausible incarnation is ignored, and a suspicion
+    never revives a member that is dead or has left.
+    """
+    highest_plausible = 5 + MAX_INCARNATION_JUMP
+    for incarnation in (4, 5, 6, highest_plausible, highest_plausible + 1):
+        node = Harness().start()
+        node.receive(alive(BOB, 5), claim_about_bob(current, 5))
+
+        effects = node.receive(claim_about_bob(claimed, incarnation))
+
+        is_implausible = incarnation > highest_plausible
+        assert (
+            "dropped.implausible_incarnation" in effects.counters()
+        ) == is_implausible
+        would_revive = claimed is State.SUSPECT and current >= State.DEAD
+        winner = (5, current)
+        if not is_implausible and not would_revive:
+            winner = max(winner, (incarnation, claimed))
+        expected_incarnation, expected_state = winner
+        assert node.incarnation(BOB) == expected_incarnation
+        assert node.status(BOB) is Status[expected_state.name]
 
 
-@pytest.mark.parametrize("held", State)
+@pytest.mark.parametrize("current", State)
 @pytest.mark.parametrize("incarnation", [1, 5, 6])
 @pytest.mark.parametrize("host", ["10.9.9.9", f"::ffff:{b.address_of(BOB).host}"])
-def test_no_claim_alone_moves_a_name(held: State, incarnation: int, host: str) -> None:
-    """Its last address is asked; the v4-mapped form of an address is another one."""
-    node = Driven().start()
-    node.hear(alive(BOB, 5), claim(held, 5))
-    effects = node.hear(alive(BOB, incarnation, address=Address(host, 7946)))
-    assert effects.counted() == ["name_checks.started"]
-    assert not node.membership.has_live_member_at(Address(host, 7946))
+def test_claim_with_a_new_address_starts_a_name_check_instead_of_being_applied(
+    current: State, incarnation: int, host: str
+) -> None:
+    """The IPv4-mapped form of Bob's address counts as a different address."""
+    node = Harness().start()
+    node.receive(alive(BOB, 5), claim_about_bob(current, 5))
+    new_address = Address(host, 7946)
+
+    effects = node.receive(alive(BOB, incarnation, address=new_address))
+
+    assert effects.counters() == ["name_checks.started"]
+    assert not node.membership.has_live_member_at(new_address)
 
 
 @pytest.mark.parametrize(
-    ("first", "taken"), [(0, False), (1, True), (5_000_000, True), (2**32 - 1, False)]
+    ("incarnation", "is_accepted"),
+    [(0, False), (1, True), (5_000_000, True), (2**32 - 1, False)],
 )
-def test_a_new_member_begins_at_one_and_has_room_to_refute(
-    first: int, taken: bool
+def test_new_member_needs_a_positive_incarnation_that_leaves_room_to_refute(
+    incarnation: int, is_accepted: bool
 ) -> None:
-    node = Driven().start()
-    node.hear(alive(BOB, first))
-    assert node.incarnation(BOB) == (first if taken else None)
+    node = Harness().start()
+
+    node.receive(alive(BOB, incarnation))
+
+    assert node.incarnation(BOB) == (incarnation if is_accepted else None)
 
 
 @given(st.lists(st.tuples(st.sampled_from(State), st.integers(1, 5))), st.randoms())
-def test_claims_may_come_in_any_order_when_each_comes_twice(
-    said: list[tuple[State, int]], chance: Random
+def test_claims_converge_in_any_order_if_each_is_delivered_twice(
+    history: list[tuple[State, int]], rng: Random
 ) -> None:
-    """Twice, because a suspicion is lost that comes while its member is held dead."""
-    heard = [claim(*one) for one in said] + [alive(BOB, number) for _, number in said]
-    node = Driven().start(BOB)
-    node.hear(*chance.sample(heard, len(heard)), *chance.sample(heard, len(heard)))
-    number, state = max([(1, State.ALIVE), *(one[::-1] for one in said)])
-    assert (node.incarnation(BOB), node.status(BOB)) == (number, Status[state.name])
+    """One delivery is not enough, because a suspicion of a dead member is dropped."""
+    claims = [claim_about_bob(state, incarnation) for state, incarnation in history]
+    claims += [alive(BOB, incarnation) for _, incarnation in history]
+    node = Harness().start(BOB)
+
+    node.receive(*rng.sample(claims, len(claims)), *rng.sample(claims, len(claims)))
+
+    versions = [(incarnation, state) for state, incarnation in history]
+    expected_incarnation, expected_state = max([(1, State.ALIVE), *versions])
+    assert node.incarnation(BOB) == expected_incarnation
+    assert node.status(BOB) is Status[expected_state.name]
 
 
 @pytest.mark.parametrize(
-    ("meta", "key", "dropped"),
+    ("meta", "expected_key", "expected_counters"),
     [
-        (encode_tags({"role": "web"}), None, []),
-        (b.proven(BOB), b.key_of(b.secret_of(BOB)), []),
-        (b.proven(EVE), None, ["dropped.identity"]),
-        (b"\xff\x93", None, ["dropped.tags"]),
+        pytest.param(encode_tags({"role": "web"}), None, [], id="serf-agent"),
+        pytest.param(b.signed_meta(BOB), b.key_of(BOB), [], id="valid-identity"),
+        pytest.param(
+            b.signed_meta(EVE), None, ["dropped.identity"], id="copied-identity"
+        ),
+        pytest.param(b"\xff\x93", None, ["dropped.tags"], id="malformed-tags"),
     ],
 )
-def test_a_new_member_is_shown_kept_and_told(
-    meta: bytes, key: AuthorKey | None, dropped: list[str]
+def test_new_member_is_reported_persisted_and_gossiped_even_if_its_tags_are_invalid(
+    meta: bytes, expected_key: AuthorKey | None, expected_counters: list[str]
 ) -> None:
-    """Whatever is wrong with its tags. Port 0 means the one that all use."""
-    node = Driven(b.quiet()).start()
-    effects = node.hear(alive(meta=meta, address=b.address_of(BOB)._replace(port=0)))
-    assert (effects.changes(), effects.counted()) == ([(BOB, b.ALIVE)], dropped)
-    assert len(effects.warnings()) == dropped.count("dropped.identity")
-    assert events.PersistMember(BOB, b.address_of(BOB), key) in effects
-    assert alive(meta=meta) in node.advance(1).sent(Alive)
+    """Port 0 in the claim is replaced with this node's own port."""
+    node = Harness(b.quiet_config()).start()
+    address_without_port = b.address_of(BOB)._replace(port=0)
+
+    effects = node.receive(alive(BOB, meta=meta, address=address_without_port))
+
+    assert effects.status_changes() == [(BOB, Status.ALIVE)]
+    assert effects.counters() == expected_counters
+    assert len(effects.warnings()) == expected_counters.count("dropped.identity")
+    assert events.PersistMember(BOB, b.address_of(BOB), expected_key) in effects
+    assert alive(BOB, meta=meta) in node.advance(1).sent(Alive)
 
 
-def test_people_and_the_disk_are_told_what_concerns_them() -> None:
-    node = Driven().start(BOB)
-    for heard, shown, stored in [
+def test_only_visible_changes_are_reported_and_only_lasting_ones_are_persisted() -> (
+    None
+):
+    node = Harness().start(BOB)
+    steps: list[tuple[Message, list[tuple[Status, str]], int]] = [
         (alive(BOB, 2), [], 0),
-        (suspect(BOB, 2), [(b.SUSPECT, "suspected by eve")], 0),
-        (alive(BOB, 3), [(b.ALIVE, "refuted")], 0),
-        (dead(BOB, 3), [(b.DEAD, "declared by eve")], 1),
-        (dead(BOB, 3, by=BOB), [(b.LEFT, "")], 1),
-        (alive(BOB, 4), [(b.ALIVE, "returned")], 1),
-        (alive(BOB, 5, encode_tags({"a": "b"})), [(b.ALIVE, "updated")], 0),
-    ]:
-        effects = node.hear(heard)  # type: ignore[arg-type]
-        told = effects.notified(events.MemberChanged)
-        assert [(one.member.status, one.reason) for one in told] == shown
-        assert len(effects.of(events.PersistMember)) == stored
+        (suspect(BOB, 2), [(Status.SUSPECT, "suspected by eve")], 0),
+        (alive(BOB, 3), [(Status.ALIVE, "refuted")], 0),
+        (dead(BOB, 3), [(Status.DEAD, "declared by eve")], 1),
+        (dead(BOB, 3, by=BOB), [(Status.LEFT, "")], 1),
+        (alive(BOB, 4), [(Status.ALIVE, "returned")], 1),
+        (alive(BOB, 5, encode_tags({"a": "b"})), [(Status.ALIVE, "updated")], 0),
+    ]
+
+    for claim, expected_reports, expected_writes in steps:
+        effects = node.receive(claim)
+        changes = effects.notified(events.MemberChanged)
+        reports = [(change.member.status, change.reason) for change in changes]
+        assert reports == expected_reports
+        assert len(effects.of(events.PersistMember)) == expected_writes
     assert node.member(BOB).tags == {"a": "b"}
 
 
-def test_news_travels_once() -> None:
-    """Messages are gossiped on only when they changed something."""
-    node = Driven(b.quiet()).start(BOB, EVE)
-    node.advance(5.2)  # the news of bob and eve is out
-    node.hear(alive(incarnation=1), suspect(EVE, 0, BOB), dead("nobody", 5))
+def test_claim_that_changes_nothing_is_not_gossiped() -> None:
+    node = Harness(b.quiet_config()).start(BOB, EVE)
+    # Wait until the initial alive messages have been fully gossiped.
+    node.advance(5.2)
+
+    node.receive(alive(BOB), suspect(EVE, incarnation=0, by=BOB), dead("nobody", 5))
+
     effects = node.advance(0.35)
-    assert not effects.sent(Alive) + effects.sent(Dead)
+    assert not effects.sent(Alive)
+    assert not effects.sent(Dead)
 
 
-WELCOME = ["152255", "152254", "155255", "222555"]
-UNFIT = ["052255", "102255", "322255", "156255", "166255", "152000", "152244", "152250"]
+COMPATIBLE_VERSIONS = ["152255", "152254", "155255", "222555"]
+INCOMPATIBLE_VERSIONS = [
+    "052255",
+    "102255",
+    "322255",
+    "156255",
+    "166255",
+    "152000",
+    "152244",
+    "152250",
+]
 
 
-@pytest.mark.parametrize("digits", WELCOME + UNFIT)
-def test_whose_versions_would_fail_every_push_pull_is_left_out(digits: str) -> None:
-    node, unfit = Driven().start(), digits in UNFIT
-    effects = node.hear(*[alive(vsn=b.versions(digits))] * 2)
-    assert node.status(BOB) is (None if unfit else b.ALIVE)
-    assert len(effects.warnings()) == unfit
+@pytest.mark.parametrize("vsn", COMPATIBLE_VERSIONS + INCOMPATIBLE_VERSIONS)
+def test_member_with_incompatible_protocol_versions_is_ignored_with_one_warning(
+    vsn: str,
+) -> None:
+    node = Harness().start()
+    claim = alive(BOB, vsn=b.versions(vsn))
+
+    effects = node.receive(claim, claim)
+
+    if vsn in COMPATIBLE_VERSIONS:
+        assert node.status(BOB) is Status.ALIVE
+        assert not effects.warnings()
+    else:
+        assert node.status(BOB) is None
+        assert len(effects.warnings()) == 1
 
 
-def test_the_list_is_bounded_and_the_longest_dead_give_way() -> None:
-    """They are looked for once a second, or each made-up name would cost a search."""
-    node = Driven(b.quiet(max_members=4), answered=True).start("a", "b", "c")
-    for name in "cb":
-        assert node.hear(alive("d")).counted() == ["dropped.member_limit"]
-        node.hear(dead(name))
+def test_full_member_list_evicts_the_longest_dead_member_first() -> None:
+    """The node looks for candidates only once per second, so "d" is dropped twice."""
+    node = Harness(b.quiet_config(max_members=4), auto_ack=True).start("a", "b", "c")
+    for name in ("c", "b"):
+        assert node.receive(alive("d")).counters() == ["dropped.member_limit"]
+        node.receive(dead(name))
         node.advance(0.5)
-    forgotten = node.hear(*map(alive, "def")).notified(MemberForgotten)
-    assert [one.name for one in forgotten] == ["c", "b"]
+
+    effects = node.receive(alive("d"), alive("e"), alive("f"))
+
+    assert [event.name for event in effects.notified(MemberForgotten)] == ["c", "b"]
     assert node.membership.names() == ["a", "d", "e", "me"]
 
 
-def test_forgetting_frees_the_name() -> None:
-    """``forget NAME``: then any key will do."""
-    node = Driven().start()
-    node.hear(alive(meta=b.proven(BOB)), dead())
-    effects = node.feed(events.ForgetMemberRequest(BOB))
+def test_forgetting_a_dead_member_frees_its_name_for_a_different_key() -> None:
+    node = Harness().start()
+    node.receive(signed_alive(BOB), dead(BOB))
+
+    effects = node.handle(events.ForgetMemberRequest(BOB))
     assert effects.of(events.ForgetMember) == [events.ForgetMember(BOB)]
     assert effects.notified(MemberForgotten) == [MemberForgotten(BOB)]
-    assert events.ForgetMember(EVE) in node.feed(
-        events.ForgetMemberRequest(EVE)
-    )  # on disk?
-    node.hear(alive(meta=b.proven(BOB, b.secret_of(EVE))))
-    assert node.status(BOB) is b.ALIVE
+    # A name that is not in the member list may still be on disk.
+    assert events.ForgetMember(EVE) in node.handle(events.ForgetMemberRequest(EVE))
+
+    node.receive(alive(BOB, meta=b.signed_meta(BOB, b.private_key_of(EVE))))
+    assert node.status(BOB) is Status.ALIVE
 
 
-def test_the_living_are_not_forgotten() -> None:
-    """A slip of the finger must not cost a member its place."""
-    node = Driven().start(BOB)
-    effects = node.feed(events.ForgetMemberRequest(BOB))
-    effects += node.feed(events.ForgetMemberRequest(ME))
+def test_request_to_forget_a_live_member_is_refused_with_a_warning() -> None:
+    node = Harness().start(BOB)
+
+    effects = node.handle(events.ForgetMemberRequest(BOB))
+    effects += node.handle(events.ForgetMemberRequest(ME))
+
     assert effects.of(events.ForgetMember) == []
     assert len(effects.warnings()) == 2
-    assert node.status(BOB) is b.ALIVE
+    assert node.status(BOB) is Status.ALIVE
 
 
-@pytest.mark.parametrize(("how", "seconds"), [("dead", 100), ("left", 200)])
-def test_after_their_time_the_gone_are_forgotten(how: str, seconds: float) -> None:
-    """dead_timeout and left_timeout: a day each, unless set."""
+@pytest.mark.parametrize(
+    ("declared_by", "status", "timeout"),
+    [(EVE, Status.DEAD, 100), (BOB, Status.LEFT, 200)],
+)
+def test_dead_and_departed_members_are_reaped_after_their_respective_timeouts(
+    declared_by: str, status: Status, timeout: float
+) -> None:
     assert MembershipConfig().dead_timeout == MembershipConfig().left_timeout == DAY
-    config = b.quiet(dead_timeout=100.0, left_timeout=200.0, reap_interval=5.0)
-    node = Driven(config).start(BOB)
-    node.hear(dead(by=BOB if how == "left" else EVE))
-    assert node.status_after(seconds - 1) is (b.LEFT if how == "left" else b.DEAD)
+    config = b.quiet_config(dead_timeout=100.0, left_timeout=200.0, reap_interval=5.0)
+    node = Harness(config).start(BOB)
+    node.receive(dead(BOB, by=declared_by))
+    assert node.status_after(timeout - 1, BOB) is status
+
     effects = node.advance(7)
+
     assert effects.notified(MemberForgotten) == [MemberForgotten(BOB)]
     assert node.status(BOB) is None
 
 
-def test_the_disk_hears_now_and_then_who_lives() -> None:
-    """persist_interval; or it would take a long life for a long silence."""
-    config = b.quiet(reap_interval=15.0, persist_interval=100.0)
-    node = Driven(config, answered=True).start(BOB)
-    told = node.advance(1000).of(events.PersistMember)
-    assert 8 <= len(told) <= 10
-    node.hear(dead())
+def test_live_members_are_persisted_periodically_but_dead_members_are_not() -> None:
+    """Otherwise, a long-running member would look long gone after a restart."""
+    config = b.quiet_config(reap_interval=15.0, persist_interval=100.0)
+    node = Harness(config, auto_ack=True).start(BOB)
+    assert 8 <= len(node.advance(1000).of(events.PersistMember)) <= 10
+
+    node.receive(dead(BOB))
     assert not node.advance(1000).of(events.PersistMember)
 
 
-names, numbers = st.sampled_from(b.crowd(12)), st.integers(1, 5)
-things = (
-    st.builds(alive, names, numbers)
-    | st.builds(dead, names, numbers, st.sampled_from(["eve", "n1"]))
-    | st.builds(suspect, names, numbers)
-    | st.builds(LeaveIntent, numbers, names, st.booleans()).map(b.serf)
-    | st.builds(JoinIntent, numbers, names).map(b.serf)
-    | st.builds(events.ForgetMemberRequest, names)
-    | st.sampled_from([0.3, 2.0, 40.0])
+member_names = st.sampled_from(b.numbered_names(12))
+small_numbers = st.integers(1, 5)
+actions = st.one_of(
+    st.builds(alive, member_names, small_numbers),
+    st.builds(dead, member_names, small_numbers, st.sampled_from(["eve", "n1"])),
+    st.builds(suspect, member_names, small_numbers),
+    st.builds(LeaveIntent, small_numbers, member_names, st.booleans()).map(b.serf),
+    st.builds(JoinIntent, small_numbers, member_names).map(b.serf),
+    st.builds(events.ForgetMemberRequest, member_names),
+    st.sampled_from([0.3, 2.0, 40.0]),
 )
+"""Messages to receive, requests to handle, and numbers of seconds to wait."""
 
 
-@given(st.lists(things, max_size=25))
-def test_no_living_member_is_ever_forgotten(happened: list[Any]) -> None:
-    """Whatever is full, pruned or reaped. What is counted and cached stays true."""
+@given(st.lists(actions, max_size=25))
+def test_live_members_are_never_forgotten_and_cached_values_stay_correct(
+    script: list[Any],
+) -> None:
     config = MembershipConfig(max_members=6, dead_timeout=60.0, left_timeout=60.0)
-    known = tuple(events.PersistMember(name, b.address_of(name)) for name in b.crowd(3))
-    node = Driven(config, remembered=known, answered=True).start()
+    stored = tuple(map(b.stored, b.numbered_names(3)))
+    node = Harness(config, stored_members=stored, auto_ack=True).start()
     state = node.membership.state
-    for what in happened:
-        living = {one.name for one in state.members if one.is_live}
-        if isinstance(what, float):  # in a while one may die, and then be forgotten
-            node.advance(what)
+
+    for action in script:
+        live_names = {member.name for member in state.members if member.is_live}
+        if isinstance(action, float):
+            # While time passes, a member can legitimately die and then be forgotten.
+            node.advance(action)
         else:
-            node.feed(what) if isinstance(
-                what, events.ForgetMemberRequest
-            ) else node.hear(what)
-            assert living <= set(node.membership.names())
+            if isinstance(action, events.ForgetMemberRequest):
+                node.handle(action)
+            else:
+                node.receive(action)
+            assert live_names <= set(node.membership.names())
+
         assert state.members.count <= 6
-        assert state.members.live_count == sum(one.is_live for one in state.members)
-        cached, state.push_pull.cached_digest = current_digest(state), (b"", None)
-        assert cached == current_digest(state)
+        live_count = sum(member.is_live for member in state.members)
+        assert state.members.live_count == live_count
+        cached_digest = current_digest(state)
+        state.push_pull.cached_digest = (b"", None)
+        assert current_digest(state) == cached_digest
 
 
-# --- What is said of this node, and its answer.
+# --- Claims about this node -----------------------------------------------------------
 
-MY_META = encode_tags({"role": "test"})
-
-
-def me_alive(incarnation: int, meta: bytes = MY_META) -> Alive:
-    return alive(ME, incarnation, meta, address=b.MY_ADDRESS)
+MY_META = encode_tags(b.MY_TAGS)
 
 
-@pytest.mark.parametrize(
-    ("word", "incarnation"),
-    [
-        (suspect(ME, 7), 8),
-        (dead(ME, 1), 2),
-        (dead(ME, 1, by=ME), 2),
-        (me_alive(1, b""), 2),
-        (me_alive(2), 3),
-        (alive(ME, 1, MY_META, b.versions("152254"), b.MY_ADDRESS), 2),
-        (me_alive(1), 1),
-        (me_alive(0, b""), 1),
-        (dead(ME, 0), 1),
-        (suspect(ME, 2**32 - 1), 1),  # a leap would leave no room for the next
-    ],
-)
-def test_what_is_wrong_and_not_over_is_refuted(word: Message, incarnation: int) -> None:
-    """Stored first, then told in the ack of the ping that came with it."""
-    node = Driven(b.quiet()).start()
-    effects = node.hear(Ping(7, ME), word)
-    assert effects.sent(Alive) == [me_alive(incarnation)]
-    stored = effects[0] == events.PersistCounter("incarnation", incarnation)
-    assert stored == node.membership.state.health_score == (incarnation > 1)
+def my_alive(incarnation: int, meta: bytes = MY_META, vsn: str = "152255") -> Alive:
+    return alive(ME, incarnation, meta, vsn=b.versions(vsn), address=b.MY_ADDRESS)
 
 
-def test_who_has_missed_our_refutation_is_told_directly() -> None:
-    """Once gossip has ended, twice a second at most, and only a living member."""
-    node = Driven(b.quiet(), answered=True).start(EVE, "gone")
-    assert not node.hear(suspect(ME), suspect(ME), dead("gone")).sent(Alive)
-    for pause, times in ((10, 1), (0.4, 0), (0.11, 1)):
-        node.advance(pause)
-        effects = node.hear(*(dead(ME, by=by) for by in (EVE, EVE, ME, "gone", "who")))
-        assert effects.sent_to() == [(b.address_of(EVE), me_alive(2))] * times
-
-
-def test_who_wears_our_incarnations_out_stops_nobody() -> None:
-    """A leap as far as is believed, again and again: told once, and outlived."""
-    node = Driven().start(BOB)
-    told = 0
-    while (incarnation := node.incarnation(ME) or 0) < MAX_INCARNATION:
-        claim = suspect(ME, min(incarnation + MAX_INCARNATION_JUMP, MAX_INCARNATION))
-        told += len(node.hear(claim).warnings())
-    node.hear(suspect(ME, MAX_INCARNATION), dead(ME, MAX_INCARNATION))
-    assert told == 1
-    assert node.advance(5).sent(Ping)
-    counters = {"incarnation": MAX_INCARNATION}
-    again = LocalNode(ME, b.MY_ADDRESS, b.key_of(b.MY_SECRET), {}, counters)
-    assert Driven(me=again).start().incarnation(ME) == 1
-
-
-def test_who_comes_to_another_address_tells_it_under_a_new_incarnation() -> None:
-    """And asks for answers there; what is held of us elsewhere is outbid."""
-    node = Driven(b.quiet()).start(BOB)
-    there = b.address_of("elsewhere")
-    effects = node.feed(events.AddressChanged(there))
-    assert events.PersistCounter("incarnation", 2) in effects
-    (change,) = effects.notified(events.MemberChanged)
-    assert change.reason == "moved"
-    claims = [one for one in node.advance(1).sent(Alive) if one.node == ME]
-    assert {(claim.address, claim.incarnation) for claim in claims} == {(there, 2)}
-    old = me_alive(7, b.proven(ME, b.MY_SECRET))
-    node.hear(old)
-    assert not node.advance(1).warnings()
-    assert node.incarnation(ME) == 8
-    assert node.feed(events.AddressChanged(there)) == []
-
-
-def held_dead(pause: float, times: int, held: State = State.DEAD) -> Driven:
-    """Told so by push/pulls, with *pause* seconds between them, and refuting it."""
-    node = Driven(answered=True).start(BOB)
+def repeatedly_listed_as(state: State, times: int, interval: float) -> Harness:
+    """Start a node that has to refute a push/pull at regular intervals."""
+    node = Harness(auto_ack=True).start(BOB)
     for _ in range(times):
-        node.advance(pause)
-        node.push(b.listed(ME, held, node.incarnation(ME) or 0))
+        node.advance(interval)
+        node.receive_push_pull(b.listed(ME, state, node.member(ME).incarnation))
     return node
 
 
-def test_who_is_held_dead_again_and_again_is_told_which_address_to_look_at() -> None:
-    """Now and then is no reason: a process may freeze, and a network may fail."""
-    for node in held_dead(15, 2), held_dead(90, 5), held_dead(15, 5, State.SUSPECT):
-        assert not node.effects.warnings() and not node.advance(180).notified(
-            WarningCleared
-        )
-    node = held_dead(15, times=5)
-    (what,) = node.effects.warnings()
-    assert str(b.MY_ADDRESS) in what and "--advertise" in what
+@pytest.mark.parametrize(
+    ("claim", "expected_incarnation"),
+    [
+        pytest.param(suspect(ME, 7), 8, id="suspect"),
+        pytest.param(dead(ME, 1), 2, id="dead"),
+        pytest.param(dead(ME, 1, by=ME), 2, id="forged-leave"),
+        pytest.param(my_alive(1, meta=b""), 2, id="wrong-tags"),
+        pytest.param(my_alive(2), 3, id="newer-incarnation"),
+        pytest.param(my_alive(1, vsn="152254"), 2, id="wrong-versions"),
+        pytest.param(my_alive(1), 1, id="correct"),
+        pytest.param(my_alive(0, meta=b""), 1, id="outdated-alive"),
+        pytest.param(dead(ME, 0), 1, id="outdated-dead"),
+        pytest.param(suspect(ME, 2**32 - 1), 1, id="implausible-incarnation"),
+    ],
+)
+def test_false_claim_about_this_node_is_refuted_unless_outdated_or_implausible(
+    claim: Message, expected_incarnation: int
+) -> None:
+    """The new incarnation is persisted first, and then piggybacked on the ack."""
+    node = Harness(b.quiet_config()).start()
+
+    effects = node.receive(Ping(7, ME), claim)
+
+    refuted = expected_incarnation > 1
+    assert effects.sent(Alive) == [my_alive(expected_incarnation)]
+    assert (
+        effects[0] == PersistCounter("incarnation", expected_incarnation)
+    ) == refuted
+    assert node.membership.state.health_score == (1 if refuted else 0)
+
+
+def test_refutation_is_resent_directly_to_a_live_accuser_that_missed_it() -> None:
+    """This happens only after the gossip has finished, and at most twice per second."""
+    node = Harness(b.quiet_config(), auto_ack=True).start(EVE, "gone")
+    assert not node.receive(suspect(ME), suspect(ME), dead("gone")).sent(Alive)
+    outdated_claims = [dead(ME, by=name) for name in (EVE, EVE, ME, "gone", "unknown")]
+    refutation = (b.address_of(EVE), my_alive(2))
+
+    for delay, expected in [(10, [refutation]), (0.4, []), (0.11, [refutation])]:
+        node.advance(delay)
+        assert node.receive(*outdated_claims).all_sent() == expected
+
+
+def test_node_survives_an_attack_that_exhausts_its_incarnation_number() -> None:
+    """It warns once, keeps probing, and starts again at 1 after a restart."""
+    node = Harness().start(BOB)
+    warning_count = 0
+    while node.member(ME).incarnation < MAX_INCARNATION:
+        target = node.member(ME).incarnation + MAX_INCARNATION_JUMP
+        effects = node.receive(suspect(ME, min(target, MAX_INCARNATION)))
+        warning_count += len(effects.warnings())
+    node.receive(suspect(ME, MAX_INCARNATION), dead(ME, MAX_INCARNATION))
+
+    assert warning_count == 1
+    assert node.advance(5).sent(Ping)
+
+    counters = {"incarnation": MAX_INCARNATION}
+    restarted = Harness(local=LocalNode(ME, b.MY_ADDRESS, b.MY_KEY, counters=counters))
+    assert restarted.start().incarnation(ME) == 1
+
+
+def test_address_change_is_announced_with_a_new_incarnation() -> None:
+    node = Harness(b.quiet_config()).start(BOB)
+    new_address = b.address_of("elsewhere")
+
+    effects = node.handle(events.AddressChanged(new_address))
+
+    assert PersistCounter("incarnation", 2) in effects
+    (change,) = effects.notified(events.MemberChanged)
+    assert change.reason == "moved"
+    claims = [claim for claim in node.advance(1).sent(Alive) if claim.node == ME]
+    assert {(claim.address, claim.incarnation) for claim in claims} == {
+        (new_address, 2)
+    }
+
+    # A newer claim that still has the old address is overridden without a warning.
+    node.receive(my_alive(7, meta=b.signed_meta(ME, b.MY_PRIVATE_KEY)))
+    assert not node.advance(1).warnings()
+    assert node.incarnation(ME) == 8
+
+    assert node.handle(events.AddressChanged(new_address)) == []
+
+
+def test_node_that_is_repeatedly_declared_dead_warns_about_its_advertised_address() -> (
+    None
+):
+    # Occasional deaths and frequent suspicions have other causes, such as pauses.
+    for node in (
+        repeatedly_listed_as(State.DEAD, times=2, interval=15),
+        repeatedly_listed_as(State.DEAD, times=5, interval=90),
+        repeatedly_listed_as(State.SUSPECT, times=5, interval=15),
+    ):
+        assert not node.effects.warnings()
+        assert not node.advance(180).notified(WarningCleared)
+
+    node = repeatedly_listed_as(State.DEAD, times=5, interval=15)
+
+    (warning,) = node.effects.warnings()
+    assert str(b.MY_ADDRESS) in warning
+    assert "--advertise" in warning
     assert node.advance(180).notified(WarningCleared) == [WarningCleared(ME, "address")]

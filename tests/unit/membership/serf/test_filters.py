@@ -1,4 +1,4 @@
-"""Filters by tag: Go's regular expressions, at a bounded price."""
+"""Tests for the regular expressions in tag filters, and the limits on their cost."""
 
 import sys
 from contextlib import suppress
@@ -11,41 +11,63 @@ from gossipchat.errors import UsageError
 from gossipchat.membership.serf.filters import search
 
 
-def test_an_expression_finds_what_it_finds_in_go() -> None:
-    for found in ("", "ß", r"^\pL+-\d{2,3}$", "(?i)GRÖ", "[[:upper:]]", r"\Q-\E.*\z"):
-        assert search(found, "Größe-17")[0]
-    assert not search("^(a|a|a)*b$", "a" * 512)[0]  # years for Python's own engine
+def matches(expression: str, value: str) -> bool:
+    is_match, _cost = search(expression, value)
+    return is_match
+
+
+def test_expressions_use_gos_syntax_and_match_in_linear_time() -> None:
+    expressions = ["", "ß", r"^\pL+-\d{2,3}$", "(?i)GRÖ", "[[:upper:]]", r"\Q-\E.*\z"]
+    for expression in expressions:
+        assert matches(expression, "Größe-17")
+
+    # Python's own engine would backtrack for years on this expression.
+    assert not matches("^(a|a|a)*b$", "a" * 512)
+
+
+INVALID_IN_GO = ["(", "(?=a)", r"\1", "a{1001}", "(a{1000}){1000}", "\udcff+"]
+TOO_EXPENSIVE = [
+    "(a?){900}b",
+    r"\PL" * 300,
+    "a{0,999}b" * 99,
+    r"\pL{999}",
+    "a|" * 30_000,
+]
 
 
 @pytest.mark.parametrize(
     "expression",
-    [
-        *("(", "(?=a)", r"\1", "a{1001}", "(a{1000}){1000}", "\udcff+"),
-        *("(a?){900}b", r"\PL" * 300, "a{0,999}b" * 99, r"\pL{999}", "a|" * 30_000),
-    ],
+    INVALID_IN_GO + TOO_EXPENSIVE,
     ids=lambda expression: ascii(expression[:20]),
 )
-def test_what_go_refuses_or_what_takes_long_is_refused(expression: str) -> None:
+def test_invalid_or_expensive_expression_is_rejected(expression: str) -> None:
     with pytest.raises(UsageError):
         search(expression, "a" * 512)
 
 
 @example("a$", "a\n")
 @given(st.text("aé.^$|]}", max_size=8), st.text("aé]\n\udcff", max_size=5))
-def test_plain_text_finds_the_same_as_with_re2(expression: str, value: str) -> None:
-    assert search(expression, value)[0] == search(f"({expression})", value)[0]
+def test_simple_expression_matches_the_same_with_and_without_re2(
+    expression: str, value: str
+) -> None:
+    """Adding parentheses forces the expression to be evaluated by RE2."""
+    assert matches(expression, value) == matches(f"({expression})", value)
 
 
-def test_without_re2_plain_text_works_and_the_rest_says_what_it_needs(
+def test_without_re2_simple_expressions_work_and_others_name_the_missing_package(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setitem(sys.modules, "re2", None)  # as if it were not installed
-    assert search("^web$|^db$", "db")[0]
+    # This makes "import re2" fail as if the package were not installed.
+    monkeypatch.setitem(sys.modules, "re2", None)
+
+    assert matches("^web$|^db$", "db")
     with pytest.raises(UsageError, match="google-re2"):
         search("web[0-9]", "web1")
 
 
 @given(st.text(r"aCp1é\()[]{},*?^", max_size=9), st.text(max_size=20))
-def test_any_text_is_an_expression_or_is_refused(expression: str, value: str) -> None:
+def test_arbitrary_expression_raises_nothing_but_usage_error(
+    expression: str, value: str
+) -> None:
     with suppress(UsageError):
         search(expression, value)

@@ -1,210 +1,260 @@
-"""Serf's join and leave intents, and a graceful leave."""
+"""Tests for Serf's join and leave intents, and for leaving gracefully."""
 
 import pytest
 
 from gossipchat.effects import LeaveRequest
+from gossipchat.membership import events
 from gossipchat.membership.config import MembershipConfig
-from gossipchat.membership.events import (
-    ForgetMemberRequest,
-    LeaveDone,
-    PersistMember,
-    Status,
-)
+from gossipchat.membership.events import LeaveDone, Status
 from gossipchat.types import NodeName
-from gossipchat.wire.memberlist import Ack, Alive, Dead, Message, Ping, UserMessage
+from gossipchat.wire.memberlist import Ack, Alive, Message, Ping, UserMessage
 from gossipchat.wire.serf import JoinIntent, LeaveIntent
 from tests.unit.membership import builders as b
-from tests.unit.membership.builders import BOB, EVE, ME, Driven, alive, dead, suspect
+from tests.unit.membership.builders import BOB, EVE, ME, Harness, alive, dead, suspect
 
-JOINS, LEAVES = b.serf(JoinIntent(6, BOB)), b.serf(LeaveIntent(5, BOB))
-PRUNED = b.serf(LeaveIntent(5, BOB, prune=True))
+LEAVE_INTENT = b.serf(LeaveIntent(ltime=5, node=BOB))
+PRUNE_INTENT = b.serf(LeaveIntent(ltime=5, node=BOB, prune=True))
+NEWER_JOIN_INTENT = b.serf(JoinIntent(ltime=6, node=BOB))
 
 
 @pytest.mark.parametrize(
-    ("told", "shown"),
+    ("messages", "expected_statuses"),
     [
-        ([LEAVES], []),
-        ([LEAVES, dead(by=BOB)], [b.LEFT]),
-        ([LEAVES, dead(by=EVE)], [b.LEFT]),
-        ([dead(by=EVE), LEAVES], [b.DEAD, b.LEFT]),
-        ([LEAVES, JOINS, dead()], [b.DEAD]),
-        ([LEAVES, b.serf(JoinIntent(5, BOB)), dead()], [b.LEFT]),
+        ([LEAVE_INTENT], []),
+        ([LEAVE_INTENT, dead(BOB, by=BOB)], [Status.LEFT]),
+        ([LEAVE_INTENT, dead(BOB, by=EVE)], [Status.LEFT]),
+        ([dead(BOB, by=EVE), LEAVE_INTENT], [Status.DEAD, Status.LEFT]),
+        ([LEAVE_INTENT, NEWER_JOIN_INTENT, dead(BOB)], [Status.DEAD]),
+        ([LEAVE_INTENT, b.serf(JoinIntent(5, BOB)), dead(BOB)], [Status.LEFT]),
         (
-            [LEAVES, dead(by=BOB), alive(BOB, 2), dead(BOB, 2)],
-            [b.LEFT, b.ALIVE, b.DEAD],
+            [LEAVE_INTENT, dead(BOB, by=BOB), alive(BOB, 2), dead(BOB, 2)],
+            [Status.LEFT, Status.ALIVE, Status.DEAD],
         ),
     ],
 )
-def test_the_newest_intent_says_whether_an_end_was_meant(
-    told: list[Message], shown: list[Status]
+def test_newest_intent_determines_whether_a_member_has_left_or_died(
+    messages: list[Message], expected_statuses: list[Status]
 ) -> None:
-    assert b.idle(BOB).hear(*told).changes() == [(BOB, status) for status in shown]
+    effects = b.idle_node(BOB).receive(*messages)
+
+    assert effects.status_changes() == [(BOB, status) for status in expected_statuses]
 
 
 @pytest.mark.parametrize(
-    ("told", "before", "after"),
+    ("messages", "status_before_delay", "status_after_delay"),
     [
-        ([dead(), PRUNED], None, None),
-        ([PRUNED, dead(by=BOB)], b.LEFT, None),
-        ([PRUNED, JOINS, dead()], b.DEAD, b.DEAD),
-        ([PRUNED], b.ALIVE, b.ALIVE),
+        ([dead(BOB), PRUNE_INTENT], None, None),
+        ([PRUNE_INTENT, dead(BOB, by=BOB)], Status.LEFT, None),
+        ([PRUNE_INTENT, NEWER_JOIN_INTENT, dead(BOB)], Status.DEAD, Status.DEAD),
+        ([PRUNE_INTENT], Status.ALIVE, Status.ALIVE),
     ],
 )
-def test_a_pruned_member_is_forgotten_if_it_is_gone_within_six_seconds(
-    told: list[Message], before: Status | None, after: Status | None
+def test_pruned_member_is_forgotten_if_it_is_gone_within_six_seconds(
+    messages: list[Message],
+    status_before_delay: Status | None,
+    status_after_delay: Status | None,
 ) -> None:
-    node = b.idle(BOB)
-    node.hear(*told)
-    for seconds, status in ((5.9, before), (0.2, after)):
-        assert node.status_after(seconds) is status
+    node = b.idle_node(BOB)
+
+    node.receive(*messages)
+
+    assert node.status_after(5.9, BOB) is status_before_delay
+    assert node.status_after(0.2, BOB) is status_after_delay
 
 
-@pytest.mark.parametrize("about", [BOB, EVE])
-def test_only_a_newer_intent_is_passed_on_and_moves_the_clock(about: NodeName) -> None:
-    node = b.idle(BOB)
-    node.hear(*(b.serf(JoinIntent(ltime, about)) for ltime in (70, 69, 2**64 - 1)))
-    node.hear(UserMessage(b"\x00junk"))
-    assert node.effects.counted() == ["dropped.ltime", "dropped.serf"]
-    assert set(node.advance(5).serf_sent(JoinIntent)) == {JoinIntent(70, about)}
+@pytest.mark.parametrize("name", [BOB, EVE], ids=["known-member", "unknown-member"])
+def test_only_a_newer_valid_intent_is_gossiped_and_advances_the_clock(
+    name: NodeName,
+) -> None:
+    node = b.idle_node(BOB)
+
+    node.receive(*(b.serf(JoinIntent(ltime, name)) for ltime in (70, 69, 2**64 - 1)))
+    node.receive(UserMessage(b"\x00junk"))
+
+    assert node.effects.counters() == ["dropped.ltime", "dropped.serf"]
+    assert set(node.advance(5).serf_sent(JoinIntent)) == {JoinIntent(70, name)}
     assert node.membership.state.serf.clock.value == 71
 
 
-@pytest.mark.parametrize(("seconds", "status"), [(299, b.LEFT), (301, b.DEAD)])
-def test_an_intent_waits_a_while_for_its_member(seconds: int, status: Status) -> None:
-    node = b.idle()
-    node.hear(LEAVES, b.serf(JoinIntent(6, EVE)))
-    node.advance(seconds)
-    node.hear(alive(), dead(), alive(EVE), dead(EVE, by=ME))
-    assert (node.status(BOB), node.status(EVE)) == (status, b.DEAD)
+@pytest.mark.parametrize(
+    ("delay", "expected"), [(299, Status.LEFT), (301, Status.DEAD)]
+)
+def test_intent_about_an_unknown_member_is_buffered_for_five_minutes(
+    delay: int, expected: Status
+) -> None:
+    node = b.idle_node()
+    node.receive(LEAVE_INTENT, b.serf(JoinIntent(6, EVE)))
+    node.advance(delay)
+
+    node.receive(alive(BOB), dead(BOB), alive(EVE), dead(EVE, by=ME))
+
+    assert node.status(BOB) is expected
+    assert node.status(EVE) is Status.DEAD
 
 
-def test_waiting_intents_are_bounded_and_what_crowds_them_is_not_passed_on() -> None:
-    """It would come back, and go round for ever: nobody would know it again."""
-    node = Driven(b.quiet(MembershipConfig(max_intents=3)), answered=True).start(BOB)
-    for names, passed_on in (("abcde", "abc"), ("f", "f")):
+def test_intent_that_evicts_an_unexpired_one_from_the_buffer_is_not_gossiped() -> None:
+    """Otherwise, intents that no longer fit in any buffer would circulate forever."""
+    config = b.quiet_config(b.LAN_CONFIG, max_intents=3)
+    node = Harness(config, auto_ack=True).start(BOB)
+
+    for received, expected in [("abcde", {"a", "b", "c"}), ("f", {"f"})]:
         node.advance(301)
-        node.hear(*(b.serf(LeaveIntent(1, NodeName(name))) for name in names))
-        told = node.advance(5).serf_sent(LeaveIntent)
-        assert {intent.node for intent in told} == {*passed_on}
+        node.receive(*(b.serf(LeaveIntent(1, NodeName(name))) for name in received))
+        gossiped = node.advance(5).serf_sent(LeaveIntent)
+        assert {intent.node for intent in gossiped} == expected
         assert len(node.membership.state.serf.intents) == 3
 
 
 @pytest.mark.parametrize("prune", [False, True])
-def test_a_leave_about_us_is_refuted_with_a_later_join(prune: bool) -> None:
-    node = b.idle(BOB)
-    node.hear(b.serf(LeaveIntent(50, ME, prune)))
+def test_false_leave_intent_about_this_node_is_refuted_with_a_newer_join_intent(
+    prune: bool,
+) -> None:
+    node = b.idle_node(BOB)
+
+    node.receive(b.serf(LeaveIntent(50, ME, prune=prune)))
+
     assert set(node.advance(9).sent(UserMessage)) == {b.serf(JoinIntent(51, ME))}
-    assert node.status(ME) is b.ALIVE
+    assert node.status(ME) is Status.ALIVE
 
 
-def test_who_is_forgotten_is_to_be_forgotten_by_all() -> None:
-    node = b.idle(BOB, EVE)
-    node.hear(JOINS, dead())
-    node.feed(ForgetMemberRequest(BOB))
-    assert set(node.advance(5).serf_sent(LeaveIntent)) == {LeaveIntent(7, BOB, True)}
+def test_forgetting_a_member_gossips_a_prune_intent() -> None:
+    node = b.idle_node(BOB, EVE)
+    node.receive(NEWER_JOIN_INTENT, dead(BOB))
+
+    node.handle(events.ForgetMemberRequest(BOB))
+
+    gossiped = node.advance(5).serf_sent(LeaveIntent)
+    assert set(gossiped) == {LeaveIntent(7, BOB, prune=True)}
 
 
-def test_intents_are_passed_on_byte_for_byte() -> None:
-    """As received: keys in another order, unknown keys and all."""
+def test_intent_is_forwarded_byte_for_byte() -> None:
+    """This intent has an unknown field, and its fields are in an unusual order."""
     body = b"\x01\x83\xa4Node\xa3bob\xa3New\x01\xa5LTime\xcc\x09"
-    node = b.idle(BOB)
-    node.hear(UserMessage(body))
-    assert {user.body for user in node.advance(5).sent(UserMessage)} == {body}
+    node = b.idle_node(BOB)
+
+    node.receive(UserMessage(body))
+
+    assert {message.body for message in node.advance(5).sent(UserMessage)} == {body}
 
 
-def test_what_is_remembered_of_the_disk_can_leave_too() -> None:
-    """An intent about a member that only the disk knows is about a known one."""
-    node = Driven(remembered=(PersistMember(BOB, b.address_of(BOB)),)).start()
-    node.hear(LEAVES)
-    assert node.status(BOB) is b.LEFT
+def test_leave_intent_applies_to_a_member_restored_from_disk() -> None:
+    node = Harness(stored_members=(b.stored(BOB),)).start()
+
+    node.receive(LEAVE_INTENT)
+
+    assert node.status(BOB) is Status.LEFT
 
 
-def leave(node: Driven, limit: float = 5.0) -> float:
-    """Ask for it; seconds until it is done."""
+# --- Leaving --------------------------------------------------------------------------
+
+
+def leave(node: Harness) -> float:
+    """Make the node leave, and return the seconds that it took to finish."""
     start = node.now
-    node.feed(LeaveRequest())
+    node.handle(LeaveRequest())
     while not node.effects.notified(LeaveDone):
-        assert node.now - start <= limit
+        assert node.now - start <= 5.0
         node.advance(0.01)
     return node.now - start
 
 
-@pytest.mark.parametrize("others", [1, 2, 8, 20, 120])
+@pytest.mark.parametrize("other_members", [1, 2, 8, 20, 120])
 @pytest.mark.parametrize("seed", range(3))
-def test_in_quiet_it_takes_below_two_seconds(others: int, seed: int) -> None:
-    """Both messages told as often as any other, on a local network."""
-    node = Driven(b.quiet(), answered=True, seed=seed)
-    node.start(*(f"m{number}" for number in range(others)))
+def test_leaving_an_idle_cluster_takes_less_than_two_seconds(
+    other_members: int, seed: int
+) -> None:
+    node = Harness(b.quiet_config(), auto_ack=True, seed=seed)
+    node.start(*(f"m{number}" for number in range(other_members)))
     node.advance(12)
+
     assert leave(node) < 2.0
 
 
-def test_the_intent_comes_before_the_goodbye() -> None:
-    """Or Serf would show us as failed; the goodbye is our own word."""
-    node = b.idle(BOB, EVE)
+def test_leave_intent_is_sent_before_the_leave_message() -> None:
+    """In the opposite order, Serf agents would show this node as failed."""
+    node = b.idle_node(BOB, EVE)
+
     leave(node)
-    intent, goodbye = b.serf(LeaveIntent(1, ME)), Dead(1, ME, ME)
-    order = [message for _, message in node.effects.sent_to()]
-    assert order.count(intent) == order.count(goodbye) == 4 + 2  # gossip, and straight
-    assert order.index(intent) < order.index(goodbye)
+
+    intent = b.serf(LeaveIntent(1, ME))
+    leave_message = dead(ME, by=ME)
+    sent = node.effects.sent(object)
+    # Each message is gossiped four times, and sent directly to both members.
+    assert sent.count(intent) == sent.count(leave_message) == 4 + 2
+    assert sent.index(intent) < sent.index(leave_message)
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_the_living_are_told_even_where_the_dead_take_all_of_gossip(seed: int) -> None:
-    """The quota counts packets, and the lately dead and their pings get some."""
-    node = Driven(b.quiet(MembershipConfig.local()), answered=True, seed=seed)
-    node.start(BOB, EVE).hear(dead(EVE, by=BOB))
+def test_live_member_learns_of_the_leave_even_if_all_gossip_goes_to_dead_members(
+    seed: int,
+) -> None:
+    config = b.quiet_config(MembershipConfig.local())
+    node = Harness(config, auto_ack=True, seed=seed).start(BOB, EVE)
+    node.receive(dead(EVE, by=BOB))
+
     leave(node)
-    told = node.effects.sent(object, to=BOB)
-    assert Dead(1, ME, ME) in told and b.serf(LeaveIntent(1, ME)) in told
+
+    sent_to_bob = node.effects.sent(object, to=BOB)
+    assert b.serf(LeaveIntent(1, ME)) in sent_to_bob
+    assert dead(ME, by=ME) in sent_to_bob
 
 
-def test_pings_are_answered_until_the_end() -> None:
-    """Or a suspicion would overtake the goodbye."""
-    node = b.idle(BOB)
-    node.feed(LeaveRequest())
+def test_leaving_node_keeps_acking_pings() -> None:
+    """Otherwise, it could be suspected before its leave message has spread."""
+    node = b.idle_node(BOB)
+    node.handle(LeaveRequest())
+
     for _ in range(30):
         node.advance(0.1)
-        assert node.hear(Ping(9, ME, b.MY_ADDRESS, BOB)).sent(Ack)
+        assert node.receive(Ping(9, ME, b.MY_ADDRESS, BOB)).sent(Ack)
 
 
-def test_a_suspicion_is_refuted_only_before_the_goodbye() -> None:
-    """After it we do not deny that we are gone."""
-    node = b.idle(BOB)
-    node.feed(LeaveRequest())
-    node.hear(suspect(ME, 1))
+def test_leaving_node_refutes_suspicions_only_until_it_sends_its_leave_message() -> (
+    None
+):
+    node = b.idle_node(BOB)
+    node.handle(LeaveRequest())
+    node.receive(suspect(ME, 1))
     assert node.incarnation(ME) == 2
+
     leave(node)
     for claim in (suspect(ME, 2), dead(ME, 2), alive(ME, 3, address=b.MY_ADDRESS)):
-        node.hear(claim)
-    assert (node.incarnation(ME), node.status(ME)) == (2, b.LEFT)
+        node.receive(claim)
+
+    assert node.incarnation(ME) == 2
+    assert node.status(ME) is Status.LEFT
 
 
-def test_our_own_intent_is_not_refuted_when_it_comes_back() -> None:
-    """We mean it."""
-    node = b.idle(BOB)
-    node.feed(LeaveRequest())
+def test_leaving_node_does_not_refute_leave_intents_about_itself() -> None:
+    node = b.idle_node(BOB)
+    node.handle(LeaveRequest())
     intent = node.advance(0.5).serf_sent(LeaveIntent)[0]
-    node.hear(b.serf(intent), b.serf(LeaveIntent(intent.ltime + 5, ME)))
+
+    node.receive(b.serf(intent), b.serf(LeaveIntent(intent.ltime + 5, ME)))
+
     assert leave(node) < 2.0
-    assert node.status(ME) is b.LEFT
+    assert node.status(ME) is Status.LEFT
 
 
-@pytest.mark.parametrize("config", [MembershipConfig.wan(), MembershipConfig.local()])
-def test_it_is_done_once_within_five_seconds_and_nothing_comes_after_it(
+@pytest.mark.parametrize(
+    "config", [MembershipConfig.wan(), MembershipConfig.local()], ids=["wan", "local"]
+)
+def test_leave_is_idempotent_finishes_within_five_seconds_and_stops_all_timers(
     config: MembershipConfig,
 ) -> None:
-    node = b.idle(BOB, EVE, config=config)
-    assert not node.feed(LeaveRequest()).changes()
-    assert node.feed(LeaveRequest()) == []
+    node = b.idle_node(BOB, EVE, config=config)
+    assert not node.handle(LeaveRequest()).status_changes()
+    assert node.handle(LeaveRequest()) == []
+
     assert leave(node) < 4.5
-    assert node.effects.changes() == [(ME, b.LEFT)]
-    assert node.feed(LeaveRequest()).notified(LeaveDone)
+
+    assert node.effects.status_changes() == [(ME, Status.LEFT)]
+    assert node.handle(LeaveRequest()).notified(LeaveDone)
     assert node.advance(100) == []
-    assert not node.hear(alive("joe")).sent(Alive)
+    assert not node.receive(alive("joe")).sent(Alive)
 
 
-def test_alone_or_among_the_dead_it_is_done_at_once() -> None:
-    for node in (b.idle(), b.idle(BOB)):
-        node.hear(dead())
+def test_leave_finishes_immediately_if_no_other_member_is_live() -> None:
+    for node in (b.idle_node(), b.idle_node(BOB)):
+        node.receive(dead(BOB))
         assert leave(node) == 0

@@ -1,4 +1,4 @@
-"""Serf's queries: answering, asking, keys; and the other requests."""
+"""Tests for Serf queries, key management, name votes and other client requests."""
 
 from typing import Any
 
@@ -7,85 +7,155 @@ from msgspec.structs import replace
 
 from gossipchat.effects import LeaveRequest, RequestCompleted, RequestRejected
 from gossipchat.membership import events
-from gossipchat.membership.events import QueryRequest, UserEventRequest
+from gossipchat.membership.events import (
+    QueryRequest,
+    SendPacket,
+    Status,
+    UserEventReceived,
+    UserEventRequest,
+)
 from gossipchat.membership.identity import IDENTITY_TAG, KIND_TAG, fallback_name
 from gossipchat.membership.members import LocalNode
+from gossipchat.membership.state import LeavePhase
 from gossipchat.types import Address, NodeName
 from gossipchat.wire import serf as wire
 from gossipchat.wire.memberlist import OUR_VSN, Alive, UserMessage
-from gossipchat.wire.serf import ACK_FLAG, Query, QueryResponse, TagFilter, encode_serf
+from gossipchat.wire.serf import (
+    ACK_FLAG,
+    Query,
+    QueryResponse,
+    SerfState,
+    TagFilter,
+    UserEventMessage,
+    encode_serf,
+)
 from tests.unit.membership import builders as b
-from tests.unit.membership.builders import BOB, EVE, ME, Driven, alive, dead
+from tests.unit.membership.builders import BOB, EVE, ME, Harness, alive, dead
 
-ASKER = b.address_of("asker")
+ORIGIN_ADDRESS = b.address_of("asker")
 CAROL = NodeName("carol")
-PING = Query(5, 1, ASKER, EVE, (), ACK_FLAG, 0, 2 * 10**9, "_serf_ping", None)
+
+PING_QUERY = Query(
+    ltime=5,
+    id=1,
+    source=ORIGIN_ADDRESS,
+    source_node=EVE,
+    filters=(),
+    flags=ACK_FLAG,
+    relay_factor=0,
+    timeout_ns=2 * 10**9,
+    name="_serf_ping",
+    payload=None,
+)
 
 
-def query(**changed: Any) -> Query:
-    return replace(PING, **changed)
+def make_query(**overrides: Any) -> Query:
+    """Build a query from another member. By default, it is a ping that wants an ack."""
+    return replace(PING_QUERY, **overrides)
 
 
-def outcome(node: Driven, ask: object) -> object:
-    (answer,) = [a for a in node.effects.of(RequestCompleted) if a.request_id == ask]
-    return answer.result
-
-
-def asked(node: Driven, request: events.SerfRequest) -> Query:
-    """The query that *request* makes a node tell."""
-    return b.Effects(node.feed(request) + node.advance(0.5)).serf_sent(Query)[0]
-
-
-def respond(
-    node: Driven, to: Query, who: str, payload: bytes | None, at: str = ""
-) -> None:
-    """Without a *payload* it is an ack."""
-    flags = ACK_FLAG if payload is None else 0
-    answer = QueryResponse(to.ltime, to.id, NodeName(who), flags, payload)
-    node.hear(b.serf(answer), source=b.address_of(at or who))
-
-
-def swap(node: Driven, query_ltime: int) -> None:
-    """Somebody tells *node* where the clock of queries is."""
-    node.push(
-        state=encode_serf(wire.SerfState(1, event_ltime=1, query_ltime=query_ltime))
-    )
-
-
-def responses(node: Driven, *asked: Query) -> list[QueryResponse]:
-    effects = node.hear(*map(b.serf, asked))
-    assert {to for to, _ in effects.sent_to()} <= {ASKER}
+def replies_to(node: Harness, *queries: Query) -> list[QueryResponse]:
+    """Deliver queries to the node, and return its replies to the origin."""
+    effects = node.receive(*map(b.serf, queries))
+    assert set(effects.destinations()) <= {ORIGIN_ADDRESS}
     return effects.serf_sent(QueryResponse)
 
 
+def send_query(node: Harness, request: events.SerfRequest) -> Query:
+    """Make a request, and return the query that the node gossips for it."""
+    effects = node.handle(request)
+    effects += node.advance(0.5)
+    return effects.serf_sent(Query)[0]
+
+
+def reply(
+    node: Harness,
+    query: Query,
+    sender: str,
+    payload: bytes | None,
+    source: Address | None = None,
+) -> None:
+    """Deliver a response to the node's query, or an ack if there is no payload."""
+    response = QueryResponse(
+        ltime=query.ltime,
+        id=query.id,
+        sender=NodeName(sender),
+        flags=ACK_FLAG if payload is None else 0,
+        payload=payload,
+    )
+    node.receive(b.serf(response), source=source or b.address_of(sender))
+
+
+def result_of(node: Harness, request_id: object) -> object:
+    (completed,) = [
+        effect
+        for effect in node.effects.of(RequestCompleted)
+        if effect.request_id == request_id
+    ]
+    return completed.result
+
+
+def push_query_clock(node: Harness, query_ltime: int) -> None:
+    """Deliver a push/pull from a member whose query clock has the given value."""
+    remote = SerfState(ltime=1, event_ltime=1, query_ltime=query_ltime)
+    node.receive_push_pull(user_state=encode_serf(remote))
+
+
+# --- Receiving queries ----------------------------------------------------------------
+
+
 @pytest.mark.parametrize(
-    ("told", "acks", "passed_on"),
+    ("queries", "ack_count", "forwarded_count"),
     [
-        ([query(flags=0)], 0, 1),
-        ([query(), query(), query(id=2)], 2, 2),
-        ([query(flags=ACK_FLAG | wire.NO_BROADCAST_FLAG)], 1, 0),
-        ([query(ltime=1000), query(ltime=400), query(ltime=2**63)], 1, 1),
-        ([query(id=number) for number in range(200)], 64, 64),
+        pytest.param([make_query(flags=0)], 0, 1, id="no-ack-requested"),
+        pytest.param(
+            [make_query(), make_query(), make_query(id=2)], 2, 2, id="duplicate"
+        ),
+        pytest.param(
+            [make_query(flags=ACK_FLAG | wire.NO_BROADCAST_FLAG)],
+            1,
+            0,
+            id="no-broadcast",
+        ),
+        pytest.param(
+            [make_query(ltime=1000), make_query(ltime=400), make_query(ltime=2**63)],
+            1,
+            1,
+            id="too-old-and-too-far-ahead",
+        ),
+        pytest.param(
+            [make_query(id=number) for number in range(200)],
+            64,
+            64,
+            id="too-many-with-the-same-time",
+        ),
     ],
 )
-def test_news_is_acked_and_passed_on_once(
-    told: list[Query], acks: int, passed_on: int
+def test_new_query_is_acked_and_forwarded_once(
+    queries: list[Query], ack_count: int, forwarded_count: int
 ) -> None:
-    node = b.idle(BOB)
-    wanted = [*dict.fromkeys(QueryResponse(q.ltime, q.id, ME, 1, None) for q in told)]
-    assert responses(node, *told) == wanted[:acks]
-    assert len(set(node.advance(5).serf_sent(Query))) == passed_on
+    node = b.idle_node(BOB)
+    acks = [
+        QueryResponse(query.ltime, query.id, sender=ME, flags=ACK_FLAG, payload=None)
+        for query in dict.fromkeys(queries)
+    ]
+
+    assert replies_to(node, *queries) == acks[:ack_count]
+    assert len(set(node.advance(5).serf_sent(Query))) == forwarded_count
 
 
-def test_a_relayed_answer_is_handed_on_as_it_is_if_a_packet_takes_it() -> None:
-    relays = [b.serf(wire.Relay(ASKER, EVE, inner)) for inner in (b"yes", bytes(1400))]
-    effects = b.idle(BOB).hear(*relays)
-    assert effects.sent_to() == [(ASKER, UserMessage(b"yes"))]
-    assert effects.counted() == ["dropped.relay_too_long"]
+def test_relayed_response_is_forwarded_unchanged_if_it_fits_in_a_packet() -> None:
+    short = wire.Relay(ORIGIN_ADDRESS, EVE, inner=b"yes")
+    too_long = wire.Relay(ORIGIN_ADDRESS, EVE, inner=bytes(1400))
+
+    effects = b.idle_node(BOB).receive(b.serf(short), b.serf(too_long))
+
+    assert effects.all_sent() == [(ORIGIN_ADDRESS, UserMessage(b"yes"))]
+    assert effects.counters() == ["dropped.relay_too_long"]
 
 
 @pytest.mark.parametrize(
-    ("filters", "answers"),
+    ("filters", "reply_count"),
     [
         ((wire.NodeFilter((BOB, ME)),), 1),
         ((wire.NodeFilter((BOB,)),), 0),
@@ -96,73 +166,126 @@ def test_a_relayed_answer_is_handed_on_as_it_is_if_a_packet_takes_it() -> None:
         ((b"\7",), 0),
     ],
 )
-def test_who_is_not_meant_stays_silent_but_passes_it_on(
-    filters: tuple[wire.Filter, ...], answers: int
+def test_node_replies_only_if_it_matches_all_filters_but_always_forwards_the_query(
+    filters: tuple[wire.Filter, ...], reply_count: int
 ) -> None:
-    """All filters must pass; a missing tag is empty; what can't be read is no."""
-    node = b.idle(BOB)
-    assert len(responses(node, query(filters=filters))) == answers
+    """A missing tag counts as empty. An invalid or unknown filter never matches."""
+    node = b.idle_node(BOB)
+
+    assert len(replies_to(node, make_query(filters=filters))) == reply_count
     assert node.advance(5).serf_sent(Query)
 
 
-def test_filters_made_to_be_slow_take_no_more_than_their_share() -> None:
-    """Nobody is meant by what comes beyond it; in the next second all is well."""
-    node = b.idle(BOB)
-    slow = TagFilter("role", "(t?){990}e")
-    plain = TagFilter("role", "^test$")
+def test_tag_filters_stop_matching_until_the_next_second_once_the_budget_is_used() -> (
+    None
+):
+    node = b.idle_node(BOB)
+    expensive = TagFilter("role", "(t?){990}e")
+    cheap = TagFilter("role", "^test$")
+
     for number in range(60):
-        responses(node, query(id=number, filters=(slow, slow)))
-    assert responses(node, query(id=98, filters=(plain,))) == []
+        replies_to(node, make_query(id=number, filters=(expensive, expensive)))
+    assert replies_to(node, make_query(id=98, filters=(cheap,))) == []
+
     node.now += 1
-    assert len(responses(node, query(id=99, filters=(plain,)))) == 1
+    assert len(replies_to(node, make_query(id=99, filters=(cheap,)))) == 1
 
 
-def test_whom_we_hold_for_a_name_is_told_in_a_conflict_unless_it_is_ours() -> None:
-    bob = wire.ConflictMember(BOB, b.address_of(BOB), {"role": ""}, 1, OUR_VSN)
-    for name, held in ((b"bob", [bob]), (b"nobody", [None]), (b"me", [])):
-        told = responses(
-            b.idle(BOB), query(name="_serf_conflict", flags=0, payload=name)
+def test_conflict_query_is_answered_with_the_known_member_unless_the_name_is_ours() -> (
+    None
+):
+    def payloads_for(name: bytes) -> list[bytes | None]:
+        query = make_query(name="_serf_conflict", flags=0, payload=name)
+        return [response.payload for response in replies_to(b.idle_node(BOB), query)]
+
+    bob = wire.ConflictMember(
+        BOB, b.address_of(BOB), tags={"role": ""}, status=1, vsn=OUR_VSN
+    )
+    assert payloads_for(b"bob") == [encode_serf(bob)]
+    assert payloads_for(b"nobody") == [b"\x06\xc0"]
+    assert payloads_for(b"me") == []
+
+
+def test_query_seen_before_a_restart_cannot_be_replayed() -> None:
+    """An attacker can record an encrypted packet and send it again without the key."""
+    node = Harness(b.quiet_config(), local=b.local_node(last_seen_ltime=7)).start(BOB)
+
+    assert not replies_to(node, make_query(ltime=7))
+    assert replies_to(node, make_query(ltime=8))
+
+
+def test_new_node_accepts_only_queries_that_are_newer_than_its_first_push_pull() -> (
+    None
+):
+    node = Harness(b.quiet_config(), local=b.local_node(last_seen_ltime=None)).start()
+    assert not replies_to(node, make_query(ltime=7))
+
+    push_query_clock(node, 8)
+
+    assert not replies_to(node, make_query(ltime=7))
+    assert replies_to(node, make_query(ltime=8))
+
+
+def test_advancing_only_this_nodes_clock_does_not_make_it_ignore_normal_queries() -> (
+    None
+):
+    """The attacker uses messages that no other member sees."""
+    node = b.idle_node(BOB)
+
+    push_query_clock(node, 2**39)
+    assert not replies_to(node, make_query(ltime=2**39, flags=wire.NO_BROADCAST_FLAG))
+
+    assert replies_to(node, make_query(ltime=2))
+
+
+def test_local_response_is_sent_to_the_origin_once_and_only_before_the_deadline() -> (
+    None
+):
+    node = b.idle_node(BOB)
+
+    effects = node.receive(b.serf(make_query(id=7, name="load", payload=b"?")))
+    assert effects.notified(events.QueryReceived) == [
+        events.QueryReceived(
+            query=(5, 7), name="load", payload=b"?", source=EVE, deadline=node.now + 2.0
         )
-        wanted = [encode_serf(one) if one else b"\x06\xc0" for one in held]
-        assert [one.payload for one in told] == wanted
+    ]
+
+    effects = node.handle(events.LocalQueryResponse((5, 7), b"1.5"))
+    expected = QueryResponse(ltime=5, id=7, sender=ME, flags=0, payload=b"1.5")
+    assert effects.serf_sent(QueryResponse) == [expected]
+    assert effects.destinations() == [ORIGIN_ADDRESS]
+    assert not node.handle(events.LocalQueryResponse((5, 7), b"again")).all_sent()
+
+    node.receive(b.serf(make_query(ltime=6, id=8, name="load")))
+    node.advance(2.1)
+    effects = node.handle(events.LocalQueryResponse((6, 8), b"late"))
+    assert not effects.serf_sent(QueryResponse)
 
 
-def test_a_query_heard_before_the_start_is_not_obeyed_again() -> None:
-    """Anybody can record a datagram and send it once more."""
-    me = b.myself(heard=7)
-    node = Driven(b.quiet(), me).start(BOB)
-    assert not responses(node, query(ltime=7))
-    assert responses(node, query(ltime=8))
+def test_response_is_also_sent_through_the_requested_number_of_relays() -> None:
+    """Eve sent the query, so she is not used as a relay."""
+    node = b.idle_node("a", "b", "c", EVE)
+
+    effects = node.receive(b.serf(make_query(relay_factor=3)))
+
+    relay_addresses = {b.address_of(name) for name in ("a", "b", "c")}
+    assert set(effects.destinations()) == {ORIGIN_ADDRESS, *relay_addresses}
+    ack = QueryResponse(ltime=5, id=1, sender=ME, flags=ACK_FLAG, payload=None)
+    relayed = wire.Relay(ORIGIN_ADDRESS, EVE, inner=encode_serf(ack))
+    assert effects.serf_sent(wire.Relay) == [relayed] * 3
+
+    # If the cluster is too small for the relay factor, no relays are used.
+    assert replies_to(node, make_query(id=2, relay_factor=5))
 
 
-def test_who_is_new_obeys_no_query_before_it_knows_what_is_past() -> None:
-    """The first push/pull tells."""
-    node = Driven(b.quiet(), b.myself(heard=None)).start()
-    assert not responses(node, query(ltime=7))
-    swap(node, 8)
-    assert not responses(node, query(ltime=7))
-    assert responses(node, query(ltime=8))
-
-
-def test_nobody_can_move_one_clock_so_far_that_it_heeds_the_others_no_more() -> None:
-    """By what the others don't get: a push/pull, or a query for this node alone."""
-    node = b.idle(BOB)
-    swap(node, 2**39)
-    assert not responses(node, query(ltime=2**39, flags=wire.NO_BROADCAST_FLAG))
-    assert responses(node, query(ltime=2))
-
-
-# --- what is refused -----------------------------------------------------------
+# --- Client requests ------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
-    ("wish", "why"),
+    ("client_request", "expected_reason"),
     [
         (UserEventRequest(1, "", b""), "needs a name"),
-        (
-            UserEventRequest(1, "deploy", bytes(1400)),
-            "bytes fit in a packet",
-        ),
+        (UserEventRequest(1, "deploy", bytes(1400)), "bytes fit in a packet"),
         (QueryRequest(1, "", b""), "needs a name"),
         (QueryRequest(1, "_serf_x", b""), "does not start with _serf_"),
         (QueryRequest(1, "load", bytes(1024)), "Serf's limit is 1024 bytes"),
@@ -176,290 +299,329 @@ def test_nobody_can_move_one_clock_so_far_that_it_heeds_the_others_no_more() -> 
         (events.KeysRequest(1, "burn"), "one of install, use, remove, list"),
         (events.KeysRequest(1, "install", b"short"), "16, 24 or 32 bytes"),
         (events.KeysRequest(1, "use"), "16, 24 or 32 bytes"),
-        (events.TagsRequest(1, {IDENTITY_TAG: "x"}), "is reserved"),
-        (events.TagsRequest(1, {}, (KIND_TAG,)), "is reserved"),
-        (events.TagsRequest(1, {"big": "x" * 512}), "the limit is 512"),
+        (events.TagsRequest(1, put={IDENTITY_TAG: "x"}), "is reserved"),
+        (events.TagsRequest(1, put={}, drop=(KIND_TAG,)), "is reserved"),
+        (events.TagsRequest(1, put={"big": "x" * 512}), "the limit is 512"),
     ],
 )
-def test_what_cannot_be_done_is_declined_in_a_sentence(
-    wish: events.SerfRequest, why: str
+def test_invalid_request_is_rejected_with_a_reason_and_changes_nothing(
+    client_request: events.SerfRequest, expected_reason: str
 ) -> None:
-    """Before anything is sent, and with nothing changed."""
-    node = b.idle(BOB)
-    before = node.membership.member(ME)
-    effects = node.feed(wish)
-    (declined,) = effects.of(RequestRejected)
-    assert declined.request_id == 1
-    assert why in declined.reason
-    assert not effects.of(events.SendPacket)
-    assert node.membership.member(ME) == before
-    assert not node.advance(3).serf_sent(wire.UserEventMessage)
+    node = b.idle_node(BOB)
+    member_before = node.member(ME)
+
+    effects = node.handle(client_request)
+
+    (rejection,) = effects.of(RequestRejected)
+    assert rejection.request_id == 1
+    assert expected_reason in rejection.reason
+    assert not effects.of(SendPacket)
+    assert node.member(ME) == member_before
+    assert not node.advance(3).serf_sent(UserEventMessage)
 
 
-def test_the_limit_of_an_event_is_that_of_a_packet() -> None:
-    """The sizes are said; one byte less goes out."""
-    node = b.idle(BOB)
-    (declined,) = node.feed(UserEventRequest(1, "deploy", bytes(1400))).of(
-        RequestRejected
-    )
-    need, most = (int(word) for word in declined.reason.split() if word.isdigit())
-    fitting = 1400 - (need - most)
-    assert node.feed(UserEventRequest(2, "deploy", bytes(fitting))).of(RequestCompleted)
-    assert node.feed(UserEventRequest(3, "deploy", bytes(fitting + 1))).of(
-        RequestRejected
-    )
-    assert node.advance(3).serf_sent(wire.UserEventMessage)
+def test_rejection_of_an_oversized_user_event_states_the_exact_limit() -> None:
+    node = b.idle_node(BOB)
+
+    def request_event(request_id: int, payload_size: int) -> b.Effects:
+        return node.handle(UserEventRequest(request_id, "deploy", bytes(payload_size)))
+
+    (rejection,) = request_event(1, 1400).of(RequestRejected)
+    size, limit = (int(word) for word in rejection.reason.split() if word.isdigit())
+    largest_payload = 1400 - (size - limit)
+
+    assert request_event(2, largest_payload).of(RequestCompleted)
+    assert request_event(3, largest_payload + 1).of(RequestRejected)
+    assert node.advance(3).serf_sent(UserEventMessage)
 
 
-def test_no_more_queries_run_than_can_be_looked_after() -> None:
-    """Each remembers who has answered it."""
-    node = b.idle(BOB)
-    for number in range(64):
-        assert not node.feed(QueryRequest(number, "load", b"")).of(RequestRejected)
-    assert node.feed(QueryRequest(99, "load", b"")).of(RequestRejected)
+def test_number_of_concurrent_queries_is_limited() -> None:
+    node = b.idle_node(BOB)
+    for request_id in range(64):
+        assert not node.handle(QueryRequest(request_id, "load", b"")).of(
+            RequestRejected
+        )
+
+    assert node.handle(QueryRequest(99, "load", b"")).of(RequestRejected)
+
     node.advance(10)
-    assert not node.feed(QueryRequest(100, "load", b"")).of(RequestRejected)
+    assert not node.handle(QueryRequest(100, "load", b"")).of(RequestRejected)
 
 
-def test_an_event_of_ours_is_told_and_heard_here() -> None:
-    """Each with the next Lamport time."""
-    node = b.idle(BOB)
+def test_user_event_is_delivered_locally_and_gossiped_with_the_next_lamport_time() -> (
+    None
+):
+    node = b.idle_node(BOB)
+
     for ltime in (1, 2):
-        effects = node.feed(UserEventRequest("a", "deploy", b"v1", coalesce=False))
-        (heard,) = effects.notified(events.UserEventReceived)
-        assert heard == events.UserEventReceived(ltime, "deploy", b"v1", coalesce=False)
+        effects = node.handle(UserEventRequest("a", "deploy", b"v1", coalesce=False))
+        expected = UserEventReceived(ltime, "deploy", b"v1", coalesce=False)
+        assert effects.notified(UserEventReceived) == [expected]
         assert effects.of(RequestCompleted) == [RequestCompleted("a", ltime)]
-    told = node.advance(3).serf_sent(wire.UserEventMessage)
-    assert {(event.ltime, event.payload) for event in told} == {(1, b"v1"), (2, b"v1")}
+
+    gossiped = node.advance(3).serf_sent(UserEventMessage)
+    assert {(event.ltime, event.payload) for event in gossiped} == {
+        (1, b"v1"),
+        (2, b"v1"),
+    }
 
 
-# --- queries ----------------------------------------------------------------------
+def test_query_delivers_each_reply_once_and_ignores_replies_after_its_timeout() -> None:
+    node = b.idle_node(BOB, EVE)
+    query = send_query(node, QueryRequest("q", "load", b"x", timeout=2.0, acks=True))
+    assert query.source == b.MY_ADDRESS
+    assert query.source_node == ME
+    assert query.timeout_ns == 2_000_000_000
+    assert query.flags == ACK_FLAG
 
-
-def test_a_query_of_ours_brings_each_answer_once_and_an_end() -> None:
-    """Relays bring answers twice; late ones count for nothing."""
-    node = b.idle(BOB, EVE)
-    query = asked(node, QueryRequest("q", "load", b"x", timeout=2.0, acks=True))
-    assert (query.source, query.source_node) == (b.MY_ADDRESS, ME)
-    assert (query.timeout_ns, query.flags) == (2_000_000_000, ACK_FLAG)
+    # Relays can deliver the same reply twice.
     for _ in range(2):
-        respond(node, query, BOB, None)
-        respond(node, query, BOB, b"1.5")
+        reply(node, query, BOB, payload=None)
+        reply(node, query, BOB, payload=b"1.5")
     node.advance(2)
-    respond(node, query, EVE, b"late")
-    replies = [heard.reply for heard in node.effects.of(events.QueryReplyReceived)]
+    reply(node, query, EVE, payload=b"late")
+
+    replies = [effect.reply for effect in node.effects.of(events.QueryReplyReceived)]
     assert replies == [
-        events.QueryReply(ME, None, ack=True),  # a member as any other
+        events.QueryReply(ME, None, ack=True),
         events.QueryReply(BOB, None, ack=True),
         events.QueryReply(BOB, b"1.5", ack=False),
     ]
-    assert outcome(node, "q") == events.QueryResult(acks=2, responses=1)
-    assert "dropped.unexpected_response" in node.effects.counted()
+    assert result_of(node, "q") == events.QueryResult(acks=2, responses=1)
+    assert "dropped.unexpected_response" in node.effects.counters()
 
 
-def test_filters_and_relays_go_out_with_a_query() -> None:
-    request = QueryRequest(1, "load", b"", None, (BOB,), (("role", "^w"),), False, 2)
-    query = asked(b.idle(BOB), request)
-    assert query.filters == (wire.NodeFilter((BOB,)), TagFilter("role", "^w"))
-    assert (query.relay_factor, query.timeout_ns) == (2, 3.2e9)  # Serf's default
-
-
-def test_local_programs_answer_once_and_in_time() -> None:
-    """Straight to whoever asked; a second answer is dropped."""
-    node = b.idle(BOB)
-    effects = node.hear(b.serf(query(id=7, name="load", payload=b"?")))
-    (came,) = effects.notified(events.QueryReceived)
-    assert came == events.QueryReceived((5, 7), "load", b"?", EVE, node.now + 2.0)
-    effects = node.feed(events.LocalQueryResponse((5, 7), b"1.5"))
-    assert effects.serf_sent(QueryResponse) == [QueryResponse(5, 7, ME, 0, b"1.5")]
-    assert [to for to, _ in effects.sent_to()] == [ASKER]
-    assert not node.feed(events.LocalQueryResponse((5, 7), b"again")).sent_to()
-    node.hear(b.serf(query(ltime=6, id=8, name="load")))
-    node.advance(2.1)
-    assert not node.feed(events.LocalQueryResponse((6, 8), b"late")).serf_sent(
-        QueryResponse
+def test_query_carries_the_requested_filters_and_serfs_default_timeout() -> None:
+    request = QueryRequest(
+        1, "load", b"", names=(BOB,), tags=(("role", "^w"),), relay_factor=2
     )
 
+    query = send_query(b.idle_node(BOB), request)
 
-def test_an_answer_goes_through_as_many_relays_as_asked() -> None:
-    """To different living members, never to the asker."""
-    node = b.idle(*"abc", EVE)
-    effects = node.hear(b.serf(query(relay_factor=3)))
-    assert {to for to, _ in effects.sent_to()} == {ASKER, *map(b.address_of, "abc")}
-    inner = encode_serf(QueryResponse(5, 1, ME, ACK_FLAG, None))
-    assert effects.serf_sent(wire.Relay) == [wire.Relay(ASKER, EVE, inner)] * 3
-    assert responses(node, query(id=2, relay_factor=5))  # too few for so many: none
+    assert query.filters == (wire.NodeFilter((BOB,)), TagFilter("role", "^w"))
+    assert query.relay_factor == 2
+    assert query.timeout_ns == 3.2e9
 
 
-def test_who_is_silent_is_asked_again() -> None:
-    """After each quarter of the time, and only those."""
-    node = b.idle(BOB, EVE)
-    query = asked(node, events.ReachabilityRequest("r", timeout=4.0))
-    respond(node, query, BOB, None)
-    node.advance(0.4)  # what gossip tells is told by now
-    reminded = [to for to, _ in node.advance(3.05).sent_to() if to != b.address_of(BOB)]
-    assert reminded.count(b.address_of(EVE)) >= 3
+def test_query_is_resent_directly_to_members_that_have_not_acked() -> None:
+    node = b.idle_node(BOB, EVE)
+    query = send_query(node, events.ReachabilityRequest("r", timeout=4.0))
+    reply(node, query, BOB, payload=None)
+    # Wait until the query has been fully gossiped.
+    node.advance(0.4)
+
+    assert node.advance(3.05).destinations().count(b.address_of(EVE)) >= 3
+
     node.advance(1.0)
-    assert outcome(node, "r") == events.Reachability((BOB, ME), (EVE,))
+    expected = events.Reachability(acked=(BOB, ME), unresponsive=(EVE,))
+    assert result_of(node, "r") == expected
 
 
-def test_changed_tags_are_told_under_a_new_incarnation() -> None:
-    """All of them are answered; ``gc`` and the others stay."""
-    node = b.idle(BOB)
-    before = node.incarnation(ME) or 0
-    effects = node.feed(events.TagsRequest("t", {"zone": "b"}, ("role", "unknown")))
-    assert effects.of(RequestCompleted) == [RequestCompleted("t", {"zone": "b"})]
-    assert effects.changes() == [(ME, node.status(ME))]
-    told = [a for a in node.advance(3).sent(Alive) if a.node == ME]
-    assert {claim.incarnation for claim in told} == {before + 1}
-    assert wire.decode_tags(told[0].meta) == {"zone": "b"}
-    assert node.feed(events.TagsRequest("same", {"zone": "b"})).of(RequestCompleted)
-    assert node.incarnation(ME) == before + 1
-    node.feed(LeaveRequest())
-    node.advance(5)
-    assert node.feed(events.TagsRequest("too late", {"zone": "c"})).of(RequestRejected)
+def test_reachability_test_finishes_as_soon_as_all_live_members_have_acked() -> None:
+    node = b.idle_node(BOB, EVE)
+    node.receive(dead(EVE))
+    query = send_query(node, events.ReachabilityRequest("r"))
 
+    reply(node, query, BOB, payload=None)
 
-def test_a_query_ends_when_all_that_live_have_answered() -> None:
-    """Only the living are asked for acks."""
-    node = b.idle(BOB, EVE)
-    node.hear(dead(EVE))
-    query = asked(node, events.ReachabilityRequest("r"))
-    respond(node, query, BOB, None)
-    assert outcome(node, "r") == events.Reachability((BOB, ME), ())
+    assert result_of(node, "r") == events.Reachability(acked=(BOB, ME), unresponsive=())
     assert not node.advance(5).of(RequestCompleted)
 
 
-# --- keys -------------------------------------------------------------------------
+def test_changed_tags_are_announced_with_a_new_incarnation() -> None:
+    node = b.idle_node(BOB)
+    new_incarnation = node.member(ME).incarnation + 1
 
+    request = events.TagsRequest("t", put={"zone": "b"}, drop=("role", "unknown"))
+    effects = node.handle(request)
 
-def test_keys_are_counted_over_all_answers() -> None:
-    """Per key; the primary of most; problems by name."""
-    node = b.idle(BOB, EVE, CAROL)
-    query = asked(node, events.KeysRequest("k", "list"))
-    (task,) = node.effects.of(events.KeyTask)
-    assert (task.operation, task.key) == ("list", None)
-    node.feed(events.KeyTaskDone(task.task, True, "", ("new", "old"), "new"))
-    for who, keys in ((BOB, ("new", "old")), (EVE, ("old",))):
-        answer = wire.KeyResponse(True, "", keys, keys[0])
-        respond(node, query, who, encode_serf(answer))
-    respond(node, query, CAROL, b"nonsense")
-    assert outcome(node, "k") == events.KeysResult(
-        "new", {"new": 2, "old": 3}, 4, 4, {CAROL: "invalid response"}
+    assert effects.of(RequestCompleted) == [RequestCompleted("t", {"zone": "b"})]
+    assert effects.status_changes() == [(ME, Status.ALIVE)]
+    claims = [claim for claim in node.advance(3).sent(Alive) if claim.node == ME]
+    assert {claim.incarnation for claim in claims} == {new_incarnation}
+    assert wire.decode_tags(claims[0].meta) == {"zone": "b"}
+
+    # Setting the same tags again succeeds without another incarnation.
+    assert node.handle(events.TagsRequest("same", {"zone": "b"})).of(RequestCompleted)
+    assert node.incarnation(ME) == new_incarnation
+
+    node.handle(LeaveRequest())
+    node.advance(5)
+    assert node.handle(events.TagsRequest("too late", {"zone": "c"})).of(
+        RequestRejected
     )
 
 
-def test_keys_that_somebody_makes_up_do_not_fill_the_memory() -> None:
-    """So many are counted, none that is too long, and of each problem the beginning."""
+# --- Key queries ----------------------------------------------------------------------
+
+
+def test_key_list_counts_members_per_key_and_reports_invalid_responses() -> None:
+    node = b.idle_node(BOB, EVE, CAROL)
+    query = send_query(node, events.KeysRequest("k", "list"))
+    (task,) = node.effects.of(events.KeyTask)
+    assert task.operation == "list"
+    assert task.key is None
+
+    node.handle(
+        events.KeyTaskDone(task.task, ok=True, keys=("new", "old"), primary="new")
+    )
+    for sender, keys in ((BOB, ("new", "old")), (EVE, ("old",))):
+        response = wire.KeyResponse(result=True, message="", keys=keys, primary=keys[0])
+        reply(node, query, sender, encode_serf(response))
+    reply(node, query, CAROL, b"nonsense")
+
+    assert result_of(node, "k") == events.KeysResult(
+        primary="new",
+        keys={"new": 2, "old": 3},
+        members=4,
+        answered=4,
+        problems={CAROL: "invalid response"},
+    )
+
+
+def test_key_list_limits_the_number_and_length_of_keys_and_error_messages() -> None:
     names = [f"m{number}" for number in range(8)]
-    node = b.idle(*names)
-    query = asked(node, events.KeysRequest("k", "list"))
+    node = b.idle_node(*names)
+    query = send_query(node, events.KeysRequest("k", "list"))
+
     for name in names:
-        keys = (*(f"{name}-{number}" for number in range(200)), name * 40)
-        answer = wire.KeyResponse(False, "no" * 9999, keys, keys[-1])
-        respond(node, query, name, encode_serf(answer))
+        long_key = name * 40
+        keys = (*(f"{name}-{number}" for number in range(200)), long_key)
+        response = wire.KeyResponse(
+            result=False, message="no" * 9999, keys=keys, primary=long_key
+        )
+        reply(node, query, name, encode_serf(response))
     node.advance(60)
-    found = outcome(node, "k")
-    assert isinstance(found, events.KeysResult)
-    assert len(found.keys) == 1024
-    assert max(map(len, [*found.keys, *found.problems.values()])) <= 200
-    assert found.primary == ""
+
+    result = result_of(node, "k")
+    assert isinstance(result, events.KeysResult)
+    assert len(result.keys) == 1024
+    assert max(map(len, [*result.keys, *result.problems.values()])) <= 200
+    assert result.primary == ""
 
 
 @pytest.mark.parametrize("operation", ["install", "use", "remove"])
-def test_a_key_is_changed_by_the_shell_and_answered_for(operation: str) -> None:
-    """Whoever asks, the task is the same, and the answer says how it went."""
-    asker = b.idle(BOB)
-    query = asked(asker, events.KeysRequest("k", operation, bytes(16)))
-    node = b.idle(BOB)
-    (task,) = node.hear(b.serf(query)).of(events.KeyTask)
-    assert (task.operation, task.key) == (operation, bytes(16))
-    effects = node.feed(events.KeyTaskDone(task.task, False, "the disk is full"))
+def test_key_change_is_delegated_to_the_driver_and_its_result_is_sent_once(
+    operation: str,
+) -> None:
+    origin = b.idle_node(BOB)
+    query = send_query(origin, events.KeysRequest("k", operation, key=bytes(16)))
+    node = b.idle_node(BOB)
+
+    (task,) = node.receive(b.serf(query)).of(events.KeyTask)
+    assert task.operation == operation
+    assert task.key == bytes(16)
+
+    message = "the disk is full"
+    effects = node.handle(events.KeyTaskDone(task.task, ok=False, message=message))
     (response,) = effects.serf_sent(QueryResponse)
-    answer = wire.KeyResponse(False, "the disk is full", None, "")
-    assert response.payload == encode_serf(answer)
-    assert not node.feed(events.KeyTaskDone(task.task, True))
+    expected = wire.KeyResponse(result=False, message=message, keys=None, primary="")
+    assert response.payload == encode_serf(expected)
+    assert not node.handle(events.KeyTaskDone(task.task, ok=True))
 
 
-def test_key_tasks_that_wait_for_the_disk_are_bounded() -> None:
-    flood = (
-        b.serf(query(ltime=ltime, name="_serf_list-keys")) for ltime in range(1, 100)
+def test_number_of_pending_key_tasks_is_limited() -> None:
+    queries = [
+        make_query(ltime=ltime, name="_serf_list-keys") for ltime in range(1, 100)
+    ]
+
+    effects = b.idle_node().receive(*map(b.serf, queries))
+
+    assert len(effects.of(events.KeyTask)) == 64
+
+
+def test_long_key_list_is_truncated_to_serfs_response_limit_with_a_warning() -> None:
+    node = b.idle_node(BOB)
+    (task,) = node.receive(b.serf(make_query(name="_serf_list-keys"))).of(
+        events.KeyTask
     )
-    assert len(b.idle().hear(*flood).of(events.KeyTask)) == 64
-
-
-def test_a_list_of_many_keys_is_cut_to_what_serf_takes() -> None:
-    """1024 bytes, and it is said."""
-    node = b.idle(BOB)
-    (task,) = node.hear(b.serf(query(name="_serf_list-keys"))).of(events.KeyTask)
     keys = tuple(f"{number:044}" for number in range(64))
-    effects = node.feed(events.KeyTaskDone(task.task, True, "", keys, keys[0]))
+
+    effects = node.handle(
+        events.KeyTaskDone(task.task, ok=True, keys=keys, primary=keys[0])
+    )
+
     (response,) = effects.serf_sent(QueryResponse)
     assert 900 < len(encode_serf(response)) <= 1024
     assert b"of 64 keys" in (response.payload or b"")
 
 
-# --- two nodes of one name --------------------------------------------------------
+# --- Name votes -----------------------------------------------------------------------
 
-RIVAL = Address("10.9.9.9", 7946)
-SECOND = fallback_name(ME, b.key_of(b.MY_SECRET))
-VOTERS = "abcde"
+RIVAL_ADDRESS = Address("10.9.9.9", 7946)
+MY_FALLBACK_NAME = fallback_name(ME, b.MY_KEY)
 
 
-def claimed(meta: bytes = b"", *silent: Address) -> Driven:
-    """A node of long standing whose name somebody else lives under, too."""
-    me = LocalNode(ME, b.MY_ADDRESS, b.key_of(b.MY_SECRET), fallback=(SECOND, ""))
-    node = Driven(b.quiet(), me, answered=True).start(*VOTERS)
+def established_node_with_rival(
+    rival_meta: bytes = b"", rival_responds: bool = True
+) -> Harness:
+    """Start a node that has long known the members a to e, and then meets a rival."""
+    local = LocalNode(ME, b.MY_ADDRESS, b.MY_KEY, fallback=(MY_FALLBACK_NAME, ""))
+    node = Harness(b.quiet_config(), local=local, auto_ack=True).start(*"abcde")
     node.advance(15)
-    node.silent.update(silent)
-    node.hear(alive(ME, 3, meta, address=RIVAL))
+    if not rival_responds:
+        node.unresponsive.add(RIVAL_ADDRESS)
+    node.receive(alive(ME, 3, meta=rival_meta, address=RIVAL_ADDRESS))
     return node
 
 
-def polls(node: Driven) -> list[Query]:
-    told = b.Effects([*node.effects, *node.advance(0.5)]).serf_sent(Query)
-    return list({query.id: query for query in told}.values())
+def votes_started(node: Harness) -> list[Query]:
+    """Return each distinct query that the node has gossiped so far."""
+    node.advance(0.5)
+    return list({query.id: query for query in node.effects.serf_sent(Query)}.values())
 
 
 @pytest.mark.parametrize(
-    ("against", "for_us", "rival", "lost"),
+    ("for_rival", "for_us", "rival_key_owner", "loses_name"),
     [
-        ("abc", "de", "", True),
-        ("a", "", "", True),
-        ("ab", "cd", "", False),
-        ("ab", "cde", "", False),
-        ("a", "b", EVE, b.key_of(b.secret_of(EVE)) < b.key_of(b.MY_SECRET)),
-        ("a", "b", BOB, b.key_of(b.secret_of(BOB)) < b.key_of(b.MY_SECRET)),
-        ("lmn", "a", "", False),  # they came with the rival: members can be made up
-        ("xy", "", "", False),  # strangers
-        ("ABCDE", "", "", False),  # in the voters' names, but from elsewhere
-        ("aaa", "b", "", False),
+        pytest.param("abc", "de", None, True, id="majority-for-rival"),
+        pytest.param("a", "", None, True, id="single-vote"),
+        pytest.param("ab", "cd", None, False, id="tie-with-serf-agent"),
+        pytest.param("ab", "cde", None, False, id="majority-for-us"),
+        pytest.param("a", "b", EVE, b.key_of(EVE) < b.MY_KEY, id="tie-with-eves-key"),
+        pytest.param("a", "b", BOB, b.key_of(BOB) < b.MY_KEY, id="tie-with-bobs-key"),
+        pytest.param("lmn", "a", None, False, id="voters-arrived-with-rival"),
+        pytest.param("xy", "", None, False, id="voters-are-not-members"),
+        pytest.param("ABCDE", "", None, False, id="votes-from-wrong-addresses"),
+        pytest.param("aaa", "b", None, False, id="repeated-vote"),
     ],
 )
-def test_whom_most_hold_to_be_another_gives_way(
-    against: str, for_us: str, rival: str, lost: bool
+def test_node_switches_to_its_fallback_name_if_it_loses_the_vote(
+    for_rival: str, for_us: str, rival_key_owner: str | None, loses_name: bool
 ) -> None:
-    """Each letter is a vote. On a tie the smaller key keeps the name."""
-    node = claimed(b.proven(ME, b.secret_of(rival)) if rival else b"")
-    (query,) = polls(node)
-    assert (query.name, query.payload) == ("_serf_conflict", b"me")
-    node.hear(*map(alive, "lmn"))
-    for who in against + for_us:
-        held = RIVAL if who in against else b.MY_ADDRESS
-        vote = encode_serf(wire.ConflictMember(ME, held, {}, 1, OUR_VSN))
-        respond(node, query, who.lower(), vote, at=who)
+    """
+    Each letter is one member's vote. A capital letter is a vote in that member's name
+    from a different address. In a tie, the node with the smaller key keeps the name.
+    """
+    rival_meta = b""
+    if rival_key_owner is not None:
+        rival_meta = b.signed_meta(ME, b.private_key_of(rival_key_owner))
+    node = established_node_with_rival(rival_meta)
+    (query,) = votes_started(node)
+    assert query.name == "_serf_conflict"
+    assert query.payload == b"me"
+    node.receive(*map(alive, "lmn"))
+
+    for voter in for_rival + for_us:
+        address = RIVAL_ADDRESS if voter in for_rival else b.MY_ADDRESS
+        vote = wire.ConflictMember(ME, address, tags={}, status=1, vsn=OUR_VSN)
+        reply(node, query, voter.lower(), encode_serf(vote), source=b.address_of(voter))
     node.advance(5)
-    assert node.membership.name == (SECOND if lost else ME)
-    assert not node.membership.state.leave_phase
+
+    assert node.membership.name == (MY_FALLBACK_NAME if loses_name else ME)
+    assert node.membership.state.leave_phase is LeavePhase.STAYING
 
 
-def test_polls_are_rare() -> None:
-    """However often the name is claimed; and a claim where nobody lives costs none."""
-    assert not polls(claimed(b"", RIVAL))
-    node = claimed()
+def test_name_vote_starts_at_most_once_a_minute_and_only_if_the_rival_responds() -> (
+    None
+):
+    assert not votes_started(established_node_with_rival(rival_responds=False))
+
+    node = established_node_with_rival()
     for port in range(1, 50):
-        node.hear(alive(ME, 3, address=Address("10.9.9.9", port)))
-    assert len(polls(node)) == 1
+        node.receive(alive(ME, 3, address=RIVAL_ADDRESS._replace(port=port)))
+    assert len(votes_started(node)) == 1
+
     node.advance(61)
-    node.hear(alive(ME, 3, address=RIVAL))
-    assert len(polls(node)) == 1 + 1
+    node.receive(alive(ME, 3, address=RIVAL_ADDRESS))
+    assert len(votes_started(node)) == 2

@@ -1,4 +1,4 @@
-"""Serf's user events: heard and passed on once, kept for joiners; and their clock."""
+"""Tests for delivering, deduplicating and buffering Serf's user events."""
 
 import pytest
 from msgspec.structs import replace
@@ -10,107 +10,170 @@ from gossipchat.membership.serf.state import (
     MIN_LTIME_LIMIT,
     LamportClock,
 )
-from gossipchat.wire import serf as wire
-from gossipchat.wire.serf import EventsAt, SerfState, UserEventMessage
+from gossipchat.wire.serf import (
+    EventsAt,
+    SerfState,
+    UserEventMessage,
+    decode_as,
+    encode_serf,
+)
 from tests.unit.membership import builders as b
-from tests.unit.membership.builders import BOB, Driven
+from tests.unit.membership.builders import BOB, Harness
 
 
-def event(at: int, payload: bytes | None = b"x", name: str = "e") -> UserEventMessage:
-    return UserEventMessage(at, name, payload, coalesce=True)
+def event(
+    ltime: int, payload: bytes | None = b"x", name: str = "e"
+) -> UserEventMessage:
+    return UserEventMessage(ltime=ltime, name=name, payload=payload, coalesce=True)
 
 
-def heard(node: Driven, *said: UserEventMessage) -> list[int]:
-    effects = node.hear(*map(b.serf, said))
-    return [each.ltime for each in effects.notified(UserEventReceived)]
+def delivered(node: Harness, *messages: UserEventMessage) -> list[int]:
+    """Send events to the node, and return the Lamport times of those delivered."""
+    effects = node.receive(*map(b.serf, messages))
+    return [received.ltime for received in effects.notified(UserEventReceived)]
 
 
-def kept(node: Driven) -> SerfState:
-    state = wire.decode_as(SerfState, local_state(node.membership.state))
+def serf_state_of(node: Harness) -> SerfState:
+    state = decode_as(SerfState, local_state(node.membership.state))
     assert state is not None
     return state
 
 
-def swap(node: Driven, theirs: SerfState) -> None:
-    node.push(state=wire.encode_serf(theirs))
+def push_serf_state(node: Harness, remote: SerfState) -> None:
+    node.receive_push_pull(user_state=encode_serf(remote))
 
 
 @pytest.mark.parametrize(
-    ("said", "news", "ring"),
+    ("messages", "delivered_times", "buffered_times"),
     [
-        ([event(5), event(6), event(5)], [5, 6], [5, 6]),
-        ([event(5), event(5, name="f"), event(5, None), event(5, b"")], [5] * 4, [5]),
-        ([event(1000), event(487), event(488), event(489)], [1000, 489], [1000, 489]),
-        ([event(5), event(5 + 512), event(5)], [5, 517], [517]),
-        ([event(2**63), event(MIN_LTIME_LIMIT + 1), event(1)], [1], [1]),
+        pytest.param([event(5), event(6), event(5)], [5, 6], [5, 6], id="duplicate"),
+        pytest.param(
+            [event(5), event(5, name="f"), event(5, None), event(5, b"")],
+            [5] * 4,
+            [5],
+            id="same-time-different-content",
+        ),
+        pytest.param(
+            [event(1000), event(487), event(488), event(489)],
+            [1000, 489],
+            [1000, 489],
+            id="older-than-the-window",
+        ),
+        pytest.param(
+            [event(5), event(5 + 512), event(5)], [5, 517], [517], id="slot-reused"
+        ),
+        pytest.param(
+            [event(2**63), event(MIN_LTIME_LIMIT + 1), event(1)],
+            [1],
+            [1],
+            id="too-far-ahead",
+        ),
     ],
 )
-def test_what_is_news_is_heard_passed_on_and_kept(
-    said: list[UserEventMessage], news: list[int], ring: list[int]
+def test_only_new_events_are_delivered_gossiped_and_buffered(
+    messages: list[UserEventMessage],
+    delivered_times: list[int],
+    buffered_times: list[int],
 ) -> None:
-    node = b.idle(BOB)
-    assert heard(node, *said) == news
-    passed_on = set(node.advance(5).serf_sent(UserEventMessage))
-    assert passed_on == {each for each in said if each.ltime in news}
-    assert [at.ltime for at in kept(node).events] == ring
-    assert kept(node).event_ltime == max(news) + 1
-    stored = {c.what: c.value for c in node.effects.of(PersistCounter)}
-    assert stored["event-heard"] == max(news)
+    node = b.idle_node(BOB)
+
+    assert delivered(node, *messages) == delivered_times
+
+    gossiped = set(node.advance(5).serf_sent(UserEventMessage))
+    assert gossiped == {
+        message for message in messages if message.ltime in delivered_times
+    }
+    state = serf_state_of(node)
+    assert [slot.ltime for slot in state.events] == buffered_times
+    assert state.event_ltime == max(delivered_times) + 1
+    counters = {
+        counter.what: counter.value for counter in node.effects.of(PersistCounter)
+    }
+    assert counters["event-heard"] == max(delivered_times)
 
 
-def test_what_a_push_pull_brings_or_no_packet_takes_is_kept_but_not_passed_on() -> None:
-    node = b.idle(BOB)
-    swap(node, SerfState(1, events=(EventsAt(5, (("e", b"x"),)),)))
-    assert heard(node, event(5), event(6, bytes(1400))) == [6]
-    assert len(kept(node).events) == 2
+def test_merged_and_oversized_events_are_buffered_but_not_gossiped() -> None:
+    node = b.idle_node(BOB)
+    push_serf_state(node, SerfState(ltime=1, events=(EventsAt(5, (("e", b"x"),)),)))
+
+    assert delivered(node, event(5), event(6, bytes(1400))) == [6]
+
+    assert len(serf_state_of(node).events) == 2
     assert not node.membership.state.broadcasts.events
 
 
-def test_the_ring_is_bounded_in_bytes() -> None:
-    """For each time, and in all; and room comes back when slots are reused."""
-    node, big = b.idle(), bytes(9_000)
-    assert heard(node, *(event(1, big, name) for name in "abcde")) == [1, 1, 1]
+def test_event_buffer_limits_bytes_per_lamport_time_and_in_total() -> None:
+    node = b.idle_node()
+    payload = bytes(9_000)
+
+    assert delivered(node, *(event(1, payload, name) for name in "abcde")) == [1, 1, 1]
+
     node.membership.state.serf.events.limit = 100_000
-    assert heard(node, *(event(ltime, big) for ltime in range(2, 15)))[-1] == 9
-    assert set(node.effects.counted()) == {"dropped.event_limit"}
-    assert heard(node, event(513, big)) == [513]
+    assert delivered(node, *(event(ltime, payload) for ltime in range(2, 15)))[-1] == 9
+    assert set(node.effects.counters()) == {"dropped.event_limit"}
+
+    # Reusing the slot of time 1 frees its bytes.
+    assert delivered(node, event(513, payload)) == [513]
 
 
-def test_after_a_flood_of_events_our_state_can_still_be_read() -> None:
-    """A newcomer that can't read it would never hear an event or a query."""
-    node = b.idle()
+def test_serf_state_omits_the_oldest_events_to_stay_decodable_after_a_flood() -> None:
+    """A new node that cannot decode the state never accepts events or queries."""
+    node = b.idle_node()
     for number in range(17):
-        said = tuple(EventsAt(at, ((f"e{number}", None),)) for at in range(1, 513))
-        swap(node, SerfState(1, events=said))
+        slots = tuple(
+            EventsAt(ltime, ((f"e{number}", None),)) for ltime in range(1, 513)
+        )
+        push_serf_state(node, SerfState(ltime=1, events=slots))
     node.advance(0)
-    assert {at.ltime for at in kept(node).events} == set(range(32, 513))
+
+    assert {slot.ltime for slot in serf_state_of(node).events} == set(range(32, 513))
 
 
 @pytest.mark.parametrize(
-    ("last_life", "theirs", "first"),
-    [(5, (), 6), (None, (), 100), (None, (EventsAt(2, (("e", b"x"),)),), 3)],
+    ("last_seen_ltime", "remote_events", "first_delivered"),
+    [
+        pytest.param(5, (), 6, id="restarted"),
+        pytest.param(None, (), 100, id="new-and-seed-has-no-events"),
+        pytest.param(
+            None, (EventsAt(2, (("e", b"x"),)),), 3, id="new-and-seed-has-events"
+        ),
+    ],
 )
-def test_what_was_said_before_a_node_came_or_started_is_not_heard(
-    last_life: int | None, theirs: tuple[EventsAt, ...], first: int
+def test_events_from_before_the_node_joined_or_restarted_are_not_delivered(
+    last_seen_ltime: int | None,
+    remote_events: tuple[EventsAt, ...],
+    first_delivered: int,
 ) -> None:
-    """A newcomer's past ends with the newest event: a clock leaps at a restart."""
-    node = Driven(b.quiet(), b.myself(last_life)).start()
-    assert not heard(node, event(1))
+    """The seed's clock jumps on a restart, so its newest event is a better cutoff."""
+    node = Harness(b.quiet_config(), local=b.local_node(last_seen_ltime)).start()
+    assert not delivered(node, event(1))
+
     for clock in (100, 200):
-        swap(node, SerfState(1, event_ltime=clock, events=theirs))
-    assert heard(node, event(first - 1), event(first)) == [first]
+        push_serf_state(
+            node, SerfState(ltime=1, event_ltime=clock, events=remote_events)
+        )
+
+    times = delivered(node, event(first_delivered - 1), event(first_delivered))
+    assert times == [first_delivered]
 
 
-def test_the_latest_time_that_is_taken_goes_on_with_the_time_of_day() -> None:
-    node = Driven(b.quiet(), replace(b.myself(), started_ms=MIN_LTIME_LIMIT)).start()
-    assert not heard(node, event(MIN_LTIME_LIMIT + 1000))
+def test_limit_on_lamport_times_advances_with_the_wall_clock() -> None:
+    local = replace(b.local_node(), started_ms=MIN_LTIME_LIMIT)
+    node = Harness(b.quiet_config(), local=local).start()
+    assert not delivered(node, event(MIN_LTIME_LIMIT + 1000))
+
     node.advance(5)
-    assert heard(node, event(MIN_LTIME_LIMIT + 1000))
+
+    assert delivered(node, event(MIN_LTIME_LIMIT + 1000))
 
 
-def test_the_disk_is_told_long_before_a_time_is_used_and_then_seldom() -> None:
-    clock, stored = LamportClock("clock", 1), []
-    for seen in range(10 * CLOCK_RESERVE):
-        stored += b.Effects(clock.witness(seen)).of(PersistCounter)
-        assert seen + 1 == clock.value <= stored[-1].value - CLOCK_RESERVE // 2
-    assert len(stored) <= 21
+def test_lamport_clock_is_persisted_well_ahead_of_its_value_and_infrequently() -> None:
+    clock = LamportClock(counter="clock", value=1)
+    writes: list[PersistCounter] = []
+
+    for ltime in range(10 * CLOCK_RESERVE):
+        writes += b.Effects(clock.witness(ltime)).of(PersistCounter)
+        assert clock.value == ltime + 1
+        assert clock.value <= writes[-1].value - CLOCK_RESERVE // 2
+
+    assert len(writes) <= 21
