@@ -672,7 +672,7 @@ def handle_witness_request(
 def handle_witness_response(
     state: MembershipState, peer: AuthorKey, response: Verified, now: float
 ) -> list[Effect]:
-    """Record a witness's result, and declare the member dead once all have agreed."""
+    """Record a witness's result, and confirm the crash once every witness agrees."""
     for check in state.crash_checks.values():
         if check.nonce == response.nonce and peer in check.witnesses:
             if not response.gone:
@@ -733,7 +733,7 @@ def _start_crash_check(
 def _continue_crash_check(
     state: MembershipState, check: CrashCheck, now: float
 ) -> list[Effect]:
-    """Send the next UDP ping, or evaluate this node's own test once all have failed."""
+    """Send the next UDP ping, or evaluate our own test after the last ping fails."""
     if state.crash_checks.get(check.name) is not check:
         return []
     if check.pings < CRASH_PING_COUNT:

@@ -57,7 +57,7 @@ def matches_local_node(
 
 def search(expression: str, value: str) -> tuple[bool, int]:
     """
-    Search a string for a regular expression in RE2 syntax, as Go does.
+    Search a string with a regular expression in RE2 syntax, as Go does.
 
     Returns:
         Whether the expression matches any part of the string, and an upper bound on the

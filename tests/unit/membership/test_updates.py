@@ -332,7 +332,7 @@ def my_alive(incarnation: int, meta: bytes = MY_META, vsn: str = "152255") -> Al
 
 
 def repeatedly_listed_as(state: State, times: int, interval: float) -> Harness:
-    """Start a node that has to refute a push/pull at regular intervals."""
+    """Start a node, and send it push/pulls that list it in the given state."""
     node = Harness(auto_ack=True).start(BOB)
     for _ in range(times):
         node.advance(interval)
