@@ -1,41 +1,48 @@
-"""The transport's limits and deadlines."""
+"""Timeouts and limits for the network transport."""
 
 from dataclasses import dataclass, field
 
 
 @dataclass(frozen=True)
 class NetConfig:
-    """How long connections may take, how many there may be, what may come over them."""
+    """Settings for the transport. Durations are in seconds and sizes in bytes."""
 
     first_byte_timeout: float = 5.0
-    """Seconds that an accepted connection may be silent."""
+    """Seconds to wait for the first byte on an incoming connection."""
 
-    proof_timeout: float = 5.0
-    """Seconds for a connection, its TLS handshake and both proofs."""
+    handshake_timeout: float = 5.0
+    """Seconds allowed for opening a link: connecting, the TLS handshake and the
+    exchange of hello frames."""
 
     stream_timeout: float = 10.0
-    """Seconds for a memberlist stream to come whole, and for our answer to be taken."""
+    """Seconds allowed for receiving a memberlist stream, and again for sending the
+    response."""
 
-    max_unproven_connections: int = 128
-    """Accepted connections that have proven nothing yet; who has most makes room."""
+    max_unauthenticated_connections: int = 128
+    """Maximum number of incoming connections that have not been authenticated. At the
+    limit, the host with the most connections loses one."""
 
-    max_unproven_links: int = 64
-    """Of these, those that speak TLS."""
+    max_unauthenticated_links: int = 64
+    """Maximum number of incoming links that have not completed their handshake."""
 
     max_handshake_bytes: int = 16_384
-    """Taken from a link before its proof is whole; ours needs 2 KiB."""
+    """Maximum number of bytes accepted on a link before the peer is authenticated. A
+    normal handshake takes about 2 KiB."""
 
-    max_streams_bytes: int = 64 << 20
-    """Held of all inbound streams; above it who has most makes room."""
+    max_stream_buffer_bytes: int = 64 << 20
+    """Maximum number of bytes buffered for all incoming streams together. At the limit,
+    the host that has sent the most loses its largest stream."""
 
     close_grace: float = 1.0
-    """Seconds for a last answer to be taken before a connection is cut."""
+    """Seconds that a closing connection gets to send its remaining data before it is
+    aborted."""
 
     dead_peer_timeout: float = field(default=10.0, metadata={"least": 3})
-    """Seconds without an acknowledgement after which a link is broken; not below 3."""
+    """Seconds for which data on a link can remain unacknowledged before the link is
+    closed. The minimum is 3."""
 
     clock_interval: float = 180.0
-    """Seconds between questions for the time on a link, 300 bytes each."""
+    """Seconds between clock comparisons on a link. Each takes about 300 bytes."""
 
     receive_buffer_bytes: int = field(default=4 << 20, metadata={"least": 1})
-    """Asked of the system for the UDP socket; it may give less."""
+    """Requested size of the UDP receive buffer. The operating system may grant less."""

@@ -1,6 +1,9 @@
 """
-What streams and links have in common: a TCP connection with one deadline and one
-outcome, and quotas for the callers that have not proven who they are.
+The state and connection handling that streams and links have in common.
+
+``NetContext`` holds the state of one transport. ``TcpConnection`` is a connection with
+a timer and a single outcome. ``Quota`` limits the resources that unauthenticated
+clients can tie up.
 """
 
 from __future__ import annotations
@@ -27,29 +30,43 @@ from gossipchat.errors import DecodeError, PeerError, UnreachableError
 from gossipchat.membership.events import PacketRejected
 from gossipchat.net.config import NetConfig
 from gossipchat.peer import Event
-from gossipchat.types import Address, AuthorKey, NodeName
+from gossipchat.types import Address, AuthorKey, BoundedDict, NodeName
 from gossipchat.wire.keyring import KeyRing
 
 MAX_MEMBER_SITES = 10_000
-"""As many as there may be members."""
+"""Maximum number of sites (see ``site_of``) recorded as having a member. This matches
+the default limit on the number of members."""
 
-MEMBER_SHARE = 8
-"""Of each quota one part in so many is free for each site of a member."""
+MEMBER_ALLOWANCE_DIVISOR = 8
+"""A site with a member may use one eighth of a quota without it counting against the
+site when a connection has to be evicted."""
 
 MAX_REPORTS_PER_SECOND = 50
-"""So many of each kind are told; the rest is only counted. A flood must not hold up
-the pings that wait behind it."""
+"""Maximum number of events per second for each kind of invalid input. Anything beyond
+that is only counted, so that a flood cannot delay the pings queued behind it."""
 
-STOPPED = "this node has stopped"
+NODE_STOPPED = "this node has stopped"
 
 
 def wall_ms() -> int:
-    """The machine's clock, in milliseconds since 1970 UTC."""
+    """Return the current time in milliseconds since the Unix epoch."""
     return time.time_ns() // 1_000_000
 
 
+def site_of(address: Address) -> str:
+    """
+    Return the *site* of an address, which is the unit that quotas apply to.
+
+    A site is one IPv4 address or one IPv6 /64 network, because a single IPv6 host can
+    usually use any address in its /64.
+    """
+    if ":" not in address.host:
+        return address.host
+    return str(int(ipaddress.IPv6Address(address.host)) >> 64)
+
+
 class ClockOffsetMeasured(Struct, frozen=True):
-    """The clock of *peer* is *ahead* seconds before ours, give or take a second."""
+    """A peer's clock is ``offset`` seconds ahead of ours, to within about a second."""
 
     peer: AuthorKey
     offset: float
@@ -57,117 +74,160 @@ class ClockOffsetMeasured(Struct, frozen=True):
 
 @dataclass(eq=False)
 class NetContext:
-    """What the parts of one transport share."""
+    """The state shared by the packets, streams and links of one transport."""
 
     reactor: Any
     config: NetConfig
     on_event: Callable[[Event | ClockOffsetMeasured], None]
-    """Takes all that comes of the network, until the transport stops."""
+    """Receives every network event until the transport stops."""
     identity: Ed25519PrivateKey
     keyring: KeyRing | None
-    """The cluster's keys, shared with whoever changes them; None: it is open."""
+    """The cluster keys, or None in an unencrypted cluster. Key rotation modifies this
+    object in place."""
     label: bytes
     has_log: bool = True
-    """Whether this node keeps what people say; links tell it."""
+    """Whether this node stores chat messages. Peers learn this from its hello frame."""
     wall_ms: Callable[[], int] = wall_ms
 
     def __post_init__(self) -> None:
-        config = self.config
         self.key = AuthorKey(self.identity.public_key().public_bytes_raw())
         self.name = NodeName("")
-        """What this node calls itself in its proofs."""
+        """The name that this node sends in its hello frames."""
         self.is_stopped = False
         self.counters: Counter[str] = Counter()
         self.timers: WeakSet[IDelayedCall] = WeakSet()
         self.connections: dict[TcpConnection, None] = {}
-        self.member_sites: dict[str, None] = {}
+        self.member_sites = BoundedDict[str, None](MAX_MEMBER_SITES)
+
+        config = self.config
         self.connection_quota = Quota(
-            self, "connections", config.max_unproven_connections
+            net=self, name="connections", limit=config.max_unauthenticated_connections
         )
-        self.handshake_quota = Quota(self, "links", config.max_unproven_links)
-        self.stream_bytes_quota = Quota(self, "streams", config.max_streams_bytes)
-        self.small_message_lock, self.large_message_lock = (
-            DeferredLock(),
-            DeferredLock(),
+        self.handshake_quota = Quota(
+            net=self, name="links", limit=config.max_unauthenticated_links
         )
-        self._refusals: Counter[str] = Counter()
-        self._refusals_since = 0.0
+        self.stream_bytes_quota = Quota(
+            net=self, name="streams", limit=config.max_stream_buffer_bytes
+        )
+        self.small_message_lock = DeferredLock()
+        self.large_message_lock = DeferredLock()
+        self._recent_drops: Counter[str] = Counter()
+        self._recent_drops_since = 0.0
 
     def emit(self, event: Event | ClockOffsetMeasured) -> None:
+        """Pass an event to ``on_event``, unless the transport has stopped."""
         if not self.is_stopped:
             self.on_event(event)
 
     def call_later(
-        self, delay: float, call: Callable[..., Any], *args: Any
+        self, delay: float, function: Callable[..., Any], *args: Any
     ) -> IDelayedCall:
-        """Like ``callLater``, but the transport's stop cancels it."""
-        timer: IDelayedCall = self.reactor.callLater(delay, call, *args)
+        """Schedule a call that is canceled automatically when the transport stops."""
+        timer: IDelayedCall = self.reactor.callLater(delay, function, *args)
         self.timers.add(timer)
         return timer
 
-    def in_thread(self, *call: Any, **named: Any) -> Deferred[Any]:
+    def in_thread(
+        self, function: Callable[..., Any], /, *args: Any, **kwargs: Any
+    ) -> Deferred[Any]:
+        """Call a function in the reactor's thread pool."""
         pool = self.reactor.getThreadPool()
-        return deferToThreadPool(self.reactor, pool, *call, **named)
+        return deferToThreadPool(self.reactor, pool, function, *args, **kwargs)
 
-    def report_dropped(self, counter: str, source: Address, problem: object) -> None:
-        """Count and tell that something from *source* was dropped."""
+    def report_dropped(self, counter: str, source: Address, reason: object) -> None:
+        """
+        Count invalid input, and emit ``PacketRejected`` subject to a rate limit.
+
+        Args:
+            counter: The name of the counter to increment.
+            source: The sender's address.
+            reason: An exception or a string that describes the problem.
+        """
         self.counters[counter] += 1
-        if abs((now := self.reactor.seconds()) - self._refusals_since) >= 1:
-            self._refusals, self._refusals_since = Counter(), now
-        self._refusals[counter] += 1
-        if self._refusals[counter] <= MAX_REPORTS_PER_SECOND:
-            no_key = isinstance(problem, DecodeError) and problem.where == "encryption"
-            self.emit(PacketRejected(source, str(problem), no_key))
+        now = self.reactor.seconds()
+        # The absolute value allows for a reactor whose clock can be set back.
+        if abs(now - self._recent_drops_since) >= 1:
+            self._recent_drops = Counter()
+            self._recent_drops_since = now
+        self._recent_drops[counter] += 1
+        if self._recent_drops[counter] > MAX_REPORTS_PER_SECOND:
+            return
+        unknown_key = isinstance(reason, DecodeError) and reason.where == "encryption"
+        self.emit(
+            PacketRejected(source=source, reason=str(reason), unknown_key=unknown_key)
+        )
 
     def record_member_address(self, source: Address) -> None:
-        """Something came from *source* that was made with the cluster key."""
-        self.member_sites[site_of(source)] = None
-        if len(self.member_sites) > MAX_MEMBER_SITES:
-            del self.member_sites[next(iter(self.member_sites))]
+        """Record that a valid packet came from an address, so a member is there."""
+        site = site_of(source)
+        if site not in self.member_sites:
+            self.member_sites.put(site, None)
 
 
 class Quota(Struct):
     """
-    A limit on what all unproven callers hold together.
+    A limit on the total amount of a resource that unauthenticated clients can use.
 
-    When it is reached, the site that holds most loses its largest connection, or of
-    equal ones its oldest. So a flood from few addresses keeps nobody else out; and one
-    from many keeps no members out, for a share is free for each of their sites.
+    When the limit is reached, the site that uses the most loses its largest connection,
+    or its oldest if they are equal. A flood from a few addresses therefore displaces
+    only its own connections. A flood from many addresses cannot lock out members,
+    because their sites get an allowance that does not count against them.
     """
 
     net: NetContext
     name: str
     limit: int
-    held: Counter[TcpConnection] = field(default_factory=Counter)
+    usage: Counter[TcpConnection] = field(default_factory=Counter)
 
     def acquire(self, connection: TcpConnection, amount: int = 1) -> None:
-        """Make room for *amount* more, which may cut *connection* itself."""
+        """
+        Charge an amount to a connection, evicting connections until the amount fits.
+
+        The requesting connection can itself be evicted, which sets its ``is_ended``.
+        """
         while not connection.is_ended:
-            if not self.held or self.held.total() + amount <= self.limit:
-                self.held[connection] += amount
+            if not self.usage or self.usage.total() + amount <= self.limit:
+                self.usage[connection] += amount
                 return
-            self._evict()
+            self._evict_one()
 
-    def _evict(self) -> None:
-        used: dict[str, int] = {}
-        for one, amount in self.held.items():
-            used[one.site] = used.get(one.site, 0) + amount
-        free, members = self.limit // MEMBER_SHARE, self.net.member_sites
-        site = max(used, key=lambda site: used[site] - free * (site in members))
-        of_site = (one for one in self.held if one.site == site)
-        largest = max(of_site, key=self.held.__getitem__)
+    def release(self, connection: TcpConnection) -> None:
+        """Release everything that was charged to a connection."""
+        self.usage.pop(connection, None)
+
+    def _evict_one(self) -> None:
+        site = self._heaviest_site()
+        candidates = [connection for connection in self.usage if connection.site == site]
+        largest = max(candidates, key=lambda connection: self.usage[connection])
         self.net.counters[f"{self.name}.evicted"] += 1
-        largest.abort(PeerError("a connection had to make room before it was proven"))
+        largest.abort(PeerError("too many unauthenticated connections"))
 
-
-def site_of(source: Address) -> str:
-    """The host; of IPv6 its network, for whoever has one has 2**64 addresses."""
-    host = source.host
-    return host if ":" not in host else str(int(ipaddress.IPv6Address(host)) >> 64)
+    def _heaviest_site(self) -> str:
+        allowance = self.limit // MEMBER_ALLOWANCE_DIVISOR
+        usage_by_site: dict[str, int] = {}
+        for connection, amount in self.usage.items():
+            site = connection.site
+            if site not in usage_by_site:
+                usage_by_site[site] = -allowance if site in self.net.member_sites else 0
+            usage_by_site[site] += amount
+        return max(usage_by_site, key=lambda site: usage_by_site[site])
 
 
 class TcpConnection(Protocol, ClientFactory):
-    """One connection with *address*; if we dial it, also its own factory."""
+    """
+    The base class for one TCP connection. An outgoing connection is its own factory.
+
+    Args:
+        net: The transport that the connection belongs to.
+        address: The peer's address.
+
+    Attributes:
+        outcome: Fires when the peer has sent what the subclass is waiting for, such as
+            a message or a hello frame. Fails if the peer does not send it.
+        closed: Fires when the socket has been closed or handed to another protocol.
+        is_ended: Whether this node has finished with the connection. The socket may
+            still be open.
+    """
 
     transport: Any
     noisy = False
@@ -177,56 +237,63 @@ class TcpConnection(Protocol, ClientFactory):
         self.address = address
         self.site = site_of(address)
         self.outcome: Deferred[Any] = Deferred()
-        """Fires with what the peer has to bring first, or fails with why it did not."""
         self.closed: Deferred[None] = Deferred()
-        """Fires when the socket is gone."""
         self.is_ended = False
-        """We are done with it, though the socket may still be there."""
         self._connector: IConnector | None = None
         self._timer: IDelayedCall | None = None
         net.connections[self] = None
 
     def connect(self, timeout: float | None = None) -> None:
+        """Start connecting to the peer, with an optional timeout in seconds."""
         if self.net.is_stopped:
-            self.abort(UnreachableError(STOPPED))
+            self.abort(UnreachableError(NODE_STOPPED))
         elif not self.is_ended:
-            self._connector = self.net.reactor.connectTCP(*self.address, self, timeout)
+            host, port = self.address
+            self._connector = self.net.reactor.connectTCP(host, port, self, timeout)
 
-    def set_timer(self, delay: float, call: Callable[..., Any], *args: Any) -> None:
-        """A connection has one timer. It ends with the outcome and with the socket."""
+    def set_timer(self, delay: float, function: Callable[..., Any], *args: Any) -> None:
+        """
+        Replace the connection's timer.
+
+        The timer is canceled when the outcome is settled. A timer that is set after
+        that is canceled when the socket closes.
+        """
         self._cancel_timer()
         if not self.closed.called:
-            self._timer = self.net.call_later(delay, call, *args)
+            self._timer = self.net.call_later(delay, function, *args)
 
     def settle(self, result: object) -> None:
-        """Make *result*, which may be a Failure, the outcome, unless there is one."""
+        """Fire ``outcome`` with a result or a Failure, unless it has already fired."""
         if not self.outcome.called:
             self._cancel_timer()
             self.outcome.callback(result)
 
-    def abort(self, problem: PeerError | None = None) -> None:
-        """Cut it now, with all that is unsent. An open outcome fails with *problem*."""
+    def abort(self, exc: PeerError | None = None) -> None:
+        """
+        Close the connection immediately, discarding any unsent data.
+
+        Args:
+            exc: The error with which ``outcome`` fails, if it has not fired yet.
+        """
         self.is_ended = True
         self.release_quotas()
-        if problem is not None:
-            self.settle(Failure(problem))
+        if exc is not None:
+            self.settle(Failure(exc))
         if self.transport is None:
             if self._connector is not None:
                 self._connector.disconnect()
-            self.forget()
+            self.unregister()
         elif not self.closed.called:
             self.transport.abortConnection()
 
     def release_quotas(self) -> None:
-        for quota in (
-            self.net.connection_quota,
-            self.net.handshake_quota,
-            self.net.stream_bytes_quota,
-        ):
-            quota.held.pop(self, None)
+        """Stop counting this connection toward the limits for unauthenticated peers."""
+        self.net.connection_quota.release(self)
+        self.net.handshake_quota.release(self)
+        self.net.stream_bytes_quota.release(self)
 
-    def forget(self) -> None:
-        """The socket is gone, or never was, or another protocol has it."""
+    def unregister(self) -> None:
+        """Remove the connection from the transport once it no longer owns a socket."""
         self.release_quotas()
         if self.outcome.called:
             self._cancel_timer()
@@ -234,22 +301,27 @@ class TcpConnection(Protocol, ClientFactory):
             del self.net.connections[self]
             self.closed.callback(None)
 
-    def refuse(self, why: Failure, counter: str) -> None:
-        """Tell *why* a caller's outcome has failed; but hanging up is no mistake."""
-        if why.trap(UnreachableError, PeerError) is PeerError:
-            self.net.report_dropped(counter, self.address, why.value)
+    def report_failure(self, failure: Failure, counter: str) -> None:
+        """Report why an incoming connection failed, unless it was simply closed."""
+        failure.trap(PeerError)
+        if not failure.check(UnreachableError):
+            self.net.report_dropped(counter, self.address, failure.value)
 
     def buildProtocol(self, addr: IAddress | None) -> Any:
+        """Use this object as the protocol of the outgoing connection."""
         return self
 
     def clientConnectionFailed(self, connector: IConnector, reason: Failure) -> None:
+        """Fail the outcome with an ``UnreachableError`` that describes the cause."""
         self._connector = None
-        code = getattr(reason.value, "osError", None)
-        detail = os.strerror(code) if isinstance(code, int) else reason.value
-        why = f"can't be reached: {detail}"
-        if refused := bool(reason.check(error.ConnectionRefusedError)):
-            why = "refused the connection: nothing listens there"
-        self.abort(UnreachableError(f"{self.address} {why}", refused=refused))
+        refused = bool(reason.check(error.ConnectionRefusedError))
+        if refused:
+            message = f"{self.address} refused the connection: nothing is listening"
+        else:
+            code = getattr(reason.value, "osError", None)
+            detail = os.strerror(code) if isinstance(code, int) else reason.value
+            message = f"{self.address} is unreachable: {detail}"
+        self.abort(UnreachableError(message, refused=refused))
 
     def _cancel_timer(self) -> None:
         if self._timer is not None and self._timer.active():

@@ -1,10 +1,13 @@
 """
-How nodes with one key find each other on a LAN, without a seed.
+Let nodes that share a cluster key find each other on a LAN without a seed.
 
-A node that is alone sends a beacon to a multicast group: who and where it is, encrypted
-with the cluster's key. Whoever can read it joins that address, as if it were a seed. So
-a running cluster sends no multicast, and a stranger gets no answer. A recorded beacon
-that is played again leads to the address in it, not to who plays it.
+A node that knows no other live member multicasts a *beacon*, which contains its public
+key and address and is encrypted with the cluster key. Any node that can decrypt the
+beacon joins through that address, as if it were a seed.
+
+A cluster whose members are connected therefore sends no multicast traffic, and a node
+without the key gets no response. Replaying a beacon gains an attacker nothing, because
+members contact the address inside the beacon and not its sender.
 """
 
 import ipaddress
@@ -28,141 +31,200 @@ from gossipchat.wire.keyring import KeyRing
 
 log = Logger("gossipchat")
 
-GROUP_V4, GROUP_V6, PORT = "239.255.79.46", "ff12::7946", 27946
-"""Not the cluster's port: whoever listens there on all addresses, as Serf agents do,
-would get each beacon."""
+GROUP_V4 = "239.255.79.46"
+GROUP_V6 = "ff12::7946"
+
+PORT = 27946
+"""The UDP port for beacons. If it were the cluster port, every process that listens on
+that port on all interfaces, as Serf agents do, would receive the beacons."""
 
 DOMAIN = b"gossipchat beacon 1\0"
-BEACON = struct.Struct("!32s16sH")
+"""Prefix of the associated data with which beacons are encrypted. It prevents a beacon
+from being accepted as a gossip packet, and vice versa."""
+
+BEACON_LAYOUT = struct.Struct("!32s16sH")
+"""The public key, the IPv6 or IPv4-mapped address, and the port."""
+
 IP_MULTICAST_ALL = 49
-"""Linux's option, which Python has no name for."""
+"""A Linux socket option that the socket module does not define."""
 
-FIRST_WAIT, LONGEST_WAIT = 1.0, 60.0
-"""Seconds from one beacon to the next; each wait is twice the one before."""
+MIN_BEACON_INTERVAL = 1.0
+"""Seconds between the first two beacons. The interval doubles after each beacon."""
 
-LOOK_EVERY = 5.0
-"""Seconds between two looks whether the node is alone, and which cards it has."""
+MAX_BEACON_INTERVAL = 60.0
 
-DELAY_A_MEMBER, LONGEST_DELAY = 0.2, 10.0
-"""Seconds over which members spread their answers. Most then find that another one has
-brought the newcomer in."""
+POLL_INTERVAL = 5.0
+"""Seconds between checks of the network interfaces and of whether the node is alone."""
 
-MAX_CARDS = 32
+JOIN_DELAY_PER_MEMBER = 0.2
+"""Members wait for a random time, up to this many seconds per live member, before they
+respond to a beacon. Most then find that another member has already responded."""
+
+MAX_JOIN_DELAY = 10.0
+
+JOIN_COOLDOWN = 1.0
+"""Seconds after a response during which beacons for the same address are ignored."""
+
+MAX_INTERFACES = 32
+
 MAX_PENDING_JOINS = 64
-"""Addresses that are being answered; the others will send their beacons again."""
+"""Maximum number of addresses that are waiting for a response. Further beacons are
+dropped, and their senders will repeat them."""
 
 
 class Beacon(Struct, frozen=True):
-    """The node *key* is alone, and can be joined at *address*."""
+    """An announcement that a node is alone and can be joined at the given address."""
 
     key: AuthorKey
     address: Address
 
     def encrypt(self, keyring: KeyRing, label: bytes) -> bytes:
+        """Encode the beacon and encrypt it with the primary cluster key."""
         host, port = self.address
-        packed = ipaddress.ip_address(host if ":" in host else f"::ffff:{host}").packed
-        return keyring.encrypt(BEACON.pack(self.key, packed, port), DOMAIN + label)
+        if ":" not in host:
+            host = f"::ffff:{host}"
+        plaintext = BEACON_LAYOUT.pack(self.key, ipaddress.ip_address(host).packed, port)
+        return keyring.encrypt(plaintext, DOMAIN + label)
 
     @classmethod
     def decrypt(cls, datagram: bytes, keyring: KeyRing, label: bytes) -> Self:
-        """Skips what later versions append. Raises DecodeError."""
-        plain = keyring.decrypt(datagram, DOMAIN + label)
-        if len(plain) < BEACON.size:
-            raise DecodeError("beacon", plain, f"at least {BEACON.size} bytes")
-        key, packed, port = BEACON.unpack_from(plain)
-        host = ipaddress.IPv6Address(packed)
-        return cls(key, Address(str(host.ipv4_mapped or host), port))
+        """
+        Decrypt and decode a beacon, ignoring any fields that a later version appends.
+
+        Raises:
+            DecodeError: The datagram is not a beacon from this cluster.
+        """
+        plaintext = keyring.decrypt(datagram, DOMAIN + label)
+        if len(plaintext) < BEACON_LAYOUT.size:
+            raise DecodeError(
+                "beacon", plaintext, f"at least {BEACON_LAYOUT.size} bytes"
+            )
+        key, packed_host, port = BEACON_LAYOUT.unpack_from(plaintext)
+        host = ipaddress.IPv6Address(packed_host)
+        return cls(key=key, address=Address(str(host.ipv4_mapped or host), port))
 
 
 class Discovery(Struct):
-    """Sends beacons while the node is alone, and answers those of others."""
+    """Send beacons while this node is alone, and respond to other nodes' beacons."""
 
     net: NetContext
     keyring: KeyRing
     bound: Address
-    """Where the node listens; beacons go by the cards that lead there."""
+    """The node's listen address. Beacons use the interfaces that lead to it."""
     advertise: Address | None
-    """What beacons say; None: the address of the card that they go by."""
+    """The address to put in beacons, or None to use the address of each interface."""
     live_keys: Callable[[], list[AuthorKey | None]]
-    """The keys of the other members that live; None for each Serf agent."""
+    """Returns the keys of the other live members, with None for each Serf agent."""
     join: Callable[[Address], object]
-    """Asks whoever is at an address to let us join."""
-    _groups: dict[NetworkInterface, UdpPort | None] = field(default_factory=dict)
-    """None: the system has refused, and the log has said so."""
-    _newcomers: set[Address] = field(default_factory=set)
-    _wait: float = 0.0
+    """Joins the cluster through the node at an address."""
+    _ports: dict[NetworkInterface, UdpPort | None] = field(default_factory=dict)
+    """The multicast port of each interface, or None if it could not be opened."""
+    _pending_joins: set[Address] = field(default_factory=set)
+    _interval: float = 0.0
+    """Seconds between the last beacon and the next, or 0 if the backoff was reset."""
 
     async def run(self) -> None:
-        """Until it is cancelled."""
-        sent_at = 0.0
+        """Run discovery until the coroutine is canceled."""
+        last_sent_at = 0.0
         try:
             while True:
-                self._use_cards(interfaces_for(self.bound.host)[:MAX_CARDS])
+                self._set_interfaces(interfaces_for(self.bound.host)[:MAX_INTERFACES])
                 now = self.net.reactor.seconds()
                 if self.live_keys():
-                    self._wait = 0.0
-                elif now >= sent_at + self._wait:
-                    self._send(self.net)
-                    sent_at = now
-                    self._wait = min(LONGEST_WAIT, 2 * self._wait or FIRST_WAIT)
-                due = sent_at + self._wait - now if self._wait else LOOK_EVERY
-                await deferLater(self.net.reactor, min(due, LOOK_EVERY))
+                    self._interval = 0.0
+                elif now >= last_sent_at + self._interval:
+                    self._send_beacons()
+                    last_sent_at = now
+                    doubled = max(2 * self._interval, MIN_BEACON_INTERVAL)
+                    self._interval = min(doubled, MAX_BEACON_INTERVAL)
+
+                delay = POLL_INTERVAL
+                if self._interval:
+                    delay = min(delay, last_sent_at + self._interval - now)
+                await deferLater(self.net.reactor, delay)
         finally:
-            self._use_cards([])
+            self._set_interfaces([])
 
-    def _use_cards(self, cards: list[NetworkInterface]) -> None:
-        for card in [one for one in self._groups if one not in cards]:
-            if group := self._groups.pop(card):
-                group.close()
-        for card in [one for one in cards if one not in self._groups]:
-            self._wait = 0.0  # a new network is asked at once
-            try:
-                group = UdpPort(self.net.reactor, join_group(card), self._heard)
-            except OSError as problem:
-                group, why = None, f"UDP port {PORT}: {problem.strerror}"
-                text = "can't look for members on the network of {host} ({why})"
-                log.warn(text + ": name one as a seed", host=card.host, why=why)
-            self._groups[card] = group
+    def _set_interfaces(self, interfaces: list[NetworkInterface]) -> None:
+        """Open and close multicast ports to match the given interfaces."""
+        for interface, port in list(self._ports.items()):
+            if interface not in interfaces:
+                del self._ports[interface]
+                if port is not None:
+                    port.close()
+        for interface in interfaces:
+            if interface not in self._ports:
+                self._ports[interface] = self._open_port(interface)
+                # Send a beacon on the new network immediately.
+                self._interval = 0.0
 
-    def _send(self, net: NetContext) -> None:
-        for card, group in self._groups.items():
-            if group is not None:
-                address = self.advertise or Address(card.host, self.bound.port)
-                beacon = Beacon(net.key, address).encrypt(self.keyring, net.label)
-                with suppress(OSError):  # more will follow
-                    group.socket.sendto(beacon, group.socket.getsockname())
+    def _open_port(self, interface: NetworkInterface) -> UdpPort | None:
+        try:
+            return UdpPort(self.net.reactor, join_group(interface), self._handle_beacon)
+        except OSError as exc:
+            log.warn(
+                "cannot discover members on the network of {host} (UDP port {port}:"
+                " {reason}); specify a seed instead",
+                host=interface.host,
+                port=PORT,
+                reason=exc.strerror,
+            )
+            return None
 
-    def _heard(self, datagram: bytes, source: object) -> None:
+    def _send_beacons(self) -> None:
+        for interface, port in self._ports.items():
+            if port is None:
+                continue
+            address = self.advertise or Address(interface.host, self.bound.port)
+            beacon = Beacon(key=self.net.key, address=address)
+            datagram = beacon.encrypt(self.keyring, self.net.label)
+            # The socket is bound to the group's address. A failure needs no handling,
+            # because beacons are repeated.
+            with suppress(OSError):
+                port.socket.sendto(datagram, port.socket.getsockname())
+
+    def _handle_beacon(self, datagram: bytes, source: object) -> None:
         try:
             beacon = Beacon.decrypt(datagram, self.keyring, self.net.label)
         except DecodeError:
-            return  # other clusters share the LAN, and that is nobody's mistake
-        is_new = beacon.key != self.net.key and beacon.address not in self._newcomers
-        if is_new and len(self._newcomers) < MAX_PENDING_JOINS:
-            spread = min(LONGEST_DELAY, DELAY_A_MEMBER * (1 + len(self.live_keys())))
-            self._newcomers.add(beacon.address)
-            self.net.call_later(SystemRandom().uniform(0, spread), self._answer, beacon)
+            return  # This is not an error, since other clusters may share the LAN.
+        if beacon.key == self.net.key or beacon.address in self._pending_joins:
+            return
+        if len(self._pending_joins) >= MAX_PENDING_JOINS:
+            return
+        member_count = 1 + len(self.live_keys())
+        max_delay = min(JOIN_DELAY_PER_MEMBER * member_count, MAX_JOIN_DELAY)
+        self._pending_joins.add(beacon.address)
+        self.net.call_later(SystemRandom().uniform(0, max_delay), self._respond, beacon)
 
-    def _answer(self, beacon: Beacon) -> None:
-        """Once a second at most, however often the beacon is played again."""
-        self.net.call_later(FIRST_WAIT, self._newcomers.remove, beacon.address)
+    def _respond(self, beacon: Beacon) -> None:
+        self.net.call_later(JOIN_COOLDOWN, self._pending_joins.remove, beacon.address)
         if beacon.key not in self.live_keys():
             self.join(beacon.address)
 
 
-def join_group(card: NetworkInterface) -> socket.socket:
-    """A socket in the group of beacons on the network of *card*. Raises OSError."""
-    with udp_socket(card.host) as group:
-        option, index = group.setsockopt, struct.pack("@i", card.index)
-        option(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # for other nodes here
-        if group.family == socket.AF_INET6:
-            group.bind((GROUP_V6, PORT, 0, card.index))
+def join_group(interface: NetworkInterface) -> socket.socket:
+    """
+    Open a socket that sends and receives beacons on an interface.
+
+    Raises:
+        OSError: The port cannot be bound or the multicast group cannot be joined.
+    """
+    index = struct.pack("@i", interface.index)
+    with udp_socket(interface.host) as udp:
+        # Other nodes on this host use the same port.
+        udp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if udp.family == socket.AF_INET6:
+            udp.bind((GROUP_V6, PORT, 0, interface.index))
             request = socket.inet_pton(socket.AF_INET6, GROUP_V6) + index
-            option(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, request)
+            udp.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, request)
         else:
-            option(socket.IPPROTO_IP, IP_MULTICAST_ALL, 0)  # from this card alone
-            group.bind((GROUP_V4, PORT))
-            request = socket.inet_aton(GROUP_V4) + socket.inet_aton(card.host) + index
-            option(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, request)
-            option(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, request)
-        return group.dup()
+            # Receive the group's traffic from this interface only.
+            udp.setsockopt(socket.IPPROTO_IP, IP_MULTICAST_ALL, 0)
+            udp.bind((GROUP_V4, PORT))
+            group = socket.inet_aton(GROUP_V4)
+            request = group + socket.inet_aton(interface.host) + index
+            udp.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, request)
+            udp.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, request)
+        # The with block closes the original, whether or not the setup succeeded.
+        return udp.dup()

@@ -1,15 +1,17 @@
 """
-Links: the TLS connections over which members exchange logs.
+Links: the long-lived TLS connections over which members replicate their logs.
 
-``Links`` has all of a node, ``Link`` is one end of one. It goes through three steps:
+``LinkManager`` owns all of a node's links, and a ``Link`` is this node's end of one of
+them. A link goes through three stages:
 
-1. TLS 1.3. There is no authority: a certificate says nothing but a public key, and TLS
-   proves that the other side holds the private one. Whoever dials hangs up here unless
-   that is the member that was meant.
-2. The dialler proves that it holds the cluster's key, then the dialled side does: who
-   has no key gets nothing that was made with it.
-3. Frames go both ways, until a CLOSE frame says why the link ends. ``ReadScheduler``
-   says how much is read at a time, ``Link.send`` how much written.
+1. **TLS 1.3 handshake.** There is no certificate authority. A certificate only carries
+   the node's public key, and TLS proves that the node has the private key. The dialer
+   aborts unless the key belongs to the member that it meant to reach.
+2. **Hello.** Each side sends a ``Hello`` frame that proves that it has the cluster key.
+   The dialer goes first, so a client without the key never receives anything that was
+   derived from it.
+3. **Frames** flow in both directions until one side sends a ``Close`` frame with the
+   reason. ``ReadScheduler`` paces reading, and ``Link.send`` paces writing.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from itertools import count
 from math import ceil, exp, inf
-from typing import Any
+from typing import Any, NamedTuple
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
@@ -46,476 +48,658 @@ from gossipchat.membership.events import IdentityChecked
 from gossipchat.net.connections import ClockOffsetMeasured, NetContext, TcpConnection
 from gossipchat.replication import events
 from gossipchat.types import Address, AuthorKey
-from gossipchat.wire import frames
-from gossipchat.wire.frames import Clock, Close, Frame, Hello
+from gossipchat.wire.frames import (
+    MAX_FIRST_FRAME_BYTES,
+    Batches,
+    Clock,
+    Close,
+    Frame,
+    Hello,
+    encode_frame,
+    take_frame,
+)
 
-PROOF_VERSION = 2
-COUNTED_AT_ONCE = 2048
-ANOTHER_KEY = "holds another cluster key, or none: the keys must be equal"
+LINK_VERSION = 2
+"""The version of the link protocol, which is sent in the hello frame."""
+
+HANDSHAKE_CHUNK_BYTES = 2048
+"""Size of the chunks in which data is passed to TLS until the peer is authenticated."""
+
+DIAL_ATTEMPT_TIMEOUTS = (1.0, 1.0)
+"""Timeouts in seconds for the first connection attempts of a dial. The attempt after
+those lasts until the handshake timeout. Starting over detects the end of a partition
+sooner than the kernel's exponential backoff would."""
 
 DELIVERY_CHECK_INTERVAL = 0.5
-"""Seconds from one check of the links on which something was written to the next."""
+"""Seconds between checks of the links that have unacknowledged data."""
 
 MAX_RETRANSMITS = 2
-"""Unanswered in a row, these make a link silent. The first comes a round trip and at
-least 0.2 s after what it repeats, the second twice as long after the first."""
+"""Number of consecutive retransmissions after which a link is reported as silent. TCP
+retransmits after a round trip plus at least 0.2 s, and then doubles the delay."""
+
+MAX_UNSENT_BYTES = 65_536
+"""Limit on the data that waits in the kernel's send buffer (``TCP_NOTSENT_LOWAT``). It
+is kept small because an urgent frame cannot overtake data in that buffer."""
+
+WRITE_INTERVAL = 0.01
+"""Seconds to wait after two small writes in quick succession, so that the next frames
+can be combined. The overhead of a small write exceeds the cost of its contents. A write
+on an idle link is not delayed."""
+
+LARGE_WRITE_BYTES = 16_384
+"""Size from which a write counts as large. After a large write, the next one waits only
+for the next reactor turn."""
+
+MAX_CLOCK_ROUND_TRIP = 2.0
+"""Maximum round-trip time, in seconds, for a clock measurement to be accepted."""
+
+MAX_UNREAD_BYTES = 16_384
+"""Size of a link's backlog of unprocessed input above which its socket is paused, so
+that TCP flow control slows the sender down."""
+
+MAX_COST_PER_TURN = 16
+"""Budget for processing frames in one reactor turn, which amounts to a few
+milliseconds. Each signature to verify costs 1, and so does a frame without any."""
+
+BYTES_PER_COST = 2048
+"""A frame costs at least 1 for every this many bytes of batches, however few signatures
+they have. This is about 100 small entries, or 0.6 ms of work."""
+
+BUSY_RATE = 32.0
+"""Number of incoming batches per second above which reading pauses after each turn.
+Frames that only announce batches are not counted, because even light traffic produces
+many of them."""
+
+READ_PAUSE = 0.05
+"""Seconds for which a busy node pauses reading. A longer pause would save more CPU
+time, but each hop delays a message by half the pause on average."""
+
+KEY_MISMATCH = "has a different cluster key, or none: both nodes need the same key"
+
+
+class TcpInfo(NamedTuple):
+    """The fields of Linux's ``struct tcp_info`` that reveal a stalled connection."""
+
+    retransmits: int
+    """The number of consecutive retransmissions that have not been acknowledged."""
+    unacked: int
+    """The number of segments that are waiting for an acknowledgment."""
 
 
 @implementer(IOpenSSLContextFactory)
 class LinkManager:
-    """Makes links, knows the open ones by number, and tells what becomes of them."""
+    """
+    Open, accept and close links, and emit events about them.
+
+    Attributes:
+        open: The authenticated links, by link number. Events and effects refer to a
+            link by its number.
+    """
 
     def __init__(self, net: NetContext) -> None:
         self.net = net
         self.numbers = count(1)
         self.open: dict[int, Link] = {}
-        self.reads = ReadScheduler(net, self.open.values())
+        self.scheduler = ReadScheduler(net, self.open.values())
         self._dials: dict[AuthorKey, Link] = {}
-        self._unacked: dict[Link, None] = {}
-        self._context = make_tls_context(net.identity)
+        self._awaiting_acks: dict[Link, None] = {}
+        self._tls_context = make_tls_context(net.identity)
 
     @property
     def cluster_keys(self) -> tuple[bytes, ...]:
-        """The primary first. An open cluster has the empty key."""
+        """The cluster keys, primary first. A cluster without keys uses an empty one."""
         return (b"",) if self.net.keyring is None else self.net.keyring.keys
 
     def getContext(self) -> SSL.Context:  # noqa: N802
-        return self._context
+        """Return the TLS context that all links share."""
+        return self._tls_context
 
     def accept(self, source: Address) -> Any:
-        """The protocol for a caller that speaks TLS."""
-        link = Link(self, source, None)
-        link.outcome.addErrback(link.refuse, "links.refused")
+        """Return the protocol for an incoming connection that starts with TLS."""
+        link = Link(self, source, expected_peer=None)
+        link.outcome.addErrback(link.report_failure, "links.refused")
         self.net.connection_quota.acquire(link)
         self.net.handshake_quota.acquire(link)
         return link.buildProtocol()
 
     def dial(self, peer: AuthorKey, address: Address) -> None:
-        """``LinkOpened`` or ``DialFailed`` follows; once, if a dial was under way."""
+        """
+        Open a link to a member, and emit either ``LinkOpened`` or ``DialFailed``.
 
-        def settled(why: Failure | None) -> None:
-            del self._dials[peer]
-            if why is not None:
-                self.net.emit(events.DialFailed(peer, str(why.value)))
-
-        if peer not in self._dials:
-            link = self._dials[peer] = Link(self, address, peer)
-            link.outcome.addBoth(settled)
-            link.dial()
+        This does nothing if the member is already being dialed.
+        """
+        if peer in self._dials:
+            return
+        link = Link(self, address, expected_peer=peer)
+        self._dials[peer] = link
+        link.outcome.addBoth(self._dial_finished, peer)
+        link.dial()
 
     def check_key(self, peer: AuthorKey, address: Address) -> None:
         """
-        ``IdentityChecked`` tells whether *peer* is at *address*, and holds the cluster key.
-        The link that is open then is like any other: ``LinkOpened`` follows.
+        Check that the node at an address has the given identity and the cluster key.
+
+        The result is emitted as ``IdentityChecked``. A successful check leaves an
+        ordinary link open, so ``LinkOpened`` follows.
         """
-        link, tell = Link(self, address, peer), self.net.emit
-        link.outcome.addBoth(
-            lambda why: tell(IdentityChecked(peer, address, why is None))
-        )
+
+        def report(failure: Failure | None) -> None:
+            found = failure is None
+            self.net.emit(IdentityChecked(key=peer, address=address, found=found))
+
+        link = Link(self, address, expected_peer=peer)
+        link.outcome.addBoth(report)
         link.dial()
 
-    def send(self, number: int, said: Iterable[Frame]) -> bool:
+    def send(self, number: int, frames: Iterable[Frame]) -> bool:
         """
-        Write frames to a link. True: there is room for more; else ``Drained`` follows
-        (once for all of several), unless the link is gone.
+        Write frames to a link.
+
+        Returns:
+            True if the link is ready for more. Otherwise the caller should wait for a
+            ``Drained`` event, which is emitted once, however many calls returned False.
+            No event is emitted if the link has ended.
         """
         link = self.open.get(number)
         if link is None or link.is_ended:
             return False
-        self._watch(link)
-        return link.send(said)
+        self._watch_delivery(link)
+        return link.send(frames)
 
     def end(self, number: int, reason: str) -> None:
-        """Send CLOSE(*reason*), then close. No ``LinkEnded`` follows."""
-        if link := self.open.pop(number, None):
+        """Send a ``Close`` frame and close the link, without emitting ``LinkEnded``."""
+        link = self.open.pop(number, None)
+        if link is not None:
             link.end(reason)
 
     def keys_changed(self) -> None:
-        """End the links that were proven by a key that has left the ring."""
+        """Close the links that were authenticated with a key that has been removed."""
         for link in self.open.values():
             if link.cluster_key not in self.cluster_keys:
                 link.end("key")
 
-    def heard(self, link: Link) -> None:
-        """If *link* works both ways, a dial to its peer that nobody answers ends."""
-        dial = self._dials.get(link.peer)
-        if dial and dial.transport is None and not link.tcp_info()[0]:
-            dial.abort(PeerError(f"a link to {dial.address} works by now"))
+    def cancel_redundant_dial(self, link: Link) -> None:
+        """
+        Cancel an unanswered dial to a peer if an existing link to it is working.
 
-    def _watch(self, link: Link) -> None:
-        if not self._unacked:
+        Call this after receiving a frame on the link. That shows that the link works in
+        one direction, and the absence of retransmissions shows the other.
+        """
+        dial = self._dials.get(link.peer)
+        if dial is None or dial.transport is not None:
+            return
+        if link.tcp_info().retransmits == 0:
+            dial.abort(PeerError(f"there is already a working link to {dial.address}"))
+
+    def _dial_finished(self, failure: Failure | None, peer: AuthorKey) -> None:
+        del self._dials[peer]
+        if failure is not None:
+            self.net.emit(events.DialFailed(peer=peer, reason=str(failure.value)))
+
+    def _watch_delivery(self, link: Link) -> None:
+        if not self._awaiting_acks:
             self.net.call_later(DELIVERY_CHECK_INTERVAL, self._check_deliveries)
-        self._unacked[link] = None
+        self._awaiting_acks[link] = None
 
     def _check_deliveries(self) -> None:
         """
-        When the network is cut TCP repeats what is not acknowledged, and waits twice as
-        long each time. After the heal a link may so be silent for as long again as the
-        cut was, with all that it was handed. So it is told of, and another one is made.
+        Emit ``LinkSilent`` for each link on which TCP keeps retransmitting.
+
+        TCP backs off exponentially during a partition. After the partition ends, a link
+        can therefore stay stalled for as long again as the partition lasted. The event
+        lets replication open a new link instead of waiting.
         """
-        watched, self._unacked = self._unacked, {}
-        for link in watched:
-            retransmits, unacked = link.tcp_info()
-            if unacked and not link.is_ended:
-                self._watch(link)
-                if retransmits >= MAX_RETRANSMITS:
-                    self.net.emit(events.LinkSilent(link.number))
-
-
-REDIAL_AFTER = (1.0, 1.0)
-"""Seconds until a dial that nothing has answered is begun anew, and again. The kernel
-would ask later each time, and notice as much later that a cut has ended."""
-
-UNSENT_BYTES = 65_536
-"""What the kernel takes beyond what is on its way: nothing can overtake it there."""
-
-WRITE_INTERVAL = 0.01
-"""Seconds from one small write to the next, since each costs both ends more than what
-is in it. What comes meanwhile goes in one; after a quiet time a write goes at once."""
-
-LARGE_WRITE_BYTES = 16_384
-"""After so many bytes the next write waits for the reactor's next turn only."""
-
-LONGEST_ROUND_TRIP = 2.0
-"""Seconds; an answer that took longer says too little about the clock."""
+        links = self._awaiting_acks
+        self._awaiting_acks = {}
+        for link in links:
+            info = link.tcp_info()
+            if not info.unacked or link.is_ended:
+                continue
+            self._watch_delivery(link)
+            if info.retransmits >= MAX_RETRANSMITS:
+                self.net.emit(events.LinkSilent(link=link.number))
 
 
 @implementer(IHandshakeListener, IPushProducer)
 class Link(TcpConnection):
     """
-    One end of one link. Its outcome comes when the peer has proven itself. *meant* is
-    whom we dial; None when the other side called.
+    This node's end of a link. The outcome fires when the peer is authenticated.
+
+    Args:
+        manager: The node's link manager.
+        address: The peer's address.
+        expected_peer: The member to dial, or None for an incoming link.
     """
 
     peer: AuthorKey
-    """Whom TLS has proven."""
+    """The peer's identity, which is set when the TLS handshake completes."""
     cluster_key: bytes | None = None
-    """The one that the peer has proven to hold."""
+    """The cluster key that the peer authenticated with, or None until it has."""
 
     def __init__(
-        self, links: LinkManager, address: Address, meant: AuthorKey | None
+        self, manager: LinkManager, address: Address, expected_peer: AuthorKey | None
     ) -> None:
-        super().__init__(links.net, address)
-        self.dialled = meant is not None
+        super().__init__(manager.net, address)
+        self.dialed = expected_peer is not None
+        self.number = next(manager.numbers)
         self.unread = bytearray()
-        self.number = next(links.numbers)
         self.is_paused = False
-        self._links = links
-        self._redials = iter(REDIAL_AFTER)
-        self._meant = meant
-        self._question = Clock(0, 0)
-        self._written_at = self._asked_at = self._answered_at = -inf
-        self._is_full = False
-        """Whether Twisted's buffer has more than its 64 KiB."""
-        self._owes_drained = False
-        self.set_timer(self.net.config.proof_timeout, self._too_slow)
+        self._manager = manager
+        self._expected_peer = expected_peer
+        self._attempt_timeouts = iter(DIAL_ATTEMPT_TIMEOUTS)
+
+        self._last_write_at = -inf
+        # This is set while Twisted's write buffer holds more than 64 KiB.
+        self._is_buffer_full = False
+        self._is_drained_event_due = False
+
+        self._clock_request = Clock(request_id=0, wall_ms=0)
+        self._clock_requested_at = -inf
+        self._clock_responded_at = -inf
+
+        self.set_timer(self.net.config.handshake_timeout, self._handshake_timed_out)
+
+    # --- Connecting -------------------------------------------------------------------
 
     def dial(self) -> None:
-        self.connect(next(self._redials, None))
+        """Start the next connection attempt."""
+        self.connect(timeout=next(self._attempt_timeouts, None))
 
     def clientConnectionFailed(self, connector: IConnector, reason: Failure) -> None:
+        """Try again after a timeout, and give up after any other failure."""
         if reason.check(error.TimeoutError):
             self.dial()
         else:
             super().clientConnectionFailed(connector, reason)
 
+    def buildProtocol(self, addr: object = None) -> Any:
+        """Return a TLS protocol that wraps this link."""
+        factory = TLSMemoryBIOFactory(
+            contextFactory=self._manager,
+            isClient=self.dialed,
+            wrappedFactory=self,
+            clock=self.net.reactor,
+        )
+        return LinkTLSProtocol(factory, self)  # type: ignore[no-untyped-call]
+
     def connectionMade(self) -> None:
-        # TCP's keep-alive stays off: ``_ask_time`` says something now and then, and one
-        # lost probe of the kernel's would end the link.
+        """Set the TCP options."""
+        # TCP keepalive stays off, because one lost probe would close the link. The
+        # periodic clock requests serve the same purpose.
         self._socket: socket.socket = self.transport.transport.getHandle()
-        dead_ms = int(self.net.config.dead_peer_timeout * 1000)
-        for name, value in (
-            ("TCP_NODELAY", 1),
-            ("TCP_USER_TIMEOUT", min(dead_ms, 2**31 - 1)),
-            ("TCP_NOTSENT_LOWAT", UNSENT_BYTES),
-        ):
-            with suppress(AttributeError, OSError):  # not every system has them all
+        user_timeout_ms = int(self.net.config.dead_peer_timeout * 1000)
+        options = {
+            "TCP_NODELAY": 1,
+            "TCP_USER_TIMEOUT": min(user_timeout_ms, 2**31 - 1),
+            "TCP_NOTSENT_LOWAT": MAX_UNSENT_BYTES,
+        }
+        for name, value in options.items():
+            # Not every operating system supports all of these options.
+            with suppress(AttributeError, OSError):
                 option = getattr(socket, name)
                 self._socket.setsockopt(socket.IPPROTO_TCP, option, value)
 
-    def tcp_info(self) -> tuple[int, int]:
-        """
-        How often in a row the kernel has sent the same again in vain, and how many
-        packets are not acknowledged (Linux's ``struct tcp_info``); elsewhere zeros.
-        """
+    def tcp_info(self) -> TcpInfo:
+        """Return the kernel's retransmission state, or zeros if it is unavailable."""
         with suppress(OSError):
             if sys.platform == "linux":
                 info = self._socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 28)
-                return struct.unpack("=2xB21xI", info)
-        return 0, 0
+                retransmits, unacked = struct.unpack("=2xB21xI", info)
+                return TcpInfo(retransmits=retransmits, unacked=unacked)
+        return TcpInfo(retransmits=0, unacked=0)
 
-    # --- proofs -----------------------------------------------------------------
-
-    def buildProtocol(self, addr: object = None) -> Any:
-        tls = TLSMemoryBIOFactory(self._links, self.dialled, self, self.net.reactor)
-        return LinkTLS(tls, self)  # type: ignore[no-untyped-call]
+    # --- Authentication ---------------------------------------------------------------
 
     def handshakeCompleted(self) -> None:
-        shown = certificate_key(self.transport.getPeerCertificate())
-        if shown is None or shown == self.net.key:
-            self._give_up("is this node itself")
-        elif self._meant is not None and shown != self._meant:
-            self._give_up(
-                "is not the member that was meant: it shows the key"
-                f" {shown.hex()[:16]}…, not {self._meant.hex()[:16]}…"
+        """Check the peer's identity, then send our hello if we are the dialer."""
+        peer = certificate_key(self.transport.getPeerCertificate())
+        expected = self._expected_peer
+        if peer is None or peer == self.net.key:
+            self._fail_handshake("is this node itself")
+            return
+        if expected is not None and peer != expected:
+            self._fail_handshake(
+                f"is not the expected member: its key is {peer.hex()[:16]}…, not"
+                f" {expected.hex()[:16]}…"
             )
-        else:
-            self.peer, self._secret = (
-                shown,
-                export_session_secret(self.transport.getHandle()),
-            )
-            if self.dialled:
-                self._prove()
+            return
+        self.peer = peer
+        self._session_secret = export_session_secret(self.transport.getHandle())
+        if self.dialed:
+            self._send_hello()
 
-    def _read_proof(self) -> None:
+    def _send_hello(self) -> None:
+        mac = hello_mac(
+            cluster_key=self._manager.cluster_keys[0],
+            session_secret=self._session_secret,
+            sender=self.net.key,
+            receiver=self.peer,
+            is_dialer=self.dialed,
+        )
+        self.write(
+            Hello(
+                version=LINK_VERSION,
+                mac=mac,
+                name=self.net.name,
+                has_log=self.net.has_log,
+            )
+        )
+
+    def _read_hello(self) -> None:
         try:
-            first = frames.take_frame(self.unread, frames.MAX_FIRST_FRAME_BYTES)
-        except DecodeError as problem:
-            return self.abort(problem)
-        match first:
+            frame = take_frame(self.unread, MAX_FIRST_FRAME_BYTES)
+        except DecodeError as exc:
+            self.abort(exc)
+            return
+        match frame:
+            case None:
+                pass  # The frame is still incomplete.
             case Hello():
-                self._check(first)
-            case Close("key"):
-                self._give_up(ANOTHER_KEY)
-            case Close(reason):
-                self._give_up(f"ended the link at once: {short_repr(reason)}")
-            case _ if first is not None:
-                self.abort(DecodeError("first frame", first, "a proof"))
+                self._handle_hello(frame)
+            case Close(reason="key"):
+                self._fail_handshake(KEY_MISMATCH)
+            case Close(reason=reason):
+                self._fail_handshake(f"rejected the link: {short_repr(reason)}")
+            case _:
+                self.abort(DecodeError("first frame", frame, "a hello frame"))
 
-    def _prove(self) -> None:
-        net, key = self.net, self._links.cluster_keys[0]
-        mac = hello_mac(key, self._secret, net.key, self.peer, is_dialer=self.dialled)
-        self.write(Hello(PROOF_VERSION, mac, net.name, net.has_log))
-
-    def _check(self, proof: Hello) -> None:
-        bound_to = self._secret, self.peer, self.net.key
-        for key in self._links.cluster_keys:
-            mac = hello_mac(key, *bound_to, is_dialer=not self.dialled)
-            if hmac.compare_digest(mac, proof.mac):
-                self.cluster_key = key
-                return self._opened(proof)
-        why = ANOTHER_KEY
-        if proof.version != PROOF_VERSION:
-            versions = f"{proof.version} of links, this node {PROOF_VERSION}"
-            why = f"speaks version {versions}: bring them to one release"
-        self.settle(Failure(PeerError(f"{self.address} {why}")))
+    def _handle_hello(self, hello: Hello) -> None:
+        self.cluster_key = self._find_cluster_key(hello)
+        if self.cluster_key is not None:
+            self._open(hello)
+            return
+        problem = KEY_MISMATCH
+        if hello.version != LINK_VERSION:
+            problem = (
+                f"uses link protocol version {hello.version}, but this node uses version"
+                f" {LINK_VERSION}: run the same release on both"
+            )
+        self.settle(Failure(PeerError(f"{self.address} {problem}")))
         self.end("key")
 
-    def _too_slow(self) -> None:
-        verb = "answer" if self.transport is None else "prove itself"
-        self._give_up(f"did not {verb} within {self.net.config.proof_timeout:g} s")
+    def _find_cluster_key(self, hello: Hello) -> bytes | None:
+        """Return the key in our keyring that the peer's MAC was made with, if any."""
+        for cluster_key in self._manager.cluster_keys:
+            expected_mac = hello_mac(
+                cluster_key=cluster_key,
+                session_secret=self._session_secret,
+                sender=self.peer,
+                receiver=self.net.key,
+                is_dialer=not self.dialed,
+            )
+            if hmac.compare_digest(expected_mac, hello.mac):
+                return cluster_key
+        return None
 
-    def _give_up(self, why: str) -> None:
-        self.abort(PeerError(f"{self.address} {why}"))
-
-    def _opened(self, proof: Hello) -> None:
-        net, links = self.net, self._links
+    def _open(self, hello: Hello) -> None:
+        """Put the link into service now that the peer is authenticated."""
         self.release_quotas()
-        if not self.dialled:
-            self._prove()
+        if not self.dialed:
+            self._send_hello()
         self.settle(None)
-        self.transport.registerProducer(self, True)
-        links.open[self.number] = self
-        links.reads.pace(self)
-        told = proof.has_log, proof.version < PROOF_VERSION
-        net.emit(events.LinkOpened(self.number, self.peer, self.dialled, *told))
-        links.heard(self)
-        if not self.is_ended:  # from now on the two sides take turns
-            self._ask_time(net.config.clock_interval / (1 if self.dialled else 2))
+        self.transport.registerProducer(self, streaming=True)
+        self._manager.open[self.number] = self
+        self._manager.scheduler.update_flow_control(self)
+        self.net.emit(
+            events.LinkOpened(
+                link=self.number,
+                peer=self.peer,
+                dialed=self.dialed,
+                has_log=hello.has_log,
+                is_older=hello.version < LINK_VERSION,
+            )
+        )
+        self._manager.cancel_redundant_dial(self)
 
-    # --- writing ----------------------------------------------------------------
+        # The event handler may have closed the link.
+        if not self.is_ended:
+            # Offset the two sides by half an interval, so that their requests alternate.
+            interval = self.net.config.clock_interval
+            self._request_clock(next_in=interval if self.dialed else interval / 2)
 
-    def send(self, said: Iterable[Frame]) -> bool:
-        """See ``Links.send``. A slow peer costs one buffer and the last write."""
-        is_large = self.write(*said) >= LARGE_WRITE_BYTES
-        before, self._written_at = self._written_at, self.net.reactor.seconds()
-        is_quick = self._written_at - before < WRITE_INTERVAL
-        if (is_large or is_quick or self._is_full) and not self._owes_drained:
-            self._owes_drained = True
-            self.net.call_later(0 if is_large else WRITE_INTERVAL, self._tell_drained)
-        return not self._owes_drained
+    def _handshake_timed_out(self) -> None:
+        step = "respond" if self.transport is None else "complete the handshake"
+        timeout = self.net.config.handshake_timeout
+        self._fail_handshake(f"did not {step} within {timeout:g} s")
 
-    def write(self, *said: Frame) -> int:
-        """Returns how many bytes that were."""
-        data = b"".join(map(frames.encode_frame, said))
+    def _fail_handshake(self, problem: str) -> None:
+        self.abort(PeerError(f"{self.address} {problem}"))
+
+    # --- Writing ----------------------------------------------------------------------
+
+    def send(self, frames: Iterable[Frame]) -> bool:
+        """
+        Write frames, and return whether the link is ready for more.
+
+        As long as the caller waits for ``Drained``, a slow peer ties up no more memory
+        than one write buffer plus the last write.
+        """
+        is_large = self.write(*frames) >= LARGE_WRITE_BYTES
+        now = self.net.reactor.seconds()
+        is_rapid = now - self._last_write_at < WRITE_INTERVAL
+        self._last_write_at = now
+
+        should_wait = is_large or is_rapid or self._is_buffer_full
+        if should_wait and not self._is_drained_event_due:
+            self._is_drained_event_due = True
+            self.net.call_later(0 if is_large else WRITE_INTERVAL, self._emit_drained)
+        return not self._is_drained_event_due
+
+    def write(self, *frames: Frame) -> int:
+        """Write frames immediately, without pacing, and return their size in bytes."""
+        data = b"".join(encode_frame(frame) for frame in frames)
         self.transport.write(data)
-        # Twisted would hand it to the kernel in its next turn, and until then other
-        # threads and links come first. An error shows again in that turn.
+        # Twisted would not pass the data to the kernel until its next turn, after other
+        # links and threads have run. An error can be ignored here, because Twisted runs
+        # into it again in that turn.
         tcp = self.transport.transport
         if tcp.connected and not tcp.disconnecting:
             tcp.doWrite()
         return len(data)
 
     def pauseProducing(self) -> None:
-        self._is_full = True
+        """Record that the write buffer is full."""
+        self._is_buffer_full = True
 
     def resumeProducing(self) -> None:
-        self._is_full = False
-        self.net.call_later(0, self._tell_drained)
+        """Record that the write buffer has been drained."""
+        self._is_buffer_full = False
+        self.net.call_later(0, self._emit_drained)
 
     def stopProducing(self) -> None:
-        """``connectionLost`` follows."""
+        """Do nothing, because Twisted calls ``connectionLost`` next."""
 
-    def _tell_drained(self) -> None:
-        if self._owes_drained and not self._is_full and not self.is_ended:
-            self._owes_drained = False
-            self.net.emit(events.Drained(self.number))
+    def _emit_drained(self) -> None:
+        if self._is_buffer_full or self.is_ended:
+            return
+        if self._is_drained_event_due:
+            self._is_drained_event_due = False
+            self.net.emit(events.Drained(link=self.number))
 
-    # --- reading, and the end ---------------------------------------------------
+    # --- Reading ----------------------------------------------------------------------
 
     def dataReceived(self, data: bytes) -> None:
+        """Buffer decrypted data until the scheduler gives this link a turn."""
         if not self.is_ended:
             self.unread += data
         if not self.outcome.called:
-            self._read_proof()
-        self._links.reads.wants_turn(self)
+            self._read_hello()
+        self._manager.scheduler.request_turn(self)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        self.forget()
+        """Fail the handshake if it is incomplete, or process the remaining frames."""
+        self.unregister()
         if not self.outcome.called:
-            why = f"{self.address} hung up before the link was proven"
-            self.abort(UnreachableError(why))
-        self._links.reads.wants_turn(self)  # what came is still good, a CLOSE above all
+            message = f"{self.address} closed the connection during the handshake"
+            self.abort(UnreachableError(message))
+        # Buffered frames are still valid, and the last one may say why the link closed.
+        self._manager.scheduler.request_turn(self)
 
     @property
-    def has_more(self) -> bool:
-        """Whether ``read`` may find a frame, or the end."""
+    def has_input(self) -> bool:
+        """Whether ``read`` has buffered data or a closed connection to process."""
         is_open = self.cluster_key is not None and not self.is_ended
         return is_open and bool(self.unread or self.closed.called)
 
     def read(self) -> Frame | None:
-        """The next frame, if it is whole. ``Clock`` and ``Close`` are acted on here."""
+        """
+        Remove and return the next frame, or return None if there is no complete frame.
+
+        ``Clock`` and ``Close`` frames are handled here, so the caller can ignore them.
+        """
         try:
-            frame = frames.take_frame(self.unread)
-        except DecodeError as problem:
-            self.net.report_dropped("frames.dropped", self.address, problem)
+            frame = take_frame(self.unread)
+        except DecodeError as exc:
+            self.net.report_dropped("frames.dropped", self.address, exc)
             self.end("error")
             return None
         match frame:
             case None:
                 if self.closed.called:
-                    self._finish(None)
-            case Close(reason):  # nobody listens any more to what is on its way
-                self._finish(reason, cut=self.tcp_info()[1] > 0)
+                    self._close(reason=None)
+            case Close(reason=reason):
+                # The peer no longer wants any data that is still in flight.
+                self._close(reason, abort=self.tcp_info().unacked > 0)
+            case Clock(is_response=True):
+                self._handle_clock_response(frame)
             case Clock():
-                self._read_clock(frame)
+                self._handle_clock_request(frame)
             case _:
-                self._links.heard(self)
+                self._manager.cancel_redundant_dial(self)
         return frame
+
+    # --- Closing ----------------------------------------------------------------------
 
     def end(self, reason: str) -> None:
         """
-        Send CLOSE(*reason*) and close. A link that another one takes over from is cut
-        if nothing gets through: whoever lacks what it was handed asks for that anew,
-        and it must not come as well.
-        """
-        if not self.is_ended:
-            is_stuck = self._is_full or self.tcp_info()[0] > 0
-            is_taken_over = reason in ("replaced", "silent")
-            self._finish(reason, Close(reason), cut=is_stuck and is_taken_over)
+        Send a ``Close`` frame with the given reason and close the link.
 
-    def _finish(self, reason: str | None, *last: Close, cut: bool = False) -> None:
+        A stalled link is aborted instead if another link is replacing it. The peer will
+        request any missing data over the new link, so the old one must not deliver it a
+        second time.
         """
-        *cut* it, or close once all is written and the peer has agreed, within the
-        grace. What the peer still sends is read and forgotten: closing a socket with
-        unread bytes would destroy our *last* frame on its way.
-        """
+        if self.is_ended:
+            return
+        is_stalled = self._is_buffer_full or self.tcp_info().retransmits > 0
+        is_replaced = reason in ("replaced", "silent")
+        self._close(
+            reason, final_frames=[Close(reason=reason)], abort=is_stalled and is_replaced
+        )
 
-        def tell() -> None:
-            if self._links.open.pop(self.number, None):
-                self.net.emit(events.LinkEnded(self.number, reason))
-
+    def _close(
+        self,
+        reason: str | None,
+        *,
+        final_frames: Iterable[Frame] = (),
+        abort: bool = False,
+    ) -> None:
+        """Abort the connection, or close it gracefully within ``close_grace``."""
         self.is_ended = True
         self.unread.clear()
-        if cut or self.closed.called:
+        if abort or self.closed.called:
             self.abort()
         else:
-            self.write(*last)
+            self.write(*final_frames)
             self.set_timer(self.net.config.close_grace, self.abort)
+            # Keep reading, and discard the input. Closing a socket that has unread data
+            # resets the connection, and the peer might lose the final frames.
             self.transport.resumeProducing()
             self.transport.unregisterProducer()
             self.transport.loseConnection()
-        self.net.call_later(0, tell)  # after the frames of this turn
+        # The event must follow those for the frames that were read in this turn.
+        self.net.call_later(0, self._emit_ended, reason)
 
-    # --- clocks -----------------------------------------------------------------
+    def _emit_ended(self, reason: str | None) -> None:
+        if self._manager.open.pop(self.number, None):
+            self.net.emit(events.LinkEnded(link=self.number, reason=reason))
 
-    def _ask_time(self, again_in: float) -> None:
+    # --- Comparing clocks -------------------------------------------------------------
+
+    def _request_clock(self, next_in: float) -> None:
         """
-        The answer tells how far apart the two machines' clocks are, give or take half
-        the round trip (Cristian, "Probabilistic clock synchronization", 1989). And as
-        an idle link says nothing else, the question shows whether it is still there.
+        Request the peer's time, and schedule the next request in ``next_in`` seconds.
+
+        The response gives the offset between the two clocks to within half the round
+        trip (Cristian, "Probabilistic clock synchronization", 1989). On an idle link,
+        the request also serves as a keepalive.
         """
-        self._question = Clock(self._question.request_id + 1, self.net.wall_ms())
-        self._asked_at = self.net.reactor.seconds()
-        self.set_timer(again_in, self._ask_time, self.net.config.clock_interval)
-        self.write(self._question)
+        self._clock_request = Clock(
+            request_id=self._clock_request.request_id + 1, wall_ms=self.net.wall_ms()
+        )
+        self._clock_requested_at = self.net.reactor.seconds()
+        self.set_timer(next_in, self._request_clock, self.net.config.clock_interval)
+        self.write(self._clock_request)
 
-    def _read_clock(self, frame: Clock) -> None:
-        now, wall_ms = self.net.reactor.seconds(), self.net.wall_ms()
-        # Once a second: who asks on and on, and reads nothing, would fill our memory.
-        if not frame.is_response and now - self._answered_at >= 1:
-            self._answered_at = now
-            self.write(Clock(frame.request_id, wall_ms, is_response=True))
-        elif frame.is_response and frame.request_id == self._question.request_id:
-            took, self._asked_at = now - self._asked_at, -inf  # one answer counts
-            was_set_by = abs((wall_ms - self._question.wall_ms) / 1000 - took)
-            if took + was_set_by <= LONGEST_ROUND_TRIP:
-                ahead_ms = frame.wall_ms - (wall_ms + self._question.wall_ms) / 2
-                self.net.emit(ClockOffsetMeasured(self.peer, ahead_ms / 1000))
+    def _handle_clock_request(self, request: Clock) -> None:
+        # Respond at most once per second. A peer that keeps sending requests and never
+        # reads the responses could otherwise exhaust our memory.
+        now = self.net.reactor.seconds()
+        if now - self._clock_responded_at < 1:
+            return
+        self._clock_responded_at = now
+        wall_ms = self.net.wall_ms()
+        self.write(
+            Clock(request_id=request.request_id, wall_ms=wall_ms, is_response=True)
+        )
 
+    def _handle_clock_response(self, response: Clock) -> None:
+        request = self._clock_request
+        if response.request_id != request.request_id:
+            return
+        round_trip = self.net.reactor.seconds() - self._clock_requested_at
+        # A duplicate response now has an infinite round trip, so it is ignored.
+        self._clock_requested_at = -inf
 
-MAX_UNREAD = 16_384
-"""While more bytes than these wait for their turn, TCP slows their sender down."""
-
-MAX_COST_PER_TURN = 16
-"""Signatures to check, or other frames, in one turn: a few milliseconds of work."""
-
-BYTES_PER_COST = 2048
-"""Of runs, however few signatures are on them: 100 small entries, or 0.6 ms."""
-
-BUSY_RATE = 32.0
-"""Runs a second above which reading pauses after each turn. Frames that only tell of
-runs don't count: calm talk makes many of these."""
-
-READ_PAUSE = 0.05
-"""Seconds of such a pause. Longer saves more of the processor, and makes what is said
-fast come later by half of it at each hop."""
+        wall_ms = self.net.wall_ms()
+        # This is nonzero if our wall clock was set while the request was in flight.
+        clock_step = abs((wall_ms - request.wall_ms) / 1000 - round_trip)
+        if round_trip + clock_step <= MAX_CLOCK_ROUND_TRIP:
+            midpoint_ms = (request.wall_ms + wall_ms) / 2
+            offset = (response.wall_ms - midpoint_ms) / 1000
+            self.net.emit(ClockOffsetMeasured(peer=self.peer, offset=offset))
 
 
 class ReadScheduler:
     """
-    Lets the open *links* take turns, frame by frame, and tells what they bring.
+    Read frames from the open links in round-robin order, and emit them as events.
 
-    A wake-up costs more than a frame: a process that was asleep has lost its place in
-    the processor's caches. So the frames of one turn of the reactor are told together;
-    and while much is said all links are paused between two turns, so that what comes
-    meanwhile wakes nobody, and is read, forwarded and written to disk as one batch.
+    Waking up costs more than processing a frame, because a process that has been asleep
+    starts with cold CPU caches. All frames from one reactor turn are therefore emitted
+    as a single event. Under heavy traffic, the scheduler also pauses all links briefly
+    after each turn. Whatever arrives during the pause is then read, forwarded and
+    written to disk together.
+
+    Args:
+        net: The transport that the links belong to.
+        links: A live view of the open links.
     """
 
     def __init__(self, net: NetContext, links: Iterable[Link]) -> None:
         self._net = net
         self._links = links
-        self._waiting: dict[Link, None] = {}
-        self._has_turn = False
+        self._queue: dict[Link, None] = {}
+        self._is_turn_scheduled = False
         self._is_paused = False
+        # The total cost of the frames read since the queue was last empty.
         self._cost = 0
-        """Of all turns since nothing waited."""
-        self._rate = 0.0
-        """Of runs, averaged over about a second."""
-        self._rated_at = 0.0
+        # Batches per second, as an exponential moving average over about one second.
+        self._batch_rate = 0.0
+        self._batch_rate_updated_at = 0.0
 
-    def wants_turn(self, link: Link) -> None:
-        if link.has_more:
-            self._waiting[link] = None
-            self.pace(link)
-            if not self._has_turn:
-                self._has_turn = True
-                self._net.call_later(0, self._take_turn)
+    def request_turn(self, link: Link) -> None:
+        """Queue a link for reading if it has input."""
+        if not link.has_input:
+            return
+        self._queue[link] = None
+        self.update_flow_control(link)
+        if not self._is_turn_scheduled:
+            self._schedule_turn()
 
-    def pace(self, link: Link) -> None:
-        """Read from the socket of *link*, or not, as things stand."""
-        much_waits = link in self._waiting and len(link.unread) > MAX_UNREAD
-        was_paused, link.is_paused = link.is_paused, self._is_paused or much_waits
+    def update_flow_control(self, link: Link) -> None:
+        """Pause or resume a link's socket according to its backlog and the load."""
+        has_backlog = link in self._queue and len(link.unread) > MAX_UNREAD_BYTES
+        was_paused = link.is_paused
+        link.is_paused = self._is_paused or has_backlog
         if link.is_paused == was_paused or link.is_ended or link.closed.called:
             return
         if link.is_paused:
@@ -523,107 +707,145 @@ class ReadScheduler:
         else:
             link.transport.resumeProducing()
 
+    def _schedule_turn(self) -> None:
+        self._is_turn_scheduled = True
+        self._net.call_later(0, self._take_turn)
+
     def _take_turn(self) -> None:
-        net, now = self._net, self._net.reactor.seconds()
-        # min: the clock of another program's reactor may go back
-        self._rate *= exp(min(0.0, self._rated_at - now))
-        self._rated_at, self._has_turn = now, False
-        if came := self._read_frames():
-            net.emit(came[0] if len(came) == 1 else events.FramesReceived(tuple(came)))
-        if self._waiting:
-            self._has_turn = True
-            net.call_later(0, self._take_turn)
+        self._is_turn_scheduled = False
+        self._decay_batch_rate()
+        received = self._read_frames()
+        if len(received) == 1:
+            self._net.emit(received[0])
+        elif received:
+            self._net.emit(events.FramesReceived(frames=tuple(received)))
+
+        if self._queue:
+            self._schedule_turn()
             return
-        cost, self._cost = self._cost, 0
-        # A wake-up that brought much, as when history comes, was worth it.
-        if cost < MAX_COST_PER_TURN and self._rate > BUSY_RATE and not self._is_paused:
-            self._pause_all(True)
-            net.call_later(READ_PAUSE, self._pause_all, False)
+        # A wakeup that did a full turn of work, as during backfill, is already
+        # efficient, and pausing would only reduce throughput.
+        was_light = self._cost < MAX_COST_PER_TURN
+        self._cost = 0
+        if was_light and self._batch_rate > BUSY_RATE and not self._is_paused:
+            self._set_paused(True)
+            self._net.call_later(READ_PAUSE, self._set_paused, False)
+
+    def _decay_batch_rate(self) -> None:
+        now = self._net.reactor.seconds()
+        # The clock can go backward when the library runs on an application's reactor.
+        elapsed = max(0.0, now - self._batch_rate_updated_at)
+        self._batch_rate *= exp(-elapsed)
+        self._batch_rate_updated_at = now
 
     def _read_frames(self) -> list[events.FrameReceived]:
-        came, enough = [], self._cost + MAX_COST_PER_TURN
-        while self._waiting and self._cost < enough:
-            link = next(iter(self._waiting))
-            del self._waiting[link]
-            frame = link.read() if link.has_more else None
-            runs = frame.batches if isinstance(frame, frames.Batches) else ()
-            self._cost += max(1, len(runs), ceil(sum(map(len, runs)) / BYTES_PER_COST))
-            self._rate += len(runs)
-            if frame is not None and link.has_more:
-                self._waiting[link] = None  # behind the others
+        """Read one frame from each queued link in turn, until the budget is used up."""
+        received = []
+        cost_limit = self._cost + MAX_COST_PER_TURN
+        while self._queue and self._cost < cost_limit:
+            link = next(iter(self._queue))
+            del self._queue[link]
+            frame = link.read() if link.has_input else None
+
+            batches = frame.batches if isinstance(frame, Batches) else ()
+            size = sum(map(len, batches))
+            self._cost += max(1, len(batches), ceil(size / BYTES_PER_COST))
+            self._batch_rate += len(batches)
+
+            if frame is not None and link.has_input:
+                self._queue[link] = None  # Go to the back of the queue.
             if not isinstance(frame, Clock | Close | None):
-                came.append(events.FrameReceived(link.number, frame))
-            self.pace(link)
-        return came
+                received.append(events.FrameReceived(link=link.number, frame=frame))
+            self.update_flow_control(link)
+        return received
 
-    def _pause_all(self, on: bool) -> None:
-        self._is_paused = on
+    def _set_paused(self, is_paused: bool) -> None:
+        self._is_paused = is_paused
         for link in self._links:
-            self.pace(link)
+            self.update_flow_control(link)
 
 
-class LinkTLS(TLSMemoryBIOProtocol):
-    """TLS under a ``Link``, with a bound on what comes before the proof."""
+class LinkTLSProtocol(TLSMemoryBIOProtocol):
+    """The TLS layer of a link. It limits how much an unauthenticated peer can send."""
 
     wrappedProtocol: Link  # noqa: N815
-    _received = 0
+    _handshake_bytes = 0
 
     def dataReceived(self, data: bytes) -> None:
+        """Decrypt the data, and abort the link if its handshake is too large."""
         link = self.wrappedProtocol
-        while data:
-            # In pieces, for what follows the proof in one read does not count.
-            size = COUNTED_AT_ONCE if link.cluster_key is None else len(data)
-            piece, data = data[:size], data[size:]
-            super().dataReceived(piece)  # type: ignore[no-untyped-call]
+        # One read can contain the hello frame and much more. Process it in chunks, so
+        # that the data after the hello does not count toward the limit.
+        while data and link.cluster_key is None:
+            chunk = data[:HANDSHAKE_CHUNK_BYTES]
+            data = data[HANDSHAKE_CHUNK_BYTES:]
+            super().dataReceived(chunk)  # type: ignore[no-untyped-call]
             if link.cluster_key is None:
-                self._received += len(piece)
-                if self._received > link.net.config.max_handshake_bytes:
-                    return link.abort()
+                self._handshake_bytes += len(chunk)
+                if self._handshake_bytes > link.net.config.max_handshake_bytes:
+                    link.abort()
+                    return
+        if data:
+            super().dataReceived(data)  # type: ignore[no-untyped-call]
 
 
 def make_tls_context(key: ed25519.Ed25519PrivateKey) -> SSL.Context:
-    """TLS 1.3 only, a certificate of *key* shown, one Ed25519 certificate required."""
+    """
+    Create a TLS 1.3 context that presents a self-signed certificate for the given key.
+
+    The peer must present an Ed25519 certificate too.
+    """
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "gossipchat")])
-    unsigned = (
+    certificate = (
         x509.CertificateBuilder()
         .subject_name(name)
         .issuer_name(name)
         .public_key(key.public_key())
         .serial_number(1)
-        # Machines' clocks are wrong, and "this is my key" does not age.
+        # Clocks can be wrong, and a certificate that only carries a key need not expire.
         .not_valid_before(datetime(1970, 1, 1, tzinfo=UTC))
         .not_valid_after(datetime(9999, 12, 31, tzinfo=UTC))
+        .sign(key, algorithm=None)
     )
-    context: Any = SSL.Context(SSL.TLS_METHOD)  # its stubs are older than it
+    context: Any = SSL.Context(SSL.TLS_METHOD)  # The type stubs are out of date.
     context.set_min_proto_version(SSL.TLS1_3_VERSION)
-    context.use_certificate(unsigned.sign(key, None))
+    context.use_certificate(certificate)
     context.use_privatekey(key)
-    # A resumed session would skip the certificates, so there are none to resume.
+    # Disable session resumption, which would skip the exchange of certificates.
     context.set_session_cache_mode(SSL.SESS_CACHE_OFF)
     context.set_options(SSL.OP_NO_TICKET)
-    # That nobody we know has signed a certificate, and its dates, are no problem here.
     context.set_verify(
-        SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT,
-        lambda tls, shown, problem, depth, ok: (
-            depth == 0 and bool(certificate_key(shown))
-        ),
+        SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT, _accept_ed25519_certificate
     )
     return context  # type: ignore[no-any-return]
 
 
-def certificate_key(shown: crypto.X509 | None) -> AuthorKey | None:
-    """The 32 bytes of a certificate's Ed25519 key; None if it has another kind."""
+def _accept_ed25519_certificate(
+    connection: SSL.Connection,
+    certificate: crypto.X509,
+    error_number: int,
+    depth: int,
+    ok: int,
+) -> bool:
+    """Accept any single Ed25519 certificate, regardless of its issuer and dates."""
+    return depth == 0 and certificate_key(certificate) is not None
+
+
+def certificate_key(certificate: crypto.X509 | None) -> AuthorKey | None:
+    """Return a certificate's public key, or None if it is not an Ed25519 key."""
+    if certificate is None:
+        return None
     try:
-        public = shown and shown.get_pubkey().to_cryptography_key()
+        public_key = certificate.get_pubkey().to_cryptography_key()
     except (ValueError, TypeError, UnsupportedAlgorithm, crypto.Error):
         return None
-    if not isinstance(public, ed25519.Ed25519PublicKey):
+    if not isinstance(public_key, ed25519.Ed25519PublicKey):
         return None
-    return AuthorKey(public.public_bytes_raw())
+    return AuthorKey(public_key.public_bytes_raw())
 
 
 def export_session_secret(connection: SSL.Connection) -> bytes:
-    """32 bytes that only the two ends of this one connection know (RFC 8446, 7.5)."""
+    """Derive 32 bytes known only to the two ends of a TLS session (RFC 8446, 7.5)."""
     return bytes(connection.export_keying_material(b"EXPERIMENTAL gossipchat link", 32))
 
 
@@ -636,10 +858,18 @@ def hello_mac(
     is_dialer: bool,
 ) -> bytes:
     """
-    The proof that *sender*, who *dials* or was dialled, holds the cluster's *key*.
+    Compute the MAC with which a hello frame proves possession of the cluster key.
 
-    It is bound to one TLS connection (by what ``exporter`` gave), to both identities
-    and to the side that gives it, so it can be neither passed on nor sent back.
+    The MAC covers the TLS session, both identities and the sender's role. It therefore
+    cannot be relayed to another node or reflected back to its sender.
+
+    Args:
+        cluster_key: The key to prove possession of.
+        session_secret: The result of ``export_session_secret`` for the connection.
+        sender: The identity of the node that sends the hello frame.
+        receiver: The identity of the node that receives it.
+        is_dialer: Whether the sender opened the connection.
     """
-    said = session_secret + sender + receiver + (b"\0" if is_dialer else b"\1")
-    return hmac.digest(cluster_key, b"gossipchat link 1\0" + said, "sha256")
+    role = b"\0" if is_dialer else b"\1"
+    message = b"gossipchat link 1\0" + session_secret + sender + receiver + role
+    return hmac.digest(cluster_key, message, "sha256")

@@ -1,4 +1,4 @@
-"""memberlist's streams: one message and its answer over a connection of their own."""
+"""memberlist's TCP streams. Each connection carries one request and its response."""
 
 from collections.abc import Callable
 from typing import Any, Self
@@ -14,144 +14,227 @@ from gossipchat.types import Address
 from gossipchat.wire.memberlist import Err, Message, PushPull
 from gossipchat.wire.streams import StreamReader, encode_stream
 
-LARGE_MEMBERS = 512
-"""A thread encodes a push/pull of so many, which may take 5 ms."""
-LARGE_BYTES = 65_536
-"""From here on decoding may take 0.1 s and more."""
+LARGE_PUSH_PULL_MEMBERS = 512
+"""A push/pull with at least this many members is encoded in a thread, because encoding
+it can take 5 ms or more."""
+
+LARGE_STREAM_BYTES = 65_536
+"""Size from which an incoming stream counts as large. Decoding it can take 0.1 s."""
+
+MAX_ERROR_CHARACTERS = 200
+"""Maximum length of a peer's error message that is quoted in ours."""
 
 
 class MessageStream(TcpConnection):
-    """Either end of a stream. Its outcome is the one message that the peer sends."""
+    """
+    Either end of a stream. The outcome is the one message that the peer sends.
 
-    def __init__(self, net: NetContext, address: Address, dialled: bool) -> None:
+    Args:
+        net: The transport that the stream belongs to.
+        address: The peer's address.
+        dialed: True for an outgoing stream, False for an incoming one.
+    """
+
+    def __init__(self, net: NetContext, address: Address, *, dialed: bool) -> None:
         super().__init__(net, address)
-        self._dialled = dialled
-        self._question = b""
-        self._unsent: Message | None = None
-        self._reader: StreamReader | None
-        self._reader = StreamReader(net.keyring, net.label, dialled)
-        self._size = 0
-        self._is_whole = self._is_answered = False
+        self._dialed = dialed
+        self._encoded_request = b""
+        self._message_to_encode: Message | None = None
+        self._reader: StreamReader | None = StreamReader(
+            net.keyring, net.label, is_response=dialed
+        )
+        self._bytes_received = 0
+        self._is_complete = False
+        self._has_responded = False
 
-    def ask(self, asked: events.OpenStream) -> None:
-        """Dial, and send a message; ``StreamResponseReceived`` or ``StreamFailed`` follows."""
+    # --- Outgoing streams -------------------------------------------------------------
 
-        def too_slow() -> None:
-            verb = "reachable" if self.transport is None else "answering"
-            why = f"{asked.to} was not {verb} within {asked.timeout:g} s"
-            self.abort(UnreachableError(why))
+    def send_request(self, request: events.OpenStream) -> None:
+        """Connect and send, then emit ``StreamResponseReceived`` or ``StreamFailed``."""
+        self.set_timer(request.timeout, self._request_timed_out, request)
+        self.outcome.addCallback(self._handle_response, request)
+        self.outcome.addErrback(self._request_failed, request)
+        encoded = self._encode(request.message)
+        encoded.addCallback(self._connect_and_send).addErrback(self.settle)
 
-        def answered(answer: Message) -> None:
-            if isinstance(answer, Err):
-                raise PeerError(f"{asked.to} refused the stream: {answer.error[:200]}")
-            # A peer that answers without reading the question must not keep it open.
-            self.set_timer(self.net.config.close_grace, self.abort)
-            self.net.emit(events.StreamResponseReceived(asked.stream, answer))
+    def _connect_and_send(self, encoded_request: bytes) -> None:
+        self._encoded_request = encoded_request
+        self.connect()
 
-        def failed(why: Failure) -> None:
-            self.set_timer(0, self.abort)
-            refused = isinstance(why.value, UnreachableError) and why.value.refused
-            self.net.emit(events.StreamFailed(asked.stream, str(why.value), refused))
+    def _request_timed_out(self, request: events.OpenStream) -> None:
+        step = "accept the connection" if self.transport is None else "respond"
+        message = f"{request.to} did not {step} within {request.timeout:g} s"
+        self.abort(UnreachableError(message))
 
-        self.set_timer(asked.timeout, too_slow)
-        self.outcome.addCallback(answered).addErrback(failed)
-        self._encode(asked.message).addCallback(self._dial).addErrback(self.settle)
+    def _handle_response(self, response: Message, request: events.OpenStream) -> None:
+        if isinstance(response, Err):
+            detail = response.error[:MAX_ERROR_CHARACTERS]
+            raise PeerError(f"{request.to} rejected the request: {detail}")
+        # A peer that responds without reading our request could otherwise keep the
+        # connection open indefinitely.
+        self.set_timer(self.net.config.close_grace, self.abort)
+        self.net.emit(
+            events.StreamResponseReceived(stream=request.stream, message=response)
+        )
+
+    def _request_failed(self, failure: Failure, request: events.OpenStream) -> None:
+        self.set_timer(0, self.abort)
+        exc = failure.value
+        refused = isinstance(exc, UnreachableError) and exc.refused
+        self.net.emit(
+            events.StreamFailed(stream=request.stream, reason=str(exc), refused=refused)
+        )
+
+    # --- Incoming streams -------------------------------------------------------------
 
     def accept(self) -> Self:
-        """Tell what the caller asks as ``StreamReceived``, whose ``stream`` this is."""
+        """
+        Wait for the peer's request and emit it as ``StreamReceived``.
+
+        The event's ``stream`` is this object. The event handler must call ``respond``
+        before it returns, or the stream is closed without a response.
+        """
         self.net.connection_quota.acquire(self)
-        limit = self.net.config.stream_timeout
-        too_slow = PeerError(f"a stream that was not whole after {limit:g} s")
-        self.set_timer(limit, self.abort, too_slow)
-        self.outcome.addCallback(self._asked).addErrback(self._refuse)
+        timeout = self.net.config.stream_timeout
+        timed_out = PeerError(f"stream still incomplete after {timeout:g} s")
+        self.set_timer(timeout, self.abort, timed_out)
+        self.outcome.addCallback(self._handle_request).addErrback(self._reject)
         return self
 
     def respond(self, message: Message | None) -> None:
-        """Send *message* and close, within a time limit. The first call counts."""
-        if self._is_answered or self.is_ended:
+        """Send the response, if there is one, and close. Later calls are ignored."""
+        if self._has_responded or self.is_ended:
             return
-        self._is_answered = True
+        self._has_responded = True
         self.set_timer(self.net.config.stream_timeout, self.abort)
         sent = self._encode(message).addCallback(self.transport.write)
         sent.addErrback(Failure.trap, GossipChatError)
         sent.addCallback(lambda _: self.transport.loseConnection())
 
-    def _asked(self, message: Message) -> None:
-        self.net.emit(events.StreamReceived(self, self.address, message))
+    def _handle_request(self, message: Message) -> None:
+        self.net.emit(
+            events.StreamReceived(stream=self, source=self.address, message=message)
+        )
         self.respond(None)
 
-    def _refuse(self, why: Failure) -> None:
-        """Say what memberlist says; to those of another label nothing at all."""
-        is_told = isinstance(why.value, DecodeError) and why.value.where != "label"
-        self.respond(Err(str(why.value)) if is_told else None)
-        self.refuse(why, "streams.dropped")
+    def _reject(self, failure: Failure) -> None:
+        # Like memberlist, respond to a malformed request with an error, but send
+        # nothing to a peer that uses a different label.
+        exc = failure.value
+        if isinstance(exc, DecodeError) and exc.where != "label":
+            self.respond(Err(error=str(exc)))
+        else:
+            self.respond(None)
+        self.report_failure(failure, "streams.dropped")
 
-    def forget(self) -> None:
-        self._unsent = None  # or who asks and hangs up would fill the thread's queue
-        super().forget()
-
-    def _dial(self, question: bytes) -> None:
-        self._question = question
-        self.connect()
+    # --- Both directions --------------------------------------------------------------
 
     def settle(self, result: object) -> None:
-        self._reader = None  # also while it waits for a thread: it may hold megabytes
-        self.net.stream_bytes_quota.held.pop(self, None)
+        """Settle the outcome and free the receive buffer, which can be megabytes."""
+        # This also frees the buffer of a stream that is still queued for decoding.
+        self._reader = None
+        self.net.stream_bytes_quota.release(self)
         super().settle(result)
 
+    def unregister(self) -> None:
+        """Unregister the connection and drop any message that is queued for encoding."""
+        # Otherwise a client that repeatedly sends a request and disconnects could fill
+        # the queue with large responses.
+        self._message_to_encode = None
+        super().unregister()
+
     def connectionMade(self) -> None:
+        """Send the request if this is an outgoing stream."""
         self.transport.setTcpNoDelay(True)
-        self.transport.write(self._question)
-        self._question = b""
+        self.transport.write(self._encoded_request)
+        self._encoded_request = b""
 
     def dataReceived(self, data: bytes) -> None:
-        if self._is_whole or (reader := self._reader) is None:
-            return  # bytes behind the message; reading them lets our answer arrive
-        self._size += len(data)
-        if not self._dialled:
+        """Buffer the data, and decode the message once it is complete."""
+        reader = self._reader
+        if self._is_complete or reader is None:
+            # Trailing data is read and discarded. Closing a socket that has unread data
+            # would reset the connection, and the peer might lose our response.
+            return
+        self._bytes_received += len(data)
+        if not self._dialed:
             self.net.stream_bytes_quota.acquire(self, len(data))
+        if self.is_ended:
+            return
+
         try:
-            self._is_whole = not self.is_ended and reader.feed(data)
-        except DecodeError as problem:
-            self.settle(Failure(problem))
-        if self._is_whole:
-            if self._dialled:
-                self.transport.loseConnection()
-            large = self._size >= LARGE_BYTES
-            self._run(self._decode, reader.is_expensive, large).addBoth(self.settle)
+            self._is_complete = reader.feed(data)
+        except DecodeError as exc:
+            self.settle(Failure(exc))
+        if not self._is_complete:
+            return
+
+        if self._dialed:
+            self.transport.loseConnection()
+        decoded = self._run_codec(
+            self._decode,
+            is_expensive=reader.is_expensive,
+            is_large=self._bytes_received >= LARGE_STREAM_BYTES,
+        )
+        decoded.addBoth(self.settle)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        self.forget()
-        if not (self._dialled and self._is_whole):
-            why = "without an answer: see whether its label and keys are ours"
-            self.abort(UnreachableError(f"{self.address} closed the stream {why}"))
+        """Fail the stream, unless a complete response has been received."""
+        self.unregister()
+        if self._dialed and self._is_complete:
+            return
+        self.abort(
+            UnreachableError(
+                f"{self.address} closed the connection without responding: check that"
+                " it uses the same label and cluster key"
+            )
+        )
 
-    def _run(self, work: Callable[[], Any], heavy: bool, large: bool) -> Deferred[Any]:
+    def _run_codec(
+        self, function: Callable[[], Any], *, is_expensive: bool, is_large: bool
+    ) -> Deferred[Any]:
         """
-        Do *work* at once, or in a thread if it is *heavy*. Threads share an interpreter
-        with the reactor, so messages that are made to take long wait behind each other;
-        but small ones don't wait behind *large* ones.
+        Encode or decode a message, in a thread if that is expensive.
+
+        Threads compete with the reactor for the GIL, so expensive messages are queued
+        and processed one at a time. Small and large messages have separate queues, so
+        that a flood of large ones does not delay the small ones.
         """
-        queue = self.net.large_message_lock if large else self.net.small_message_lock
-        return queue.run(self.net.in_thread, work) if heavy else execute(work)
+        if not is_expensive:
+            return execute(function)
+        lock = self.net.large_message_lock if is_large else self.net.small_message_lock
+        return lock.run(self.net.in_thread, function)
 
     def _encode(self, message: Message | None) -> Deferred[bytes]:
-        """The bytes of *message*; none if the peer has gone before it has its turn."""
+        """Encode a message. The result is empty if the peer disconnects beforehand."""
+        self._message_to_encode = message
+        is_large = (
+            isinstance(message, PushPull)
+            and len(message.nodes) >= LARGE_PUSH_PULL_MEMBERS
+        )
+        return self._run_codec(
+            self._encode_pending, is_expensive=is_large, is_large=is_large
+        )
 
-        def work() -> bytes:
-            unsent, self._unsent = self._unsent, None
-            how = self.net.keyring, self.net.label, not self._dialled
-            return b"" if unsent is None else encode_stream(unsent, *how)
-
-        self._unsent = message
-        large = isinstance(message, PushPull) and len(message.nodes) >= LARGE_MEMBERS
-        return self._run(work, heavy=large, large=large)
+    def _encode_pending(self) -> bytes:
+        message = self._message_to_encode
+        self._message_to_encode = None
+        if message is None:
+            return b""
+        return encode_stream(
+            message, self.net.keyring, self.net.label, is_response=not self._dialed
+        )
 
     def _decode(self) -> Message | Failure | None:
+        reader = self._reader
+        if reader is None:
+            return None
         try:
-            return reader.finish() if (reader := self._reader) else None
-        except DecodeError as problem:
-            # Its tracebacks hold the stream's bytes, in a cycle with the thread's
-            # frame: they would count for no quota, and wait for the garbage collector.
-            problem.__context__ = problem.__cause__ = None
-            return Failure(problem.with_traceback(None))
+            return reader.finish()
+        except DecodeError as exc:
+            # The tracebacks refer to the stream's bytes and form a reference cycle with
+            # this frame. Those bytes would stay in memory, outside any quota, until the
+            # next garbage collection.
+            exc.__context__ = None
+            exc.__cause__ = None
+            return Failure(exc.with_traceback(None))

@@ -1,11 +1,12 @@
 """
-A node's network in one piece: one port, with packets, streams and links on it.
+The network transport, which serves packets, streams and links on one port number.
 
-UDP, for packets, and TCP have the same number. TCP serves both memberlist's ``streams``
-and our ``links``; a caller's first byte tells which of the two it wants.
+Packets use UDP. The TCP port serves both memberlist's streams and gossipchat's TLS
+links, and tells them apart by the first byte that the client sends.
 """
 
 import errno
+import math
 import socket
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
@@ -20,28 +21,42 @@ from twisted.python.failure import Failure
 from gossipchat.errors import DecodeError, PeerError, UnreachableError, UsageError
 from gossipchat.membership.events import OpenStream, PacketReceived
 from gossipchat.net.addresses import canonical_address, not_local_error, udp_socket
-from gossipchat.net.connections import STOPPED, NetContext, TcpConnection
+from gossipchat.net.connections import NODE_STOPPED, NetContext, TcpConnection
 from gossipchat.net.links import LinkManager
 from gossipchat.net.streams import MessageStream
 from gossipchat.types import Address
 from gossipchat.wire.packets import PacketCodec
 
 TLS_HANDSHAKE = 0x16
-"""The first byte of every TLS connection; no type of memberlist's."""
+"""The first byte of every TLS connection. No memberlist message type has this value."""
+
 BACKLOG = 128
-ACCEPTS_A_TURN = 4
-"""At 0.2 ms each, and a millisecond for a TLS handshake in the next turn."""
-MAX_TRIES = 32
-"""A number that is free for TCP may be taken for UDP; so many are tried."""
-DATAGRAMS_A_TURN = 64
-LONGEST_TURN = 0.004
-"""Seconds: at 20 to 100 µs each, 64 may take longer, on a busy machine above all."""
-MAX_DRAINED = 16_384
-"""More than a 4 MiB buffer can hold; a flood must not make a drain endless."""
+
+MAX_ACCEPTS_PER_TURN = 4
+"""Maximum number of connections accepted per reactor turn. Each takes about 0.2 ms, and
+a TLS handshake takes another millisecond in the next turn."""
+
+MAX_BIND_RETRIES = 32
+"""Number of retries when binding to port 0. The port that the kernel chooses for TCP
+may already be in use for UDP."""
+
+MAX_DATAGRAMS_PER_TURN = 64
+
+MAX_READ_SECONDS_PER_TURN = 0.004
+"""Time limit for reading datagrams in one reactor turn. A datagram takes 20 to 100 µs,
+or more on a busy host, so limiting their number is not enough."""
+
+MAX_DATAGRAMS_PER_DRAIN = 16_384
+"""Maximum number of datagrams that ``drain_udp`` reads. This is more than a 4 MiB
+receive buffer holds, and ensures that the call returns even during a flood."""
+
+MAX_DATAGRAM_BYTES = 65_535
+
+MAX_SOCKET_OPTION = 2**31 - 1
 
 
 class Transport(NetContext, ServerFactory):
-    """Everything a node sends and receives over the network."""
+    """Send and receive all of a node's cluster traffic."""
 
     noisy = False
 
@@ -53,25 +68,29 @@ class Transport(NetContext, ServerFactory):
 
     def start(self, address: Address) -> Address:
         """
-        Bind UDP and TCP to *address* (port 0: any that is free for both).
+        Listen for UDP and TCP on an address. Port 0 selects a port that is free for both.
 
-        Returns the address really bound, from when on all is open. Raises UsageError
-        with the remedy when it can't be bound; then nothing is open.
+        Returns:
+            The address that was bound.
+
+        Raises:
+            UsageError: The address cannot be bound. No socket is left open.
         """
-        for _ in range(0 if address.port else MAX_TRIES):
+        retries = 0 if address.port else MAX_BIND_RETRIES
+        for _ in range(retries):
             with suppress(OSError):
                 return self._bind(address)
         try:
             return self._bind(address)
-        except OSError as problem:
-            raise listen_error(address, problem) from None
+        except OSError as exc:
+            raise listen_error(address, exc) from None
 
     async def stop(self) -> None:
         """
-        End all links with CLOSE("leaving"), cut the rest, free the port.
+        Close the links gracefully, abort all other connections and release the port.
 
-        Returns when the port is free and no connection is left, which takes
-        ``close_grace`` at most. May be called again.
+        This returns when every socket is closed, which takes at most ``close_grace``
+        seconds. It is safe to call more than once.
         """
         self.is_stopped = True
         self._ports.close()
@@ -79,193 +98,247 @@ class Transport(NetContext, ServerFactory):
             self.links.end(link, "leaving")
         for connection in list(self.connections):
             if not connection.is_ended:
-                connection.abort(UnreachableError(STOPPED))
+                connection.abort(UnreachableError(NODE_STOPPED))
         for connection in list(self.connections):
             await connection.closed
-        await deferLater(self.reactor, 0)  # in which Twisted closes its port
+        # Twisted closes a listening port in the next reactor turn.
+        await deferLater(self.reactor, 0)
         for timer in list(self.timers):
             if timer.active():
                 timer.cancel()
 
     def open_stream(self, request: OpenStream) -> None:
-        MessageStream(self, request.to, dialled=True).ask(request)
+        """Send a request over TCP, and emit the response or the failure as an event."""
+        MessageStream(self, request.to, dialed=True).send_request(request)
 
     def send_packet(
         self, to: Address, parts: Sequence[bytes], crc: bool = False
     ) -> None:
         """
-        Send *parts* as one datagram. What the system refuses (no way there, its
-        buffer full, a firewall) is counted and forgotten: UDP promises nothing.
+        Send encoded messages in a single datagram.
+
+        UDP is unreliable anyway, so a failure to send (no route, a full buffer or a
+        firewall rule) is only counted.
+
+        Args:
+            to: The destination.
+            parts: The encoded messages.
+            crc: Whether to add memberlist's checksum.
         """
         if self._udp.socket.family == socket.AF_INET6 and ":" not in to.host:
             to = Address(f"::ffff:{to.host}", to.port)
         try:
-            sent = self._udp.socket.sendto(self.packets.pack(parts, crc), to)
-        except (OSError, OverflowError):  # OverflowError: a port above 65535
-            self.counters["packets.unsent"] += 1
+            bytes_sent = self._udp.socket.sendto(self.packets.pack(parts, crc), to)
+        except (OSError, OverflowError):  # A port above 65535 causes OverflowError.
+            self.counters["packets.send_failed"] += 1
         else:
             self.counters["packets.sent"] += 1
-            self.counters["packet_bytes.sent"] += sent
+            self.counters["packet_bytes.sent"] += bytes_sent
 
     def drain_udp(self) -> None:
-        """Tell of all that has arrived by now, from inside this call."""
-        self._udp.read(MAX_DRAINED, float("inf"))
+        """Read all queued datagrams, and emit their events before returning."""
+        self._udp.read(MAX_DATAGRAMS_PER_DRAIN, time_limit=math.inf)
 
-    def _received(self, datagram: bytes, sender: Any) -> None:
-        source = canonical_address(*sender[:2])
+    def buildProtocol(self, addr: Any) -> Any:
+        """Return the protocol for an incoming TCP connection."""
+        return ProtocolDetector(self, canonical_address(addr.host, addr.port))
+
+    def logPrefix(self) -> str:  # noqa: N802
+        """Return the name that Twisted logs when the TCP port starts listening."""
+        return "Cluster transport"
+
+    def _bind(self, address: Address) -> Address:
+        tcp_port: Any = ThrottledTcpPort(
+            address.port,
+            self,
+            backlog=BACKLOG,
+            interface=address.host,
+            reactor=self.reactor,
+        )
+        try:
+            tcp_port.startListening()
+        except CannotListenError as exc:
+            raise exc.socketError from None
+
+        with ExitStack() as cleanup:
+            cleanup.callback(tcp_port.stopListening)
+            bound = Address(address.host, tcp_port.getHost().port)
+            udp = cleanup.enter_context(udp_socket(address.host))
+            _enable_dual_stack(udp)
+            udp.bind(bound)
+            _grow_receive_buffer(udp, self.config.receive_buffer_bytes)
+            self._udp = UdpPort(self.reactor, udp, self._datagram_received)
+            cleanup.callback(self._udp.close)
+            self._ports = cleanup.pop_all()
+        return bound
+
+    def _datagram_received(self, datagram: bytes, sockaddr: Any) -> None:
+        source = canonical_address(sockaddr[0], sockaddr[1])
         self.counters["packets.received"] += 1
         self.counters["packet_bytes.received"] += len(datagram)
         try:
-            opened = self.packets.unpack(datagram)
-        except DecodeError as problem:
-            self.report_dropped("packets.dropped", source, problem)
-        except Exception as bug:  # the reactor would drop a reader that raises
-            self.report_dropped(
-                "packets.dropped", source, f"it broke its reader: {bug!r}"
-            )
-        else:
-            for refused in opened.errors:
-                self.report_dropped("packets.dropped", source, refused)
-            self.record_member_address(source)
-            self.emit(PacketReceived(source, opened.messages))
+            packet = self.packets.unpack(datagram)
+        except DecodeError as exc:
+            self.report_dropped("packets.dropped", source, exc)
+            return
+        except Exception as exc:
+            # If this propagated, the reactor would stop reading from the socket.
+            reason = f"unexpected error while decoding a packet: {exc!r}"
+            self.report_dropped("packets.dropped", source, reason)
+            return
 
-    def _bind(self, address: Address) -> Address:
-        host, number = address
-        port: Any = SlowAcceptPort(number, self, BACKLOG, host, self.reactor)
-        try:
-            port.startListening()
-        except CannotListenError as problem:
-            raise problem.socketError from None
-        with ExitStack() as opened:
-            opened.callback(port.stopListening)
-            udp = opened.enter_context(_dual_stack(udp_socket(host)))
-            udp.bind(bound := Address(host, port.getHost().port))
-            _ask_for_buffer(udp, min(self.config.receive_buffer_bytes, 2**31 - 1))
-            self._udp = UdpPort(self.reactor, udp, self._received)
-            opened.callback(self._udp.close)
-            self._ports = opened.pop_all()
-        return bound
-
-    def buildProtocol(self, addr: Any) -> Any:
-        return FirstByte(self, canonical_address(addr.host, addr.port))
-
-    def logPrefix(self) -> str:
-        """What Twisted's log says is "starting on" the port."""
-        return "TCP for members"
+        for error in packet.errors:
+            self.report_dropped("packets.dropped", source, error)
+        self.record_member_address(source)
+        self.emit(PacketReceived(source=source, messages=packet.messages))
 
 
 class UdpPort(abstract.FileDescriptor):
     """
-    Hands what the socket *bound* brings to *received*, with its source, until closed.
+    Read datagrams from a UDP socket, a limited number per reactor turn.
 
-    Not ``reactor.listenUDP``: Twisted reads 256 KiB in one turn (10,000 small
-    datagrams, 0.1 s of work), counts empty datagrams as nothing, and offers no way to
-    read until the socket is empty.
+    ``reactor.listenUDP`` is unsuitable for three reasons. It reads up to 256 KiB per
+    turn, which can be 10,000 small datagrams or 0.1 s of work. Empty datagrams do not
+    count toward that limit. And it offers no way to drain the socket on demand.
+
+    Args:
+        reactor: The reactor to register with.
+        bound: A bound socket, which this object takes over.
+        on_datagram: Called with each datagram and its source address.
     """
 
     def __init__(
-        self, reactor: Any, bound: socket.socket, received: Callable[[bytes, Any], None]
+        self,
+        reactor: Any,
+        bound: socket.socket,
+        on_datagram: Callable[[bytes, Any], None],
     ) -> None:
         super().__init__(reactor)
         self.socket = bound
-        self._reactor, self._received = reactor, received
+        self._reactor = reactor
+        self._on_datagram = on_datagram
         bound.setblocking(False)
         reactor.addReader(self)
 
-    def read(self, most: int, seconds: float) -> None:
-        until = self._reactor.seconds() + seconds
-        for number in range(most):
-            if number % 4 == 3 and self._reactor.seconds() >= until:
+    def read(self, max_datagrams: int, time_limit: float) -> None:
+        """Read until the socket is empty or either limit is reached."""
+        deadline = self._reactor.seconds() + time_limit
+        for index in range(max_datagrams):
+            # Checking the time only before every fourth datagram is cheaper.
+            if index % 4 == 3 and self._reactor.seconds() >= deadline:
                 return
             try:
-                datagram, source = self.socket.recvfrom(65_535)
-            except OSError:  # it is empty, or closed
+                datagram, source = self.socket.recvfrom(MAX_DATAGRAM_BYTES)
+            except OSError:  # The socket is empty or closed.
                 return
-            self._received(datagram, source)
+            self._on_datagram(datagram, source)
 
-    def close(self, reason: object = None) -> None:
+    def close(self) -> None:
+        """Stop reading and close the socket."""
         self._reactor.removeReader(self)
         self.socket.close()
 
-    connectionLost = close
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        """Close the socket when the reactor shuts down."""
+        self.close()
 
     def fileno(self) -> int:
+        """Return the socket's file descriptor."""
         return self.socket.fileno()
 
     def doRead(self) -> None:  # noqa: N802
-        self.read(DATAGRAMS_A_TURN, LONGEST_TURN)
+        """Read one turn's worth of datagrams."""
+        self.read(MAX_DATAGRAMS_PER_TURN, time_limit=MAX_READ_SECONDS_PER_TURN)
 
 
-class FirstByte(TcpConnection):
-    """A caller that has not said anything yet."""
+class ProtocolDetector(TcpConnection):
+    """Wait for a client's first byte, then hand the connection to a link or a stream."""
 
     net: Transport
 
     def connectionMade(self) -> None:
+        """Charge the connection to the quota and start the first-byte timeout."""
         self.net.counters["connections.accepted"] += 1
-        self.outcome.addErrback(self.refuse, "connections.silent")
+        self.outcome.addErrback(self.report_failure, "connections.silent")
         self.net.connection_quota.acquire(self)
-        limit = self.net.config.first_byte_timeout
-        silent = PeerError(f"a connection that said nothing for {limit:g} s")
-        self.set_timer(limit, self.abort, silent)
+        timeout = self.net.config.first_byte_timeout
+        timed_out = PeerError(f"no data received within {timeout:g} s of connecting")
+        self.set_timer(timeout, self.abort, timed_out)
 
     def dataReceived(self, data: bytes) -> None:
+        """Switch to the protocol that the first byte indicates."""
         self.settle(None)
-        self.forget()
+        self.unregister()
         if data[0] == TLS_HANDSHAKE:
             protocol = self.net.links.accept(self.address)
         else:
-            protocol = MessageStream(self.net, self.address, dialled=False).accept()
+            protocol = MessageStream(self.net, self.address, dialed=False).accept()
         self.transport.protocol = protocol
         protocol.makeConnection(self.transport)
         protocol.dataReceived(data)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        self.forget()
-        self.abort(UnreachableError(f"{self.address} hung up"))
+        """Clean up after a client that disconnected without sending anything."""
+        self.unregister()
+        self.abort(UnreachableError(f"{self.address} closed the connection"))
 
 
-class SlowAcceptPort(tcp.Port):
+class ThrottledTcpPort(tcp.Port):
     """
-    Takes in few callers a turn. Twisted's own port takes 100, and 20 more each time
-    that was not enough: under a flood of connections that is 0.1 s and more a turn.
+    A TCP port that accepts only a few connections per reactor turn.
+
+    Twisted accepts up to 100 per turn, and raises that limit by 20 whenever it is
+    reached. During a connection flood, a turn would then take 0.1 s or more.
     """
 
     def doRead(self) -> None:  # noqa: N802
-        self.numberAccepts = ACCEPTS_A_TURN
+        """Accept pending connections, overriding Twisted's adaptive limit."""
+        self.numberAccepts = MAX_ACCEPTS_PER_TURN
         super().doRead()  # type: ignore[no-untyped-call]
 
     def createInternetSocket(self) -> socket.socket:  # noqa: N802
-        return _dual_stack(super().createInternetSocket())  # type: ignore[no-untyped-call]
+        """Create the listening socket, which accepts IPv4 even if it is IPv6."""
+        listener: socket.socket = super().createInternetSocket()  # type: ignore[no-untyped-call]
+        _enable_dual_stack(listener)
+        return listener
 
 
-def listen_error(address: Address, problem: OSError) -> UsageError:
-    """What a person reads, with what to do."""
-    match problem.errno:
+def listen_error(address: Address, exc: OSError) -> UsageError:
+    """Convert a failure to bind into an error that tells the user what to do."""
+    match exc.errno:
         case errno.EADDRNOTAVAIL:
             return not_local_error(address.host)
         case errno.EADDRINUSE:
             return UsageError(
-                f"port {address.port} at {address.host} is taken: choose another with"
-                " --listen HOST:PORT, or stop what uses it"
+                f"port {address.port} on {address.host} is already in use: choose"
+                " another with --listen HOST:PORT, or stop the program that is using it"
             )
         case errno.EACCES | errno.EPERM:
-            why = f"not permitted to listen on {address}: choose a port above 1023"
+            return UsageError(
+                f"not permitted to listen on {address}: choose a port above 1023 with"
+                " --listen HOST:PORT"
+            )
         case _:
-            why = f"can't listen on {address}: {problem.strerror}; choose another"
-    return UsageError(f"{why} with --listen HOST:PORT")
+            return UsageError(
+                f"cannot listen on {address}: {exc.strerror}; choose another address"
+                " with --listen HOST:PORT"
+            )
 
 
-def _dual_stack(unbound: socket.socket) -> socket.socket:
-    """``[::]`` means IPv4 too, on systems as well that don't think so by themselves."""
-    with suppress(OSError):  # it is no socket of IPv6
+def _enable_dual_stack(unbound: socket.socket) -> None:
+    """Make an IPv6 socket accept IPv4 as well, regardless of the system default."""
+    with suppress(OSError):  # The option does not apply to an IPv4 socket.
         unbound.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-    return unbound
 
 
-def _ask_for_buffer(bound: socket.socket, wanted: int) -> None:
-    """Linux grants silently what it allows; others refuse, so ask for less."""
-    while wanted > bound.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF):
-        with suppress(OSError):
-            return bound.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, wanted)
-        wanted //= 2
+def _grow_receive_buffer(udp: socket.socket, size: int) -> None:
+    """Make the receive buffer as close to the given size as the system allows."""
+    size = min(size, MAX_SOCKET_OPTION)
+    while size > udp.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF):
+        try:
+            udp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, size)
+        except OSError:
+            # Linux silently caps the size, but other systems reject it.
+            size //= 2
+        else:
+            return
