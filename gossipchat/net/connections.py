@@ -197,7 +197,9 @@ class Quota(Struct):
 
     def _evict_one(self) -> None:
         site = self._heaviest_site()
-        candidates = [connection for connection in self.usage if connection.site == site]
+        candidates = [
+            connection for connection in self.usage if connection.site == site
+        ]
         largest = max(candidates, key=lambda connection: self.usage[connection])
         self.net.counters[f"{self.name}.evicted"] += 1
         largest.abort(PeerError("too many unauthenticated connections"))

@@ -83,7 +83,9 @@ class Beacon(Struct, frozen=True):
         host, port = self.address
         if ":" not in host:
             host = f"::ffff:{host}"
-        plaintext = BEACON_LAYOUT.pack(self.key, ipaddress.ip_address(host).packed, port)
+        plaintext = BEACON_LAYOUT.pack(
+            self.key, ipaddress.ip_address(host).packed, port
+        )
         return keyring.encrypt(plaintext, DOMAIN + label)
 
     @classmethod

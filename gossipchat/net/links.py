@@ -411,8 +411,8 @@ class Link(TcpConnection):
         problem = KEY_MISMATCH
         if hello.version != LINK_VERSION:
             problem = (
-                f"uses link protocol version {hello.version}, but this node uses version"
-                f" {LINK_VERSION}: run the same release on both"
+                f"uses link protocol version {hello.version}, but this node uses"
+                f" version {LINK_VERSION}: run the same release on both"
             )
         self.settle(Failure(PeerError(f"{self.address} {problem}")))
         self.end("key")
@@ -453,7 +453,7 @@ class Link(TcpConnection):
 
         # The event handler may have closed the link.
         if not self.is_ended:
-            # Offset the two sides by half an interval, so that their requests alternate.
+            # Offset the two sides by half an interval so that they take turns.
             interval = self.net.config.clock_interval
             self._request_clock(next_in=interval if self.dialed else interval / 2)
 
@@ -583,7 +583,9 @@ class Link(TcpConnection):
         is_stalled = self._is_buffer_full or self.tcp_info().retransmits > 0
         is_replaced = reason in ("replaced", "silent")
         self._close(
-            reason, final_frames=[Close(reason=reason)], abort=is_stalled and is_replaced
+            reason,
+            final_frames=[Close(reason=reason)],
+            abort=is_stalled and is_replaced,
         )
 
     def _close(
@@ -802,7 +804,7 @@ def make_tls_context(key: ed25519.Ed25519PrivateKey) -> SSL.Context:
         .issuer_name(name)
         .public_key(key.public_key())
         .serial_number(1)
-        # Clocks can be wrong, and a certificate that only carries a key need not expire.
+        # Clocks can be wrong, and a bare public key has no reason to expire.
         .not_valid_before(datetime(1970, 1, 1, tzinfo=UTC))
         .not_valid_after(datetime(9999, 12, 31, tzinfo=UTC))
         .sign(key, algorithm=None)

@@ -50,7 +50,7 @@ class MessageStream(TcpConnection):
     # --- Outgoing streams -------------------------------------------------------------
 
     def send_request(self, request: events.OpenStream) -> None:
-        """Connect and send, then emit ``StreamResponseReceived`` or ``StreamFailed``."""
+        """Send a request, then emit ``StreamResponseReceived`` or ``StreamFailed``."""
         self.set_timer(request.timeout, self._request_timed_out, request)
         self.outcome.addCallback(self._handle_response, request)
         self.outcome.addErrback(self._request_failed, request)
@@ -137,7 +137,7 @@ class MessageStream(TcpConnection):
         super().settle(result)
 
     def unregister(self) -> None:
-        """Unregister the connection and drop any message that is queued for encoding."""
+        """Unregister the connection and drop any message queued for encoding."""
         # Otherwise a client that repeatedly sends a request and disconnects could fill
         # the queue with large responses.
         self._message_to_encode = None

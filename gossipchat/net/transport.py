@@ -68,7 +68,7 @@ class Transport(NetContext, ServerFactory):
 
     def start(self, address: Address) -> Address:
         """
-        Listen for UDP and TCP on an address. Port 0 selects a port that is free for both.
+        Listen for UDP and TCP. Port 0 selects a port that is free for both.
 
         Returns:
             The address that was bound.
@@ -252,7 +252,7 @@ class UdpPort(abstract.FileDescriptor):
 
 
 class ProtocolDetector(TcpConnection):
-    """Wait for a client's first byte, then hand the connection to a link or a stream."""
+    """Wait for a client's first byte, then hand over to a link or a stream."""
 
     net: Transport
 

@@ -200,7 +200,7 @@ async def test_a_start_that_fails_names_arguments(start: Start, tmp_path: Path) 
     """A member has no socket, so the path of its folder may be long."""
     one = await start("one", data=(folder := tmp_path / ("x" * 110)))
     for two, advice in (
-        (Cluster(str(one.address)), "taken: choose another with listen=HOST:PORT"),
+        (Cluster(str(one.address)), "in use: choose another with listen=HOST:PORT"),
         (Cluster(advertise="0.0.0.0:1"), "^advertise=0.0.0.0:1: other members"),
         (
             Cluster(data=folder),
@@ -239,7 +239,7 @@ async def test_a_member_lives_as_long_as_its_service() -> None:
     assert alive(one) == {"one"}
     taken = ClusterService(Cluster(str(one.address)))
     taken.startService()
-    assert "taken" in str(await taken.cluster.gone())
+    assert "in use" in str(await taken.cluster.gone())
     await services.stopService()
     assert await one.gone() is None
 

@@ -107,10 +107,10 @@ def test_a_link_is_with_who_was_meant_and_holds_the_cluster_key(
 ) -> None:
     alice, bob, carol = Node(net, KEY), Node(net, KEY), Node(net)
     for one, other, meant, why in (
-        (alice, Node(net, OTHER_KEY), None, "holds another cluster key, or none"),
-        (alice, carol, None, "holds another cluster key, or none"),
-        (carol, alice, None, "holds another cluster key, or none"),
-        (alice, bob, NOBODY, f"was meant: it shows the key {bob.key[:8].hex()}"),
+        (alice, Node(net, OTHER_KEY), None, "different cluster key, or none"),
+        (alice, carol, None, "different cluster key, or none"),
+        (carol, alice, None, "different cluster key, or none"),
+        (alice, bob, NOBODY, f"expected member: its key is {bob.key[:8].hex()}"),
         (alice, alice, None, "is this node itself"),
     ):
         one.events.clear()
@@ -130,12 +130,12 @@ def test_a_dial_says_what_it_found_instead_of_a_member(net: ManualReactor) -> No
     alice = Node(net)
     other, there = net.bound(socket.SOCK_STREAM)
     alice.links.dial(NOBODY, there)
-    assert "nothing listens there" in alice.told(DialFailed)[0].reason
+    assert "nothing is listening" in alice.told(DialFailed)[0].reason
     other.listen()
     other.settimeout(30)
     for nth, says, waits, why in (
-        (2, b"220 mail ESMTP\r\n", 0, "hung up before the link was proven"),
-        (3, b"", 5, "did not prove itself within 5 s"),
+        (2, b"220 mail ESMTP\r\n", 0, "closed the connection during the handshake"),
+        (3, b"", 5, "did not complete the handshake within 5 s"),
     ):
         alice.links.dial(NOBODY, there)
         net.advance(0)
@@ -155,7 +155,7 @@ def test_an_unanswered_dial_is_begun_anew_twice_and_fails_once(
         net.advance(0.5)
         attempts |= set(net.getWriters())
     assert len(attempts) == 3
-    assert alice.events == [DialFailed(NOBODY, f"{there} did not answer within 5 s")]
+    assert alice.events == [DialFailed(NOBODY, f"{there} did not respond within 5 s")]
 
 
 @pytest.mark.parametrize("retransmits", [0, 1])
@@ -171,13 +171,13 @@ def test_a_dial_ends_when_the_old_link_works_both_ways(
 
 
 UNPROVEN = {
-    "another cluster key": encoded(Hello(2, bytes(32), NodeName("carol"))),
-    "speaks version 3 of links": encoded(Hello(3, bytes(32), NodeName("carol"))),
+    "different cluster key": encoded(Hello(2, bytes(32), NodeName("carol"))),
+    "link protocol version 3": encoded(Hello(3, bytes(32), NodeName("carol"))),
     "first frame": encoded(SMALL),
     "4096": (4097).to_bytes(4),
     "frame": NOISE,
-    "ended the link at once": encoded(Close("full")),
-    "did not prove itself": b"",
+    "rejected the link": encoded(Close("full")),
+    "did not complete the handshake": b"",
 }
 
 

@@ -52,7 +52,9 @@ def test_a_port_that_is_taken_for_tcp_or_udp_is_told(
     net: ManualReactor, kind: int
 ) -> None:
     _, address = net.bound(kind)
-    with pytest.raises(UsageError, match=f"port {address.port} at 127.0.0.1 is taken"):
+    with pytest.raises(
+        UsageError, match=f"port {address.port} on 127.0.0.1 is already in use"
+    ):
         Node(net, at=address)
 
 
@@ -60,7 +62,7 @@ def test_each_other_reason_not_to_listen_has_its_remedy() -> None:
     for code, text in (
         (errno.EACCES, "choose a port above 1023"),
         (errno.EADDRNOTAVAIL, "a local address, or 0.0.0.0 for all interfaces,"),
-        (errno.EMFILE, "192.0.2.1:80: Too many open files; choose another"),
+        (errno.EMFILE, "192.0.2.1:80: Too many open files; choose another address"),
     ):
         told = listen_error(Address("192.0.2.1", 80), OSError(code, os.strerror(code)))
         assert f"{text} with --listen HOST:PORT" in str(told)
@@ -111,7 +113,7 @@ def test_a_stop_says_goodbye_on_links_cuts_the_rest_and_tells_nothing(
     alice.send_packet(bob.address, [encode(PING)])
     net.until(lambda: all(caller.lost for caller in callers))
     assert bob.told(LinkEnded) == [LinkEnded(there, "leaving")]
-    assert (alice.events, alice.counters["packets.unsent"]) == ([], 1)
+    assert (alice.events, alice.counters["packets.send_failed"]) == ([], 1)
 
 
 def test_a_reactor_that_ends_first_frees_the_port(net: ManualReactor) -> None:
@@ -144,7 +146,7 @@ def test_a_packet_that_breaks_its_reader_does_not_end_the_reading(
     del bob.packets
     for times in (1, 2):
         alice.send_packet(bob.address, [encode(PING)])
-        assert "broke its reader" in bob.told(PacketRejected, times)[-1].reason
+        assert "unexpected error" in bob.told(PacketRejected, times)[-1].reason
 
 
 def test_a_turn_reads_for_a_few_milliseconds_and_a_drain_all(
@@ -173,7 +175,7 @@ def test_a_refused_stream_is_told_from_a_silent_one(net: ManualReactor) -> None:
     net.advance(3)
     refused, late = alice.told(events.StreamFailed, 2)
     assert refused.refused and not late.refused
-    assert refused.reason == f"{free} refused the connection: nothing listens there"
+    assert refused.reason == f"{free} refused the connection: nothing is listening"
     assert late.reason.endswith("within 3 s")
 
 
@@ -181,11 +183,11 @@ def test_a_stream_that_fails_says_why(net: ManualReactor) -> None:
     alice, bob = Node(net), Node(net)
     keyed, labelled = Node(net, KEY), Node(net, label=b"prod")
     for other, question, answer, why in (
-        (bob, PING, None, "closed the stream without an answer"),
-        (bob, PING, Err("too many"), "refused the stream: too many"),
+        (bob, PING, None, "without responding"),
+        (bob, PING, Err("too many"), "rejected the request: too many"),
         (bob, Nack(1), None, "Nack"),
         (keyed, PING, Ack(7), "the peer has a cluster key"),
-        (labelled, PING, Ack(7), "see whether its label"),
+        (labelled, PING, Ack(7), "uses the same label"),
     ):
         assert why in ask(alice, other, question, answer)
     for other in (keyed, labelled):
@@ -206,7 +208,8 @@ def test_nonsense_by_stream_is_answered_by_an_err(
 
 
 @pytest.mark.parametrize(
-    ("says", "why"), [(b"", "said nothing for 5 s"), (b"\x06\x83", "not whole after")]
+    ("says", "why"),
+    [(b"", "no data received within 5 s"), (b"\x06\x83", "incomplete after")],
 )
 def test_a_caller_that_falls_silent_is_cut(
     net: ManualReactor, says: bytes, why: str
@@ -223,7 +226,7 @@ def test_a_caller_that_falls_silent_is_cut(
 def test_unproven_callers_keep_no_member_out(
     net: ManualReactor, says: bytes, kind: str
 ) -> None:
-    limit: dict[str, Any] = {f"max_unproven_{kind}": 4}
+    limit: dict[str, Any] = {f"max_unauthenticated_{kind}": 4}
     alice, bob = Node(net), Node(net, **limit)
     alice.link_to(bob)
     callers = [Raw(bob, says) for _ in range(12)]
@@ -235,7 +238,7 @@ def test_unproven_callers_keep_no_member_out(
 
 
 def test_when_streams_fill_the_memory_the_largest_goes(net: ManualReactor) -> None:
-    bob = Node(net, max_streams_bytes=100_000)
+    bob = Node(net, max_stream_buffer_bytes=100_000)
     claims_much = b"\x08\x81\xaaUserMsgLen\xce\x00\x01\x00\x00"
     small = Raw(bob, claims_much + bytes(10_000))
     large = [Raw(bob, claims_much + bytes(40_000)) for _ in range(3)]
@@ -275,7 +278,7 @@ def test_answers_for_callers_who_have_gone_do_not_pile_up(net: ManualReactor) ->
 
 def survivors(net: ManualReactor, *hosts: str) -> list[int]:
     """Which of the callers from *hosts* are left in 16 places."""
-    bob = Node(net, max_unproven_connections=16)
+    bob = Node(net, max_unauthenticated_connections=16)
     bob.record_member_address(Address(MEMBER, 7946))
     for number, host in enumerate(hosts):
         caller = TcpConnection(bob, Address(host, number))
