@@ -143,7 +143,7 @@ class Transport(NetContext, ServerFactory):
         """Return the protocol for an incoming TCP connection."""
         return ProtocolDetector(self, canonical_address(addr.host, addr.port))
 
-    def logPrefix(self) -> str:  # noqa: N802
+    def logPrefix(self) -> str:
         """Return the name that Twisted logs when the TCP port starts listening."""
         return "Cluster transport"
 
