@@ -1,21 +1,22 @@
-"""A face on a socket, or on nothing at all, with a node in memory behind it."""
+"""Helpers for testing the client API without a socket."""
 
 import json
 from typing import Any
 
 from twisted.internet.defer import Deferred
+from twisted.internet.error import ConnectionDone
 from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
+from twisted.python.failure import Failure
 
 from gossipchat.api.connection import ApiConnection
+from gossipchat.api.protocol import JsonObject
 from gossipchat.types import EntryId
 from tests.fakes import FakeNode
 
-Message = dict[str, Any]
-
 
 class StalledNode(FakeNode):
-    """A node that takes its time: what is said waits in ``unanswered``."""
+    """A node whose sends stay in ``pending_sends`` until the test completes them."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -30,13 +31,13 @@ class StalledNode(FakeNode):
         token: str | None,
         tags: str = "",
     ) -> Deferred[EntryId]:
-        said: Deferred[EntryId] = Deferred()
-        self.pending_sends.append(said)
-        return said
+        pending: Deferred[EntryId] = Deferred()
+        self.pending_sends.append(pending)
+        return pending
 
 
 class InMemoryClient:
-    """A client without a socket: sends lines, and has what came back as objects."""
+    """An API client that is connected to a node through an in-memory transport."""
 
     def __init__(self, node: FakeNode) -> None:
         self.transport = StringTransport()
@@ -46,47 +47,42 @@ class InMemoryClient:
         self.connection.makeConnection(self.transport)  # type: ignore[no-untyped-call]
         self.hello = self.receive()[0]
 
-    def send_raw(self, line: bytes) -> list[Message]:
-        """Send *line* as it is; what came back."""
+    def request(self, request_id: int, do: str, **fields: object) -> list[JsonObject]:
+        """Send a request and return the responses that are available immediately."""
+        request = {"v": 1, "id": request_id, "do": do, **fields}
+        return self.send_raw(json.dumps(request).encode())
+
+    def send_raw(self, line: bytes) -> list[JsonObject]:
+        """Send a line unchanged, and return the responses."""
         self.feed(line + b"\n")
         return self.receive()
 
-    def feed(self, piece: bytes) -> None:
-        """*piece* comes in, however many lines that is."""
-        self.connection.dataReceived(piece)  # type: ignore[no-untyped-call]
+    def feed(self, data: bytes) -> None:
+        """Deliver bytes to the node without collecting its responses."""
+        self.connection.dataReceived(data)  # type: ignore[no-untyped-call]
 
-    def request(self, number: int, do: str, **given: object) -> list[Message]:
-        """Ask for *do*; what came back at once."""
-        return self.send_raw(
-            json.dumps({"v": 1, "id": number, "do": do, **given}).encode()
-        )
-
-    def receive(self) -> list[Message]:
-        """What has come since the last look, in as many turns as it took."""
+    def receive(self) -> list[JsonObject]:
+        """Run the reactor until it is idle, and return the new responses."""
         while self.clock.getDelayedCalls():
             self.clock.advance(0)
         return self.receive_now()
 
-    def receive_now(self) -> list[Message]:
-        """What has come without another turn of the reactor."""
+    def receive_now(self) -> list[JsonObject]:
+        """Return the new responses without running the reactor."""
         text = self.transport.value().decode()
         self.transport.clear()
         return [json.loads(line) for line in text.splitlines()]
 
     def pause_reading(self) -> None:
-        """The client reads no more: the transport says so."""
+        """Signal that the write buffer is full, as if the client stopped reading."""
         self.producer.pauseProducing()
 
-    def resume_reading(self) -> list[Message]:
-        """It reads; what came then."""
+    def resume_reading(self) -> list[JsonObject]:
+        """Signal that the write buffer has drained, and return the new responses."""
         self.producer.resumeProducing()
         return self.receive()
 
     def disconnect(self) -> None:
-        """The client is gone."""
-        from twisted.internet.error import ConnectionDone
-        from twisted.python.failure import Failure
-
         self.connection.connectionLost(Failure(ConnectionDone()))
 
     @property
@@ -95,15 +91,21 @@ class InMemoryClient:
 
 
 def node_with_messages(*texts: str) -> FakeNode:
-    """A node that has heard *texts* in the lobby."""
+    """Create a node that has received the given messages from Bob in #lobby."""
     node = FakeNode()
     for text in texts:
         node.receive_message("lobby", "bob", text)
     return node
 
 
-def texts(messages: list[Message]) -> list[str]:
-    return [message["item"]["text"] for message in messages if "item" in message]
+def items(responses: list[JsonObject]) -> list[JsonObject]:
+    """Extract the stream items from a list of responses."""
+    return [response["item"] for response in responses if "item" in response]
+
+
+def texts(responses: list[JsonObject]) -> list[str]:
+    """Extract the text of each chat message from a list of responses."""
+    return [item["text"] for item in items(responses)]
 
 
 def numbered_texts(count: int) -> list[str]:

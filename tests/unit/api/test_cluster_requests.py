@@ -1,4 +1,4 @@
-"""Events, queries, keys and tags over the socket, without a cluster."""
+"""Tests for the event, query, key, tag and diagnostic requests."""
 
 import base64
 from typing import Any
@@ -10,22 +10,20 @@ from gossipchat.membership.events import Status
 from gossipchat.node.api import QueryReply
 from gossipchat.types import NodeName
 from tests.fakes import FakeNode
-from tests.unit.api.builders import InMemoryClient
+from tests.unit.api.builders import InMemoryClient, items
 
-KEY = base64.b64encode(bytes(range(16))).decode()
-FIRST = base64.b64encode(bytes(16)).decode()
-
-
-def items(messages: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """The items among *messages*."""
-    return [message["item"] for message in messages if "item" in message]
+INITIAL_KEY = base64.b64encode(bytes(16)).decode()
+NEW_KEY = base64.b64encode(bytes(range(16))).decode()
 
 
-def test_an_event_is_answered_with_itself() -> None:
-    """Its payload is base64 both ways, since it may be any bytes."""
+def test_event_request_decodes_the_payload_and_returns_the_event() -> None:
     node = FakeNode()
-    (answer,) = InMemoryClient(node).request(1, "event", name="deploy", payload="AP8=")
-    assert answer["ok"] == {
+
+    (response,) = InMemoryClient(node).request(
+        1, "event", name="deploy", payload="AP8="
+    )
+
+    assert response["ok"] == {
         "name": "deploy",
         "payload": "AP8=",
         "ltime": 1,
@@ -34,86 +32,102 @@ def test_an_event_is_answered_with_itself() -> None:
     assert node.received_events[0].payload == b"\x00\xff"
 
 
-def test_events_of_late_are_listed_and_those_to_come_followed() -> None:
-    """A follower sees only what comes from now on."""
+def test_events_lists_past_events_but_follows_only_new_ones() -> None:
     node = FakeNode()
     node.receive_event("early")
-    talker = InMemoryClient(node)
-    listed = talker.request(1, "events")
-    assert [item["name"] for item in items(listed)] == ["early"]
+    client = InMemoryClient(node)
+
+    listed = client.request(1, "events")
+    assert [event["name"] for event in items(listed)] == ["early"]
     assert listed[-1] == {"id": 1, "end": True}
-    assert talker.request(2, "events", follow=True) == []
+
+    assert client.request(2, "events", follow=True) == []
     node.receive_event("late", b"x")
-    assert [item["payload"] for item in items(talker.receive())] == ["eA=="]
-    talker.disconnect()
+    assert [event["payload"] for event in items(client.receive())] == ["eA=="]
+
+    client.disconnect()
     assert node.watchers == 0
 
 
-def test_a_follower_that_does_not_read_costs_a_bounded_memory() -> None:
-    """It misses the oldest events."""
+def test_oldest_events_are_dropped_when_a_follower_stops_reading() -> None:
     node = FakeNode()
-    talker = InMemoryClient(node)
-    talker.request(1, "events", follow=True)
-    talker.pause_reading()
+    client = InMemoryClient(node)
+    client.request(1, "events", follow=True)
+    client.pause_reading()
+
     for number in range(MAX_QUEUED_EVENTS + 5):
         node.receive_event(f"e{number}")
-    names = [item["name"] for item in items(talker.resume_reading())]
-    assert (names[0], len(names)) == ("e5", MAX_QUEUED_EVENTS)
+
+    names = [event["name"] for event in items(client.resume_reading())]
+    assert len(names) == MAX_QUEUED_EVENTS
+    assert names[0] == "e5"
 
 
-def test_a_query_brings_each_answer_and_ends() -> None:
-    """An ack has no payload; an empty answer has an empty one."""
+def test_query_streams_each_reply_and_then_ends() -> None:
+    """An ack has a null payload, which distinguishes it from an empty response."""
     node = FakeNode()
     bob = NodeName("bob")
-    node.replies = [QueryReply(bob, None, True), QueryReply(bob, b"", False)]
-    answers = InMemoryClient(node).request(1, "query", name="uptime", timeout=1.5)
-    assert items(answers) == [
+    node.replies = [QueryReply(bob, None, ack=True), QueryReply(bob, b"", ack=False)]
+
+    responses = InMemoryClient(node).request(1, "query", name="uptime", timeout=1.5)
+
+    assert items(responses) == [
         {"from": "bob", "payload": None, "ack": True},
         {"from": "bob", "payload": "", "ack": False},
     ]
-    assert answers[-1] == {"id": 1, "end": True}
+    assert responses[-1] == {"id": 1, "end": True}
 
 
-def test_keys_are_changed_and_listed() -> None:
-    """With what there is after it."""
-    talker = InMemoryClient(FakeNode())
-    talker.request(1, "keys", operation="install", key=KEY)
-    (answer,) = talker.request(2, "keys", operation="use", key=KEY)
-    assert answer["ok"] == {
-        "primary": KEY,
-        "keys": {KEY: 1, FIRST: 1},
+def test_keys_request_returns_the_updated_keyring_and_protects_the_primary() -> None:
+    client = InMemoryClient(FakeNode())
+    client.request(1, "keys", operation="install", key=NEW_KEY)
+
+    (response,) = client.request(2, "keys", operation="use", key=NEW_KEY)
+    assert response["ok"] == {
+        "primary": NEW_KEY,
+        "keys": {NEW_KEY: 1, INITIAL_KEY: 1},
         "members": 1,
         "responded": 1,
         "errors": {},
     }
-    (refused,) = talker.request(3, "keys", operation="remove", key=KEY)
-    assert refused["error"]["kind"] == "refused"
+
+    (response,) = client.request(3, "keys", operation="remove", key=NEW_KEY)
+    assert response["error"]["kind"] == "refused"
 
 
-def test_tags_are_set_and_removed() -> None:
-    """All that there are then come back."""
-    talker = InMemoryClient(FakeNode())
-    talker.request(1, "tags", set={"role": "web", "zone": "b"})
-    (answer,) = talker.request(2, "tags", remove=["zone"])
-    assert answer["ok"] == {"tags": {"role": "web"}}
+def test_tags_request_returns_the_remaining_tags() -> None:
+    client = InMemoryClient(FakeNode())
+    client.request(1, "tags", set={"role": "web", "zone": "b"})
+
+    (response,) = client.request(2, "tags", remove=["zone"])
+
+    assert response["ok"] == {"tags": {"role": "web"}}
 
 
-def test_who_acks_and_how_far_they_are() -> None:
-    """Reachability and rtt; rtt to this node when no other is named."""
+def test_reachability_lists_acked_and_unresponsive_members() -> None:
     node = FakeNode()
     node.update_member(FakeNode.member("bob"))
     node.update_member(FakeNode.member("carl", Status.SUSPECT))
-    talker = InMemoryClient(node)
-    (found,) = talker.request(1, "reachability")
-    assert found["ok"] == {"acked": ["alice", "bob"], "unresponsive": ["carl"]}
-    (near,) = talker.request(2, "rtt", a="bob")
-    assert near["ok"] == {"from": "bob", "to": "alice", "ms": 12.5}
-    (nobody,) = talker.request(3, "rtt", a="bob", b="dora")
-    assert nobody["error"]["kind"] == "refused"
+
+    (response,) = InMemoryClient(node).request(1, "reachability")
+
+    assert response["ok"] == {"acked": ["alice", "bob"], "unresponsive": ["carl"]}
+
+
+def test_rtt_defaults_to_the_local_node_and_refuses_unknown_members() -> None:
+    node = FakeNode()
+    node.update_member(FakeNode.member("bob"))
+    client = InMemoryClient(node)
+
+    (response,) = client.request(1, "rtt", a="bob")
+    assert response["ok"] == {"from": "bob", "to": "alice", "ms": 12.5}
+
+    (response,) = client.request(2, "rtt", a="bob", b="dora")
+    assert response["error"]["kind"] == "refused"
 
 
 @pytest.mark.parametrize(
-    ("do", "given", "word"),
+    ("request_name", "fields", "expected_text"),
     [
         ("event", {}, "name is missing"),
         ("event", {"name": "x", "payload": "é"}, "base64"),
@@ -122,29 +136,30 @@ def test_who_acks_and_how_far_they_are() -> None:
         ("query", {"name": "x", "timeout": True}, "number of seconds"),
         ("query", {"name": "x", "timeout": "1"}, "number of seconds"),
         ("query", {"name": "x", "timeout": 4000}, "at most 3600"),
-        ("query", {"name": "x", "nodes": "bob"}, "a list of members' names"),
-        ("query", {"name": "x", "nodes": [""]}, "a member's name"),
-        ("query", {"name": "x", "tags": ["role"]}, "an object of texts"),
+        ("query", {"name": "x", "nodes": "bob"}, "a list of member names"),
+        ("query", {"name": "x", "nodes": [""]}, "a member name"),
+        ("query", {"name": "x", "tags": ["role"]}, "an object with string values"),
         ("keys", {}, "operation is missing"),
         ("keys", {"operation": "melt"}, "list, install, use or remove"),
-        ("keys", {"operation": "list", "key": KEY}, "takes no key"),
-        ("keys", {"operation": "use"}, "needs a key"),
+        ("keys", {"operation": "list", "key": NEW_KEY}, "does not take a key"),
+        ("keys", {"operation": "use"}, "requires a key"),
         ("keys", {"operation": "use", "key": "c2hvcnQ="}, "16, 24 or 32"),
-        ("tags", {}, "say what"),
-        ("tags", {"set": ["a"]}, "object of texts"),
-        ("tags", {"set": {"a": 1}}, "set must be text"),
-        ("tags", {"remove": "a"}, "list of texts"),
-        ("tags", {"remove": ["\ud800"]}, "proper Unicode"),
+        ("tags", {}, "at least one tag"),
+        ("tags", {"set": ["a"]}, "an object with string values"),
+        ("tags", {"set": {"a": 1}}, "set must be a string"),
+        ("tags", {"remove": "a"}, "a list of strings"),
+        ("tags", {"remove": ["\ud800"]}, "valid Unicode"),
         ("rtt", {}, "a is missing"),
-        ("rtt", {"a": "x", "b": 7}, "b must be a member"),
+        ("rtt", {"a": "x", "b": 7}, "b must be a member name"),
     ],
 )
-def test_a_mistake_is_told_with_what_is_wanted(
-    do: str, given: dict[str, Any], word: str
+def test_invalid_field_gives_a_usage_error_that_says_what_is_expected(
+    request_name: str, fields: dict[str, Any], expected_text: str
 ) -> None:
-    """And nothing happens."""
     node = FakeNode()
-    (answer,) = InMemoryClient(node).request(1, do, **given)
-    assert answer["error"]["kind"] == "usage"
-    assert word in answer["error"]["text"]
+
+    (response,) = InMemoryClient(node).request(1, request_name, **fields)
+
+    assert response["error"]["kind"] == "usage"
+    assert expected_text in response["error"]["text"]
     assert not node.received_events

@@ -1,4 +1,4 @@
-"""Following: each item once, in order, and no faster than it is read."""
+"""Tests for streams with ``follow``: ordering, cleanup and slow readers."""
 
 from typing import Any
 
@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
+from gossipchat.api.connection import MAX_STREAMS
 from gossipchat.api.streams import MAX_QUEUED_MESSAGES, PAGE_SIZE, Tail
 from gossipchat.chat.events import ChatMessage
 from gossipchat.errors import StoreError
@@ -14,217 +15,251 @@ from gossipchat.membership.events import Status
 from tests.fakes import FakeNode
 from tests.unit.api.builders import (
     InMemoryClient,
+    items,
     node_with_messages,
     numbered_texts,
     texts,
 )
 
 
-def test_following_alone_brings_only_what_comes() -> None:
-    """The past is another question."""
+def test_tail_with_follow_sends_only_new_messages_by_default() -> None:
     node = node_with_messages("before")
-    talker = InMemoryClient(node)
-    assert talker.request(1, "tail", follow=True) == []
+    client = InMemoryClient(node)
+
+    assert client.request(1, "tail", follow=True) == []
+
     node.receive_message("lobby", "bob", "after")
-    assert texts(talker.receive()) == ["after"]
+    assert texts(client.receive()) == ["after"]
 
 
-def test_following_with_last_begins_with_those() -> None:
-    """What a terminal shows: some past, then what comes."""
+def test_tail_with_follow_and_last_starts_with_the_latest_messages() -> None:
     node = node_with_messages(*numbered_texts(5))
-    talker = InMemoryClient(node)
-    assert texts(talker.request(1, "tail", follow=True, last=2)) == ["line 3", "line 4"]
+    client = InMemoryClient(node)
+
+    assert texts(client.request(1, "tail", follow=True, last=2)) == ["line 3", "line 4"]
+
     node.receive_message("lobby", "bob", "after")
-    assert texts(talker.receive()) == ["after"]
+    assert texts(client.receive()) == ["after"]
 
 
-def test_a_stream_ends_when_it_is_stopped() -> None:
-    """And lets go of the node."""
+def test_stop_ends_the_stream_and_unsubscribes_from_the_node() -> None:
     node = FakeNode()
-    talker = InMemoryClient(node)
-    talker.request(1, "tail", follow=True)
-    got = talker.request(2, "stop", stream=1)
-    assert got == [{"id": 1, "end": True}, {"id": 2, "ok": {"stopped": True}}]
+    client = InMemoryClient(node)
+    client.request(1, "tail", follow=True)
+
+    responses = client.request(2, "stop", stream=1)
+
+    assert responses == [{"id": 1, "end": True}, {"id": 2, "ok": {"stopped": True}}]
     assert node.watchers == 0
-    assert talker.request(3, "stop", stream=1)[0]["ok"] == {"stopped": False}
+    assert client.request(3, "stop", stream=1)[0]["ok"] == {"stopped": False}
 
 
-def test_a_client_that_goes_leaves_nothing_behind() -> None:
-    """Whatever it followed."""
+def test_disconnecting_unsubscribes_all_streams() -> None:
     node = FakeNode()
-    talker = InMemoryClient(node)
-    talker.request(1, "tail", follow=True)
-    talker.request(2, "members", follow=True)
-    talker.disconnect()
+    client = InMemoryClient(node)
+    client.request(1, "tail", follow=True)
+    client.request(2, "members", follow=True)
+
+    client.disconnect()
+
     assert node.watchers == 0
 
 
-def test_a_17th_stream_is_refused() -> None:
-    """With what to do instead."""
-    talker = InMemoryClient(FakeNode())
-    for number in range(16):
-        assert talker.request(number, "tail", follow=True) == []
-    (answer,) = talker.request(16, "tail", follow=True)
-    assert answer["error"]["kind"] == "refused"
-    assert "stop one" in answer["error"]["text"]
+def test_stream_beyond_the_limit_is_refused() -> None:
+    assert MAX_STREAMS == 16  # The limit is documented.
+    client = InMemoryClient(FakeNode())
+    for request_id in range(MAX_STREAMS):
+        assert client.request(request_id, "tail", follow=True) == []
+
+    (response,) = client.request(MAX_STREAMS, "tail", follow=True)
+
+    assert response["error"]["kind"] == "refused"
+    assert "stop one" in response["error"]["text"]
 
 
-def test_members_follow_tells_each_change_with_its_time() -> None:
-    """First all, without a time."""
+def test_member_changes_have_a_timestamp_but_the_initial_list_does_not() -> None:
     node = FakeNode()
-    talker = InMemoryClient(node)
-    (alice,) = talker.request(1, "members", follow=True)
+    client = InMemoryClient(node)
+    (alice,) = client.request(1, "members", follow=True)
     assert "time" not in alice["item"]
+
     node.update_member(FakeNode.member("bob"))
     node.update_member(FakeNode.member("bob", Status.DEAD))
-    news = [message["item"] for message in talker.receive()]
-    assert [one["status"] for one in news] == ["alive", "dead"]
-    assert news[0]["time"] == "2023-11-14T22:13:20.000Z"
+
+    changes = items(client.receive())
+    assert [change["status"] for change in changes] == ["alive", "dead"]
+    assert changes[0]["time"] == "2023-11-14T22:13:20.000Z"
 
 
-def test_a_client_that_does_not_read_gets_the_latest_of_each_member() -> None:
-    """Never a queue of all that happened."""
+def test_slow_reader_receives_only_the_latest_state_of_each_member() -> None:
     node = FakeNode()
-    talker = InMemoryClient(node)
-    talker.request(1, "members", follow=True)
-    talker.pause_reading()
+    client = InMemoryClient(node)
+    client.request(1, "members", follow=True)
+    client.pause_reading()
+
     for status in (Status.ALIVE, Status.SUSPECT, Status.DEAD) * 100:
         node.update_member(FakeNode.member("bob", status))
-    assert talker.receive() == []
-    assert [m["item"]["status"] for m in talker.resume_reading()] == ["dead"]
+
+    assert client.receive() == []
+    changes = items(client.resume_reading())
+    assert [change["status"] for change in changes] == ["dead"]
 
 
-def test_a_client_that_does_not_read_misses_no_line() -> None:
-    """What didn't fit into memory is read from the store when it reads again."""
+def test_slow_reader_receives_every_message() -> None:
+    """Messages that do not fit in the queue are read back from the store."""
     node = FakeNode()
-    talker = InMemoryClient(node)
-    talker.request(1, "tail", follow=True)
-    talker.pause_reading()
-    for text in numbered_texts(4 * MAX_QUEUED_MESSAGES):
+    client = InMemoryClient(node)
+    client.request(1, "tail", follow=True)
+    client.pause_reading()
+
+    sent = numbered_texts(4 * MAX_QUEUED_MESSAGES)
+    for text in sent:
         node.receive_message("lobby", "bob", text)
-    assert talker.receive() == []
-    assert texts(talker.resume_reading()) == numbered_texts(4 * MAX_QUEUED_MESSAGES)
+
+    assert client.receive() == []
+    assert texts(client.resume_reading()) == sent
 
 
-def test_what_comes_late_comes_as_it_stands_by_then() -> None:
-    """It may have been taken back before it came here."""
+def test_late_messages_and_edits_are_read_back_from_the_store() -> None:
+    """The redaction of such a message may have arrived before the message itself."""
 
-    class LateNode(FakeNode):
+    class RedactingNode(FakeNode):
+        """A node whose store reports every message as redacted."""
+
         def messages(
             self, room: str | None, since: int | None, limit: int
         ) -> Deferred[list[ChatMessage]]:
-            found = super().messages(room, since, limit)
-            return found.addCallback(
-                lambda lines: [replace(one, text="", redacted=True) for one in lines]
-            )
+            def redact(messages: list[ChatMessage]) -> list[ChatMessage]:
+                return [
+                    replace(message, text="", redacted=True) for message in messages
+                ]
 
-    node = LateNode()
-    talker = InMemoryClient(node)
-    talker.request(1, "tail", follow=True)
+            return super().messages(room, since, limit).addCallback(redact)
+
+    node = RedactingNode()
+    client = InMemoryClient(node)
+    client.request(1, "tail", follow=True)
+
     node.receive_message("lobby", "bob", "now")
     node.receive_message("lobby", "bob", "my password", late=True)
     node.receive_message("lobby", "bob", "my passport", kind="edit")
-    assert texts(talker.receive()) == ["now", "", ""]
+
+    assert texts(client.receive()) == ["now", "", ""]
 
 
-def test_a_store_that_fails_ends_the_stream_with_the_reason() -> None:
-    """And lets go of the node."""
-
+def test_store_error_ends_the_stream_and_unsubscribes() -> None:
     class BrokenNode(FakeNode):
         def messages(
             self, room: str | None, since: int | None, limit: int
         ) -> Deferred[list[ChatMessage]]:
-            raise StoreError("the disk is gone")
+            raise StoreError("the disk has failed")
 
     node = BrokenNode()
-    (answer,) = InMemoryClient(node).request(1, "tail", since=0, follow=True)
-    assert answer["error"] == {"kind": "store", "text": "the disk is gone"}
+
+    (response,) = InMemoryClient(node).request(1, "tail", since=0, follow=True)
+
+    assert response["error"] == {"kind": "store", "text": "the disk has failed"}
     assert node.watchers == 0
 
 
-# --- the law ----------------------------------------------------------------
+# --- Property test --------------------------------------------------------------------
 
 
-class SlowStore(FakeNode):
-    """A node whose store answers when it is told to, with what it has by then."""
+class SlowStoreNode(FakeNode):
+    """A node whose store reads complete only when the test allows it."""
 
     def __init__(self) -> None:
         super().__init__()
-        self._asked: list[tuple[Deferred[list[ChatMessage]], Any]] = []
+        self._pending_reads: list[tuple[Deferred[list[ChatMessage]], Any]] = []
 
     def messages(
         self, room: str | None, since: int | None, limit: int
     ) -> Deferred[list[ChatMessage]]:
-        fires: Deferred[list[ChatMessage]] = Deferred()
-        self._asked.append((fires, (room, since, limit)))
-        return fires
+        result: Deferred[list[ChatMessage]] = Deferred()
+        self._pending_reads.append((result, (room, since, limit)))
+        return result
 
-    def answer(self) -> bool:
-        """Answer the oldest question; whether there was one."""
-        if not self._asked:
+    def complete_read(self) -> bool:
+        """Run the oldest pending read now. Return False if there is none."""
+        if not self._pending_reads:
             return False
-        fires, asked = self._asked.pop(0)
-        super().messages(*asked).chainDeferred(fires)
+        result, arguments = self._pending_reads.pop(0)
+        super().messages(*arguments).chainDeferred(result)
         return True
 
+    def receive_messages(self, count: int) -> None:
+        for _ in range(count):
+            self.receive_message("lobby", "bob", "x")
 
-class Reader:
-    """Takes what a tail has, or leaves it."""
+
+class TailReader:
+    """A consumer of a ``Tail`` that can be paused, and records the arrival numbers."""
 
     def __init__(self, tail: Tail) -> None:
-        self.reads = True
         self.numbers: list[int] = []
-        self.tail = tail
-        tail.start(self.read)
+        self._is_paused = False
+        self._tail = tail
+        tail.start(self._read)
 
-    def read(self) -> None:
-        while self.reads and (item := self.tail.take()):
+    def pause(self) -> None:
+        self._is_paused = True
+
+    def resume(self) -> None:
+        self._is_paused = False
+        self._read()
+
+    def _read(self) -> None:
+        while not self._is_paused and (item := self._tail.take()):
             self.numbers.append(item["n"])
 
 
 STEPS = st.lists(
     st.one_of(
-        st.integers(1, MAX_QUEUED_MESSAGES + 1),
-        st.sampled_from(["busy", "reads", "page"]),
+        st.integers(1, MAX_QUEUED_MESSAGES + 1),  # This many messages arrive.
+        st.sampled_from(["pause", "resume", "complete read"]),
     ),
     max_size=12,
 )
 
 
-@given(STEPS, st.integers(0, 300), st.none() | st.integers(0, 300), st.integers(0, 40))
-def test_a_follower_gets_each_line_once_in_order(
-    steps: list[int | str], before: int, since: int | None, last: int
+@given(
+    steps=STEPS,
+    stored_count=st.integers(0, 300),
+    since=st.none() | st.integers(0, 300),
+    last=st.integers(0, 40),
+)
+def test_tail_delivers_each_message_exactly_once_and_in_order(
+    steps: list[int | str], stored_count: int, since: int | None, last: int
 ) -> None:
-    """However lines, pages, and a client that stops reading fall together."""
-    node = SlowStore()
-    for _ in range(before):
-        node.receive_message("lobby", "bob", "x")
+    """This holds for any interleaving of arrivals, store reads and client pauses."""
+    node = SlowStoreNode()
+    node.receive_messages(stored_count)
     tail = Tail(node, None, since, last, follow=True)
-    reader = Reader(tail)
+    reader = TailReader(tail)
+
     for step in steps:
         match step:
-            case "busy":
-                reader.reads = False
-            case "reads":
-                reader.reads = True
-                reader.read()
-            case "page":
-                node.answer()
+            case "pause":
+                reader.pause()
+            case "resume":
+                reader.resume()
+            case "complete read":
+                node.complete_read()
             case int(count):
-                for _ in range(count):
-                    node.receive_message("lobby", "bob", "x")
+                node.receive_messages(count)
         assert tail.queued_count <= MAX_QUEUED_MESSAGES + PAGE_SIZE
-    reader.reads = True
-    reader.read()
-    while node.answer():
+    reader.resume()
+    while node.complete_read():
         pass
     tail.stop()
+
     assert node.watchers == 0
-    expected = [line.n for line in node.stored_messages]
+    all_numbers = [message.n for message in node.stored_messages]
     if since is not None:
-        assert reader.numbers == [n for n in expected if n > since]
+        assert reader.numbers == [n for n in all_numbers if n > since]
     elif last == 0:
-        assert reader.numbers == [n for n in expected if n > before]
-    else:  # the last ones as of when the store answered, and all after them
-        assert reader.numbers == expected[len(expected) - len(reader.numbers) :]
-        assert len(reader.numbers) >= min(last, len(expected))
+        assert reader.numbers == [n for n in all_numbers if n > stored_count]
+    else:
+        # The starting point depends on when the first read completed.
+        assert reader.numbers == all_numbers[len(all_numbers) - len(reader.numbers) :]
+        assert len(reader.numbers) >= min(last, len(all_numbers))

@@ -1,4 +1,4 @@
-"""Streams that end: all items, in order, and no faster than they are read."""
+"""Tests for finite streams: their contents, paging and effect on the reactor."""
 
 import pytest
 
@@ -8,76 +8,73 @@ from gossipchat.membership.events import Status
 from tests.fakes import FakeNode
 from tests.unit.api.builders import (
     InMemoryClient,
+    items,
     node_with_messages,
     numbered_texts,
     texts,
 )
 
-LINE_FIELDS = ["n", "id", "author", "epoch", "seq", "room", "nick", "kind", "text"]
-LINE_FIELDS += ["time", "arrived", "late", "order"]
-MEMBER_FIELDS = ["name", "id", "address", "status", "incarnation", "rtt_ms", "tags"]
-MEMBER_FIELDS += ["since", "cause"]
+MESSAGE_FIELDS = "n id author epoch seq room nick kind text time arrived late order"
+MEMBER_FIELDS = "name id address status incarnation rtt_ms tags since cause"
 
 
-def test_tail_brings_the_last_20() -> None:
-    """Without since; then the end."""
-    *items, end = InMemoryClient(node_with_messages(*numbered_texts(30))).request(
-        1, "tail"
-    )
-    assert texts(items) == numbered_texts(30)[10:]
+def test_tail_returns_the_last_20_messages_by_default() -> None:
+    node = node_with_messages(*numbered_texts(30))
+
+    *responses, end = InMemoryClient(node).request(1, "tail")
+
+    assert texts(responses) == numbered_texts(30)[10:]
+    assert list(responses[0]["item"]) == MESSAGE_FIELDS.split()
     assert end == {"id": 1, "end": True}
-    assert list(items[0]["item"]) == LINE_FIELDS
 
 
 @pytest.mark.parametrize("count", [1, PAGE_SIZE, 3 * PAGE_SIZE + 1])
-def test_tail_since_brings_all_that_came_after(count: int) -> None:
-    """However many pages that takes."""
-    got = InMemoryClient(node_with_messages(*numbered_texts(count + 2))).request(
-        1, "tail", since=2
-    )
-    assert texts(got) == numbered_texts(count + 2)[2:]
-    assert "end" in got[-1]
+def test_tail_with_since_returns_all_later_messages_across_pages(count: int) -> None:
+    sent = numbered_texts(count + 2)
+
+    responses = InMemoryClient(node_with_messages(*sent)).request(1, "tail", since=2)
+
+    assert texts(responses) == sent[2:]
+    assert "end" in responses[-1]
 
 
-def test_a_page_is_put_into_objects_as_it_is_read() -> None:
-    """A thousand at once would hold up the node for 20 milliseconds."""
-    shown: list[int] = []
+def test_listing_renders_items_only_as_they_are_taken() -> None:
+    """Rendering a thousand items in one go would block the reactor for 20 ms."""
+    rendered: list[int] = []
 
-    def show(number: int) -> dict[str, object]:
-        shown.append(number)
+    def render(number: int) -> dict[str, object]:
+        rendered.append(number)
         return {"n": number}
 
-    page = Listing(lambda: range(5), show)
-    page.start(lambda: None)
-    assert [page.take() for _ in range(3)] == [{"n": n} for n in range(3)]
-    assert shown == [0, 1, 2]
+    listing = Listing(lambda: range(5), render)
+    listing.start(lambda: None)
+
+    assert [listing.take() for _ in range(3)] == [{"n": n} for n in range(3)]
+    assert rendered == [0, 1, 2]
 
 
-def test_tail_of_one_room_has_no_other() -> None:
-    """Live lines neither."""
+def test_tail_of_one_room_excludes_stored_and_new_messages_of_other_rooms() -> None:
     node = node_with_messages("here")
     node.receive_message("elsewhere", "bob", "there")
-    talker = InMemoryClient(node)
-    assert texts(talker.request(1, "tail", room="#Lobby", since=0, follow=True)) == [
-        "here"
-    ]
+    client = InMemoryClient(node)
+
+    stored = client.request(1, "tail", room="#Lobby", since=0, follow=True)
+    assert texts(stored) == ["here"]
+
     node.receive_message("elsewhere", "bob", "there again")
     node.receive_message("lobby", "bob", "here again")
-    assert texts(talker.receive()) == ["here again"]
+    assert texts(client.receive()) == ["here again"]
 
 
-def test_times_are_iso_8601_in_utc_with_milliseconds() -> None:
-    """And a clock that is absurd breaks nothing."""
+def test_timestamps_are_iso_8601_and_clamped_to_valid_years() -> None:
     node = FakeNode()
     for wall_ms in (1_700_000_000_007, -1, 2**63, -(2**63)):
         node.wall_ms = wall_ms
         node.receive_message("lobby", "bob", "x")
-    times = [
-        m["item"]["time"]
-        for m in InMemoryClient(node).request(1, "tail")
-        if "item" in m
-    ]
-    assert times == [
+
+    messages = items(InMemoryClient(node).request(1, "tail"))
+
+    assert [message["time"] for message in messages] == [
         "2023-11-14T22:13:20.007Z",
         "1969-12-31T23:59:59.999Z",
         "9999-12-31T23:59:59.999Z",
@@ -85,24 +82,32 @@ def test_times_are_iso_8601_in_utc_with_milliseconds() -> None:
     ]
 
 
-def test_history_comes_in_pages_before_an_id() -> None:
-    """Kinds that carry text, unless all are wanted."""
+def test_history_omits_reactions_unless_all_kinds_are_requested() -> None:
     node = node_with_messages(*numbered_texts(5))
     node.receive_message("lobby", "bob", "+", kind="react")
-    talker = InMemoryClient(node)
-    assert texts(talker.request(1, "history", room="lobby")) == numbered_texts(5)
-    assert texts(talker.request(2, "history", room="lobby", all=True))[-1] == "+"
+    client = InMemoryClient(node)
+
+    assert texts(client.request(1, "history", room="lobby")) == numbered_texts(5)
+    assert texts(client.request(2, "history", room="lobby", all=True))[-1] == "+"
+
+
+def test_history_returns_the_page_before_a_message_id() -> None:
+    node = node_with_messages(*numbered_texts(5))
     before = str(node.stored_messages[3].id)
-    page = talker.request(3, "history", room="lobby", before=before, limit=2)
+    client = InMemoryClient(node)
+
+    page = client.request(1, "history", room="lobby", before=before, limit=2)
+
     assert texts(page) == ["line 1", "line 2"]
 
 
-def test_rooms_have_their_fields() -> None:
-    """Users, topic, and when something was last said."""
+def test_rooms_reports_user_count_topic_and_last_activity() -> None:
     node = node_with_messages("hello")
     node.receive_message("lobby", "amy", "news", kind="topic")
-    (room, _end) = InMemoryClient(node).request(1, "rooms")
-    assert room["item"] == {
+
+    lobby, _end = InMemoryClient(node).request(1, "rooms")
+
+    assert lobby["item"] == {
         "room": "#lobby",
         "users": 2,
         "topic": "news",
@@ -110,30 +115,36 @@ def test_rooms_have_their_fields() -> None:
     }
 
 
-def test_members_have_their_fields() -> None:
-    """Round trips in milliseconds; null for what is unknown."""
+def test_members_reports_the_documented_fields() -> None:
     node = FakeNode()
     node.update_member(FakeNode.member("bob", Status.SUSPECT, role="web"))
-    (_alice, bob, _end) = InMemoryClient(node).request(1, "members")
-    assert list(bob["item"]) == MEMBER_FIELDS
+
+    _alice, bob, _end = InMemoryClient(node).request(1, "members")
+
+    assert list(bob["item"]) == MEMBER_FIELDS.split()
     assert bob["item"]["status"] == "suspect"
     assert bob["item"]["rtt_ms"] == 12.5
     assert bob["item"]["tags"] == {"role": "web"}
 
 
-def test_a_long_list_leaves_room_for_other_things() -> None:
-    """64 items a turn of the reactor, or 10,000 members would hold it for half a
-    second; what changes meanwhile is shown as it has become."""
+def test_long_member_list_is_sent_over_several_reactor_turns() -> None:
+    """
+    Sending 10,000 members in one turn would block the reactor for half a second. A
+    member that changes before it has been sent is reported with its new state.
+    """
     node = FakeNode("a")
-    for number in range(2 * ITEMS_PER_TURN):
-        node.update_member(FakeNode.member(f"n{number:03}"))
-    talker = InMemoryClient(node)
-    talker.feed(b'{"v":1,"id":1,"do":"members"}\n')
-    assert [m["item"]["name"] for m in talker.receive_now()][
-        -1
-    ] == f"n{ITEMS_PER_TURN - 2:03}"
-    last = f"n{2 * ITEMS_PER_TURN - 1:03}"
-    node.update_member(FakeNode.member(last, Status.DEAD))
-    *rest, end = talker.receive()
-    assert rest[-1]["item"] | {"name": last, "status": "dead"} == rest[-1]["item"]
-    assert (len(rest), end["end"]) == (ITEMS_PER_TURN + 1, True)
+    names = [f"n{number:03}" for number in range(2 * ITEMS_PER_TURN)]
+    for name in names:
+        node.update_member(FakeNode.member(name))
+    client = InMemoryClient(node)
+
+    client.feed(b'{"v":1,"id":1,"do":"members"}\n')
+    first_turn = [member["name"] for member in items(client.receive_now())]
+    assert first_turn == ["a", *names[: ITEMS_PER_TURN - 1]]
+
+    node.update_member(FakeNode.member(names[-1], Status.DEAD))
+    *remaining, end = client.receive()
+    last_member = remaining[-1]["item"]
+    assert (last_member["name"], last_member["status"]) == (names[-1], "dead")
+    assert len(remaining) == ITEMS_PER_TURN + 1
+    assert end["end"] is True

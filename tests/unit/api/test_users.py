@@ -1,4 +1,4 @@
-"""Who is logged in over a connection, and who hears of users and receipts."""
+"""Tests for logging in, presence, receipts, read marks and status updates."""
 
 from msgspec.structs import replace
 
@@ -6,163 +6,170 @@ from gossipchat.chat.events import Receipt, ReceiptChanged
 from gossipchat.membership.events import Status
 from gossipchat.types import EntryId, NodeName
 from tests.fakes import FakeNode
-from tests.unit.api.builders import InMemoryClient, Message
+from tests.unit.api.builders import InMemoryClient, items, node_with_messages
+
+NOW = "2023-11-14T22:13:20.000Z"
 
 
-def users(node: FakeNode) -> list[tuple[str, tuple[str, ...], str | None]]:
+def presence(node: FakeNode) -> list[tuple[str, tuple[str, ...], str | None]]:
+    """Return the nick, rooms and away message of each user who is online."""
     return [(user.nick, user.rooms, user.away) for user in node.users()]
 
 
-def items(messages: list[Message]) -> list[Message]:
-    return [message["item"] for message in messages if "item" in message]
-
-
-def test_who_logs_in_is_there_until_the_connection_ends() -> None:
-    """In rooms, and away, as they say."""
+def test_logged_in_user_is_online_until_the_connection_closes() -> None:
     node = FakeNode()
-    talker = InMemoryClient(node)
-    assert talker.request(1, "login", nick="zoe") == [{"id": 1, "ok": {"nick": "zoe"}}]
-    talker.request(2, "join", room="lobby")
-    talker.request(3, "join", room="garden")
-    talker.request(4, "part", room="#Lobby")
-    talker.request(5, "away", text="tea")
-    assert users(node) == [("zoe", ("#garden",), "tea")]
-    talker.request(6, "away")
-    talker.request(7, "login", nick="zora")
-    assert users(node) == [("zora", ("#garden",), None)]
-    talker.disconnect()
-    assert users(node) == []
+    client = InMemoryClient(node)
+
+    assert client.request(1, "login", nick="zoe") == [{"id": 1, "ok": {"nick": "zoe"}}]
+    client.request(2, "join", room="lobby")
+    client.request(3, "join", room="garden")
+    client.request(4, "part", room="#Lobby")
+    client.request(5, "away", text="tea")
+    assert presence(node) == [("zoe", ("#garden",), "tea")]
+
+    client.request(6, "away")
+    client.request(7, "login", nick="zora")
+    assert presence(node) == [("zora", ("#garden",), None)]
+
+    client.disconnect()
+    assert presence(node) == []
 
 
-def test_people_tell_of_themselves_and_why_they_leave() -> None:
-    """Whoever follows hears it; who reads the list sees no reasons."""
+def test_user_list_has_profiles_and_only_changes_have_a_reason() -> None:
     node = FakeNode()
-    talker, reader = InMemoryClient(node), InMemoryClient(node)
-    reader.request(1, "users", follow=True)
-    talker.request(1, "login", nick="zoe", real_name="Zoe Lee")
-    talker.request(2, "join", room="lobby")
-    talker.request(3, "login", bot=True)
-    (listed,) = items(talker.request(6, "users"))
-    told = {"real_name": "Zoe Lee", "bot": True, "since": "2023-11-14T22:13:20.000Z"}
-    assert told.items() <= listed.items()
+    follower = InMemoryClient(node)
+    follower.request(1, "users", follow=True)
+    zoe = InMemoryClient(node)
+    zoe.request(1, "login", nick="zoe", real_name="Zoe Lee")
+    zoe.request(2, "join", room="lobby")
+    zoe.request(3, "login", bot=True)
+
+    (listed,) = items(zoe.request(4, "users"))
+    assert listed["real_name"] == "Zoe Lee"
+    assert listed["bot"] is True
+    assert listed["since"] == NOW
     assert "reason" not in listed
-    talker.request(4, "part", room="lobby", text="too loud")
-    talker.request(5, "logout", text="good night")
-    changes = items(reader.receive())
-    assert [(one["online"], one["reason"]) for one in changes[-2:]] == [
-        (True, "too loud"),
-        (False, "good night"),
-    ]
+
+    zoe.request(5, "part", room="lobby", text="too loud")
+    zoe.request(6, "logout", text="good night")
+    *_, parted, logged_out = items(follower.receive())
+    assert (parted["online"], parted["reason"]) == (True, "too loud")
+    assert (logged_out["online"], logged_out["reason"]) == (False, "good night")
 
 
-def test_who_is_logged_in_speaks_when_nobody_is_named() -> None:
-    """Whom the request names comes first."""
+def test_sender_defaults_to_the_logged_in_user_and_then_to_the_nodes_user() -> None:
     node = FakeNode(nick="alice")
-    talker = InMemoryClient(node)
-    talker.request(1, "say", room="lobby", text="hi")
-    talker.request(2, "login", nick="zoe")
-    talker.request(3, "say", room="lobby", text="hi")
-    talker.request(4, "say", room="lobby", text="hi", nick="bot")
-    talker.request(5, "logout")
-    talker.request(6, "say", room="lobby", text="hi")
-    assert [line.nick for line in node.stored_messages] == [
-        "alice",
-        "zoe",
-        "bot",
-        "alice",
-    ]
+    client = InMemoryClient(node)
+
+    client.request(1, "say", room="lobby", text="hi")
+    client.request(2, "login", nick="zoe")
+    client.request(3, "say", room="lobby", text="hi")
+    client.request(4, "say", room="lobby", text="hi", nick="bot")
+    client.request(5, "logout")
+    client.request(6, "say", room="lobby", text="hi")
+
+    senders = [message.nick for message in node.stored_messages]
+    assert senders == ["alice", "zoe", "bot", "alice"]
 
 
-def test_who_is_not_logged_in_can_be_nowhere() -> None:
-    """A sentence says what to do; of two accounts one has to go first."""
-    talker = InMemoryClient(FakeNode())
-    for number, do in enumerate(("join", "part", "away")):
-        (answer,) = talker.request(number, do, room="lobby")
-        assert answer["error"]["kind"] == "refused"
-    talker.request(5, "login", nick="zoe", account="z")
-    (answer,) = talker.request(6, "login", nick="yan", account="y")
-    assert "log out first" in answer["error"]["text"]
+def test_join_part_and_away_are_refused_before_login() -> None:
+    client = InMemoryClient(FakeNode())
+
+    for request_id, request_name in enumerate(("join", "part", "away")):
+        (response,) = client.request(request_id, request_name, room="lobby")
+        assert response["error"]["kind"] == "refused"
 
 
-def test_users_are_listed_and_then_followed() -> None:
-    """With time and whether they are here; who does not read gets the latest."""
+def test_second_account_cannot_log_in_on_the_same_connection() -> None:
+    client = InMemoryClient(FakeNode())
+    client.request(1, "login", nick="zoe", account="z")
+
+    (response,) = client.request(2, "login", nick="yan", account="y")
+
+    assert "log out first" in response["error"]["text"]
+
+
+def test_slow_follower_of_users_receives_only_the_latest_change() -> None:
     node = FakeNode()
     bob = node.add_user("bob", "b", "lobby")
-    talker = InMemoryClient(node)
-    (listed,) = items(talker.request(1, "users", follow=True))
+    client = InMemoryClient(node)
+    (listed,) = items(client.request(1, "users", follow=True))
     assert (listed["nick"], listed["node"], listed["rooms"]) == ("bob", "b", ["#lobby"])
     assert "time" not in listed
-    talker.pause_reading()
+
+    client.pause_reading()
     node.add_user("bob", "b", "garden")
     node.update_user(replace(bob, here=False))
-    (change,) = items(talker.resume_reading())
-    assert (change["online"], change["time"]) == (False, "2023-11-14T22:13:20.000Z")
-    talker.disconnect()
+
+    (change,) = items(client.resume_reading())
+    assert (change["online"], change["time"]) == (False, NOW)
+    client.disconnect()
     assert node.watchers == 0
 
 
-def test_receipts_are_told_as_they_come() -> None:
-    """The latest of each line."""
+def test_slow_reader_receives_only_the_latest_receipt_for_each_message() -> None:
     node = FakeNode()
-    talker = InMemoryClient(node)
-    talker.request(1, "receipts")
-    id = EntryId(node.key, 7, 1)
-    talker.pause_reading()
+    client = InMemoryClient(node)
+    client.request(1, "receipts")
+    client.pause_reading()
+
+    message_id = EntryId(node.key, 7, 1)
     for names in (("a",), ("a", "b")):
-        receipt = Receipt(tuple(map(NodeName, names)), 3, 3)
-        node.receipt_watchers.notify(ReceiptChanged(id, receipt))
-    assert items(talker.resume_reading()) == [
-        {"id": str(id), "have": ["a", "b"], "of": 3, "members": 3}
+        receipt = Receipt(have=tuple(map(NodeName, names)), of=3, members=3)
+        node.receipt_watchers.notify(ReceiptChanged(message_id, receipt))
+
+    assert items(client.resume_reading()) == [
+        {"id": str(message_id), "have": ["a", "b"], "of": 3, "members": 3}
     ]
 
 
-def test_lines_say_how_a_nick_is_shown_where_that_differs() -> None:
-    """A history says so only if it is asked to: it is alike on all nodes."""
+def test_display_nick_is_always_in_tail_but_in_history_only_on_request() -> None:
+    """By default, every node must return the same history."""
     node = FakeNode()
-    line = node.receive_message("lobby", "bob", "hi")
-    node.ambiguous_nicks.add((line.id.author, "bob"))
-    talker = InMemoryClient(node)
-    shown = f"bob~{line.id.author.hex()[:4]}"
-    (tailed,) = items(talker.request(1, "tail"))
-    (plain,) = items(talker.request(2, "history", room="lobby"))
-    (asked,) = items(talker.request(3, "history", room="lobby", display=True))
-    assert (tailed["nick"], tailed["display_nick"]) == ("bob", shown)
-    assert "display_nick" not in plain
-    assert asked["display_nick"] == shown
+    author = node.receive_message("lobby", "bob", "hi").id.author
+    node.ambiguous_nicks.add((author, "bob"))
+    client = InMemoryClient(node)
+    display_nick = f"bob~{author.hex()[:4]}"
+
+    (from_tail,) = items(client.request(1, "tail"))
+    (by_default,) = items(client.request(2, "history", room="lobby"))
+    (on_request,) = items(client.request(3, "history", room="lobby", display=True))
+
+    assert (from_tail["nick"], from_tail["display_nick"]) == ("bob", display_nick)
+    assert "display_nick" not in by_default
+    assert on_request["display_nick"] == display_nick
 
 
-def test_all_programs_of_a_user_agree_on_what_was_read() -> None:
-    """A mark never goes back, and is of nobody else's concern."""
+def test_read_marks_are_shared_by_one_users_clients_and_never_decrease() -> None:
+    node = node_with_messages("one", "two", "three")
+    terminal = InMemoryClient(node)
+    browser = InMemoryClient(node)
+    other_user = InMemoryClient(node)
+    other_user.request(1, "login", nick="zoe")
+    marks = items(browser.request(1, "marks", follow=True))
+    assert marks == [{"room": "#lobby", "n": 0, "unread": 3, "newest": 3}]
+    assert other_user.request(2, "marks", follow=True) != []
+
+    (forward,) = terminal.request(1, "read", room="Lobby", n=2)
+    (backward,) = terminal.request(2, "read", room="lobby", n=1)
+
+    assert forward["ok"] == {"room": "#lobby", "n": 2}
+    assert backward["ok"]["n"] == 2
+    assert items(browser.receive()) == [{"room": "#lobby", "n": 2}]
+    assert other_user.receive() == []
+    assert items(browser.request(2, "marks"))[0]["unread"] == 1
+
+
+def test_following_status_sends_the_current_status_and_then_the_latest_one() -> None:
     node = FakeNode()
-    for text in ("one", "two", "three"):
-        node.receive_message("lobby", "bob", text)
-    terminal, page, other = (
-        InMemoryClient(node),
-        InMemoryClient(node),
-        InMemoryClient(node),
-    )
-    other.request(1, "login", nick="zoe")
-    listed = items(page.request(1, "marks", follow=True))
-    assert listed == [{"room": "#lobby", "n": 0, "unread": 3, "newest": 3}]
-    assert other.request(2, "marks", follow=True) != []
-    assert terminal.request(1, "read", room="Lobby", n=2)[0]["ok"] == {
-        "room": "#lobby",
-        "n": 2,
-    }
-    assert terminal.request(2, "read", room="lobby", n=1)[0]["ok"]["n"] == 2
-    assert items(page.receive()) == [{"room": "#lobby", "n": 2}]
-    assert other.receive() == []
-    assert items(page.request(2, "marks"))[0]["unread"] == 1
+    client = InMemoryClient(node)
+    (initial,) = items(client.request(1, "status", follow=True))
+    assert initial["healthy"] is True
+    assert initial["linked"] == []
 
-
-def test_status_can_be_followed() -> None:
-    """As it is now, then as it becomes; who does not read gets the latest."""
-    node = FakeNode()
-    talker = InMemoryClient(node)
-    (first,) = items(talker.request(1, "status", follow=True))
-    assert (first["healthy"], first["linked"]) == (True, [])
-    talker.pause_reading()
+    client.pause_reading()
     node.update_member(FakeNode.member("bob"))
     node.update_member(FakeNode.member("bob", Status.DEAD))
-    (later,) = items(talker.resume_reading())
-    assert later["unreachable"] == ["bob"]
+
+    (latest,) = items(client.resume_reading())
+    assert latest["unreachable"] == ["bob"]

@@ -1,4 +1,4 @@
-"""The real command in a process of its own, while the reactor goes on."""
+"""Run the ``gossipchat`` command in a subprocess without blocking the reactor."""
 
 import json
 import os
@@ -11,12 +11,14 @@ from twisted.internet.defer import Deferred
 from twisted.internet.protocol import ProcessProtocol
 from twisted.python.failure import Failure
 
+from tests.unit.frontends.conftest import ServedNode
+
 GOSSIPCHAT = (sys.executable, "-m", "gossipchat.cli")
 ENVIRONMENT = {**os.environ, "LANG": "C.UTF-8", "TZ": "UTC", "HOME": "/nonexistent"}
 
 
 class Command(ProcessProtocol):
-    """A command that runs, or has run."""
+    """A running or finished subprocess, with the output that it has produced."""
 
     transport: Any
 
@@ -25,75 +27,100 @@ class Command(ProcessProtocol):
         self.errors = b""
         self.status: int | None = None
         self.ended: Deferred[int] = Deferred()
-        """Fires with the exit status."""
-        self._waiting: list[tuple[Callable[[], bool], Deferred[None]]] = []
+        """Fires with the exit status, or with -1 if the process was killed."""
+        self._waiters: list[tuple[Callable[[], bool], Deferred[None]]] = []
 
     @property
     def lines(self) -> list[str]:
-        """The whole lines that it has printed."""
+        """The complete lines of standard output so far."""
         return self.output.rpartition(b"\n")[0].decode().splitlines()
 
     @property
     def rows(self) -> list[dict[str, Any]]:
-        """Its output as JSON, one object a line."""
+        """The lines of standard output, parsed as JSON."""
         return [json.loads(line) for line in self.lines]
 
     @property
     def error_line(self) -> str:
-        """Its standard error, which must be one line."""
+        """Standard error, which must consist of exactly one line."""
         text = self.errors.decode()
         assert text.count("\n") == 1, text
         return text.rstrip("\n")
 
     def write(self, text: str) -> None:
-        """Type *text* into it."""
+        """Write to the process's standard input."""
         self.transport.write(text.encode())
 
     def until(self, condition: Callable[[], bool]) -> "Deferred[None]":
-        """Fires when *condition* is true after something was printed."""
-        fires: Deferred[None] = Deferred()
-        self._waiting.append((condition, fires))
-        self._look()
-        return fires
+        """Wait for a condition, which is checked whenever there is new output."""
+        waiter: Deferred[None] = Deferred()
+        self._waiters.append((condition, waiter))
+        self._check_waiters()
+        return waiter
+
+    def wait_for_lines(self, count: int) -> "Deferred[None]":
+        """Wait until the process has printed at least this many lines."""
+        return self.until(lambda: len(self.lines) >= count)
+
+    def interrupt(self) -> Deferred[int]:
+        """Send SIGINT, as Ctrl-C does, and wait for the exit status."""
+        self.transport.signalProcess("INT")
+        return self.ended
 
     def outReceived(self, data: bytes) -> None:
         self.output += data
-        self._look()
+        self._check_waiters()
 
     def errReceived(self, data: bytes) -> None:
         self.errors += data
-        self._look()
+        self._check_waiters()
 
     def processEnded(self, reason: Failure) -> None:
         self.status = getattr(reason.value, "exitCode", None)
-        self._look()
-        waiting, self._waiting = self._waiting, []
-        for _, fires in waiting:
-            fires.errback(AssertionError(f"it ended: {self.output!r} {self.errors!r}"))
+        self._check_waiters()
+        unsatisfied = self._waiters
+        self._waiters = []
+        for _, waiter in unsatisfied:
+            waiter.errback(
+                AssertionError(f"the process exited: {self.output!r} {self.errors!r}")
+            )
         self.ended.callback(-1 if self.status is None else self.status)
 
-    def _look(self) -> None:
-        waiting, self._waiting = self._waiting, []
-        for condition, fires in waiting:
+    def _check_waiters(self) -> None:
+        waiters = self._waiters
+        self._waiters = []
+        for condition, waiter in waiters:
             if condition():
-                fires.callback(None)
+                waiter.callback(None)
             else:
-                self._waiting.append((condition, fires))
+                self._waiters.append((condition, waiter))
 
 
-def start(*words: str, program: tuple[str, ...] = GOSSIPCHAT) -> Command:
-    """Start `gossipchat` with *words*."""
+def start(*args: str, program: tuple[str, ...] = GOSSIPCHAT) -> Command:
+    """Start ``gossipchat``, or another program, with the given arguments."""
     command = Command()
-    line = [*program, *words]
-    reactor.spawnProcess(command, line[0], line, ENVIRONMENT)
+    argv = [*program, *args]
+    reactor.spawnProcess(command, argv[0], argv, ENVIRONMENT)
     return command
 
 
-async def run(*words: str, stdin: str | None = None) -> Command:
-    """`gossipchat` with *words*, to its end; *typed* is its standard input."""
-    command = start(*words)
+async def run(*args: str, stdin: str | None = None) -> Command:
+    """Run ``gossipchat`` with the given arguments and wait for it to exit."""
+    command = start(*args)
     if stdin is not None:
         command.write(stdin)
     command.transport.closeStdin()
     await command.ended
     return command
+
+
+def start_on(
+    served: ServedNode, *args: str, program: tuple[str, ...] = GOSSIPCHAT
+) -> Command:
+    """Start a command against the given node."""
+    return start(*args, "--data", str(served.data_dir), program=program)
+
+
+async def run_on(served: ServedNode, *args: str, stdin: str | None = None) -> Command:
+    """Run a command against the given node and wait for it to exit."""
+    return await run(*args, "--data", str(served.data_dir), stdin=stdin)

@@ -1,3 +1,3 @@
-"""Commands ask a node in memory, over a real socket."""
+"""The commands are tested against a fake node behind a real socket."""
 
 from tests.unit.frontends.conftest import served as served

@@ -1,121 +1,275 @@
-"""The commands for the cluster, as a user types them, on a node in memory."""
+"""Tests for the commands that inspect and manage the cluster."""
 
 import base64
+import json
+import re
+import stat
+from pathlib import Path
+
+import pytest
 
 from gossipchat.membership.events import Status
 from gossipchat.node.api import QueryReply
 from gossipchat.types import NodeName
 from tests.fakes import FakeNode
-from tests.unit.cli.builders import run, start
+from tests.unit.cli.builders import run, run_on, start_on
 from tests.unit.frontends.conftest import ServedNode
 
 KEY = base64.b64encode(bytes(range(32))).decode()
+KEY_PATTERN = re.compile(r"[A-Za-z0-9+/]{43}=")
 BOB = NodeName("bob")
 
 
-def data(served: ServedNode) -> tuple[str, str]:
-    return "--data", str(served.data_dir)
+# --- Status and members ---------------------------------------------------------------
 
 
-async def test_an_event_gets_there_whatever_its_bytes(served: ServedNode) -> None:
-    """One object with --json, a sentence without."""
-    sent = await run("event", "deploy", "grün", "--json", *data(served))
-    (row,) = sent.rows
-    assert list(row) == ["name", "payload", "ltime", "time"]
-    assert base64.b64decode(row["payload"]).decode() == "grün"
-    told = await run("event", "bare", *data(served))
-    assert told.lines == ["event bare is on its way"]
+async def test_status_prints_the_documented_fields(served: ServedNode) -> None:
+    (status,) = (await run_on(served, "status", "--json")).rows
+
+    fields = (
+        "name refused_name id members healthy unreachable silent_seeds links linked"
+        " entries behind store warnings frontends uptime_s counts"
+    )
+    assert set(status) == set(fields.split())
+    assert set(status["members"]) == {"alive", "suspect", "dead", "left"}
+    assert set(status["store"]) == {"ok", "bytes"}
+    assert (await run_on(served, "status")).lines[0].startswith("alice has been up")
+
+
+async def test_members_prints_a_table_without_the_identity_tag(
+    served: ServedNode,
+) -> None:
+    served.node.update_member(FakeNode.member("bartholomew", role="web", gc="secret"))
+
+    assert (await run_on(served, "members")).lines == [
+        "NAME         STATUS  ADDRESS         RTT      TAGS",
+        "alice        alive   127.0.0.1:1534  12.5 ms",
+        "bartholomew  alive   127.0.0.1:2212  12.5 ms  role=web",
+    ]
+    members = (await run_on(served, "members", "--json")).rows
+    fields = "name id address status incarnation rtt_ms tags since cause"
+    assert [set(member) for member in members] == [set(fields.split())] * 2
+
+
+async def test_member_filters_match_entire_values_as_in_serf(
+    served: ServedNode,
+) -> None:
+    """A missing tag counts as empty, and Serf's "failed" is a synonym for "dead"."""
+    served.node.update_member(FakeNode.member("bob", role="web"))
+    served.node.update_member(FakeNode.member("bobby", Status.DEAD, role="webmail"))
+
+    async def names(*options: str) -> list[str]:
+        members = await run_on(served, "members", "--json", *options)
+        return [member["name"] for member in members.rows]
+
+    assert await names("--tag", "role=web") == ["bob"]
+    assert await names("--tag", "role=", "--name", "[a-z]+") == ["alice"]
+    assert await names("--status", "failed") == ["bobby"]
+    assert await names("--status", "alive|dead", "--name", "bob.*") == ["bob", "bobby"]
+
+    invalid = await run_on(served, "members", "--name", "(")
+    assert invalid.status == 2
+    assert "--name (" in invalid.error_line
+
+
+async def test_members_follow_prints_the_list_and_then_each_change(
+    served: ServedNode,
+) -> None:
+    follower = start_on(served, "members", "--follow", "--json")
+    await follower.wait_for_lines(1)
+
+    served.node.update_member(FakeNode.member("bob"))
+    await follower.wait_for_lines(2)
+    served.node.update_member(FakeNode.member("bob", Status.DEAD))
+    await follower.wait_for_lines(3)
+
+    assert [row["status"] for row in follower.rows] == ["alive", "alive", "dead"]
+    assert ["time" in row for row in follower.rows] == [False, True, True]
+    assert await follower.interrupt() == 130
+    assert follower.errors == b""
+
+
+async def test_reachability_fails_if_a_member_does_not_respond(
+    served: ServedNode,
+) -> None:
+    assert (await run_on(served, "reachability")).lines == ["alice responded"]
+    served.node.update_member(FakeNode.member("bob", Status.SUSPECT))
+
+    command = await run_on(served, "reachability", "--json")
+
+    assert command.rows == [{"acked": ["alice"], "unresponsive": ["bob"]}]
+    assert command.status == 1
+    assert "1 of 2 live members did not respond: bob" in command.error_line
+
+
+async def test_rtt_takes_two_members_or_defaults_to_the_local_node(
+    served: ServedNode,
+) -> None:
+    served.node.update_member(FakeNode.member("bob"))
+
+    to_local = await run_on(served, "rtt", "bob", "--json")
+    between_two = await run_on(served, "rtt", "alice", "bob")
+
+    assert to_local.rows == [{"from": "bob", "to": "alice", "ms": 12.5}]
+    assert between_two.lines == ["alice to bob: 12.500 ms"]
+
+
+# --- Membership and tags --------------------------------------------------------------
+
+
+async def test_join_succeeds_if_any_address_responds(served: ServedNode) -> None:
+    one_responds = await run_on(served, "join", "a:7946", "b:1", "--json")
+    none_respond = await run_on(served, "join", "b:1")
+
+    assert one_responds.rows == [{"joined": 1}]
+    assert none_respond.status == 1
+    assert "no seed responded" in none_respond.error_line
+
+
+async def test_forget_removes_a_dead_member(served: ServedNode) -> None:
+    served.node.update_member(FakeNode.member("bob", Status.DEAD))
+
+    command = await run_on(served, "forget", "bob")
+
+    assert command.lines == ["Removed bob from the member list."]
+    assert served.node.names() == ["alice"]
+
+
+@pytest.mark.parametrize("name", ["leave", "stop"])
+async def test_leave_and_its_alias_make_the_node_leave(
+    served: ServedNode, name: str
+) -> None:
+    command = await run_on(served, name)
+
+    assert command.lines == ["alice has left the cluster."]
+    assert served.node.has_left
+
+
+async def test_tags_prints_the_resulting_tags(served: ServedNode) -> None:
+    after_set = await run_on(served, "tags", "set", "role=web", "a=b=c")
+    after_remove = await run_on(served, "tags", "remove", "a", "--json")
+
+    assert after_set.lines == ["a=b=c role=web"]
+    assert after_remove.rows == [{"tags": {"role": "web"}}]
+
+
+# --- Keys -----------------------------------------------------------------------------
+
+
+async def test_keys_installs_and_uses_a_key_but_does_not_remove_the_primary(
+    served: ServedNode,
+) -> None:
+    for operation in ("install", "use"):
+        assert (await run_on(served, "keys", operation, KEY)).status == 0
+
+    (result,) = (await run_on(served, "keys", "list", "--json")).rows
+    assert (result["primary"], result["keys"][KEY], result["members"]) == (KEY, 1, 1)
+    assert f"{KEY}  1/1      primary" in (await run_on(served, "keys", "list")).lines
+
+    removal = await run_on(served, "keys", "remove", KEY)
+    assert removal.status == 1
+    assert "switch to another key first" in removal.error_line
+
+
+async def test_keys_reads_the_key_from_standard_input(served: ServedNode) -> None:
+    await run_on(served, "keys", "install", KEY)
+
+    assert (await run_on(served, "keys", "use", "-", stdin=f"{KEY}\n")).status == 0
+    assert (await run_on(served, "keys", "use", "-", stdin="")).status == 2
+
+
+async def test_keygen_prints_a_new_32_byte_key_each_time() -> None:
+    (text_key,) = (await run("keygen")).lines
+    (result,) = (await run("keygen", "--json")).rows
+
+    assert KEY_PATTERN.fullmatch(text_key)
+    assert KEY_PATTERN.fullmatch(result["key"])
+    assert text_key != result["key"]
+
+
+async def test_keygen_writes_a_private_keyring_and_never_overwrites_it(
+    tmp_path: Path,
+) -> None:
+    data_dir = tmp_path / "new"
+    keyring = data_dir / "keyring.json"
+
+    assert (await run("keygen", "--write", "--data", str(data_dir))).status == 0
+    (key,) = json.loads(keyring.read_text(encoding="ascii"))
+    assert KEY_PATTERN.fullmatch(key)
+    assert stat.S_IMODE(keyring.stat().st_mode) == 0o600
+    assert stat.S_IMODE(data_dir.stat().st_mode) == 0o700
+
+    second_attempt = await run("keygen", "--write", "--data", str(data_dir))
+    assert second_attempt.status == 1
+    assert str(keyring) in second_attempt.error_line
+    assert json.loads(keyring.read_text(encoding="ascii")) == [key]
+
+
+async def test_keygen_reports_an_unwritable_path_in_one_line(tmp_path: Path) -> None:
+    (tmp_path / "file").write_text("not a directory", encoding="ascii")
+
+    command = await run("keygen", "--write", "--data", str(tmp_path / "file" / "data"))
+
+    assert command.status == 1
+    assert "keyring.json" in command.error_line
+
+
+# --- Events and queries ---------------------------------------------------------------
+
+
+async def test_event_sends_an_optional_payload(served: ServedNode) -> None:
+    (event,) = (await run_on(served, "event", "deploy", "grün", "--json")).rows
+    assert list(event) == ["name", "payload", "ltime", "time"]
+    assert base64.b64decode(event["payload"]).decode() == "grün"
+
+    without_payload = await run_on(served, "event", "restart")
+    assert without_payload.lines == ["Sent event restart."]
     assert served.node.received_events[1].payload == b""
 
 
-async def test_events_are_listed_and_followed(served: ServedNode) -> None:
-    """A line each, flushed."""
+async def test_events_lists_past_events_or_follows_new_ones(served: ServedNode) -> None:
     served.node.receive_event("early", b"1")
-    listed = await run("events", *data(served))
-    assert listed.lines == ["2023-11-14 22:13 early 1"]
-    following = start("events", "--follow", "--json", *data(served))
+    assert (await run_on(served, "events")).lines == ["2023-11-14 22:13 early 1"]
+
+    follower = start_on(served, "events", "--follow", "--json")
     while not served.node.watchers:
-        await run("version")
+        await run("version")  # Let the reactor run until the follower has subscribed.
     served.node.receive_event("late", b"\xff\x1b[31m")
-    await following.until(lambda: bool(following.lines))
-    assert following.rows[0]["name"] == "late"
-    following.transport.signalProcess("INT")
-    assert await following.ended == 130
+
+    await follower.wait_for_lines(1)
+    assert follower.rows[0]["name"] == "late"
+    assert await follower.interrupt() == 130
 
 
-async def test_a_query_prints_each_answer(served: ServedNode) -> None:
-    """For people with a last line that counts them; control characters are plain."""
-    served.node.replies = [
-        QueryReply(BOB, None, True),
-        QueryReply(BOB, b"\x1b[31m", False),
-    ]
-    told = await run("query", "uptime", "--timeout", "1", *data(served))
-    assert told.lines == ["bob has it", "bob: \\x1b[31m", "1 have it, 1 answered"]
-    rows = (await run("query", "uptime", "--json", *data(served))).rows
-    assert rows[0] == {"from": "bob", "payload": None, "ack": True}
-    assert len(rows) == 2
-
-
-async def test_a_query_can_be_put_to_some(served: ServedNode) -> None:
-    """By name and by tags; what is no KEY=REGEX is wrong usage."""
-    served.node.replies = [QueryReply(BOB, None, True)]
-    args = ("query", "uptime", "--timeout", "1", "--tag", "role=^web$")
-    told = await run(*args, "--node", "bob", "--node", "eve", *data(served))
-    assert told.lines == ["bob has it", "1 have it, 0 answered"]
-    assert served.node.query_filters[-1] == (("bob", "eve"), {"role": "^web$"})
-    told = await run(*args, "--node", "eve", *data(served))
-    assert told.lines == ["0 have it, 0 answered"]
-    assert (await run("query", "uptime", "--tag", "web", *data(served))).status == 2
-
-
-async def test_keys_are_rotated(served: ServedNode) -> None:
-    """Each step prints what there is then."""
-    for step in ("install", "use"):
-        assert (await run("keys", step, KEY, *data(served))).status == 0
-    (row,) = (await run("keys", "list", "--json", *data(served))).rows
-    assert (row["primary"], row["keys"][KEY], row["members"]) == (KEY, 1, 1)
-    listed = await run("keys", "list", *data(served))
-    assert f"{KEY}  1/1      primary" in listed.lines
-    refused = await run("keys", "remove", KEY, *data(served))
-    assert refused.status == 1
-    assert "use another first" in refused.error_line
-    again = await run("keys", "use", "-", *data(served), stdin=f"{KEY}\n")
-    assert again.status == 0
-    assert (await run("keys", "use", "-", *data(served), stdin="")).status == 2
-
-
-async def test_tags_are_set_and_removed(served: ServedNode) -> None:
-    """Until the next start."""
-    told = await run("tags", "set", "role=web", "a=b=c", *data(served))
-    assert told.lines == ["a=b=c role=web"]
-    (row,) = (await run("tags", "remove", "a", "--json", *data(served))).rows
-    assert row == {"tags": {"role": "web"}}
-
-
-async def test_reachability_fails_when_somebody_is_silent(served: ServedNode) -> None:
-    """So a script need not read it."""
-    assert (await run("reachability", *data(served))).lines == ["alice has acked"]
-    served.node.update_member(FakeNode.member("bob", Status.SUSPECT))
-    silent = await run("reachability", "--json", *data(served))
-    assert silent.rows == [{"acked": ["alice"], "unresponsive": ["bob"]}]
-    assert silent.status == 1
-    assert "1 of 2 living members did not ack: bob" in silent.error_line
-
-
-async def test_rtt_is_of_two_members_or_of_one_and_this_node(
+async def test_query_prints_escaped_replies_followed_by_totals(
     served: ServedNode,
 ) -> None:
-    """In milliseconds."""
-    served.node.update_member(FakeNode.member("bob"))
-    (row,) = (await run("rtt", "bob", "--json", *data(served))).rows
-    assert row == {"from": "bob", "to": "alice", "ms": 12.5}
-    told = await run("rtt", "alice", "bob", *data(served))
-    assert told.lines == ["alice to bob: 12.500 ms"]
+    served.node.replies = [
+        QueryReply(BOB, None, ack=True),
+        QueryReply(BOB, b"\x1b[31m", ack=False),
+    ]
+
+    as_text = await run_on(served, "query", "uptime", "--timeout", "1")
+    as_json = await run_on(served, "query", "uptime", "--json")
+
+    assert as_text.lines == [
+        "bob acknowledged",
+        "bob: \\x1b[31m",
+        "1 acknowledged, 1 responded",
+    ]
+    assert as_json.rows[0] == {"from": "bob", "payload": None, "ack": True}
+    assert len(as_json.rows) == 2
 
 
-async def test_a_node_joins_by_who_is_named(served: ServedNode) -> None:
-    """One answer is enough; none is a failure."""
-    (row,) = (await run("join", "a:7946", "b:1", "--json", *data(served))).rows
-    assert row == {"joined": 1}
-    refused = await run("join", "b:1", *data(served))
-    assert (refused.status, "nobody" in refused.error_line) == (1, True)
+async def test_query_can_be_filtered_by_member_name_and_tag(served: ServedNode) -> None:
+    served.node.replies = [QueryReply(BOB, None, ack=True)]
+    query = ("query", "uptime", "--timeout", "1", "--tag", "role=^web$")
+
+    with_bob = await run_on(served, *query, "--node", "bob", "--node", "eve")
+    assert with_bob.lines == ["bob acknowledged", "1 acknowledged, 0 responded"]
+    assert served.node.query_filters[-1] == (("bob", "eve"), {"role": "^web$"})
+
+    without_bob = await run_on(served, *query, "--node", "eve")
+    assert without_bob.lines == ["0 acknowledged, 0 responded"]
+
+    assert (await run_on(served, "query", "uptime", "--tag", "web")).status == 2

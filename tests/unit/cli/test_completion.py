@@ -1,4 +1,4 @@
-"""What shells complete, and the examples that help shows."""
+"""Tests for shell completion and for the examples in the help text."""
 
 import shlex
 
@@ -8,22 +8,23 @@ import pytest
 from gossipchat.cli.completion import COMPLETION_ENV_VAR, SHELLS
 from gossipchat.cli.examples import EXAMPLES
 from gossipchat.cli.group import gossipchat
-from tests.unit.cli.builders import ENVIRONMENT, Command, run
+from tests.unit.cli.builders import ENVIRONMENT, run
 from tests.unit.frontends.conftest import ServedNode
 
 
-async def completed(monkeypatch: pytest.MonkeyPatch, *words: str) -> list[str]:
-    """What bash is told after *words*, the last of which is begun."""
-    asked = {"COMP_WORDS": shlex.join(words), "COMP_CWORD": str(len(words) - 1)}
-    for name, value in {COMPLETION_ENV_VAR: "bash_complete", **asked}.items():
-        monkeypatch.setitem(ENVIRONMENT, name, value)
-    ran: Command = await run()
-    assert ran.status == 0
-    return [line.removeprefix("plain,") for line in ran.lines if line]
+async def bash_completions(monkeypatch: pytest.MonkeyPatch, *args: str) -> list[str]:
+    """Return the suggestions that bash would receive for the last argument."""
+    words = ["gossipchat", *args]
+    monkeypatch.setitem(ENVIRONMENT, COMPLETION_ENV_VAR, "bash_complete")
+    monkeypatch.setitem(ENVIRONMENT, "COMP_WORDS", shlex.join(words))
+    monkeypatch.setitem(ENVIRONMENT, "COMP_CWORD", str(len(words) - 1))
+    command = await run()
+    assert command.status == 0
+    return [line.removeprefix("plain,") for line in command.lines if line]
 
 
 @pytest.mark.parametrize(
-    ("words", "found"),
+    ("args", "expected"),
     [
         (["say", "lo"], ["lobby"]),
         (["say", "#LO"], ["lobby"]),
@@ -36,46 +37,46 @@ async def completed(monkeypatch: pytest.MonkeyPatch, *words: str) -> list[str]:
         (["node", "--see"], ["--seed"]),
     ],
 )
-async def test_a_shell_completes_what_the_node_knows(
+async def test_bash_completes_commands_options_and_names_from_the_node(
     served: ServedNode,
     monkeypatch: pytest.MonkeyPatch,
-    words: list[str],
-    found: list[str],
+    args: list[str],
+    expected: list[str],
 ) -> None:
-    """Rooms without the # that would begin a comment, names so that they stay one."""
+    """Names are quoted, and rooms omit the "#" that would start a shell comment."""
     node = served.node
     node.receive_message("lobby", "bob", "hello")
     node.receive_message("ops", "bob", "hello")
     node.update_member(node.member("Carl's laptop"))
     node.login("alice", None)
-    data = (
-        ["--data", str(served.data_dir)]
-        if len(words) > 1 and words[0] != "node"
-        else []
-    )
-    asked = ["gossipchat", *words[:1], *data, *words[1:]]
-    assert await completed(monkeypatch, *asked) == found
+    name, *rest = args
+    if rest and name != "node":
+        rest = ["--data", str(served.data_dir), *rest]
+
+    assert await bash_completions(monkeypatch, name, *rest) == expected
 
 
-async def test_without_a_node_nothing_is_completed(
+async def test_completion_without_a_node_succeeds_with_no_suggestions(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """And nothing is complained of."""
-    assert await completed(monkeypatch, "gossipchat", "say", "lo") == []
+    assert await bash_completions(monkeypatch, "say", "lo") == []
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-async def test_each_shell_has_its_script(shell: str) -> None:
+async def test_completion_prints_a_script_for_each_shell(shell: str) -> None:
     assert COMPLETION_ENV_VAR in (await run("completion", shell)).output.decode()
 
 
 @pytest.mark.parametrize("name", EXAMPLES)
-def test_the_example_of_a_command_is_right(name: str) -> None:
-    """Its words are what that command takes, and its help shows it."""
-    command, example = gossipchat.commands[name], EXAMPLES[name]
-    assert command.epilog and example in command.epilog
-    words = example.partition(" < ")[0].removeprefix('eval "$(').removesuffix(')"')
-    program, called, *rest = shlex.split(words)
-    assert (program, called) == ("gossipchat", name)
+def test_example_appears_in_the_help_and_is_a_valid_command_line(name: str) -> None:
+    command = gossipchat.commands[name]
+    example = EXAMPLES[name]
+    assert example in (command.epilog or "")
+
+    without_redirection = example.partition(" < ")[0]
+    command_line = without_redirection.removeprefix('eval "$(').removesuffix(')"')
+    program, subcommand, *args = shlex.split(command_line)
+
+    assert (program, subcommand) == ("gossipchat", name)
     with click.Context(gossipchat) as parent:
-        command.make_context(name, rest, parent)
+        command.make_context(name, args, parent)

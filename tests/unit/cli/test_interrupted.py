@@ -1,68 +1,86 @@
-"""Ends that have nothing to do with what was asked: no traceback, whatever happens."""
+"""Tests that signals and broken standard streams never cause a traceback."""
 
-import os
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
-from tests.unit.cli.builders import GOSSIPCHAT, start
+from tests.unit.cli.builders import GOSSIPCHAT, start_on
 from tests.unit.frontends.conftest import ServedNode
 
-INTERRUPTED = """
-import os, signal, sys
-signal.signal(signal.SIGINT, signal.default_int_handler)  # whoever runs this test
+STDOUT_FD = 1
+STDERR_FD = 2
 
-class Tidying:
-    '''Ctrl-C comes while an import tidies up, where Python drops what is raised.'''
-    def find_spec(self, name, *rest):
+INTERRUPT_DURING_IMPORT = """
+import os, signal, sys
+
+# The test runner may have been started with SIGINT ignored.
+signal.signal(signal.SIGINT, signal.default_int_handler)
+
+class InterruptingFinder:
+    '''Simulate a Ctrl-C at a point where the import system discards exceptions.'''
+    def find_spec(self, name, *args):
         if name == "click":
             try:
                 os.kill(os.getpid(), signal.SIGINT)
             except KeyboardInterrupt:
                 pass
 
-sys.meta_path.insert(0, Tidying())
+sys.meta_path.insert(0, InterruptingFinder())
 from gossipchat.cli.main import main
 main()
 """
 
 
-def test_ctrl_c_counts_however_early_it_comes() -> None:
-    """Exit status 130; a follower that had lost it would go on for ever."""
-    program = (sys.executable, "-c", INTERRUPTED, "version")
-    ran = subprocess.run(program, capture_output=True, timeout=30)
-    assert (ran.returncode, ran.stdout, ran.stderr) == (130, b"", b"")
+def redirected(redirection: str) -> tuple[str, ...]:
+    """Return a command line that runs ``gossipchat`` with a shell redirection."""
+    return ("sh", "-c", f'exec "$@" {redirection}', "sh", *GOSSIPCHAT)
 
 
-def test_a_full_disk_below_the_output_is_one_line() -> None:
-    """Exit status 1: what was to be printed is lost."""
+def test_ctrl_c_during_an_import_exits_with_status_130() -> None:
+    argv = (sys.executable, "-c", INTERRUPT_DURING_IMPORT, "version")
+
+    result = subprocess.run(argv, capture_output=True, timeout=30)
+
+    assert (result.returncode, result.stdout, result.stderr) == (130, b"", b"")
+
+
+def test_output_to_a_full_disk_exits_with_status_1_and_one_line() -> None:
     with Path("/dev/full").open("wb") as full:
-        ran = subprocess.run(
+        result = subprocess.run(
             (*GOSSIPCHAT, "version"), stdout=full, stderr=subprocess.PIPE, timeout=30
         )
-    assert ran.returncode == 1
-    assert ran.stderr.startswith(b"gossipchat: ") and ran.stderr.count(b"\n") == 1
+
+    assert result.returncode == 1
+    assert result.stderr.startswith(b"gossipchat: ")
+    assert result.stderr.count(b"\n") == 1
 
 
-async def test_the_terminal_writes_to_no_full_disk_either(served: ServedNode) -> None:
-    """And it does without what was closed when it was started."""
-    chat = (*GOSSIPCHAT, "chat", "--data", str(served.data_dir))
-    full = start(program=("sh", "-c", 'exec "$@" >/dev/full', "sh", *chat))
-    assert await full.ended == 1
-    assert full.error_line.startswith("gossipchat: ")
-    closed = start(program=("sh", "-c", 'exec "$@" <&- >&-', "sh", *chat))
-    assert await closed.ended == 0
-    assert closed.errors == b""
+async def test_chat_with_output_to_a_full_disk_exits_with_status_1(
+    served: ServedNode,
+) -> None:
+    command = start_on(served, "chat", program=redirected(">/dev/full"))
+
+    assert await command.ended == 1
+    assert command.error_line.startswith("gossipchat: ")
 
 
-@pytest.mark.parametrize("closed", [1, 2])
-def test_a_closed_stream_is_nothing_to_stumble_over(closed: int) -> None:
-    """As if it led to /dev/null: no file that is opened takes its place."""
-    script = 'exec "$@" ' + f"{closed}>&-"
-    command = ("sh", "-c", script, "sh", *GOSSIPCHAT, "status", "--data", "/nowhere")
-    ran = subprocess.run(command, capture_output=True, timeout=30, env=os.environ)
-    assert ran.returncode == 1
-    assert (b"no node runs" in ran.stderr) == (closed == 1)
-    assert b"Traceback" not in ran.stderr
+async def test_chat_with_closed_stdin_and_stdout_exits_cleanly(
+    served: ServedNode,
+) -> None:
+    command = start_on(served, "chat", program=redirected("<&- >&-"))
+
+    assert await command.ended == 0
+    assert command.errors == b""
+
+
+@pytest.mark.parametrize("closed_fd", [STDOUT_FD, STDERR_FD])
+def test_closed_output_stream_behaves_like_dev_null(closed_fd: int) -> None:
+    argv = (*redirected(f"{closed_fd}>&-"), "status", "--data", "/nowhere")
+
+    result = subprocess.run(argv, capture_output=True, timeout=30)
+
+    assert result.returncode == 1
+    assert (b"no node is running" in result.stderr) == (closed_fd == STDOUT_FD)
+    assert b"Traceback" not in result.stderr

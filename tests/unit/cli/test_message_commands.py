@@ -1,100 +1,227 @@
-"""Lines that are about other lines, private ones, and a search."""
+"""Tests for the commands that send and read messages, and list rooms and users."""
 
-from collections.abc import Callable
+import re
 
-from twisted.internet.defer import Deferred, fail
+import pytest
 
-from gossipchat.errors import RateLimitError
-from gossipchat.types import EntryId
-from tests.unit.cli.builders import run
+from tests.unit.cli.builders import run_on
 from tests.unit.frontends.conftest import ServedNode
 
-AN_ID = f"{'0' * 64}/1/1"
+UNKNOWN_ID = f"{'0' * 64}/1/1"
+ID_FIELDS = ["id", "author", "epoch", "seq"]
+ISO_TIME = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z")
 
 
-def data(served: ServedNode) -> tuple[str, str]:
-    return "--data", str(served.data_dir)
+# --- Sending --------------------------------------------------------------------------
 
 
-async def test_people_see_the_newest_text_and_what_was_taken_back(
+@pytest.mark.parametrize("name", ["say", "send"])
+async def test_say_and_its_alias_send_a_message_and_print_a_confirmation(
+    served: ServedNode, name: str
+) -> None:
+    command = await run_on(served, name, "lobby", "hello", "there")
+
+    assert command.lines == ["Sent to lobby."]
+    assert (command.status, command.errors) == (0, b"")
+    assert [message.text for message in served.node.stored_messages] == ["hello there"]
+
+
+async def test_say_with_json_prints_the_message_id(served: ServedNode) -> None:
+    command = await run_on(served, "say", "lobby", "hello", "there", "--json")
+
+    (result,) = command.rows
+    assert list(result) == ID_FIELDS
+    assert result["id"] == f"{result['author']}/{result['epoch']}/{result['seq']}"
+    assert (command.status, command.errors) == (0, b"")
+    assert [message.text for message in served.node.stored_messages] == ["hello there"]
+
+
+async def test_nick_and_token_options_are_passed_to_the_node(
     served: ServedNode,
 ) -> None:
-    """An edit and a redaction show where the line stands."""
-    one, two = (
-        served.node.receive_message("lobby", "al", text) for text in ("helo", "oops")
-    )
-    for words in (["edit", str(one.id), "hello", "all"], ["redact", str(two.id)]):
-        assert (await run(*words, *data(served))).status == 0
-    history = await run("history", "lobby", *data(served))
-    assert [line.partition(" ")[2].partition(" ")[2] for line in history.lines] == [
-        "<al> hello all (edited)",
-        "-- al took this back",
-    ]
+    args = ("me", "#lobby", "waves", "--nick", "zoe", "--token", "t", "--json")
+
+    first = await run_on(served, *args)
+    second = await run_on(served, *args)
+
+    assert first.rows == second.rows
+    (message,) = served.node.stored_messages
+    assert (message.nick, message.kind) == ("zoe", "emote")
 
 
-async def test_a_reaction_prints_the_id_that_takes_it_back(served: ServedNode) -> None:
-    """Like everything that is said."""
-    line = served.node.receive_message("lobby", "al", "hello")
-    (row,) = (await run("react", str(line.id), "+1", *data(served))).rows
-    assert list(row) == ["id", "author", "epoch", "seq"]
+async def test_say_to_a_nick_sends_a_direct_message(served: ServedNode) -> None:
+    assert (await run_on(served, "say", "@bob", "psst")).status == 0
 
-
-async def test_rooms_and_users_are_muted(served: ServedNode) -> None:
-    """Their lines say so; commands show them all the same."""
-    await run("mute", "logs", *data(served))
-    muted = await run("mute", "@cron", *data(served))
-    assert muted.lines == ["muted: #logs, @cron"]
-    served.node.receive_message("logs", "al", "one")
-    served.node.receive_message("lobby", "cron", "two")
-    tail = await run("tail", "--json", *data(served))
-    assert [row["muted"] for row in tail.rows] == ["#logs", "@cron"]
-    assert len((await run("tail", *data(served))).lines) == 2
-    (left,) = (await run("unmute", "@cron", "--json", *data(served))).rows
-    assert left == {"muted": ["#logs"]}
-
-
-async def test_what_is_not_here_is_refused(served: ServedNode) -> None:
-    """Exit status 1: it may come yet."""
-    for words in (["react", AN_ID, "+"], ["edit", AN_ID, "x"], ["redact", AN_ID]):
-        refused = await run(*words, *data(served))
-        assert (refused.status, refused.output) == (1, b"")
-        assert "not here" in refused.error_line
-
-
-async def test_a_private_message_goes_to_a_user(served: ServedNode) -> None:
-    """It stands in the room @nick."""
-    assert (await run("say", "@bob", "psst", *data(served))).status == 0
-    (row,) = (await run("tail", "--json", *data(served))).rows
+    (row,) = (await run_on(served, "tail", "--json")).rows
     assert (row["room"], row["kind"], row["text"]) == ("@bob", "private", "psst")
 
 
-async def test_search_prints_lines(served: ServedNode) -> None:
-    """All words, in one room or in all."""
+async def test_history_shows_edits_and_deletions_in_place(served: ServedNode) -> None:
+    typo = served.node.receive_message("lobby", "al", "helo")
+    regretted = served.node.receive_message("lobby", "al", "oops")
+
+    assert (await run_on(served, "edit", str(typo.id), "hello", "all")).status == 0
+    assert (await run_on(served, "redact", str(regretted.id))).status == 0
+
+    assert (await run_on(served, "history", "lobby")).lines == [
+        "2023-11-14 22:13 <al> hello all (edited)",
+        "2023-11-14 22:13 -- al deleted this message",
+    ]
+
+
+async def test_react_with_json_prints_the_id_of_the_reaction(
+    served: ServedNode,
+) -> None:
+    message = served.node.receive_message("lobby", "al", "hello")
+
+    (result,) = (await run_on(served, "react", str(message.id), "+1", "--json")).rows
+
+    assert list(result) == ID_FIELDS
+
+
+async def test_referring_to_an_unknown_message_exits_with_status_1(
+    served: ServedNode,
+) -> None:
+    """This is not a usage error, because the message may simply not have arrived."""
+    for args in (
+        ["react", UNKNOWN_ID, "+"],
+        ["edit", UNKNOWN_ID, "x"],
+        ["redact", UNKNOWN_ID],
+    ):
+        command = await run_on(served, *args)
+        assert (command.status, command.output) == (1, b"")
+        assert "unknown message" in command.error_line
+
+
+async def test_receipt_lists_the_members_that_have_the_message(
+    served: ServedNode,
+) -> None:
+    as_json = await run_on(served, "receipt", UNKNOWN_ID, "--json")
+    as_text = await run_on(served, "receipt", UNKNOWN_ID)
+
+    assert as_json.rows == [{"have": ["alice"], "of": 1, "members": 1}]
+    assert as_text.lines == ["Delivered to 1 of 1: alice"]
+
+
+# --- Reading --------------------------------------------------------------------------
+
+
+async def test_tail_formats_each_kind_of_message(served: ServedNode) -> None:
+    """The room is included only if the output can cover several rooms."""
+    node = served.node
+    node.receive_message("lobby", "bob", "hello")
+    node.receive_message("lobby", "bob", "waves", kind="emote", late=True)
+    node.receive_message("lobby", "bob", "", kind="open")
+    node.receive_message("lobby", "bob", "news", kind="topic")
+    node.receive_message("lobby", "bob", "two\nlines \x1b[2J")
+
+    one_room = await run_on(served, "tail", "lobby")
+    all_rooms = await run_on(served, "tail")
+
+    assert one_room.lines == [
+        "2023-11-14 22:13 <bob> hello",
+        "2023-11-14 22:13 * bob waves (late)",
+        "2023-11-14 22:13 -- bob set the topic: news",
+        "2023-11-14 22:13 <bob> two",
+        "        lines \\x1b[2J",
+    ]
+    assert all_rooms.lines[0] == "2023-11-14 22:13 #lobby <bob> hello"
+
+
+async def test_tail_and_history_print_the_same_documented_fields(
+    served: ServedNode,
+) -> None:
+    served.node.receive_message("lobby", "bob", "grüße 🌍")
+
+    tail = await run_on(served, "tail", "--json")
+    history = await run_on(served, "history", "lobby", "--json")
+
+    (message,) = tail.rows
+    assert history.rows == [message]
+    fields = "n id author epoch seq room nick kind text time arrived late order"
+    assert set(message) == set(fields.split())
+    assert message["text"] == "grüße 🌍"
+    assert "grüße" in tail.lines[0], "non-ASCII text should not be escaped"
+    assert ISO_TIME.fullmatch(message["time"])
+    assert ISO_TIME.fullmatch(message["arrived"])
+    assert isinstance(message["epoch"], str)
+    assert isinstance(message["seq"], int)
+
+
+async def test_tail_since_and_history_before_select_a_range(served: ServedNode) -> None:
+    for number in range(5):
+        served.node.receive_message("lobby", "bob", f"{number}")
+    before = str(served.node.stored_messages[3].id)
+
+    tail = await run_on(served, "tail", "--since", "3", "--json")
+    page = await run_on(
+        served, "history", "lobby", "--before", before, "--limit", "2", "--json"
+    )
+
+    assert [row["text"] for row in tail.rows] == ["3", "4"]
+    assert [row["text"] for row in page.rows] == ["1", "2"]
+
+
+async def test_search_matches_all_words_and_can_be_limited_to_a_room(
+    served: ServedNode,
+) -> None:
     served.node.receive_message("lobby", "al", "big bad wolf")
     served.node.receive_message("ops", "al", "wolf")
-    found = await run("search", "bad", "wolf", "--json", *data(served))
-    assert [row["text"] for row in found.rows] == ["big bad wolf"]
-    found = await run("search", "wolf", "--room", "ops", "--json", *data(served))
-    assert [row["room"] for row in found.rows] == ["#ops"]
+
+    two_words = await run_on(served, "search", "bad", "wolf", "--json")
+    one_room = await run_on(served, "search", "wolf", "--room", "ops", "--json")
+
+    assert [row["text"] for row in two_words.rows] == ["big bad wolf"]
+    assert [row["room"] for row in one_room.rows] == ["#ops"]
 
 
-async def test_many_lines_wait_for_a_node_that_takes_few(served: ServedNode) -> None:
-    """All are said, in their order, each once, however often they are refused."""
-    say, asked = served.node.say, 0
+async def test_muted_messages_are_flagged_but_still_printed(served: ServedNode) -> None:
+    await run_on(served, "mute", "logs")
+    assert (await run_on(served, "mute", "@cron")).lines == ["Muted: #logs, @cron"]
+    served.node.receive_message("logs", "al", "one")
+    served.node.receive_message("lobby", "cron", "two")
 
-    def reluctant(
-        room: str, text: str, kind: str, nick: str | None, token: str | None
-    ) -> Deferred[EntryId]:
-        nonlocal asked
-        asked += 1
-        if asked % 3 == 0:
-            return fail(RateLimitError("too fast", 0.01))
-        return say(room, text, kind, nick, token)
+    tail = await run_on(served, "tail", "--json")
+    assert [row["muted"] for row in tail.rows] == ["#logs", "@cron"]
+    assert len((await run_on(served, "tail")).lines) == 2
 
-    replacement: Callable[..., Deferred[EntryId]] = reluctant
-    served.node.say = replacement  # type: ignore[method-assign]
-    typed = "".join(f"line {number}\n" for number in range(40))
-    said = await run("say", "lobby", "-", *data(served), stdin=typed)
-    assert (said.status, len(said.rows)) == (0, 40)
-    texts = [line.text for line in served.node.stored_messages]
-    assert texts == [f"line {number}" for number in range(40)]
+    unmute = await run_on(served, "unmute", "@cron", "--json")
+    assert unmute.rows == [{"muted": ["#logs"]}]
+
+
+# --- Rooms and users ------------------------------------------------------------------
+
+
+async def test_rooms_prints_the_documented_fields(served: ServedNode) -> None:
+    served.node.receive_message("lobby", "bob", "news", kind="topic")
+
+    (room,) = (await run_on(served, "rooms", "--json")).rows
+
+    assert set(room) == {"room", "users", "topic", "last"}
+    assert (await run_on(served, "rooms")).lines[1].startswith("#lobby  1")
+
+
+async def test_setting_an_empty_topic_removes_it(served: ServedNode) -> None:
+    served.node.receive_message("lobby", "bob", "news", kind="topic")
+
+    assert (await run_on(served, "topic", "lobby", "")).status == 0
+
+    (room,) = (await run_on(served, "rooms", "--json")).rows
+    assert room["topic"] == ""
+    history = await run_on(served, "history", "lobby")
+    assert history.lines[-1].endswith("-- alice removed the topic")
+
+
+async def test_users_prints_the_documented_fields(served: ServedNode) -> None:
+    served.node.add_user("bob", "b", "garden", away="tea")
+
+    (user,) = (await run_on(served, "users", "--json")).rows
+    table = await run_on(served, "users")
+
+    fields = "nick node rooms away reachable id account real_name bot since"
+    assert set(user) == set(fields.split())
+    assert table.lines[1].split() == ["bob", "b", "#garden", "away:", "tea"]
+
+
+async def test_empty_list_prints_nothing_with_json(served: ServedNode) -> None:
+    assert (await run_on(served, "users", "--json")).output == b""

@@ -1,144 +1,204 @@
-"""Commands between pipes: lines as they come, and ends that come early."""
+"""Tests for commands in a pipeline: streaming input, following and early exits."""
+
+import itertools
+from collections.abc import Callable
 
 import pytest
 from twisted.internet import reactor
+from twisted.internet.defer import Deferred, fail
 
-from gossipchat.errors import RefusedError
+from gossipchat.errors import RateLimitError, RefusedError
 from gossipchat.frontends.socket import SocketFrontend
-from tests.unit.cli.builders import run, start
+from gossipchat.types import EntryId
+from tests.unit.api.builders import numbered_texts
+from tests.unit.cli.builders import run_on, start_on
 from tests.unit.frontends.conftest import ServedNode
 
 
-def data(served: ServedNode) -> tuple[str, str]:
-    return "--data", str(served.data_dir)
+def stored_texts(served: ServedNode) -> list[str]:
+    return [message.text for message in served.node.stored_messages]
 
 
-async def test_say_from_a_pipe_says_each_line_as_it_comes(served: ServedNode) -> None:
-    """And prints its id before the next one is there."""
-    saying = start("say", "lobby", "-", *data(served))
-    for number in (1, 2, 3):
-        saying.write(f"line {number}\n")
-        await saying.until(lambda: len(saying.lines) == number)  # noqa: B023
-    saying.transport.closeStdin()
-    assert await saying.ended == 0
-    assert [line.text for line in served.node.stored_messages] == [
-        "line 1",
-        "line 2",
-        "line 3",
-    ]
-    assert [row["seq"] for row in saying.rows] == [1, 2, 3]
+# --- Sending standard input -----------------------------------------------------------
 
 
-async def test_say_from_a_pipe_takes_many_lines_in_order(served: ServedNode) -> None:
-    """More than may be under way at once; empty ones say nothing; no end needed."""
-    texts = [f"line {number}" for number in range(2000)]
-    said = await run("say", "lobby", "-", *data(served), stdin="\n  \n\n".join(texts))
-    assert said.status == 0
-    assert [line.text for line in served.node.stored_messages] == texts
-    assert [row["seq"] for row in said.rows] == list(range(1, 2001))
-
-
-async def test_a_refused_line_ends_say_with_its_number(served: ServedNode) -> None:
-    """What was said before has its id; nothing is read after it."""
-    saying = start("say", "lobby", "-", *data(served))
-    saying.write("one\n")
-    await saying.until(lambda: len(saying.lines) == 1)
-    served.node.next_error = RefusedError("too fast")
-    saying.write("two\n")
-    assert await saying.ended == 1
-    assert saying.error_line == "gossipchat: line 2 was not said: too fast"
-    assert len(saying.rows) == 1
-
-
-async def test_bytes_that_are_no_text_are_said_as_such(served: ServedNode) -> None:
-    """Nobody could read them; the line is said all the same."""
-    saying = start("say", "lobby", "-", *data(served))
-    saying.transport.write(b"gr\xfc\xdfe\n")
-    saying.transport.closeStdin()
-    assert await saying.ended == 0
-    assert served.node.stored_messages[0].text == "gr��e"
-
-
-async def test_a_line_without_end_is_refused(served: ServedNode) -> None:
-    """Before it fills the memory."""
-    saying = start("say", "lobby", "-", *data(served))
-    saying.write("x" * 100_000)
-    assert await saying.ended == 1
-    assert "line 1 is too long" in saying.error_line
-
-
-async def test_a_reader_that_is_gone_ends_a_follower_silently(
+async def test_say_sends_each_input_line_without_waiting_for_the_next(
     served: ServedNode,
 ) -> None:
-    """Even when nothing is said any more: `tail -f | head -1` comes back."""
-    follower = start("tail", "--since", "0", "--follow", *data(served))
+    command = start_on(served, "say", "lobby", "-", "--json")
+
+    for number in (1, 2, 3):
+        command.write(f"line {number}\n")
+        await command.wait_for_lines(number)
+    command.transport.closeStdin()
+
+    assert await command.ended == 0
+    assert stored_texts(served) == ["line 1", "line 2", "line 3"]
+    assert [row["seq"] for row in command.rows] == [1, 2, 3]
+
+
+async def test_say_sends_a_long_input_in_order_and_skips_blank_lines(
+    served: ServedNode,
+) -> None:
+    """The input exceeds the pipelining window and has no final newline."""
+    texts = numbered_texts(2000)
+
+    command = await run_on(
+        served, "say", "lobby", "-", "--json", stdin="\n  \n\n".join(texts)
+    )
+
+    assert command.status == 0
+    assert stored_texts(served) == texts
+    assert [row["seq"] for row in command.rows] == list(range(1, 2001))
+
+
+async def test_say_without_json_prints_how_many_input_lines_it_sent(
+    served: ServedNode,
+) -> None:
+    command = await run_on(served, "say", "lobby", "-", stdin="one\ntwo\n")
+
+    assert command.lines == ["Sent 2 messages to lobby."]
+
+
+async def test_say_retries_rate_limited_lines_without_reordering_or_duplicates(
+    served: ServedNode,
+) -> None:
+    original_say = served.node.say
+    attempts = itertools.count(1)
+
+    def limit_every_third_attempt(
+        room: str, text: str, kind: str, nick: str | None, token: str | None
+    ) -> Deferred[EntryId]:
+        if next(attempts) % 3 == 0:
+            return fail(RateLimitError("slow down", 0.01))
+        return original_say(room, text, kind, nick, token)
+
+    replacement: Callable[..., Deferred[EntryId]] = limit_every_third_attempt
+    served.node.say = replacement  # type: ignore[method-assign]
+    texts = numbered_texts(40)
+
+    stdin = "".join(f"{text}\n" for text in texts)
+    command = await run_on(served, "say", "lobby", "-", "--json", stdin=stdin)
+
+    assert (command.status, len(command.rows)) == (0, 40)
+    assert stored_texts(served) == texts
+
+
+async def test_say_stops_at_a_refused_line_and_reports_its_number(
+    served: ServedNode,
+) -> None:
+    command = start_on(served, "say", "lobby", "-", "--json")
+    command.write("one\n")
+    await command.wait_for_lines(1)
+
+    served.node.next_error = RefusedError("you are banned")
+    command.write("two\n")
+
+    assert await command.ended == 1
+    assert command.error_line == "gossipchat: line 2 was not sent: you are banned"
+    assert len(command.rows) == 1
+
+
+async def test_say_replaces_invalid_utf8_in_its_input(served: ServedNode) -> None:
+    command = start_on(served, "say", "lobby", "-")
+
+    command.transport.write(b"gr\xfc\xdfe\n")
+    command.transport.closeStdin()
+
+    assert await command.ended == 0
+    assert stored_texts(served) == ["gr\ufffd\ufffde"]
+
+
+async def test_say_rejects_an_overlong_line_before_it_ends(served: ServedNode) -> None:
+    command = start_on(served, "say", "lobby", "-")
+
+    command.write("x" * 100_000)
+
+    assert await command.ended == 1
+    assert "line 1 is too long" in command.error_line
+
+
+# --- Following and exiting early ------------------------------------------------------
+
+
+async def test_idle_follower_exits_silently_when_its_output_is_closed(
+    served: ServedNode,
+) -> None:
+    """``tail -f | head -1`` must return even if no further message arrives."""
+    follower = start_on(served, "tail", "--since", "0", "--follow")
     served.node.receive_message("lobby", "bob", "hello")
-    await follower.until(lambda: len(follower.lines) == 1)
+    await follower.wait_for_lines(1)
+
     follower.transport.closeStdout()
+
     assert await follower.ended == 0
     assert follower.errors == b""
 
 
 @pytest.mark.parametrize(
-    "words",
+    "args",
     [
         ["tail", "--since", "0"],
         ["history", "lobby"],
         ["members"],
         ["say", "lobby", "-"],
+        ["say", "lobby", "-", "--json"],
     ],
-    ids=lambda words: words[0],
+    ids=" ".join,
 )
-async def test_a_closed_pipe_ends_silently(
-    served: ServedNode, words: list[str]
+async def test_command_exits_silently_when_it_writes_to_a_closed_pipe(
+    served: ServedNode, args: list[str]
 ) -> None:
-    """Whoever doesn't want to read on needs no telling."""
-    for number in range(3000):
-        served.node.receive_message("lobby", "bob", f"line {number}")
-    command = start(*words, *data(served))
+    for text in numbered_texts(3000):
+        served.node.receive_message("lobby", "bob", text)
+
+    command = start_on(served, *args)
     command.transport.closeStdout()
     command.write("a line\n" * 100)
     command.transport.closeStdin()
+
     assert await command.ended == 0
     assert command.errors == b""
 
 
-async def test_a_follower_that_is_interrupted_ends_with_130(served: ServedNode) -> None:
-    """Ctrl-C is how a follower ends: no traceback."""
-    follower = start("tail", "--since", "0", "--follow", *data(served))
+async def test_follower_exits_with_status_130_on_ctrl_c(served: ServedNode) -> None:
+    follower = start_on(served, "tail", "--since", "0", "--follow")
     served.node.receive_message("lobby", "bob", "hello")
-    await follower.until(lambda: len(follower.lines) == 1)
-    follower.transport.signalProcess("INT")
-    assert await follower.ended == 130
+    await follower.wait_for_lines(1)
+
+    assert await follower.interrupt() == 130
     assert follower.errors == b""
 
 
-async def test_followers_hear_every_line_once(served: ServedNode) -> None:
-    """From the store and live, while somebody talks; each line is flushed."""
-    for number in range(300):
-        served.node.receive_message("lobby", "bob", f"{number}")
-    follower = start("tail", "lobby", "--since", "100", "-f", "--json", *data(served))
-    said = run("say", "lobby", "-", *data(served), stdin="x\n" * 1000)
-    await said
-    await follower.until(lambda: len(follower.lines) >= 1200)
+async def test_follower_prints_stored_and_new_messages_exactly_once(
+    served: ServedNode,
+) -> None:
+    for text in numbered_texts(300):
+        served.node.receive_message("lobby", "bob", text)
+    follower = start_on(served, "tail", "lobby", "--since", "100", "-f", "--json")
+
+    await run_on(served, "say", "lobby", "-", stdin="x\n" * 1000)
+
+    await follower.wait_for_lines(1200)
     assert [row["n"] for row in follower.rows] == list(range(101, 1301))
-    follower.transport.signalProcess("INT")
-    await follower.ended
+    await follower.interrupt()
 
 
-async def test_a_follower_outlives_a_restart_of_its_node(served: ServedNode) -> None:
-    """It says so, and goes on without gap or repeat."""
-    follower = start("tail", "--since", "0", "--follow", "--json", *data(served))
-    served.node.receive_message("lobby", "bob", "hello")
-    await follower.until(lambda: len(follower.lines) == 1)
+async def test_follower_resumes_without_gaps_or_duplicates_after_a_node_restart(
+    served: ServedNode,
+) -> None:
+    follower = start_on(served, "tail", "--since", "0", "--follow", "--json")
+    served.node.receive_message("lobby", "bob", "before")
+    await follower.wait_for_lines(1)
+
     await served.frontend.stopService()
-    served.node.receive_message("lobby", "bob", "meanwhile")
+    served.node.receive_message("lobby", "bob", "during")
     await follower.until(lambda: b"has stopped" in follower.errors)
     served.frontend = SocketFrontend(served.node, served.path, reactor)
     served.frontend.startService()
-    await follower.until(lambda: len(follower.lines) == 2)
+    await follower.wait_for_lines(2)
     served.node.receive_message("lobby", "bob", "after")
-    await follower.until(lambda: len(follower.lines) == 3)
-    assert [row["text"] for row in follower.rows] == ["hello", "meanwhile", "after"]
-    follower.transport.signalProcess("INT")
-    assert await follower.ended == 130
+    await follower.wait_for_lines(3)
+
+    assert [row["text"] for row in follower.rows] == ["before", "during", "after"]
+    assert await follower.interrupt() == 130

@@ -1,10 +1,11 @@
-"""The client that programs use: what it gives, and what it says when it can't."""
+"""Tests for the blocking API client and its error messages."""
 
 import os
 import select
 import socket
 import threading
-from collections.abc import Callable
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -23,213 +24,245 @@ from gossipchat.errors import (
 )
 from tests.unit.frontends.conftest import ServedNode
 
+NOBODY_UID = 65534
 
-def answering(home: Path, lines: bytes) -> Callable[[], None]:
-    """Something else that listens in *home* and says *lines*; call it to end it."""
-    listener = socket.socket(socket.AF_UNIX)
-    listener.bind(str(home / "api.sock"))
-    listener.listen()
+needs_root = pytest.mark.skipif(
+    os.geteuid() != 0, reason="switching to another user requires root"
+)
 
-    def answer() -> None:
-        guest, _ = listener.accept()
-        with guest:
-            guest.sendall(lines)
 
-    thread = threading.Thread(target=answer)
-    thread.start()
+@contextmanager
+def scripted_server(data_dir: Path, output: bytes) -> Iterator[None]:
+    """Listen on the API socket, send fixed output to one client and disconnect it."""
 
-    def end() -> None:
+    def serve() -> None:
+        client_socket, _ = listener.accept()
+        with client_socket:
+            client_socket.sendall(output)
+
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(str(data_dir / "api.sock"))
+        listener.listen()
+        thread = threading.Thread(target=serve)
+        thread.start()
+        yield
         thread.join()
-        listener.close()
-
-    return end
 
 
-async def ask(served: ServedNode, do: str, **arguments: object) -> dict[str, object]:
-    def asking() -> dict[str, object]:
+@contextmanager
+def socket_of_another_user(data_dir: Path) -> Iterator[None]:
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(str(data_dir / "api.sock"))
+        os.seteuid(NOBODY_UID)
+        try:
+            listener.listen()  # The kernel records the credentials at this point.
+        finally:
+            os.seteuid(0)
+        yield
+
+
+async def request(served: ServedNode, do: str, **fields: object) -> dict[str, object]:
+    """Make a request from a thread, so that the reactor can serve it."""
+
+    def blocking_request() -> dict[str, object]:
         with connect(served.data_dir) as client:
-            return client.request(do, **arguments)
+            return client.request(do, **fields)
 
-    return await deferToThread(asking)
+    return await deferToThread(blocking_request)
 
 
-async def test_an_answer_is_the_object(served: ServedNode) -> None:
-    """None of the envelope."""
-    said = await ask(served, "say", room="lobby", text="grüße 🌍", nick=None)
-    assert said["seq"] == 1
+async def test_request_returns_the_result_without_the_envelope(
+    served: ServedNode,
+) -> None:
+    result = await request(served, "say", room="lobby", text="grüße 🌍", nick=None)
+
+    assert result["seq"] == 1
     assert served.node.stored_messages[0].text == "grüße 🌍"
 
 
 @pytest.mark.parametrize(
-    ("do", "arguments", "error"),
+    ("request_name", "fields", "error_class"),
     [
         ("say", {"room": "a b", "text": "x"}, UsageError),
         ("forget", {"name": "nobody"}, RefusedError),
         ("dance", {}, UnsupportedError),
     ],
 )
-async def test_an_error_is_raised_in_its_class(
-    served: ServedNode, do: str, arguments: dict[str, object], error: type[Exception]
+async def test_error_response_raises_the_matching_exception(
+    served: ServedNode,
+    request_name: str,
+    fields: dict[str, object],
+    error_class: type[Exception],
 ) -> None:
-    """So the caller knows whose fault it is."""
-    with pytest.raises(error):
-        await ask(served, do, **arguments)
+    with pytest.raises(error_class):
+        await request(served, request_name, **fields)
 
 
-async def test_a_store_that_fails_is_a_store_error(served: ServedNode) -> None:
-    """With the node's text."""
+async def test_store_failure_raises_store_error_with_the_nodes_message(
+    served: ServedNode,
+) -> None:
     served.node.next_error = StoreError("the disk is full")
+
     with pytest.raises(StoreError, match="the disk is full"):
-        await ask(served, "say", room="lobby", text="x")
+        await request(served, "say", room="lobby", text="x")
 
 
-async def test_a_stream_closed_early_is_stopped(served: ServedNode) -> None:
-    """And the connection goes on."""
+async def test_closing_a_stream_early_stops_it_and_keeps_the_connection_usable(
+    served: ServedNode,
+) -> None:
     for _ in range(3):
         served.node.receive_message("lobby", "bob", "x")
 
-    def look() -> None:
+    def read_one_message() -> None:
         with connect(served.data_dir) as client:
             stream = client.stream("tail", since=0, follow=True)
             assert next(stream)["n"] == 1
             stream.close()  # type: ignore[attr-defined]
             assert client.request("version")["v"] == 1
 
-    await deferToThread(look)
+    await deferToThread(read_one_message)
+
     assert served.node.watchers == 0
 
 
-async def test_what_came_while_sending_is_unread(served: ServedNode) -> None:
-    """The socket itself has nothing more to tell then, so select alone would wait."""
+async def test_responses_that_arrive_during_send_are_reported_as_buffered(
+    served: ServedNode,
+) -> None:
+    """They have already left the socket, so ``select`` would not report them."""
 
-    def flood() -> int:
-        """How many answers are missing."""
+    def count_missing_responses() -> int:
         with connect(served.data_dir) as client:
-            asked = 0
+            pending = 0
             while not client.has_buffered_responses:
                 client.send("version")
-                asked += 1
-            while asked and (
+                pending += 1
+            while pending and (
                 client.has_buffered_responses or select.select([client], [], [], 20)[0]
             ):
-                asked -= len(client.receive())
-            return asked
+                pending -= len(client.receive())
+            return pending
 
-    assert await deferToThread(flood) == 0
+    assert await deferToThread(count_missing_responses) == 0
 
 
-async def test_a_node_that_ends_is_told(served: ServedNode) -> None:
-    """With what to do."""
-
-    listed: Deferred[None] = Deferred()
-    loop: Any = reactor
+async def test_stream_raises_an_error_when_the_node_stops(served: ServedNode) -> None:
+    stream_started: Deferred[None] = Deferred()
+    threaded_reactor: Any = reactor
 
     def follow() -> None:
         with connect(served.data_dir) as client:
             members = client.stream("members", follow=True)
             next(members)
-            loop.callFromThread(listed.callback, None)
+            threaded_reactor.callFromThread(stream_started.callback, None)
             for _ in members:
                 client.send("version")
 
     following = deferToThread(follow)
-    await listed
+    await stream_started
+
     await served.frontend.stopService()
+
     with pytest.raises(RefusedError, match="has stopped"):
         await following
 
 
-async def test_waiting_ends_when_nobody_reads_our_output(served: ServedNode) -> None:
-    """``tail --follow | head`` doesn't wait for a next line that may never come."""
-    reading, writing = os.pipe()
+async def test_idle_stream_raises_broken_pipe_when_the_output_is_closed(
+    served: ServedNode,
+) -> None:
+    """``tail --follow | head`` must exit without waiting for another message."""
+    read_fd, write_fd = os.pipe()
 
     def follow() -> None:
         with connect(served.data_dir) as client:
-            client.output_fd = writing
+            client.output_fd = write_fd
             for _ in client.stream("tail", follow=True):
-                raise AssertionError("nothing was said")
+                raise AssertionError("no message was sent")
 
     following = deferToThread(follow)
-    os.close(reading)
+    os.close(read_fd)
+
     with pytest.raises(BrokenPipeError):
         await following
-    os.close(writing)
+    os.close(write_fd)
 
 
-def test_where_no_node_runs_it_says_how_to_start_one(tmp_path: Path) -> None:
-    """A folder, or none at all."""
-    for data in (tmp_path, tmp_path / "none"):
-        with pytest.raises(NodeNotRunningError, match=f"gossipchat node --data {data}"):
-            connect(data)
+def test_connecting_without_a_node_explains_how_to_start_one(tmp_path: Path) -> None:
+    for data_dir in (tmp_path, tmp_path / "missing"):
+        hint = f"gossipchat node --data {data_dir}"
+        with pytest.raises(NodeNotRunningError, match=hint):
+            connect(data_dir)
 
 
-def test_a_path_that_is_too_long_has_its_sentence(tmp_path: Path) -> None:
-    """The kernel's own error would name no remedy."""
+def test_overlong_socket_path_raises_an_error_that_states_the_limit(
+    tmp_path: Path,
+) -> None:
     with pytest.raises(UsageError, match="107"):
         connect(tmp_path / ("long" * 30))
 
 
 @pytest.mark.parametrize(
-    ("line", "word"),
+    ("greeting", "expected_text"),
     [
         (b'{"gossipchat":"9.0.0","v":2}\n', "newer"),
         (b'{"gossipchat":"0.0.1","v":0}\n', "older"),
-        (b"HTTP/1.1 400 Bad Request\n", "no gossipchat"),
-        (b"[]\n", "no gossipchat"),
-        (b"", "let nobody in"),
+        (b"HTTP/1.1 400 Bad Request\n", "not a gossipchat node"),
+        (b"[]\n", "not a gossipchat node"),
+        (b"", "closed the connection immediately"),
     ],
 )
-def test_who_speaks_otherwise_is_refused(
-    tmp_path: Path, line: bytes, word: str
+def test_incompatible_greeting_is_rejected(
+    tmp_path: Path, greeting: bytes, expected_text: str
 ) -> None:
-    """Too new, too old, or something else altogether."""
-    end = answering(tmp_path, line)
-    with pytest.raises(RefusedError, match=word):
+    with (
+        scripted_server(tmp_path, greeting),
+        pytest.raises(RefusedError, match=expected_text),
+    ):
         connect(tmp_path)
-    end()
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can play two users")
-def test_who_does_not_own_the_directory_is_told_nothing(tmp_path: Path) -> None:
-    """Whoever may write there could put a socket of their own into the node's place."""
-    with socket.socket(socket.AF_UNIX) as listener:
-        listener.bind(str(tmp_path / "api.sock"))
-        os.seteuid(65534)
-        try:
-            listener.listen()
-        finally:
-            os.seteuid(0)
-        with pytest.raises(RefusedError, match="belongs to user 65534"):
-            connect(tmp_path)
+@needs_root
+def test_socket_of_a_user_who_does_not_own_the_directory_is_rejected(
+    tmp_path: Path,
+) -> None:
+    """Anyone who can write to the directory could impersonate the node."""
+    with (
+        socket_of_another_user(tmp_path),
+        pytest.raises(RefusedError, match=f"belongs to user {NOBODY_UID}"),
+    ):
+        connect(tmp_path)
 
 
-def test_unknown_fields_are_skipped(tmp_path: Path) -> None:
-    """A newer node may say more."""
-    end = answering(tmp_path, b'{"gossipchat":"0.2.0","v":1,"colour":"blue"}\n')
-    with connect(tmp_path) as client:
+def test_unknown_fields_in_the_greeting_are_ignored(tmp_path: Path) -> None:
+    greeting = b'{"gossipchat":"0.2.0","v":1,"color":"blue"}\n'
+
+    with scripted_server(tmp_path, greeting), connect(tmp_path) as client:
         assert isinstance(client, Client)
-    end()
 
 
-def test_the_default_folder_follows_xdg(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A relative XDG_DATA_HOME counts as none, says the standard."""
+def test_default_data_dir_uses_xdg_data_home_only_if_it_is_absolute(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setenv("HOME", "/home/al")
+
     monkeypatch.setenv("XDG_DATA_HOME", "/data")
     assert default_data_dir() == Path("/data/gossipchat")
+
     monkeypatch.setenv("XDG_DATA_HOME", "data")
     assert default_data_dir() == Path("/home/al/.local/share/gossipchat")
+
     monkeypatch.delenv("XDG_DATA_HOME")
     assert default_data_dir() == Path("/home/al/.local/share/gossipchat")
 
 
-def test_a_user_without_a_home_has_a_default_folder_too(
+def test_default_data_dir_works_for_a_user_without_a_home_directory(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """In a container: whoever names a folder needs no other."""
+    """This happens in containers, and must not break commands that pass --data."""
 
-    def nowhere() -> Path:
+    def no_home() -> Path:
         raise RuntimeError("Could not determine home directory.")
 
     monkeypatch.delenv("XDG_DATA_HOME", raising=False)
-    monkeypatch.setattr(Path, "home", nowhere)
+    monkeypatch.setattr(Path, "home", no_home)
+
     assert default_data_dir() == Path("/.local/share/gossipchat")

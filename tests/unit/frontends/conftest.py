@@ -1,4 +1,4 @@
-"""A face that answers on a real socket."""
+"""A fixture that serves a fake node on a real Unix socket."""
 
 import shutil
 import tempfile
@@ -13,21 +13,22 @@ from tests.fakes import FakeNode
 
 
 class ServedNode:
-    """A node in memory whose socket is in ``home``."""
+    """A fake node and the frontend that serves it in ``data_dir``."""
 
-    def __init__(self, home: Path) -> None:
-        self.data_dir = home
+    def __init__(self, data_dir: Path) -> None:
+        self.data_dir = data_dir
         self.node = FakeNode()
-        self.path = home / "api.sock"
+        self.path = data_dir / "api.sock"
         self.frontend = SocketFrontend(self.node, self.path, reactor)
 
 
 @pytest_twisted.async_yield_fixture
 async def served() -> AsyncIterator[ServedNode]:
-    """Answers from start to end of a test."""
-    made = ServedNode(Path(tempfile.mkdtemp(prefix="gc-", dir="/tmp")))
-    made.frontend.startService()
-    yield made
-    if made.frontend.running:
-        await made.frontend.stopService()
-    shutil.rmtree(made.data_dir)
+    """Serve a fake node for the duration of a test."""
+    # pytest's tmp_path can be too long for a Unix socket.
+    served_node = ServedNode(Path(tempfile.mkdtemp(prefix="gc-", dir="/tmp")))
+    served_node.frontend.startService()
+    yield served_node
+    if served_node.frontend.running:
+        await served_node.frontend.stopService()
+    shutil.rmtree(served_node.data_dir)

@@ -1,8 +1,9 @@
-"""The socket itself: who can reach it, how long it is there, how it ends."""
+"""Tests for the API socket: permissions, lifetime, shutdown and connection limits."""
 
 import json
 import os
 import socket
+import stat
 from pathlib import Path
 
 import pytest
@@ -22,178 +23,206 @@ from tests.fakes import FakeNode
 from tests.unit.frontends.conftest import ServedNode
 
 
-def raw(path: Path) -> socket.socket:
-    """A connection by hand."""
-    made = socket.socket(socket.AF_UNIX)
-    made.settimeout(20)
-    made.connect(str(path))
-    return made
+def raw_connection(path: Path) -> socket.socket:
+    sock = socket.socket(socket.AF_UNIX)
+    sock.settimeout(20)
+    sock.connect(str(path))
+    return sock
 
 
-def read_to_end(made: socket.socket) -> list[dict[str, object]]:
-    """All lines until the node closes."""
-    with made, made.makefile("rb") as lines:
+def read_until_closed(sock: socket.socket) -> list[dict[str, object]]:
+    with sock, sock.makefile("rb") as lines:
         return [json.loads(line) for line in lines]
 
 
-async def test_only_this_user_can_connect(served: ServedNode) -> None:
-    """0600, whatever the umask says."""
-    assert served.path.stat().st_mode & 0o777 == 0o600
+def permissions(path: Path) -> int:
+    return stat.S_IMODE(path.stat().st_mode)
+
+
+async def round_trip(served: ServedNode) -> None:
+    """Make a request on a new connection, so that the node handles earlier input."""
+
+    def request_version() -> None:
+        with connect(served.data_dir) as client:
+            client.request("version")
+
+    await deferToThread(request_version)
+
+
+async def test_socket_has_mode_0600_regardless_of_the_umask(served: ServedNode) -> None:
+    assert permissions(served.path) == 0o600
     await served.frontend.stopService()
-    before = os.umask(0)
+
+    previous_umask = os.umask(0)
     try:
         served.frontend.startService()
-        assert os.umask(0) == 0
+        assert os.umask(0) == 0, "the umask was not restored"
     finally:
-        os.umask(before)
-    assert served.path.stat().st_mode & 0o777 == 0o600
+        os.umask(previous_umask)
+
+    assert permissions(served.path) == 0o600
 
 
-async def test_the_socket_goes_when_the_face_stops(served: ServedNode) -> None:
-    """Nobody waits for a node that is gone."""
+async def test_socket_is_removed_when_the_service_stops(served: ServedNode) -> None:
     await served.frontend.stopService()
+
     assert not served.path.exists()
 
 
-async def test_a_socket_that_somebody_removed_is_no_trouble(served: ServedNode) -> None:
-    """The stop goes on."""
+async def test_service_stops_cleanly_if_the_socket_was_deleted(
+    served: ServedNode,
+) -> None:
     served.path.unlink()
+
     await served.frontend.stopService()
+
     assert not served.path.exists()
 
 
-async def test_a_socket_that_was_deleted_is_made_anew(served: ServedNode) -> None:
-    """By a cleaner of /tmp, say; who was connected goes on."""
-    before = await deferToThread(connect, served.data_dir)
+async def test_deleted_socket_is_recreated_and_existing_clients_stay_connected(
+    served: ServedNode,
+) -> None:
+    old_client = await deferToThread(connect, served.data_dir)
+
     served.path.unlink()
     while not served.path.is_socket():
         await deferLater(reactor, 0.05)
-    assert served.path.stat().st_mode & 0o777 == 0o600
-    for client in (before, await deferToThread(connect, served.data_dir)):
+
+    assert permissions(served.path) == 0o600
+    new_client = await deferToThread(connect, served.data_dir)
+    for client in (old_client, new_client):
         with client:
             assert await deferToThread(client.request, "version")
 
 
-async def test_a_socket_left_behind_is_replaced(served: ServedNode) -> None:
-    """After kill -9 the next start needs no help."""
+async def test_stale_socket_from_a_killed_node_is_replaced(served: ServedNode) -> None:
     await served.frontend.stopService()
-    left = socket.socket(socket.AF_UNIX)
-    left.bind(str(served.path))
-    left.close()
+    with socket.socket(socket.AF_UNIX) as stale:
+        stale.bind(str(served.path))
+
     served.frontend.startService()
-    hello = await deferToThread(lambda: connect(served.data_dir).hello)
-    assert hello["name"] == "alice"
+
+    with await deferToThread(connect, served.data_dir) as client:
+        assert client.hello["name"] == "alice"
 
 
-def test_a_file_in_the_way_is_not_removed(tmp_path: Path) -> None:
-    """It may be somebody's."""
+def test_regular_file_at_the_socket_path_is_not_removed(tmp_path: Path) -> None:
     path = tmp_path / "api.sock"
     path.write_text("precious", encoding="ascii")
-    with pytest.raises(StoreError, match=r"api\.sock.*no socket"):
+
+    with pytest.raises(StoreError, match=r"api\.sock.*not a socket"):
         SocketFrontend(FakeNode(), path).startService()
+
     assert path.read_text(encoding="ascii") == "precious"
 
 
-def test_a_folder_that_is_not_there_is_told(tmp_path: Path) -> None:
-    """One sentence with the path."""
+def test_missing_directory_raises_an_error_that_names_the_path(tmp_path: Path) -> None:
     with pytest.raises(StoreError, match=r"nowhere/api\.sock"):
         SocketFrontend(FakeNode(), tmp_path / "nowhere" / "api.sock").startService()
 
 
-async def test_a_stop_hands_over_what_was_sent(served: ServedNode) -> None:
-    """The answer to leave arrives, though the node ends right after it."""
+async def test_response_to_leave_is_delivered_before_the_service_stops(
+    served: ServedNode,
+) -> None:
     stopping: list[Deferred[None]] = []
 
-    def and_stop() -> Deferred[None]:
+    def leave_and_stop() -> Deferred[None]:
         deferLater(reactor, 0, lambda: stopping.append(served.frontend.stopService()))
         return succeed(None)
 
-    def leave() -> list[dict[str, object]]:
-        made = raw(served.path)
-        made.sendall(b'{"v":1,"id":1,"do":"leave"}\n')
-        return read_to_end(made)
+    def request_leave() -> list[dict[str, object]]:
+        sock = raw_connection(served.path)
+        sock.sendall(b'{"v":1,"id":1,"do":"leave"}\n')
+        return read_until_closed(sock)
 
-    served.node.leave = and_stop  # type: ignore[method-assign]
-    got = await deferToThread(leave)
+    served.node.leave = leave_and_stop  # type: ignore[method-assign]
+
+    _greeting, *responses = await deferToThread(request_leave)
+
     await stopping[0]
-    assert got[1:] == [{"id": 1, "ok": {}}]
+    assert responses == [{"id": 1, "ok": {}}]
 
 
-async def test_a_stop_does_not_wait_for_who_does_not_read(served: ServedNode) -> None:
-    """A second, and they are cut off."""
-    stuck = raw(served.path)
+async def test_stopping_aborts_a_client_that_is_not_reading(served: ServedNode) -> None:
+    stuck = raw_connection(served.path)
     stuck.sendall(b'{"v":1,"id":1,"do":"tail","since":0}\n')
-    await deferToThread(lambda: connect(served.data_dir).request("version"))
+    await round_trip(served)
     for _ in range(2000):
         served.node.receive_message("lobby", "bob", "x" * 1000)
     await deferToThread(
         stuck.sendall, b'{"v":1,"id":2,"do":"tail","since":0,"follow":true}\n'
     )
-    await deferToThread(lambda: connect(served.data_dir).request("version"))
+    await round_trip(served)
+
     await served.frontend.stopService()
+
     stuck.close()
     assert served.node.watchers == 0
 
 
-async def test_input_that_ends_is_answered_first(served: ServedNode) -> None:
-    """``echo REQUEST | nc -U api.sock`` works."""
+async def test_half_closed_client_receives_all_responses_before_the_node_closes(
+    served: ServedNode,
+) -> None:
+    """This is what ``echo REQUEST | nc -U api.sock`` relies on."""
 
-    def ask() -> list[dict[str, object]]:
-        made = raw(served.path)
-        made.sendall(b'{"v":1,"id":1,"do":"tail","since":0}\n')
-        made.sendall(b'{"v":1,"id":2,"do":"tail","follow":true}\n')
-        made.shutdown(socket.SHUT_WR)
-        return read_to_end(made)
+    def send_and_half_close() -> list[dict[str, object]]:
+        sock = raw_connection(served.path)
+        sock.sendall(b'{"v":1,"id":1,"do":"tail","since":0}\n')
+        sock.sendall(b'{"v":1,"id":2,"do":"tail","follow":true}\n')
+        sock.shutdown(socket.SHUT_WR)
+        return read_until_closed(sock)
 
     for _ in range(1000):
         served.node.receive_message("lobby", "bob", "x" * 1000)
-    got = await deferToThread(ask)
-    assert [line["id"] for line in got[1:-1]] == [1] * 1000
-    assert got[-1] == {"id": 1, "end": True}
+
+    _greeting, *messages, end = await deferToThread(send_and_half_close)
+
+    assert [response["id"] for response in messages] == [1] * 1000
+    assert end == {"id": 1, "end": True}
     assert served.node.watchers == 0
 
 
-async def test_a_full_node_answers_short_questions_until_it_is_fuller_still(
+async def test_status_works_at_the_connection_limit_until_the_overflow_is_full(
     served: ServedNode,
 ) -> None:
-    """Nobody should restart a sound node because its ``status`` has no answer."""
+    """A failed health check would get a working node restarted."""
+    sockets: list[socket.socket] = []
 
-    def fill() -> tuple[list[socket.socket], str]:
-        inside = []
-        for _ in range(MAX_CONNECTIONS):
-            inside.append(raw(served.path))
-            assert inside[-1].recv(1)
+    def open_connections(count: int) -> None:
+        for _ in range(count):
+            sockets.append(raw_connection(served.path))
+            assert sockets[-1].recv(1)
+
+    def exceed_limits() -> str:
+        open_connections(MAX_CONNECTIONS)
         with connect(served.data_dir) as client:
             assert client.request("status")
-            for _ in range(MAX_OVERFLOW_CONNECTIONS - 1):
-                inside.append(raw(served.path))
-                assert inside[-1].recv(1)
-            with pytest.raises(RefusedError) as refused:
+            open_connections(MAX_OVERFLOW_CONNECTIONS - 1)
+            with pytest.raises(RefusedError) as refusal:
                 connect(served.data_dir)
-        return inside, str(refused.value)
+        return str(refusal.value)
 
-    inside, heard = await deferToThread(fill)
-    for made in inside:
-        made.close()
-    assert "the node runs, but 128 programs are connected" in heard
+    error_text = await deferToThread(exceed_limits)
+
+    for sock in sockets:
+        sock.close()
+    assert "the node is running, but has reached its limit of 128 clients" in error_text
 
 
-async def test_a_follower_misses_nothing_and_hears_nothing_twice(
+async def test_follower_sees_no_gaps_or_duplicates_while_messages_keep_arriving(
     served: ServedNode,
 ) -> None:
-    """While lines come all the time, from the store and then live."""
     for number in range(500):
         served.node.receive_message("lobby", "bob", f"{number}")
 
     def follow() -> list[int]:
         with connect(served.data_dir) as client:
             numbers = []
-            for line in client.stream("tail", since=100, follow=True):
-                numbers.append(line["n"])
-                if line["n"] < 1500:
-                    client.send("say", room="lobby", text="more")
-                if line["n"] == 1500:
+            for message in client.stream("tail", since=100, follow=True):
+                numbers.append(message["n"])
+                if message["n"] == 1500:
                     return numbers
-        raise AssertionError("the stream ended")
+                client.send("say", room="lobby", text="more")
+        raise AssertionError("the stream ended early")
 
     assert await deferToThread(follow) == list(range(101, 1501))

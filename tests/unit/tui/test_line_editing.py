@@ -1,0 +1,57 @@
+"""Tests for the line editor of the terminal UI's plain mode."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from gossipchat.client.formatting import display_width
+from gossipchat.tui.plain import Typing, tail_of
+
+
+@pytest.mark.parametrize(
+    ("keys", "submitted_lines", "remaining_text"),
+    [
+        (b"hello\r", ["hello"], ""),
+        (b"one\ntwo\nthr", ["one", "two"], "thr"),
+        ("grüße".encode(), [], "grüße"),
+        (b"helx\x7flo\b\x08\r", ["hel"], ""),
+        (b"\x7f\x7f", [], ""),
+        (b"away\x15stay", [], "stay"),
+        (b"two words\x17", [], "two "),
+        (b"one\x17", [], ""),
+        (b"a\x1b[Ab\x1bOHc\x1b[1;5Cd\x1bxe", [], "abcde"),
+        (b"\ta\tb\x01", [], "\ta\tb"),
+        (b"\xff", [], "\ufffd"),
+    ],
+)
+def test_editing_keys_have_the_same_effect_together_or_byte_by_byte(
+    keys: bytes, submitted_lines: list[str], remaining_text: str
+) -> None:
+    together = Typing()
+    bytewise = Typing()
+
+    lines_together = together.keys(keys)
+    lines_bytewise = [line for key in keys for line in bytewise.keys(bytes([key]))]
+
+    assert lines_together == lines_bytewise == submitted_lines
+    assert together.text == bytewise.text == remaining_text
+
+
+def test_ctrl_d_ends_the_input_only_on_an_empty_line() -> None:
+    editor = Typing()
+
+    editor.keys(b"text\x04")
+    assert not editor.ended
+
+    editor.keys(b"\x15\x04")
+    assert editor.ended
+
+
+@given(st.text(), st.integers(-2, 20))
+def test_visible_input_is_the_longest_suffix_that_fits(text: str, columns: int) -> None:
+    visible = tail_of(text, columns)
+
+    assert text.endswith(visible)
+    assert not visible or display_width(visible) <= columns
+    one_character_longer = text[len(text) - len(visible) - 1 :]
+    assert visible == text or display_width(one_character_longer) > columns
