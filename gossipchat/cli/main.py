@@ -80,6 +80,12 @@ def _run_command(args: Sequence[str]) -> int:
             gossipchat.invoke(context)
     except click.exceptions.Exit as exc:
         return exc.exit_code
+    except click.Abort as exc:
+        # Click raises this when the user declines a prompt or presses Ctrl-C at one.
+        if isinstance(exc.__context__, KeyboardInterrupt):
+            return EXIT_INTERRUPTED
+        _print_error("gossipchat: canceled")
+        return EXIT_FAILURE
     except click.ClickException as exc:
         failed_context = getattr(exc, "ctx", None)
         command = failed_context.command_path if failed_context else "gossipchat"

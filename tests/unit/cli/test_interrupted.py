@@ -1,10 +1,12 @@
 """Tests that signals and broken standard streams never cause a traceback."""
 
+import os
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+from twisted.internet.threads import deferToThread
 
 from tests.unit.cli.builders import GOSSIPCHAT, start_on
 from tests.unit.frontends.conftest import ServedNode
@@ -73,6 +75,25 @@ async def test_chat_with_closed_stdin_and_stdout_exits_cleanly(
 
     assert await command.ended == 0
     assert command.errors == b""
+
+
+async def test_declining_a_confirmation_prompt_exits_with_status_1(
+    served: ServedNode,
+) -> None:
+    """The fake node listens on loopback, so ``invite`` offers to restart it."""
+    keyboard_fd, terminal_fd = os.openpty()
+    os.write(keyboard_fd, b"n\n")
+    argv = (*GOSSIPCHAT, "invite", "--data", str(served.data_dir))
+
+    result = await deferToThread(
+        lambda: subprocess.run(argv, stdin=terminal_fd, capture_output=True, timeout=30)
+    )
+
+    os.close(keyboard_fd)
+    os.close(terminal_fd)
+    assert result.returncode == 1
+    assert result.stderr.endswith(b"gossipchat: canceled\n")
+    assert served.node.restarts == 0
 
 
 @pytest.mark.parametrize("closed_fd", [STDOUT_FD, STDERR_FD])
