@@ -248,12 +248,14 @@ class Client:
 
         Raises:
             NodeNotRunningError: The node has not restarted yet.
+            RefusedError: The new process fails the checks that ``connect`` makes.
         """
         self.close()
         self._responses.clear()
         self._partial_line.clear()
         self.hello = {}
         self._socket = _open_socket(self._data_dir)
+        self.check_peer_user()
         self.read_greeting()
 
     def wait_for_node(self, timeout: float = RECONNECT_TIMEOUT) -> None:

@@ -232,6 +232,21 @@ def test_socket_of_a_user_who_does_not_own_the_directory_is_rejected(
         connect(tmp_path)
 
 
+@needs_root
+def test_reconnecting_also_rejects_the_socket_of_another_user(tmp_path: Path) -> None:
+    """An impostor could take over the socket while the node is restarting."""
+    with scripted_server(tmp_path, b'{"gossipchat":"0.1.0","v":1}\n'):
+        client = connect(tmp_path)
+    (tmp_path / "api.sock").unlink()
+
+    with (
+        client,
+        socket_of_another_user(tmp_path),
+        pytest.raises(RefusedError, match=f"belongs to user {NOBODY_UID}"),
+    ):
+        client.reconnect()
+
+
 def test_unknown_fields_in_the_greeting_are_ignored(tmp_path: Path) -> None:
     greeting = b'{"gossipchat":"0.2.0","v":1,"color":"blue"}\n'
 
