@@ -236,7 +236,7 @@ class FakeNode(ChatNode):
         token: str | None,
         tags: str = "",
     ) -> Deferred[EntryId]:
-        return execute(self._send, room, text, kind, nick, token)
+        return execute(self._store_local_message, room, text, kind, nick, token)
 
     def refer(
         self,
@@ -263,7 +263,7 @@ class FakeNode(ChatNode):
         """Report that this node has the message and is the only member."""
         return succeed(Receipt(have=(NodeName(self.name),), of=1, members=1))
 
-    def _send(
+    def _store_local_message(
         self, room: str, text: str, kind: str, nick: str | None, token: str | None
     ) -> EntryId:
         error = self.next_error
@@ -634,36 +634,36 @@ class FakeSession(UserSession):
         self._user = user
         self.nick = user.nick
         self.account = user.account
-        self._update(since_ms=node.wall_ms)
+        self._apply(since_ms=node.wall_ms)
 
     def rename(self, nick: str) -> None:
         self.nick = nick
-        self._update(nick=nick)
+        self._apply(nick=nick)
 
     def describe(
         self, real: str | None, bot: bool | None, modes: str | None = None
     ) -> None:
         """Update the profile. User modes are ignored."""
-        self._update(
+        self._apply(
             real=self._user.real if real is None else real,
             bot=self._user.bot if bot is None else bot,
         )
 
     def join(self, room: str, key: str | None = None) -> None:
         if not room.startswith("&"):
-            self._update(rooms=tuple(sorted({*self._user.rooms, room_name(room)})))
+            self._apply(rooms=tuple(sorted({*self._user.rooms, room_name(room)})))
 
     def part(self, room: str, reason: str | None = None) -> None:
         remaining = set(self._user.rooms) - {room_name(room)}
-        self._update(reason, rooms=tuple(sorted(remaining)))
+        self._apply(reason, rooms=tuple(sorted(remaining)))
 
     def away(self, reason: str | None) -> None:
-        self._update(away=reason)
+        self._apply(away=reason)
 
     def end(self, reason: str | None = None) -> None:
         if self._user.here:
-            self._update(reason, here=False)
+            self._apply(reason, here=False)
 
-    def _update(self, reason: str | None = None, **changes: object) -> None:
+    def _apply(self, reason: str | None = None, **changes: object) -> None:
         self._user = replace(self._user, reason=reason, **changes)
         self._node.update_user(self._user)
