@@ -116,9 +116,13 @@ class BroadcastQueue:
                 # Skip the other messages with this transmit count that are too long.
                 max_length = room - LENGTH_BYTES
                 index = bisect_left(self._items, (item.transmits, -max_length))
-        for item in chosen:
-            if item.transmits + 1 < max_transmits:
-                self._add(item._replace(transmits=item.transmits + 1))
+        for transmits, negative_length, negative_serial, body, about in chosen:
+            if transmits + 1 < max_transmits:
+                self._add(
+                    Broadcast(
+                        transmits + 1, negative_length, negative_serial, body, about
+                    )
+                )
         return [item.body for item in chosen]
 
     def _add(self, item: Broadcast) -> None:
