@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import getpass
 import os
+import shlex
 import textwrap
 import tomllib
 from collections.abc import Callable, Iterator, Mapping
@@ -26,7 +27,7 @@ from gossipchat import __version__
 from gossipchat.chat.messages import clean_nick
 from gossipchat.client.connection import DATA_DIR_ENV_VAR, default_data_dir
 from gossipchat.errors import RefusedError, UsageError
-from gossipchat.node.data_dir import read_json
+from gossipchat.node.data_dir import is_data_dir_locked, read_json
 from gossipchat.node.settings import (
     NETWORK_FILE,
     TABLES,
@@ -34,7 +35,7 @@ from gossipchat.node.settings import (
     HostPort,
     NodeSettings,
 )
-from gossipchat.types import log_level, split_host_port
+from gossipchat.types import Address, log_level, split_host_port
 
 if TYPE_CHECKING:
     from gossipchat.frontends.irc.config import IrcSettings
@@ -157,7 +158,8 @@ class Options(usage.Options):
 
     optParameters = [  # noqa: RUF012
         ["listen", "l", None, "Address for cluster traffic, both UDP and TCP. Port 0"
-         " picks a free port. Default: 127.0.0.1:7946."],
+         " picks a free port. Default: 127.0.0.1:7946, or 0.0.0.0:7946 if a seed is on"
+         " another host. With a seed, a free port is used if 7946 is taken."],
         ["advertise", None, None, "Address at which other members can reach this node,"
          " for example behind NAT. Default: derived from the listen address."],
         ["discover", None, None, "Find members with the same key on the LAN. Default:"
@@ -242,6 +244,7 @@ class Options(usage.Options):
     def postOptions(self) -> None:
         """Validate the options and build ``settings``."""
         self.settings = self.read()
+        self._check_not_already_running()
 
     def read(self) -> NodeSettings:
         """
@@ -276,6 +279,28 @@ class Options(usage.Options):
             return build_settings(command_line, _read_config_file(Path(config_path)))
         except UsageError as exc:
             raise ConfigFileError(f"--config {config_path}: {exc}") from None
+
+    def _check_not_already_running(self) -> None:
+        """
+        Explain how to run a second node, if the user has just repeated the command.
+
+        twistd would complain only about its PID file. After fixing that, the user would
+        get a second error about the data directory.
+        """
+        pid_file = self.parent.get("pidfile") if self.parent else None
+        data_dir = self.settings.data
+        if not (pid_file and os.path.exists(pid_file) and is_data_dir_locked(data_dir)):
+            return
+        seeds = [str(Address(host, port)) for host, port in self.settings.seeds]
+        second_node = ["twistd", "--pidfile=node2.pid", "--logfile=node2.log"]
+        second_node += ["gossipchat", f"--data={data_dir}-2"]
+        second_node += [f"--seed={seed}" for seed in seeds]
+        lines = [f"gossipchat: a node is already running in {data_dir}."]
+        if seeds:
+            join = shlex.join(["gossipchat", "join", f"--data={data_dir}", *seeds])
+            lines += ["To make that node join the cluster:", f"    {join}"]
+        lines += ["To run a second node:", f"    {shlex.join(second_node)}"]
+        raise SystemExit("\n".join(lines))
 
     def _describe_option(self, option: str, width: int) -> str:
         name = option.partition(" ")[0]
@@ -328,6 +353,7 @@ def build_settings(
         tags={**config_file.get("tag", {}), **command_line.get("tag", {})},
         overrides={name: config_file[name] for name in TABLES if name in config_file},
         irc_config=irc_config,
+        auto_listen="listen" not in options,
         **values,
     )
 

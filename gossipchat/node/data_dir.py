@@ -64,6 +64,16 @@ def lock_data_dir(path: Path) -> int:
     return lock
 
 
+def is_data_dir_locked(path: Path) -> bool:
+    """Return whether a node is running with this data directory."""
+    try:
+        with open(path / "lock", "rb") as lock:
+            fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except OSError as exc:
+        return isinstance(exc, BlockingIOError)
+    return False
+
+
 def read_identity(data_dir: Path) -> Ed25519PrivateKey:
     """
     Load the node's identity key, generating and saving one on first use.

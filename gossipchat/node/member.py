@@ -75,6 +75,7 @@ from gossipchat.types import Address, AuthorKey, NodeName, split_host_port
 from gossipchat.wire.keyring import KeyRing
 from gossipchat.wire.memberlist import PushPull
 from gossipchat.wire.serf import QueryResponse, encode_serf
+from gossipchat.wire.streams import KEY_REQUIRED
 
 log = Logger()
 
@@ -160,6 +161,7 @@ class RunningMember:
 
     Attributes:
         keyring: The keys in use, or None if the cluster is not encrypted.
+        bound: The address that the member listens on, once it is open.
         left: Fires when the leave has been announced, or the member has stopped.
     """
 
@@ -194,7 +196,13 @@ class RunningMember:
     # --- Lifecycle --------------------------------------------------------------------
 
     def open(
-        self, listen: Address, advertise: Address | None, allow_offline: bool = False
+        self,
+        listen: Address,
+        advertise: Address | None,
+        *,
+        allow_offline: bool = False,
+        allow_other_port: bool = False,
+        seed_ips: Sequence[str] = (),
     ) -> None:
         """
         Open the data directory and bind the sockets. This blocks briefly.
@@ -205,6 +213,9 @@ class RunningMember:
             listen: The address to bind.
             advertise: The address to advertise, or None to determine it automatically.
             allow_offline: Whether to start even if this host has no network address.
+            allow_other_port: Whether to use a free port if the given one is taken.
+            seed_ips: If the member listens on all interfaces, it prefers to advertise
+                the local address that routes to one of these.
 
         Raises:
             GossipChatError: The member cannot run. The caller must still ``close`` it.
@@ -230,9 +241,10 @@ class RunningMember:
         )
         self.key = self.transport.key
         storage, stored = self._open_storage()
-        bound = self.transport.start(listen)
+        self.bound = self._bind(listen, allow_other_port)
         self._closers.append(self.transport.stop)
-        self._advertised = self._choose_address(bound, advertise, allow_offline)
+        self._seed_ips = seed_ips
+        self._advertised = self._choose_address(advertise, allow_offline)
 
         self.peer = make_peer(settings, self.transport, self.address, stored)
         self.transport.name = self.name
@@ -262,8 +274,8 @@ class RunningMember:
         self.started_ms = wall_ms()
 
         self._schedule_joins(stored)
-        self._schedule_discovery(bound)
-        self._schedule_address_checks(bound)
+        self._schedule_discovery()
+        self._schedule_address_checks()
         if self.has_chat:
             self._open_chat(stored)
 
@@ -304,6 +316,17 @@ class RunningMember:
         if not joined_count:
             raise RefusedError(f"could not join the cluster: {'; '.join(errors)}")
         return joined_count
+
+    async def first_join_problems(self, timeout: float) -> list[str]:
+        """Wait for the first attempt to join, and describe what went wrong with it."""
+        errors = await self._seeds.first_attempt_errors(timeout)
+        if errors:
+            return [
+                *errors,
+                "the node is running and will keep trying to join; check on it with"
+                " `gossipchat status`, or stop it with `gossipchat leave`",
+            ]
+        return []
 
     def leave(self) -> Deferred[None]:
         """
@@ -605,6 +628,10 @@ class RunningMember:
         )
         return metrics.to_text()
 
+    def add_warning(self, kind: str, text: str) -> None:
+        """Show a warning in the status, replacing any earlier one of the same kind."""
+        self._warnings.local[kind] = text
+
     def watch_status(self, watcher: Callable[[NodeStatus], None]) -> Unsubscribe:
         """Call a watcher with the status now and on each change, ignoring counters."""
         return self._status_watch.add(watcher)
@@ -663,11 +690,24 @@ class RunningMember:
         self._closers.append(partial(self.transport.in_thread, self.store.close))
         return self.store, stored
 
-    def _choose_address(
-        self, bound: Address, advertise: Address | None, allow_offline: bool
-    ) -> AdvertisedAddress:
+    def _bind(self, listen: Address, allow_other_port: bool) -> Address:
         try:
-            address = choose_advertise_address(bound, advertise)
+            return self.transport.start(listen)
+        except UsageError:
+            if not allow_other_port:
+                raise
+        # If the port was not the problem, this raises the same error again.
+        return self.transport.start(Address(listen.host, 0))
+
+    def _choose_address(
+        self, advertise: Address | None, allow_offline: bool
+    ) -> AdvertisedAddress:
+        bound = self.bound
+        try:
+            if advertise is None:
+                address = self._guess_address()
+            else:
+                address = choose_advertise_address(bound, advertise)
         except AddressUnavailableError as exc:
             if not allow_offline:
                 raise
@@ -676,9 +716,23 @@ class RunningMember:
         return AdvertisedAddress(
             address=address,
             is_settled=advertise is not None or address == bound,
-            route_to=source_address_for,
+            route_to=self._route_to,
             on_change=self._address_changed,
         )
+
+    def _guess_address(self) -> Address:
+        for seed_ip in self._seed_ips:
+            local_ip = self._route_to(seed_ip)
+            if local_ip is not None and not is_loopback(local_ip):
+                return Address(local_ip, self.bound.port)
+        return choose_advertise_address(self.bound)
+
+    def _route_to(self, host: str) -> str | None:
+        """Return the local IP that routes to a host, if this member listens on it."""
+        # A seed's name may resolve to IPv6 as well, which an IPv4 socket cannot serve.
+        if ":" in host and ":" not in self.bound.host:
+            return None
+        return source_address_for(host)
 
     def _schedule_joins(self, stored: StoredState) -> None:
         self._seeds = Seeds(
@@ -696,12 +750,12 @@ class RunningMember:
         ]
         self._add_job(self._seeds.try_remembered, remembered)
 
-    def _schedule_discovery(self, bound: Address) -> None:
+    def _schedule_discovery(self) -> None:
         if self.keyring is not None and self.settings.uses_discovery:
             discovery = Discovery(
                 net=self.transport,
                 keyring=self.keyring,
-                bound=bound,
+                bound=self.bound,
                 advertise=self.address if self._advertised.is_settled else None,
                 live_keys=self.peer.membership.live_keys,
                 join=self._seeds.join,
@@ -713,10 +767,10 @@ class RunningMember:
                 " with `gossipchat keygen --write` and copy it to every node"
             )
 
-    def _schedule_address_checks(self, bound: Address) -> None:
+    def _schedule_address_checks(self) -> None:
+        bound = self.bound
         if not self._advertised.is_settled:
-            guess = partial(choose_advertise_address, bound)
-            self._add_job(self._advertised.watch, self._reactor, guess)
+            self._add_job(self._advertised.watch, self._reactor, self._guess_address)
         elif not is_loopback(bound.host):
             self._add_job(
                 watch_bound_address, self._reactor, self.name, bound, self._handle_event
@@ -786,6 +840,8 @@ class RunningMember:
 
     def _handle_event(self, event: object) -> None:
         """Log an event from the peer, react to it, and pass it on to the owner."""
+        if isinstance(event, events.JoinFailed):
+            event = self._explain_missing_key(event)
         # Chat messages can arrive by the thousand, so they skip the bookkeeping.
         if not isinstance(event, ChatMessage):
             self._event_log.write(event)
@@ -794,6 +850,18 @@ class RunningMember:
             self._status_watch.refresh()
             self._dispatch(event)
         self._on_event(event)
+
+    def _explain_missing_key(self, failure: events.JoinFailed) -> events.JoinFailed:
+        """Replace the decoding error from an encrypted seed with instructions."""
+        if KEY_REQUIRED not in failure.reason or self.settings.data == NO_DATA_DIR:
+            return failure
+        reason = (
+            "the cluster is encrypted and this node has no key; copy keyring.json from a"
+            f" member to {self.settings.data / 'keyring.json'} or pass --keyring FILE,"
+            " then restart this node. For a Serf cluster, the file must contain the"
+            ' agents\' -encrypt key as ["KEY"]'
+        )
+        return replace(failure, reason=reason)
 
     def _dispatch(self, event: object) -> None:
         match event:

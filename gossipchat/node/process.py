@@ -5,18 +5,20 @@ Left to itself, twistd would report a startup error as a traceback in the log, a
 from the signal on SIGTERM. A node makes simpler promises to users and scripts:
 
 - If it cannot start, it prints one line and exits with status 1, even as a daemon.
-- Once it is ready, it prints one line that begins with ``gossipchat up:``.
+- Once it is ready, it prints one line that begins with ``gossipchat up:``. A daemon
+  also prints its startup warnings, since the user does not see its log.
 - On the first signal it leaves the cluster and exits with status 0. On the second
   signal it exits immediately.
 """
 
 import atexit
 import gc
+import json
 import os
 import signal
 import socket
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -57,6 +59,12 @@ class ProcessControl:
             self.idle_timeout = int(idle_timeout)
         self._reactor = reactor
         self._reporter = StartupReporter()
+        self._up_line = ""
+
+    @property
+    def is_daemon(self) -> bool:
+        """Whether twistd has daemonized. Its parent waits for ``release_parent``."""
+        return self._reporter.has_forked
 
     def startup_failed(self, error: str) -> SystemExit:
         """Show an error to the user, and return the exception that ends the process."""
@@ -78,8 +86,10 @@ class ProcessControl:
             node_description: The node's name and address.
             endpoints: The addresses of the frontends.
         """
-        write_line(STDOUT_FD, f"gossipchat up: {node_description} {endpoints}")
-        self._reporter.succeeded()
+        self._up_line = f"gossipchat up: {node_description} {endpoints}"
+        write_line(STDOUT_FD, self._up_line)
+        if not self.is_daemon:
+            self._reporter.succeeded()
         notify_systemd(f"READY=1\nSTATUS={endpoints}")
         watchdog_timeout = _watchdog_timeout()
         if watchdog_timeout:
@@ -87,6 +97,18 @@ class ProcessControl:
         # Most objects created during startup live until exit. Scanning them would add
         # about 40 ms to every full garbage collection.
         gc.freeze()
+
+    def release_parent(self, warnings: Sequence[str]) -> None:
+        """
+        Make a daemon's parent print the ``up`` line and any warnings, and then exit.
+
+        The user does not see a daemon's log, so this is the only chance to warn them.
+        The call has no effect in the foreground, or if it is repeated.
+        """
+        self._reporter.succeeded(
+            stdout=[self._up_line],
+            stderr=[f"gossipchat: warning: {warning}" for warning in warnings],
+        )
 
     def exit(self) -> None:
         """Stop the reactor, which first stops the service."""
@@ -114,7 +136,7 @@ class StartupReporter:
 
     twistd has a status pipe of its own, but it truncates errors to 100 bytes and prints
     them as a Python repr. This class opens a second pipe when twistd forks. The parent
-    waits for the daemon's report, and on failure prints it and exits with status 1.
+    waits for the daemon's report and prints it. On failure it exits with status 1.
     """
 
     def __init__(self) -> None:
@@ -124,23 +146,32 @@ class StartupReporter:
             before=self._open_pipe, after_in_parent=self._wait_for_daemon
         )
 
-    def succeeded(self) -> None:
-        """Report that the node has started."""
-        self._report(error="")
+    @property
+    def has_forked(self) -> bool:
+        """Whether a parent process is waiting for the report."""
+        return self._pipe is not None
+
+    def succeeded(self, stdout: Sequence[str] = (), stderr: Sequence[str] = ()) -> None:
+        """Report that the node has started, with lines for the parent to print."""
+        self._send_report(ok=True, stdout=stdout, stderr=stderr)
 
     def failed(self, error: str) -> SystemExit:
         """Report an error, and return the exception that ends the process."""
-        self._report(error)
+        if not self.has_forked:
+            write_line(STDERR_FD, error)
+        self._send_report(ok=False, stdout=[], stderr=[error])
         return SystemExit(1)
 
-    def _report(self, error: str) -> None:
+    def _send_report(
+        self, *, ok: bool, stdout: Sequence[str], stderr: Sequence[str]
+    ) -> None:
         self._parent_pid = None  # Any later fork is not twistd daemonizing.
         if self._pipe is not None:
             _, write_fd = self._pipe
-            write_line(write_fd, error)
+            self._pipe = None
+            report = {"ok": ok, "stdout": stdout, "stderr": stderr}
+            write_line(write_fd, json.dumps(report))
             os.close(write_fd)
-        elif error:
-            write_line(STDERR_FD, error)
 
     def _open_pipe(self) -> None:
         if os.getpid() == self._parent_pid:
@@ -152,9 +183,16 @@ class StartupReporter:
         read_fd, write_fd = self._pipe
         os.close(write_fd)
         with open(read_fd, "rb") as pipe:
-            report = pipe.read().decode(errors="surrogateescape")
-        if report != "\n":
-            _exit_with_error(report.rstrip("\n") or "the node exited during startup")
+            encoded = pipe.read()
+        if not encoded:
+            _exit_with_error("the node exited during startup")
+        report = json.loads(encoded)
+        for line in report["stdout"]:
+            write_line(STDOUT_FD, line)
+        for line in report["stderr"]:
+            write_line(STDERR_FD, line)
+        if not report["ok"]:
+            os._exit(1)
 
 
 def install_signal_handlers(

@@ -40,6 +40,9 @@ REMEMBERED_PER_ATTEMPT = 3
 ADDRESS_CHECK_INTERVAL = 5.0
 """Seconds between checks that this host still has the node's address."""
 
+FIRST_ATTEMPT_POLL_INTERVAL = 0.02
+"""Seconds between checks while waiting for the result of the first join."""
+
 STOPPED_REASON = "this member has stopped"
 
 
@@ -107,6 +110,23 @@ class Seeds(Struct):
                 if not self.is_live_at(address):
                     self.join(address)
             await deferLater(self.reactor, next(delays))
+
+    async def first_attempt_errors(self, timeout: float) -> list[str]:
+        """
+        Wait until the node has joined, every seed has failed, or the timeout expires.
+
+        Returns:
+            A description of the problem with each seed, or nothing if one responded.
+        """
+        deadline = self.reactor.seconds() + timeout
+        while self.unreached and self.reactor.seconds() < deadline:
+            if not self._pending and self.unreached <= self.warnings.keys():
+                break
+            await deferLater(self.reactor, FIRST_ATTEMPT_POLL_INTERVAL)
+        return [
+            self.warnings.get(seed, f"seed {seed} has not responded yet")
+            for seed in sorted(self.unreached)
+        ]
 
     def stop(self, grace: float = 0) -> Deferred[Any]:
         """

@@ -19,10 +19,16 @@ from twisted.logger import ILogObserver, Logger
 from gossipchat.errors import AddressUnavailableError, GossipChatError, UsageError
 from gossipchat.net.addresses import resolve_local_addresses
 from gossipchat.node.async_utils import deferred
+from gossipchat.node.auto_listen import (
+    ListenPlan,
+    plan_listen_address,
+    save_listen_address,
+)
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.event_handlers import EventHandlers
 from gossipchat.node.invites import InviteManager
 from gossipchat.node.log_events import LogOutput, log_details
+from gossipchat.node.member import Change, ChangeKind
 from gossipchat.node.process import ProcessControl, notify_systemd
 from gossipchat.node.settings import ALL_INTERFACES, NETWORK_FILE, NodeSettings
 from gossipchat.types import Address
@@ -34,6 +40,10 @@ NETWORK_TIMEOUT = 60.0
 
 NETWORK_POLL_INTERVAL = 0.5
 """Seconds between checks for the network address during startup."""
+
+FIRST_JOIN_TIMEOUT = 5.0
+"""Maximum seconds that ``twistd gossipchat`` waits for a seed to respond before it
+returns to the shell. The daemon keeps trying afterward."""
 
 EXIT_DELAY = 0.05
 """Seconds from leaving the cluster until shutdown, so that the client that requested
@@ -75,6 +85,8 @@ class NodeService(Service):
         self._twistd_options = twistd_options or {}
         self._event_handlers = EventHandlers(reactor, self.node)
         self._frontends: list[IService] = []
+        self._startup_warnings: list[str] = []
+        self._should_save_address = False
         self._is_stopping = False
 
     # --- Starting ---------------------------------------------------------------------
@@ -107,7 +119,10 @@ class NodeService(Service):
         settings.require_key()
         host, port = settings.listen
         has_used_invite = os.path.exists(settings.data / NETWORK_FILE)
-        if has_used_invite and host == ALL_INTERFACES and settings.advertise is None:
+        plan = plan_listen_address(settings)
+        if plan is not None:
+            self._open_with_plan(plan)
+        elif has_used_invite and host == ALL_INTERFACES and settings.advertise is None:
             # This is often a laptop, whose user expects to read and write offline.
             node.open(Address(host, port), advertise=None, allow_offline=True)
         else:
@@ -122,6 +137,43 @@ class NodeService(Service):
             restart=self._restart,
         )
         node.left.wait().addCallback(self._exit_soon)
+
+    def _open_with_plan(self, plan: ListenPlan) -> None:
+        """Open a node that has no ``--listen``, at the address chosen for it."""
+        node = self.node
+        node.settings = replace(node.settings, listen=plan.address)
+        advertise = None
+        if node.settings.advertise is not None:
+            _, advertise = self._wait_for_addresses()
+        node.open(
+            plan.address,
+            advertise,
+            # The seeds are retried until the network is available.
+            allow_offline=True,
+            allow_other_port=plan.allow_other_port,
+            seed_ips=plan.seed_ips,
+        )
+        node.settings = replace(node.settings, listen=node.bound)
+        self._should_save_address = True
+
+        if node.bound.port != plan.address.port:
+            self._warn_at_startup(
+                f"port {plan.address.port} is in use, so this node listens on port"
+                f" {node.bound.port} instead"
+            )
+        if node.settings.lacks_key:
+            text = (
+                f"listening on {node.bound} without an encryption key, so anyone who can"
+                " reach that port can join the cluster and read its public rooms; give"
+                " every member the same key ring (`gossipchat keygen --write`), or pass"
+                " --open to hide this warning"
+            )
+            self._warn_at_startup(text)
+            node.add_warning("unencrypted", text)
+
+    def _warn_at_startup(self, text: str) -> None:
+        log.warn("{text}", text=text)
+        self._startup_warnings.append(text)
 
     def _wait_for_addresses(self) -> tuple[Address, Address | None]:
         """
@@ -163,6 +215,17 @@ class NodeService(Service):
             f" web={node.frontends['web']}"
         )
         self._process.ready(f"{node.name} {node.address}", endpoints)
+        if self._process.is_daemon:
+            self._report_to_parent()
+
+    @deferred
+    async def _report_to_parent(self) -> None:
+        """Let twistd's parent process exit, once it can show how the join went."""
+        try:
+            problems = await self.node.first_join_problems(FIRST_JOIN_TIMEOUT)
+            self._startup_warnings += problems
+        finally:
+            self._process.release_parent(self._startup_warnings)
 
     # --- Running ----------------------------------------------------------------------
 
@@ -180,6 +243,8 @@ class NodeService(Service):
             log.error("configuration not reloaded: {error}", error=str(exc))
             return
 
+        if new.auto_listen and node.settings.auto_listen:
+            new = replace(new, listen=node.settings.listen)
         node.log.level = new.log_level
         node.settings = replace(
             node.settings, event_handlers=new.event_handlers, log_level=new.log_level
@@ -196,7 +261,8 @@ class NodeService(Service):
         unapplied = [
             setting.name
             for setting in fields(new)
-            if setting.name != "tags"
+            if setting.compare
+            and setting.name != "tags"
             and getattr(new, setting.name) != getattr(node.settings, setting.name)
         ]
         if unapplied:
@@ -207,8 +273,18 @@ class NodeService(Service):
 
     def _handle_event(self, event: object) -> None:
         log_details(event, self.node.peer.name_of)
+        if self._should_save_address and self._is_other_member_joining(event):
+            self._should_save_address = False
+            save_listen_address(self.node.settings.data, self.node.bound)
         if self.node.settings.event_handlers:
             self._event_handlers.handle_event(event)
+
+    def _is_other_member_joining(self, event: object) -> bool:
+        return (
+            isinstance(event, Change)
+            and event.kind is ChangeKind.JOINED
+            and event.member.name != self.node.name
+        )
 
     # --- Stopping ---------------------------------------------------------------------
 
@@ -217,6 +293,7 @@ class NodeService(Service):
         """Leave the cluster, then stop the frontends and close the node."""
         super().stopService()  # type: ignore[no-untyped-call]
         self._is_stopping = True
+        self._process.release_parent(self._startup_warnings)
         await self.node.driver.settled()
         await self.node.leave()
         # Start no more event handlers. Do not wait for a running one either, because it

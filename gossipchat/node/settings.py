@@ -105,6 +105,9 @@ class NodeSettings:
 
     data: Path
     listen: HostPort = ("127.0.0.1", DEFAULT_PORT)
+    auto_listen: bool = field(default=False, compare=False)
+    """Whether ``listen`` is only the default, which the service may replace. See
+    ``gossipchat.node.auto_listen``."""
     advertise: HostPort | None = None
     name: str | None = None
     seeds: tuple[HostPort, ...] = ()

@@ -59,6 +59,9 @@ PUSH_PULL = 6
 ENCRYPTED = 10
 ERR = 13
 
+KEY_REQUIRED = "the peer has a cluster key, but this node does not"
+"""Part of the error for an encrypted stream that reaches a node without a key."""
+
 _ENCRYPTED_HEADER_BYTES = 5
 """An encrypted message starts with its type byte and a 32-bit length."""
 
@@ -272,10 +275,7 @@ def _scan_stream(
     if is_encrypted:
         yield from _scan_encrypted(buffer)
     elif buffer[0] == ENCRYPTED:
-        expected = (
-            "plaintext (the peer has a cluster key, but this node does not;"
-            " supply it with --keyring)"
-        )
+        expected = f"plaintext ({KEY_REQUIRED}; supply it with --keyring)"
         raise DecodeError("stream", "ciphertext", expected)
     else:
         last_offset = deque([1], maxlen=1)
