@@ -209,6 +209,7 @@ def status_object(node: ChatNode, status: NodeStatus) -> JsonObject:
         "members": {state.value: status.members.get(state, 0) for state in Status},
         "healthy": status.healthy,
         "unreachable": list(status.unreachable),
+        "reachable": status.is_reachable,
         "silent_seeds": list(status.silent_seeds),
         "links": len(status.linked),
         "linked": list(status.linked),

@@ -367,6 +367,8 @@ def format_status(status: JsonObject) -> list[str]:
 def format_health_problems(status: JsonObject) -> str:
     """Explain in one line why a node is not healthy."""
     problems = []
+    if not status["reachable"]:
+        problems.append("other members are not reaching this node")
     if status["silent_seeds"]:
         problems.append(f"no seed has responded ({', '.join(status['silent_seeds'])})")
 

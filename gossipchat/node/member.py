@@ -64,6 +64,7 @@ from gossipchat.node.settings import NO_DATA_DIR, NodeSettings, check_tags, is_l
 from gossipchat.node.status import (
     ActiveWarnings,
     ClockWarnings,
+    InboundMonitor,
     NodeStatus,
     StatusWatch,
 )
@@ -89,6 +90,9 @@ LEAVE_TIMEOUT = 4.0
 JOIN_GRACE = 0.5
 """Seconds that a leave waits for joins in progress. Otherwise a seed that is just
 adding this node would miss the leave, and later declare the node dead."""
+
+FIRST_CONTACT_POLL_INTERVAL = 0.02
+"""Seconds between checks for the first incoming packet after a join."""
 
 MAX_EVENTS = 128
 """Number of recent user events that are retained. Each fits in one packet."""
@@ -187,6 +191,9 @@ class RunningMember:
         self._is_leaving = False
         self._event_log = EventLog(reactor.seconds)
         self._warnings = ActiveWarnings(reactor.seconds)
+        self._inbound = InboundMonitor(
+            reactor.seconds, settings.config_for("membership").probe_interval
+        )
         self._status_watch = StatusWatch(reactor, self.status)
         self._member_watchers: Watchers[Member] = Watchers()
         self._event_watchers: Watchers[UserEvent] = Watchers()
@@ -317,16 +324,17 @@ class RunningMember:
             raise RefusedError(f"could not join the cluster: {'; '.join(errors)}")
         return joined_count
 
-    async def first_join_problems(self, timeout: float) -> list[str]:
+    async def first_join_problems(self, max_wait: float) -> list[str]:
         """Wait for the first attempt to join, and describe what went wrong with it."""
-        errors = await self._seeds.first_attempt_errors(timeout)
+        errors = await self._seeds.first_attempt_errors(max_wait)
         if errors:
             return [
                 *errors,
                 "the node is running and will keep trying to join; check on it with"
                 " `gossipchat status`, or stop it with `gossipchat leave`",
             ]
-        return []
+        await self._wait_for_first_contact()
+        return self._reachability_warnings()
 
     def leave(self) -> Deferred[None]:
         """
@@ -576,6 +584,7 @@ class RunningMember:
     @deferred
     async def status(self) -> NodeStatus:
         """Return this member's health and its view of the cluster."""
+        await self._wait_for_first_contact()
         behind: dict[AuthorKey, int] = {}
         store_ok = True
         store_bytes = 0
@@ -597,7 +606,9 @@ class RunningMember:
             members={status: status_counts[status] for status in Status},
             unreachable=tuple(sorted(dead)),
             linked=tuple(sorted(name for name in linked if name)),
-            warnings=self._warnings.list(*self._storage_warnings()),
+            warnings=self._warnings.list(
+                *self._reachability_warnings(), *self._storage_warnings()
+            ),
             uptime_s=self._reactor.seconds() - self._opened_at,
             counts=dict(sorted(self.driver.counts.items())),
             entries=replication.entries,
@@ -607,6 +618,7 @@ class RunningMember:
             refused_name=membership.state.names.preferred_name,
             is_leaving=self._is_leaving,
             silent_seeds=tuple(sorted(self._seeds.unreached)),
+            is_reachable=self._inbound.is_reachable,
         )
 
     @deferred
@@ -635,6 +647,20 @@ class RunningMember:
     def watch_status(self, watcher: Callable[[NodeStatus], None]) -> Unsubscribe:
         """Call a watcher with the status now and on each change, ignoring counters."""
         return self._status_watch.add(watcher)
+
+    async def _wait_for_first_contact(self) -> None:
+        """Right after a join, wait to find out whether members can reach this node."""
+        while self._inbound.is_awaiting_first_contact and self._closers:
+            await deferLater(self._reactor, FIRST_CONTACT_POLL_INTERVAL)
+
+    def _reachability_warnings(self) -> list[str]:
+        if self._inbound.is_reachable or self._is_leaving:
+            return []
+        return [
+            f"other members are not reaching this node at {self.address} and may"
+            " consider it dead; allow UDP and TCP to that port, or restart the node"
+            " with a --listen or --advertise address that they can reach"
+        ]
 
     async def _count_missing_entries(self) -> dict[AuthorKey, int]:
         replication = self.peer.replication
@@ -811,6 +837,7 @@ class RunningMember:
 
     def _handle_network_event(self, event: Event | ClockOffsetMeasured) -> None:
         """Inspect an event from the transport, and pass it on to the peer."""
+        self._inbound.handle_network_event(event, self.name)
         match event:
             case ClockOffsetMeasured():
                 self._handle_event(event)
@@ -856,10 +883,10 @@ class RunningMember:
         if KEY_REQUIRED not in failure.reason or self.settings.data == NO_DATA_DIR:
             return failure
         reason = (
-            "the cluster is encrypted and this node has no key; copy keyring.json from a"
-            f" member to {self.settings.data / 'keyring.json'} or pass --keyring FILE,"
-            " then restart this node. For a Serf cluster, the file must contain the"
-            ' agents\' -encrypt key as ["KEY"]'
+            "the cluster is encrypted and this node has no key; copy keyring.json from"
+            f" a member to {self.settings.data / 'keyring.json'} or pass --keyring"
+            " FILE, then restart this node. For a Serf cluster, the file must contain"
+            ' the agents\' -encrypt key as ["KEY"]'
         )
         return replace(failure, reason=reason)
 
@@ -886,6 +913,7 @@ class RunningMember:
             self.driver.counts[f"members.{member.status.value}"] += 1
         if member.status is Status.ALIVE and member.name != self.name:
             self._seeds.unreached.clear()
+        self._update_has_peers()
         self._member_watchers.notify(member)
 
         kind = classify_change(member, self._last_changes.get(member.name))
@@ -895,6 +923,7 @@ class RunningMember:
             self._on_event(change)
 
     def _member_forgotten(self, name: NodeName) -> None:
+        self._update_has_peers()
         last_change = self._last_changes.pop(name, None)
         if last_change is None:
             return
@@ -904,6 +933,9 @@ class RunningMember:
             departed = replace(member, status=Status.LEFT)
             self._on_event(Change(kind=ChangeKind.LEFT, member=departed))
         self._on_event(MemberReaped(member))
+
+    def _update_has_peers(self) -> None:
+        self._inbound.set_has_peers(self.peer.membership.state.members.live_count > 1)
 
     def _user_event_received(self, received: events.UserEventReceived) -> None:
         event = UserEvent(

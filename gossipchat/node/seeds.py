@@ -111,14 +111,14 @@ class Seeds(Struct):
                     self.join(address)
             await deferLater(self.reactor, next(delays))
 
-    async def first_attempt_errors(self, timeout: float) -> list[str]:
+    async def first_attempt_errors(self, max_wait: float) -> list[str]:
         """
-        Wait until the node has joined, every seed has failed, or the timeout expires.
+        Wait until the node has joined, every seed has failed, or ``max_wait`` is up.
 
         Returns:
             A description of the problem with each seed, or nothing if one responded.
         """
-        deadline = self.reactor.seconds() + timeout
+        deadline = self.reactor.seconds() + max_wait
         while self.unreached and self.reactor.seconds() < deadline:
             if not self._pending and self.unreached <= self.warnings.keys():
                 break

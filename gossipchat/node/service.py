@@ -163,10 +163,10 @@ class NodeService(Service):
             )
         if node.settings.lacks_key:
             text = (
-                f"listening on {node.bound} without an encryption key, so anyone who can"
-                " reach that port can join the cluster and read its public rooms; give"
-                " every member the same key ring (`gossipchat keygen --write`), or pass"
-                " --open to hide this warning"
+                f"listening on {node.bound} without an encryption key, so anyone who"
+                " can reach that port can join the cluster and read its public rooms;"
+                " give every member the same key ring (`gossipchat keygen --write`), or"
+                " pass --open to hide this warning"
             )
             self._warn_at_startup(text)
             node.add_warning("unencrypted", text)

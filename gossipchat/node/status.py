@@ -1,6 +1,6 @@
 """A node's status, the warnings that it contains, and subscriptions to it."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from msgspec import Struct, field
 from twisted.internet.defer import Deferred
@@ -8,12 +8,19 @@ from twisted.internet.interfaces import IReactorTime
 
 from gossipchat.chat.events import ClocksCompared
 from gossipchat.effects import LinkLost, MemberForgotten, WarningCleared, WarningRaised
-from gossipchat.membership.events import MemberChanged, PacketRejected, Status
+from gossipchat.membership.events import (
+    MemberChanged,
+    PacketReceived,
+    PacketRejected,
+    Status,
+    StreamReceived,
+)
 from gossipchat.net.connections import ClockOffsetMeasured
 from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, Watchers, deferred
 from gossipchat.node.log_events import COPIED_KEY_WARNING
-from gossipchat.replication.events import ForkSeen
+from gossipchat.replication.events import ForkSeen, LinkOpened
 from gossipchat.types import AuthorKey, NodeName
+from gossipchat.wire.memberlist import Ping
 
 MAX_WARNINGS = 100
 """Maximum number of warnings about members. The same limit applies separately to
@@ -33,6 +40,18 @@ MAX_CLOCK_ERROR = 10.0
 """Seconds by which a clock may differ from the median before it causes a warning. This
 matches the delay after which a message is marked as late. Hosts that use NTP are within
 one second of each other."""
+
+MAX_SILENT_PERIODS = 2.5
+"""Probe periods without any incoming packet after which a node is unreachable. A node
+normally gets an ack and a ping in each period, and takes about this long to be declared
+dead."""
+
+MAX_UNPROBED_PERIODS = 20
+"""Probe periods without an incoming ping after which a node is unreachable. Serf agents
+choose their probe targets at random, so shorter gaps occur by chance."""
+
+FIRST_CONTACT_TIMEOUT = 2.0
+"""Seconds after joining for which the status waits for the first incoming packet."""
 
 WRONG_KEY_REASON = (
     "they are encrypted with a key that is not in this node's key ring, so one of the"
@@ -72,12 +91,15 @@ class NodeStatus(Struct, frozen=True):
     is_leaving: bool = False
     silent_seeds: tuple[str, ...] = ()
     """The seeds that have not responded, until the node finds any other member."""
+    is_reachable: bool = True
+    """False if there are live members, but they do not seem able to reach this node.
+    They are then likely to consider it dead."""
 
     @property
     def healthy(self) -> bool:
-        """Whether the node has joined, sees no dead members and has every entry."""
+        """Whether the node is in contact with all members and has every entry."""
         has_problem = self.unreachable or self.behind or self.silent_seeds
-        return self.store_ok and not has_problem
+        return self.store_ok and self.is_reachable and not has_problem
 
 
 class _UndecodableSender(Struct, frozen=True):
@@ -158,6 +180,75 @@ class ActiveWarnings:
             for host, sender in self._undecodable.items()
             if sender.last_seen >= cutoff
         }
+
+
+class InboundMonitor:
+    """
+    Detect that other members cannot reach this node, and so will declare it dead.
+
+    A node with a wrong advertised address, or behind a firewall, can still open
+    connections. Every member then looks alive to it, and it may never be told of its
+    own death. Members send gossip, pings and even acks to the advertised address, so
+    this class looks for evidence that those packets arrive.
+
+    Args:
+        now: Returns the current time in seconds.
+        probe_interval: The node's probe interval in seconds.
+    """
+
+    def __init__(self, now: Callable[[], float], probe_interval: float) -> None:
+        self._now = now
+        # With a very short period, scheduling delays would look like silence.
+        self._period = max(probe_interval, 1.0)
+        self._has_peers_since: float | None = None
+        self._contacted_at = float("-inf")
+        self._probed_at = float("-inf")
+
+    @property
+    def is_reachable(self) -> bool:
+        """Whether members are reaching this node, or there are none that could."""
+        if self._has_peers_since is None:
+            return True
+        now = self._now()
+        # A Serf agent acks pings from a member that it considers dead, but it does not
+        # probe that member. Incoming packets alone are therefore not enough.
+        unprobed_since = max(self._probed_at, self._has_peers_since)
+        return (
+            now - self._contacted_at <= MAX_SILENT_PERIODS * self._period
+            and now - unprobed_since <= MAX_UNPROBED_PERIODS * self._period
+        )
+
+    @property
+    def is_awaiting_first_contact(self) -> bool:
+        """Whether the node has only just joined, so it is too early for a verdict."""
+        if self._has_peers_since is None or self.is_reachable:
+            return False
+        return self._now() - self._has_peers_since < FIRST_CONTACT_TIMEOUT
+
+    def set_has_peers(self, has_peers: bool) -> None:
+        """Record whether any other member is currently alive or suspect."""
+        if not has_peers:
+            self._has_peers_since = None
+        elif self._has_peers_since is None:
+            self._has_peers_since = self._now()
+
+    def handle_network_event(self, event: object, local_name: NodeName) -> None:
+        """Record an event if it shows that a member used our advertised address."""
+        # A push/pull is no evidence, because a joining node dials its seed's address as
+        # the user typed it.
+        match event:
+            case PacketReceived(messages=messages):
+                self._record_contact(messages, local_name)
+            case StreamReceived(message=Ping() as ping):
+                self._record_contact([ping], local_name)
+            case LinkOpened(dialed=False):
+                self._record_contact([], local_name)
+
+    def _record_contact(self, messages: Iterable[object], local_name: NodeName) -> None:
+        self._contacted_at = self._now()
+        for message in messages:
+            if isinstance(message, Ping) and message.node == local_name:
+                self._probed_at = self._contacted_at
 
 
 class ClockWarnings(Struct):
@@ -308,4 +399,5 @@ def _significant_fields(status: NodeStatus) -> tuple[object, ...]:
         status.refused_name,
         status.is_leaving,
         status.silent_seeds,
+        status.is_reachable,
     )
