@@ -1,0 +1,115 @@
+"""Run the node's real service inside a test, on the test's own reactor."""
+
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+from twisted.internet.task import deferLater
+
+from gossipchat.membership.events import Status
+from gossipchat.node.chat_node import ChatNode
+from gossipchat.node.service import NodeService
+from gossipchat.tap import Options, build_service
+from tests.integration.support import (
+    POLL_INTERVAL,
+    WAIT_TIMEOUT,
+    IntegrationTestCase,
+    reactor,
+    wait_until,
+)
+
+
+class FakeProcess:
+    """A stand-in for ``ProcessControl`` that leaves the test's process alone."""
+
+    is_attended = True
+    is_daemon = False
+    idle_timeout = None
+
+    def __init__(self) -> None:
+        self.up_line = ""
+        self.has_exited = False
+
+    def startup_failed(self, error: str) -> SystemExit:
+        return SystemExit(error)
+
+    def handle_signals(
+        self, stop: Callable[[], None], reload: Callable[[], object]
+    ) -> None:
+        pass
+
+    def ready(self, node_description: str, endpoints: str) -> None:
+        self.up_line = f"{node_description} {endpoints}"
+
+    def release_parent(self, warnings: Sequence[str]) -> None:
+        pass
+
+    def exit(self) -> None:
+        self.has_exited = True
+
+
+class NodeTestCase(IntegrationTestCase):
+    """A test case that starts nodes from command-line options."""
+
+    def make_service(
+        self,
+        name: str,
+        *args: str,
+        data_dir: Path | None = None,
+        process: Any = None,
+    ) -> NodeService:
+        """Create a node on a free loopback port, without the IRC server or web UI."""
+        options: Any = Options()  # type: ignore[no-untyped-call]
+        options.parseOptions(
+            [
+                f"--name={name}",
+                f"--nick={name}",
+                f"--data={data_dir or self.make_directory()}",
+                "--listen=127.0.0.1:0",
+                "--irc=none",
+                "--web=none",
+                *args,
+            ]
+        )
+        return build_service(options, reactor, process or FakeProcess())
+
+    async def start_service(
+        self, name: str, *args: str, data_dir: Path | None = None, process: Any = None
+    ) -> NodeService:
+        """Start a node, wait until it is ready, and stop it after the test."""
+        process = process or FakeProcess()
+        service = self.make_service(name, *args, data_dir=data_dir, process=process)
+        service.startService()
+        self.addCleanup(lambda: service.stopService() if service.running else None)
+        await wait_until(lambda: process.up_line)
+        return service
+
+
+def names_with_status(node: ChatNode, status: Status) -> set[str]:
+    """Return the names of the members that have a given status in a node's view."""
+    return {member.name for member in node.members() if member.status is status}
+
+
+async def wait_until_all_alive(*nodes: ChatNode) -> None:
+    """Wait until every node considers exactly the given nodes alive."""
+    names = {node.name for node in nodes}
+    await wait_until(
+        lambda: all(names_with_status(node, Status.ALIVE) == names for node in nodes)
+    )
+
+
+async def say(node: ChatNode, text: str) -> None:
+    """Send a message to the lobby as the node's owner."""
+    await node.say("#lobby", text, kind="say", nick=None, token=None)
+
+
+async def wait_for_history(node: ChatNode, count: int) -> list[str]:
+    """Wait until the lobby has the given number of messages, and return their texts."""
+    deadline = reactor.seconds() + WAIT_TIMEOUT
+    while True:
+        page = await node.history("#lobby", before=None, limit=100, all_kinds=False)
+        texts = [message.text for message in page]
+        if len(texts) >= count:
+            return texts
+        assert reactor.seconds() < deadline, f"{node.name} has only {texts}"
+        await deferLater(reactor, POLL_INTERVAL)

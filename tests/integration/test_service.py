@@ -1,0 +1,106 @@
+"""Tests for starting, reloading and stopping the node's Twisted service."""
+
+import json
+import socket
+
+from twisted.internet.defer import Deferred
+from twisted.internet.endpoints import UNIXClientEndpoint, connectProtocol
+from twisted.protocols.basic import LineOnlyReceiver
+
+from gossipchat.membership.events import Status
+from tests.integration.nodes import (
+    FakeProcess,
+    NodeTestCase,
+    names_with_status,
+    say,
+    wait_for_history,
+    wait_until_all_alive,
+)
+from tests.integration.support import reactor, wait_until
+
+
+class ApiClient(LineOnlyReceiver):
+    """Collect the JSON lines that arrive on the node's API socket."""
+
+    delimiter = b"\n"
+
+    def __init__(self) -> None:
+        self.responses: list[dict[str, object]] = []
+
+    def lineReceived(self, line: bytes) -> None:
+        self.responses.append(json.loads(line))
+
+
+class ServiceTests(NodeTestCase):
+    async def test_started_service_reports_its_address_and_serves_the_api(self) -> None:
+        process = FakeProcess()
+        node = (await self.start_service("anna", process=process)).node
+        socket_path = node.settings.socket
+
+        client = ApiClient()
+        await connectProtocol(UNIXClientEndpoint(reactor, str(socket_path)), client)
+        client.sendLine(b'{"v": 1, "id": 1, "do": "status"}')
+        await wait_until(lambda: node.key.hex() in str(client.responses))
+
+        self.assertEqual(
+            process.up_line, f"anna {node.address} api={socket_path} irc=none web=none"
+        )
+
+    async def test_stopping_leaves_the_cluster_and_releases_the_port(self) -> None:
+        anna = (await self.start_service("anna")).node
+        service = await self.start_service("ben", f"--seed={anna.address}")
+        await wait_until_all_alive(anna, service.node)
+
+        await service.stopService()
+
+        await wait_until(lambda: names_with_status(anna, Status.LEFT) == {"ben"})
+        socket.create_server(service.node.address).close()
+
+    async def test_identity_and_messages_survive_a_restart(self) -> None:
+        data_dir = self.make_directory()
+        first = await self.start_service("anna", data_dir=data_dir)
+        await say(first.node, "before the restart")
+        await first.stopService()
+
+        second = await self.start_service("anna", data_dir=data_dir)
+
+        self.assertEqual(second.node.key, first.node.key)
+        self.assertEqual(await wait_for_history(second.node, 1), ["before the restart"])
+
+    async def test_second_service_on_the_same_data_dir_fails_to_start(self) -> None:
+        data_dir = self.make_directory()
+        await self.start_service("anna", data_dir=data_dir)
+        second = self.make_service("ben", data_dir=data_dir)
+
+        with self.raises(SystemExit, "is in use by another node"):
+            second.startService()
+
+    async def test_explicit_port_that_is_taken_fails_even_with_a_seed(self) -> None:
+        anna = (await self.start_service("anna")).node
+        ben = self.make_service(
+            "ben", f"--listen={anna.address}", f"--seed={anna.address}"
+        )
+        self.addCleanup(lambda: Deferred.fromCoroutine(ben.node.close()))
+
+        with self.raises(SystemExit, f"port {anna.address.port}"):
+            ben.startService()
+
+    async def test_leaving_the_cluster_ends_the_process(self) -> None:
+        process = FakeProcess()
+        service = await self.start_service("anna", process=process)
+
+        await service.node.leave()
+
+        await wait_until(lambda: process.has_exited)
+
+    async def test_reload_applies_new_tags_and_log_level(self) -> None:
+        config = self.make_directory() / "node.toml"
+        config.write_text('[tag]\nrole = "web"\nrack = "7"\n')
+        service = await self.start_service("anna", f"--config={config}")
+
+        config.write_text('log-level = "debug"\n[tag]\nrole = "db"\n')
+        await service.reload()
+
+        self.assertEqual(service.node.tags["role"], "db")
+        self.assertNotIn("rack", service.node.tags)
+        self.assertEqual(service.node.log.level, "debug")

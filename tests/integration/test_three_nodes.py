@@ -1,0 +1,65 @@
+"""Tests for a cluster of three nodes that communicate over loopback."""
+
+from functools import partial
+
+from gossipchat.membership.events import Status
+from gossipchat.node.service import NodeService
+from tests.integration.nodes import (
+    NodeTestCase,
+    names_with_status,
+    say,
+    wait_for_history,
+    wait_until_all_alive,
+)
+from tests.integration.support import wait_until
+
+
+class ThreeNodeClusterTests(NodeTestCase):
+    async def start_cluster(self) -> list[NodeService]:
+        """Start three nodes in a chain, so that the last never joins the first."""
+        anna = await self.start_service("anna")
+        ben = await self.start_service("ben", f"--seed={anna.node.address}")
+        cleo = await self.start_service("cleo", f"--seed={ben.node.address}")
+        await wait_until_all_alive(anna.node, ben.node, cleo.node)
+        return [anna, ben, cleo]
+
+    async def test_all_nodes_get_every_message_in_the_same_order(self) -> None:
+        nodes = [service.node for service in await self.start_cluster()]
+
+        for node in nodes:
+            await say(node, f"from {node.name}")
+
+        first, *others = [await wait_for_history(node, 3) for node in nodes]
+        self.assertEqual(sorted(first), ["from anna", "from ben", "from cleo"])
+        self.assertEqual(others, [first, first])
+
+    async def test_remaining_nodes_keep_working_after_their_seed_leaves(self) -> None:
+        anna, ben, cleo = await self.start_cluster()
+
+        await ben.stopService()
+        await wait_until_all_alive(anna.node, cleo.node)
+        await say(anna.node, "without ben")
+
+        self.assertEqual(await wait_for_history(cleo.node, 1), ["without ben"])
+
+    async def test_node_that_stops_without_leaving_is_declared_dead(self) -> None:
+        anna, ben, cleo = await self.start_cluster()
+
+        await cleo.node.close()
+        cleo.running = False  # Skip the graceful stop after the test.
+
+        for survivor in (anna.node, ben.node):
+            await wait_until(partial(names_with_status, survivor, Status.DEAD))
+            status = await survivor.status()
+            self.assertEqual(status.unreachable, ("cleo",))
+            self.assertFalse(status.healthy)
+
+    async def test_restarted_node_rejoins_without_a_seed_and_catches_up(self) -> None:
+        anna, ben, cleo = await self.start_cluster()
+        await cleo.stopService()
+        await say(anna.node, "while cleo was away")
+
+        cleo = await self.start_service("cleo", data_dir=cleo.node.settings.data)
+
+        await wait_until_all_alive(anna.node, ben.node, cleo.node)
+        self.assertEqual(await wait_for_history(cleo.node, 1), ["while cleo was away"])
