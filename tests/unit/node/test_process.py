@@ -58,6 +58,15 @@ def test_parent_continues_once_the_daemon_has_started() -> None:
     assert run(code) == (0, b"continued\n", b"")
 
 
+def test_parent_prints_a_daemons_output_and_warnings() -> None:
+    code = """
+        if os.fork() == 0:
+            reporter.succeeded(stdout=['up'], stderr=['first', 'second'])
+            os._exit(0)
+    """
+    assert run(code) == (0, b"up\ncontinued\n", b"first\nsecond\n")
+
+
 def test_parent_fails_if_the_daemon_exits_without_reporting() -> None:
     code = """
         if os.fork() == 0:

@@ -16,6 +16,7 @@ from gossipchat.node.seeds import (
     Seeds,
 )
 from gossipchat.types import Address
+from tests.unit.node.builders import outcome
 
 A = Address("127.0.0.1", 1)
 B = Address("127.0.0.1", 2)
@@ -155,6 +156,40 @@ def test_seed_with_several_addresses_causes_no_warning_if_one_is_live() -> None:
 
     assert not harness.warnings
     assert not harness.seeds.unreached
+
+
+@pytest.mark.parametrize(
+    ("results", "expected_errors"),
+    [
+        pytest.param({A: "refused", B: None}, [], id="second-address-responds"),
+        pytest.param(
+            {A: "refused", B: "no route"},
+            ["cannot join through seed db1:1: no route"],
+            id="all-addresses-fail",
+        ),
+    ],
+)
+def test_first_attempt_ends_once_every_address_of_a_seed_has_a_result(
+    results: dict[Address, str | None], expected_errors: list[str]
+) -> None:
+    harness = Harness([A, B])
+    errors = outcome(Deferred.fromCoroutine(harness.seeds.first_attempt_errors(5)))
+
+    for address, error in results.items():
+        assert errors == []
+        harness.seeds.join_finished(address, error)
+        harness.advance(0.1)
+
+    assert errors == [expected_errors]
+
+
+def test_first_attempt_reports_a_seed_that_does_not_respond_in_time() -> None:
+    harness = Harness([A])
+    errors = outcome(Deferred.fromCoroutine(harness.seeds.first_attempt_errors(5)))
+
+    harness.advance(5)
+
+    assert errors == [["seed db1:1 has not responded yet"]]
 
 
 def test_advertised_address_changes_only_when_lost_and_another_is_available() -> None:

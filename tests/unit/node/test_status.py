@@ -3,11 +3,127 @@
 from typing import Any
 
 import pytest
+from twisted.internet.task import Clock
 
 from gossipchat.effects import LinkLost
+from gossipchat.membership.events import PacketReceived, Status, StreamReceived
 from gossipchat.net.connections import ClockOffsetMeasured
-from gossipchat.node.status import ClockWarnings
-from gossipchat.types import AuthorKey, NodeName
+from gossipchat.node.status import (
+    FIRST_CONTACT_TIMEOUT,
+    MAX_SILENT_PERIODS,
+    MAX_UNPROBED_PERIODS,
+    ClockWarnings,
+    InboundMonitor,
+    NodeStatus,
+)
+from gossipchat.replication.events import LinkOpened
+from gossipchat.types import Address, AuthorKey, NodeName
+from gossipchat.wire.memberlist import NO_NAME, Ack, Message, Ping, PushPull
+
+LOCAL = NodeName("local")
+PEER_ADDRESS = Address("10.0.0.2", 7946)
+PEER_KEY = AuthorKey(bytes(32))
+PING = Ping(seq_no=1, node=LOCAL)
+
+
+def packet(message: Message) -> PacketReceived:
+    return PacketReceived(source=PEER_ADDRESS, messages=(message,))
+
+
+def stream(message: Message) -> StreamReceived:
+    return StreamReceived(stream=1, source=PEER_ADDRESS, message=message)
+
+
+def monitor_of_joined_node(clock: Clock) -> InboundMonitor:
+    monitor = InboundMonitor(clock.seconds, probe_interval=1.0)
+    monitor.set_has_peers(True)
+    return monitor
+
+
+def test_unreachable_node_is_not_healthy() -> None:
+    status = NodeStatus(
+        members={Status.ALIVE: 2},
+        unreachable=(),
+        linked=(),
+        warnings=(),
+        uptime_s=1.0,
+        is_reachable=False,
+    )
+
+    assert not status.healthy
+
+
+def test_node_without_live_peers_counts_as_reachable() -> None:
+    monitor = monitor_of_joined_node(Clock())
+
+    monitor.set_has_peers(False)
+
+    assert monitor.is_reachable
+
+
+@pytest.mark.parametrize(
+    ("event", "is_evidence"),
+    [
+        pytest.param(packet(Ack(seq_no=1)), True, id="udp-packet"),
+        pytest.param(stream(PING), True, id="tcp-ping"),
+        pytest.param(LinkOpened(1, PEER_KEY, dialed=False), True, id="incoming-link"),
+        pytest.param(LinkOpened(1, PEER_KEY, dialed=True), False, id="outgoing-link"),
+        pytest.param(stream(PushPull(join=True, nodes=())), False, id="push-pull"),
+    ],
+)
+def test_joined_node_is_unreachable_until_a_member_uses_its_advertised_address(
+    event: object, is_evidence: bool
+) -> None:
+    monitor = monitor_of_joined_node(Clock())
+    before = monitor.is_reachable
+
+    monitor.handle_network_event(event, LOCAL)
+
+    assert (before, monitor.is_reachable) == (False, is_evidence)
+
+
+def test_first_contact_is_awaited_only_briefly() -> None:
+    clock = Clock()
+    monitor = monitor_of_joined_node(clock)
+    assert monitor.is_awaiting_first_contact
+
+    clock.advance(FIRST_CONTACT_TIMEOUT)
+
+    assert not monitor.is_awaiting_first_contact
+
+
+def test_node_becomes_unreachable_when_packets_stop_arriving() -> None:
+    clock = Clock()
+    monitor = monitor_of_joined_node(clock)
+    monitor.handle_network_event(packet(PING), LOCAL)
+    clock.advance(MAX_SILENT_PERIODS)
+    assert monitor.is_reachable
+
+    clock.advance(0.1)
+
+    assert not monitor.is_reachable
+
+
+@pytest.mark.parametrize(
+    ("message", "stays_reachable"),
+    [
+        pytest.param(PING, True, id="probes"),
+        pytest.param(Ack(seq_no=1), False, id="only-acks"),
+        pytest.param(Ping(seq_no=1, node=NO_NAME), False, id="only-pings-to-the-dead"),
+    ],
+)
+def test_node_that_gets_packets_but_is_never_probed_becomes_unreachable(
+    message: Message, stays_reachable: bool
+) -> None:
+    """A Serf agent that considers a node dead still acks the node's pings."""
+    clock = Clock()
+    monitor = monitor_of_joined_node(clock)
+
+    for _ in range(MAX_UNPROBED_PERIODS + 1):
+        clock.advance(1)
+        monitor.handle_network_event(packet(message), LOCAL)
+
+    assert monitor.is_reachable == stays_reachable
 
 
 @pytest.mark.parametrize(
@@ -51,7 +167,7 @@ def test_clock_that_is_far_from_the_median_causes_one_warning(
     medians: list[Any] = []
     warnings: list[Any] = []
     clocks = ClockWarnings(
-        local_name=NodeName("local"),
+        local_name=LOCAL,
         name_of=lambda key: NodeName(key.decode()),
         feed=medians.append,
         on_warning=warnings.append,

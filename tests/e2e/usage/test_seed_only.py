@@ -1,0 +1,296 @@
+"""
+Tests that ``twistd gossipchat --seed host:port`` works with no other options.
+
+Each host is a network namespace with a home directory of its own. The node runs as a
+daemon, so the tests see only what a user would see.
+"""
+
+import json
+import os
+import shlex
+import signal
+from collections.abc import Iterator
+from contextlib import suppress
+
+import pytest
+
+from tests.e2e.harness import TRACEBACK, UP_LINE, CommandResult, Row, is_running
+from tests.e2e.harness.namespaces import INTERFACE, OPEN, NamespaceLab
+from tests.e2e.harness.serf import SerfAgent, random_key
+
+pytestmark = pytest.mark.processes
+
+NO_KEY_WARNING = "without an encryption key"
+
+
+class Host:
+    """A user's shell on a host that has its own network, home and /etc/hosts."""
+
+    def __init__(self, lab: NamespaceLab, name: str) -> None:
+        self.lab = lab
+        self.name = name
+        self.ip = lab.host_of(name)
+        self.home = lab.home / f"home-{name}"
+        self.home.mkdir()
+        self.data_dir = self.home / ".local/share/gossipchat"
+        self.hosts_file = self.home / "hosts"
+        self.hosts_file.write_text("127.0.0.1 localhost\n")
+
+    def run(self, command: str) -> CommandResult:
+        """Run a shell command in the home directory."""
+        home = shlex.quote(str(self.home))
+        script = f"cd {home} && mount --bind hosts /etc/hosts && HOME={home} {command}"
+        prefix = self.lab.command_prefix(self.name)
+        return self.lab.run(*prefix, "unshare", "--mount", "sh", "-c", script)
+
+    def check(self, command: str) -> CommandResult:
+        """Run a shell command that must succeed."""
+        result = self.run(command)
+        assert result.returncode == 0, result
+        return result
+
+    def start(self, *seeds: str) -> CommandResult:
+        """Start a daemon with nothing but ``--seed`` options."""
+        options = "".join(f" --seed {seed}" for seed in seeds)
+        return self.check(f"twistd gossipchat{options}")
+
+    def stop(self) -> None:
+        pid = int((self.home / "twistd.pid").read_text())
+        self.check("gossipchat leave")
+        self.lab.wait_for(lambda: not is_running(pid), "the daemon has exited")
+
+    def status(self) -> Row:
+        return self.check("gossipchat status --json").rows[0]
+
+    def alive_addresses(self) -> set[str]:
+        members = self.check("gossipchat members --json").rows
+        return {member["address"] for member in members if member["status"] == "alive"}
+
+    def wait_until_healthy_with(self, *addresses: str) -> None:
+        """Wait until exactly these members are alive and the node is healthy."""
+        self.lab.wait_for(
+            lambda: (
+                self.alive_addresses() == set(addresses) and self.status()["healthy"]
+            ),
+            "the node is healthy",
+        )
+
+    def add_second_network(self, ip: str) -> None:
+        """Add a default route through a network on which there are no members."""
+        self.check("ip link add wan0 type veth peer name wan1")
+        self.check(f"ip address add {ip}/24 dev wan0")
+        self.check("ip link set wan0 up && ip link set wan1 up")
+        self.check("ip route add default dev wan0")
+
+    def close(self) -> None:
+        """Kill this host's daemons, and fail if any of them logged a traceback."""
+        for pid_file in self.home.glob("*.pid"):
+            with suppress(OSError, ValueError):
+                os.kill(int(pid_file.read_text()), signal.SIGKILL)
+        for log_file in self.home.glob("*.log"):
+            log = log_file.read_text()
+            assert not TRACEBACK.search(log), log
+
+
+@pytest.fixture
+def laptop(wired: NamespaceLab) -> Iterator[Host]:
+    host = Host(wired, "laptop")
+    yield host
+    host.close()
+
+
+def up_line(result: CommandResult) -> tuple[str, str]:
+    """Return the node's name and advertised address from the output of twistd."""
+    match = UP_LINE.search(result.stdout)
+    assert match, result
+    return match[1], match[2]
+
+
+def start_serf(lab: NamespaceLab, *options: str) -> SerfAgent:
+    return SerfAgent(lab, "agent", *options, address=f"{lab.host_of('agent')}:7946")
+
+
+def test_node_joins_a_node_on_another_host_and_they_exchange_messages(
+    wired: NamespaceLab, laptop: Host
+) -> None:
+    seed = wired.start("seed", *OPEN)
+
+    started = laptop.start(seed.address)
+
+    name, address = up_line(started)
+    assert address == f"{laptop.ip}:7946"
+    assert NO_KEY_WARNING in started.stderr
+    assert len(started.stderr.splitlines()) == 1
+    wired.wait_for_member([seed], name, address=address)
+    laptop.wait_until_healthy_with(address, seed.address)
+    assert NO_KEY_WARNING in str(laptop.status()["warnings"])
+
+    seed.say("hello from the seed")
+    laptop.check("gossipchat say lobby 'hello from the laptop'")
+    wired.wait_for(lambda: "hello from the laptop" in seed.texts(), "the seed has it")
+    wired.wait_for(
+        lambda: (
+            "hello from the seed" in laptop.check("gossipchat history lobby").stdout
+        ),
+        "the laptop has it",
+    )
+    wired.assert_holds(lambda: seed.status_of(name) == "alive", "the node is alive", 6)
+
+
+def test_node_joins_a_serf_agent_on_another_host(
+    wired: NamespaceLab, laptop: Host
+) -> None:
+    agent = start_serf(wired)
+
+    name, address = up_line(laptop.start(agent.address))
+
+    agent.wait_for_status(name, "alive")
+    assert agent.member_details()[name]["addr"] == address == f"{laptop.ip}:7946"
+    laptop.wait_until_healthy_with(address, agent.address)
+    # Serf takes about six seconds to declare an unreachable member dead.
+    wired.assert_holds(lambda: agent.status_of(name) == "alive", "the node is alive", 8)
+    assert laptop.status()["healthy"]
+
+
+def test_only_the_cluster_port_is_opened_to_the_network(
+    wired: NamespaceLab, laptop: Host
+) -> None:
+    """The web UI and the IRC server have no key, so they must stay on loopback."""
+    laptop.start(wired.start("seed", *OPEN).address)
+
+    sockets = laptop.check("ss --listening --tcp --numeric --no-header").stdout
+
+    addresses = {line.split()[3] for line in sockets.splitlines()}
+    assert addresses == {"0.0.0.0:7946", "127.0.0.1:6667", "127.0.0.1:8080"}
+
+
+@pytest.mark.parametrize("seed_type", ["node", "serf"])
+def test_node_explains_how_to_supply_the_key_and_joins_once_it_has_it(
+    wired: NamespaceLab, laptop: Host, seed_type: str
+) -> None:
+    key = random_key()
+    if seed_type == "serf":
+        seed_address = start_serf(wired, f"-encrypt={key}").address
+    else:
+        wired.install_key(key, "seed")
+        seed_address = wired.start("seed", "--discover", "no").address
+    keyring = laptop.data_dir / "keyring.json"
+
+    started = laptop.start(seed_address)
+
+    for text in (started.stderr, str(laptop.status()["warnings"])):
+        assert "the cluster is encrypted" in text
+        assert str(keyring) in text
+    assert not laptop.status()["healthy"]
+
+    laptop.stop()
+    keyring.write_text(json.dumps([key]))
+    restarted = laptop.start(seed_address)
+    assert restarted.stderr == ""
+    laptop.wait_until_healthy_with(f"{laptop.ip}:7946", seed_address)
+
+
+def test_node_advertises_the_route_to_the_seed_that_responds(
+    wired: NamespaceLab, laptop: Host
+) -> None:
+    """The default route leads to another network, and so does the first seed."""
+    seed = wired.start("seed", *OPEN)
+    laptop.add_second_network("192.0.2.99")
+
+    name, _ = up_line(laptop.start("198.51.100.1:7946", seed.address))
+
+    address = f"{laptop.ip}:7946"
+    wired.wait_for_member([seed], name, address=address)
+    laptop.wait_until_healthy_with(address, seed.address)
+
+
+@pytest.mark.parametrize("resolves_at_startup", [True, False])
+def test_seed_can_be_a_host_name_even_if_it_does_not_resolve_yet(
+    wired: NamespaceLab, laptop: Host, resolves_at_startup: bool
+) -> None:
+    """The name also has an IPv6 address, which the node must not advertise for."""
+    seed = wired.start("seed", *OPEN)
+    seed_ip, port = seed.socket_address
+    laptop.run(f"ip address add fd00::2/64 dev {INTERFACE} nodad")
+    laptop.add_second_network("192.0.2.99")
+    hosts = f"fd00::1 seed.test\n{seed_ip} seed.test\n"
+    address = f"{laptop.ip}:7946"
+
+    if resolves_at_startup:
+        laptop.hosts_file.write_text(hosts)
+        name, advertised = up_line(laptop.start(f"seed.test:{port}"))
+        assert advertised == address
+    else:
+        started = laptop.start(f"seed.test:{port}")
+        name, _ = up_line(started)
+        assert "will keep trying" in started.stderr
+        assert not laptop.status()["healthy"]
+        laptop.hosts_file.write_text(hosts)
+
+    wired.wait_for_member([seed], name, address=address)
+    laptop.wait_until_healthy_with(address, seed.address)
+
+
+def test_node_uses_a_free_port_and_returns_to_it_after_a_restart_without_seeds(
+    wired: NamespaceLab, laptop: Host
+) -> None:
+    seed = wired.start("seed", *OPEN)
+    laptop.check(
+        "twistd --pidfile=other.pid --logfile=other.log gossipchat --data=other"
+    )
+
+    started = laptop.start(seed.address)
+
+    name, address = up_line(started)
+    assert "port 7946 is in use" in started.stderr
+    assert address.startswith(f"{laptop.ip}:")
+    laptop.wait_until_healthy_with(address, seed.address)
+
+    laptop.stop()
+    laptop.check("gossipchat leave --data=other")
+    restarted = laptop.start()
+    assert up_line(restarted) == (name, address)
+    assert NO_KEY_WARNING in restarted.stderr
+    wired.wait_for_member([seed], name, address=address)
+    laptop.wait_until_healthy_with(address, seed.address)
+
+
+def test_second_node_in_the_same_directory_is_refused_with_a_command_that_works(
+    laptop: Host,
+) -> None:
+    """The seed is on loopback, so the second node stays there and needs no warning."""
+    assert up_line(laptop.start())[1] == "127.0.0.1:7946"
+
+    refused = laptop.run("twistd gossipchat --seed localhost:7946")
+    assert refused.returncode == 1
+    assert "a node is already running" in refused.stderr
+
+    started = laptop.check(refused.last_line.strip())
+    _, address = up_line(started)
+    assert address.startswith("127.0.0.1:")
+    assert NO_KEY_WARNING not in started.stderr
+    laptop.wait_until_healthy_with("127.0.0.1:7946", address)
+
+
+@pytest.mark.parametrize("seed_type", ["node", "serf"])
+def test_node_that_the_seed_cannot_reach_never_reports_itself_healthy(
+    wired: NamespaceLab, laptop: Host, seed_type: str
+) -> None:
+    """The node's own connections to the seed work, so the seed looks alive to it."""
+    seed = start_serf(wired) if seed_type == "serf" else wired.start("seed", *OPEN)
+
+    started = laptop.check(
+        f"twistd gossipchat --seed {seed.address} --listen 0.0.0.0:7946 --open"
+        " --advertise 127.0.0.1:7946"
+    )
+
+    name, _ = up_line(started)
+    assert "not reaching this node at 127.0.0.1:7946" in started.stderr
+
+    def is_declared_dead() -> bool:
+        assert not laptop.status()["healthy"]
+        return seed.status_of(name) in ("dead", "failed")
+
+    wired.wait_for(is_declared_dead, "the seed declares the node dead")
+    wired.assert_holds(lambda: not laptop.status()["healthy"], "it is unhealthy", 5)
+    assert laptop.run("gossipchat status --check").returncode == 1
