@@ -20,7 +20,7 @@ from gossipchat.chat.messages import (
     clean_text,
 )
 from gossipchat.chat.room_members import HashChain, HeldSpan
-from gossipchat.chat.rules import UserId
+from gossipchat.chat.users import UserId
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, Reference, RoomName

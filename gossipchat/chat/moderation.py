@@ -12,8 +12,9 @@ from gossipchat.chat.events import Profile, SayRequest, User
 from gossipchat.chat.messages import casefold_name
 from gossipchat.chat.presence import Presence
 from gossipchat.chat.room_actions import RoomActions
-from gossipchat.chat.rules import RULE_KINDS, RoomRules, RuleSubject, UserId
+from gossipchat.chat.rules import RULE_KINDS, RoomRules, RuleSubject
 from gossipchat.chat.state import ChatState
+from gossipchat.chat.users import UserId, escape_spaces, format_user
 from gossipchat.errors import NotAdmittedError, RefusedError, UsageError
 from gossipchat.types import RoomName, any_room_name, room_name
 
@@ -110,7 +111,7 @@ class Moderation(Struct):
         if asked.kind == "kick" or self.rules(room).has("i"):
             self._check_operator(room, person)
         nick, _, why = asked.text.partition(" ")
-        who = modes.escape_spaces(self._resolve_nick(nick, asked, person))
+        who = escape_spaces(self._resolve_nick(nick, asked, person))
         return who if asked.kind == "invite" else f"{who} {why}".rstrip()
 
     def _mode_text(self, asked: SayRequest, room: RoomName, person: RuleSubject) -> str:
@@ -162,12 +163,12 @@ class Moderation(Struct):
         """Whom *nick* means; *person*, who has *asked*, need not be logged in."""
         if asked.room.startswith("&"):
             member = self._room_actions.find_member(asked.room, asked.account, nick)
-            return modes.format_user(member.nick, member.id)
+            return format_user(member.nick, member.id)
         if user := self._presence.user_by_nick(nick):
-            return modes.format_user(user.nick, user_id(user))
+            return format_user(user.nick, user_id(user))
         if casefold_name(nick) != casefold_name(asked.nick):
             raise RefusedError(f"nobody called {nick} is here")
-        return modes.format_user(asked.nick, person.id)
+        return format_user(asked.nick, person.id)
 
     def _subject(self, nick: str, account: str) -> RuleSubject:
         me, login = self._state.local_key, modes.login_of(account)

@@ -23,8 +23,9 @@ from gossipchat.chat.messages import ROOM_CHANGE, casefold_name, clean_nick
 from gossipchat.chat.presence import Presence
 from gossipchat.chat.private_rooms import MAX_RECORD_BYTES, KnownRoom, RoomWelcome
 from gossipchat.chat.room_members import MAX_MEMBERS, Act, HeldSpan, RoomChange, Seat
-from gossipchat.chat.rules import RoomRules, UserId, parse_mode_entry, parse_target
+from gossipchat.chat.rules import RoomRules, parse_mode_entry, parse_target
 from gossipchat.chat.state import ChatState
+from gossipchat.chat.users import UserId
 from gossipchat.errors import NotAdmittedError, RefusedError
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, RoomName
 

@@ -22,14 +22,13 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from heapq import nsmallest
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
+from gossipchat.chat.events import ChatMessage
+from gossipchat.chat.users import UserId, escape_spaces, unescape_spaces
 from gossipchat.errors import UsageError
 from gossipchat.log.clock import milliseconds
 from gossipchat.types import AuthorKey, BoundedDict, EntryId, NodeName, RoomName
-
-if TYPE_CHECKING:
-    from gossipchat.chat.events import ChatMessage
 
 RULE_KINDS = ("mode", "invite", "kick")
 """The kinds of entries that are about rules."""
@@ -59,20 +58,6 @@ _CHANGE = re.compile(r"([+-][imnst]|-[kl])(:.*)?|([+-][beIov]|\+k):.+|\+l:[0-9]+
 
 _ID_SEPARATOR = re.compile("=(?=[0-9a-f]{64}/)")
 """What stands between a nick, which may hold the same sign, and a ``UserId``."""
-
-
-class UserId(NamedTuple):
-    """A user, whatever their nick is."""
-
-    author: AuthorKey
-    account: str
-
-    def __str__(self) -> str:
-        return f"{self.author.hex()}/{self.account}"
-
-    def to_token(self, nick: str) -> str:
-        """As an ``invite`` or a ``kick`` has it, with the *nick* that people know."""
-        return escape_spaces(format_user(nick, self))
 
 
 class RuleSubject(NamedTuple):
@@ -143,20 +128,11 @@ class ModeChange(NamedTuple):
         return _nick_and_id(self.value)[0] if self.mode in RANKS else self.value
 
 
-def escape_spaces(value: str) -> str:
-    """*value* without spaces, as entries have it."""
-    return value.replace("%", "%25").replace(" ", "%20")
-
-
-def _unescape_spaces(word: str) -> str:
-    return word.replace("%20", " ").replace("%25", "%")
-
-
 def parse_mode_entry(text: str) -> list[ModeChange]:
     """What the text of a ``mode`` says; words that make no sense are left out."""
     words = filter(_CHANGE.fullmatch, text.split(" "))
     changes = (
-        ModeChange(one[0] == "+", one[1], _unescape_spaces(one[3:])) for one in words
+        ModeChange(one[0] == "+", one[1], unescape_spaces(one[3:])) for one in words
     )
     return [one for one in changes if len(one.value) <= 4 * MAX_MASK_CHARACTERS]
 
@@ -169,7 +145,7 @@ def parse_target(text: str) -> tuple[str, UserId | None, str]:
     try:
         return (
             nick,
-            UserId(AuthorKey(bytes.fromhex(key)), _unescape_spaces(account)),
+            UserId(AuthorKey(bytes.fromhex(key)), unescape_spaces(account)),
             why,
         )
     except ValueError:
@@ -180,11 +156,6 @@ def _nick_and_id(who: str) -> tuple[str, str]:
     """What ``named`` has put together; the id is empty where there is none."""
     nick, *id = _ID_SEPARATOR.split(who, maxsplit=1)
     return nick, id[0] if id else ""
-
-
-def format_user(nick: str, id: UserId) -> str:
-    """*id* as it stands in an entry, with the nick that people know."""
-    return f"{nick}={id}"
 
 
 # --- What holds in a room.

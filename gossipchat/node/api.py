@@ -23,13 +23,13 @@ from gossipchat.chat.events import User as User
 from gossipchat.chat.messages import VOID as VOID
 from gossipchat.chat.messages import casefold_name as casefold_name
 from gossipchat.chat.moderation import user_id as user_id
-from gossipchat.chat.rules import UserId as UserId
 from gossipchat.chat.rules import host_of as host_of
 from gossipchat.chat.rules import login_of as login_of
 from gossipchat.chat.rules import matches as matches
 from gossipchat.chat.rules import parse_mode_command as parse_mode_command
 from gossipchat.chat.rules import parse_mode_entry as parse_mode_entry
 from gossipchat.chat.rules import parse_target as parse_target
+from gossipchat.chat.users import UserId as UserId
 from gossipchat.errors import RefusedError as RefusedError
 from gossipchat.errors import StoreError as StoreError
 from gossipchat.errors import UsageError as UsageError

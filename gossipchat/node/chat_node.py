@@ -23,7 +23,8 @@ from gossipchat.chat.messages import (
     REDACTABLE_KINDS,
     casefold_name,
 )
-from gossipchat.chat.rules import RoomRules, UserId
+from gossipchat.chat.rules import RoomRules
+from gossipchat.chat.users import UserId
 from gossipchat.effects import BackfillRequest, Gap
 from gossipchat.errors import RefusedError
 from gossipchat.node.async_utils import Signal, Unsubscribe, Watchers, deferred

@@ -8,7 +8,8 @@ from hypothesis import strategies as st
 
 from gossipchat.chat import rules as modes
 from gossipchat.chat.events import ChatMessage, Kicked, User
-from gossipchat.chat.rules import RoomRules, Rules, RuleSubject, UserId, format_user
+from gossipchat.chat.rules import RoomRules, Rules, RuleSubject
+from gossipchat.chat.users import UserId, format_user
 from gossipchat.errors import UsageError
 from gossipchat.types import AuthorKey, EntryId
 from tests.unit.chat.builders import LOBBY, World, login, say
