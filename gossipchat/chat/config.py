@@ -1,4 +1,4 @@
-"""The settings of chat."""
+"""Settings for the chat layer."""
 
 from dataclasses import dataclass, field
 
@@ -8,45 +8,53 @@ from gossipchat.log.feed import REGISTER_ENTRIES, REGISTERS
 
 @dataclass(frozen=True)
 class ChatConfig:
-    """Sizes in bytes, durations in seconds."""
+    """Chat settings. Sizes are in bytes and durations are in seconds."""
 
     max_text_bytes: int = field(default=8192, metadata={"least": 1})
-    """The longest message. Every node stores every message."""
+    """Maximum size of a message's text, at most 16384. Every node stores every message,
+    so this affects the disk usage of the whole cluster."""
 
     max_pending: int = 10_000
-    """Messages that may wait for the disk; the next is refused."""
+    """Maximum number of local messages that wait to be signed and written to disk.
+    Further messages are rejected."""
 
     signing_burst: int = 20
-    """Batches signed at once after a quiet time; every node checks each."""
+    """Number of batches that the node can sign without delay after an idle period.
+    Signing is rate limited because every node verifies every signature."""
 
     signing_interval: float = 0.1
-    """Seconds between batches from then on; up to six times that while many talk."""
+    """Seconds between signed batches once the burst is used up. The interval grows by
+    up to six times while many other nodes are sending."""
 
     causal_wait: float = 2.0
-    """Seconds that a new line waits for those that it answers. 0: none."""
+    """Seconds for which a new message is held back if earlier messages that its author
+    had seen are still missing. Set to 0 to show messages as soon as they arrive."""
 
     max_held_batches: int = 512
-    """Batches that wait so; above it the oldest is shown."""
+    """Maximum number of batches that are held back until earlier messages arrive. Above
+    this limit, the oldest batch is shown without waiting any longer."""
 
     say_rate: float = field(default=5.0, metadata={"least": 0})
-    """Messages a second that one user may say for long. 0: no limit."""
+    """Sustained number of messages per second that each local user can send. Set to 0
+    for no limit."""
 
     say_burst: int = field(default=20, metadata={"least": 1})
-    """Messages that one user may say at once after a quiet time."""
+    """Number of messages that a user can send in a burst after an idle period."""
 
     user_grace: float = field(default=30.0, metadata={"least": 0})
-    """Seconds for which users of a dead node are listed as unreachable."""
+    """Seconds for which the users of a dead node stay listed, marked as unreachable."""
 
     speaker_linger: float = 600.0
-    """Seconds for which who spoke without a login is listed. 0: not at all."""
+    """Seconds for which a user who sends a message without logging in is listed as
+    present. Set to 0 to never list such users."""
 
     max_local_users: int = field(default=500, metadata={"least": 1})
-    """Users that may be logged in at this node; 1024 at most."""
+    """Maximum number of users who can be logged in on this node, at most 1024."""
 
     def __post_init__(self) -> None:
         if self.max_text_bytes > 16384:
-            limit = "must not be above 16384, or an entry could outgrow its bound"
+            limit = "must be at most 16384, so that a message fits in a log entry"
             raise ConfigError("chat.max_text_bytes", self.max_text_bytes, limit)
         if self.max_local_users > (most := len(REGISTERS) * REGISTER_ENTRIES):
-            limit = f"must not be above {most}: a node can't tell others of more"
+            limit = f"must be at most {most}, the most users a node can announce"
             raise ConfigError("chat.max_local_users", self.max_local_users, limit)

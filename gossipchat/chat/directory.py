@@ -21,7 +21,7 @@ def disambiguated_nick(nick: str, author: AuthorKey) -> str:
     return f"{nick}~{author.hex()[:4]}"
 
 
-UNKNOWN_RECIPIENT = "nobody called"
+UNKNOWN_RECIPIENT = "no user or node named"
 """The start of the error for a direct message to an unknown name. The IRC frontend
 recognizes that error by this prefix."""
 
@@ -162,22 +162,22 @@ class Directory:
         if len(found) > 1:
             ways = sorted(f"@{nick}@{self.node_name(author)}" for author in found)
             listed = ", ".join(ways[:8])
-            raise RefusedError(f"{place} could be several: write one of {listed}")
+            raise RefusedError(f"{place} is ambiguous; use one of {listed}")
         if not found:
             raise RefusedError(
-                f"{UNKNOWN_RECIPIENT} {place} has been heard of; `gossipchat members`"
-                " lists the nodes: write @NODE or @NICK@NODE"
+                f"{UNKNOWN_RECIPIENT} {place}; use @NODE or @NICK@NODE"
+                " (`gossipchat members` lists the nodes)"
             )
         (author,) = found
         if author not in self._introductions:
             raise RefusedError(
-                f"the log of {place}'s node is not here yet: try again later"
+                f"no chat data received from {place}'s node yet; try again later"
             )
         if author not in self._undelivered_counts and self._has_new_key(author):
             self._undelivered_counts[author] = 0
             raise RefusedError(
-                f"{place} has a new key: that node was set up anew, or somebody else"
-                " has its name now. If you know that it is who you mean, say it again"
+                f"{place} has a new key: the node was reinstalled, or someone else"
+                " has taken its name. If you trust the new key, send the message again"
             )
         return author
 

@@ -143,11 +143,13 @@ class NodeCipher:
         """
         if len(plain) >= MAX_DIRECT_MESSAGE_BYTES:
             most = MAX_DIRECT_MESSAGE_BYTES - 200
-            raise UsageError(f"a private message has about {most} bytes at most")
+            raise UsageError(f"direct message is too long (at most about {most} bytes)")
         size = max(2 * PADDING, 1 << len(plain).bit_length())
         _, envelope = self.make_envelope(to, (to, self.local_key), plain, size)
         if to not in envelope.keys:
-            raise RefusedError("nothing can be encrypted for the key of that node")
+            raise RefusedError(
+                "cannot encrypt the message: the recipient's key is invalid"
+            )
         return msgpack.encode(DirectMessageBody(to, envelope))
 
     def decrypt(self, by: AuthorKey, body: bytes) -> tuple[AuthorKey, bytes]:

@@ -155,10 +155,10 @@ class Chat:
         lost = self.directory.pop_undeliverable_count(name)
         if lost is None:
             return []
-        what = "has a new key: if it was not set up anew, ask them"
+        what = "has a new key: check with its owner that the node was reinstalled"
         if lost:
-            many = f"{lost} messages" if lost > 1 else "a message"
-            what += f"; {many} to the old key can't be read there"
+            many = f"{lost} messages" if lost > 1 else "1 message"
+            what += f"; {many} to the old key cannot be decrypted by the new one"
         return [Notify(effects.WarningRaised(name, what, "key"))]
 
     # --- what is said here ----------------------------------------------------

@@ -121,12 +121,12 @@ def validate_nick(nick: str) -> str:
     nick = unicodedata.normalize("NFC", nick)
     if not 1 <= len(nick) <= MAX_NICK_CHARACTERS:
         raise UsageError(
-            f"nick {nick!r}: a nick has 1 to {MAX_NICK_CHARACTERS} characters"
+            f"invalid nick {nick!r}: must be 1 to {MAX_NICK_CHARACTERS} characters long"
         )
     if nick[0] in "#:~" or any(_is_invalid_in_nick(character) for character in nick):
         raise UsageError(
-            f"nick '{escape_invisible(nick)}': no space, comma, ! @ * ? or invisible"
-            " character in a nick, and no # : ~ in front"
+            f"invalid nick '{escape_invisible(nick)}': must have no spaces, commas,"
+            " invisible characters or any of ! @ * ?, and must not start with #, : or ~"
         )
     return nick
 
@@ -134,13 +134,13 @@ def validate_nick(nick: str) -> str:
 def validate_token_and_tags(token: str | None, tags: str) -> None:
     """Raises UsageError for a token, or client tags, that can't be said along."""
     if token is not None and not 1 <= len(token) <= MAX_TOKEN_CHARACTERS:
-        raise UsageError(f"a token has 1 to {MAX_TOKEN_CHARACTERS} characters")
+        raise UsageError(f"a token must be 1 to {MAX_TOKEN_CHARACTERS} characters long")
     if token and token.encode(errors="replace").decode() != token:
         raise UsageError("the token is not valid Unicode")
     if not tags.isprintable():
-        raise UsageError("tags: they stand in one line")
+        raise UsageError("tags cannot contain line breaks or unprintable characters")
     if len(tags.encode()) > MAX_TAGS_BYTES:
-        raise UsageError(f"tags: at most {MAX_TAGS_BYTES} bytes can be said along")
+        raise UsageError(f"tags are too long (at most {MAX_TAGS_BYTES} bytes)")
 
 
 def validate_text(text: str, limit: int) -> str:
@@ -149,16 +149,14 @@ def validate_text(text: str, limit: int) -> str:
     try:
         size = len(text.encode())
     except UnicodeEncodeError:
-        raise UsageError("the text is not valid Unicode") from None
+        raise UsageError("the message is not valid Unicode") from None
     if size > limit:
-        raise UsageError(
-            f"the text has {size} bytes; at most {limit} can be said at once"
-        )
+        raise UsageError(f"the message is too long: {size} bytes (at most {limit})")
     if "\0" in text:
-        raise UsageError("the text holds a NUL character")
+        raise UsageError("the message contains a NUL character")
     if is_blank(text):
-        what = "nothing in the text can be seen" if text else "the text is empty"
-        raise UsageError(f"there is nothing to say: {what}")
+        what = "has no visible characters" if text else "is empty"
+        raise UsageError(f"the message {what}")
     return text
 
 
@@ -170,7 +168,8 @@ def validate_emoji(text: str) -> str:
     )
     if len(text) > MAX_EMOJI_CHARACTERS or unfit or is_blank(text):
         raise UsageError(
-            f"{text!r} is no emoji: 1 to {MAX_EMOJI_CHARACTERS} characters, no space"
+            f"invalid reaction {text!r}: must be 1 to {MAX_EMOJI_CHARACTERS} characters"
+            " long with no spaces"
         )
     return text
 

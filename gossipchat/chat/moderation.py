@@ -21,12 +21,12 @@ from gossipchat.types import RoomName, any_room_name, room_name
 MAX_REASON_BYTES = 400
 
 REFUSAL_REASONS = {
-    "b": "you are banned there",
-    "i": "only who is invited can join",
-    "k": "it needs the right key",
-    "l": "it is full",
-    "m": "only its operators, and those they let, may speak there now",
-    "n": "only who is in it may speak there",
+    "b": "you are banned",
+    "i": "the room is invite-only",
+    "k": "the room key is missing or wrong",
+    "l": "the room is full",
+    "m": "the room is moderated, so only operators and voiced users can send messages",
+    "n": "you must join the room first",
 }
 
 
@@ -69,11 +69,15 @@ class Moderation(Struct):
         """
         if asked.room.startswith("@"):
             if asked.kind in (*RULE_KINDS, "hide"):
-                raise UsageError(f"{asked.room}: only rooms have rules")
+                raise UsageError(
+                    f"cannot use {asked.kind!r} in a direct message ({asked.room})"
+                )
             return asked
         why = asked.text.partition(" ")[2] if asked.kind == "kick" else ""
         if len(why.encode(errors="replace")) > MAX_REASON_BYTES:
-            raise UsageError(f"a reason has at most {MAX_REASON_BYTES} bytes")
+            raise UsageError(
+                f"the reason is too long (at most {MAX_REASON_BYTES} bytes)"
+            )
         room, kind = any_room_name(asked.room), asked.kind
         if room.startswith("&"):
             account = self._room_actions.account_of(asked.nick)
@@ -99,7 +103,9 @@ class Moderation(Struct):
                 is_in = True
         rules = self.rules(room)
         if mode := rules.mode_blocking_send(person, is_in):
-            raise RefusedError(f"{room}: {REFUSAL_REASONS[mode]} (+{mode})")
+            raise RefusedError(
+                f"cannot send to {room}: {REFUSAL_REASONS[mode]} (+{mode})"
+            )
         if kind in ("hide", "mode") or (kind == "topic" and rules.has("t")):
             self._check_operator(room, person)
         text = self._mode_text(asked, room, person) if kind == "mode" else asked.text
@@ -123,8 +129,8 @@ class Moderation(Struct):
             elif room[0] == "#" or change.mode in modes.PRIVATE_ROOM_MODES:
                 changes.append(modes.validate_change(change))
             else:
-                why = "a private room is always secret, and for who is invited"
-                raise RefusedError(f"{room}: {change.mode} can't be changed: {why}")
+                why = "a private room is always secret and invite-only"
+                raise RefusedError(f"cannot change mode {change.mode} in {room}: {why}")
         added = [one for one in changes if one.on]
         takes = any(one.mode == "o" and one.user == person.id for one in added)
         self._check_operator(room, person, takes)
@@ -132,7 +138,7 @@ class Moderation(Struct):
         for mode in modes.LIST_MODES:
             new = sum(change.mode == mode for change in added)
             if new and len(rules.masks(mode)) + new > most:
-                raise RefusedError(f"{room}: +{mode} has {most} masks, which is all")
+                raise RefusedError(f"the +{mode} list of {room} is full ({most} masks)")
         return " ".join(map(str, changes))
 
     def _check_entry(
@@ -141,7 +147,7 @@ class Moderation(Struct):
         others = sum(user_id(one) != person.id for one in self._presence.users_in(room))
         if mode := self.rules(room).mode_blocking_join(person, key, others):
             raise NotAdmittedError(
-                f"you can't join {room}: {REFUSAL_REASONS[mode]} (+{mode})", mode
+                f"cannot join {room}: {REFUSAL_REASONS[mode]} (+{mode})", mode
             )
 
     def _check_operator(
@@ -153,11 +159,9 @@ class Moderation(Struct):
             return
         users = (one for one in self._presence.users_in(room) if one.reachable)
         if room[0] == "&" or any(rules.has(f"o {user_id(one)}") for one in users):
-            raise RefusedError(f"{room}: you are no operator there")
+            raise RefusedError(f"you are not an operator of {room}")
         if not takes:
-            raise RefusedError(
-                f"{room}: nobody there is operator; take that with +o first"
-            )
+            raise RefusedError(f"no operator is in {room}; give yourself mode +o first")
 
     def _resolve_nick(self, nick: str, asked: SayRequest, person: RuleSubject) -> str:
         """Whom *nick* means; *person*, who has *asked*, need not be logged in."""
@@ -167,7 +171,7 @@ class Moderation(Struct):
         if user := self._presence.user_by_nick(nick):
             return format_user(user.nick, user_id(user))
         if casefold_name(nick) != casefold_name(asked.nick):
-            raise RefusedError(f"nobody called {nick} is here")
+            raise RefusedError(f"no user named {nick} is online")
         return format_user(asked.nick, person.id)
 
     def _subject(self, nick: str, account: str) -> RuleSubject:

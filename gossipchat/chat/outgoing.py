@@ -104,7 +104,7 @@ class LocalFeed:
         )
         if (waiting := len(self._waiting)) >= self._config.max_pending:
             raise RefusedError(
-                f"{waiting} messages already wait for the disk: try again"
+                f"{waiting} messages are already waiting to be saved; try again later"
             )
         # a room that is made again invites all at once; that has its own bound
         is_free = said.kind == ACTION and asked.kind in ("invite", "leave")
@@ -223,8 +223,8 @@ class LocalFeed:
         )
         self._user_limiters.put(nick.casefold(), bucket)
         if wait := bucket.time_until_token(now):
-            why = f"{rate:g} messages a second are taken, and {burst} after a pause"
-            why = f"{nick} speaks too fast: {why}; try again in {wait:.1f} s"
+            why = f"the limit is {rate:g} messages per second, in bursts of {burst}"
+            why = f"{nick} is sending too fast: {why}; try again in {wait:.1f} s"
             raise RateLimitError(why, wait)
         bucket.spend(now)
 
@@ -248,9 +248,10 @@ class LocalFeed:
     def _validate_text(self, asked: SayRequest) -> str:
         kind = asked.kind
         if kind not in messages.ROOM_KINDS:
-            raise UsageError(f"{kind!r} is nothing that can be said in a room")
+            raise UsageError(f"invalid message kind {kind!r}")
         if (kind in messages.REFERRING_KINDS) != (asked.target is not None):
-            raise UsageError(f"{kind}: which message is meant?")
+            problem = "cannot have" if asked.target else "needs"
+            raise UsageError(f"a message of kind {kind!r} {problem} a target message")
         if kind in messages.OPTIONAL_TEXT_KINDS and is_blank(asked.text):
             return ""
         if kind == "react":
@@ -261,7 +262,7 @@ class LocalFeed:
         directory = self._state.directory
         place = directory.expand_nick_suffix(direct_conversation_name(asked.room))
         if asked.kind == "topic":
-            raise UsageError(f"{place}: a private conversation has no topic")
+            raise UsageError(f"cannot set a topic in a direct message ({place})")
         to, name = asked.peer or directory.resolve(place), place.split("@")[1]
         body = self._rooms.cipher.encrypt(
             to, _encode_body(asked, kind=asked.kind, peer=name)
@@ -276,8 +277,9 @@ class LocalFeed:
         topic, payload = asked.room, b64decode(asked.text)
         size, most = len(topic.encode()) + len(payload), self._config.max_text_bytes
         if size > most:
-            limit = f"at most {most} can be told at once"
-            raise UsageError(f"topic and payload have {size} bytes; {limit}")
+            raise UsageError(
+                f"topic and payload are too long: {size} bytes (at most {most})"
+            )
         body = msgpack.encode(messages.BroadcastBody(topic, payload))
         return PendingEntry(
             BROADCAST,

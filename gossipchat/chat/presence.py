@@ -257,9 +257,9 @@ class Presence(Roster):
             session,
             account=_validate_account(session.account),
             rooms=tuple(dict.fromkeys(map(room_name, session.rooms))),
-            away=session.away and _validate_note("why you are away", session.away),
+            away=session.away and _validate_note("the away message", session.away),
             nick=validate_nick(session.nick),
-            real=_validate_note("a real name", session.real),
+            real=_validate_note("the real name", session.real),
         )
         self._account_to_evict(session)
         rooms = {
@@ -269,8 +269,8 @@ class Presence(Roster):
         size = sum(len(room.encode()) + 2 for room in rooms)
         if size > MAX_ROOMS_BYTES or len(rooms) > MAX_JOINED_ROOMS:
             raise UsageError(
-                f"you are in too many rooms: {MAX_JOINED_ROOMS} fit, and {MAX_ROOMS_BYTES}"
-                " bytes of names"
+                f"you are in too many rooms (at most {MAX_JOINED_ROOMS} rooms and"
+                f" {MAX_ROOMS_BYTES} bytes of room names)"
             )
         return session
 
@@ -389,7 +389,7 @@ class Presence(Roster):
         holder = self._local_account_for(user.nick)
         if holder and holder != user.account:
             if holder not in self._speakers:
-                why = "is another user of this node: take another nick"
+                why = "is in use by another user on this node; choose a different nick"
                 raise RefusedError(f"{user.nick} {why}")
             return holder
         if (
@@ -399,14 +399,14 @@ class Presence(Roster):
             return None
         if not self._speakers:
             raise RefusedError(
-                f"{self._max_users} users are logged in here: no more fit"
+                f"this node has reached its limit of {self._max_users} users"
             )
         return next(iter(self._speakers))
 
     def _log_in(self, user: Profile, reason: str | None = None) -> list[Effect]:
         """*user* comes, or has changed. Raises Refused."""
         if self._has_left:
-            raise RefusedError("this node is leaving")
+            raise RefusedError("this node is leaving the cluster")
         effects = (
             self._update(Profile(gone))
             if (gone := self._account_to_evict(user))
@@ -505,16 +505,20 @@ def _modes(letters: str) -> str:
 
 def _validate_account(name: str) -> str:
     if not name or not name.isprintable():
-        raise UsageError("an account needs a name, without control characters")
+        raise UsageError(
+            "an account name cannot be empty or contain control characters"
+        )
     if len(name.encode()) > MAX_ACCOUNT_BYTES:
-        raise UsageError(f"an account's name has at most {MAX_ACCOUNT_BYTES} bytes")
+        raise UsageError(
+            f"the account name is too long (at most {MAX_ACCOUNT_BYTES} bytes)"
+        )
     return name
 
 
 def _validate_note(what: str, text: str) -> str:
     """*text* in one line. Raises UsageError when it is too long."""
     if (size := len(text.encode(errors="replace"))) > MAX_NOTE_BYTES:
-        raise UsageError(f"{what}: {size} bytes are too much, {MAX_NOTE_BYTES} fit")
+        raise UsageError(f"{what} is too long: {size} bytes (at most {MAX_NOTE_BYTES})")
     return _truncate_note(text)
 
 

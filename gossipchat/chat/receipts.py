@@ -199,7 +199,7 @@ class Receipts:
     def handle_request(self, asked: events.ReceiptRequest) -> list[Effect]:
         """``Answered`` follows, or ``Declined`` if too many ask at once."""
         if len(self.pending_requests) >= MAX_TALLIES:
-            busy = "too many ask for receipts at once: try again"
+            busy = "too many receipt requests are in progress; try again later"
             return [RequestRejected(asked.request_id, busy)]
         is_here = self._persisted_up_to(asked.id.feed) >= asked.id.seq
         self.pending_requests[asked.request_id] = Tally(

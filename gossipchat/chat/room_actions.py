@@ -112,8 +112,8 @@ class RoomActions:
         if seats := self._seats(room, UserId(self._local_key, account)):
             return room, seats[0]
         same = self._room_with_same_name(name, account)
-        hint = f"do you mean {same}?" if same else "one of its members can invite you"
-        raise NotAdmittedError(f"you are no member of {name}: {hint}", "i")
+        hint = f"did you mean {same}?" if same else "ask a member to invite you"
+        raise NotAdmittedError(f"you are not a member of {name}; {hint}", "i")
 
     def _room_with_same_name(self, name: str, account: str) -> RoomName | None:
         """The newest room that is called *name*, too, with a mark behind it."""
@@ -129,8 +129,8 @@ class RoomActions:
         if other := self._room_with_same_name(asked.room, asked.account):
             (host,) = self._room_members(room, [room.members.seats[seat.invitation.by]])
             raise RefusedError(
-                f"{host.nick} has invited you to {asked.room}, and there is {other},"
-                f" too: write that, or join {asked.room} first"
+                f"{host.nick} has invited you to {asked.room}, but you also have"
+                f" access to {other}; use that name, or join {asked.room} first"
             )
 
     def may_read(self, name: str | None, account: str) -> bool:
@@ -260,11 +260,9 @@ class RoomActions:
             ways = [f"{one.nick.partition('~')[0]}@{one.node}" for one in found[:8]]
             if len(set(ways)) < len(ways):
                 ways = [one.qualified_nick for one in found[:8]]
-            raise RefusedError(
-                f"{who} could be several: write one of {', '.join(ways)}"
-            )
+            raise RefusedError(f"{who} is ambiguous; use one of {', '.join(ways)}")
         if not found:
-            raise RefusedError(f"{who} is no member of {name}")
+            raise RefusedError(f"{who} is not a member of {name}")
         return found[0]
 
     def _resolve_invitee(self, who: str) -> tuple[str, UserId]:
@@ -305,8 +303,8 @@ class RoomActions:
         if not key or is_old or key.id.feed != id.feed or self._is_trimmed(key.id):
             if len(room.members.nodes) > MAX_MEMBERS:
                 raise RefusedError(
-                    f"{room.name} has more than {MAX_MEMBERS} members: nothing can be"
-                    " said there until an operator has removed some"
+                    f"{room.name} has more than {MAX_MEMBERS} members; no messages can"
+                    " be sent until an operator removes some members"
                 )
             note = self._note(asked.nick, UserId(self._local_key, asked.account))
             secret, envelope = self.cipher.make_envelope(
@@ -360,7 +358,7 @@ class RoomActions:
         may = MAX_RECORD_BYTES * (0.9 if asked.kind in ("kick", "leave") else 0.5)
         if used > may and asked.kind != "join":
             raise RefusedError(
-                "this node has made more changes of private rooms than others remember"
+                "this node has reached its limit on membership changes in private rooms"
             )
         me = UserId(self._local_key, asked.account)
         if asked.kind == "found":
@@ -396,9 +394,9 @@ class RoomActions:
         who, _, more = asked.text.partition(" ")
         (nick, guest), members = self._resolve_invitee(who), room.members.members
         if self._seats(room, guest):
-            raise RefusedError(f"{nick} is a member of {room.name} already")
+            raise RefusedError(f"{nick} is already a member of {room.name}")
         if len(members) >= MAX_MEMBERS:
-            raise RefusedError(f"{room.name} has {MAX_MEMBERS} members: no more fit")
+            raise RefusedError(f"{room.name} is full ({MAX_MEMBERS} members)")
         readers = [*room.members.nodes, guest.author]
         plain = self._note(nick, guest, asked.room)
         _, note = self.cipher.make_envelope(room.id, readers, plain)
@@ -441,15 +439,15 @@ class RoomActions:
 
     def _kick(self, room: KnownRoom, by: Seat, asked: SayRequest) -> Steps:
         if not by.is_operator:
-            raise RefusedError(f"{room.name}: you are no operator there")
+            raise RefusedError(f"you are not an operator of {room.name}")
         who, _, why = asked.text.partition(" ")
         member = self.find_member(asked.room, asked.account, who)
         seats = self._seats(room, member.id)
         if member.founder:
-            raise RefusedError(f"{room.name}: nobody can remove its founder")
+            raise RefusedError(f"the founder of {room.name} cannot be removed")
         if not all(map(by.may_remove, seats)):
             raise RefusedError(
-                f"{room.name}: only its founder can remove {member.nick}"
+                f"only the founder of {room.name} can remove {member.nick}"
             )
         node = member.id.author
         if node != self._local_key and member.id.account == self._owner_of(node):
@@ -479,12 +477,12 @@ class RoomActions:
                 continue
             if not by.is_founder:
                 raise RefusedError(
-                    f"{room.name}: only its founder says who is operator"
+                    f"only the founder of {room.name} can change its operators"
                 )
             for seat in self._seats(room, user):
                 if seat.is_founder and not mode.on:
                     raise RefusedError(
-                        f"{room.name}: its founder is always an operator"
+                        f"the founder of {room.name} is always an operator"
                     )
                 if mode.on and not seat.is_operator:
                     yield self._signed(self._change(room, by, "op", seat.id))

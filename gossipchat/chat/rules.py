@@ -363,10 +363,10 @@ def parse_mode_command(text: str) -> list[ModeChange]:
             sign = letter
             continue
         if letter not in MODES:
-            raise UsageError(f"{letter} is no mode; there are {' '.join(MODES)}")
+            raise UsageError(f"unknown mode {letter}; the modes are {' '.join(MODES)}")
         needs = letter not in FLAG_MODES and (sign == "+" or letter not in VALUE_MODES)
         if needs and not values:
-            raise UsageError(f"{sign}{letter} needs a value behind it")
+            raise UsageError(f"mode {sign}{letter} needs an argument")
         value = values.pop(0) if needs or (letter == "k" and values) else ""
         changes.append(ModeChange(sign == "+", letter, value if needs else ""))
     return changes
@@ -386,9 +386,11 @@ def validate_change(change: ModeChange) -> ModeChange:
     on, mode, value = change
     if mode == "l" and on:
         if not (value.isascii() and value.isdigit()):
-            raise UsageError(f"+l {value}: want a number of users")
+            raise UsageError(f"invalid user limit {value!r}: +l needs a number")
         return change._replace(value=str(min(int(value[:9]), 10**6)))
     if len(value) > MAX_MASK_CHARACTERS:
         what = "key" if mode == "k" else "mask"
-        raise UsageError(f"a {what} has at most {MAX_MASK_CHARACTERS} characters")
+        raise UsageError(
+            f"the {what} is too long (at most {MAX_MASK_CHARACTERS} characters)"
+        )
     return change._replace(value=full_mask(value)) if mode in LIST_MODES else change

@@ -41,7 +41,7 @@ def test_what_is_said_while_the_disk_is_busy_is_the_next_batch_up_to_a_bound() -
     ann = World(max_pending=2)
     first = ann.begin(say("one"))
     assert ann.feed(say("two")) == ann.feed(say("three")) == []
-    assert "already wait" in ann.refuses("four")
+    assert "already waiting" in ann.refuses("four")
     (second,) = only(Persist, ann.write(first))
     assert [line.text for line in second.batches[0].messages] == ["two", "three"]
 
@@ -83,19 +83,22 @@ def test_a_burst_is_cut_into_runs_that_keep_their_bounds(size: int) -> None:
         (say("hi", room="a b"), "cannot contain spaces"),
         (say("hi", nick="a b"), "nick"),
         (say("hi", nick="x" * 33), "1 to 32"),
-        (say("hi", "open"), "nothing that can be said"),
+        (say("hi", "open"), "invalid message kind"),
         *((say("hi", token=token), "token") for token in ("", "x" * 65, "\udc80")),
         (say("hi", tags="x" * 4095), "at most"),
-        (say("hi", tags="a\nb"), "one line"),
-        (say("hi", "edit"), "which message"),
-        (say("hi", target=TARGET), "which message"),
+        (say("hi", tags="a\nb"), "line breaks"),
+        (say("hi", "edit"), "needs a target"),
+        (say("hi", target=TARGET), "cannot have a target"),
         (say("", "edit", target=TARGET), "empty"),
-        *((say(x, "react", target=TARGET), "no emoji") for x in ("", "a b", "x" * 33)),
-        (say("hi", room="@zoe"), "nobody called @zoe"),
-        (say("hi", room="@bob@nowhere"), "nobody called @bob@nowhere"),
+        *(
+            (say(x, "react", target=TARGET), "invalid reaction")
+            for x in ("", "a b", "x" * 33)
+        ),
+        (say("hi", room="@zoe"), "no user or node named @zoe"),
+        (say("hi", room="@bob@nowhere"), "no user or node named @bob@nowhere"),
         (say("hi", room="@"), "invalid recipient"),
         (say("hi", room="@a\u200b"), "invisible"),
-        (say("hi", "topic", "@node"), "no topic"),
+        (say("hi", "topic", "@node"), "cannot set a topic"),
     ],
 )
 def test_a_mistake_is_refused_with_a_sentence(asked: events.Event, reason: str) -> None:

@@ -237,11 +237,11 @@ def test_the_longest_that_can_be_told_of_a_user_fits() -> None:
     ("wrong", "why"),
     [
         ({"nick": "ANN"}, "another user"),
-        ({"nick": "two words"}, "no space"),
-        ({"account": ""}, "needs a name"),
+        ({"nick": "two words"}, "no spaces"),
+        ({"account": ""}, "cannot be empty"),
         ({"rooms": ["a,b"]}, "comma"),
         ({"rooms": [f"{n:060}" for n in range(20)]}, "too many rooms"),
-        *(({note: "x" * 201}, "too much") for note in ("away", "real")),
+        *(({note: "x" * 201}, "too long") for note in ("away", "real")),
     ],
 )
 def test_what_cannot_be_told_is_refused(wrong: Any, why: str) -> None:

@@ -128,10 +128,10 @@ def meant(known: Directory, typed: str) -> str:
         ("@old-one", "node 0"),
         ("@bob~0001", "node 1"),
         ("@bob~0000@two", "node 1"),
-        ("@bob~dead", "nobody called"),
-        ("@~0001", "nobody called"),
+        ("@bob~dead", "no user or node named"),
+        ("@~0001", "no user or node named"),
         ("@one", "node 0"),  # a proven name outdoes what an author says of itself
-        ("@silent", "not here yet"),
+        ("@silent", "no chat data received"),
     ],
 )
 def test_a_name_means_one_node_or_is_refused(typed: str, answer: str) -> None:
@@ -145,18 +145,18 @@ def test_a_name_means_one_node_or_is_refused(typed: str, answer: str) -> None:
 
 def test_what_is_remembered_is_bounded_and_a_crowd_keeps_nobody_out() -> None:
     known = nodes(*(f"n{number}" for number in range(MAX_AUTHORS + 1)))
-    assert "nobody called" in meant(known, f"@n{MAX_AUTHORS}")
+    assert "no user or node named" in meant(known, f"@n{MAX_AUTHORS}")
     known = nodes("one", "two")
     for number in range(MAX_NICKS_PER_AUTHOR + 1):
         known.record_nick(key(1), f"bob{number}")
         known.record_nick(key(1), "ann")
     assert meant(known, "@ann") == meant(known, "@bob2") == "node 1"
-    assert "nobody called" in meant(known, "@bob1")
+    assert "no user or node named" in meant(known, "@bob1")
     for number in range(70 * MAX_NICKS_PER_AUTHOR):
         known.record_nick(key(2 + number // MAX_NICKS_PER_AUTHOR), f"u{number}")
     known.record_nick(key(0), "zoe")
     assert meant(known, "@zoe") == meant(known, "@bob") == "node 0"
-    assert "nobody called" in meant(known, "@u0")
+    assert "no user or node named" in meant(known, "@u0")
 
 
 def test_a_new_key_is_told_once_with_what_it_cannot_read() -> None:

@@ -103,4 +103,4 @@ def test_what_is_remembered_is_bounded() -> None:
         == len(world.chat.receipts.pending_requests)
         == 64
     )
-    assert "too many ask" in str(last)
+    assert "too many receipt requests" in str(last)

@@ -135,14 +135,14 @@ def test_no_more_masks_are_looked_at_than_costs_little() -> None:
 @pytest.mark.parametrize(
     ("steps", "why"),
     [
-        ("ben mode +m", "no operator"),
-        ("ben mode +o ben", "no operator"),
-        ("ann mode +t; ben topic news", "no operator"),
+        ("ben mode +m", "not an operator"),
+        ("ben mode +o ben", "not an operator"),
+        ("ann mode +t; ben topic news", "not an operator"),
         ("ann mode +m; ben say hello", "(+m)"),
         ("ann mode +mv ben; ben say hello", ""),
         ("ann kick ben; ben say hello", "(+n)"),
         # rules of nobody who is there bind nobody for ever
-        ("ann kick ann; ben mode +m", "take that with +o"),
+        ("ann kick ann; ben mode +m", "give yourself mode +o"),
         ("ann kick ann; ben mode +o ben; ben mode +m", ""),
         # who speaks from outside must be let in
         ("eve say hello; ann mode +b eve; eve say hello", "banned"),

@@ -230,10 +230,10 @@ def test_an_invitation_brings_the_rules_and_the_past_only_if_that_is_said() -> N
 @pytest.mark.parametrize(
     ("step", "why"),
     [
-        *((f"cat {deed}", "no operator") for deed in ("kick bob", "mode +o cat")),
-        *((f"bob {deed}", "only its founder") for deed in ("kick bob", "mode +o cat")),
-        *((f"dan {deed}", "no member") for deed in ("say hello", "invite dan")),
-        ("bob kick ann", "nobody can remove"),
+        *((f"cat {deed}", "not an operator") for deed in ("kick bob", "mode +o cat")),
+        *((f"bob {deed}", "only the founder") for deed in ("kick bob", "mode +o cat")),
+        *((f"dan {deed}", "not a member") for deed in ("say hello", "invite dan")),
+        ("bob kick ann", "cannot be removed"),
         ("ann mode -o ann", "always"),
         ("ann mode -i", "always secret"),
         ("ann invite bob", "already"),
@@ -485,7 +485,7 @@ def test_a_name_never_goes_to_another_room() -> None:
     _, bob, _, _, eve = family("bob leave; eve found; eve invite bob")
     sync(bob, eve)
     bob.start()
-    with pytest.raises(RefusedError, match=r"do you mean &family~[0-9a-f]{4}\?"):
+    with pytest.raises(RefusedError, match=r"did you mean &family~[0-9a-f]{4}\?"):
         bob.do("say", "a secret")
 
 
