@@ -31,7 +31,7 @@ def test_what_nobody_sees_is_in_no_name(one: str) -> None:
 @pytest.mark.parametrize("text", ["", "\n", "   ", *INVISIBLE, "\u2060 \u3164"])
 def test_a_text_in_which_nothing_can_be_seen_is_not_said(text: str) -> None:
     """It would be an empty line under a name."""
-    with pytest.raises(UsageError, match="is empty|has no visible characters"):
+    with pytest.raises(UsageError, match=r"is empty|has no visible characters"):
         validate_text(text, 100)
 
 
