@@ -1,4 +1,4 @@
-# One node; compose.yaml runs three.
+# An image that runs one node. See compose.yaml for a cluster of three.
 #
 #   docker build -t gossipchat .
 #   docker run --rm -v chat:/data gossipchat keygen --write
@@ -12,7 +12,8 @@ RUN python3 -m venv /opt/gossipchat \
 FROM docker.io/library/python:3.13-slim
 COPY --from=build /opt/gossipchat /opt/gossipchat
 ENV PATH=/opt/gossipchat/bin:$PATH GOSSIPCHAT_DATA=/data
-# Python's own library comes uncompiled here, and each start would compile it again.
+# The base image has no bytecode for the standard library, so without this step Python
+# would recompile it on every start.
 RUN python3 -m compileall -q /usr/local/lib \
     && useradd --uid 7946 --home-dir /data --no-create-home gossipchat \
     && install -d -o gossipchat -g gossipchat -m 700 /data

@@ -1,8 +1,9 @@
-# Three nodes with one key, each with a volume of its own.
+# A cluster of three nodes that share a key. Each node has its own volume.
 #
 #   docker compose up -d
 #   docker compose exec anna gossipchat chat
-#   docker compose kill bert        # and later: docker compose start bert
+#   docker compose kill bert        # simulate a crash
+#   docker compose start bert
 
 x-node: &node
   build: .
@@ -16,7 +17,7 @@ x-node: &node
   security_opt: [no-new-privileges]
 
 services:
-  # Makes the key at the first start, and gives it to each node that has none.
+  # Creates the key on the first start, and copies it to each node that lacks it.
   key:
     build: .
     user: root
