@@ -53,7 +53,7 @@ def test_what_was_said_before_must_be_on_disk(kept: BlockingStore) -> None:
     """A failed own batch takes those with it that chain to it, and only those."""
     kept.write("1", own=True)
     lost = kept.ann.compose([make_entry("lost")])
-    with pytest.raises(StoreError, match="just before"):
+    with pytest.raises(StoreError, match="previous message"):
         kept.write("2", own=True)
     kept.ann.roll_back(lost)
     kept.write("again", own=True)

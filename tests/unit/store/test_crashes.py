@@ -48,7 +48,7 @@ def test_a_failing_disk_refuses_and_is_not_believed_too_soon(tmp_path: Path) -> 
     # strace counts by thread; nobody but the writer syncs that often
     inject = "-etrace=fdatasync", "-einject=fdatasync:error=EIO:when=25"
     answers, calls = traced(tmp_path / "chat.db", "own", 27, *inject)
-    assert "fails: see the system's log" in answers.pop(24)
+    assert "is failing: check the system log" in answers.pop(24)
     assert [len(answer.split()) for answer in answers] == [3] * 26
     synced = re.findall(r"sync\(\d+<\S*(chat\.db\S*)>", calls.split("(INJECTED)")[1])
     assert synced[:2] == ["chat.db-wal", "chat.db"], "folded in and synced first"
@@ -69,10 +69,10 @@ def test_a_full_disk_refuses_and_all_is_well_with_room(small_disk: Path) -> None
     """What was acknowledged stays, what was refused is not there."""
     (ballast := small_disk / "ballast").write_bytes(bytes(1 << 20))
     with open_store(small_disk / "chat.db") as kept:
-        with pytest.raises(StoreError, match="is full: make room"):
+        with pytest.raises(StoreError, match="is full: free some space"):
             while run := kept.ann.compose([make_entry()] * 64):
                 kept.put(run, own=True)
-        with pytest.raises(StoreError, match="is full: make room"):
+        with pytest.raises(StoreError, match="is full: free some space"):
             kept.put(run, own=True)
         assert len(kept.texts()) == run.first - 1
         ballast.unlink()
@@ -132,4 +132,4 @@ def test_what_is_not_ours_to_write_is_refused(tmp_path: Path, mode: int | None) 
     command = [sys.executable, "-c", OPEN_AS_NOBODY, str(path)]
     told = subprocess.check_output(command, text=True, cwd=ROOT)
     shutil.rmtree(place)
-    assert told.startswith(f"{path} can't be written")
+    assert told.startswith(f"{path} is not writable")

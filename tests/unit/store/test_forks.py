@@ -64,7 +64,7 @@ def test_an_old_id_finds_its_line_but_of_two_neither_is_guessed(
     fork(kept, OURS)
     assert kept.message(OLD).id.feed == branch(OURS)
     kept.put(THEIRS.with_feed(branch(THEIRS)))
-    with pytest.raises(UsageError, match="several lines by a fork"):
+    with pytest.raises(UsageError, match="ambiguous"):
         kept.message(OLD)
 
 

@@ -178,9 +178,9 @@ def test_of_too_many_members_those_longest_dead_go(kept: BlockingStore) -> None:
 
 REFUSED = [
     (60, (SCHEMA_VERSION + 1).to_bytes(4), "newer gossipchat"),  # PRAGMA user_version
-    (68, bytes(4), "no store of gossipchat"),  # PRAGMA application_id
-    (0, b"no database" * 99, "move it away"),
-    (0, b"SQLite format 3\0" * 99, "move it away"),
+    (68, bytes(4), "not a gossipchat database"),  # PRAGMA application_id
+    (0, b"no database" * 99, "move it elsewhere"),
+    (0, b"SQLite format 3\0" * 99, "move it elsewhere"),
 ]
 
 
@@ -200,5 +200,5 @@ def test_what_is_not_ours_is_refused_untouched(
 def test_an_sqlite_that_is_too_old_is_named() -> None:
     """Where it comes from, and what would do."""
     check_sqlite_version((3, 37, 0))
-    with pytest.raises(StoreError, match=r"SQLite 3\.34\.1, and 3\.37 or newer"):
+    with pytest.raises(StoreError, match=r"SQLite 3\.34\.1, but 3\.37 or newer"):
         check_sqlite_version((3, 34, 1))

@@ -125,11 +125,11 @@ def test_a_page_lacks_the_holes_that_reach_into_its_time(kept: BlockingStore) ->
 
 
 def test_a_question_that_fails_is_answered(kept: BlockingStore) -> None:
-    with pytest.raises(UsageError, match="not here"):
+    with pytest.raises(UsageError, match="not found"):
         kept.read(lambda reader: reader.history(LOBBY, None, ANNS, 5, False, None))
     with pytest.raises(StoreError, match="division"):
         kept.read(lambda reader: 1 // 0)
-    with pytest.raises(StoreError, match="can't be written"):
+    with pytest.raises(StoreError, match="is not writable"):
         kept.value("DELETE FROM entries")
 
 

@@ -101,7 +101,7 @@ def test_damage_that_is_met_in_use_moves_the_file_aside_at_the_next_start(
     found = kept.restart(*UNSEEN[what])
     # later ones see more at the start
     if sqlite3.sqlite_version_info < (3, 44) or not found.salvage_from:
-        with pytest.raises(StoreCorruptError, match="start this node"):
+        with pytest.raises(StoreCorruptError, match="restart the node"):
             look(kept)
             kept.search("line")
             kept.read(
@@ -152,7 +152,7 @@ def test_what_is_older_or_makes_no_sense_is_set_aside_and_read(
     nonsense = "sql = 'CREATE ' || CAST(x'afaf' AS TEXT) WHERE name = 'rooms'"
     run, found = kept.write("2"), kept.restart(f"UPDATE sqlite_schema SET {nonsense}")
     assert (left_in(found.salvage_from), kept.texts()) == ([run], [])
-    assert f"was damaged: it is {found.salvage_from} now" in found.recovery_notice
+    assert f"is corrupt and has been moved to {found.salvage_from}" in found.recovery_notice
 
 
 def test_nonsense_about_members_keeps_nothing_else_from_being_read(
