@@ -1,1 +1,1 @@
-"""What is kept on disk: SQLite, one writer thread, one reader thread."""
+"""Persistent storage in SQLite. See docs/explanation/storage.md."""

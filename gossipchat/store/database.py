@@ -1,4 +1,4 @@
-"""The SQLite file: its tables, how it is opened, and what its errors mean."""
+"""The database schema, helpers for opening and querying it, and its error messages."""
 
 from __future__ import annotations
 
@@ -19,35 +19,47 @@ from gossipchat.errors import (
 from gossipchat.log.batch import PREV_OFFSET
 from gossipchat.types import EntryId, Reference
 
-APPLICATION = 0x67636874
-"""``PRAGMA application_id``, the letters gcht: this file is ours."""
+APPLICATION_ID = 0x67636874
+"""The value of ``PRAGMA application_id``, which is "gcht" in ASCII."""
 
 SCHEMA_VERSION = 15
-"""``PRAGMA user_version``. Whoever changes the tables counts on: a file with others is
-set aside, and what was said is read from it (``repair``)."""
+"""The value of ``PRAGMA user_version``. Increment it whenever the schema changes. There
+are no migrations: a database with an older version is rebuilt from its batches (see
+``repair``)."""
+
+MIN_SQLITE_VERSION = (3, 37)
+"""The first version of SQLite that supports STRICT tables."""
+
+LOCK_TIMEOUT = 2.0
+"""Seconds for which a connection waits for a lock that another connection holds."""
+
+FILE_SUFFIXES = ("", "-wal", "-shm")
+"""The file name suffixes of a database, its write-ahead log (WAL) and the WAL index."""
 
 SEARCH_INDEX = """fts5 (text, content = '',
     tokenize = "unicode61 remove_diacritics 2 categories 'L* M* N* Co'")"""
-"""An index of words. Vowel signs are marks (M) in most scripts of Asia."""
+"""The definition of a full-text index. Marks (category M) count as word characters,
+because many Asian scripts write their vowels with them."""
 
 PREV_HASH = f"substr(encoded, {PREV_OFFSET + 1}, 32)"
-"""Of a row of ``runs``: the hash of the entry before it."""
+"""An SQL expression on the ``runs`` table for the hash of the entry before a batch."""
 
-# Epochs and hybrid times (hlc) stand in their columns less 2**63: see ``column``.
+# Epochs and hybrid logical times (hlc) are unsigned 64-bit integers, so their columns
+# hold the result of ``to_signed``.
 SCHEMA = f"""
     CREATE TABLE feeds (
         id INTEGER PRIMARY KEY,
         author BLOB NOT NULL,
         epoch INTEGER NOT NULL,
-        signed INTEGER NOT NULL,  -- the epoch in its runs: another one in a branch
+        signed INTEGER NOT NULL,  -- the epoch in its batches, which differs in a branch
         floor INTEGER NOT NULL DEFAULT 0,
-        floor_tip BLOB,  -- the hash of that entry
-        bytes INTEGER NOT NULL DEFAULT 0,  -- of its runs
+        floor_tip BLOB,  -- the hash of the entry at the floor
+        bytes INTEGER NOT NULL DEFAULT 0,  -- the total size of its batches
         UNIQUE (author, epoch)
     ) STRICT;
     CREATE INDEX branches ON feeds (author, signed);
 
-    -- n is the arrival number of the run's first entry; the others follow it
+    -- One row per signed batch. n is the arrival number of the batch's first entry.
     CREATE TABLE runs (
         n INTEGER PRIMARY KEY,
         feed INTEGER NOT NULL,
@@ -85,15 +97,15 @@ SCHEMA = f"""
         kind TEXT NOT NULL,
         text TEXT NOT NULL,
         token TEXT,
-        target BLOB,  -- see reference_column
+        target BLOB,  -- see pack_reference
         gap INTEGER NOT NULL DEFAULT 0,
         peer BLOB,
-        apart TEXT,  -- what is indexed instead of the text: see search.words_apart
-        addressee TEXT,  -- whom a private message was written to
-        tags TEXT  -- the client-only tags of IRC
+        apart TEXT,  -- indexed instead of text if set; see search.split_words
+        addressee TEXT,  -- the recipient of a direct message
+        tags TEXT  -- IRC client-only tags
     ) STRICT;
     CREATE INDEX entries_by_id ON entries (feed, seq);
-    CREATE INDEX entries_by_arrival ON entries (room);  -- and by n: it is the rowid
+    CREATE INDEX entries_by_arrival ON entries (room);  -- includes n, the rowid
     CREATE INDEX entries_by_order ON entries (room, hlc);
     CREATE INDEX topics ON entries (room, hlc) WHERE kind = 'topic';
     CREATE INDEX rules ON entries (room, hlc) WHERE kind IN ('mode', 'invite', 'kick');
@@ -104,21 +116,21 @@ SCHEMA = f"""
     CREATE VIRTUAL TABLE words USING {SEARCH_INDEX};
     CREATE VIEW searched (n, text) AS SELECT n, coalesce(apart, text) FROM entries
         WHERE +room IS NOT NULL AND text != '' AND kind IN {(*HISTORY_KINDS, "edit")};
-    -- the index keeps no texts, so it must be told those that go
+    -- The index is contentless, so deleting from it requires the original text.
     CREATE TRIGGER entry_deleted BEFORE DELETE ON entries BEGIN
         INSERT INTO words (words, rowid, text) SELECT 'delete', n, text FROM searched
         WHERE n = old.n AND n <= (SELECT value FROM marks WHERE what = 'words');
     END;
 
-    -- lines that are dated too far ahead to be shown yet, in MessagePack
+    -- Messages that are dated too far in the future to be shown yet, as MessagePack.
     CREATE TABLE future (feed INTEGER, seq INTEGER, due INTEGER, line BLOB) STRICT;
     CREATE INDEX future_by_id ON future (feed, seq);
     CREATE INDEX future_by_due ON future (due);
 
-    -- what authors said of themselves last; it has their name, so it outlives its run
+    -- Each author's latest introduction. It holds their name, so retention keeps it.
     CREATE TABLE openings (author BLOB PRIMARY KEY, hlc INTEGER, body BLOB) STRICT;
 
-    -- what was said of the rules of rooms, where retention has let go of the entry
+    -- Changes to room rules whose entries have been deleted by retention.
     CREATE TABLE old_rules (
         author BLOB NOT NULL,
         epoch INTEGER NOT NULL,
@@ -132,197 +144,248 @@ SCHEMA = f"""
         PRIMARY KEY (author, epoch, seq)
     ) STRICT, WITHOUT ROWID;
 
-    -- changes and keys of private rooms, which outlive their runs
+    -- Membership changes and keys of private rooms, which outlive their batches.
     CREATE TABLE room_records (
         hash BLOB NOT NULL UNIQUE,
         author BLOB NOT NULL,
-        epoch INTEGER NOT NULL,  -- as it was signed
+        epoch INTEGER NOT NULL,  -- the signed epoch, even in a branch
         seq INTEGER NOT NULL,
         kind TEXT NOT NULL,
         body BLOB NOT NULL
     ) STRICT;
 
-    -- members, counters and names of private rooms, in JSON; alive: a member, when last
+    -- Members, counters and the names of private rooms, as JSON. For a member, alive is
+    -- the time at which it was last seen alive.
     CREATE TABLE facts (kind TEXT, key ANY, alive INT, fact TEXT, UNIQUE (kind, key))
         STRICT;
+
+    -- The store's own bookkeeping; see get_mark.
     CREATE TABLE marks (what TEXT PRIMARY KEY, value ANY) STRICT, WITHOUT ROWID;
 """
 
 
+# --- Column values and simple queries -------------------------------------------------
+
+
 def to_signed(unsigned: int) -> int:
-    """0 to 2**64 - 1 as SQLite, whose integers are signed, can hold and sort it."""
+    """Map an unsigned 64-bit integer into SQLite's signed range, preserving order."""
     return unsigned - 2**63
 
 
-def to_unsigned(column: int) -> int:
-    """What ``column`` was made from."""
-    return column + 2**63
+def to_unsigned(signed: int) -> int:
+    """Convert a column value that was stored with ``to_signed`` back to unsigned."""
+    return signed + 2**63
 
 
-_ID = Struct(">32sQQ")
+_ENTRY_ID_LAYOUT = Struct(">32sQQ")
 
 
 def pack_reference(target: Reference) -> bytes:
-    """An entry's id as 48 bytes, and its hybrid time as 8 if that is known."""
+    """Encode a reference as a 48-byte entry ID, plus an 8-byte HLC if it has one."""
     hlc = b"" if target.hlc is None else target.hlc.to_bytes(8)
-    return _ID.pack(*target.id) + hlc
+    return _ENTRY_ID_LAYOUT.pack(*target.id) + hlc
 
 
-def unpack_reference(column: bytes) -> Reference:
-    """What ``pack_reference`` was made from."""
-    hlc = int.from_bytes(column[_ID.size :]) if len(column) > _ID.size else None
-    return Reference(EntryId(*_ID.unpack_from(column)), hlc)
+def unpack_reference(packed: bytes) -> Reference:
+    """Decode a reference that was encoded with ``pack_reference``."""
+    author, epoch, seq = _ENTRY_ID_LAYOUT.unpack_from(packed)
+    packed_hlc = packed[_ENTRY_ID_LAYOUT.size :]
+    return Reference(
+        id=EntryId(author=author, epoch=epoch, seq=seq),
+        hlc=int.from_bytes(packed_hlc) if packed_hlc else None,
+    )
 
 
-def fetch_value(database: sqlite3.Connection, query: str, *values: object) -> Any:
-    """The first column of the first row that *query* finds; None: it finds none."""
-    row = database.execute(query, values).fetchone()
-    return row and row[0]
+def fetch_value(database: sqlite3.Connection, query: str, *parameters: object) -> Any:
+    """Return the first column of a query's first row, or None if there are no rows."""
+    row = database.execute(query, parameters).fetchone()
+    return None if row is None else row[0]
 
 
-def get_mark(database: sqlite3.Connection, what: str) -> Any:
-    """What the store has noted of itself under *what*; 0: nothing."""
-    return fetch_value(database, "SELECT value FROM marks WHERE what = ?", what) or 0
+def get_mark(database: sqlite3.Connection, name: str) -> Any:
+    """
+    Return one of the store's bookkeeping values (a *mark*), or 0 if it is not set.
+
+    These marks exist:
+
+    - ``n``: an arrival number that may have been used, even if its entry is gone.
+    - ``boot``: the kernel's boot ID while the store is open.
+    - ``words``: the arrival number of the last entry in the search index.
+    - ``damaged``: set when corruption is found, so that the next start repairs it.
+    - ``salvage``: the name of an old database file that is still being salvaged.
+    - ``unsettled``: set while messages in private rooms need to be decrypted again.
+    - ``probe``: random bytes that are written to test a disk that has failed.
+    """
+    return fetch_value(database, "SELECT value FROM marks WHERE what = ?", name) or 0
 
 
-def set_mark(database: sqlite3.Connection, what: str, to: int | str | bytes) -> None:
-    database.execute("REPLACE INTO marks VALUES (?, ?)", (what, to))
+def set_mark(database: sqlite3.Connection, name: str, value: int | str | bytes) -> None:
+    """Set one of the bookkeeping values that ``get_mark`` describes."""
+    database.execute("REPLACE INTO marks VALUES (?, ?)", (name, value))
 
 
-# --- The file.
-
-
-LOCK_WAIT = 2.0
-"""Seconds that a connection waits for another program's lock."""
+# --- Opening the database -------------------------------------------------------------
 
 
 def connect(path: Path, mode: str = "rw") -> sqlite3.Connection:
-    """A connection to the file *path*, which must exist; *mode* ``ro`` can't write."""
+    """Connect to an existing database file. The mode is "rw" or "ro" (read-only)."""
     database = sqlite3.connect(
         f"{path.absolute().as_uri()}?mode={mode}",
         uri=True,
-        timeout=LOCK_WAIT,
-        isolation_level=None,  # BEGIN and COMMIT are said explicitly
-        check_same_thread=False,  # opened by one thread, then used by one other
+        timeout=LOCK_TIMEOUT,
+        isolation_level=None,  # Transactions are managed explicitly.
+        check_same_thread=False,  # One thread opens it and hands it to another.
     )
-    database.execute("PRAGMA wal_autocheckpoint = 0")  # ``Store`` runs them
-    database.execute("PRAGMA fullfsync = ON")  # these two matter on macOS only
+    # The store schedules checkpoints itself.
+    database.execute("PRAGMA wal_autocheckpoint = 0")
+    # On macOS, a plain fsync does not flush the drive's cache.
+    database.execute("PRAGMA fullfsync = ON")
     database.execute("PRAGMA checkpoint_fullfsync = ON")
     return database
 
 
 def create(path: Path) -> None:
     """
-    Make an empty file that only its owner can read, unless there is one; a file that
-    others can read (a backup that was put back) is closed to them.
+    Ensure that the database file exists and that only its owner can access it.
 
-    SQLite gives its side files the same mode. Raises OSError.
+    An existing file may be too permissive, for example after it was restored from a
+    backup. SQLite gives the WAL and its index the same permissions as the database.
+
+    Raises:
+        OSError: The file cannot be created.
     """
     if not os.path.lexists(path):
         path.touch(0o600)
+        # Sync the directory, or a power failure could lose the new file's name.
         directory = os.open(path.parent, os.O_RDONLY)
         try:
-            os.fsync(directory)  # or a power cut could take the name away
+            os.fsync(directory)
         finally:
             os.close(directory)
     elif path.stat().st_mode & 0o077 and not path.is_symlink():
-        with suppress(OSError):  # not ours; SQLite says whether we may write
+        # This fails if another user owns the file. SQLite reports it if that matters.
+        with suppress(OSError):
             path.chmod(0o600)
 
 
 def prepare(database: sqlite3.Connection, path: Path) -> None:
     """
-    Make the tables in a file that has none. Raises StoreError when it has others than
-    ours, or sqlite3.Error.
+    Check the schema version, enable WAL mode, and create the tables if there are none.
+
+    Raises:
+        StoreOutdatedError: The database has an older schema.
+        StoreError: The database has a newer schema or belongs to another application,
+            or the SQLite library or the file system is not supported.
+        sqlite3.Error: The database cannot be read or written.
     """
     check_sqlite_version(sqlite3.sqlite_version_info)
-    application = fetch_value(database, "PRAGMA application_id")
-    tables = fetch_value(database, "SELECT count(*) FROM sqlite_schema")
-    found = fetch_value(database, "PRAGMA user_version") if tables else SCHEMA_VERSION
-    if application != APPLICATION and (application or tables):
-        raise StoreError(SENTENCES[sqlite3.SQLITE_NOTADB].format(path))
-    if found < SCHEMA_VERSION:
-        raise StoreOutdatedError(f"{path} was written by an older gossipchat")
-    if found > SCHEMA_VERSION:
-        raise StoreError(
-            f"{path} was written by a newer gossipchat (its tables are version {found},"
-            f" this program knows {SCHEMA_VERSION}): run that one, or choose another --data"
-        )
+    application_id = fetch_value(database, "PRAGMA application_id")
+    has_tables = fetch_value(database, "SELECT count(*) FROM sqlite_schema") > 0
+    is_blank = not application_id and not has_tables
+    if application_id != APPLICATION_ID and not is_blank:
+        raise StoreError(ERROR_MESSAGES[sqlite3.SQLITE_NOTADB].format(path=path))
+    if has_tables:
+        _check_schema_version(fetch_value(database, "PRAGMA user_version"), path)
+
     if fetch_value(database, "PRAGMA journal_mode = WAL") != "wal":
-        raise StoreError(f"{path}: its file system can't hold a write-ahead log")
+        raise StoreError(
+            f"{path} is on a file system that does not support SQLite's write-ahead log"
+        )
     database.execute("PRAGMA synchronous = FULL")
-    if not tables:
+    if not has_tables:
         database.executescript(
-            f"BEGIN IMMEDIATE; PRAGMA application_id = {APPLICATION};"
+            f"BEGIN IMMEDIATE; PRAGMA application_id = {APPLICATION_ID};"
             f"{SCHEMA}; PRAGMA user_version = {SCHEMA_VERSION}; COMMIT"
         )
 
 
-def check_sqlite_version(found: tuple[int, ...]) -> None:
-    """Raises StoreError when this version of SQLite has no STRICT tables."""
-    if found < (3, 37):
+def _check_schema_version(version: int, path: Path) -> None:
+    if version < SCHEMA_VERSION:
+        raise StoreOutdatedError(f"{path} was written by an older gossipchat release")
+    if version > SCHEMA_VERSION:
         raise StoreError(
-            f"this Python comes with SQLite {'.'.join(map(str, found))}, and 3.37 or"
-            " newer is needed: use another Python, or a newer system"
+            f"{path} was written by a newer gossipchat release (schema version"
+            f" {version}; this release uses {SCHEMA_VERSION}): upgrade gossipchat, or"
+            " choose another directory with --data DIR"
         )
 
 
-SIDE_FILES = ("", "-wal", "-shm")
-"""How the names of a database, its write-ahead log and the index of that end."""
+def check_sqlite_version(version: tuple[int, ...]) -> None:
+    """Raise ``StoreError`` if the given version of SQLite is too old."""
+    if version < MIN_SQLITE_VERSION:
+        found = ".".join(map(str, version))
+        required = ".".join(map(str, MIN_SQLITE_VERSION))
+        raise StoreError(
+            f"this Python uses SQLite {found}, but {required} or newer is required: use"
+            " another build of Python, or upgrade the operating system"
+        )
 
 
-def stat(path: Path, side: str) -> os.stat_result:
-    """Of one of the ``SIDE_FILES`` of *path*; all zeros when it is not there."""
+def stat_file(path: Path, suffix: str) -> os.stat_result:
+    """Stat the database file with the given suffix. A missing file gives all zeros."""
     try:
-        return os.stat(f"{path}{side}")
+        return os.stat(f"{path}{suffix}")
     except OSError:
         return os.stat_result([0] * 10)
 
 
-# --- What SQLite and the disk complain of, in sentences that say what to do.
+# --- Error messages -------------------------------------------------------------------
 
+DELETED_MESSAGE = (
+    "{path} was deleted or moved while the node was running, so new messages cannot be"
+    " saved: put the file back, or restart the node"
+)
+_LOCKED_MESSAGE = "{path} is locked by another program: close it and try again"
+_UNWRITABLE_MESSAGE = (
+    "{path} is not writable ({reason}): make its directory writable, or choose another"
+    " with --data DIR"
+)
 
-DELETED = (
-    "{} was deleted or moved away while the node runs, so nothing that is said could be"
-    " kept: put it back, or start the node again"
-)
-_LOCKED = "{} is locked by another program: end that one and try again"
-_UNUSABLE = (
-    "{} can't be written ({}): choose another --data, or make its directory writable"
-)
-# By number: a look at their names would load SQLite into members without chat.
-SENTENCES = {
-    13: "the disk that holds {} is full: make room and try again",  # FULL
-    10: "the disk that holds {} fails: see the system's log (dmesg)",  # IOERR
-    26: "{} is no store of gossipchat: move it away",  # NOTADB
-    5: _LOCKED,  # BUSY
-    6: _LOCKED,  # LOCKED
-    8: _UNUSABLE,  # READONLY
-    14: _UNUSABLE,  # CANTOPEN
-    3: _UNUSABLE,  # PERM
+ERROR_MESSAGES = {
+    sqlite3.SQLITE_FULL: (
+        "the disk that holds {path} is full: free some space and try again"
+    ),
+    sqlite3.SQLITE_IOERR: (
+        "the disk that holds {path} is failing: check the system log (dmesg)"
+    ),
+    sqlite3.SQLITE_NOTADB: "{path} is not a gossipchat database: move it elsewhere",
+    sqlite3.SQLITE_BUSY: _LOCKED_MESSAGE,
+    sqlite3.SQLITE_LOCKED: _LOCKED_MESSAGE,
+    sqlite3.SQLITE_READONLY: _UNWRITABLE_MESSAGE,
+    sqlite3.SQLITE_CANTOPEN: _UNWRITABLE_MESSAGE,
+    sqlite3.SQLITE_PERM: _UNWRITABLE_MESSAGE,
 }
+"""Message templates for the SQLite errors that are caused by the environment, as
+opposed to corrupt data."""
 
 
-def to_store_error(problem: Exception, path: Path) -> StoreError:
-    """*problem*, met while working on *path*, as a sentence."""
-    if isinstance(problem, StoreError):
-        return problem
-    if isinstance(problem, DecodeError):
-        return corruption_error(path, str(problem))
-    if isinstance(problem, OSError):
-        return StoreError(_UNUSABLE.format(path, problem.strerror or problem))
-    if error_code(problem) == sqlite3.SQLITE_CORRUPT:
-        return corruption_error(path, "its pages don't fit together")
-    sentence = SENTENCES.get(error_code(problem), "").format(path, "not permitted")
-    return StoreError(sentence or f"{path}: {problem}")
+def to_store_error(exc: Exception, path: Path) -> StoreError:
+    """Convert an exception from a database operation into an error for the user."""
+    if isinstance(exc, StoreError):
+        return exc
+    if isinstance(exc, DecodeError):
+        return corruption_error(path, str(exc))
+    if isinstance(exc, OSError):
+        reason = exc.strerror or exc
+        return StoreError(_UNWRITABLE_MESSAGE.format(path=path, reason=reason))
+    code = error_code(exc)
+    if code == sqlite3.SQLITE_CORRUPT:
+        return corruption_error(path, "its pages are inconsistent")
+    if code in ERROR_MESSAGES:
+        template = ERROR_MESSAGES[code]
+        return StoreError(template.format(path=path, reason="permission denied"))
+    return StoreError(f"{path}: {exc}")
 
 
-def corruption_error(path: Path, how: str) -> StoreCorruptError:
+def corruption_error(path: Path, detail: str) -> StoreCorruptError:
+    """Build the error for a corrupt database."""
     return StoreCorruptError(
-        f"{path} is damaged ({how}): start this node again, or restore a backup of it"
+        f"{path} is corrupt ({detail}): restart the node to repair it, or restore a"
+        " backup"
     )
 
 
-def error_code(problem: Exception) -> int:
-    """SQLite's plain error code: its extended ones hold it in their lowest byte."""
-    return getattr(problem, "sqlite_errorcode", 0) & 0xFF
+def error_code(exc: Exception) -> int:
+    """Return the primary SQLite result code of an exception, or 0 if it has none."""
+    # An extended result code contains the primary code in its lowest byte.
+    return getattr(exc, "sqlite_errorcode", 0) & 0xFF

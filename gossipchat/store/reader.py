@@ -1,10 +1,10 @@
 """
-What can be asked of the database: pages of a room, single lines, rooms, runs.
+Read-only queries for messages, rooms and batches.
 
-``Store.ask`` runs a question on the reading thread. A page is read in two steps: one
-query finds the entries in their place (``span``, ``lines``); then ``current`` adds
-what others have changed since: edits, redactions and reactions, and targets that got
-another id by a fork.
+``Store.read`` runs these on the reader thread. A page of messages is read in two steps.
+The first selects the entries as they were written. The second, ``apply_amendments``,
+applies the later edits, redactions and reactions, and updates references to entries
+whose IDs have changed in a fork.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from math import inf
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from msgspec.structs import replace
 
@@ -25,62 +25,91 @@ from gossipchat.errors import UsageError
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.log.clock import COUNTER_BITS, MAX_FUTURE_MS
 from gossipchat.log.entry import MAX_SEQ
-from gossipchat.store import database as sqlite
 from gossipchat.store.database import (
+    FILE_SUFFIXES,
     fetch_value,
     pack_reference,
+    stat_file,
     to_signed,
     to_unsigned,
+    unpack_reference,
 )
 from gossipchat.types import AuthorKey, EntryId, FeedId, Reference, RoomName, batched
 
 MAX_ROOMS = 10_000
-"""Rooms that are listed, or known at the start: a hostile member can make hundreds of
-thousands a day."""
+"""Maximum number of rooms that are listed, or loaded at startup. A malicious member can
+create hundreds of thousands per day."""
 
-_LINE = """
-    SELECT n, author, epoch, seq, hlc, late, target, gap, peer, signed, addressee, tags,
-           name, nick, kind, text, wall, arrived
+MAX_TARGETS_PER_QUERY = 500
+"""Maximum number of references that one query looks up amendments for."""
+
+MAX_EMOJI = 32
+"""Maximum number of different reactions that are reported for a message."""
+
+MAX_NICKS_PER_EMOJI = 64
+
+MAX_REACTIONS = MAX_EMOJI * MAX_NICKS_PER_EMOJI
+"""Maximum number of reactions to a message that are loaded, in order of arrival. A
+malicious member can send about 400,000 per day."""
+
+OLDEST_FIRST = "ORDER BY hlc, author, epoch, seq"
+"""The *display order* of messages, which is the same on every node."""
+
+NEWEST_FIRST = "ORDER BY hlc DESC, author DESC, epoch DESC, seq DESC"
+
+_SELECT_MESSAGES = """
+    SELECT n, author, epoch, signed, seq, hlc, name, nick, kind, text, wall, arrived,
+           late, target, gap, peer, addressee, tags
     FROM entries CROSS JOIN feeds ON feeds.id = feed LEFT JOIN rooms ON rooms.id = room
 """
 
-_FAMILY = """feeds WHERE author = :author AND signed = coalesce(
+_RELATED_FEEDS = """feeds WHERE author = :author AND signed = coalesce(
     (SELECT signed FROM feeds WHERE author = :author AND epoch = :epoch), :epoch
 )"""
-"""A feed, and all others whose entries had, or have, its ids before a fork."""
+"""A FROM clause for the trunk and all branches of the feed ``:author``, ``:epoch``."""
 
-NEWEST_FIRST = "ORDER BY hlc DESC, author DESC, epoch DESC, seq DESC"
-"""The one order in which every node shows the same lines, backwards."""
-
-OLDEST_FIRST = "ORDER BY hlc, author, epoch, seq"
-
-
-class DirectConversation(NamedTuple):
-    """What two users have written to each other."""
-
-    peer: AuthorKey
-    """The node at the other end; our own, if both are here."""
-    nick: str
-    other_nick: str
-
-
-_BETWEEN_TWO = """(
+_BETWEEN_NICKS = """(
     nick = :nick COLLATE NOCASE AND addressee = :other_nick COLLATE NOCASE
     OR nick = :other_nick COLLATE NOCASE AND addressee = :nick COLLATE NOCASE
 )"""
 
+_AMENDMENT_QUERIES = [
+    ("kind = 'react' ORDER BY n", MAX_REACTIONS),
+    ("kind = 'hide'", 1),
+    ("kind = 'redact' AND author = :author AND nick = :nick", 1),
+    (f"kind = 'edit' AND author = :author AND nick = :nick {NEWEST_FIRST}", 1),
+]
+"""The SQL condition and the row limit for each kind of amendment to a message."""
+
+_REMOVAL_KINDS = ("redact", "hide")
+
+Amendments = Mapping[EntryId, list[ChatMessage]]
+"""The edits, redactions and reactions that apply to each message."""
+
+
+class DirectConversation(NamedTuple):
+    """The direct messages between a user of this node and another user."""
+
+    peer: AuthorKey
+    """The other user's node. This is our own key if both users are on this node."""
+    nick: str
+    other_nick: str
+
 
 class Reader:
     """
-    Questions to a read-only connection. Each sees all that was committed before it.
+    Queries on a read-only connection. Each query sees everything committed before it.
 
-    They raise UsageError when they are asked for what cannot be, sqlite3.Error or
-    DecodeError when the disk fails or is damaged; *limit* below 1 brings nothing.
+    A query raises ``UsageError`` if its arguments are invalid, and ``sqlite3.Error`` or
+    ``DecodeError`` if the disk fails or the data is corrupt. A limit below 1 gives an
+    empty result.
     """
 
     def __init__(self, database: sqlite3.Connection, path: Path) -> None:
         self.database = database
         self.path = path
+
+    # --- Messages ---------------------------------------------------------------------
 
     def messages(
         self,
@@ -90,15 +119,22 @@ class Reader:
         peer: AuthorKey | None = None,
     ) -> list[ChatMessage]:
         """
-        In order of arrival: the first *limit* with ``n > since``; without *since*
-        the last *limit*. *room* None: those of all rooms, and only those (``line``
-        finds what stands in none). *peer*: private ones to and from that node.
+        Return a page of messages in order of arrival.
+
+        Args:
+            room: The conversation, or None for all conversations. Entries that belong
+                to no conversation are never included.
+            since: Return the first messages after this arrival number. If this is None,
+                return the most recent messages.
+            limit: The maximum number of messages.
+            peer: If given, return only the direct messages to and from this node.
         """
-        order = "ORDER BY n DESC" if since is None else "AND n > :since ORDER BY n"
-        where = f"{in_place(room, peer)} {order}"
-        found = self.select(where, limit, room=room, peer=peer, since=since)
-        lines = self.apply_amendments(found)
-        return lines[::-1] if since is None else lines
+        where = conversation_filter(room, peer)
+        where += " ORDER BY n DESC" if since is None else " AND n > :since ORDER BY n"
+        page = self.apply_amendments(
+            self.select(where, limit, room=room, peer=peer, since=since)
+        )
+        return page[::-1] if since is None else page
 
     def history(
         self,
@@ -111,42 +147,168 @@ class Reader:
         peer: AuthorKey | None = None,
     ) -> list[ChatMessage]:
         """
-        Lines of *kinds* (None: all) between *after* and *before*, both left out, in the
-        one order, oldest first: the first *limit* of them (*oldest*), or the last.
+        Return a page of messages in display order, oldest first.
 
-        A bound is an entry, or milliseconds since 1970 by the clocks of the authors;
-        None: there is none. Raises UsageError when an entry is not held here.
+        Each bound is exclusive. It can be a message ID, a time in milliseconds since
+        the Unix epoch according to the author's clock, or None for no bound.
+
+        Args:
+            conversation: The conversation, or None for all conversations.
+            after: The lower bound.
+            before: The upper bound.
+            limit: The maximum number of messages.
+            from_oldest: Whether to return the oldest messages within the bounds instead
+                of the newest.
+            kinds: The kinds of message to include, or None for all kinds.
+            peer: If given, return only the direct messages to and from this node.
+
+        Raises:
+            UsageError: A bound refers to a message that is unknown or ambiguous.
         """
         if isinstance(conversation, DirectConversation):
-            where, values = f"peer = :peer AND {_BETWEEN_TWO}", conversation._asdict()
+            conditions = ["peer = :peer", _BETWEEN_NICKS]
+            parameters = conversation._asdict()
         else:
-            where, values = (
-                in_place(conversation, peer),
-                {"room": conversation, "peer": peer},
-            )
+            conditions = [conversation_filter(conversation, peer)]
+            parameters = {"room": conversation, "peer": peer}
         if kinds is not None:
-            words = ", ".join(f"'{kind}'" for kind in kinds if kind.isidentifier())
-            where += f" AND kind IN ({words})"
-        for bound, sign in ((after, ">"), (before, "<")):
-            if isinstance(bound, int):
-                # an entry's hybrid time is never before its wall time, so the index
-                # helps; a day behind that is no clock that tells the time
-                reach = bound if sign == ">" else bound + 2 * MAX_FUTURE_MS
-                hlc = to_signed(max(reach, 0) << COUNTER_BITS)
-                where += f" AND hlc {sign}= {hlc} AND wall {sign} {bound}"
-            elif bound is not None:
-                edge = self._held(bound)
-                hlc, (author, epoch, seq) = to_signed(edge.hlc), edge.id
-                where += f" AND hlc {sign}= {hlc} AND (hlc, author, epoch, seq) {sign}"
-                where += f" ({hlc}, x'{author.hex()}', {to_signed(epoch)}, {seq})"
+            # Only identifiers are safe to embed in SQL.
+            quoted = [f"'{kind}'" for kind in kinds if kind.isidentifier()]
+            conditions.append(f"kind IN ({', '.join(quoted)})")
+        if after is not None:
+            conditions.append(self._bound_condition(">", after))
+        if before is not None:
+            conditions.append(self._bound_condition("<", before))
+
         order = OLDEST_FIRST if from_oldest else NEWEST_FIRST
-        lines = self.apply_amendments(self.select(f"{where} {order}", limit, **values))
-        return lines if from_oldest else lines[::-1]
+        where = f"{' AND '.join(conditions)} {order}"
+        page = self.apply_amendments(self.select(where, limit, **parameters))
+        return page if from_oldest else page[::-1]
+
+    def _bound_condition(
+        self, operator: Literal["<", ">"], bound: EntryId | int
+    ) -> str:
+        """Build the SQL for a bound, including a term that can use the HLC index."""
+        if isinstance(bound, int):
+            # An entry's HLC is never earlier than its wall time. It can be later, but
+            # by more than this allowance only if the author's clock is days behind.
+            hlc_ms = bound if operator == ">" else bound + 2 * MAX_FUTURE_MS
+            hlc = to_signed(max(hlc_ms, 0) << COUNTER_BITS)
+            return f"hlc {operator}= {hlc} AND wall {operator} {bound}"
+        message = self._require_message(bound)
+        hlc = to_signed(message.hlc)
+        author, epoch, seq = message.id
+        sort_key = f"({hlc}, x'{author.hex()}', {to_signed(epoch)}, {seq})"
+        return (
+            f"hlc {operator}= {hlc} AND (hlc, author, epoch, seq) {operator} {sort_key}"
+        )
+
+    def gaps_in(
+        self,
+        page: Sequence[ChatMessage],
+        before: EntryId | None,
+        limit: int,
+        gaps: Iterable[Gap],
+        after: EntryId | None = None,
+    ) -> list[Gap]:
+        """
+        Return the gaps that may contain messages that belong on a page of history.
+
+        The entries on either side of a gap determine the period that it could cover.
+
+        Args:
+            page: The result of ``history`` for the given bounds and limit.
+            before: The page's upper bound.
+            limit: The page's limit.
+            gaps: The ranges of entries that this node is missing.
+            after: The page's lower bound, if it was read forward from there.
+        """
+        is_full = bool(page) and len(page) >= limit
+        if after is None:
+            page_start = page[0].hlc if is_full else 0
+            page_end = self._require_message(before).hlc if before else inf
+        else:
+            page_start = self._require_message(after).hlc
+            page_end = page[-1].hlc if is_full else inf
+        return [
+            gap
+            for gap in gaps
+            if self._hlc_of(gap.feed, gap.last + 1, default=inf) >= page_start
+            and self._hlc_of(gap.feed, gap.first - 1, default=0) <= page_end
+        ]
+
+    def _hlc_of(self, feed: FeedId, seq: int, default: float) -> float:
+        if seq > MAX_SEQ:
+            return default
+        entry_id = EntryId(author=feed.author, epoch=feed.epoch, seq=seq)
+        matches = self._resolve(Reference(entry_id))
+        return matches[0].hlc if matches and matches[0].id == entry_id else default
+
+    def message(self, entry_id: EntryId) -> ChatMessage | None:
+        """
+        Return the entry with the given ID, or None if this node does not have it.
+
+        This also finds entries that belong to no conversation.
+
+        Raises:
+            UsageError: The ID refers to several entries because the feed has forked.
+        """
+        if not self._resolve(Reference(entry_id)):
+            return None
+        return self.apply_amendments([self._require_message(entry_id)])[0]
+
+    def find_by_token(self, author: AuthorKey, token: str) -> EntryId | None:
+        """Return the ID of this node's first message with an idempotency token."""
+        where = "token = :token AND author = :author ORDER BY n"
+        matches = list(self.select(where, 1, token=token, author=author))
+        return matches[0].id if matches else None
+
+    def select(
+        self, where: str, limit: int, /, **parameters: object
+    ) -> Iterator[ChatMessage]:
+        """
+        Yield the entries that match an SQL condition, without applying amendments.
+
+        Args:
+            where: The WHERE clause, optionally followed by an ORDER BY clause.
+            limit: The maximum number of entries.
+            **parameters: The values of the named parameters in the clause.
+        """
+        query = f"{_SELECT_MESSAGES} WHERE {where} LIMIT :limit"
+        parameters["limit"] = max(limit, 0)
+        for row in self.database.execute(query, parameters):
+            yield _message_from_row(row)
+
+    # --- Conversations ----------------------------------------------------------------
+
+    def rooms(self) -> list[tuple[RoomName, str, int | None]]:
+        """
+        List the first ``MAX_ROOMS`` rooms that this node has seen, sorted by name.
+
+        Returns:
+            Each room's name, its topic (empty if it has none), and the wall time of its
+            last message (None if it has none).
+        """
+        rows = self.database.execute(
+            f"""
+            SELECT name,
+                (SELECT text FROM entries CROSS JOIN feeds ON feeds.id = feed
+                 WHERE room = rooms.id AND kind = 'topic' {NEWEST_FIRST} LIMIT 1),
+                (SELECT wall FROM entries CROSS JOIN feeds ON feeds.id = feed
+                 WHERE room = rooms.id AND kind IN {HISTORY_KINDS}
+                 {NEWEST_FIRST} LIMIT 1)
+            FROM rooms WHERE name NOT LIKE '@%' ORDER BY id LIMIT {MAX_ROOMS}
+            """
+        )
+        return sorted((name, topic or "", last_ms) for name, topic, last_ms in rows)
 
     def direct_conversations(self, nick: str) -> list[tuple[DirectConversation, int]]:
         """
-        With whom *nick*, a user of this node, has written privately, and the wall time
-        of the last line with each; by that time.
+        List the direct conversations of one of this node's users.
+
+        Returns:
+            Each conversation with the wall time of its last message, sorted by that
+            time.
         """
         rows = self.database.execute(
             f"""
@@ -159,67 +321,10 @@ class Reader:
             {"nick": nick},
         )
         return [
-            (DirectConversation(peer, nick, to), last) for peer, to, last in rows if to
+            (DirectConversation(peer=peer, nick=nick, other_nick=other_nick), last_ms)
+            for peer, other_nick, last_ms in rows
+            if other_nick
         ]
-
-    def gaps_in(
-        self,
-        page: Sequence[ChatMessage],
-        before: EntryId | None,
-        limit: int,
-        holes: Iterable[Gap],
-        after: EntryId | None = None,
-    ) -> list[Gap]:
-        """
-        Those of *holes* in which lines may stand that belong on *page*, which is what
-        ``span`` found for *before*, *limit* and *after*: by their times.
-        """
-
-        def time(id: EntryId, unknown: float) -> float:
-            found = self._meant(Reference(id)) if id.seq <= MAX_SEQ else []
-            return found[0].hlc if found and found[0].id == id else unknown
-
-        is_full = bool(page) and len(page) >= limit
-        if after is None:
-            oldest = page[0].hlc if is_full else 0
-            newest = self._held(before).hlc if before else inf
-        else:
-            oldest, newest = self._held(after).hlc, page[-1].hlc if is_full else inf
-        return [
-            hole
-            for hole in holes
-            if time(EntryId(*hole.feed, hole.last + 1), inf) >= oldest
-            and time(EntryId(*hole.feed, hole.first - 1), 0) <= newest
-        ]
-
-    def message(self, id: EntryId) -> ChatMessage | None:
-        """
-        The entry *id*, in a room or not; None: it is not held here.
-
-        Raises UsageError when that was the id of several before a fork.
-        """
-        return (
-            self.apply_amendments([self._held(id)])[0]
-            if self._meant(Reference(id))
-            else None
-        )
-
-    def rooms(self) -> list[tuple[RoomName, str, int | None]]:
-        """
-        Name, topic (empty: none) and wall time of the last line of each room, by name;
-        of more than ``MAX_ROOMS`` the first that were spoken in.
-        """
-        rows = self.database.execute(
-            f"""
-            SELECT name,
-                (SELECT text FROM entries CROSS JOIN feeds ON feeds.id = feed
-                 WHERE room = rooms.id AND kind = 'topic' {NEWEST_FIRST} LIMIT 1),
-                (SELECT wall FROM entries CROSS JOIN feeds ON feeds.id = feed
-                 WHERE room = rooms.id AND kind IN {HISTORY_KINDS} {NEWEST_FIRST} LIMIT 1)
-            FROM rooms WHERE name NOT LIKE '@%' ORDER BY id LIMIT {MAX_ROOMS}
-            """
-        )
-        return sorted((name, topic or "", last_ms) for name, topic, last_ms in rows)
 
     def unread_counts(
         self,
@@ -228,221 +333,298 @@ class Reader:
         limit: int,
     ) -> list[tuple[str, int, int]]:
         """
-        Of each room and private conversation, by name: how many lines with a greater
-        arrival number than its mark somebody else than *but* (author and nick) has
-        said, *most* of them at most; and the number of its last line.
+        Count the unread messages in every conversation.
+
+        Args:
+            read_markers: The arrival number of the last read message, by conversation.
+            exclude: The author and nick of the user whose own messages do not count.
+            limit: The number at which counting stops for a conversation.
+
+        Returns:
+            Each conversation's name, its unread count and the arrival number of its
+            last message, sorted by name.
         """
-        found = []
-        shown = f"entries CROSS JOIN feeds ON id = feed WHERE kind IN {HISTORY_KINDS}"
-        newest = f"SELECT n FROM {shown} AND room = ? ORDER BY n DESC LIMIT 1"
-        count = (
-            f"SELECT count(*) FROM (SELECT 1 FROM {shown}"
-            " AND room = ? AND n > ? AND (author, nick) != (?, ?) LIMIT ?)"
+        messages = (
+            "entries CROSS JOIN feeds ON id = feed"
+            f" WHERE kind IN {HISTORY_KINDS} AND room = ?"
         )
-        rooms = f"SELECT id, name FROM rooms ORDER BY id LIMIT {MAX_ROOMS}"
-        for id, name in self.database.execute(rooms).fetchall():
-            if last := fetch_value(self.database, newest, id):
-                unread = fetch_value(
-                    self.database, count, id, read_markers.get(name, 0), *exclude, limit
-                )
-                found.append((name, unread, last))
-        return sorted(found)
+        last_query = f"SELECT n FROM {messages} ORDER BY n DESC LIMIT 1"
+        count_query = (
+            f"SELECT count(*) FROM (SELECT 1 FROM {messages}"
+            " AND n > ? AND (author, nick) != (?, ?) LIMIT ?)"
+        )
+        rooms = self.database.execute(
+            f"SELECT id, name FROM rooms ORDER BY id LIMIT {MAX_ROOMS}"
+        ).fetchall()
+
+        author, nick = exclude
+        counts = []
+        for room_row, name in rooms:
+            last_n = fetch_value(self.database, last_query, room_row)
+            if not last_n:
+                continue
+            marker = read_markers.get(name, 0)
+            unread = fetch_value(
+                self.database, count_query, room_row, marker, author, nick, limit
+            )
+            counts.append((name, unread, last_n))
+        return sorted(counts)
+
+    # --- Batches and disk usage -------------------------------------------------------
 
     def batches(
         self, feed: FeedId, first: int, last: int, max_bytes: int
     ) -> list[Batch]:
         """
-        The runs of *feed* that overlap *first* to *last*, ascending, as many as
-        *max_bytes* hold; at least one, if there is any.
+        Return the batches of a feed that overlap a range of sequence numbers, in order.
+
+        The total size is limited to ``max_bytes``, except that the first batch is
+        always included.
         """
-        lowest = max(first - MAX_BATCH_ENTRIES + 1, 1)
+        lowest_first = max(first - MAX_BATCH_ENTRIES + 1, 1)
         rows = self.database.execute(
             """
             SELECT encoded FROM runs JOIN feeds ON feeds.id = runs.feed
             WHERE author = ? AND epoch = ? AND first BETWEEN ? AND ? AND last >= ?
             ORDER BY first
             """,
-            (feed.author, to_signed(feed.epoch), lowest, last, first),
+            (feed.author, to_signed(feed.epoch), lowest_first, last, first),
         )
-        runs: list[Batch] = []
+        batches: list[Batch] = []
+        total_bytes = 0
         for (encoded,) in rows:
-            max_bytes -= len(encoded)
-            if runs and max_bytes < 0:
+            total_bytes += len(encoded)
+            if batches and total_bytes > max_bytes:
                 break
-            runs.append(Batch.parse(encoded).with_feed(feed))
-        return runs
-
-    def find_by_token(self, author: AuthorKey, token: str) -> EntryId | None:
-        """What *author*, of this node, first said with *token*."""
-        where = "token = :token AND author = :author ORDER BY n"
-        found = list(self.select(where, 1, token=token, author=author))
-        return found[0].id if found else None
+            batches.append(Batch.parse(encoded).with_feed(feed))
+        return batches
 
     def bytes_on_disk(self) -> int:
-        """The size of the database with SQLite's side files."""
-        return sum(sqlite.stat(self.path, side).st_size for side in sqlite.SIDE_FILES)
+        """Return the total size of the database, its WAL and the WAL index."""
+        return sum(stat_file(self.path, suffix).st_size for suffix in FILE_SUFFIXES)
 
-    def select(
-        self, where: str, limit: int, /, **values: object
-    ) -> Iterator[ChatMessage]:
-        """The lines that the SQL *where* picks with *values*, as they were said."""
-        query, values["limit"] = f"{_LINE} WHERE {where} LIMIT :limit", max(limit, 0)
-        for row in self.database.execute(query, values):
-            n, author, epoch, seq, hlc, late, target, gap, peer, signed = row[:10]
-            to, tags, room, nick, kind, text, wall_ms, arrived_ms = row[10:]
-            id = EntryId(author, to_unsigned(epoch), seq)
-            yield ChatMessage(
-                *(n, id, room, nick, kind, text, wall_ms, arrived_ms),
-                *(
-                    bool(late),
-                    target and sqlite.unpack_reference(target),
-                    bool(gap),
-                    peer,
-                ),
-                fork=signed != epoch,
-                hlc=to_unsigned(hlc),
-                to=to,
-                tags=tags,
-            )
-
-    # --- What an id means after a fork.
+    # --- Resolving references after a fork --------------------------------------------
     #
-    # After a fork entries have other ids. Who referred to one before said its id of
-    # then and its hybrid time. Branches have the same numbers, so the number and that
-    # time together tell which of them was meant.
+    # When a feed forks, the entries after the fork point move to branches and get new
+    # IDs. A reference holds the ID that its target had at the time, and usually also
+    # the target's HLC. Branches keep their sequence numbers, so the sequence number and
+    # the HLC together identify the target.
 
-    def _meant(self, target: Reference) -> list[ChatMessage]:
-        """Several, if *target* does not say which it is; none: it is not held here."""
+    def _resolve(self, target: Reference) -> list[ChatMessage]:
+        """Return every entry that a reference could mean, preferring an exact match."""
         author, epoch, seq = target.id
-        where = f"feed IN (SELECT id FROM {_FAMILY}) AND seq = :seq"
-        found = self.select(
-            where, MAX_SEQ, author=author, epoch=to_signed(epoch), seq=seq
+        candidates = self.select(
+            f"feed IN (SELECT id FROM {_RELATED_FEEDS}) AND seq = :seq",
+            MAX_SEQ,
+            author=author,
+            epoch=to_signed(epoch),
+            seq=seq,
         )
-        lines = [line for line in found if target.hlc in (None, line.hlc)]
-        return [line for line in lines if line.id == target.id] or lines
+        matches = [entry for entry in candidates if target.hlc in (None, entry.hlc)]
+        exact_matches = [entry for entry in matches if entry.id == target.id]
+        return exact_matches or matches
 
-    def _held(self, id: EntryId) -> ChatMessage:
-        """Raises UsageError unless exactly one line here has, or had, that *id*."""
-        found = self._meant(Reference(id))
-        if not found:
+    def _require_message(self, entry_id: EntryId) -> ChatMessage:
+        """Return the only entry that has or had an ID, or raise ``UsageError``."""
+        matches = self._resolve(Reference(entry_id))
+        if not matches:
             raise UsageError(
-                f"{id} is not here (yet): take the id of a line shown here"
+                f"message {entry_id} not found: it may not have reached this node yet"
             )
-        if len(found) > 1:
-            choices = " or ".join(str(line.id) for line in found)
-            raise UsageError(f"{id} has become several lines by a fork: take {choices}")
-        return found[0]
+        if len(matches) > 1:
+            choices = " or ".join(str(match.id) for match in matches)
+            raise UsageError(
+                f"message ID {entry_id} is ambiguous because its feed has forked: use"
+                f" {choices}"
+            )
+        return matches[0]
 
-    def _names(self, line: ChatMessage) -> Iterator[bytes]:
-        """All that the column ``target`` may call *line*."""
-        yield pack_reference(Reference(line.id))
-        yield pack_reference(Reference(line.id, line.hlc))
-        if line.fork:
-            feed = {"author": line.id.author, "epoch": to_signed(line.id.epoch)}
-            family = self.database.execute(f"SELECT epoch, signed FROM {_FAMILY}", feed)
-            for epoch in chain(*family):
-                id = line.id._replace(epoch=to_unsigned(epoch))
-                yield pack_reference(Reference(id, line.hlc))
+    def _possible_references(self, message: ChatMessage) -> Iterator[bytes]:
+        """Yield every value of the ``target`` column that could refer to a message."""
+        yield pack_reference(Reference(message.id))
+        yield pack_reference(Reference(message.id, message.hlc))
+        if not message.fork:
+            return
+        related_epochs = self.database.execute(
+            f"SELECT epoch, signed FROM {_RELATED_FEEDS}",
+            {"author": message.id.author, "epoch": to_signed(message.id.epoch)},
+        )
+        for epoch in chain.from_iterable(related_epochs):
+            alias = message.id._replace(epoch=to_unsigned(epoch))
+            yield pack_reference(Reference(alias, message.hlc))
 
-    # --- Edits, redactions and reactions.
+    # --- Amendments: edits, redactions and reactions ----------------------------------
     #
-    # The rule is the same everywhere: only the user who said a line (same author, same
-    # nick, same room) may edit or redact it, and operators of its room may hide it; of
-    # several edits the last in the one order counts; a redacted line stays so. All of
-    # it can arrive in any order. An edit that counts no more hides its text as the line
-    # does: it stands in the room, too.
+    # Amendments can arrive in any order, so they are applied when a message is read.
+    # Only the user who sent a message (same author, nick and room) can edit or redact
+    # it, and the room's operators can hide it. The last edit in display order wins, and
+    # a redaction is permanent. An edit is also an entry in the room, so it is marked as
+    # edited when it is superseded, and loses its text when its message is redacted.
 
-    def apply_amendments(self, said: Iterable[ChatMessage]) -> list[ChatMessage]:
-        """*said* with ``edited``, ``redacted``, ``reactions`` and ``target`` of now."""
-        lines = list(said)
-        subjects = {line.id: line for line in lines}
-        for place, line in enumerate(lines):
-            if line.target is None:
+    def apply_amendments(self, entries: Iterable[ChatMessage]) -> list[ChatMessage]:
+        """Apply edits, redactions and reactions, and update references after forks."""
+        messages = list(entries)
+        # These are the messages whose amendments are needed: those on the page, and
+        # those that an edit on the page refers to.
+        subjects = {message.id: message for message in messages}
+        for position, message in enumerate(messages):
+            if message.target is None:
                 continue
-            id, hlc = line.target
-            if len(found := self._meant(line.target)) == 1:
-                lines[place] = replace(line, target=Reference(found[0].id, hlc))
-            else:  # as its own user would have it
-                found = [one for one in self._meant(Reference(id)) if one.id == id]
-                found.append(replace(line, id=id, hlc=hlc or 0, fork=True))
-            if line.kind == "edit":
-                subjects.setdefault(found[0].id, found[0])
-        about = self._about(subjects.values())
-        reacts = (one for one in chain(*about.values()) if one.kind == "react")
-        later = self._about(reacts).items()
-        undone = {id for id, its in later if any(one.kind == "redact" for one in its)}
-        return [_amended(line, about, undone) for line in lines] if about else lines
+            matches = self._resolve(message.target)
+            target = matches[0] if len(matches) == 1 else None
+            if target is not None:
+                current_reference = Reference(target.id, message.target.hlc)
+                messages[position] = replace(message, target=current_reference)
+            if message.kind == "edit":
+                subject = target or self._assumed_target(message, message.target)
+                subjects.setdefault(subject.id, subject)
 
-    def _about(self, lines: Iterable[ChatMessage]) -> dict[EntryId, list[ChatMessage]]:
-        """What counts about those of *lines* that anything is about: of most, none."""
-        about: dict[EntryId, list[ChatMessage]] = {}
-        targets = {name: line for line in lines for name in self._names(line)}
-        for some in batched(targets, MAX_AT_ONCE):
-            places = ", ".join("?" * len(some))
-            query = f"SELECT DISTINCT target FROM entries WHERE target IN ({places})"
-            for (target,) in self.database.execute(query, some).fetchall():
-                line = targets[target]
-                user = {"author": line.id.author, "nick": line.nick, "room": line.room}
-                there = "target = :target AND +name = :room AND +peer IS :peer AND "
-                user |= {"target": target, "peer": line.peer}
-                for which, most in _COUNTED.items():
-                    found = self.select(there + which, most, **user)
-                    about.setdefault(line.id, []).extend(found)
-        return about
+        amendments = self._load_amendments(subjects.values())
+        if not amendments:
+            return messages
+        withdrawn = self._withdrawn_reactions(amendments)
+        return [_amend(message, amendments, withdrawn) for message in messages]
 
+    def _assumed_target(self, edit: ChatMessage, reference: Reference) -> ChatMessage:
+        """Return a stand-in for the target of an edit if it is missing or ambiguous."""
+        for entry in self._resolve(Reference(reference.id)):
+            if entry.id == reference.id:
+                return entry
+        # Assume that the target has the same nick and room as the edit.
+        return replace(edit, id=reference.id, hlc=reference.hlc or 0, fork=True)
 
-MAX_AT_ONCE = 500
-"""Lines that one query looks for amendments of."""
+    def _withdrawn_reactions(self, amendments: Amendments) -> set[EntryId]:
+        """Return the IDs of the reactions that have themselves been redacted."""
+        reactions = [
+            amendment
+            for amendment in chain.from_iterable(amendments.values())
+            if amendment.kind == "react"
+        ]
+        return {
+            reaction_id
+            for reaction_id, its_amendments in self._load_amendments(reactions).items()
+            if any(amendment.kind == "redact" for amendment in its_amendments)
+        }
 
-MAX_EMOJI = 32
-MAX_NICKS = 64
-"""Of the reactions to one line, the first in the one order are told."""
+    def _load_amendments(self, messages: Iterable[ChatMessage]) -> Amendments:
+        message_by_reference = {
+            reference: message
+            for message in messages
+            for reference in self._possible_references(message)
+        }
+        amendments: dict[EntryId, list[ChatMessage]] = {}
+        # Most messages have no amendments, so first find the ones that do in bulk.
+        for references in batched(message_by_reference, MAX_TARGETS_PER_QUERY):
+            placeholders = ", ".join("?" * len(references))
+            rows = self.database.execute(
+                f"SELECT DISTINCT target FROM entries WHERE target IN ({placeholders})",
+                references,
+            ).fetchall()
+            for (reference,) in rows:
+                message = message_by_reference[reference]
+                found = self._select_amendments(message, reference)
+                amendments.setdefault(message.id, []).extend(found)
+        return amendments
 
-MAX_REACTIONS = MAX_EMOJI * MAX_NICKS
-"""Of one line that are looked at, the first to arrive: in a day a hostile member can
-make some 400,000, and as many edits of its own lines."""
-
-_COUNTED = {
-    "kind = 'react' ORDER BY n": MAX_REACTIONS,
-    "kind = 'hide'": 1,
-    "kind = 'redact' AND author = :author AND nick = :nick": 1,
-    f"kind = 'edit' AND author = :author AND nick = :nick {NEWEST_FIRST}": 1,
-}
-"""What counts of all that is about a line, and how many of each."""
-
-
-def _amended(
-    line: ChatMessage, about: Mapping[EntryId, list[ChatMessage]], undone: set[EntryId]
-) -> ChatMessage:
-    edited = None
-    if line.kind == "edit" and line.target:
-        user = line.id.author, line.nick, line.room
-        for one in in_order(about.get(line.target.id, ())):
-            if one.kind in ("redact", "hide"):
-                return replace(line, text="", redacted=True)
-            if one.kind == "edit" and (one.id.author, one.nick, one.room) == user:
-                edited = None if one.text == line.text else one.text
-        return replace(line, edited=edited)
-    reactions: dict[str, dict[str, None]] = {}
-    for one in in_order(about.get(line.id, ())):
-        if one.kind in ("redact", "hide") and line.kind in REDACTABLE_KINDS:
-            return replace(line, text="", redacted=True)
-        if one.kind == "edit" and line.kind in EDITABLE_KINDS:
-            edited = one.text
-        elif one.kind == "react" and one.id not in undone:
-            reactions.setdefault(one.text, {})[one.nick] = None
-    told = [(emoji, tuple(reactions[emoji])[:MAX_NICKS]) for emoji in reactions]
-    return replace(line, edited=edited, reactions=tuple(told[:MAX_EMOJI]))
+    def _select_amendments(
+        self, message: ChatMessage, reference: bytes
+    ) -> Iterator[ChatMessage]:
+        # The unary pluses make SQLite use the index on target.
+        same_conversation = "target = :target AND +name = :room AND +peer IS :peer"
+        for condition, limit in _AMENDMENT_QUERIES:
+            yield from self.select(
+                f"{same_conversation} AND {condition}",
+                limit,
+                target=reference,
+                room=message.room,
+                peer=message.peer,
+                author=message.id.author,
+                nick=message.nick,
+            )
 
 
-def in_order(lines: Iterable[ChatMessage]) -> list[ChatMessage]:
-    """*lines* in the one order, oldest first."""
-    return sorted(lines, key=lambda line: (line.hlc, line.id))
+def in_display_order(messages: Iterable[ChatMessage]) -> list[ChatMessage]:
+    """Sort messages into the order in which every node shows them, oldest first."""
+    return sorted(messages, key=lambda message: (message.hlc, message.id))
 
 
-def in_place(room: RoomName | None, peer: AuthorKey | None) -> str:
-    """SQL that picks the lines of ``:room``, and the private ones with ``:peer``."""
-    where = "room = (SELECT id FROM rooms WHERE name = :room)"
+def conversation_filter(room: RoomName | None, peer: AuthorKey | None) -> str:
+    """
+    Build the SQL condition that selects a conversation.
+
+    The caller must bind the same values to the ``:room`` and ``:peer`` parameters.
+
+    Args:
+        room: The conversation, or None for all conversations.
+        peer: If given, select only the direct messages to and from this node.
+    """
     if room is None:
-        where = "+room IS NOT NULL"  # the + keeps the planner on n: nearly all have one
-    return where if peer is None else f"{where} AND peer = :peer"
+        # Almost every entry has a room. The unary plus stops SQLite from using the
+        # index on room, which would be slower than scanning by arrival number.
+        condition = "+room IS NOT NULL"
+    else:
+        condition = "room = (SELECT id FROM rooms WHERE name = :room)"
+    if peer is not None:
+        condition += " AND peer = :peer"
+    return condition
+
+
+def _message_from_row(row: Sequence[Any]) -> ChatMessage:
+    """Convert a row of ``_SELECT_MESSAGES`` to a message."""
+    n, author, epoch, signed_epoch, seq, hlc, room, nick, kind, text = row[:10]
+    wall_ms, arrived_ms, late, target, gap, peer, addressee, tags = row[10:]
+    return ChatMessage(
+        n=n,
+        id=EntryId(author=author, epoch=to_unsigned(epoch), seq=seq),
+        room=room,
+        nick=nick,
+        kind=kind,
+        text=text,
+        wall_ms=wall_ms,
+        arrived_ms=arrived_ms,
+        late=bool(late),
+        target=unpack_reference(target) if target else None,
+        gap=bool(gap),
+        peer=peer,
+        fork=signed_epoch != epoch,
+        hlc=to_unsigned(hlc),
+        to=addressee,
+        tags=tags,
+    )
+
+
+def _amend(
+    message: ChatMessage, amendments: Amendments, withdrawn_reactions: set[EntryId]
+) -> ChatMessage:
+    """Apply a message's redaction, or else its latest edit and its reactions."""
+    if message.kind == "edit" and message.target:
+        return _amend_edit(message, amendments.get(message.target.id, []))
+
+    edited = None
+    nicks_by_emoji: dict[str, dict[str, None]] = {}
+    for amendment in in_display_order(amendments.get(message.id, [])):
+        if amendment.kind in _REMOVAL_KINDS and message.kind in REDACTABLE_KINDS:
+            return replace(message, text="", redacted=True)
+        if amendment.kind == "edit" and message.kind in EDITABLE_KINDS:
+            edited = amendment.text
+        elif amendment.kind == "react" and amendment.id not in withdrawn_reactions:
+            nicks_by_emoji.setdefault(amendment.text, {})[amendment.nick] = None
+
+    reactions = [
+        (emoji, tuple(nicks)[:MAX_NICKS_PER_EMOJI])
+        for emoji, nicks in nicks_by_emoji.items()
+    ]
+    return replace(message, edited=edited, reactions=tuple(reactions[:MAX_EMOJI]))
+
+
+def _amend_edit(edit: ChatMessage, target_amendments: list[ChatMessage]) -> ChatMessage:
+    """Make an edit entry reflect the current state of the message that it edits."""
+    sender = (edit.id.author, edit.nick, edit.room)
+    edited = None
+    for amendment in in_display_order(target_amendments):
+        if amendment.kind in _REMOVAL_KINDS:
+            return replace(edit, text="", redacted=True)
+        is_same_sender = (amendment.id.author, amendment.nick, amendment.room) == sender
+        if amendment.kind == "edit" and is_same_sender:
+            edited = None if amendment.text == edit.text else amendment.text
+    return replace(edit, edited=edited)

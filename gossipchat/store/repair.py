@@ -1,14 +1,16 @@
 """
-What happens with a damaged file: check, move aside, read what reads, fetch the rest.
+Detect corruption in the database and recover from it.
 
-At the start the file is checked (``check_file``). When its pages don't fit together, or
-a query has met damage since the last start, it is moved aside, never deleted,
-and a new one is begun (``move_aside``). The runs that can still be read of the
-old one are taken over behind the node's work (``salvage``); other nodes bring the rest.
+There are two kinds of corruption:
 
-SQLite does not notice a changed byte inside a run, but neighbours would, and end each
-link over which it comes. So after a start all runs are compared with their signatures
-(``verify_batches``), and one that differs is fetched again; its lines stay as they are.
+- **The file is inconsistent.** ``check_file`` detects this at startup. ``move_aside``
+  then renames the file, which is never deleted, and creates a new database. While the
+  node runs, ``salvage`` reads the intact batches from the old file, and replication
+  fetches the rest. A database with an older schema is upgraded in the same way.
+- **A byte inside a batch has changed.** SQLite does not notice this, but neighbors
+  would, and they would close every link on which the batch was sent. After each
+  startup, ``verify_batches`` therefore checks all signatures, and a corrupt batch is
+  fetched again. The messages that were derived from it are left as they are.
 """
 
 import errno
@@ -17,9 +19,9 @@ from bisect import bisect_left
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, suppress
 from datetime import UTC, datetime
-from functools import partial
 from itertools import count
 from pathlib import Path
+from typing import NamedTuple
 
 from gossipchat.chat.events import RoomRecord
 from gossipchat.chat.messages import ROOM_CHANGE, ROOM_KEY, ROOM_WELCOME
@@ -29,187 +31,335 @@ from gossipchat.log.batch import Batch, verify_batch
 from gossipchat.log.entry import GENESIS
 from gossipchat.log.feed import Segment
 from gossipchat.replication.events import CorruptionFound
-from gossipchat.store import database as sqlite
 from gossipchat.store import tables
 from gossipchat.store.database import (
+    FILE_SUFFIXES,
+    connect,
     corruption_error,
+    create,
     fetch_value,
     get_mark,
+    prepare,
     set_mark,
     to_unsigned,
 )
 from gossipchat.store.reader import Reader
-from gossipchat.types import FeedId
+from gossipchat.types import AuthorKey, FeedId
 
-CHECKED_RUNS, CHECKED_ENTRIES, SALVAGED_BYTES = 32, 512, 32 * 1024
-"""One step of the check, and of a salvage: its signatures take a few milliseconds."""
+# These limits keep each step down to a few milliseconds of signature verification.
+VERIFY_STEP_BATCHES = 32
+VERIFY_STEP_ENTRIES = 512
+SALVAGE_STEP_BYTES = 32 * 1024
 
-_ASIDE = "it is {} now; what can be read of it, and what other members hold, comes back"
-OLD = f"the database is of an older gossipchat: {_ASIDE}"
-BROKEN = f"the database was damaged: {_ASIDE}"
-UNREAD = f"{BROKEN}; the disk fails to read all of it (see the system's log, dmesg)"
+_SELECT_BATCHES_FROM = (
+    "SELECT n, encoded FROM runs WHERE n >= :start ORDER BY n"
+    " LIMIT :limit OFFSET :offset"
+)
+
+
+class _BatchRow(NamedTuple):
+    """A row of the ``runs`` table, joined with its feed."""
+
+    n: int
+    feed_row: int
+    author: AuthorKey
+    epoch: int
+    signed_epoch: int
+    first: int
+    last: int
+    tip: bytes
+    encoded: bytes
+
+
+# --- Detecting corruption -------------------------------------------------------------
 
 
 def check_file(database: sqlite3.Connection, path: Path) -> None:
     """
-    Raises StoreCorruptError or sqlite3.Error unless the pages of *path* fit together and no
-    damage was noted. Takes seconds of a long past.
+    Check the structure of the database file. This takes seconds for a long history.
+
+    Raises:
+        StoreCorruptError: The check failed, or corruption was found in an earlier run.
+        sqlite3.Error: The file cannot be read.
     """
-    if get_mark(
-        database, "damaged"
-    ):  # ``quick_check`` compares no index with its table
-        raise corruption_error(path, "a query has failed on it")
-    if (found := fetch_value(database, "PRAGMA quick_check(1)")) != "ok":
-        raise corruption_error(path, str(found).splitlines()[-1])
+    # quick_check does not compare indexes with their tables, so it can miss corruption
+    # that a query has run into.
+    if get_mark(database, "damaged"):
+        raise corruption_error(path, "an earlier query failed")
+    result = fetch_value(database, "PRAGMA quick_check(1)")
+    if result != "ok":
+        raise corruption_error(path, str(result).splitlines()[-1])
 
 
-def is_readable(path: Path, files: ExitStack) -> bool:
+def is_readable(path: Path, open_files: ExitStack) -> bool:
     """
-    Whether the disk gives back all bytes of *path*; reads them all, if so.
+    Read a whole file, and return False if the disk reports an I/O error.
 
-    The file stays open until *files* is closed, which must not happen while SQLite has
-    it open: closing a file drops all POSIX locks that the process holds on it. Another
-    program, such as a backup, would then delete the write-ahead log under us.
+    Args:
+        path: The database file.
+        open_files: Takes ownership of the open file. Do not close it while SQLite has
+            the database open, because closing a file releases all of the process's
+            POSIX locks on it. Another program, such as a backup tool, could then delete
+            the write-ahead log while it is in use.
     """
     try:
-        file = files.enter_context(path.open("rb", buffering=0))
+        file = open_files.enter_context(path.open("rb", buffering=0))
         while file.read(1 << 20):
             pass
-    except OSError as problem:
-        return problem.errno != errno.EIO
+    except OSError as exc:
+        return exc.errno != errno.EIO
     return True
 
 
 def verify_batches(reader: Reader, last_n: int) -> Iterator[list[CorruptionFound]]:
     """
-    Check the runs up to arrival number *last_n* in steps; the damaged ones of each.
+    Verify the signatures of the stored batches, in small steps.
 
-    Raises StoreCorruptError when a run is whole, but not what the tables say of it.
+    Args:
+        reader: The reader to query.
+        last_n: The arrival number at which to stop.
+
+    Yields:
+        The corrupt batches that were found in each step.
+
+    Raises:
+        StoreCorruptError: A batch is intact but does not match the rest of its row.
     """
-    n = 0
-    while rows := reader.database.execute(
+    verified_up_to = 0
+    while rows := _read_batch_rows(reader, after=verified_up_to, last_n=last_n):
+        corrupt = []
+        for row in rows:
+            if not _is_intact(row, reader.path):
+                corrupt.append(_describe_corruption(reader, row))
+            verified_up_to = row.n
+            next_n = row.n + row.last - row.first + 1
+            if next_n >= rows[0].n + VERIFY_STEP_ENTRIES:
+                break
+        yield corrupt
+
+
+def _read_batch_rows(reader: Reader, after: int, last_n: int) -> list[_BatchRow]:
+    rows = reader.database.execute(
         "SELECT n, feed, author, epoch, signed, first, last, tip, encoded"
         " FROM runs JOIN feeds ON id = feed WHERE n > ? AND n <= ? ORDER BY n LIMIT ?",
-        (n, last_n, CHECKED_RUNS),
-    ).fetchall():
-        found = []
-        for n, feed, author, epoch, signed, first, last, tip, encoded in rows:
-            try:
-                run, place = (
-                    Batch.parse(encoded),
-                    (author, to_unsigned(signed), first, last),
-                )
-                if (
-                    verify_batch(run) != tip
-                    or (*run.signed, run.first, run.last) != place
-                ):
-                    raise corruption_error(reader.path, "a run is not in its place")
-            except DecodeError:
-                before = "SELECT tip FROM runs WHERE feed = ? AND last = ?"
-                prev = fetch_value(reader.database, before, feed, first - 1) or GENESIS
-                id = FeedId(author, to_unsigned(epoch))
-                found.append(CorruptionFound(id, Segment(first, last, prev, tip)))
-            if n + last - first + 1 >= rows[0][0] + CHECKED_ENTRIES:
-                break
-        yield found
+        (after, last_n, VERIFY_STEP_BATCHES),
+    )
+    return [_BatchRow._make(row) for row in rows]
 
 
-def move_aside(path: Path, wall_ms: int, is_old: bool = False) -> Path:
+def _is_intact(row: _BatchRow, path: Path) -> bool:
+    try:
+        batch = Batch.parse(row.encoded)
+        tip = verify_batch(batch)
+    except DecodeError:
+        return False
+    signed = FeedId(row.author, to_unsigned(row.signed_epoch))
+    expected = (signed, row.first, row.last, row.tip)
+    if (batch.signed, batch.first, batch.last, tip) != expected:
+        raise corruption_error(path, "a batch does not match its row")
+    return True
+
+
+def _describe_corruption(reader: Reader, row: _BatchRow) -> CorruptionFound:
+    # The batch's own bytes cannot be trusted, so take prev from the batch before it.
+    prev = fetch_value(
+        reader.database,
+        "SELECT tip FROM runs WHERE feed = ? AND last = ?",
+        row.feed_row,
+        row.first - 1,
+    )
+    segment = Segment(first=row.first, last=row.last, prev=prev or GENESIS, tip=row.tip)
+    return CorruptionFound(
+        feed=FeedId(row.author, to_unsigned(row.epoch)), segment=segment
+    )
+
+
+# --- Replacing the database -----------------------------------------------------------
+
+
+def move_aside(path: Path, wall_ms: int, *, is_outdated: bool = False) -> Path:
     """
-    Rename *path* and what belongs to it, and begin a new store in its place.
+    Rename a corrupt or outdated database, and create a new one in its place.
 
-    What can still be read of members, private rooms, counters and arrival numbers is
-    taken over. Returns where the damaged one is now, which the mark ``salvage`` says,
-    too, until all its runs have been read. Raises OSError or sqlite3.Error.
+    The new database starts with whatever can be read of the members, counters and
+    private rooms, and it continues the arrival numbers. Its ``salvage`` mark names the
+    old file until the batches have been salvaged too.
+
+    Args:
+        path: The database file.
+        wall_ms: The current time in milliseconds since the Unix epoch.
+        is_outdated: Whether the database has an older schema rather than being corrupt.
+
+    Returns:
+        The new path of the old file.
+
+    Raises:
+        OSError: A file cannot be created or renamed.
+        sqlite3.Error: The new database cannot be written.
     """
-    what = "old" if is_old else "damaged"
-    stamp = f"{path}.{what}-{datetime.fromtimestamp(wall_ms / 1000, UTC):%Y%m%d-%H%M%S}"
-    aside, numbers = Path(stamp), count(2)
-    while aside.exists():
-        aside = Path(f"{stamp}-{next(numbers)}")
-    found: list[tables.Fact | RoomRecord] = []
-    last_n = wall_ms // 1000  # if the last can't be read: more than anybody has given
+    old_path = _unused_path(path, "old" if is_outdated else "damaged", wall_ms)
+    # The last arrival number may be unreadable. No node has used as many numbers as
+    # there have been seconds since 1970.
+    last_n = wall_ms // 1000
     with closing(sqlite3.connect(path)) as old:
-        kinds = map(partial(tables.facts, old), tables.FACTS)
-        for facts in (*kinds, _sound_records(old)):
-            with suppress(Exception):  # any column may hold anything
-                found.extend(facts)
+        facts = _recover_facts(old)
         with suppress(Exception):
             last_n = max(last_n, fetch_value(old, "SELECT max(n) FROM entries") or 0)
-    new = Path(f"{path}.new")  # first: if that fails, the next start must try again
-    new.unlink(missing_ok=True)
-    sqlite.create(new)
-    with closing(sqlite.connect(new)) as fresh, fresh:
-        sqlite.prepare(fresh, path)
-        fresh.execute("BEGIN IMMEDIATE")
-        for fact in found:
+
+    # Build the new database before renaming anything. If this fails, for example on a
+    # full disk, the next startup finds the old file and tries again.
+    new_path = Path(f"{path}.new")
+    new_path.unlink(missing_ok=True)
+    create(new_path)
+    with closing(connect(new_path)) as new, new:
+        prepare(new, path)
+        new.execute("BEGIN IMMEDIATE")
+        for fact in facts:
             with suppress(sqlite3.IntegrityError):
-                tables.write_fact(fresh, fact)
-        set_mark(fresh, "n", last_n)
-        set_mark(fresh, "salvage", aside.name)
-    for source, target in (path, aside), (new, path):
-        for side in sqlite.SIDE_FILES:
-            with suppress(FileNotFoundError):
-                Path(f"{source}{side}").rename(f"{target}{side}")
-    return aside
+                tables.write_fact(new, fact)
+        set_mark(new, "n", last_n)
+        set_mark(new, "salvage", old_path.name)
+
+    _rename_database(path, old_path)
+    _rename_database(new_path, path)
+    return old_path
 
 
-def _sound_records(old: sqlite3.Connection) -> Iterator[RoomRecord]:
+def recovery_notice(old_path: Path, *, is_outdated: bool, is_disk_failing: bool) -> str:
+    """Build the message that tells the user why the database was replaced."""
+    problem = (
+        "was written by an older gossipchat release" if is_outdated else "is corrupt"
+    )
+    notice = (
+        f"the database {problem} and has been moved to {old_path}; messages will be"
+        " restored from that file and from other members"
+    )
+    if is_disk_failing and not is_outdated:
+        notice += "; the disk reported read errors, so check the system log (dmesg)"
+    return notice
+
+
+def _unused_path(path: Path, label: str, wall_ms: int) -> Path:
+    now = datetime.fromtimestamp(wall_ms / 1000, UTC)
+    base = f"{path}.{label}-{now:%Y%m%d-%H%M%S}"
+    candidate = Path(base)
+    suffixes = count(2)
+    while candidate.exists():
+        candidate = Path(f"{base}-{next(suffixes)}")
+    return candidate
+
+
+def _rename_database(source: Path, target: Path) -> None:
+    for suffix in FILE_SUFFIXES:
+        with suppress(FileNotFoundError):
+            Path(f"{source}{suffix}").rename(f"{target}{suffix}")
+
+
+def _recover_facts(old: sqlite3.Connection) -> list[tables.Fact | RoomRecord]:
+    """Read each kind of fact up to its first unreadable row."""
+    facts: list[tables.Fact | RoomRecord] = []
+    # A corrupt column can contain anything, so any exception is possible.
+    for fact_type in tables.FACT_KINDS:
+        with suppress(Exception):
+            facts.extend(tables.read_facts(old, fact_type))
+    with suppress(Exception):
+        facts.extend(_recover_room_records(old))
+    return facts
+
+
+def _recover_room_records(old: sqlite3.Connection) -> Iterator[RoomRecord]:
     """
-    Retention may have had their runs; and nothing is sealed to the removed while the
-    rest is read. A change proves itself by its signature; a damaged key opens nothing.
+    Yield the records of private rooms that appear to be intact.
+
+    These cannot wait for the salvage. Retention may have deleted their batches, and
+    until a removal is restored the node would encrypt messages for the removed member.
+    A membership change is checked against its signature. A key needs no check, because
+    a corrupt key simply fails to decrypt anything.
     """
-    for record in tables.room_records(old):
-        id, kind, body = record
-        if list(map(type, (*id, body))) != [bytes, int, int, bytes] or id.seq < 1:
+    for record in tables.read_room_records(old):
+        author, epoch, seq = record.id
+        column_types = [type(value) for value in (author, epoch, seq, record.body)]
+        if column_types != [bytes, int, int, bytes] or seq < 1:
             continue
-        is_change = kind == ROOM_CHANGE and decode_change(body) is not None
-        if is_change or kind in (ROOM_KEY, ROOM_WELCOME):
+        is_valid_change = (
+            record.kind == ROOM_CHANGE and decode_change(record.body) is not None
+        )
+        if is_valid_change or record.kind in (ROOM_KEY, ROOM_WELCOME):
             yield record
+
+
+# --- Salvaging batches ----------------------------------------------------------------
 
 
 def salvage(path: Path) -> Iterator[list[Batch]]:
     """
-    The runs of the damaged file *path*, a few at a time and unchecked.
+    Yield the batches that can be parsed from an old database, a few at a time.
 
-    Only runs are read: each proves itself by its signature, so nothing else of such a
-    file need be believed.
+    The caller must verify their signatures. Because it can do that, nothing else in the
+    file has to be trusted.
     """
-    runs: list[Batch] = []
-    # It may be gone, or no database; SQLite's complaint may quote damaged bytes
-    with suppress(sqlite3.Error, UnicodeError), closing(sqlite.connect(path)) as old:
-        old.text_factory = bytes  # a damaged row may say that it is text
-        # what the schema says of other tables may be damaged: passed over
+    batches: list[Batch] = []
+    size = 0
+    # The file may be missing or not be a database. SQLite's error message can quote
+    # corrupt bytes, which raises UnicodeError.
+    with suppress(sqlite3.Error, UnicodeError), closing(connect(path)) as old:
+        # A corrupt row may claim that its batch is text.
+        old.text_factory = bytes
+        # This makes SQLite ignore corrupt definitions of other tables.
         old.execute("PRAGMA writable_schema = ON")
-        for encoded in _readable_rows(old):
-            with suppress(DecodeError, TypeError, ValueError):
-                runs.append(Batch.parse(encoded))
-            if sum(len(run.encoded) for run in runs) >= SALVAGED_BYTES:
-                yield runs
-                runs = []
-    yield runs
+        for encoded in _readable_batches(old):
+            try:
+                batch = Batch.parse(encoded)
+            except (DecodeError, TypeError, ValueError):
+                continue
+            batches.append(batch)
+            size += len(batch.encoded)
+            if size >= SALVAGE_STEP_BYTES:
+                yield batches
+                batches = []
+                size = 0
+    yield batches
 
 
-def _readable_rows(old: sqlite3.Connection) -> Iterator[bytes]:
+def _readable_batches(old: sqlite3.Connection) -> Iterator[bytes]:
     """
-    The rows of ``runs`` as they stand, since their numbers may have rotted. The end of
-    a damaged page is looked for in strides that double, then between the last two.
+    Yield the encoded batches in the ``runs`` table, skipping unreadable pages.
+
+    Row numbers can be corrupt too, so the table is read in one continuous scan that is
+    restarted only after an error.
     """
-    query = "SELECT n, encoded FROM runs WHERE n >= ? ORDER BY n LIMIT ? OFFSET ?"
-    start = n = 0
-
-    def reads(stride: int) -> bool:
-        with suppress(sqlite3.Error, UnicodeError, OverflowError):
-            old.execute(query, (start + stride, 1, 0)).fetchall()
-            return True
-        return False
-
-    while far := next(filter(reads, (1 << bits for bits in range(62))), 0):
-        start += bisect_left(range(far), True, far // 2 + 1, key=reads)
+    position = 0
+    while (start := _next_readable_position(old, after=position)) is not None:
+        last_read = start
         with suppress(sqlite3.Error, UnicodeError):
-            # the first by itself: Python reads ahead, and drops the row before an error
-            for limit in (1, 0), (-1, 1):
-                for n, encoded in old.execute(query, (start, *limit)):  # noqa: B007
+            # The sqlite3 module reads ahead, so an error also loses the row before it.
+            # Fetching the first row separately ensures that the scan makes progress.
+            first_row = {"start": start, "limit": 1, "offset": 0}
+            other_rows = {"start": start, "limit": -1, "offset": 1}
+            for parameters in (first_row, other_rows):
+                for n, encoded in old.execute(_SELECT_BATCHES_FROM, parameters):
+                    last_read = n
                     yield encoded
             return
-        start = max(start, n)
+        position = max(start, last_read)
+
+
+def _next_readable_position(old: sqlite3.Connection, after: int) -> int | None:
+    """Find the next row number at which a scan can start, by exponential search."""
+
+    def is_readable_at(distance: int) -> bool:
+        parameters = {"start": after + distance, "limit": 1, "offset": 0}
+        try:
+            old.execute(_SELECT_BATCHES_FROM, parameters).fetchall()
+        except (sqlite3.Error, UnicodeError, OverflowError):
+            return False
+        return True
+
+    for exponent in range(62):
+        distance = 2**exponent
+        if is_readable_at(distance):
+            # Half this distance was unreadable, so the boundary lies in between.
+            return after + bisect_left(
+                range(distance), True, lo=distance // 2 + 1, key=is_readable_at
+            )
+    return None

@@ -1,11 +1,11 @@
-"""What is read at the start: feeds, rooms, members, users, where numbers go on."""
+"""Load the state that a node needs at startup, and resume its arrival numbers."""
 
 from __future__ import annotations
 
 import sqlite3
 from collections.abc import Iterator
-from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 from gossipchat.chat.directory import MAX_USERS
 from gossipchat.chat.events import (
@@ -15,7 +15,7 @@ from gossipchat.chat.events import (
     StoredChat,
 )
 from gossipchat.chat.messages import decode_introduction
-from gossipchat.log.clock import MAX_FUTURE_MS, SKEW_MARGIN_MS
+from gossipchat.log.clock import COUNTER_BITS, MAX_FUTURE_MS, SKEW_MARGIN_MS
 from gossipchat.log.entry import MAX_HLC
 from gossipchat.log.feed import Feed, Segment
 from gossipchat.membership.events import PersistCounter, PersistMember
@@ -28,26 +28,40 @@ from gossipchat.store.database import (
     to_unsigned,
 )
 from gossipchat.store.reader import MAX_ROOMS, NEWEST_FIRST
-from gossipchat.store.tables import facts
 from gossipchat.types import AuthorKey, FeedId, RoomName
+
+ARRIVAL_NUMBER_JUMP = 1_000_000
+"""Number of arrival numbers that are skipped after a power failure. This is more than
+the number of entries that can be written between two syncs."""
+
+BOOT_ID_FILE = Path("/proc/sys/kernel/random/boot_id")
 
 
 class StoredState(StoredChat, frozen=True):
-    """All that a peer needs to know of the disk at the start."""
+    """The persisted state from which the state machines are initialized."""
 
     feeds: dict[FeedId, Feed]
-    """In the order in which they were first seen: an author's last one is its
-    newest epoch, as far as known here."""
+    """The feeds in the order in which they were first seen. An author's last feed is
+    therefore the newest that this node knows of."""
     members: tuple[PersistMember, ...]
-    """Those that were last alive first."""
+    """The known members, starting with the one most recently seen alive."""
     counters: dict[str, int]
-    """As ``PersistCounter`` left them."""
+    """The most recent value of each ``PersistCounter``."""
     last_n: int
-    """The last arrival number that may have been given away."""
+    """The highest arrival number that may have been used."""
     recovery_notice: str = ""
-    """Why the file was set aside just now and this one began anew, for people."""
+    """A message for the user if the database was replaced during this startup."""
     salvage_from: Path | None = None
-    """Where that file is, until all that is left of it has been taken over."""
+    """The database file that was replaced, until its batches have been salvaged."""
+
+
+class _BatchRange(NamedTuple):
+    """A range of sequence numbers that consecutive batches cover without a gap."""
+
+    first: int
+    last: int
+    last_batch_first: int
+    """The first sequence number of the last batch."""
 
 
 def read_state(
@@ -57,144 +71,204 @@ def read_state(
     local_author: AuthorKey | None,
 ) -> StoredState:
     """
-    Read it all; *wall_ms*: what the machine's clock says, *own*: who writes here.
+    Load the persisted state.
 
-    Raises DecodeError or sqlite3.Error when the file is damaged.
+    Args:
+        database: A connection to the database.
+        wall_ms: The current time in milliseconds since the Unix epoch.
+        last_n: The highest arrival number that may have been used.
+        local_author: This node's identity, if it has one.
+
+    Raises:
+        DecodeError: A stored value is corrupt.
+        sqlite3.Error: The database cannot be read.
     """
-    highest, highest_own = _highest_hlc(database, wall_ms, local_author)
-    told = database.execute("SELECT * FROM openings")
-    written = database.execute(
+    highest_hlc, highest_local_hlc = _highest_hlcs(database, wall_ms, local_author)
+    introductions = [
+        (author, decode_introduction(body), to_unsigned(hlc))
+        for author, hlc, body in database.execute("SELECT * FROM openings")
+    ]
+    direct_message_peers = database.execute(
         "SELECT DISTINCT peer FROM entries INDEXED BY private_by_peer"
         " CROSS JOIN feeds ON id = feed WHERE peer IS NOT NULL AND author = ?",
         (local_author,),
-    )
+    ).fetchall()
+    counters = tables.read_facts(database, PersistCounter)
     return StoredState(
-        feeds={feed.id: feed for feed in _feeds(database)},
-        rooms={name: last for last, name in sorted(_newest_in_rooms(database))},
-        members=tuple(facts(database, PersistMember)),
-        counters={one.what: one.value for one in facts(database, PersistCounter)},
-        highest_hlc=0 if highest is None else to_unsigned(highest),
-        highest_local_hlc=0 if highest_own is None else to_unsigned(highest_own),
+        feeds={feed.id: feed for feed in _read_feeds(database)},
+        rooms=_read_recent_order_keys(database),
+        members=tuple(tables.read_facts(database, PersistMember)),
+        counters={counter.what: counter.value for counter in counters},
+        highest_hlc=highest_hlc,
+        highest_local_hlc=highest_local_hlc,
         last_n=last_n,
-        introductions=[
-            (by, decode_introduction(body), to_unsigned(hlc)) for by, hlc, body in told
-        ],
+        introductions=introductions,
         users=database.execute(f"SELECT * FROM users LIMIT {MAX_USERS}").fetchall(),
-        direct_message_peers=[peer for (peer,) in written],
-        next_due_ms=fetch_value(database, tables.NEXT_DUE),
-        rules=tuple(tables.rule_entries(database)),
-        records=tuple(tables.room_records(database)),
-        room_names=tuple(facts(database, RememberRoom)),
+        direct_message_peers=[peer for (peer,) in direct_message_peers],
+        next_due_ms=tables.next_due_ms(database),
+        rules=tuple(tables.read_rule_changes(database)),
+        records=tuple(tables.read_room_records(database)),
+        room_names=tuple(tables.read_facts(database, RememberRoom)),
         needs_reread=bool(get_mark(database, "unsettled")),
     )
 
 
-def _feeds(database: sqlite3.Connection) -> Iterator[Feed]:
-    feeds = "SELECT id, author, epoch, signed, floor FROM feeds ORDER BY id"
-    for feed, author, epoch, signed, floor in database.execute(feeds):
-        if (segments := list(_segments(database, feed))) or floor:
-            id, signed_id = (
-                FeedId(author, to_unsigned(one)) for one in (epoch, signed)
-            )
-            yield Feed(id, segments, floor, signed_id)
+def resume_arrival_numbers(database: sqlite3.Connection) -> int:
+    """
+    Return the next arrival number, and record that the store is open. Call this once.
+
+    Other nodes' entries are shown to clients before they are synced, so a power failure
+    can lose entries whose numbers a client has already seen. Those numbers must not be
+    reused. If the host has rebooted since the store was opened, and the store was not
+    closed cleanly, the numbers therefore jump ahead.
+    """
+    # Without the parentheses, the sum could overflow and become a float.
+    last_batch_end = "SELECT n + (last - first) FROM runs ORDER BY n DESC LIMIT 1"
+    last_n: int = max(
+        fetch_value(database, "SELECT max(n) FROM entries") or 0,
+        fetch_value(database, last_batch_end) or 0,
+        get_mark(database, "n"),
+    )
+    boot_id = _boot_id()
+    previous_boot_id = get_mark(database, "boot")
+    if previous_boot_id and previous_boot_id != boot_id:
+        last_n += ARRIVAL_NUMBER_JUMP
+    # "unknown" never matches, so without a boot ID every unclean shutdown causes a
+    # jump.
+    _save_arrival_number(database, last_n, boot_id=boot_id or "unknown")
+    return last_n + 1
 
 
-def _segments(database: sqlite3.Connection, feed: int) -> Iterator[Segment]:
-    """Runs never overlap: if they add up to the feed's length, it has no gap."""
-    runs = "FROM runs WHERE feed = ?"
-    ends = f"SELECT sum(last - first + 1), min(first), max(first), max(last) {runs}"
-    held, low, top, high = database.execute(ends, (feed,)).fetchone()
-    spans = [[low, top, high]]  # top: where its last run begins
-    if not held or held != high - low + 1:
-        spans, places = [], f"SELECT first, last {runs} ORDER BY first"
-        for first, last in database.execute(places, (feed,)):
-            if spans and spans[-1][2] + 1 == first:
-                spans[-1][1:] = first, last
-            else:
-                spans.append([first, first, last])
-    for low, top, high in spans:
-        prev = fetch_value(
-            database, f"SELECT {PREV_HASH} {runs} AND first = ?", feed, low
-        )
-        tip = fetch_value(database, f"SELECT tip {runs} AND first = ?", feed, top)
-        yield Segment(low, high, prev, tip)
+def record_clean_shutdown(database: sqlite3.Connection, last_n: int) -> None:
+    """Record that the next startup can continue directly after this arrival number."""
+    _save_arrival_number(database, last_n, boot_id="")
 
 
-def _newest_in_rooms(
+def _save_arrival_number(
+    database: sqlite3.Connection, last_n: int, boot_id: str
+) -> None:
+    database.execute(
+        "REPLACE INTO marks VALUES ('n', ?), ('boot', ?)", (last_n, boot_id)
+    )
+
+
+def _boot_id() -> str:
+    try:
+        return BOOT_ID_FILE.read_text().strip()
+    except OSError:
+        return ""
+
+
+def _read_feeds(database: sqlite3.Connection) -> Iterator[Feed]:
+    rows = database.execute(
+        "SELECT id, author, epoch, signed, floor FROM feeds ORDER BY id"
+    )
+    for feed_row, author, epoch, signed_epoch, floor in rows:
+        segments = list(_read_segments(database, feed_row))
+        if segments or floor:
+            feed_id = FeedId(author, to_unsigned(epoch))
+            signed_id = FeedId(author, to_unsigned(signed_epoch))
+            yield Feed(feed_id, segments, floor, signed_id)
+
+
+def _read_segments(database: sqlite3.Connection, feed_row: int) -> Iterator[Segment]:
+    batch = "FROM runs WHERE feed = ? AND first = ?"
+    for first, last, last_batch_first in _read_batch_ranges(database, feed_row):
+        prev = fetch_value(database, f"SELECT {PREV_HASH} {batch}", feed_row, first)
+        tip = fetch_value(database, f"SELECT tip {batch}", feed_row, last_batch_first)
+        yield Segment(first=first, last=last, prev=prev, tip=tip)
+
+
+def _read_batch_ranges(
+    database: sqlite3.Connection, feed_row: int
+) -> list[_BatchRange]:
+    entry_count, first, last_batch_first, last = database.execute(
+        "SELECT sum(last - first + 1), min(first), max(first), max(last)"
+        " FROM runs WHERE feed = ?",
+        (feed_row,),
+    ).fetchone()
+    # Batches never overlap, so the feed has no gaps if their lengths add up.
+    if entry_count and entry_count == last - first + 1:
+        return [_BatchRange(first=first, last=last, last_batch_first=last_batch_first)]
+
+    ranges: list[_BatchRange] = []
+    for first, last in database.execute(
+        "SELECT first, last FROM runs WHERE feed = ? ORDER BY first", (feed_row,)
+    ):
+        range_first = first
+        if ranges and ranges[-1].last + 1 == first:
+            range_first = ranges.pop().first
+        ranges.append(_BatchRange(first=range_first, last=last, last_batch_first=first))
+    return ranges
+
+
+def _read_recent_order_keys(
     database: sqlite3.Connection,
-) -> Iterator[tuple[list[OrderKey], RoomName]]:
-    for room, name in database.execute(
+) -> dict[RoomName, list[OrderKey]]:
+    """
+    Return the sort keys of the latest messages in each recently active room.
+
+    The keys of a room are in descending order. The room with the newest message is
+    last.
+    """
+    keys_by_room = {}
+    for room_row, name in database.execute(
         "SELECT id, name FROM rooms ORDER BY"
         f" (SELECT max(n) FROM entries WHERE room = rooms.id) DESC LIMIT {MAX_ROOMS}"
     ):
         rows = database.execute(
             "SELECT hlc, author, epoch, seq FROM entries JOIN feeds ON id = feed"
             f" WHERE room = ? {NEWEST_FIRST} LIMIT {RECENT_MESSAGES_PER_ROOM}",
-            (room,),
+            (room_row,),
         )
-        if last := [
-            OrderKey(to_unsigned(t), by, to_unsigned(e), n) for t, by, e, n in rows
-        ]:
-            yield last, name
+        keys = [
+            OrderKey(
+                hlc=to_unsigned(hlc), author=author, epoch=to_unsigned(epoch), seq=seq
+            )
+            for hlc, author, epoch, seq in rows
+        ]
+        if keys:
+            keys_by_room[name] = keys
+    names = sorted(keys_by_room, key=lambda name: keys_by_room[name])
+    return {name: keys_by_room[name] for name in names}
 
 
-def _highest_hlc(
-    database: sqlite3.Connection, wall_ms: int, own: AuthorKey | None
-) -> tuple[int | None, int | None]:
+def _highest_hlcs(
+    database: sqlite3.Connection, wall_ms: int, local_author: AuthorKey | None
+) -> tuple[int, int]:
     """
-    The hybrid times of the newest entries: of others, and of *own* where that differs.
+    Return the hybrid logical times from which the node's clock is restored.
 
-    What others said, and is shown, was not dated too far ahead by the clocks of all
-    when it came: so it counts whatever ours says now, but for what moved no clock then
-    (``SKEW_MARGIN_MS``). Whether what we said ourselves counts, the clock decides.
+    The first value is normally the highest time of any entry, and the second is 0. If
+    some entries are dated far in the future, the first value covers the other authors
+    and the second covers this node, so that the clock can judge the two separately.
     """
-    followed, shown = (
-        to_signed(min((max(wall_ms + ahead_ms, 0) << 16) + 0xFFFF, MAX_HLC))
-        for ahead_ms in (MAX_FUTURE_MS - SKEW_MARGIN_MS, MAX_FUTURE_MS)
-    )
     highest = fetch_value(
         database,
         "SELECT max((SELECT max(hlc) FROM entries WHERE room IS id))"
         " FROM (SELECT id FROM rooms UNION ALL SELECT NULL)",
     )
-    if own is None or highest is None or highest <= followed:
-        return highest, None
-    others, ours = database.execute(
+    margin_start = _last_hlc_at(wall_ms + MAX_FUTURE_MS - SKEW_MARGIN_MS)
+    if local_author is None or highest is None or highest <= margin_start:
+        return _hlc_or_zero(highest), 0
+
+    # Entries within the skew margin did not advance the clock when they arrived, so
+    # they must not advance it now. Entries beyond the margin do count. They were
+    # accepted for display when they arrived, which means that our wall clock is behind.
+    margin_end = _last_hlc_at(wall_ms + MAX_FUTURE_MS)
+    highest_remote, highest_local = database.execute(
         "SELECT max(hlc) FILTER (WHERE author != ? AND (hlc <= ? OR hlc > ?)),"
         " max(hlc) FILTER (WHERE author = ?) FROM entries JOIN feeds ON id = feed",
-        (own, followed, shown, own),
+        (local_author, margin_start, margin_end, local_author),
     ).fetchone()
-    return others, ours
+    return _hlc_or_zero(highest_remote), _hlc_or_zero(highest_local)
 
 
-# --- Arrival numbers: no number is ever given twice, not even after a power cut.
-#
-# What others said is not fsynced before it is shown. If the machine itself goes down,
-# some of it may have to come again, and must not come under numbers that somebody has
-# already seen; so after such an end the numbers jump ahead.
+def _last_hlc_at(wall_ms: int) -> int:
+    """Return the column value of the highest hybrid logical time in a millisecond."""
+    next_millisecond = (max(wall_ms, 0) + 1) << COUNTER_BITS
+    return to_signed(min(next_millisecond - 1, MAX_HLC))
 
 
-ARRIVAL_NUMBER_JUMP = 1_000_000
-"""More entries than can be written between two fsyncs."""
-
-
-def first_free(database: sqlite3.Connection) -> int:
-    """The first number to give away now. Call once at start; commits, fsynced."""
-    last_run = "SELECT n + (last - first) FROM runs ORDER BY n DESC LIMIT 1"
-    last: int = max(
-        fetch_value(database, "SELECT max(n) FROM entries") or 0,
-        fetch_value(database, last_run) or 0,
-        get_mark(database, "n"),
-    )
-    boot = ""  # what changes whenever the machine starts
-    with suppress(OSError):
-        boot = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
-    if get_mark(database, "boot") not in (0, boot):
-        last += ARRIVAL_NUMBER_JUMP
-    note_numbers(database, last, boot or "unknown")
-    return last + 1
-
-
-def note_numbers(database: sqlite3.Connection, last_n: int, boot: str = "") -> None:
-    """Without *boot* this is a clean end: the next start may go on counting."""
-    database.execute("REPLACE INTO marks VALUES ('n', ?), ('boot', ?)", (last_n, boot))
+def _hlc_or_zero(column: int | None) -> int:
+    return 0 if column is None else to_unsigned(column)

@@ -1,14 +1,16 @@
 """
-The store: all that a node keeps, in one SQLite file.
+The store, which persists a node's messages and members in one SQLite database.
 
-Three threads work on it. One writes, one answers questions (``reader``), one folds
-SQLite's write-ahead log ("WAL") into the file. The reactor's thread only ever puts a
-job into a queue. Answers come on the store's threads: hand them on, don't work there.
+Three threads use the database: a writer, a reader and a checkpointer, which copies
+SQLite's write-ahead log (WAL) into the database file. The reactor thread only queues
+jobs. Completion callbacks run on the store's threads, so they should do nothing but
+pass the result on to the reactor.
 
-The writer takes all jobs that wait, writes them in one transaction, and only then tells
-whoever asked. When something among them was said here, the commit is fsynced first:
-once ``say`` is answered, a power cut can't take it away. What others said can come
-again. Between jobs the writer fills the index of words.
+The writer takes all queued jobs, commits them in one transaction, and then calls their
+callbacks. If any job contains a local batch, the commit is synced first, so a message
+survives a power failure once ``say`` has returned. Other nodes' batches do not need a
+sync, because they can be fetched again. Between transactions, the writer updates the
+search index.
 """
 
 import os
@@ -16,7 +18,6 @@ import sqlite3
 import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
-from functools import partial
 from pathlib import Path
 from queue import Empty, SimpleQueue
 from random import randint
@@ -26,504 +27,624 @@ from typing import Any, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
-from gossipchat import errors
 from gossipchat.chat import events
 from gossipchat.effects import Rename
-from gossipchat.errors import StoreCorruptError, StoreError, UsageError
+from gossipchat.errors import (
+    GossipChatError,
+    StoreCorruptError,
+    StoreError,
+    StoreOutdatedError,
+    UsageError,
+)
 from gossipchat.replication.events import FloorRaised
 from gossipchat.store import database, repair, startup
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.database import (
     error_code,
     fetch_value,
+    get_mark,
     set_mark,
-    stat,
+    stat_file,
     to_store_error,
 )
 from gossipchat.store.reader import Reader
-from gossipchat.store.retention import DAY_MS
 from gossipchat.store.search import INDEX_STEP, update_index
 from gossipchat.store.startup import StoredState
-from gossipchat.store.tables import ROW_BYTES, Fact, LogTables, trim_members, write_fact
+from gossipchat.store.tables import (
+    WAL_BYTES_PER_ROW,
+    Fact,
+    LogTables,
+    trim_members,
+    write_fact,
+)
 from gossipchat.types import AuthorKey
 
-Found = TypeVar("Found")
-Done = Callable[[Found | StoreError], None]
+T = TypeVar("T")
+
+Callback = Callable[[T | StoreError], None]
+"""Receives the result of a job, or the error with which it failed."""
 
 MAX_QUEUED_JOBS = 16_384
-"""Jobs behind which small facts are not put any more. Others bound themselves."""
+"""Length of the write queue at which ``remember`` starts to reject facts. The callers
+that queue other kinds of job limit those themselves."""
 
-TRIM_EVERY = 1000
-"""Facts about members between two trims of their table."""
+MAX_JOBS_PER_COMMIT = 1024
+"""Maximum number of jobs in one transaction, which limits how long the next job
+waits."""
 
-MAX_GROUP = 1024
-"""Jobs in one commit: what waits behind them is never far away."""
+FACTS_PER_MEMBER_TRIM = 1000
+"""Number of facts that are written between two trims of the persisted members."""
 
-PROBE_SECONDS = 5.0
-"""After a failure, with nothing to write, the disk is tried this often."""
+PROBE_INTERVAL = 5.0
+"""Seconds between test writes after a failure, if there is nothing else to write."""
 
-ROOM_BYTES = 64 * 1024
-"""A failure is over only with so much free: on a full disk a small write still works
-now and then, and health checks would go up and down with it."""
+MIN_FREE_BYTES = 64 * 1024
+"""Free space that is required before the store recovers from a failure. Small writes
+occasionally succeed on a full disk, which would otherwise make health checks flap."""
 
-REST_SECONDS = 1.0
-"""After so long without writing, the words of the last few entries are indexed."""
+IDLE_INDEX_DELAY = 1.0
+"""Seconds without a write after which the remaining entries are indexed for search."""
 
-BREATH_SECONDS = 0.02
-"""Between two steps of indexing, while there is much to index."""
+BACKLOG_INDEX_DELAY = 0.02
+"""Seconds between two steps of indexing while there is a large backlog."""
 
 CHECKPOINT_BYTES = 4 << 20
-"""About so much new WAL is folded into the database, beside the writing."""
+"""Approximate growth of the WAL between two background checkpoints."""
 
 MAX_WAL_BYTES = 64 << 20
-"""Above this (it was written to without a pause) writing stops for a moment while
-the WAL is folded in whole and begins anew."""
+"""Size of the WAL at which the writer pauses to checkpoint and truncate it. Background
+checkpoints cannot reset the WAL while writes continue without a break."""
 
-INDEX_BYTES = 200_000
-"""About what a step of the index of words adds to the WAL."""
+WAL_BYTES_PER_INDEX_STEP = 200_000
+"""Estimated growth of the WAL for one step of indexing."""
 
-COMMIT_BYTES = 24_000
-"""About what a commit adds to the WAL, beside what is in it."""
+WAL_BYTES_PER_COMMIT = 24_000
+"""Estimated growth of the WAL for one commit, in addition to its contents."""
 
 
-class Job(NamedTuple):
-    """Something to write, whole or not at all; or something to read."""
+class _Job(NamedTuple):
+    """A unit of work for the writer or the reader."""
 
     work: Callable[[], Any]
-    """What writes is called inside the transaction."""
+    """Does the work. A write job is called inside a transaction."""
     done: Callable[[Any], None]
-    """Is told what *work* returned, once that is committed, or the StoreError."""
-    own: bool = False
-    """It holds what was said here: fsynced before the answer."""
+    """Receives the result or the error. For a write job, this follows the commit."""
+    needs_sync: bool = False
+    """Whether the commit must be synced to disk before ``done`` is called."""
 
 
-def ignore(outcome: object) -> None:
-    """For what nobody waits for."""
+def _ignore(result: object) -> None:
+    pass
 
 
 class Store:
     """
-    What is kept in the file *path*. The caller holds a lock that makes it ours alone.
+    Run reads and writes on a node's database in background threads.
 
-    ``open`` first and ``close`` last, both from one thread.
+    Call ``open`` first and ``close`` last. The caller must hold a lock that prevents
+    any other node from using the file.
+
+    Args:
+        path: The database file.
+        on_crash: Called on one of the store's threads if an unexpected exception ends
+            that thread.
+
+    Attributes:
+        local_bytes_today: The number of bytes that this node has written today (UTC),
+            as of the last ``trim``.
+        failure: A message for the user while writes are failing, and otherwise empty.
     """
 
     def __init__(
-        self, path: Path, on_crash: Callable[[BaseException], None] = ignore
+        self, path: Path, on_crash: Callable[[BaseException], None] = _ignore
     ) -> None:
-        """*broke*: is called by a thread that ends because something raised there."""
         self.path = path
         self.local_bytes_today = 0
-        """Bytes that were said here today (UTC), as of the last ``trim``."""
         self.failure = ""
-        """Why the last attempt to write failed, for people; empty: it worked."""
-        self._broke = on_crash
-        self._questions: SimpleQueue[Job | None] = SimpleQueue()
-        self._jobs: SimpleQueue[Job | None] = SimpleQueue()
-        self._folds: SimpleQueue[bool] = SimpleQueue()
+        self._on_crash = on_crash
+
+        # None in a job queue, or False in the checkpoint queue, stops the thread.
+        self._write_queue: SimpleQueue[_Job | None] = SimpleQueue()
+        self._read_queue: SimpleQueue[_Job | None] = SimpleQueue()
+        self._checkpoint_queue: SimpleQueue[bool] = SimpleQueue()
+        self._threads: list[Thread] = []
         self._is_open = False
         self._open_lock = Lock()
-        self._written_before = 0
+        self._open_files = ExitStack()
+
+        self._written_bytes_at_trim = 0
         self._facts_since_trim = 0
-        self._is_readable: bool | None = None
-        """Whether the disk gives back the whole file; None: there was no doubt yet."""
-        self._files = ExitStack()
-        self._threads: list[Thread] = []
-        self._is_full_sync: bool | None = None
-        self._has_disk_failed = False
-        self._overdue: list[Rename] = []
-        """What must be renamed before anything else is written."""
-        self._indexed: int | None = 0
-        """The last entry in the index of words; None: the index is damaged."""
-        self._until_fold = _around(CHECKPOINT_BYTES)
-        """About the bytes that the WAL may still grow by until it is folded in."""
+        self._bytes_until_checkpoint = _jittered(CHECKPOINT_BYTES)
+        self._syncs_every_commit: bool | None = None
+        self._had_io_error = False
+        # Renames that failed. They must be applied before anything else is written.
+        self._pending_renames: list[Rename] = []
+        # The last arrival number in the search index, or None if the index is corrupt.
+        self._indexed_up_to: int | None = 0
+        # The cached result of ``repair.is_readable``, or None if it was never needed.
+        self._is_file_readable: bool | None = None
 
     @property
     def ok(self) -> bool:
-        """Open, and the last attempt to write worked."""
+        """Whether the store is open and its writes are succeeding."""
         return self._is_open and not self.failure
 
     @property
     def bytes_since_trim(self) -> int:
-        """About what was written since the last ``trim``."""
-        return self._tables.written_bytes - self._written_before
+        """An estimate of the number of bytes written since the last ``trim``."""
+        return self._tables.written_bytes - self._written_bytes_at_trim
+
+    # --- Opening and closing ----------------------------------------------------------
 
     def open(
         self, wall_ms: int | None = None, local_author: AuthorKey | None = None
     ) -> StoredState:
         """
-        Make or check the file and start the threads; blocks. A store opens once.
+        Create or check the database, load its state and start the threads.
 
-        A damaged file, or one of an older release, is moved aside, and the store begins
-        anew. *wall_ms*: the machine's clock, unless given. *own*: who writes here.
-        Raises StoreError with a sentence that says what to do.
+        This blocks, and can be called only once. A corrupt or outdated database is
+        moved aside and replaced with a new one.
+
+        Args:
+            wall_ms: The current time in milliseconds since the Unix epoch. The default
+                is the system clock.
+            local_author: This node's identity.
+
+        Raises:
+            StoreError: The database cannot be used. The message says what to do.
         """
-        wall_ms = int(time.time() * 1000) if wall_ms is None else wall_ms
-        # This also fills the kernel's cache. SQLite's check jumps to and fro, and a
-        # disk brings the same bytes several times sooner in their order.
-        with ExitStack() as files:
-            unread = not repair.is_readable(self.path, files)
+        if wall_ms is None:
+            wall_ms = int(time.time() * 1000)
         try:
-            try:
-                found = self._open_file(wall_ms, local_author)
-            except StoreCorruptError as problem:
-                old = isinstance(problem, errors.StoreOutdatedError)
-                aside = repair.move_aside(self.path, wall_ms, old)
-                told = repair.OLD if old else repair.UNREAD if unread else repair.BROKEN
-                found = self._open_file(wall_ms, local_author)
-                found = replace(found, recovery_notice=told.format(aside))
-            self.reader = Reader(database.connect(self.path, "ro"), self.path)
-            self._folding = database.connect(self.path)
-        except (sqlite3.Error, OSError) as problem:
-            raise to_store_error(problem, self.path) from problem
-        # damaged texts are read as far as that goes
+            state = self._open_or_replace(wall_ms, local_author)
+            self.reader = Reader(database.connect(self.path, mode="ro"), self.path)
+            self._checkpoint_connection = database.connect(self.path)
+        except (sqlite3.Error, OSError) as exc:
+            raise to_store_error(exc, self.path) from exc
+        # Invalid UTF-8 in one corrupt row must not make a whole page unreadable.
         self.reader.database.text_factory = lambda text: text.decode(errors="replace")
+
         self._is_open = True
-        for work in (self._write_jobs, self._answer_questions, self._fold):
-            target, name = partial(self._watched, work), f"store{work.__name__}"
-            self._threads.append(Thread(target=target, name=name, daemon=True))
-            self._threads[-1].start()
-        return found
-
-    def _open_file(self, wall_ms: int, own: AuthorKey | None) -> StoredState:
-        database.create(self.path)
-        self._writing = writing = database.connect(self.path)
-        try:
-            database.prepare(writing, self.path)
-            repair.check_file(writing, self.path)
-            trim_members(writing)
-            next_n = startup.first_free(writing)
-            found = startup.read_state(writing, wall_ms, next_n - 1, own)
-            self._tables = LogTables(writing, next_n, own)
-            self._opened = self._inodes()
-            self._indexed = database.get_mark(writing, "words")
-            name = database.get_mark(writing, "salvage")
-            if name and self.path.with_name(name).exists():
-                return replace(found, salvage_from=self.path.with_name(name))
-            return found
-        except Exception as problem:
-            writing.close()
-            if isinstance(problem, (sqlite3.Error, StoreError, OSError)):
-                raise to_store_error(problem, self.path) from problem
-            # all of it was once written by us: what makes no sense has changed since
-            raise database.corruption_error(self.path, repr(problem)) from problem
-
-    def _watched(self, work: Callable[[], None]) -> None:
-        try:
-            work()
-        except BaseException as problem:
-            self.failure = repr(problem)
-            self._broke(problem)
+        self._start_thread("store-writer", self._run_writer)
+        self._start_thread("store-reader", self._run_reader)
+        self._start_thread("store-checkpointer", self._run_checkpointer)
+        return state
 
     def close(self) -> None:
-        """Answer all that was asked, fold the WAL in, end the threads; blocks."""
+        """Finish all queued jobs, stop the threads and checkpoint. This blocks."""
         with self._open_lock:
             if not self._is_open:
                 return
             self._is_open = False
-            self._jobs.put(None)
-            self._questions.put(None)
-            self._folds.put(False)
+            self._write_queue.put(None)
+            self._read_queue.put(None)
+            self._checkpoint_queue.put(False)
         for thread in self._threads:
             thread.join()
-        with suppress(sqlite3.Error):  # the WAL holds all that was acknowledged
-            startup.note_numbers(self._writing, self._tables.next_n - 1)
-            self._checkpoint()
-        for connection in (self.reader.database, self._folding, self._writing):
-            connection.close()
-        self._files.close()
+        # A failure here loses nothing, because acknowledged writes are in the WAL.
+        with suppress(sqlite3.Error):
+            startup.record_clean_shutdown(self._connection, self._last_n)
+            self._checkpoint_and_truncate()
+        self.reader.database.close()
+        self._checkpoint_connection.close()
+        self._connection.close()
+        self._open_files.close()
 
-    # --- writing: ``done`` is called on the writing thread ------------------------
+    def _open_or_replace(
+        self, wall_ms: int, local_author: AuthorKey | None
+    ) -> StoredState:
+        # Reading the file also warms the page cache. SQLite's integrity check reads
+        # pages in random order, which is several times slower from a cold disk.
+        with ExitStack() as open_files:
+            is_readable = repair.is_readable(self.path, open_files)
+        try:
+            return self._open_database(wall_ms, local_author)
+        except StoreCorruptError as exc:
+            is_outdated = isinstance(exc, StoreOutdatedError)
+        old_path = repair.move_aside(self.path, wall_ms, is_outdated=is_outdated)
+        notice = repair.recovery_notice(
+            old_path, is_outdated=is_outdated, is_disk_failing=not is_readable
+        )
+        state = self._open_database(wall_ms, local_author)
+        return replace(state, recovery_notice=notice)
 
-    def persist(self, request: events.Persist, done: Done[events.Persisted]) -> None:
+    def _open_database(
+        self, wall_ms: int, local_author: AuthorKey | None
+    ) -> StoredState:
+        database.create(self.path)
+        self._connection = database.connect(self.path)
+        try:
+            return self._load_state(wall_ms, local_author)
+        except (sqlite3.Error, StoreError, OSError) as exc:
+            self._connection.close()
+            raise to_store_error(exc, self.path) from exc
+        except Exception as exc:
+            # We wrote every value in the file, so one that makes no sense is corrupt.
+            self._connection.close()
+            raise database.corruption_error(self.path, repr(exc)) from exc
+
+    def _load_state(self, wall_ms: int, local_author: AuthorKey | None) -> StoredState:
+        connection = self._connection
+        database.prepare(connection, self.path)
+        repair.check_file(connection, self.path)
+        trim_members(connection)
+        next_n = startup.resume_arrival_numbers(connection)
+        state = startup.read_state(
+            connection, wall_ms, last_n=next_n - 1, local_author=local_author
+        )
+        self._tables = LogTables(connection, next_n, local_author)
+        self._inodes_at_open = self._inodes()
+        self._indexed_up_to = get_mark(connection, "words")
+
+        salvage_name = get_mark(connection, "salvage")
+        if salvage_name and self.path.with_name(salvage_name).exists():
+            return replace(state, salvage_from=self.path.with_name(salvage_name))
+        return state
+
+    def _start_thread(self, name: str, loop: Callable[[], None]) -> None:
+        def run() -> None:
+            try:
+                loop()
+            except BaseException as exc:
+                self.failure = repr(exc)
+                self._on_crash(exc)
+
+        thread = Thread(target=run, name=name, daemon=True)
+        self._threads.append(thread)
+        thread.start()
+
+    # --- Queueing jobs ----------------------------------------------------------------
+
+    def persist(
+        self, request: events.Persist, done: Callback[events.Persisted]
+    ) -> None:
         """
-        Write *batch*, whole or not at all.
+        Write batches atomically.
 
-        *done* is told, in the order of the batches, its place once it is committed
-        (and fsynced, if it was said here), or why nothing of it is on disk. When an own
-        batch fails, those that chain to it fail too.
+        Requests complete in the order in which they were made. Local batches are synced
+        to disk before ``done`` is called. If a local batch fails, the later batches
+        that chain to it fail too.
         """
-        self._put(lambda: self._tables.put(request), done, request.is_local)
+        self._queue_write(
+            lambda: self._tables.put(request), done, needs_sync=request.is_local
+        )
 
-    def reveal(self, request: events.Reveal, done: Done[events.Revealed]) -> None:
-        """Show what was dated ahead and is due by now."""
-        self._put(lambda: self._tables.reveal(request), done)
+    def reveal(self, request: events.Reveal, done: Callback[events.Revealed]) -> None:
+        """Publish the future-dated messages that are now due."""
+        self._queue_write(lambda: self._tables.reveal(request), done)
 
-    def reread(self, request: events.Reread, done: Done[events.RereadDone]) -> None:
-        """Read some lines of private rooms again."""
-        self._put(lambda: self._tables.reread(request), done)
+    def reread(self, request: events.Reread, done: Callback[events.RereadDone]) -> None:
+        """Decode stored messages of private rooms again. See ``LogTables.reread``."""
+        self._queue_write(lambda: self._tables.reread(request), done)
 
     def rename(self, change: Rename) -> None:
-        """Keep runs under another feed's id, before anything that follows."""
+        """Move batches to another feed ID, ahead of any write that is queued later."""
 
-        def done(outcome: StoreError | None) -> None:
-            if outcome is not None:
-                self._overdue.append(change)
+        def retry_on_failure(error: StoreError | None) -> None:
+            if error is not None:
+                self._pending_renames.append(change)
 
-        self._put(lambda: self._tables.rename(change), done)
+        self._queue_write(lambda: self._tables.rename(change), retry_on_failure)
 
-    def remember(self, facts: Sequence[Fact], done: Done[None] = ignore) -> None:
+    def remember(self, facts: Sequence[Fact], done: Callback[None] = _ignore) -> None:
         """
-        Write small facts. While very much waits for a disk that hangs they are refused
-        at once: nothing waits for them.
+        Persist small facts, such as members and counters.
+
+        The facts are rejected immediately if the write queue is full. Callers do not
+        wait for them, so a hung disk would otherwise make the queue grow without limit.
         """
 
         def write() -> None:
             for fact in facts:
-                write_fact(self._writing, fact)
+                write_fact(self._connection, fact)
             self._facts_since_trim += len(facts)
-            if self._facts_since_trim >= TRIM_EVERY:
+            if self._facts_since_trim >= FACTS_PER_MEMBER_TRIM:
                 self._facts_since_trim = 0
-                trim_members(self._writing)
+                trim_members(self._connection)
 
-        if self._jobs.qsize() < MAX_QUEUED_JOBS:
-            self._put(write, done)
+        if self._write_queue.qsize() < MAX_QUEUED_JOBS:
+            self._queue_write(write, done)
         else:
-            done(StoreError(f"{self.path}: the disk hangs"))
+            done(StoreError(f"the disk that holds {self.path} is not responding"))
 
     def trim(
-        self, config: StoreConfig, wall_ms: int, done: Done[tuple[FloorRaised, ...]]
+        self, config: StoreConfig, wall_ms: int, done: Callback[tuple[FloorRaised, ...]]
     ) -> None:
-        """Remove some of what is too old or too much; none: nothing is."""
+        """Run one step of retention. An empty result means that nothing was deleted."""
 
         def write() -> tuple[FloorRaised, ...]:
             retention = self._tables.retention
-            if floors := retention.trim(config, wall_ms):  # perhaps the newest, too
-                set_mark(self._writing, "n", self._tables.next_n - 1)
-            self.local_bytes_today = retention.daily_bytes.get(
-                (None, wall_ms // DAY_MS), 0
-            )
-            self._tables.written_bytes += ROW_BYTES * retention.removed
+            floors = retention.trim(config, wall_ms)
+            if floors:
+                # The entry with the highest arrival number may have been deleted.
+                set_mark(self._connection, "n", self._last_n)
+            self.local_bytes_today = retention.local_bytes_on(wall_ms)
+            self._tables.written_bytes += WAL_BYTES_PER_ROW * retention.deleted_entries
             return floors
 
-        self._written_before = self._tables.written_bytes
-        self._put(write, done)
+        self._written_bytes_at_trim = self._tables.written_bytes
+        self._queue_write(write, done)
 
     def end_salvage(self) -> None:
-        """All that is left of the damaged file is on disk here."""
-        self._put(lambda: set_mark(self._writing, "salvage", 0))
+        """Record that every readable batch of the old database has been salvaged."""
+        self._queue_write(lambda: set_mark(self._connection, "salvage", 0))
 
-    def _put(
+    def read(
         self,
-        work: Callable[[], Found],
-        done: Done[Found] = ignore,
-        own: bool = False,
-        reads: bool = False,
+        query: Callable[[Reader], T],
+        done: Callable[[T | GossipChatError], None],
     ) -> None:
+        """
+        Run a query on the reader thread.
+
+        Args:
+            query: A function that takes a ``Reader``.
+            done: Called on the reader thread with the query's result, the
+                ``UsageError`` that it raised, or a ``StoreError``.
+        """
+        self._queue(self._read_queue, _Job(work=lambda: query(self.reader), done=done))
+
+    def _queue_write(
+        self,
+        work: Callable[[], T],
+        done: Callback[T] = _ignore,
+        *,
+        needs_sync: bool = False,
+    ) -> None:
+        self._queue(
+            self._write_queue, _Job(work=work, done=done, needs_sync=needs_sync)
+        )
+
+    def _queue(self, queue: SimpleQueue[_Job | None], job: _Job) -> None:
+        # The lock ensures that no job is queued behind the stop signal.
         with self._open_lock:
             if self._is_open:
-                (self._questions if reads else self._jobs).put(Job(work, done, own))
+                queue.put(job)
                 return
-        done(StoreError(f"{self.path} is closed: the node is stopping"))
+        job.done(StoreError(f"{self.path} is closed: the node is stopping"))
 
-    # --- the writing thread -------------------------------------------------------
+    # --- The writer thread ------------------------------------------------------------
 
-    def _write_jobs(self) -> None:
-        """Write all that comes, until None does."""
-        waiting: list[Job | None] = []
-        enough = _around(INDEX_STEP)
-        while None not in waiting:
-            waiting = self._waiting()
-            if jobs := [job for job in waiting if job is not None]:
+    def _run_writer(self) -> None:
+        index_threshold = _jittered(INDEX_STEP)
+        is_stopping = False
+        while not is_stopping:
+            items = self._take_queued_writes()
+            is_idle = not items
+            is_stopping = None in items
+            jobs = [job for job in items if job is not None]
+            if jobs:
                 self._write(jobs)
-            elif not waiting and self.failure:
-                probe = partial(set_mark, self._writing, "probe", os.urandom(4096))
-                self._write([Job(probe, ignore, own=True)])
+            elif is_idle and self.failure:
+                self._probe_disk()
+
+            # While writes keep coming, index only when there is a full step to do.
+            min_backlog = 1 if is_idle else index_threshold
             try:
-                if not self.failure and self._unindexed >= (enough if waiting else 1):
-                    enough = _around(INDEX_STEP)
-                    self._index_words()
-                self._keep_wal_short()
-            except sqlite3.Error as problem:
-                self._failed(problem)
+                if not self.failure and self._index_backlog >= min_backlog:
+                    index_threshold = _jittered(INDEX_STEP)
+                    self._update_search_index()
+                self._checkpoint_if_due()
+            except sqlite3.Error as exc:
+                self._record_failure(exc)
 
-    def _waiting(self) -> list[Job | None]:
-        """
-        All jobs that wait, or the next one; none after a while of failure, or of
-        rest while there is something to index.
-        """
-        patience: float | None = None
-        if self.failure:
-            patience = PROBE_SECONDS
-        elif self._unindexed:
-            patience = BREATH_SECONDS if self._unindexed >= INDEX_STEP else REST_SECONDS
-        waiting: list[Job | None] = []
+    def _take_queued_writes(self) -> list[_Job | None]:
+        """Wait for queued jobs. Return no jobs if it is time for background work."""
+        items: list[_Job | None] = []
         with suppress(Empty):
-            waiting.append(self._jobs.get(timeout=patience))
-            while len(waiting) < MAX_GROUP:
-                waiting.append(self._jobs.get_nowait())
-        return waiting
+            items.append(self._write_queue.get(timeout=self._idle_timeout()))
+            while len(items) < MAX_JOBS_PER_COMMIT:
+                items.append(self._write_queue.get_nowait())
+        return items
 
-    def _write(self, jobs: Sequence[Job]) -> None:
+    def _idle_timeout(self) -> float | None:
+        if self.failure:
+            return PROBE_INTERVAL
+        if self._index_backlog >= INDEX_STEP:
+            return BACKLOG_INDEX_DELAY
+        if self._index_backlog:
+            return IDLE_INDEX_DELAY
+        return None
+
+    def _probe_disk(self) -> None:
+        """Attempt a synced write, which clears ``failure`` if it succeeds."""
+
+        def write_random_page() -> None:
+            set_mark(self._connection, "probe", os.urandom(4096))
+
+        self._write([_Job(work=write_random_page, done=_ignore, needs_sync=True)])
+
+    def _write(self, jobs: Sequence[_Job]) -> None:
         """
-        Write *jobs* in one commit, then answer them in their order.
+        Commit jobs in one transaction, then call their callbacks in order.
 
-        When that fails, each is tried alone: one that can't be written must not
-        take the others with it.
+        If the transaction fails, each job is retried separately, so that one bad job
+        does not fail the others.
         """
         try:
-            outcomes = self._commit(jobs)
-        except Exception as problem:  # unanswered, the node would wait for ever
+            results = self._commit(jobs)
+        except Exception as exc:  # Every job needs a result, or its caller would hang.
             with suppress(sqlite3.Error):
-                self._writing.rollback()
+                self._connection.rollback()
             self._tables.roll_back()
-            if isinstance(problem, sqlite3.Error):
-                self._failed(problem)
+            if isinstance(exc, sqlite3.Error):
+                self._record_failure(exc)
             if len(jobs) > 1:
                 for job in jobs:
                     self._write([job])
                 return
-            outcomes = [to_store_error(problem, self.path)]
-        for job, outcome in zip(jobs, outcomes, strict=True):
-            job.done(outcome)
+            results = [to_store_error(exc, self.path)]
+        for job, result in zip(jobs, results, strict=True):
+            job.done(result)
 
-    def _commit(self, jobs: Sequence[Job]) -> list[Any]:
-        if self._inodes() != self._opened:
-            self.failure = database.DELETED.format(self.path)
+    def _commit(self, jobs: Sequence[_Job]) -> list[Any]:
+        if self._was_deleted():
+            # Writes would still succeed, but they would be lost when the node exits.
+            self.failure = database.DELETED_MESSAGE.format(path=self.path)
             raise StoreError(self.failure)
-        if self._has_disk_failed:
-            # After a failed fsync the kernel may take pages for written that are not; a
-            # later fsync would succeed over that hole. So all the WAL is copied first.
-            if not self._checkpoint():
+        if self._had_io_error:
+            # After a failed fsync, the kernel may treat unwritten pages as clean. A
+            # later fsync would then succeed and leave a hole in the WAL. Copy the whole
+            # WAL into the database before trusting it again.
+            if not self._checkpoint_and_truncate():
                 raise StoreError(f"{self.path} is locked by another program")
-            self._has_disk_failed = False
-        before = self._tables.written_bytes
-        self._sync_fully(any(job.own for job in jobs))
-        self._writing.execute("BEGIN IMMEDIATE")
-        for change in self._overdue:
+            self._had_io_error = False
+
+        written_before = self._tables.written_bytes
+        self._set_sync_mode(every_commit=any(job.needs_sync for job in jobs))
+        self._connection.execute("BEGIN IMMEDIATE")
+        for change in self._pending_renames:
             self._tables.rename(change)
-        outcomes = [job.work() for job in jobs]
-        self._writing.execute("COMMIT")  # and fsync, if any of it is our own
+        results = [job.work() for job in jobs]
+        self._connection.execute("COMMIT")
         self._tables.commit()
-        self._overdue.clear()
-        self._until_fold -= COMMIT_BYTES + self._tables.written_bytes - before
-        if self.failure and _has_room(self.path):
+        self._pending_renames.clear()
+
+        written = self._tables.written_bytes - written_before
+        self._bytes_until_checkpoint -= WAL_BYTES_PER_COMMIT + written
+        if self.failure and _has_free_space(self.path):
             self.failure = ""
-        return outcomes
+        return results
+
+    def _set_sync_mode(self, *, every_commit: bool) -> None:
+        """Make SQLite sync at every commit, or only at checkpoints."""
+        if every_commit is not self._syncs_every_commit:
+            level = "FULL" if every_commit else "NORMAL"
+            self._connection.execute(f"PRAGMA synchronous = {level}")
+            self._syncs_every_commit = every_commit
+
+    def _record_failure(self, exc: sqlite3.Error) -> None:
+        self.failure = str(to_store_error(exc, self.path))
+        if error_code(exc) == sqlite3.SQLITE_IOERR:
+            self._had_io_error = True
+        elif error_code(exc) == sqlite3.SQLITE_CORRUPT:
+            self._mark_corrupt()
+
+    def _mark_corrupt(self) -> None:
+        """Make the next startup replace the database."""
+        with suppress(sqlite3.Error):
+            set_mark(self._connection, "damaged", 1)
 
     def _inodes(self) -> tuple[int, int]:
-        return stat(self.path, "").st_ino, stat(self.path, "-wal").st_ino
+        return stat_file(self.path, "").st_ino, stat_file(self.path, "-wal").st_ino
 
-    def _sync_fully(self, full: bool) -> None:
-        """From now on fsync each commit, or (*full* False) only checkpoints."""
-        if full is not self._is_full_sync:
-            level = "FULL" if full else "NORMAL"
-            self._writing.execute(f"PRAGMA synchronous = {level}")
-            self._is_full_sync = full
-
-    def _failed(self, problem: sqlite3.Error) -> None:
-        self.failure = str(to_store_error(problem, self.path))
-        if error_code(problem) == sqlite3.SQLITE_IOERR:
-            self._has_disk_failed = True
-        elif error_code(problem) == sqlite3.SQLITE_CORRUPT:
-            self._note_damage()
-
-    def _note_damage(self) -> None:
-        """The parts of the file don't fit together: the next start moves it aside."""
-        with suppress(sqlite3.Error):
-            set_mark(self._writing, "damaged", 1)
+    def _was_deleted(self) -> bool:
+        """Return whether the database or its WAL has been deleted or replaced."""
+        return self._inodes() != self._inodes_at_open
 
     @property
-    def _unindexed(self) -> int:
-        """About how many entries wait for the index of words."""
-        return 0 if self._indexed is None else self._tables.next_n - 1 - self._indexed
+    def _last_n(self) -> int:
+        return self._tables.next_n - 1
 
-    def _index_words(self) -> None:
-        self._sync_fully(False)
+    @property
+    def _index_backlog(self) -> int:
+        """The approximate number of entries that are not in the search index yet."""
+        if self._indexed_up_to is None:
+            return 0
+        return self._last_n - self._indexed_up_to
+
+    def _update_search_index(self) -> None:
+        self._set_sync_mode(every_commit=False)
         try:
-            last = update_index(self._writing, self._indexed or 0)
-            self._indexed = last or self._tables.next_n - 1
-            self._until_fold -= INDEX_BYTES
-        except sqlite3.Error as problem:
-            if error_code(problem) in database.SENTENCES:
-                raise  # it is the disk, not the index
-            self._indexed = None  # what is said can be kept without it
-            self._note_damage()
+            last_indexed = update_index(
+                self._connection, after=self._indexed_up_to or 0
+            )
+        except sqlite3.Error as exc:
+            if error_code(exc) in database.ERROR_MESSAGES:
+                raise  # The problem is the disk, not the index.
+            # Messages can still be stored, so only stop indexing.
+            self._indexed_up_to = None
+            self._mark_corrupt()
+        else:
+            self._indexed_up_to = last_indexed or self._last_n
+            self._bytes_until_checkpoint -= WAL_BYTES_PER_INDEX_STEP
 
-    def _keep_wal_short(self) -> None:
-        if self._until_fold <= 0:
-            self._until_fold = _around(CHECKPOINT_BYTES)
-            if stat(self.path, "-wal").st_size < MAX_WAL_BYTES:
-                self._folds.put(True)
-            else:
-                self._checkpoint()
+    # --- Checkpoints ------------------------------------------------------------------
 
-    def _fold(self) -> None:
-        """Fold the WAL in beside the writing, over a connection of its own."""
-        while self._folds.get():
+    def _checkpoint_if_due(self) -> None:
+        if self._bytes_until_checkpoint > 0:
+            return
+        self._bytes_until_checkpoint = _jittered(CHECKPOINT_BYTES)
+        if stat_file(self.path, "-wal").st_size < MAX_WAL_BYTES:
+            self._checkpoint_queue.put(True)
+        else:
+            self._checkpoint_and_truncate()
+
+    def _run_checkpointer(self) -> None:
+        """Run checkpoints on a separate connection, without blocking the writer."""
+        while self._checkpoint_queue.get():
             try:
-                fetch_value(self._folding, "PRAGMA wal_checkpoint(PASSIVE)")
-            except sqlite3.Error as problem:
-                if error_code(problem) == sqlite3.SQLITE_IOERR:
-                    self._has_disk_failed = True
+                fetch_value(
+                    self._checkpoint_connection, "PRAGMA wal_checkpoint(PASSIVE)"
+                )
+            except sqlite3.Error as exc:
+                if error_code(exc) == sqlite3.SQLITE_IOERR:
+                    self._had_io_error = True
 
-    def _checkpoint(self) -> bool:
+    def _checkpoint_and_truncate(self) -> bool:
         """
-        Fold all of the WAL into the database and sync that; whether it was possible.
+        Copy the whole WAL into the database, sync the database and truncate the WAL.
 
-        Raises sqlite3.Error when the disk is full or failing.
+        Returns:
+            False if another connection blocked the checkpoint.
+
+        Raises:
+            sqlite3.Error: The disk is full or failing.
         """
-        return not fetch_value(self._writing, "PRAGMA wal_checkpoint(TRUNCATE)")
+        is_blocked = fetch_value(self._connection, "PRAGMA wal_checkpoint(TRUNCATE)")
+        return not is_blocked
 
-    # --- reading ------------------------------------------------------------------
+    # --- The reader thread ------------------------------------------------------------
 
-    def read(
-        self,
-        query: Callable[[Reader], Found],
-        done: Callable[[Found | errors.GossipChatError], None],
-    ) -> None:
-        """
-        Call *question* on the reading thread, then *done* there with what it found,
-        or with a StoreError, or with the UsageError that it raised.
-        """
-        self._put(lambda: query(self.reader), done, reads=True)
-
-    def _answer_questions(self) -> None:
-        while (job := self._questions.get()) is not None:
+    def _run_reader(self) -> None:
+        while (job := self._read_queue.get()) is not None:
             try:
-                found = job.work()
-            except UsageError as problem:
-                found = problem
-                clear_frames(problem.__traceback__)  # they may hold an open cursor
-            except Exception as problem:  # unanswered, a face would wait for ever
-                found = self._explained(problem)
-            job.done(found)
+                result = job.work()
+            except UsageError as exc:
+                result = exc
+                # The traceback's frames may keep a cursor, and thus a snapshot, open.
+                clear_frames(exc.__traceback__)
+            except (
+                Exception
+            ) as exc:  # Every job needs a result, or its caller would hang.
+                result = self._diagnose_read_error(exc)
+            job.done(result)
 
-    def _explained(self, problem: Exception) -> StoreError:
-        """
-        *problem*, met while reading, as a sentence.
-
-        SQLite calls a file corrupt, too, when the disk does not give it back. So all
-        of it is read once to see whose fault it is.
-        """
-        is_corrupt = error_code(problem) == sqlite3.SQLITE_CORRUPT
-        if is_corrupt or isinstance(problem, StoreCorruptError):
-            if self._is_readable is None:
-                self._is_readable = repair.is_readable(self.path, self._files)
-            if not self._is_readable:
-                failing = database.SENTENCES[sqlite3.SQLITE_IOERR]
-                return StoreError(failing.format(self.path))
-            self._put(self._note_damage)
-        if self._inodes() != self._opened:
-            return StoreError(database.DELETED.format(self.path))
-        return to_store_error(problem, self.path)
+    def _diagnose_read_error(self, exc: Exception) -> StoreError:
+        """Convert a failed query into an error that names the most likely cause."""
+        is_corrupt = error_code(exc) == sqlite3.SQLITE_CORRUPT
+        if is_corrupt or isinstance(exc, StoreCorruptError):
+            # SQLite also reports corruption when the disk cannot read a page. Read the
+            # whole file once to tell the two cases apart.
+            if self._is_file_readable is None:
+                self._is_file_readable = repair.is_readable(self.path, self._open_files)
+            if not self._is_file_readable:
+                template = database.ERROR_MESSAGES[sqlite3.SQLITE_IOERR]
+                return StoreError(template.format(path=self.path))
+            self._queue_write(self._mark_corrupt)
+        if self._was_deleted():
+            return StoreError(database.DELETED_MESSAGE.format(path=self.path))
+        return to_store_error(exc, self.path)
 
 
-def _has_room(path: Path) -> bool:
-    """Whether the disk of *path* has ``ROOM_BYTES`` for this user, or does not tell."""
+def _has_free_space(path: Path) -> bool:
+    """Return whether this user can write ``MIN_FREE_BYTES``, or True if unknown."""
     try:
-        disk = os.statvfs(path)
+        file_system = os.statvfs(path)
     except OSError:
         return True
-    free = disk.f_bavail if os.geteuid() else disk.f_bfree
-    return not disk.f_blocks or free * disk.f_frsize >= ROOM_BYTES
+    if not file_system.f_blocks:
+        return True
+    is_root = os.geteuid() == 0
+    free_blocks = file_system.f_bfree if is_root else file_system.f_bavail
+    return free_blocks * file_system.f_frsize >= MIN_FREE_BYTES
 
 
-def _around(amount: int) -> int:
+def _jittered(amount: int) -> int:
     """
-    *amount*, give or take half.
+    Return a random number within 50% of the given amount.
 
-    All nodes write the same. Those on one machine would else index and fold in the
-    same moment, and all that is said would wait for that.
+    All nodes write the same data. Without jitter, nodes on the same host would index
+    and checkpoint at the same moment, which would delay every message.
     """
     return randint(amount // 2, amount + amount // 2)

@@ -1,8 +1,9 @@
 """
-How what is written becomes rows: runs and their lines, forks, members, counters.
+Write batches, messages and small facts to the database tables.
 
-A run is kept as it was signed, in ``runs``. Of each of its lines a row is made in
-``entries``, which pages and searches read. All here works inside a transaction.
+Each batch is stored exactly as it was signed, in the ``runs`` table. Each of its
+entries also gets a row in ``entries``, which history queries and search use. All
+functions that write must be called inside a transaction.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from __future__ import annotations
 import json
 import sqlite3
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from hashlib import sha256
@@ -29,7 +30,7 @@ from gossipchat.chat.events import (
     StoredBatch,
 )
 from gossipchat.chat.messages import HISTORY_KINDS, ROOM_CHANGE, try_decode
-from gossipchat.chat.room_members import chain_of, change_id
+from gossipchat.chat.room_members import HashChain, HeldSpan, chain_of, change_id
 from gossipchat.chat.rules import RULE_KINDS
 from gossipchat.effects import Rename
 from gossipchat.errors import DecodeError, StoreError
@@ -38,315 +39,43 @@ from gossipchat.log.clock import milliseconds
 from gossipchat.log.entry import MAX_SEQ
 from gossipchat.log.ranges import Ranges, span
 from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
-from gossipchat.store import database as sqlite
 from gossipchat.store.database import (
     PREV_HASH,
     fetch_value,
+    pack_reference,
     set_mark,
     to_signed,
     to_unsigned,
 )
 from gossipchat.store.reader import OLDEST_FIRST
-from gossipchat.store.retention import RULES, Retention
-from gossipchat.store.search import words_apart
+from gossipchat.store.retention import SELECT_RULE_CHANGES, Retention
+from gossipchat.store.search import split_words
 from gossipchat.types import AuthorKey, EntryId, FeedId, RoomName
 
-ROW_BYTES = 1_500
-"""About what the pages touched by one more entry add to the write-ahead log."""
+WAL_BYTES_PER_ROW = 1_500
+"""Estimated growth of the write-ahead log (WAL) for each entry that is written."""
 
-MAX_REVEALED = 256
-"""Entries revealed in one transaction; the next ones follow in the next."""
+MAX_ENTRIES_PER_STEP = 256
+"""Approximate number of entries that are revealed or reread in one transaction."""
 
-_ROWS_AT_ONCE = (64, 16, 4, 1)
-"""Rows that one statement inserts: the interpreter's lock is let go and taken again
-around each, and a busy reactor makes every taking cost milliseconds. Few different
-statements, so that all stay prepared."""
+FEED_CACHE_SIZE = 8192
+ROOM_CACHE_SIZE = 65536
 
-NEXT_DUE = "SELECT min(due) FROM future"
+MAX_MEMBERS = 10_000
+"""Maximum number of members that are persisted."""
 
+MEMBER_RETENTION_MS = 30 * 24 * 3600 * 1000
+"""Time for which members are persisted (30 days). It is counted back from the last time
+that any member was seen alive, so a node that was offline for longer can still
+rejoin."""
 
-class _KnownFeed(Struct):
-    """The row of a feed, with the number and the hash of its highest entry."""
+_ROWS_PER_INSERT = (64, 16, 4, 1)
+"""The numbers of rows that one INSERT statement can have. Each statement releases the
+GIL, and reacquiring it takes milliseconds when the reactor is busy, so rows are
+inserted in bulk. Using only a few sizes keeps all of the statements in the statement
+cache."""
 
-    id: int
-    last: int
-    tip: bytes
-
-
-class LogTables:
-    """The tables of what was said; tokens are kept of what the author *owner* said."""
-
-    def __init__(
-        self, database: sqlite3.Connection, next_n: int, owner: AuthorKey | None
-    ) -> None:
-        self.database = database
-        self._execute = database.execute
-        self._owner = owner
-        self.next_n = next_n
-        """The next arrival number."""
-        self.written_bytes = 0
-        """About what SQLite's write-ahead log has grown by, all in all."""
-        self.retention = Retention(database)
-        self._feed = lru_cache(8192)(self._put_feed)
-        self._room = lru_cache(65536)(self._put_room)
-        self.commit()
-
-    def commit(self) -> None:
-        """The transaction is on disk."""
-        self._committed = self.next_n, self.written_bytes
-        self.retention.commit()
-
-    def roll_back(self) -> None:
-        """It is not: nothing of it counts, or a full disk would look like a flood."""
-        self.next_n, self.written_bytes = self._committed
-        self.retention.uncommitted.clear()
-        self._feed.cache_clear()
-        self._room.cache_clear()
-
-    def put(self, batch: Persist) -> events.Persisted:
-        """
-        Insert *batch*; where it stands now.
-
-        Every entry takes an arrival number; those of a run that is held stay unused.
-        Raises StoreError when others are held in its place, or when an own run does not
-        chain to what is on disk: what was said just before it could not be written.
-        """
-        first_n = self.next_n
-        rows: dict[str, list[tuple[object, ...]]] = defaultdict(list)
-        taken: dict[FeedId, Ranges] = defaultdict(Ranges)
-        again: list[int] = []
-        for place, stored in enumerate(batch.batches):
-            run = stored.batch
-            feed = self._feed(run.feed, run.signed.epoch)
-            if taken[run.feed].within(run.first, run.last) or self._renew(feed, run):
-                again.append(place)
-            else:
-                taken[run.feed] = taken[run.feed].union(span(run.first, run.last))
-                for table, row in self._take(feed, stored, batch):
-                    rows[table].append(row)
-            self.next_n += run.count
-        for table in rows:
-            self._insert(table, rows[table])
-        if batch.needs_reread:
-            set_mark(self.database, "unsettled", 1)
-        return events.Persisted(batch.number, first_n, tuple(again))
-
-    def _renew(self, feed: _KnownFeed, run: Batch) -> bool:
-        """Whether *run* is held. Its bytes are put right then: see ``repair``."""
-        if run.first > feed.last:
-            return False
-        found = self._execute(
-            "SELECT n, first, last, tip FROM runs"
-            " WHERE feed = ? AND first BETWEEN ? AND ? AND last >= ? LIMIT 1",
-            (feed.id, run.first - MAX_BATCH_ENTRIES + 1, run.last, run.first),
-        ).fetchone()
-        if found is None:
-            return False
-        if found[1:] != (run.first, run.last, run.tip):
-            raise StoreError("another branch of this feed is kept in its place")
-        renew = "UPDATE runs SET encoded = ? WHERE n = ?"
-        self._execute(renew, (run.encoded, found[0]))
-        return True
-
-    def _take(
-        self, feed: _KnownFeed, stored: StoredBatch, batch: Persist
-    ) -> Iterator[tuple[str, tuple[object, ...]]]:
-        """Count a new run and keep what outlives it; its rows, each with its table."""
-        run, tip, author = stored.batch, stored.batch.tip, stored.batch.feed.author
-        follows = run.first == feed.last + 1 and (not feed.last or run.prev == feed.tip)
-        if batch.is_local and not follows:
-            raise StoreError("what was said just before this could not be written")
-        if run.last > feed.last:
-            feed.last, feed.tip = run.last, tip
-        self.written_bytes += 2 * len(run.encoded) + ROW_BYTES * run.count
-        said_ms = min(milliseconds(stored.messages[-1].hlc), batch.arrived_ms)
-        self.retention.add(
-            None if batch.is_local else author, len(run.encoded), said_ms
-        )
-        for record in stored.records:
-            write_fact(self.database, record)
-        if run.first == 1 and (entry := run.entries()[0]).kind == "open":
-            self._execute(
-                "INSERT INTO openings VALUES (?, ?, ?) ON CONFLICT DO UPDATE SET"
-                " hlc = excluded.hlc, body = excluded.body WHERE hlc <= excluded.hlc",
-                (author, to_signed(entry.hlc), entry.body),
-            )
-        yield "runs", (self.next_n, feed.id, run.first, run.last, tip, run.encoded)
-        for n, line in enumerate(stored.messages, self.next_n):
-            if line.due_ms is None:
-                row = self._row(n, feed.id, line, batch.arrived_ms, batch.is_local)
-            else:
-                row = feed.id, line.id.seq, line.due_ms, msgpack.encode(line)
-            yield "entries" if line.due_ms is None else "future", row
-
-    def reveal(self, asked: events.Reveal) -> events.Revealed:
-        """Show what was dated ahead and is due now, under new arrival numbers."""
-        lines = []
-        for rowid, feed, epoch, encoded in self._execute(
-            "SELECT future.rowid, feed, epoch, line FROM future JOIN feeds ON id = feed"
-            " WHERE due <= ? ORDER BY due, future.rowid LIMIT ?",
-            (asked.now_ms, MAX_REVEALED),
-        ).fetchall():
-            self._execute("DELETE FROM future WHERE rowid = ?", (rowid,))
-            if (line := try_decode(encoded, ChatMessage)) is None:
-                set_mark(self.database, "damaged", 1)
-                continue
-            id = line.id._replace(epoch=to_unsigned(epoch))  # its feed may have forked
-            lines.append(self._show(feed, replace(line, id=id), asked.wall_ms))
-        return events.Revealed(tuple(lines), fetch_value(self.database, NEXT_DUE))
-
-    def reread(self, asked: events.Reread) -> events.RereadDone:
-        """Read the next few runs again, by what is known of private rooms now."""
-
-        def select(what: str, first: int, last: int, more: str = "") -> sqlite3.Cursor:
-            return self._execute(
-                f"SELECT {what} FROM feeds CROSS JOIN runs ON feed = feeds.id"
-                f" WHERE author = ? AND signed = ? AND first BETWEEN ? AND ? {more}",
-                (asked.feed.author, to_signed(asked.feed.epoch), first, last),
-            )
-
-        first, last, chains = asked.first, asked.last, asked.chains
-        if last is None or chains is None:
-            around = (first - MAX_BATCH_ENTRIES, first, f"AND last >= {first}")
-            first = select("min(first)", *around).fetchone()[0] or first
-            last = select("max(first)", first, MAX_SEQ).fetchone()[0] or 0
-            links, down = f"first, {PREV_HASH}, tip", "ORDER BY first DESC"
-            chains = {
-                span: chain_of(span, select(links, span.first, span.last, down))
-                for span in asked.spans
-            }
-        end = min(first + MAX_REVEALED, last)
-        lines: list[ChatMessage] = []
-        rules: dict[RoomName, list[ChatMessage]] = {}
-        runs = select("feed, epoch, tip, encoded", first, end, "ORDER BY first")
-        for feed, epoch, tip, encoded in runs.fetchall():
-            id = asked.feed._replace(epoch=to_unsigned(epoch))
-            with suppress(DecodeError):  # it is damaged, and will come again
-                for line in asked.read(Batch.parse(encoded).with_feed(id), tip, chains):
-                    if (was := self._make_way(feed, line)) is None:
-                        continue
-                    if was in RULE_KINDS and line.room is not None:
-                        rules[line.room] = []
-                    late = asked.wall_ms - line.wall_ms > events.LATE_MS
-                    marked = replace(line, late=late, fork=id != asked.feed)
-                    lines.append(self._show(feed, marked, asked.wall_ms))
-        for rule in rule_entries(self.database) if rules else ():
-            if rule.room and rule.room in rules:
-                rules[rule.room].append(rule)
-        (more,) = select("min(first)", end, last, f"AND first > {end}").fetchone()
-        rest = more and replace(asked, first=more, last=last, chains=chains)
-        return events.RereadDone(tuple(lines), rest, tuple(rules.items()))
-
-    def _make_way(self, feed: int, line: ChatMessage) -> str | None:
-        """
-        Delete the row of *line* if it is shown as another kind, and return that kind.
-        If it waits for its time, *line* waits in its place.
-        """
-        where, place = "WHERE feed = ? AND seq = ?", (feed, line.id.seq)
-        waiting = f"UPDATE future SET line = ? {where}"
-        self._execute(waiting, (msgpack.encode(line), *place))
-        shown = f"DELETE FROM entries {where} AND kind != ? RETURNING kind"
-        was: str | None = fetch_value(self.database, shown, *place, line.kind)
-        return was
-
-    def rename(self, change: Rename) -> None:
-        """
-        Keep under another feed's id what *change* is about. Doing it twice does no
-        harm, nor does one that is about what is not here.
-        """
-        follows = change.first
-        for n, old, signed, first, last, prev, tip in self._execute(
-            f"SELECT n, feed, signed, first, last, {PREV_HASH}, tip"
-            " FROM runs JOIN feeds ON id = feed"
-            " WHERE author = ? AND epoch = ? AND first >= ? ORDER BY first",
-            (change.old.author, to_signed(change.old.epoch), change.first),
-        ).fetchall():
-            is_meant = tip == change.tip if change.tip else prev == change.prev
-            if first != follows or (first == change.first and not is_meant):
-                break
-            follows, new = last + 1, self._feed(change.new, to_unsigned(signed)).id
-            self.written_bytes += ROW_BYTES
-            move = "UPDATE OR IGNORE runs SET feed = ? WHERE n = ?"
-            if self._execute(move, (new, n)).rowcount:
-                move = "SET feed = ? WHERE feed = ? AND seq BETWEEN ? AND ?"
-                for table in ("entries", "future"):
-                    self._execute(f"UPDATE {table} {move}", (new, old, first, last))
-        self._feed.cache_clear()
-
-    def _show(self, feed: int, line: ChatMessage, wall_ms: int) -> ChatMessage:
-        """Insert *line*, whose run came earlier, under a new arrival number."""
-        n, self.next_n = self.next_n, self.next_n + 1
-        self._insert("entries", [self._row(n, feed, line, wall_ms)])
-        self.written_bytes += ROW_BYTES
-        return line.with_arrival(n, wall_ms)
-
-    def _row(
-        self, n: int, feed: int, line: ChatMessage, arrived_ms: int, own: bool = False
-    ) -> tuple[object, ...]:
-        """*line* as a row of ``entries``; its room and its user are noted."""
-        author, _, seq = line.id
-        speaker = line.nick if line.kind in HISTORY_KINDS else None
-        room = None if line.room is None else self._room(line.room, author, speaker)
-        token = line.token if own or author == self._owner else None
-        target = line.target and sqlite.pack_reference(line.target)
-        apart = words_apart(line.text)
-        return (
-            *(
-                n,
-                feed,
-                seq,
-                to_signed(line.hlc),
-                line.wall_ms,
-                arrived_ms,
-                int(line.late),
-            ),
-            *(room, line.nick, line.kind, line.text, token, target, int(line.gap)),
-            *(line.peer, None if apart == line.text else apart, line.to, line.tags),
-        )
-
-    def _put_feed(self, feed: FeedId, signed: int) -> _KnownFeed:
-        """*signed*: the epoch in its runs, another one when *feed* is a branch."""
-        id, *floor = self._execute(
-            "INSERT INTO feeds (author, epoch, signed) VALUES (?, ?, ?) ON CONFLICT"
-            " DO UPDATE SET signed = iif(signed = epoch, excluded.signed, signed)"
-            " RETURNING id, floor, floor_tip",
-            (feed.author, to_signed(feed.epoch), to_signed(signed)),
-        ).fetchone()
-        last = "SELECT last, tip FROM runs WHERE feed = ? ORDER BY first DESC LIMIT 1"
-        return _KnownFeed(id, *self._execute(last, (id,)).fetchone() or floor)
-
-    def _put_room(self, name: RoomName, author: AuthorKey, nick: str | None) -> int:
-        """The id of the room *name*, in which *nick* has spoken unless that is None."""
-        self._execute("INSERT OR IGNORE INTO rooms (name) VALUES (?)", (name,))
-        room: int = fetch_value(
-            self.database, "SELECT id FROM rooms WHERE name = ?", name
-        )
-        if nick is not None:
-            self._execute("INSERT OR IGNORE INTO users VALUES (?, ?)", (author, nick))
-        return room
-
-    def _insert(self, table: str, rows: Sequence[tuple[object, ...]]) -> None:
-        done, shape = 0, f"({', '.join('?' * len(rows[0]))})"
-        for size in _ROWS_AT_ONCE:
-            while len(rows) - done >= size:
-                insert = f"INSERT INTO {table} VALUES {', '.join([shape] * size)}"
-                self._execute(insert, tuple(chain(*rows[done : done + size])))
-                done += size
-
-
-def rule_entries(database: sqlite3.Connection) -> Iterator[ChatMessage]:
-    """All that was said about the rules of rooms, in the one order."""
-    for author, epoch, seq, hlc, wall_ms, room, nick, kind, text in database.execute(
-        f"{RULES.format(index='rules')} UNION SELECT * FROM old_rules {OLDEST_FIRST}"
-    ):
-        id = EntryId(author, to_unsigned(epoch), seq)
-        yield ChatMessage(
-            0, id, room, nick, kind, text, wall_ms, 0, False, hlc=to_unsigned(hlc)
-        )
-
-
-# --- Small facts: members, counters, and what is known of private rooms.
-
+Row = tuple[object, ...]
 
 Fact = (
     PersistMember
@@ -355,62 +84,559 @@ Fact = (
     | RememberRoom
     | events.RereadsFinished
 )
-Remembered = TypeVar("Remembered", bound=Fact)
-FACTS: dict[type, str] = {
+"""A small piece of state that is persisted separately from the log."""
+
+FactT = TypeVar("FactT", bound=Fact)
+
+FACT_KINDS: dict[type, str] = {
     PersistMember: "member",
     PersistCounter: "counter",
     RememberRoom: "room",
 }
-_MEMBERS = "FROM facts WHERE kind = 'member'"
+"""The value of ``facts.kind`` for each type. These types are stored as JSON, so their
+field names are part of the storage format."""
 
-MAX_MEMBERS = 10_000
-MEMBER_RETENTION_MS = 30 * 24 * 3600 * 1000
-"""Members are remembered for 30 days, counted back from the one last seen alive:
-a node that was switched off for longer still knows whom to look for."""
+
+class _FeedRow(Struct):
+    """A feed's row ID, with the sequence number and hash of its last stored entry."""
+
+    id: int
+    last: int
+    tip: bytes
+
+
+class LogTables:
+    """
+    Write to the tables that hold the log and the messages derived from it.
+
+    The caller manages the transactions, and must call ``commit`` or ``roll_back`` after
+    each one to keep this object's counters and caches consistent with the database.
+
+    Args:
+        database: The connection to write to.
+        next_n: The next arrival number to assign.
+        local_author: This node's identity. Only its idempotency tokens are stored.
+
+    Attributes:
+        written_bytes: An estimate of the total number of bytes written to the WAL.
+    """
+
+    def __init__(
+        self, database: sqlite3.Connection, next_n: int, local_author: AuthorKey | None
+    ) -> None:
+        self.database = database
+        self.next_n = next_n
+        self.written_bytes = 0
+        self.retention = Retention(database)
+        self._local_author = local_author
+        self._committed_next_n = next_n
+        self._committed_written_bytes = 0
+        self._feed_row = lru_cache(FEED_CACHE_SIZE)(self._upsert_feed)
+        self._room_row = lru_cache(ROOM_CACHE_SIZE)(self._upsert_room)
+
+    def commit(self) -> None:
+        """Record that the transaction has been committed."""
+        self._committed_next_n = self.next_n
+        self._committed_written_bytes = self.written_bytes
+        self.retention.commit()
+
+    def roll_back(self) -> None:
+        """Restore the counters and clear the caches after a rollback."""
+        self.next_n = self._committed_next_n
+        self.written_bytes = self._committed_written_bytes
+        self.retention.roll_back()
+        self._feed_row.cache_clear()
+        self._room_row.cache_clear()
+
+    # --- Storing batches --------------------------------------------------------------
+
+    def put(self, request: Persist) -> events.Persisted:
+        """
+        Store batches together with their messages.
+
+        Every entry takes an arrival number. If a batch is already stored, its numbers
+        are left unused.
+
+        Raises:
+            StoreError: A different batch is stored at the same position, or a local
+                batch does not chain to the stored ones because an earlier write failed.
+        """
+        first_n = self.next_n
+        rows_by_table: dict[str, list[Row]] = defaultdict(list)
+        # Rows are inserted at the end, so duplicates within the request need tracking.
+        added: dict[FeedId, Ranges] = defaultdict(Ranges)
+        already_stored: list[int] = []
+
+        for position, stored in enumerate(request.batches):
+            batch = stored.batch
+            feed = self._feed_row(batch.feed, batch.signed.epoch)
+            is_repeated = added[batch.feed].within(batch.first, batch.last)
+            if is_repeated or self._overwrite_if_stored(feed, batch):
+                already_stored.append(position)
+            else:
+                batch_range = span(batch.first, batch.last)
+                added[batch.feed] = added[batch.feed].union(batch_range)
+                self._record_new_batch(feed, stored, request)
+                for table, row in self._rows_for_batch(feed, stored, request):
+                    rows_by_table[table].append(row)
+            self.next_n += batch.count
+
+        for table, rows in rows_by_table.items():
+            self._insert(table, rows)
+        if request.needs_reread:
+            set_mark(self.database, "unsettled", 1)
+        return events.Persisted(
+            number=request.number, first_n=first_n, already_stored=tuple(already_stored)
+        )
+
+    def _overwrite_if_stored(self, feed: _FeedRow, batch: Batch) -> bool:
+        """
+        Return whether a batch is already stored, and if so, overwrite its bytes.
+
+        This is how a corrupt batch is repaired after it has been fetched again.
+        """
+        if batch.first > feed.last:
+            return False
+        overlapping = self.database.execute(
+            "SELECT n, first, last, tip FROM runs"
+            " WHERE feed = ? AND first BETWEEN ? AND ? AND last >= ? LIMIT 1",
+            (feed.id, batch.first - MAX_BATCH_ENTRIES + 1, batch.last, batch.first),
+        ).fetchone()
+        if overlapping is None:
+            return False
+        n, first, last, tip = overlapping
+        if (first, last, tip) != (batch.first, batch.last, batch.tip):
+            raise StoreError("another branch of the feed is stored at this position")
+        self.database.execute(
+            "UPDATE runs SET encoded = ? WHERE n = ?", (batch.encoded, n)
+        )
+        return True
+
+    def _record_new_batch(
+        self, feed: _FeedRow, stored: StoredBatch, request: Persist
+    ) -> None:
+        """Account for a new batch, and save the parts that must outlive retention."""
+        batch = stored.batch
+        author = batch.feed.author
+        is_chained = not feed.last or batch.prev == feed.tip
+        if request.is_local and not (batch.first == feed.last + 1 and is_chained):
+            raise StoreError("the previous message could not be saved")
+        if batch.last > feed.last:
+            feed.last = batch.last
+            feed.tip = batch.tip
+
+        size = len(batch.encoded)
+        # The text is written twice: in the batch and in the rows of its entries.
+        self.written_bytes += 2 * size + WAL_BYTES_PER_ROW * batch.count
+        # A batch that is dated in the future counts toward today. Otherwise an author
+        # could evade the daily quota by spreading a flood over future dates.
+        written_ms = min(milliseconds(stored.messages[-1].hlc), request.arrived_ms)
+        self.retention.add(None if request.is_local else author, size, written_ms)
+
+        for record in stored.records:
+            write_fact(self.database, record)
+        if batch.first == 1:
+            self._save_introduction(batch)
+
+    def _save_introduction(self, batch: Batch) -> None:
+        """Save the introduction that starts a feed, unless a newer one is stored."""
+        entry = batch.entries()[0]
+        if entry.kind == "open":
+            self.database.execute(
+                "INSERT INTO openings VALUES (?, ?, ?) ON CONFLICT DO UPDATE SET"
+                " hlc = excluded.hlc, body = excluded.body WHERE hlc <= excluded.hlc",
+                (batch.feed.author, to_signed(entry.hlc), entry.body),
+            )
+
+    def _rows_for_batch(
+        self, feed: _FeedRow, stored: StoredBatch, request: Persist
+    ) -> Iterator[tuple[str, Row]]:
+        """Yield the table name and row for a batch and for each of its entries."""
+        batch = stored.batch
+        batch_row = (
+            self.next_n,
+            feed.id,
+            batch.first,
+            batch.last,
+            batch.tip,
+            batch.encoded,
+        )
+        yield "runs", batch_row
+        for n, message in enumerate(stored.messages, start=self.next_n):
+            if message.due_ms is None:
+                row = self._entry_row(
+                    n, feed.id, message, request.arrived_ms, is_local=request.is_local
+                )
+                yield "entries", row
+            else:
+                encoded = msgpack.encode(message)
+                yield "future", (feed.id, message.id.seq, message.due_ms, encoded)
+
+    # --- Messages that are shown after their batch was stored -------------------------
+
+    def reveal(self, request: events.Reveal) -> events.Revealed:
+        """Publish the future-dated messages that are due, with new arrival numbers."""
+        rows = self.database.execute(
+            "SELECT future.rowid, feed, epoch, line FROM future JOIN feeds ON id = feed"
+            " WHERE due <= ? ORDER BY due, future.rowid LIMIT ?",
+            (request.now_ms, MAX_ENTRIES_PER_STEP),
+        ).fetchall()
+        revealed = []
+        for rowid, feed_row, epoch, encoded in rows:
+            self.database.execute("DELETE FROM future WHERE rowid = ?", (rowid,))
+            message = try_decode(encoded, ChatMessage)
+            if message is None:
+                set_mark(self.database, "damaged", 1)
+                continue
+            # The feed may have forked while the message was waiting.
+            message = replace(message, id=message.id._replace(epoch=to_unsigned(epoch)))
+            revealed.append(self._insert_late(feed_row, message, request.wall_ms))
+        return events.Revealed(
+            messages=tuple(revealed), next_due_ms=next_due_ms(self.database)
+        )
+
+    def reread(self, request: events.Reread) -> events.RereadDone:
+        """
+        Decode the next few batches of a feed again with the current room keys.
+
+        A key that arrives late can make an encrypted message readable, and a removal
+        can invalidate one. A message whose kind changes gets a new arrival number.
+
+        Returns:
+            The changed messages, the request for the next step if there is one, and all
+            rule changes of each room in which a rule change was invalidated.
+        """
+        first = request.first
+        last = request.last
+        chains = request.chains
+        if last is None or chains is None:  # This is the first step.
+            first, last = self._reread_range(request.feed, first)
+            chains = self._read_chains(request)
+        step_end = min(first + MAX_ENTRIES_PER_STEP, last)
+
+        changed: list[ChatMessage] = []
+        rules: dict[RoomName, list[ChatMessage]] = {}
+        for feed_row, message in self._decode_again(request, first, step_end, chains):
+            previous_kind = self._delete_outdated_row(feed_row, message)
+            if previous_kind is None:
+                continue
+            if previous_kind in RULE_KINDS and message.room is not None:
+                rules[message.room] = []
+            is_late = request.wall_ms - message.wall_ms > events.LATE_MS
+            is_fork = message.id.feed != request.feed
+            marked = replace(message, late=is_late, fork=is_fork)
+            changed.append(self._insert_late(feed_row, marked, request.wall_ms))
+        if rules:
+            for rule_change in read_rule_changes(self.database):
+                if rule_change.room is not None and rule_change.room in rules:
+                    rules[rule_change.room].append(rule_change)
+
+        remaining = None
+        if step_end < last:
+            (next_first,) = self._select_signed_batches(
+                "min(first)", request.feed, step_end + 1, last
+            ).fetchone()
+            if next_first:
+                remaining = replace(request, first=next_first, last=last, chains=chains)
+        return events.RereadDone(
+            messages=tuple(changed), remaining=remaining, rules=tuple(rules.items())
+        )
+
+    def _select_signed_batches(
+        self, columns: str, signed: FeedId, first: int, last: int, suffix: str = ""
+    ) -> sqlite3.Cursor:
+        """Query the batches that start within a range, in all branches of a feed."""
+        return self.database.execute(
+            f"SELECT {columns} FROM feeds CROSS JOIN runs ON feed = feeds.id"
+            f" WHERE author = ? AND signed = ? AND first BETWEEN ? AND ? {suffix}",
+            (signed.author, to_signed(signed.epoch), first, last),
+        )
+
+    def _reread_range(self, signed: FeedId, seq: int) -> tuple[int, int]:
+        """Return where the batch that contains ``seq`` and the last batch start."""
+        (containing_first,) = self._select_signed_batches(
+            "min(first)", signed, seq - MAX_BATCH_ENTRIES, seq, f"AND last >= {seq}"
+        ).fetchone()
+        first = containing_first or seq
+        (last,) = self._select_signed_batches(
+            "max(first)", signed, first, MAX_SEQ
+        ).fetchone()
+        return first, last or 0
+
+    def _read_chains(self, request: events.Reread) -> dict[HeldSpan, HashChain]:
+        """Follow the hash chain backward through each of the request's spans."""
+        chains = {}
+        for held in request.spans:
+            links = self._select_signed_batches(
+                f"first, {PREV_HASH}, tip",
+                request.feed,
+                held.first,
+                held.last,
+                "ORDER BY first DESC",
+            )
+            chains[held] = chain_of(held, links)
+        return chains
+
+    def _decode_again(
+        self,
+        request: events.Reread,
+        first: int,
+        last: int,
+        chains: Mapping[HeldSpan, HashChain],
+    ) -> Iterator[tuple[int, ChatMessage]]:
+        """Yield each message in a range of batches, with the row ID of its feed."""
+        rows = self._select_signed_batches(
+            "feed, epoch, tip, encoded", request.feed, first, last, "ORDER BY first"
+        ).fetchall()
+        for feed_row, epoch, tip, encoded in rows:
+            feed_id = request.feed._replace(epoch=to_unsigned(epoch))
+            # A corrupt batch can be skipped, because it will be fetched again.
+            with suppress(DecodeError):
+                batch = Batch.parse(encoded).with_feed(feed_id)
+                for message in request.read(batch, tip, chains):
+                    yield feed_row, message
+
+    def _delete_outdated_row(self, feed_row: int, message: ChatMessage) -> str | None:
+        """
+        Delete a message's row if its kind has changed, and return the previous kind.
+
+        A future-dated message has no row yet, so its waiting copy is updated instead.
+        """
+        self.database.execute(
+            "UPDATE future SET line = ? WHERE feed = ? AND seq = ?",
+            (msgpack.encode(message), feed_row, message.id.seq),
+        )
+        previous_kind: str | None = fetch_value(
+            self.database,
+            "DELETE FROM entries WHERE feed = ? AND seq = ? AND kind != ?"
+            " RETURNING kind",
+            feed_row,
+            message.id.seq,
+            message.kind,
+        )
+        return previous_kind
+
+    def _insert_late(
+        self, feed_row: int, message: ChatMessage, wall_ms: int
+    ) -> ChatMessage:
+        """Insert a message from an earlier batch, with a new arrival number."""
+        n = self.next_n
+        self.next_n += 1
+        row = self._entry_row(n, feed_row, message, wall_ms, is_local=False)
+        self._insert("entries", [row])
+        self.written_bytes += WAL_BYTES_PER_ROW
+        return message.with_arrival(n, wall_ms)
+
+    # --- Forks ------------------------------------------------------------------------
+
+    def rename(self, change: Rename) -> None:
+        """
+        Move a consecutive range of batches to another feed ID after a fork.
+
+        This does nothing if the batches are not stored under the old ID, so it is safe
+        to repeat.
+        """
+        rows = self.database.execute(
+            f"SELECT n, feed, signed, first, last, {PREV_HASH}, tip"
+            " FROM runs JOIN feeds ON id = feed"
+            " WHERE author = ? AND epoch = ? AND first >= ? ORDER BY first",
+            (change.old.author, to_signed(change.old.epoch), change.first),
+        ).fetchall()
+        expected_first = change.first
+        for n, old_feed_row, signed_epoch, first, last, prev, tip in rows:
+            if first != expected_first:
+                break
+            is_right_branch = tip == change.tip if change.tip else prev == change.prev
+            if first == change.first and not is_right_branch:
+                break
+            expected_first = last + 1
+
+            new_feed_row = self._feed_row(change.new, to_unsigned(signed_epoch)).id
+            self.written_bytes += WAL_BYTES_PER_ROW
+            moved = self.database.execute(
+                "UPDATE OR IGNORE runs SET feed = ? WHERE n = ?", (new_feed_row, n)
+            )
+            if moved.rowcount:
+                for table in ("entries", "future"):
+                    self.database.execute(
+                        f"UPDATE {table} SET feed = ?"
+                        " WHERE feed = ? AND seq BETWEEN ? AND ?",
+                        (new_feed_row, old_feed_row, first, last),
+                    )
+        self._feed_row.cache_clear()
+
+    # --- Rows -------------------------------------------------------------------------
+
+    def _entry_row(
+        self,
+        n: int,
+        feed_row: int,
+        message: ChatMessage,
+        arrived_ms: int,
+        *,
+        is_local: bool,
+    ) -> Row:
+        """Build a message's row for ``entries``, and register its room and sender."""
+        author = message.id.author
+        room_row = None
+        if message.room is not None:
+            nick = message.nick if message.kind in HISTORY_KINDS else None
+            room_row = self._room_row(message.room, author, nick)
+        is_ours = is_local or author == self._local_author
+        search_text = split_words(message.text)
+        return (
+            n,
+            feed_row,
+            message.id.seq,
+            to_signed(message.hlc),
+            message.wall_ms,
+            arrived_ms,
+            int(message.late),
+            room_row,
+            message.nick,
+            message.kind,
+            message.text,
+            message.token if is_ours else None,
+            pack_reference(message.target) if message.target else None,
+            int(message.gap),
+            message.peer,
+            search_text if search_text != message.text else None,
+            message.to,
+            message.tags,
+        )
+
+    def _upsert_feed(self, feed: FeedId, signed_epoch: int) -> _FeedRow:
+        """Find or create a feed's row. The signed epoch differs only in a branch."""
+        row_id, floor, floor_tip = self.database.execute(
+            "INSERT INTO feeds (author, epoch, signed) VALUES (?, ?, ?) ON CONFLICT"
+            " DO UPDATE SET signed = iif(signed = epoch, excluded.signed, signed)"
+            " RETURNING id, floor, floor_tip",
+            (feed.author, to_signed(feed.epoch), to_signed(signed_epoch)),
+        ).fetchone()
+        last_batch = self.database.execute(
+            "SELECT last, tip FROM runs WHERE feed = ? ORDER BY first DESC LIMIT 1",
+            (row_id,),
+        ).fetchone()
+        last, tip = last_batch or (floor, floor_tip)
+        return _FeedRow(id=row_id, last=last, tip=tip)
+
+    def _upsert_room(self, name: RoomName, author: AuthorKey, nick: str | None) -> int:
+        """Return a room's row ID, and record the author's nick if one is given."""
+        self.database.execute("INSERT OR IGNORE INTO rooms (name) VALUES (?)", (name,))
+        row_id: int = fetch_value(
+            self.database, "SELECT id FROM rooms WHERE name = ?", name
+        )
+        if nick is not None:
+            self.database.execute(
+                "INSERT OR IGNORE INTO users VALUES (?, ?)", (author, nick)
+            )
+        return row_id
+
+    def _insert(self, table: str, rows: Sequence[Row]) -> None:
+        placeholders = f"({', '.join('?' * len(rows[0]))})"
+        start = 0
+        for size in _ROWS_PER_INSERT:
+            while start + size <= len(rows):
+                self.database.execute(
+                    f"INSERT INTO {table} VALUES {', '.join([placeholders] * size)}",
+                    tuple(chain.from_iterable(rows[start : start + size])),
+                )
+                start += size
+
+
+def next_due_ms(database: sqlite3.Connection) -> int | None:
+    """Return when the next future-dated message is due, or None if there is none."""
+    due_ms: int | None = fetch_value(database, "SELECT min(due) FROM future")
+    return due_ms
+
+
+def read_rule_changes(database: sqlite3.Connection) -> Iterator[ChatMessage]:
+    """Yield all mode changes, invitations and kicks in display order."""
+    current = SELECT_RULE_CHANGES.format(index="rules")
+    rows = database.execute(f"{current} UNION SELECT * FROM old_rules {OLDEST_FIRST}")
+    for author, epoch, seq, hlc, wall_ms, room, nick, kind, text in rows:
+        yield ChatMessage(
+            n=0,
+            id=EntryId(author=author, epoch=to_unsigned(epoch), seq=seq),
+            room=room,
+            nick=nick,
+            kind=kind,
+            text=text,
+            wall_ms=wall_ms,
+            arrived_ms=0,
+            late=False,
+            hlc=to_unsigned(hlc),
+        )
+
+
+# --- Facts: members, counters and the state of private rooms --------------------------
 
 
 def write_fact(database: sqlite3.Connection, fact: Fact | RoomRecord) -> None:
-    """Write *fact* in the place of an earlier one about the same."""
-    execute = database.execute
+    """Persist a fact, replacing any earlier fact about the same subject."""
+    # A member's name can contain surrogates, which SQLite cannot store as text. Both
+    # ascii() and json.dumps() escape them.
     match fact:
         case PersistMember(key) | PersistCounter(key) | RememberRoom(key):
-            # ``json`` and ``ascii`` take names that are no proper text, too
-            row = ascii(key), getattr(fact, "wall_ms", 0), json.dumps(to_builtins(fact))
-            execute("REPLACE INTO facts VALUES (?, ?, ?, ?)", (FACTS[type(fact)], *row))
+            alive_ms = fact.wall_ms if isinstance(fact, PersistMember) else 0
+            encoded = json.dumps(to_builtins(fact))
+            database.execute(
+                "REPLACE INTO facts VALUES (?, ?, ?, ?)",
+                (FACT_KINDS[type(fact)], ascii(key), alive_ms, encoded),
+            )
         case ForgetMember(name):
-            execute(f"DELETE {_MEMBERS} AND key = ?", (ascii(name),))
+            database.execute(
+                "DELETE FROM facts WHERE kind = 'member' AND key = ?", (ascii(name),)
+            )
         case events.RereadsFinished():
             set_mark(database, "unsettled", 0)
-        case RoomRecord(entry, kind, body):
-            hash = sha256(f"{entry} {kind} ".encode() + body).digest()
-            if kind == ROOM_CHANGE:  # is kept once, however often it is repeated
-                hash = change_id(body)
-            execute(
-                "INSERT INTO room_records VALUES (?, ?, ?, ?, ?, ?) ON CONFLICT"
-                " DO UPDATE SET (author, epoch, seq)"
-                " = (excluded.author, excluded.epoch, excluded.seq)",
-                (hash, entry.author, to_signed(entry.epoch), entry.seq, kind, body),
-            )
+        case RoomRecord():
+            _write_room_record(database, fact)
+
+
+def _write_room_record(database: sqlite3.Connection, record: RoomRecord) -> None:
+    if record.kind == ROOM_CHANGE:
+        # Members repeat membership changes in later entries. Store each only once.
+        digest = change_id(record.body)
+    else:
+        digest = sha256(f"{record.id} {record.kind} ".encode() + record.body).digest()
+    author, epoch, seq = record.id
+    database.execute(
+        "INSERT INTO room_records VALUES (?, ?, ?, ?, ?, ?) ON CONFLICT"
+        " DO UPDATE SET (author, epoch, seq)"
+        " = (excluded.author, excluded.epoch, excluded.seq)",
+        (digest, author, to_signed(epoch), seq, record.kind, record.body),
+    )
 
 
 def trim_members(database: sqlite3.Connection) -> None:
-    """Forget the members above ``MAX_MEMBERS`` and beyond ``MEMBER_RETENTION_MS``."""
+    """Delete the members that exceed ``MEMBER_RETENTION_MS`` or ``MAX_MEMBERS``."""
+    members = "FROM facts WHERE kind = 'member'"
     database.execute(
-        f"DELETE {_MEMBERS} AND (alive < (SELECT max(alive) {_MEMBERS}) - ?"
-        f" OR key IN (SELECT key {_MEMBERS} ORDER BY alive DESC LIMIT -1 OFFSET ?))",
+        f"DELETE {members} AND (alive < (SELECT max(alive) {members}) - ?"
+        f" OR key IN (SELECT key {members} ORDER BY alive DESC LIMIT -1 OFFSET ?))",
         (MEMBER_RETENTION_MS, MAX_MEMBERS),
     )
 
 
-def facts(database: sqlite3.Connection, kind: type[Remembered]) -> Iterator[Remembered]:
-    """Members that were last alive first; others as they were written."""
-    query = "SELECT fact FROM facts WHERE kind = ? ORDER BY alive DESC, rowid"
-    for (fact,) in database.execute(query, (FACTS[kind],)):
-        yield convert(json.loads(fact), kind)
+def read_facts(database: sqlite3.Connection, fact_type: type[FactT]) -> Iterator[FactT]:
+    """
+    Yield the stored facts of one type.
+
+    Members are sorted with the most recently alive first. Other facts are in the order
+    in which they were written.
+    """
+    rows = database.execute(
+        "SELECT fact FROM facts WHERE kind = ? ORDER BY alive DESC, rowid",
+        (FACT_KINDS[fact_type],),
+    )
+    for (encoded,) in rows:
+        yield convert(json.loads(encoded), fact_type)
 
 
-def room_records(database: sqlite3.Connection) -> Iterator[RoomRecord]:
-    """The changes and keys of private rooms, in the order in which they came."""
+def read_room_records(database: sqlite3.Connection) -> Iterator[RoomRecord]:
+    """Yield the membership changes and keys of private rooms in order of arrival."""
     rows = database.execute("SELECT * FROM room_records ORDER BY rowid")
     for _, author, epoch, seq, kind, body in rows:
-        yield RoomRecord(EntryId(author, to_unsigned(epoch), seq), kind, body)
+        entry_id = EntryId(author=author, epoch=to_unsigned(epoch), seq=seq)
+        yield RoomRecord(id=entry_id, kind=kind, body=body)
