@@ -1,51 +1,55 @@
 """
-Chat and cluster membership without a server.
+Serverless chat and cluster membership, built on SWIM and Twisted.
 
-The folders are layers: each may import what is below it, and nothing beside it
-(docs/explanation/architecture.md; tests/architecture checks it).
+To embed a cluster member in a Python program, import ``Cluster`` from this package (see
+docs/reference/library.md). For the layout of the subpackages, see
+docs/explanation/architecture.md.
 
-Programs take ``Cluster`` from here (docs/reference/library.md). It is fetched when it is asked
-for: the command ``gossipchat`` starts without Twisted, and imports nothing at all
-before it can be interrupted without a traceback.
+The public names are loaded lazily, and this module imports nothing at load time. That
+lets the ``gossipchat`` command start without loading Twisted, and handle Ctrl-C before
+it imports anything else.
 """
 
+# Type checkers recognize this name, so there is no need to import it from typing.
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from gossipchat.cluster import BroadcastMessage as BroadcastMessage
-    from gossipchat.cluster import Change as Change
-    from gossipchat.cluster import ChangeKind as ChangeKind
-    from gossipchat.cluster import Cluster as Cluster
-    from gossipchat.cluster import ClusterService as ClusterService
-    from gossipchat.cluster import IncomingQuery as IncomingQuery
-    from gossipchat.cluster import Member as Member
-    from gossipchat.cluster import NodeStatus as NodeStatus
-    from gossipchat.cluster import Status as Status
-    from gossipchat.cluster import UserEvent as UserEvent
+    from gossipchat.cluster import (
+        BroadcastMessage,
+        Change,
+        ChangeKind,
+        Cluster,
+        ClusterService,
+        IncomingQuery,
+        Member,
+        NodeStatus,
+        Status,
+        UserEvent,
+    )
 
-__version__: str
-"""Read from the file VERSION when it is asked for."""
-
-FACE = (
-    "IncomingQuery",
+__all__ = [
     "BroadcastMessage",
     "Change",
+    "ChangeKind",
     "Cluster",
     "ClusterService",
+    "IncomingQuery",
     "Member",
-    "ChangeKind",
     "NodeStatus",
     "Status",
     "UserEvent",
-)
-"""The library's face: names of ``gossipchat.cluster``."""
+]
+
+__version__: str
+"""The package version, which is read from the VERSION file on access."""
 
 
 def __getattr__(name: str) -> object:
+    """Load ``__version__`` and the library's public names on demand (PEP 562)."""
     if name == "__version__":
         from pathlib import Path
 
         return Path(__file__).with_name("VERSION").read_text(encoding="ascii").strip()
-    if name in FACE:
+    if name in __all__:
         from importlib import import_module
 
         return getattr(import_module("gossipchat.cluster"), name)
@@ -53,4 +57,4 @@ def __getattr__(name: str) -> object:
 
 
 def __dir__() -> list[str]:
-    return sorted([*globals(), "__version__", *FACE])
+    return sorted([*globals(), "__version__", *__all__])

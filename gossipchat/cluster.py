@@ -1,13 +1,15 @@
 """
-The library: a program of Twisted or asyncio as a member of a cluster, by ``Cluster``.
+The library API, which makes a Twisted or asyncio program a member of a cluster.
 
-    cluster = Cluster("10.0.0.2:7946", seeds=["10.0.0.1:7946"], tags={"role": "web"})
+Example::
+
+    cluster = Cluster("10.0.0.2:7946", seeds=["10.0.0.1:7946"], keyring=[key])
     await cluster.start()
     async for change in cluster.changes():
-        ...
+        print(change.member.name, change.kind.value)
 
-It installs no signal handlers, prints nothing (it logs through ``twisted.logger``) and
-never stops the reactor. docs/reference/library.md has it all.
+The library does not install signal handlers, print anything or stop the reactor. It
+logs through ``twisted.logger``. See docs/reference/library.md.
 """
 
 from __future__ import annotations
@@ -49,8 +51,8 @@ from gossipchat.membership.events import Joined, QueryReceived, QueryReply
 from gossipchat.membership.events import Member as Member
 from gossipchat.membership.events import Status as Status
 from gossipchat.net.addresses import resolve
-from gossipchat.node import async_utils
 from gossipchat.node.async_utils import (
+    PortableDeferred,
     Signal,
     Unsubscribe,
     Watchers,
@@ -68,38 +70,51 @@ from gossipchat.types import Address, AuthorKey, EntryId, NodeName, split_host_p
 from gossipchat.wire.keyring import KeyRing, parse_key
 
 log = Logger()
-Item = TypeVar("Item")
+
+T = TypeVar("T")
 
 MAX_UNREAD = 1000
-"""Items that are held for an ``async for`` whose reader is busy elsewhere."""
+"""Maximum number of items that a ``Subscription`` buffers for a slow consumer."""
+
 MAX_CONCURRENT_QUERIES = 256
-"""Queries that are being answered; more at once are left unanswered."""
+"""Maximum number of query handlers that can be running at the same time. Further
+queries get no response."""
 
 
 class Cluster:
     """
-    This program as a member of a cluster.
+    A cluster member that runs inside this program.
+
+    Methods that return a Deferred can be awaited from both Twisted and asyncio. Used as
+    an async context manager, the member starts on entry and leaves on exit.
 
     Args:
-        listen: HOST:PORT of UDP and TCP, port 0 for any free one.
-        seeds: HOST:PORT of any members; tried for ever, names looked up each time.
-        name: unique in the cluster; None: HOST-xxxx.
-        keyring: the cluster's keys, primary first, as base64; or the path of a key
-            ring file, which is kept up to date; None: the cluster is open.
-        tags: what all members can read of this one, 350 bytes in all.
-        data: a folder for identity and the members known; None: nothing is on disk, and
-            this member is somebody new each time.
-        chat: keep what people and programs say, in *data*, and pass it on. Without it
-            there are no broadcasts.
-        advertise: HOST:PORT that others are told, if not *listen*.
-        discover: find members of the same key on the LAN, without seeds.
-        label: memberlist's label.
-        profile: timings: ``lan``, ``wan`` or ``local``.
-        overrides: single settings by table and name (docs/reference/settings.md).
-        open: beyond loopback without keys.
-        reactor: None: the global one; or in a program of asyncio one on its loop.
+        listen: The HOST:PORT to listen on for UDP and TCP. Port 0 selects a free port.
+        seeds: The HOST:PORT of existing members to join through. They are retried
+            indefinitely, and host names are resolved again for each attempt.
+        name: The member's name, which must be unique in the cluster. The default is the
+            host name with a short suffix.
+        keyring: The cluster keys in base64, primary key first, or the path of a keyring
+            file, which is updated when keys are rotated. None disables encryption of
+            gossip and lets any node join.
+        tags: Metadata that all members can read, up to about 350 bytes in total.
+        data: A directory in which to persist the member's identity and the known
+            members. Without one, the member has a new identity on every start.
+        chat: Whether to store and replicate the log, which broadcasts need. This
+            requires ``data``.
+        advertise: The HOST:PORT at which other members reach this one, if it differs
+            from ``listen``.
+        discover: Whether to find members on the LAN by multicast. This requires a key.
+        label: The memberlist label, which must be the same on all members.
+        profile: The timing profile: ``lan``, ``wan`` or ``local``.
+        overrides: Individual settings, by table and name. See
+            docs/reference/settings.md.
+        open: Whether to allow listening on a non-loopback address without a key.
+        reactor: The Twisted reactor to use. The default is the global reactor or, in an
+            asyncio program, a reactor on the running event loop.
 
-    Raises UsageError for what cannot be so, before anything is opened.
+    Raises:
+        UsageError: An argument is invalid.
     """
 
     @public_api
@@ -121,24 +136,25 @@ class Cluster:
         open: bool = False,
         reactor: Any = None,
     ) -> None:
-        if data == "":  # as from a variable that is not set
-            raise UsageError("Cluster: data is empty: name a folder, or leave it out")
+        if data == "":  # This usually comes from an unset environment variable.
+            raise UsageError("Cluster: data is empty: specify a directory, or omit it")
         if chat and data is None:
-            raise UsageError("Cluster: chat=True needs a folder: give data as well")
+            raise UsageError("Cluster: chat=True requires a data directory: pass data=")
         if reactor is not None and not IReactorTime.providedBy(reactor):
             raise UsageError(
-                f"Cluster: reactor is {short_repr(reactor)}, but must be one of Twisted;"
-                " programs of asyncio leave it out"
+                f"Cluster: reactor is {short_repr(reactor)}, but must be a Twisted"
+                " reactor; omit it in an asyncio program"
             )
-        changes = {**(overrides or {})}
-        # a program paces itself; the limit is for people who paste
-        changes["chat"] = {"say_rate": 0.0, **changes.get("chat", {})}
+
+        settings_tables = dict(overrides or {})
+        # The rate limit guards against people pasting text. Programs pace themselves.
+        settings_tables["chat"] = {"say_rate": 0.0, **settings_tables.get("chat", {})}
         self._settings = NodeSettings(
             data=Path(os.path.expanduser(data or NO_DATA_DIR)).absolute(),
             listen=split_host_port(listen),
             advertise=None if advertise is None else split_host_port(advertise),
             name=name,
-            seeds=tuple(map(split_host_port, seeds)),
+            seeds=tuple(split_host_port(seed) for seed in seeds),
             keyring=keyring.absolute() if isinstance(keyring, Path) else None,
             open=open,
             discover=discover,
@@ -146,64 +162,61 @@ class Cluster:
             profile=profile,
             no_chat=not chat,
             tags=dict(tags or {}),
-            overrides=changes,
+            overrides=settings_tables,
         )
         self._keyring: KeyRing | None = None
         if keyring is not None and not isinstance(keyring, Path):
             self._keyring = KeyRing([parse_key(key) for key in keyring])
         elif self._settings.lacks_key:
             raise RefusedError(
-                f"{self._settings.listen[0]} can be reached from other machines, and"
-                " there are no keys: give the cluster's keyring, or open=True to let"
-                " anyone join and read"
+                f"{self._settings.listen[0]} is reachable from other hosts, but there"
+                " is no cluster key: pass keyring=, or pass open=True to let anyone"
+                " join and read the traffic"
             )
         elif discover and not self._settings.keyring_file:
             raise RefusedError(
-                "Cluster: discover=True needs a key: give keyring as well"
+                "Cluster: discover=True requires a cluster key: pass keyring="
             )
+
         self._reactor: Any = reactor
         self._seeds = tuple(seeds)
         self._member: RunningMember | None = None
-        self._is_started = self._is_ending = False
-        self._why_gone: str | None = None
+        self._is_started = False
+        self._is_stopping = False
+        self._failure_reason: str | None = None
         self._joined: Signal[None] = Signal()
         self._gone: Signal[str | None] = Signal()
         self._changes: Watchers[Change] = Watchers()
         self._events: Watchers[UserEvent] = Watchers()
-        self._casts: Watchers[BroadcastMessage] = Watchers()
-        self._answerers: dict[str, QueryHandler] = {}
-        self._answering = 0
+        self._broadcasts: Watchers[BroadcastMessage] = Watchers()
+        self._queries = QueryDispatcher()
 
-    # --- start and end ------------------------------------------------------
+    # --- Lifecycle --------------------------------------------------------------------
 
     @public_api
     @deferred
     async def start(self) -> None:
         """
-        Fires when this member can be reached and looks for its seeds. Fails with a
-        GossipChatError (a port that is taken, a folder in use); nothing is open then.
+        Start listening and begin to contact the seeds.
+
+        This does not wait for a seed to respond. Use ``joined`` for that.
+
+        Raises:
+            GossipChatError: The member could not start, for example because its port or
+                data directory is in use. Nothing is left open.
         """
-        if self._is_started or self._is_ending:
-            raise UsageError("a Cluster is started once: make another")
+        if self._is_started or self._is_stopping:
+            raise UsageError("a Cluster can be started only once: create a new one")
         self._is_started = True
-        reactor = self._reactor = self._reactor or _current_reactor()
-        settings, advertise = self._settings, None
+        if self._reactor is None:
+            self._reactor = _default_reactor()
         try:
-            (listen, *_) = await resolve(reactor, *settings.listen)
-            if settings.advertise is not None:
-                (advertise, *_) = await resolve(reactor, *settings.advertise)
-            if self._is_ending:
-                raise UsageError("this Cluster was ended before it was up")
-            self._member = RunningMember(
-                settings, reactor, self._happened, self._crashed, self._keyring
-            )
-            self._member.open(listen, advertise)
-            self._member.start()
-        except BaseException as problem:
-            if isinstance(problem, GossipChatError):
-                problem.args = (_with_arguments(str(problem)),)
-            self._why_gone = str(problem) or "its start was cancelled"
-            await self._end()
+            await self._start_member()
+        except BaseException as exc:
+            if isinstance(exc, GossipChatError):
+                exc.args = (_options_to_arguments(str(exc)),)
+            self._failure_reason = str(exc) or "startup was canceled"
+            await self._shut_down(graceful=False)
             raise
         if not self._seeds:
             self._joined.fire(None)
@@ -211,17 +224,21 @@ class Cluster:
     @public_api
     def joined(self) -> Deferred[None]:
         """
-        Fires when this member is in the cluster and ``members`` has who is there: once
-        one of them answers; without seeds, when it is started. Fails with Refused when
-        the member is gone before.
+        Wait until this member has joined, so that ``members`` lists the other members.
+
+        A member without seeds has joined as soon as it has started. The Deferred fails
+        with ``RefusedError`` if the member stops before it has joined.
         """
         return self._joined.wait()
 
     @public_api
     def gone(self) -> Deferred[str | None]:
         """
-        Fires when this member is gone, and all is closed. It tells why in a sentence;
-        None: ``leave`` or ``stop`` was called.
+        Wait until this member has stopped and released its resources.
+
+        Returns:
+            A Deferred that fires with None after ``leave`` or ``stop``, or with an
+            error message if the member crashed or failed to start.
         """
         return self._gone.wait()
 
@@ -229,264 +246,355 @@ class Cluster:
     @deferred
     async def join(self, *seeds: str) -> int:
         """
-        Ask *seeds* (none: those of the start) to let us join, now and once.
-        Fires with how many have answered; fails with Refused when none did.
+        Make one immediate attempt to join through the given seeds.
+
+        Args:
+            *seeds: The HOST:PORT of members. The default is the constructor's seeds.
+
+        Returns:
+            The number of seeds that responded.
+
+        Raises:
+            RefusedError: No seed responded.
         """
-        if not (seeds := seeds or self._seeds):
-            raise UsageError("join: there are no seeds")
+        seeds = seeds or self._seeds
+        if not seeds:
+            raise UsageError("join: no seeds were given")
         return await self.membership.join_any(seeds)
 
     @public_api
     def leave(self) -> Deferred[None]:
         """
-        Say goodbye, then close all: others see us as left. Fires when all is closed,
-        5 s at most; a second call fires with the first.
+        Leave the cluster gracefully and shut down. Other members see the status "left".
+
+        The Deferred fires within five seconds. Calling this again waits for the same
+        shutdown.
         """
-        return self._end(say_goodbye=True)
+        return self._shut_down(graceful=True)
 
     @public_api
     def stop(self) -> Deferred[None]:
-        """Close all without a word: others will find that we have failed."""
-        return self._end()
-
-    def _end(self, say_goodbye: bool = False) -> Deferred[None]:
-        if not self._is_ending:
-            self._is_ending = True
-            self._close(say_goodbye)  # goes on though whoever waits is cancelled
-        return self._gone.wait().addCallback(lambda _: None)
-
-    @deferred
-    async def _close(self, say_goodbye: bool) -> None:
-        if (member := self._member) is not None:
-            if say_goodbye:
-                await member.driver.settled()
-                await member.leave()
-            elif self._why_gone:
-                self._member = None  # it may be half open, and can't be asked
-            await member.close()
-            self._member = None
-        if isinstance(self._reactor, AsyncioLoopReactor):
-            self._reactor.end()
-        self._joined.fire(Failure(RefusedError("this member is gone")))
-        self._gone.fire(self._why_gone)
-
-    def _crashed(self) -> None:
-        self._why_gone = "this member ends because of a mistake in gossipchat"
-        log.critical(self._why_gone)
-        if not self._is_ending:
-            self._reactor.callLater(0, self._end)
+        """Shut down without leaving the cluster, so other members detect a failure."""
+        return self._shut_down(graceful=False)
 
     async def __aenter__(self) -> Self:
         await self.start()
         return self
 
-    async def __aexit__(self, *_: object) -> None:
+    async def __aexit__(self, *exc_info: object) -> None:
         await self.leave()
 
-    # --- who is here --------------------------------------------------------
+    async def _start_member(self) -> None:
+        settings = self._settings
+        listen = (await resolve(self._reactor, *settings.listen))[0]
+        advertise = None
+        if settings.advertise is not None:
+            advertise = (await resolve(self._reactor, *settings.advertise))[0]
+        if self._is_stopping:
+            raise UsageError("this Cluster was stopped while it was starting")
+        self._member = RunningMember(
+            settings,
+            self._reactor,
+            self._handle_event,
+            self._handle_crash,
+            self._keyring,
+        )
+        self._member.open(listen, advertise)
+        self._member.start()
+
+    def _shut_down(self, *, graceful: bool) -> Deferred[None]:
+        if not self._is_stopping:
+            self._is_stopping = True
+            # This Deferred is not returned, so a caller cannot cancel the shutdown.
+            self._close(graceful=graceful)
+        return self._gone.wait().addCallback(lambda _: None)
+
+    @deferred
+    async def _close(self, *, graceful: bool) -> None:
+        member = self._member
+        if member is not None:
+            if graceful:
+                await member.driver.settled()
+                await member.leave()
+            elif self._failure_reason:
+                # The member may be only partly initialized, so reject calls right away.
+                self._member = None
+            await member.close()
+            self._member = None
+        if isinstance(self._reactor, AsyncioLoopReactor):
+            self._reactor.close()
+        self._joined.fire(Failure(RefusedError("this member has stopped")))
+        self._gone.fire(self._failure_reason)
+
+    def _handle_crash(self) -> None:
+        self._failure_reason = "this member stopped because of a bug in gossipchat"
+        log.critical(self._failure_reason)
+        if not self._is_stopping:
+            self._reactor.callLater(0, self._shut_down, graceful=False)
+
+    # --- Membership -------------------------------------------------------------------
 
     @property
     def name(self) -> NodeName:
-        """What this member is called, once it is started."""
+        """This member's name. It is available once the member has started."""
         return self.membership.name
 
     @property
     def key(self) -> AuthorKey:
-        """Its identity, once it is started."""
+        """This member's public key. It is available once the member has started."""
         return self.membership.key
 
     @property
     def address(self) -> Address:
-        """Where others reach it, once it is started."""
+        """This member's advertised address. It is available once it has started."""
         return self.membership.address
 
     @property
     def membership(self) -> RunningMember:
-        """All that can be asked: keys, reachability, round trips, forgetting, too."""
+        """
+        The underlying member, for less common operations such as key rotation.
+
+        Raises:
+            UsageError: The member is not running.
+        """
         if self._member is None:
-            state = "gone" if self._is_ending else "not started"
-            raise UsageError(f"this Cluster is {state}")
+            state = "has stopped" if self._is_stopping else "has not been started"
+            raise UsageError(f"this Cluster {state}")
         return self._member
 
     def members(self) -> list[Member]:
-        """All that are known, this one and the dead included, by name."""
+        """Return all known members sorted by name, including this one and dead ones."""
         return self.membership.members()
 
     @public_api
     @deferred
     async def status(self) -> NodeStatus:
-        """How this member is doing: whom it can't reach, and what is wrong."""
+        """Return this member's health, including warnings and unreachable members."""
         status = await self.membership.status()
-        told = (replace(one, text=_with_arguments(one.text)) for one in status.warnings)
-        return replace(status, warnings=tuple(told))
+        warnings = tuple(
+            replace(warning, text=_options_to_arguments(warning.text))
+            for warning in status.warnings
+        )
+        return replace(status, warnings=warnings)
 
     @public_api
     def metrics(self) -> Deferred[str]:
         """
-        The same in Prometheus' text format, as a node's ``--metrics`` has it. All names
-        begin with ``gossipchat_``, so it can follow what the program itself serves.
+        Return this member's metrics in the Prometheus text format.
+
+        Every metric name starts with ``gossipchat_``, so the text can be appended to
+        the program's own metrics.
         """
-        us = self.membership
-        # the first import takes a tenth of a second
-        loaded = us.transport.in_thread(import_module, "gossipchat.node.metrics")
-        return loaded.addCallback(lambda _: us.metrics())
+        member = self.membership
+        # The first import takes about 0.1 s, which is too long to block the reactor.
+        imported = member.transport.in_thread(import_module, "gossipchat.node.metrics")
+        return imported.addCallback(lambda _: member.metrics())
 
     @public_api
-    def subscribe(self, watcher: Callable[[Change], None]) -> Unsubscribe:
-        """Call *watcher* with each join, failure, leave and update from now on."""
-        return self._changes.add(watcher)
+    def subscribe(self, callback: Callable[[Change], None]) -> Unsubscribe:
+        """
+        Call a function whenever a member joins, fails, leaves or is updated.
+
+        Returns:
+            A function that cancels the subscription.
+        """
+        return self._changes.add(callback)
 
     def changes(self) -> Subscription[Change]:
-        """The same for ``async for``."""
+        """Return an async iterator over all membership changes from now on."""
         return Subscription(self._changes, self._gone)
 
     def set_tags(
         self, put: Mapping[str, str], drop: Sequence[str] = ()
     ) -> Deferred[dict[str, str]]:
-        """Change our tags. Fires with all of them; fails when they are too long."""
+        """
+        Update this member's tags.
+
+        Args:
+            put: The tags to add or change.
+            drop: The names of the tags to remove.
+
+        Returns:
+            A Deferred that fires with all of the member's tags, or fails with
+            ``RefusedError`` if they would exceed the size limit.
+        """
         return self.membership.set_tags(put, drop)
 
-    # --- what is told and asked ---------------------------------------------
+    # --- User events ------------------------------------------------------------------
 
     def event(
         self, name: str, payload: bytes = b"", coalesce: bool = True
     ) -> Deferred[UserEvent]:
         """
-        Tell all members, Serf agents too: fast, to whoever is there now, and no more
-        than fits into a packet. Fires once it is on its way.
+        Gossip a Serf user event to the members that are online, including Serf agents.
+
+        Args:
+            name: The event's name.
+            payload: The event's data. The whole event must fit in one packet.
+            coalesce: Whether Serf agents may merge it with other events of that name.
+
+        Returns:
+            A Deferred that fires with the event once it has been queued for sending.
         """
         return self.membership.event(name, payload, coalesce)
 
     @public_api
-    def subscribe_events(self, watcher: Callable[[UserEvent], None]) -> Unsubscribe:
-        """Call *watcher* with each user event from now on, our own included."""
-        return self._events.add(watcher)
+    def subscribe_events(self, callback: Callable[[UserEvent], None]) -> Unsubscribe:
+        """
+        Call a function with every user event, including those that this member sends.
+
+        Returns:
+            A function that cancels the subscription.
+        """
+        return self._events.add(callback)
 
     def events(self) -> Subscription[UserEvent]:
-        """The same for ``async for``."""
+        """Return an async iterator over all user events from now on."""
         return Subscription(self._events, self._gone)
+
+    # --- Queries ----------------------------------------------------------------------
 
     @public_api
     def query(
         self, name: str, payload: bytes = b"", timeout: float | None = None
     ) -> Deferred[list[QueryReply]]:
         """
-        Ask all members. Fires with all acks and answers after *timeout* seconds
-        (None: Serf's default); ``membership.query`` tells each as it comes.
+        Send a Serf query to all members, and collect their acks and responses.
+
+        To process replies as they arrive, use ``membership.query`` instead.
+
+        Args:
+            name: The query's name.
+            payload: The query's data. The whole query must fit in one packet.
+            timeout: Seconds to wait for replies. None uses Serf's default.
         """
         replies: list[QueryReply] = []
-        asked = self.membership.query(name, payload, timeout, replies.append)
-        return asked.addCallback(lambda _: replies)
+        finished = self.membership.query(name, payload, timeout, replies.append)
+        return finished.addCallback(lambda _: replies)
 
     @public_api
-    def answer(self, name: str, answerer: QueryHandler) -> Unsubscribe:
+    def answer(self, name: str, handler: QueryHandler) -> Unsubscribe:
         """
-        Answer the query *name*: *answerer* gets an ``Asked``, and returns bytes or
-        None (no answer), or something to await that gives them.
+        Register the handler for queries with the given name.
+
+        Args:
+            name: The name of the queries to handle.
+            handler: Takes an ``IncomingQuery`` and returns the response as bytes, or
+                None to send no response. It may also return an awaitable of either.
+
+        Returns:
+            A function that unregisters the handler.
+
+        Raises:
+            UsageError: The name already has a handler, or is reserved by Serf.
         """
-        if name in self._answerers:
-            raise UsageError(f"query {name!r} has an answerer already")
-        if name.startswith("_serf_"):
-            raise UsageError(f"query {name!r} is Serf's own")
-        self._answerers[name] = answerer
+        return self._queries.register(name, handler)
 
-        def stop() -> None:
-            if self._answerers.get(name) is answerer:
-                del self._answerers[name]
-
-        return stop
+    # --- Broadcasts -------------------------------------------------------------------
 
     @public_api
     def broadcast(self, payload: bytes, topic: str = "") -> Deferred[EntryId]:
         """
-        Tell all members that are gossipchat, through the log: each gets it once,
-        even one that is away now. Fires once it is on our disk. Needs ``chat=True``.
+        Send a message through the replicated log to every member that has chat enabled.
+
+        Each member receives the message once, even if it is offline now. This requires
+        ``chat=True``.
+
+        Returns:
+            A Deferred that fires with the message's ID once it has been written to
+            disk.
         """
         self._require_chat()
-        if not (payload or topic):
+        if not payload and not topic:
             raise UsageError("a broadcast needs a payload or a topic")
         if not is_valid_unicode(topic):
-            raise UsageError("a topic is text in proper Unicode")
-        text = b64encode(payload).decode("ascii")
-        return self.membership.driver.request(
-            SayRequest(object(), BROADCAST, topic, "", text)
+            raise UsageError("the topic must be valid Unicode")
+        # The request carries the topic in its room field.
+        request = SayRequest(
+            request_id=object(),
+            kind=BROADCAST,
+            room=topic,
+            nick="",
+            text=b64encode(payload).decode("ascii"),
         )
+        return self.membership.driver.request(request)
 
     @public_api
     def subscribe_broadcasts(
-        self, watcher: Callable[[BroadcastMessage], None]
+        self, callback: Callable[[BroadcastMessage], None]
     ) -> Unsubscribe:
-        """Call *watcher* with each broadcast from now on, our own included."""
+        """
+        Call a function with every broadcast, including those that this member sends.
+
+        Returns:
+            A function that cancels the subscription.
+        """
         self._require_chat()
-        return self._casts.add(watcher)
+        return self._broadcasts.add(callback)
 
     def broadcasts(self) -> Subscription[BroadcastMessage]:
-        """The same for ``async for``."""
+        """Return an async iterator over all broadcasts that arrive from now on."""
         self._require_chat()
-        return Subscription(self._casts, self._gone)
+        return Subscription(self._broadcasts, self._gone)
 
     def _require_chat(self) -> None:
         if self._settings.no_chat:
             raise RefusedError(
-                "broadcasts travel in the log, which this member does not keep: make it"
-                " with Cluster(…, chat=True, data=FOLDER)"
+                "broadcasts require the replicated log: create the member with"
+                " Cluster(…, chat=True, data=DIR)"
             )
 
-    # --- what happens -------------------------------------------------------
+    # --- Events from the running member -----------------------------------------------
 
-    def _happened(self, happening: object) -> None:
-        if (us := self._member) is None:
+    def _handle_event(self, event: object) -> None:
+        local = self._member
+        if local is None:
             return
-        match happening:
-            case ChatMessage() as line if line.kind == BROADCAST and (
-                line.text or line.nick
-            ):
-                data, sender = b64decode(line.text), us.peer.name_of(line.id.author)
-                self._casts.notify(
-                    BroadcastMessage(line.id, line.nick, data, sender, line.wall_ms)
-                )
-            case Change(_, member):
-                if member.name != us.name and member.status is Status.ALIVE:
+        match event:
+            case ChatMessage() if event.kind == BROADCAST:
+                self._handle_broadcast(local, event)
+            case Change(member=member):
+                if member.name != local.name and member.status is Status.ALIVE:
                     self._joined.fire(None)
-                self._changes.notify(happening)
+                self._changes.notify(event)
             case Joined():
                 self._joined.fire(None)
             case UserEvent():
-                self._events.notify(happening)
-            case QueryReceived() if self._answering < MAX_CONCURRENT_QUERIES:
-                if answerer := self._answerers.get(happening.name):
-                    self._answer(us, answerer, happening)
+                self._events.notify(event)
+            case QueryReceived():
+                self._queries.dispatch(
+                    IncomingQuery(
+                        name=event.name, payload=event.payload, source=event.source
+                    ),
+                    respond=partial(local.respond, event),
+                    use_asyncio=isinstance(self._reactor, AsyncioLoopReactor),
+                )
 
-    @deferred
-    async def _answer(
-        self, us: RunningMember, by: QueryHandler, came: QueryReceived
-    ) -> None:
-        self._answering += 1
-        try:
-            answer = by(IncomingQuery(came.name, came.payload, came.source))
-            if isinstance(answer, Awaitable):
-                if isinstance(self._reactor, AsyncioLoopReactor):
-                    answer = Deferred.fromFuture(asyncio.ensure_future(answer))
-                answer = await answer
-            if isinstance(answer, bytes):
-                us.respond(came, answer)
-            elif answer is not None:
-                raise UsageError(f"it gave {short_repr(answer)}, want bytes or None")
-        except asyncio.CancelledError:
-            pass  # the program ends
-        except Exception:
-            log.failure("the answerer of query {name!r} failed", name=came.name)
-        finally:
-            self._answering -= 1
+    def _handle_broadcast(self, local: RunningMember, message: ChatMessage) -> None:
+        # A delivered broadcast holds its topic in the nick field.
+        if not message.text and not message.nick:
+            return
+        self._broadcasts.notify(
+            BroadcastMessage(
+                id=message.id,
+                topic=message.nick,
+                payload=b64decode(message.text),
+                sender=local.peer.name_of(message.id.author),
+                sent_ms=message.wall_ms,
+            )
+        )
 
 
 class ClusterService(Service):
     """
-    A member that lives as long as its service runs.
+    A Twisted service that runs a cluster member.
+
+    Example::
 
         ClusterService(cluster).setServiceParent(application)
 
-    What keeps it from starting is logged, and told by ``cluster.gone()``.
+    If the member cannot start, the error is logged and ``cluster.gone()`` fires with
+    it.
     """
 
     @public_api
@@ -496,148 +604,226 @@ class ClusterService(Service):
     def startService(self) -> None:
         """Start the member."""
         super().startService()  # type: ignore[no-untyped-call]
-        self.cluster.start().addErrback(
-            lambda why: log.critical("no member: {why}", why=why.getErrorMessage())
-        )
+        self.cluster.start().addErrback(self._log_startup_failure)
 
     def stopService(self) -> Deferred[None]:
-        """Leave; fires when all is closed."""
+        """Leave the cluster. The Deferred fires when the member has shut down."""
         super().stopService()  # type: ignore[no-untyped-call]
         return self.cluster.leave()
 
+    def _log_startup_failure(self, failure: Failure) -> None:
+        log.critical(
+            "the cluster member failed to start: {reason}",
+            reason=failure.getErrorMessage(),
+        )
+
 
 class BroadcastMessage(Struct, frozen=True):
-    """What one member told all others through the log."""
+    """A message that a member sent with ``Cluster.broadcast``."""
 
     id: EntryId
     topic: str
     payload: bytes
     sender: NodeName | None
-    """Who tells; None while its name is not known here."""
+    """The sender's name, or None if this member does not know it yet."""
     sent_ms: int
-    """Wall time of its author, in milliseconds since 1970."""
+    """The time of sending by the sender's clock, in milliseconds since the Unix
+    epoch."""
 
     @property
     def key(self) -> AuthorKey:
-        """The identity of who tells: proven by its signature."""
+        """The sender's public key, which has been verified against its signature."""
         return self.id.author
 
 
 class IncomingQuery(Struct, frozen=True):
-    """A query that came from *source*."""
+    """A query that this member has received."""
 
     name: str
     payload: bytes
     source: NodeName
+    """The name of the member that sent the query."""
 
 
 QueryHandler = Callable[[IncomingQuery], bytes | Awaitable[bytes | None] | None]
 
 
-class Subscription(Generic[Item]):
-    """
-    All that comes from its making on, in order, for one ``async for``.
+class QueryDispatcher:
+    """Route incoming queries to the application's handlers."""
 
-    It ends when the member is *gone*, or at ``stop``. It holds 1,000 items for a reader
-    that is busy elsewhere; if more came, the reader gets those, then SlowConsumerError.
+    def __init__(self) -> None:
+        self._handlers: dict[str, QueryHandler] = {}
+        self._running = 0
+
+    def register(self, name: str, handler: QueryHandler) -> Unsubscribe:
+        """Register a handler, and return a function that unregisters it."""
+        if name in self._handlers:
+            raise UsageError(f"query {name!r} already has a handler")
+        if name.startswith("_serf_"):
+            raise UsageError(f"the query name {name!r} is reserved by Serf")
+        self._handlers[name] = handler
+
+        def unregister() -> None:
+            if self._handlers.get(name) is handler:
+                del self._handlers[name]
+
+        return unregister
+
+    @deferred
+    async def dispatch(
+        self,
+        query: IncomingQuery,
+        respond: Callable[[bytes], object],
+        *,
+        use_asyncio: bool = False,
+    ) -> None:
+        """
+        Run the handler for a query, if there is one. Errors are logged, not raised.
+
+        Args:
+            query: The query.
+            respond: Sends the handler's response.
+            use_asyncio: Whether to run an asynchronous handler as an asyncio task.
+        """
+        handler = self._handlers.get(query.name)
+        if handler is None or self._running >= MAX_CONCURRENT_QUERIES:
+            return
+        self._running += 1
+        try:
+            response = handler(query)
+            if isinstance(response, Awaitable):
+                if use_asyncio:
+                    response = Deferred.fromFuture(asyncio.ensure_future(response))
+                response = await response
+            if isinstance(response, bytes):
+                respond(response)
+            elif response is not None:
+                raise UsageError(
+                    f"the handler must return bytes or None, not {short_repr(response)}"
+                )
+        except asyncio.CancelledError:
+            pass  # The event loop is shutting down.
+        except Exception:
+            log.failure("the handler for query {name!r} failed", name=query.name)
+        finally:
+            self._running -= 1
+
+
+class Subscription(Generic[T]):
+    """
+    An async iterator over the items that arrive after it is created, for one consumer.
+
+    Iteration ends when ``stop`` is called or the member shuts down. Up to 1,000 items
+    are buffered. If the buffer overflows, the consumer receives the buffered items and
+    then ``SlowConsumerError``.
     """
 
-    def __init__(self, source: Watchers[Item], gone: Signal[Any]) -> None:
-        self._unread: deque[Item] = deque()
-        self._waiting: Deferred[None] | None = None
-        self._missed = False
-        self._unsubscribe = source.add(self._put)
-        self._over = gone.wait()
-        self._over.addBoth(self._ended)
+    def __init__(self, source: Watchers[T], gone: Signal[Any]) -> None:
+        self._buffer: deque[T] = deque()
+        self._waiter: Deferred[None] | None = None
+        self._has_overflowed = False
+        self._unsubscribe = source.add(self._append)
+        self._finished = gone.wait()
+        self._finished.addBoth(self._handle_finished)
 
     def __aiter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> Item:
-        if self._waiting is not None:
-            raise UsageError("somebody waits here already: make one for each reader")
-        while not self._unread:
-            if self._missed:
+    async def __anext__(self) -> T:
+        if self._waiter is not None:
+            raise UsageError(
+                "another task is already reading this subscription: create one"
+                " subscription per reader"
+            )
+        while not self._buffer:
+            if self._has_overflowed:
                 raise SlowConsumerError(
-                    f"more than {MAX_UNREAD} things came that were not read: read"
-                    " faster, or look at all again"
+                    f"more than {MAX_UNREAD} items were left unread, so some were"
+                    " dropped: subscribe again and reload the current state"
                 )
-            if self._over.called:
+            if self._finished.called:
                 raise StopAsyncIteration
-            self._waiting = async_utils.PortableDeferred()
+            self._waiter = PortableDeferred()
             try:
-                await self._waiting
+                await self._waiter
             finally:
-                self._waiting = None
-        return self._unread.popleft()
+                self._waiter = None
+        return self._buffer.popleft()
 
     def stop(self) -> None:
-        """Nothing comes any more; what has come may still be read."""
-        self._over.cancel()
+        """Stop receiving items. Items that are already buffered can still be read."""
+        self._finished.cancel()
 
-    def _put(self, item: Item) -> None:
-        if len(self._unread) < MAX_UNREAD:
-            self._unread.append(item)
-            self._wake()
+    def _append(self, item: T) -> None:
+        if len(self._buffer) < MAX_UNREAD:
+            self._buffer.append(item)
+            self._wake_consumer()
         else:
-            self._missed = True
+            self._has_overflowed = True
             self.stop()
 
-    def _ended(self, why: object) -> None:
+    def _handle_finished(self, result: object) -> None:
         self._unsubscribe()
-        self._wake()
+        self._wake_consumer()
 
-    def _wake(self) -> None:
-        if self._waiting is not None and not self._waiting.called:
-            self._waiting.callback(None)
+    def _wake_consumer(self) -> None:
+        if self._waiter is not None and not self._waiter.called:
+            self._waiter.callback(None)
 
 
 class AsyncioLoopReactor(AsyncioSelectorReactor):
-    """A reactor on the asyncio loop that runs now, which it neither starts nor ends."""
+    """A reactor that borrows the running asyncio loop and never starts or stops it."""
 
     def __init__(self) -> None:
-        super().__init__(asyncio.get_running_loop())
+        self._loop = asyncio.get_running_loop()
+        super().__init__(self._loop)
         use_monotonic_clock(self)
         self.startRunning(installSignalHandlers=False)
 
     def getThreadPool(self) -> ThreadPool:  # noqa: N802
-        """Its threads keep no program alive that ends without ``leave``."""
+        """Use daemon threads, so that a program can exit without calling ``leave``."""
         pool = super().getThreadPool()
         pool.threadFactory = partial(Thread, daemon=True)  # type: ignore[assignment]
         return pool
 
     def callFromThread(  # type: ignore[override]  # noqa: N802
-        self, call: Callable[..., Any], *args: Any, **kwargs: Any
+        self, function: Callable[..., Any], *args: Any, **kwargs: Any
     ) -> None:
-        """A loop that has ended is told nothing more."""
-        if not self._asyncioEventloop.is_closed():
-            super().callFromThread(call, *args, **kwargs)  # type: ignore[no-untyped-call]
+        """Schedule a call from another thread, or drop it if the loop has closed."""
+        if not self._loop.is_closed():
+            super().callFromThread(function, *args, **kwargs)  # type: ignore[no-untyped-call]
 
     def crash(self) -> None:
-        """End what is the reactor's own; asyncio's would end the loop, too."""
+        """Stop the reactor. Unlike the base class, leave the asyncio loop running."""
         PosixReactorBase.crash(self)
 
-    def end(self) -> None:
-        """Close all that it has open, its threads included."""
+    def close(self) -> None:
+        """Release the reactor's sockets and threads."""
         self.fireSystemEvent("shutdown")
         self.removeReader(self.waker)  # type: ignore[no-untyped-call]
         self.waker.connectionLost(None)
 
 
-def _with_arguments(advice: str) -> str:
-    """A node's *advice*, with the arguments of ``Cluster`` in place of its options."""
+def _options_to_arguments(message: str) -> str:
+    """Replace the command-line options in a message with the ``Cluster`` arguments."""
+    # The suggested command `gossipchat leave --data DIR` must stay as it is.
     option = r"(?<!\S)(?<!`gossipchat leave )--(listen|advertise|data)\b ?"
-    return re.sub(option, r"\1=", advice).replace("--config FILE", "overrides")
+    return re.sub(option, r"\1=", message).replace("--config FILE", "overrides")
 
 
-def _current_reactor() -> Any:
-    """In a task of asyncio a ``AsyncioLoopReactor``, unless Twisted's own runs on its loop."""
+def _default_reactor() -> Any:
+    """Return the global reactor, or a new one on the current asyncio task's loop."""
     try:
         task = asyncio.current_task()
-    except RuntimeError:  # no loop runs
+    except RuntimeError:  # No asyncio loop is running.
         task = None
-    installed: Any = sys.modules.get("twisted.internet.reactor")
-    loop = getattr(installed, "_asyncioEventloop", None)
-    if task and not (loop is task.get_loop() and installed.running):
+    if task is not None and not _global_reactor_runs_on(task.get_loop()):
         return AsyncioLoopReactor()
     return import_module("twisted.internet.reactor")
+
+
+def _global_reactor_runs_on(loop: asyncio.AbstractEventLoop) -> bool:
+    # Importing the reactor would install one. Twisted also has no public way to get the
+    # loop of an asyncio reactor.
+    installed: Any = sys.modules.get("twisted.internet.reactor")
+    return getattr(installed, "_asyncioEventloop", None) is loop and installed.running
