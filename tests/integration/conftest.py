@@ -8,7 +8,6 @@ import pytest_twisted
 from twisted.internet.task import deferLater
 from twisted.trial.unittest import TestCase
 
-from tests.integration.net import ManualReactor
 from tests.integration.support import reactor
 
 
@@ -41,15 +40,3 @@ def lend_reactor_to_trial(request: pytest.FixtureRequest) -> Iterator[None]:
     reactor.crash()
     yield
     reactor.startRunning()
-
-
-@pytest.fixture
-def net() -> Iterator[ManualReactor]:
-    """A transport that has stopped leaves no socket and no timer behind."""
-    made = ManualReactor()
-    yield made
-    made.opened.close()
-    made.until(lambda: not made.getReaders() and not made.getWriters())
-    made.advance(0)
-    assert made.getDelayedCalls() == []
-    assert made.failures == []

@@ -21,7 +21,8 @@ POLL_INTERVAL = 0.005
 
 
 async def wait_until(
-    condition: Callable[[], object], timeout: float = WAIT_TIMEOUT
+    condition: Callable[[], object],
+    timeout: float = WAIT_TIMEOUT,  # noqa: ASYNC109 (asyncio.timeout does not apply)
 ) -> None:
     """Let the reactor run until the condition is true, or fail after the timeout."""
     deadline = reactor.seconds() + timeout
@@ -61,7 +62,7 @@ class IntegrationTestCase(TestCase):
     @contextmanager
     def raises(self, error_type: type[BaseException], pattern: str) -> Iterator[None]:
         """Assert that the block raises an error whose message matches the pattern."""
-        with self.assertRaises(error_type) as caught:
+        with self.assertRaises(error_type) as caught:  # type: ignore[no-untyped-call]
             yield
         self.assertRegex(str(caught.exception), pattern)
 

@@ -1,46 +1,50 @@
-"""The library in programs of asyncio, which know nothing of Twisted."""
+"""Tests for the library in asyncio programs, each of which runs in a subprocess."""
 
 import subprocess
 import sys
 from pathlib import Path
 
-import pytest
+from tests.integration.support import IntegrationTestCase
 
-pytestmark = pytest.mark.loopback
+EXAMPLES = Path(__file__).resolve().parents[2] / "docs" / "examples"
 
-SPARE_FILE = "ignore:unclosed file <_io.TextIOWrapper name='/dev/null'"
-"""Twisted keeps one for when descriptors run out, and never closes it."""
+IGNORE_SPARE_DESCRIPTOR = "ignore:unclosed file <_io.TextIOWrapper name='/dev/null'"
+"""Twisted reserves a file descriptor for handling EMFILE, and never closes it."""
 
-PROGRAM = """
+WELL_BEHAVED_PROGRAM = """
 import asyncio
-from gossipchat import IncomingQuery, Cluster, ChangeKind
+from gossipchat import ChangeKind, Cluster, IncomingQuery
 from gossipchat.errors import UsageError
 
-async def upper(asked: IncomingQuery) -> bytes:
+async def upper(query: IncomingQuery) -> bytes:
     await asyncio.sleep(0.01)
-    return asked.payload.upper()
+    return query.payload.upper()
 
 async def main() -> None:
-    async with Cluster(name="one") as one:
-        changes = one.changes()
-        two = Cluster(seeds=[str(one.address)], name="two")
-        await two.start()
-        await asyncio.wait_for(two.joined(), 60)
-        two.answer("upper", upper)
-        replies = await one.query("upper", b"abc", timeout=3)
+    async with Cluster(name="alice") as alice:
+        changes = alice.changes()
+        bob = Cluster(seeds=[str(alice.address)], name="bob")
+        await bob.start()
+        await asyncio.wait_for(bob.joined(), 60)
+
+        bob.answer("upper", upper)
+        replies = await alice.query("upper", b"abc", timeout=3)
         print([reply.payload for reply in replies if not reply.ack])
+
         try:
             async with asyncio.timeout(0.1):
-                await one.gone()
+                await alice.gone()
         except TimeoutError:
-            print("still here")
-        taken = Cluster(listen=str(one.address))
+            print("still running")
+
+        conflicting = Cluster(listen=str(alice.address))
         try:
-            await taken.start()
+            await conflicting.start()
         except UsageError:
-            print("taken", await taken.gone() is not None)
-        await taken.leave()
-        await two.leave()
+            print("port in use", await conflicting.gone() is not None)
+        await conflicting.leave()
+
+        await bob.leave()
         async for change in changes:
             print(change.member.name, change.kind.value)
             if change.kind is ChangeKind.LEFT:
@@ -50,42 +54,54 @@ asyncio.run(main())
 asyncio.run(main())
 """
 
-CARELESS = """
+PROGRAM_THAT_EXITS_WITHOUT_LEAVING = """
 import asyncio
 from gossipchat import Cluster
 
 async def main():
-    one = Cluster(name="one")
-    await one.start()
-    for number in range(5):
-        other = Cluster(seeds=[str(one.address)])
+    first = Cluster(name="first")
+    await first.start()
+    for _ in range(5):
+        other = Cluster(seeds=[str(first.address)])
         await other.start()
         await other.joined()
-    one.answer("slow", lambda asked: asyncio.sleep(3600))
-    await one.query("slow", timeout=0.01)
-    raise SystemExit("a mistake of its own")
+    first.answer("slow", lambda query: asyncio.sleep(3600))
+    await first.query("slow", timeout=0.01)
+    raise SystemExit("application error")
 
 asyncio.run(main())
 """
 
 
-def python(*words: str) -> tuple[int, str, str]:
-    line = [sys.executable, *words]
-    done = subprocess.run(line, capture_output=True, text=True, timeout=120)
-    return done.returncode, done.stdout, done.stderr
+def run_python(*args: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        [sys.executable, *args], capture_output=True, text=True, timeout=120
+    )
 
 
-def test_a_program_of_asyncio_awaits_a_member_as_its_own() -> None:
-    """Again after its loop has ended, and the process ends when it does."""
-    once = "[b'ABC']\nstill here\ntaken True\ntwo joined\ntwo left\n"
-    assert python("-W", "default", "-W", SPARE_FILE, "-c", PROGRAM) == (0, 2 * once, "")
+class AsyncioTests(IntegrationTestCase):
+    def test_library_works_in_two_successive_event_loops_without_warnings(self) -> None:
+        result = run_python(
+            "-W", "default", "-W", IGNORE_SPARE_DESCRIPTOR, "-c", WELL_BEHAVED_PROGRAM
+        )
 
+        one_run = "[b'ABC']\nstill running\nport in use True\nbob joined\nbob left\n"
+        self.assertEqual(result.stderr, "")
+        self.assertEqual(result.stdout, 2 * one_run)
+        self.assertEqual(result.returncode, 0)
 
-def test_no_thread_keeps_a_program_alive_that_fails_without_leaving() -> None:
-    assert python("-c", CARELESS) == (1, "", "a mistake of its own\n")
+    def test_program_exits_cleanly_even_if_its_members_never_leave(self) -> None:
+        result = run_python("-c", PROGRAM_THAT_EXITS_WITHOUT_LEAVING)
 
+        self.assertEqual(result.stderr, "application error\n")
+        self.assertEqual(result.stdout, "")
+        self.assertEqual(result.returncode, 1)
 
-def test_the_example_of_a_test_passes_without_our_settings() -> None:
-    example = str(Path(__file__).parents[2] / "docs" / "examples" / "test_registry.py")
-    done = python("-m", "pytest", "-p", "no:cacheprovider", "-c", "/dev/null", example)
-    assert done[0] == 0, done
+    def test_example_test_passes_without_this_projects_pytest_settings(self) -> None:
+        example = str(EXAMPLES / "test_registry.py")
+
+        result = run_python(
+            "-m", "pytest", "-p", "no:cacheprovider", "-c", "/dev/null", example
+        )
+
+        self.assertEqual(result.returncode, 0, result.stdout + result.stderr)

@@ -1,4 +1,4 @@
-"""Links: who gets one, how they end, and how fast they are written and read."""
+"""Tests for links: authentication, closing, flow control and clock comparison."""
 
 import hmac
 import select
@@ -8,7 +8,6 @@ from datetime import UTC, datetime
 from types import SimpleNamespace
 from typing import Any
 
-import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.hashes import SHA256
@@ -19,402 +18,556 @@ from gossipchat.net import links
 from gossipchat.net.config import NetConfig
 from gossipchat.net.connections import ClockOffsetMeasured
 from gossipchat.net.links import export_session_secret, make_tls_context
-from gossipchat.replication import events
-from gossipchat.replication.events import DialFailed, Drained, LinkEnded, LinkOpened
+from gossipchat.replication.events import (
+    DialFailed,
+    Drained,
+    FrameReceived,
+    LinkEnded,
+    LinkOpened,
+    LinkSilent,
+)
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.frames import Batches, Clock, Close, Digest, Frame, Hello
-from tests.integration.net import (
+from tests.integration.harness import (
+    IPV4,
+    IPV6,
     KEY,
     OTHER_KEY,
-    V4,
-    V6,
-    Caller,
-    ManualReactor,
-    Node,
-    Raw,
-    encoded,
+    LinkClient,
+    RawClient,
+    RecordingTransport,
+    TransportTestCase,
+    encode_frames,
 )
+from tests.integration.support import WAIT_TIMEOUT
 
-pytestmark = pytest.mark.loopback
+MANY_FRAMES = [Digest(number.to_bytes(32)) for number in range(10_000)]
+SMALL_FRAME = MANY_FRAMES[0]
+ONE_BATCH = Batches((b"batch",))
+LARGE_FRAME = Batches((bytes(500_000),))
 
-MANY = [Digest(number.to_bytes(32)) for number in range(10_000)]
-SMALL, ONE_RUN, LARGE = MANY[0], Batches((b"run",)), Batches((bytes(500_000),))
-NOBODY = AuthorKey(bytes(32))
-NOISE, ENDLESS = b"\0\0\0\1\xc1", b"\xff\xff\xff\xff"
+MALFORMED_FRAME = b"\0\0\0\1\xc1"
+OVERSIZED_FRAME_HEADER = b"\xff\xff\xff\xff"
 
-
-def called(net: ManualReactor, says: bytes = b"") -> tuple[Node, Caller, int]:
-    """A node, somebody who has a link to it, and its number."""
-    caller = Caller(bob := Node(net), says)
-    net.until(lambda: len(caller.frames()) >= 2)  # the proof, and "what time is it?"
-    return bob, caller, bob.told(LinkOpened)[0].link
+UNKNOWN_PEER = AuthorKey(bytes(32))
 
 
-def black_hole(net: ManualReactor) -> Address:
-    """Where nothing answers, for the queue of callers is full."""
-    listening, address = net.bound(socket.SOCK_STREAM)
-    listening.listen(0)
-    net.opened.enter_context(socket.create_connection(address))
-    select.select([listening], [], [], 30)
-    return address
-
-
-def kernel_says(node: Node, link: int, retransmits: int, unacked: int) -> None:
-    """Loopback loses nothing; real cuts are in tests/e2e."""
+def fake_tcp_info(
+    transport: RecordingTransport, link: int, *, retransmits: int, unacked: int
+) -> None:
+    """
+    Simulate packet loss, which loopback never has. tests/e2e uses real partitions.
+    """
     info = struct.pack("=2xB21xI", retransmits, unacked)
-    lossy: Any = SimpleNamespace(getsockopt=lambda *_: info)
-    node.links.open[link]._socket = lossy
+    fake_socket: Any = SimpleNamespace(getsockopt=lambda *args: info)
+    transport.links.open[link]._socket = fake_socket
 
 
-# --- who gets one
+class LinkTestCase(TransportTestCase):
+    def connect_client(
+        self, data: bytes = b""
+    ) -> tuple[RecordingTransport, LinkClient, int]:
+        """Link a client to a new transport, and return both with the link number."""
+        server = self.start_transport()
+        client = LinkClient(server, data)
+        # Wait for the server's hello frame and its first clock request.
+        self.reactor.run_until(lambda: len(client.frames()) >= 2)
+        return server, client, server.wait_for(LinkOpened)[0].link
+
+    def black_hole(self) -> Address:
+        """
+        Return an address that ignores connection attempts, as its backlog is full.
+        """
+        listener, address = self.bind_socket(socket.SOCK_STREAM)
+        listener.listen(0)
+        self.reactor.cleanups.enter_context(socket.create_connection(address))
+        select.select([listener], [], [], WAIT_TIMEOUT)
+        return address
 
 
-@pytest.mark.parametrize("keys", [(), (KEY, OTHER_KEY)], ids=["open", "keyed"])
-@pytest.mark.parametrize("at", [V4, V6], ids=str)
-def test_any_key_of_the_ring_opens_a_link_for_frames_in_order_at_once(
-    net: ManualReactor, keys: tuple[bytes, ...], at: Address
-) -> None:
-    alice, bob = Node(net, *keys, at=at), Node(net, *keys[::-1], at=at)
-    said: list[Frame] = [LARGE, *MANY[:3]]
-    bob.on[LinkOpened] = lambda opened: bob.links.send(opened.link, said)
-    here, there = alice.link_to(bob)
-    alice.links.send(here, said[::-1])
-    assert alice.told(LinkOpened) == [LinkOpened(here, bob.key, True)]
-    assert bob.told(LinkOpened) == [LinkOpened(there, alice.key, False)]
-    assert alice.frames(4) == bob.frames(4)[::-1] == said
+class DialTests(LinkTestCase):
+    def assert_link_carries_frames(self, *keys: bytes, address: Address) -> None:
+        """
+        The two sides have different primary keys. Bob sends from inside the handler for
+        ``LinkOpened``, which shows that a link is usable as soon as it is reported.
+        """
+        alice = self.start_transport(*keys, address=address)
+        bob = self.start_transport(*reversed(keys), address=address)
+        frames: list[Frame] = [LARGE_FRAME, *MANY_FRAMES[:3]]
+        bob.handlers[LinkOpened] = lambda event: bob.links.send(event.link, frames)
+
+        alices_link, bobs_link = alice.link_to(bob)
+        alice.links.send(alices_link, frames[::-1])
+
+        self.assertEqual(
+            alice.emitted(LinkOpened), [LinkOpened(alices_link, bob.key, dialed=True)]
+        )
+        self.assertEqual(
+            bob.emitted(LinkOpened), [LinkOpened(bobs_link, alice.key, dialed=False)]
+        )
+        self.assertEqual(alice.wait_for_frames(4), frames)
+        self.assertEqual(bob.wait_for_frames(4), frames[::-1])
+
+    def test_link_without_a_cluster_key_carries_frames_in_order_over_ipv4(self) -> None:
+        self.assert_link_carries_frames(address=IPV4)
+
+    def test_link_without_a_cluster_key_carries_frames_in_order_over_ipv6(self) -> None:
+        self.assert_link_carries_frames(address=IPV6)
+
+    def test_any_key_in_the_keyring_opens_a_link_over_ipv4(self) -> None:
+        self.assert_link_carries_frames(KEY, OTHER_KEY, address=IPV4)
+
+    def test_any_key_in_the_keyring_opens_a_link_over_ipv6(self) -> None:
+        self.assert_link_carries_frames(KEY, OTHER_KEY, address=IPV6)
+
+    def test_dial_fails_unless_the_peer_has_the_expected_identity_and_key(self) -> None:
+        alice = self.start_transport(KEY)
+        bob = self.start_transport(KEY)
+        keyless = self.start_transport()
+        outsider = self.start_transport(OTHER_KEY)
+        key_mismatch = "different cluster key, or none"
+        wrong_identity = f"not the expected member: its key is {bob.key[:8].hex()}"
+
+        for dialer, target, expected_key, reason in [
+            (alice, outsider, outsider.key, key_mismatch),
+            (alice, keyless, keyless.key, key_mismatch),
+            (keyless, alice, alice.key, key_mismatch),
+            (alice, bob, UNKNOWN_PEER, wrong_identity),
+            (alice, alice, alice.key, "is this node itself"),
+        ]:
+            dialer.events.clear()
+            dialer.links.dial(expected_key, target.address)
+            dialer.links.check_key(expected_key, target.address)
+
+            self.assertIn(reason, dialer.wait_for(DialFailed)[0].reason)
+            self.assertEqual(
+                dialer.wait_for(IdentityChecked),
+                [IdentityChecked(expected_key, target.address, found=False)],
+            )
+            self.assertFalse(dialer.has_emitted(LinkOpened))
+            self.assertFalse(target.has_emitted(LinkOpened))
+
+    def test_successful_identity_check_leaves_a_link_open(self) -> None:
+        alice = self.start_transport(KEY)
+        bob = self.start_transport(KEY)
+
+        bob.links.check_key(alice.key, alice.address)
+
+        self.assertEqual(
+            bob.wait_for(IdentityChecked),
+            [IdentityChecked(alice.key, alice.address, found=True)],
+        )
+        bob.wait_for(LinkOpened)
+
+    def test_dial_failure_describes_what_was_found_at_the_address(self) -> None:
+        alice = self.start_transport()
+        server, address = self.bind_socket(socket.SOCK_STREAM)
+        alice.links.dial(UNKNOWN_PEER, address)
+        self.assertIn("nothing is listening", alice.wait_for(DialFailed)[0].reason)
+
+        server.listen()
+        server.settimeout(WAIT_TIMEOUT)
+        for greeting, delay, reason in [
+            (b"220 mail ESMTP\r\n", 0, "closed the connection during the handshake"),
+            (b"", 5, "did not complete the handshake within 5 s"),
+        ]:
+            alice.events.clear()
+            alice.links.dial(UNKNOWN_PEER, address)
+            self.reactor.advance(0)
+            connection, _ = server.accept()
+            self.reactor.cleanups.enter_context(connection).send(greeting)
+            self.reactor.advance(0)
+            self.reactor.advance(delay)
+
+            self.assertEqual(
+                alice.wait_for(DialFailed)[0].reason, f"{address} {reason}"
+            )
+
+    def test_unanswered_dial_makes_three_attempts_and_reports_one_failure(self) -> None:
+        alice = self.start_transport()
+        address = self.black_hole()
+
+        attempts = set()
+        for _ in range(10):
+            alice.links.dial(UNKNOWN_PEER, address)
+            self.reactor.advance(0.5)
+            attempts.update(self.reactor.getWriters())
+
+        self.assertEqual(len(attempts), 3)
+        reason = f"{address} did not respond within 5 s"
+        self.assertEqual(alice.events, [DialFailed(UNKNOWN_PEER, reason)])
+
+    def is_dial_canceled_by_incoming_frame(self, *, retransmits: int) -> bool:
+        bob, client, link = self.connect_client()
+        fake_tcp_info(bob, link, retransmits=retransmits, unacked=1)
+        bob.links.dial(client.key, self.black_hole())
+
+        client.send(SMALL_FRAME)
+        bob.wait_for_frames(1)
+        return bob.has_emitted(DialFailed)
+
+    def test_dial_is_canceled_when_the_existing_link_works_both_ways(self) -> None:
+        self.assertTrue(self.is_dial_canceled_by_incoming_frame(retransmits=0))
+
+    def test_dial_continues_while_the_existing_link_is_retransmitting(self) -> None:
+        self.assertFalse(self.is_dial_canceled_by_incoming_frame(retransmits=1))
 
 
-def test_a_proof_is_what_the_documentation_says_with_the_name_of_now(
-    net: ManualReactor,
-) -> None:
-    """Bound to connection, pair and direction, it can't be passed on or sent back."""
-    bob = Node(net, KEY)
-    bob.name = name = NodeName("renamed")
-    caller = Caller(bob, key=KEY)
-    said = (
-        export_session_secret(caller.transport.getHandle())
-        + bob.key
-        + caller.own
-        + b"\1"
-    )
-    mac = hmac.digest(KEY, b"gossipchat link 1\0" + said, "sha256")
-    assert net.until(caller.frames)[0] == Hello(2, mac, name)
-    assert bob.told(LinkOpened)[0].is_older, "the caller says version 1"
+class HelloTests(LinkTestCase):
+    def test_hello_has_the_documented_mac_and_the_current_node_name(self) -> None:
+        """The client sends protocol version 1, so it is also reported as older."""
+        bob = self.start_transport(KEY)
+        bob.name = NodeName("renamed")
+
+        client = LinkClient(bob, cluster_key=KEY)
+
+        secret = export_session_secret(client.transport.getHandle())
+        message = b"gossipchat link 1\0" + secret + bob.key + client.key + b"\1"
+        mac = hmac.digest(KEY, message, "sha256")
+        hello = self.reactor.run_until(client.frames)[0]
+        self.assertEqual(hello, Hello(version=2, mac=mac, name=NodeName("renamed")))
+        self.assertTrue(bob.wait_for(LinkOpened)[0].is_older)
+
+    def assert_rejected(self, first_bytes: bytes, reason: str, step: float = 0) -> None:
+        """Check that a client is rejected and learns nothing from the server."""
+        bob = self.start_transport(KEY)
+
+        client = LinkClient(bob, first_bytes, cluster_key=None)
+        client.wait_until_closed(step)
+
+        self.assertIn(client.frames(), ([], [Close("key")]))
+        self.assertIn(reason, bob.wait_for(PacketRejected)[0].reason)
+        self.assertEqual(len(bob.events), 1)
+        self.assertEqual(bob.counters["links.refused"], 1)
+
+    def test_hello_with_a_wrong_mac_is_rejected(self) -> None:
+        hello = Hello(version=2, mac=bytes(32), name=NodeName("carol"))
+        self.assert_rejected(encode_frames(hello), "different cluster key")
+
+    def test_hello_with_a_wrong_mac_and_another_version_blames_the_version(
+        self,
+    ) -> None:
+        hello = Hello(version=3, mac=bytes(32), name=NodeName("carol"))
+        self.assert_rejected(encode_frames(hello), "link protocol version 3")
+
+    def test_first_frame_that_is_not_a_hello_is_rejected(self) -> None:
+        self.assert_rejected(encode_frames(SMALL_FRAME), "a hello frame")
+
+    def test_oversized_first_frame_is_rejected(self) -> None:
+        self.assert_rejected((4097).to_bytes(4), "4096")
+
+    def test_malformed_first_frame_is_rejected(self) -> None:
+        self.assert_rejected(MALFORMED_FRAME, "frame")
+
+    def test_close_frame_instead_of_a_hello_is_reported(self) -> None:
+        self.assert_rejected(encode_frames(Close("full")), "rejected the link")
+
+    def test_client_that_sends_no_hello_times_out(self) -> None:
+        self.assert_rejected(b"", "did not complete the handshake", step=1)
 
 
-def test_a_link_is_with_who_was_meant_and_holds_the_cluster_key(
-    net: ManualReactor,
-) -> None:
-    alice, bob, carol = Node(net, KEY), Node(net, KEY), Node(net)
-    for one, other, meant, why in (
-        (alice, Node(net, OTHER_KEY), None, "different cluster key, or none"),
-        (alice, carol, None, "different cluster key, or none"),
-        (carol, alice, None, "different cluster key, or none"),
-        (alice, bob, NOBODY, f"expected member: its key is {bob.key[:8].hex()}"),
-        (alice, alice, None, "is this node itself"),
-    ):
-        one.events.clear()
-        one.links.dial(key := meant or other.key, other.address)
-        one.links.check_key(key, other.address)
-        assert why in one.told(DialFailed)[0].reason
-        assert one.told(IdentityChecked) == [IdentityChecked(key, other.address, False)]
-        assert one.never_told(LinkOpened) and other.never_told(LinkOpened)
-    bob.links.check_key(alice.key, alice.address)
-    assert bob.told(IdentityChecked) == [
-        IdentityChecked(alice.key, alice.address, True)
-    ]
-    assert bob.told(LinkOpened)
+class TlsTests(LinkTestCase):
+    def setUp(self) -> None:
+        super().setUp()
+        self.server = self.start_transport()
 
+    def assert_rejected(self, tls_context: Any) -> None:
+        client = LinkClient(self.server, cluster_key=None, tls_context=tls_context)
+        client.wait_until_closed()
+        self.assertFalse(self.server.has_emitted(LinkOpened))
 
-def test_a_dial_says_what_it_found_instead_of_a_member(net: ManualReactor) -> None:
-    alice = Node(net)
-    other, there = net.bound(socket.SOCK_STREAM)
-    alice.links.dial(NOBODY, there)
-    assert "nothing is listening" in alice.told(DialFailed)[0].reason
-    other.listen()
-    other.settimeout(30)
-    for nth, says, waits, why in (
-        (2, b"220 mail ESMTP\r\n", 0, "closed the connection during the handshake"),
-        (3, b"", 5, "did not complete the handshake within 5 s"),
-    ):
-        alice.links.dial(NOBODY, there)
-        net.advance(0)
-        net.opened.enter_context(other.accept()[0]).send(says)
-        net.advance(0)
-        net.advance(waits)
-        assert alice.told(DialFailed, nth)[-1].reason == f"{there} {why}"
+    def test_client_without_a_certificate_is_rejected(self) -> None:
+        self.assert_rejected(SSL.Context(SSL.TLS_METHOD))
 
-
-def test_an_unanswered_dial_is_begun_anew_twice_and_fails_once(
-    net: ManualReactor,
-) -> None:
-    alice, there = Node(net), black_hole(net)
-    attempts = set()
-    for _ in range(10):
-        alice.links.dial(NOBODY, there)
-        net.advance(0.5)
-        attempts |= set(net.getWriters())
-    assert len(attempts) == 3
-    assert alice.events == [DialFailed(NOBODY, f"{there} did not respond within 5 s")]
-
-
-@pytest.mark.parametrize("retransmits", [0, 1])
-def test_a_dial_ends_when_the_old_link_works_both_ways(
-    net: ManualReactor, retransmits: int
-) -> None:
-    bob, caller, link = called(net)
-    kernel_says(bob, link, retransmits, 1)
-    bob.links.dial(caller.own, black_hole(net))
-    caller.say(SMALL)
-    bob.frames(1)
-    assert bob.never_told(DialFailed) == bool(retransmits)
-
-
-UNPROVEN = {
-    "different cluster key": encoded(Hello(2, bytes(32), NodeName("carol"))),
-    "link protocol version 3": encoded(Hello(3, bytes(32), NodeName("carol"))),
-    "first frame": encoded(SMALL),
-    "4096": (4097).to_bytes(4),
-    "frame": NOISE,
-    "rejected the link": encoded(Close("full")),
-    "did not complete the handshake": b"",
-}
-
-
-@pytest.mark.parametrize("why", UNPROVEN)
-def test_a_caller_without_proof_gets_nothing(net: ManualReactor, why: str) -> None:
-    caller = Caller(bob := Node(net, KEY), UNPROVEN[why], key=None)
-    caller.until_lost(step=0 if UNPROVEN[why] else 1)
-    assert caller.frames() in ([], [Close("key")])
-    assert why in bob.told(PacketRejected)[0].reason
-    assert len(bob.events) == bob.counters["links.refused"] == 1
-
-
-@pytest.mark.parametrize("flaw", ["no certificate", "no Ed25519", "TLS 1.2", "twin"])
-def test_only_identities_over_tls_1_3_are_let_in(net: ManualReactor, flaw: str) -> None:
-    bob = Node(net)
-    tls: Any = SSL.Context(SSL.TLS_METHOD)
-    if flaw == "TLS 1.2":
-        tls = make_tls_context(Node(net).identity)
-        tls.set_min_proto_version(SSL.TLS1_2_VERSION)
-        tls.set_max_proto_version(SSL.TLS1_2_VERSION)
-    elif flaw == "twin":
-        tls = make_tls_context(bob.identity)
-    elif flaw == "no Ed25519":
+    def test_client_with_an_ecdsa_certificate_is_rejected(self) -> None:
         key = ec.generate_private_key(ec.SECP256R1())
-        name, now = x509.Name([]), datetime.now(UTC)
-        unsigned = x509.CertificateBuilder(name, name, key.public_key(), 1, now, now)
-        tls.use_certificate(unsigned.sign(key, SHA256()))
-        tls.use_privatekey(key)
-    Caller(bob, key=None, tls=tls).until_lost()
-    assert bob.never_told(LinkOpened)
+        now = datetime.now(UTC)
+        certificate = x509.CertificateBuilder(
+            issuer_name=x509.Name([]),
+            subject_name=x509.Name([]),
+            public_key=key.public_key(),
+            serial_number=1,
+            not_valid_before=now,
+            not_valid_after=now,
+        ).sign(key, SHA256())
+        context: Any = SSL.Context(SSL.TLS_METHOD)
+        context.use_certificate(certificate)
+        context.use_privatekey(key)
+
+        self.assert_rejected(context)
+
+    def test_client_that_uses_tls_1_2_is_rejected(self) -> None:
+        context: Any = make_tls_context(self.start_transport().identity)
+        context.set_min_proto_version(SSL.TLS1_2_VERSION)
+        context.set_max_proto_version(SSL.TLS1_2_VERSION)
+
+        self.assert_rejected(context)
+
+    def test_client_with_the_servers_own_identity_is_rejected(self) -> None:
+        self.assert_rejected(make_tls_context(self.server.identity))
+
+    def test_handshake_that_exceeds_the_size_limit_is_aborted(self) -> None:
+        bob = self.start_transport(max_handshake_bytes=1_000)
+        # This header announces a handshake record of 16 KiB.
+        record_header = b"\x16\x03\x01\x40\x00"
+
+        RawClient(bob, record_header + bytes(2_000)).wait_until_closed()
 
 
-def test_an_endless_handshake_is_cut(net: ManualReactor) -> None:
-    bob = Node(net, max_handshake_bytes=1_000)
-    Raw(bob, b"\x16\x03\x01\x40\x00" + bytes(2_000)).until_lost()
+class CloseTests(LinkTestCase):
+    def test_ending_a_link_delivers_pending_frames_and_notifies_only_the_peer(
+        self,
+    ) -> None:
+        alice = self.start_transport()
+        bob = self.start_transport()
+        alices_link, bobs_link = alice.link_to(bob)
 
+        alice.links.send(alices_link, [LARGE_FRAME])
+        alice.links.end(alices_link, "spare")
 
-# --- how they end
+        self.assertFalse(alice.links.send(alices_link, [SMALL_FRAME]))
+        self.assertEqual(bob.wait_for(LinkEnded), [LinkEnded(bobs_link, "spare")])
+        self.assertEqual(bob.wait_for_frames(0), [LARGE_FRAME])
+        self.assertFalse(alice.has_emitted(LinkEnded, Drained))
 
+    def assert_frames_precede_end(self, final_bytes: bytes, reason: str | None) -> None:
+        """Send 300 frames and then bytes that end the link, or else disconnect."""
+        bob, client, link = self.connect_client()
+        frames = MANY_FRAMES[:300]
 
-def test_only_the_other_side_is_told_why_a_link_ends(net: ManualReactor) -> None:
-    alice, bob = Node(net), Node(net)
-    here, there = alice.link_to(bob)
-    alice.links.send(here, [LARGE])
-    alice.links.end(here, "spare")
-    assert not alice.links.send(here, [SMALL])
-    assert bob.told(LinkEnded) == [LinkEnded(there, "spare")]
-    assert bob.frames(0) == [LARGE]
-    assert alice.never_told(LinkEnded, Drained)
+        client.transport.write(encode_frames(*frames) + final_bytes)
+        if reason is None:
+            client.transport.loseConnection()
+        else:
+            client.send(SMALL_FRAME)  # This frame must be ignored.
+        client.wait_until_closed()
 
+        self.assertEqual(bob.wait_for(LinkEnded), [LinkEnded(link, reason)])
+        self.assertEqual(bob.events[-1], LinkEnded(link, reason))
+        self.assertEqual(bob.wait_for_frames(0), frames)
+        error_count = 1 if reason == "error" else 0
+        self.assertEqual(client.frames().count(Close("error")), error_count)
+        self.assertEqual(bob.counters["frames.dropped"], error_count)
 
-@pytest.mark.parametrize(
-    ("last", "reason"),
-    [(b"\0", None), (NOISE, "error"), (ENDLESS, "error"), (encoded(Close("x")), "x")],
-)
-def test_the_end_of_a_link_is_told_after_all_that_came_before_it(
-    net: ManualReactor, last: bytes, reason: str | None
-) -> None:
-    bob, caller, link = called(net)
-    caller.transport.write(encoded(*MANY[:300]) + last)
-    if reason is None:
-        caller.transport.loseConnection()
-    else:
-        caller.say(SMALL)
-    caller.until_lost()
-    assert bob.told(LinkEnded) == bob.events[-1:] == [LinkEnded(link, reason)]
-    assert bob.frames(0) == MANY[:300]
-    errors = caller.frames().count(Close("error"))
-    assert errors == bob.counters["frames.dropped"] == (reason == "error")
+    def test_frames_before_a_disconnect_are_delivered(self) -> None:
+        self.assert_frames_precede_end(b"\0", reason=None)
 
+    def test_frames_before_a_malformed_frame_are_delivered(self) -> None:
+        self.assert_frames_precede_end(MALFORMED_FRAME, reason="error")
 
-def test_a_removed_key_ends_the_links_that_it_proved(net: ManualReactor) -> None:
-    alice, bob = Node(net, KEY, OTHER_KEY), Node(net, OTHER_KEY, KEY)
-    here, there = alice.link_to(bob)
-    Node(net, OTHER_KEY).link_to(bob)
-    assert bob.keyring is not None
-    bob.keyring.remove(KEY)
-    bob.links.keys_changed()
-    assert bob.told(LinkEnded, 0) == []  # not from inside the call
-    assert alice.told(LinkEnded) == [LinkEnded(here, "key")]
-    assert bob.told(LinkEnded) == [LinkEnded(there, "key")]
+    def test_frames_before_an_oversized_frame_are_delivered(self) -> None:
+        self.assert_frames_precede_end(OVERSIZED_FRAME_HEADER, reason="error")
 
+    def test_frames_before_a_close_frame_are_delivered(self) -> None:
+        self.assert_frames_precede_end(encode_frames(Close("x")), reason="x")
 
-@pytest.mark.parametrize(("reason", "grace"), [("replaced", 0), ("spare", 1)])
-def test_a_link_to_a_sleeping_peer_ends_in_time(
-    net: ManualReactor, reason: str, grace: float
-) -> None:
-    bob, caller, link = called(net)
-    caller.transport.pauseProducing()
-    bob.links.send(link, [LARGE] * 20)
-    bob.links.end(link, reason)
-    net.advance(grace)
-    bob.end()
+    def test_removing_a_key_closes_only_the_links_that_it_authenticated(self) -> None:
+        alice = self.start_transport(KEY, OTHER_KEY)
+        bob = self.start_transport(OTHER_KEY, KEY)
+        alices_link, bobs_link = alice.link_to(bob)
+        self.start_transport(OTHER_KEY).link_to(bob)
 
+        assert bob.keyring is not None
+        bob.keyring.remove(KEY)
+        bob.links.keys_changed()
 
-def test_a_link_that_repeats_itself_in_vain_is_told_of_at_each_check(
-    net: ManualReactor,
-) -> None:
-    """One lost packet happens; and once all is acknowledged nobody looks any more."""
-    bob, _, link = called(net)
-    bob.links.send(link, [SMALL])
-    for *info, told in ((1, 3, 0), (2, 3, 1), (2, 3, 2), (0, 0, 2), (9, 9, 2)):
-        kernel_says(bob, link, *info)
-        net.advance(links.DELIVERY_CHECK_INTERVAL)
-        assert bob.told(events.LinkSilent, 0) == [events.LinkSilent(link)] * told
+        # The event is not emitted from inside the call.
+        self.assertEqual(bob.emitted(LinkEnded), [])
+        self.assertEqual(alice.wait_for(LinkEnded), [LinkEnded(alices_link, "key")])
+        self.assertEqual(bob.wait_for(LinkEnded), [LinkEnded(bobs_link, "key")])
 
+    def assert_stalled_link_closes(self, reason: str, within: float) -> None:
+        bob, client, link = self.connect_client()
+        client.transport.pauseProducing()
+        bob.links.send(link, [LARGE_FRAME] * 20)
 
-def test_a_dead_peer_is_noticed_by_the_kernel(net: ManualReactor) -> None:
-    """Settings that are more than the kernel counts mean the most that it does."""
-    bob = Node(net)
-    _, link = Node(net, dead_peer_timeout=1e9, receive_buffer_bytes=2**32).link_to(bob)
-    option = bob.links.open[link]._socket.getsockopt
-    assert option(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 10_000
-    assert option(socket.SOL_SOCKET, socket.SO_KEEPALIVE) == 0
-    assert option(socket.IPPROTO_TCP, socket.TCP_NODELAY) == 1
+        bob.links.end(link, reason)
+        self.reactor.advance(within)
 
+        # This would time out if the connection were still open.
+        bob.shut_down()
 
-# --- how fast
+    def test_stalled_link_that_is_replaced_is_aborted_immediately(self) -> None:
+        self.assert_stalled_link_closes("replaced", within=0)
 
+    def test_stalled_link_is_aborted_after_the_grace_period(self) -> None:
+        self.assert_stalled_link_closes("spare", within=NetConfig.close_grace)
 
-def test_writes_leave_at_once_but_apart_and_as_they_are_taken(
-    net: ManualReactor,
-) -> None:
-    bob, caller, link = called(net)
-    assert [bob.links.send(link, [SMALL]) for _ in range(3)] == [True, False, False]
-    assert net.getWriters() == [] and bob.never_told(Drained)
-    net.advance(links.WRITE_INTERVAL)
-    assert not bob.links.send(link, [Batches((bytes(links.LARGE_WRITE_BYTES),))])
-    assert bob.told(Drained, 0) == [Drained(link)]
-    assert bob.told(Drained, 2), "after a large one no time need pass"
-    caller.transport.pauseProducing()
-    assert not bob.links.send(link, [LARGE] * 20)
-    net.advance(1)
-    assert len(bob.told(Drained)) == 2
-    caller.transport.resumeProducing()
-    assert bob.told(Drained, 3) == [Drained(link)] * 3
+    def test_retransmitting_link_is_reported_as_silent_at_every_check(self) -> None:
+        bob, _, link = self.connect_client()
+        bob.links.send(link, [SMALL_FRAME])
 
+        for retransmits, unacked, total_reports in [
+            (1, 3, 0),  # A single lost packet is normal.
+            (2, 3, 1),
+            (2, 3, 2),
+            (0, 0, 2),  # Everything has been acknowledged, so the checks stop.
+            (9, 9, 2),
+        ]:
+            fake_tcp_info(bob, link, retransmits=retransmits, unacked=unacked)
+            self.reactor.advance(links.DELIVERY_CHECK_INTERVAL)
+            self.assertEqual(
+                bob.emitted(LinkSilent), [LinkSilent(link)] * total_reports
+            )
 
-def test_a_flood_waits_in_the_kernel_and_takes_turns_with_other_links(
-    net: ManualReactor,
-) -> None:
-    bob, calm, _ = called(net)
-    Caller(bob, encoded(*MANY))
-    bob.frames(500)
-    loud = bob.links.open[bob.told(LinkOpened, 2)[1].link]
-    assert len(loud.unread) < 2 * 65_536
-    calm.say(ONE_RUN)
-    came = bob.frames(len(MANY) + 1)
-    assert came[-1] != came.pop(came.index(ONE_RUN))
-    assert came == MANY
-    assert max(bob.turns) == links.MAX_COST_PER_TURN
+    def test_link_socket_uses_a_tcp_user_timeout_instead_of_keepalive(self) -> None:
+        """Alice's settings overflow the socket options, so they must be clamped."""
+        alice = self.start_transport(dead_peer_timeout=1e9, receive_buffer_bytes=2**32)
+        bob = self.start_transport()
 
+        _, link = alice.link_to(bob)
 
-@pytest.mark.parametrize("runs", [1, links.MAX_COST_PER_TURN])
-def test_a_frame_with_much_to_check_takes_a_turn(net: ManualReactor, runs: int) -> None:
-    run = b"run" if runs > 1 else bytes(links.MAX_COST_PER_TURN * links.BYTES_PER_COST)
-    bob, _, _ = called(net, encoded(Batches((run,) * runs)) * 5)
-    assert bob.frames(5) and bob.turns == [1] * 5
-
-
-@pytest.mark.parametrize(
-    ("said", "every"),
-    [
-        pytest.param([ONE_RUN, SMALL, SMALL], 1.1 / links.BUSY_RATE, id="calm talk"),
-        pytest.param([ONE_RUN] * links.MAX_COST_PER_TURN, 0, id="history"),
-        pytest.param([SMALL], -7200, id="a clock that goes back"),
-    ],
-)
-def test_reading_never_pauses_for(
-    net: ManualReactor, said: list[Frame], every: float
-) -> None:
-    bob, caller, _ = called(net)
-    for times in range(1, 150):
-        caller.say(*said)
-        bob.frames(times * len(said))
-        net.advance(every)
-
-
-def test_while_much_is_said_all_links_pause_and_new_ones_too(
-    net: ManualReactor,
-) -> None:
-    bob, caller, _ = called(net)
-    for times in range(int(links.BUSY_RATE) + 1):
-        caller.say(ONE_RUN)
-        bob.frames(times + 1)
-    late = Caller(bob)
-    bob.told(LinkOpened, 2)
-    bob.events.clear()
-    for each in (caller, late):
-        each.say(SMALL)
-    assert bob.never_told(events.FrameReceived)
-    net.until(lambda: len(bob.events) == 2, step=links.READ_PAUSE)
-
-
-# --- clocks
-
-
-def test_the_two_sides_take_turns_to_read_each_others_clock(net: ManualReactor) -> None:
-    alice, bob = Node(net), Node(net)
-    bob.ahead = 3600
-    alice.link_to(bob)
-    for hers, his in ((1, 1), (1, 2), (2, 2), (2, 3)):
-        assert (
-            alice.told(ClockOffsetMeasured, hers)
-            == [ClockOffsetMeasured(bob.key, 3600)] * hers
+        get_option = bob.links.open[link]._socket.getsockopt
+        self.assertEqual(
+            get_option(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT), 10_000
         )
-        assert (
-            bob.told(ClockOffsetMeasured, his)
-            == [ClockOffsetMeasured(alice.key, -3600)] * his
+        self.assertEqual(get_option(socket.SOL_SOCKET, socket.SO_KEEPALIVE), 0)
+        self.assertEqual(get_option(socket.IPPROTO_TCP, socket.TCP_NODELAY), 1)
+
+
+class FlowControlTests(LinkTestCase):
+    def test_send_writes_immediately_and_tells_the_caller_when_to_wait(self) -> None:
+        bob, client, link = self.connect_client()
+
+        # Small writes in quick succession must wait for the write interval.
+        is_ready = [bob.links.send(link, [SMALL_FRAME]) for _ in range(3)]
+        self.assertEqual(is_ready, [True, False, False])
+        self.assertEqual(self.reactor.getWriters(), [])
+        self.assertFalse(bob.has_emitted(Drained))
+        self.reactor.advance(links.WRITE_INTERVAL)
+
+        # A large write waits only for the next turn, so the clock need not advance.
+        large_write = [Batches((bytes(links.LARGE_WRITE_BYTES),))]
+        self.assertFalse(bob.links.send(link, large_write))
+        self.assertEqual(bob.emitted(Drained), [Drained(link)])
+        bob.wait_for(Drained, 2)
+
+        # A write that fills the buffer waits until the peer reads.
+        client.transport.pauseProducing()
+        self.assertFalse(bob.links.send(link, [LARGE_FRAME] * 20))
+        self.reactor.advance(1)
+        self.assertEqual(len(bob.emitted(Drained)), 2)
+        client.transport.resumeProducing()
+        self.assertEqual(bob.wait_for(Drained, 3), [Drained(link)] * 3)
+
+    def test_flooding_link_is_throttled_and_does_not_starve_other_links(self) -> None:
+        bob, quiet_client, _ = self.connect_client()
+        LinkClient(bob, encode_frames(*MANY_FRAMES))
+        bob.wait_for_frames(500)
+        flooding_link = bob.links.open[bob.wait_for(LinkOpened, 2)[1].link]
+        # Most of the flood is still in the kernel's buffers.
+        self.assertLess(len(flooding_link.unread), 2 * 65_536)
+
+        quiet_client.send(ONE_BATCH)
+        frames = bob.wait_for_frames(len(MANY_FRAMES) + 1)
+
+        self.assertNotEqual(frames[-1], ONE_BATCH)
+        frames.remove(ONE_BATCH)
+        self.assertEqual(frames, MANY_FRAMES)
+        self.assertEqual(max(bob.frames_per_turn), links.MAX_COST_PER_TURN)
+
+    def assert_takes_a_whole_turn(self, frame: Frame) -> None:
+        bob, _, _ = self.connect_client(encode_frames(frame) * 5)
+        bob.wait_for_frames(5)
+        self.assertEqual(bob.frames_per_turn, [1] * 5)
+
+    def test_frame_with_one_large_batch_takes_a_whole_turn(self) -> None:
+        batch = bytes(links.MAX_COST_PER_TURN * links.BYTES_PER_COST)
+        self.assert_takes_a_whole_turn(Batches((batch,)))
+
+    def test_frame_with_many_small_batches_takes_a_whole_turn(self) -> None:
+        self.assert_takes_a_whole_turn(Batches((b"batch",) * links.MAX_COST_PER_TURN))
+
+    def assert_reading_never_pauses(self, frames: list[Frame], interval: float) -> None:
+        """The clock stands still while we wait, so a pause would cause a timeout."""
+        bob, client, _ = self.connect_client()
+        for repetition in range(1, 150):
+            client.send(*frames)
+            bob.wait_for_frames(repetition * len(frames))
+            self.reactor.advance(interval)
+
+    def test_reading_does_not_pause_below_the_busy_rate(self) -> None:
+        self.assert_reading_never_pauses(
+            [ONE_BATCH, SMALL_FRAME, SMALL_FRAME], interval=1.1 / links.BUSY_RATE
         )
-        net.advance(NetConfig.clock_interval / 2)
-    assert alice.never_told(events.FrameReceived)
+
+    def test_reading_does_not_pause_during_backfill(self) -> None:
+        self.assert_reading_never_pauses(
+            [ONE_BATCH] * links.MAX_COST_PER_TURN, interval=0
+        )
+
+    def test_reading_does_not_pause_when_the_clock_goes_backward(self) -> None:
+        self.assert_reading_never_pauses([SMALL_FRAME], interval=-7200)
+
+    def test_heavy_traffic_pauses_all_links_including_new_ones(self) -> None:
+        bob, client, _ = self.connect_client()
+        for count in range(1, int(links.BUSY_RATE) + 2):
+            client.send(ONE_BATCH)
+            bob.wait_for_frames(count)
+        new_client = LinkClient(bob)
+        bob.wait_for(LinkOpened, 2)
+        bob.events.clear()
+
+        client.send(SMALL_FRAME)
+        new_client.send(SMALL_FRAME)
+
+        self.assertFalse(bob.has_emitted(FrameReceived))
+        self.reactor.run_until(lambda: len(bob.events) == 2, step=links.READ_PAUSE)
 
 
-@pytest.mark.parametrize(
-    ("took", "set_by", "read"), [(1, 0, [4.5]), (2.1, 0, []), (0, 60, [])]
-)
-def test_one_answer_counts_unless_it_took_long_or_our_clock_was_set(
-    net: ManualReactor, took: float, set_by: float, read: list[float]
-) -> None:
-    bob, caller, _ = called(net)
-    question = caller.frames()[1]
-    net.advance(took)
-    bob.ahead = set_by
-    answer = Clock(question.request_id, question.wall_ms + 5000, is_response=True)
-    caller.say(Clock(77, 0, is_response=True), answer, answer, SMALL)
-    bob.frames(1)
-    assert [each.offset for each in bob.told(ClockOffsetMeasured, 0)] == read
+class ClockTests(LinkTestCase):
+    def test_peers_take_turns_measuring_the_clock_offset(self) -> None:
+        alice = self.start_transport()
+        bob = self.start_transport()
+        bob.clock_offset = 3600
+        alice.link_to(bob)
 
+        for alices_count, bobs_count in [(1, 1), (1, 2), (2, 2), (2, 3)]:
+            self.assertEqual(
+                alice.wait_for(ClockOffsetMeasured, alices_count),
+                [ClockOffsetMeasured(peer=bob.key, offset=3600)] * alices_count,
+            )
+            self.assertEqual(
+                bob.wait_for(ClockOffsetMeasured, bobs_count),
+                [ClockOffsetMeasured(peer=alice.key, offset=-3600)] * bobs_count,
+            )
+            self.reactor.advance(NetConfig.clock_interval / 2)
+        self.assertFalse(alice.has_emitted(FrameReceived))
 
-def test_who_asks_for_the_time_on_and_on_is_answered_once_a_second(
-    net: ManualReactor,
-) -> None:
-    bob, caller, _ = called(net)
-    for asked in range(9):
-        caller.say(Clock(asked, 0), SMALL)
-        bob.frames(asked + 1)
-        net.advance(0.25)
-    net.until(lambda: caller.frames()[-1].request_id == 8)
-    assert [each.request_id for each in caller.frames()[2:]] == [0, 4, 8]
+    def measured_offsets(self, *, round_trip: float, clock_step: float) -> list[float]:
+        """Send an unsolicited response and a duplicate one, and return the offsets."""
+        bob, client, _ = self.connect_client()
+        request = client.frames()[1]
+        self.reactor.advance(round_trip)
+        bob.clock_offset = clock_step
+
+        unsolicited = Clock(request_id=77, wall_ms=0, is_response=True)
+        response = Clock(
+            request_id=request.request_id,
+            wall_ms=request.wall_ms + 5000,
+            is_response=True,
+        )
+        client.send(unsolicited, response, response, SMALL_FRAME)
+        bob.wait_for_frames(1)
+        return [event.offset for event in bob.emitted(ClockOffsetMeasured)]
+
+    def test_only_the_first_matching_clock_response_is_used(self) -> None:
+        self.assertEqual(self.measured_offsets(round_trip=1, clock_step=0), [4.5])
+
+    def test_slow_clock_response_is_ignored(self) -> None:
+        self.assertEqual(self.measured_offsets(round_trip=2.1, clock_step=0), [])
+
+    def test_clock_response_is_ignored_if_our_clock_was_set_meanwhile(self) -> None:
+        self.assertEqual(self.measured_offsets(round_trip=0, clock_step=60), [])
+
+    def test_clock_requests_get_at_most_one_response_per_second(self) -> None:
+        bob, client, _ = self.connect_client()
+
+        for request_id in range(9):
+            client.send(Clock(request_id=request_id, wall_ms=0), SMALL_FRAME)
+            bob.wait_for_frames(request_id + 1)
+            self.reactor.advance(0.25)
+        self.reactor.run_until(lambda: client.frames()[-1].request_id == 8)
+
+        responses = client.frames()[2:]
+        self.assertEqual([response.request_id for response in responses], [0, 4, 8])

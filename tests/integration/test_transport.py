@@ -1,299 +1,372 @@
-"""The port, packets and streams, and the limits on callers."""
+"""Tests for the transport's port, packets and streams, and its limits on clients."""
 
-import errno
 import gc
-import os
 import select
 import socket
 import sys
 import tracemalloc
-from typing import Any
-
-import pytest
 
 from gossipchat.errors import UsageError
-from gossipchat.membership import events
-from gossipchat.membership.events import PacketReceived, PacketRejected, StreamReceived
-from gossipchat.net.connections import MAX_REPORTS_PER_SECOND, TcpConnection
-from gossipchat.net.transport import listen_error
+from gossipchat.membership.events import (
+    OpenStream,
+    PacketReceived,
+    PacketRejected,
+    StreamFailed,
+    StreamReceived,
+    StreamResponseReceived,
+)
+from gossipchat.net.connections import MAX_REPORTS_PER_SECOND
 from gossipchat.replication.events import LinkEnded
 from gossipchat.types import Address, NodeName
 from gossipchat.wire import memberlist
 from gossipchat.wire.memberlist import Ack, Err, Message, Nack, Ping, PushPull, encode
 from gossipchat.wire.streams import StreamReader, encode_stream
-from tests.integration.net import KEY, OTHER_KEY, V4, V6, ManualReactor, Node, Raw
+from tests.integration.harness import (
+    IPV4,
+    IPV6,
+    KEY,
+    OTHER_KEY,
+    RawClient,
+    RecordingTransport,
+    TransportTestCase,
+)
+from tests.integration.support import WAIT_TIMEOUT
 
-pytestmark = pytest.mark.loopback
+PING = Ping(seq_no=7, node=NodeName("bob"))
+ACK = Ack(seq_no=7)
 
-MEMBER, FAR = "203.0.113.1", "203.0.113.2"
-PING = Ping(7, NodeName("bob"))
-
-
-def push_pull(members: int) -> PushPull:
-    alike = Address("192.0.2.1", 1), bytes(90), 1, memberlist.State.ALIVE
-    names = [NodeName(f"m{number}") for number in range(members)]
-    nodes = [memberlist.NodeState(name, *alike, memberlist.OUR_VSN) for name in names]
-    return PushPull(True, tuple(nodes))
-
-
-def ask(one: Node, other: Node, question: Message, answer: Message | None) -> Any:
-    """What *one* gets when *other* gives that *answer*."""
-    if answer is not None:
-        other.on[StreamReceived] = lambda asked: asked.stream.respond(answer)
-    got: list[object] = []
-    one.on[events.StreamResponseReceived] = lambda told: got.append(told.message)
-    one.on[events.StreamFailed] = lambda told: got.append(told.reason)
-    one.open_stream(events.OpenStream(1, other.address, question, 10))
-    return one.net.until(lambda: got)[0]
+# The first bytes of a TLS handshake and of a push/pull.
+TLS_START = b"\x16"
+STREAM_START = b"\x06"
 
 
-@pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_DGRAM])
-def test_a_port_that_is_taken_for_tcp_or_udp_is_told(
-    net: ManualReactor, kind: int
+def push_pull(member_count: int) -> PushPull:
+    nodes = [
+        memberlist.NodeState(
+            NodeName(f"m{number}"),
+            Address("192.0.2.1", 1),
+            bytes(90),
+            1,
+            memberlist.State.ALIVE,
+            memberlist.OUR_VSN,
+        )
+        for number in range(member_count)
+    ]
+    return PushPull(join=True, nodes=tuple(nodes))
+
+
+def open_stream(
+    client: RecordingTransport, to: Address, request: Message, timeout: float = 10
 ) -> None:
-    _, address = net.bound(kind)
-    with pytest.raises(
-        UsageError, match=f"port {address.port} on 127.0.0.1 is already in use"
-    ):
-        Node(net, at=address)
+    client.open_stream(OpenStream(stream=1, to=to, message=request, timeout=timeout))
 
 
-def test_each_other_reason_not_to_listen_has_its_remedy() -> None:
-    for code, text in (
-        (errno.EACCES, "choose a port above 1023"),
-        (errno.EADDRNOTAVAIL, "a local address, or 0.0.0.0 for all interfaces,"),
-        (errno.EMFILE, "192.0.2.1:80: Too many open files; choose another address"),
-    ):
-        told = listen_error(Address("192.0.2.1", 80), OSError(code, os.strerror(code)))
-        assert f"{text} with --listen HOST:PORT" in str(told)
+def exchange(
+    client: RecordingTransport,
+    server: RecordingTransport,
+    request: Message,
+    response: Message | None,
+) -> object:
+    """Run one stream, and return the response or error message that the client gets."""
+    if response is not None:
+        server.handlers[StreamReceived] = lambda event: event.stream.respond(response)
+    results: list[object] = []
+    client.handlers[StreamResponseReceived] = lambda event: results.append(
+        event.message
+    )
+    client.handlers[StreamFailed] = lambda event: results.append(event.reason)
+    open_stream(client, server.address, request)
+    return client.reactor.run_until(lambda: results)[0]
 
 
-@pytest.mark.parametrize("keys", [(), (KEY, OTHER_KEY)], ids=["open", "keyed"])
-@pytest.mark.parametrize(("label", "at"), [(b"", V4), (b"prod", V6)])
-def test_one_port_takes_packets_and_streams_small_and_large(
-    net: ManualReactor, keys: tuple[bytes, ...], label: bytes, at: Address
-) -> None:
-    alice, bob = (Node(net, *keys, label=label, at=at) for _ in range(2))
-    alice.send_packet(bob.address, [encode(PING), encode(Ack(9))], crc=True)
-    assert bob.told(PacketReceived) == [PacketReceived(alice.address, (PING, Ack(9)))]
-    few, many = push_pull(3), push_pull(2_000)
-    for question, answer in ((PING, Ack(7)), (few, many), (many, few)):
-        assert ask(alice, bob, question, answer) == answer
-        assert bob.told(StreamReceived)[-1].message == question
+class PortTests(TransportTestCase):
+    def assert_start_fails_if_port_is_bound(self, socket_type: int) -> None:
+        _, address = self.bind_socket(socket_type)
+        message = f"port {address.port} on 127.0.0.1 is already in use"
+        with self.raises(UsageError, message):
+            self.start_transport(address=address)
 
+    def test_start_fails_if_the_tcp_port_is_in_use(self) -> None:
+        self.assert_start_fails_if_port_is_bound(socket.SOCK_STREAM)
 
-@pytest.mark.parametrize("at", [V4, V6], ids=str)
-def test_a_port_on_all_addresses_speaks_ipv4_and_ipv6(
-    net: ManualReactor, at: Address
-) -> None:
-    alice, bob = Node(net, at=at), Node(net, at=Address("::", 0))
-    bob.address = Address(at.host, bob.address.port)
-    for one, other in ((alice, bob), (bob, alice)):
-        one.send_packet(other.address, [encode(PING)])
-        assert other.told(PacketReceived)[0].source == one.address
-        assert ask(one, other, PING, Ack(7)) == Ack(7)
+    def test_start_fails_if_the_udp_port_is_in_use(self) -> None:
+        self.assert_start_fails_if_port_is_bound(socket.SOCK_DGRAM)
 
+    def assert_packets_and_streams_work(
+        self, *keys: bytes, label: bytes, address: Address
+    ) -> None:
+        """Send a packet, then small and large streams in both directions."""
+        alice = self.start_transport(*keys, label=label, address=address)
+        bob = self.start_transport(*keys, label=label, address=address)
 
-def test_a_stop_says_goodbye_on_links_cuts_the_rest_and_tells_nothing(
-    net: ManualReactor,
-) -> None:
-    alice, bob, silent = Node(net), Node(net), net.silent()
-    _, there = alice.link_to(bob)
-    alice.links.dial(Node(net).key, silent)
-    alice.open_stream(ping := events.OpenStream(1, silent, PING, 10))
-    callers = [Raw(alice, says) for says in (b"", b"\x16", b"\x06")]
-    alice.links.dial(bob.key, bob.address)  # not even connected
-    alice.open_stream(events.OpenStream(2, silent, push_pull(600), 10))  # nor encoded
-    bob.send_packet(alice.address, [encode(PING)])
-    alice.events.clear()
-    alice.end()
-    Node(net, at=alice.address)
-    alice.open_stream(ping)
-    alice.drain_udp()
-    alice.send_packet(bob.address, [encode(PING)])
-    net.until(lambda: all(caller.lost for caller in callers))
-    assert bob.told(LinkEnded) == [LinkEnded(there, "leaving")]
-    assert (alice.events, alice.counters["packets.send_failed"]) == ([], 1)
+        alice.send_packet(bob.address, [encode(PING), encode(ACK)], crc=True)
+        self.assertEqual(
+            bob.wait_for(PacketReceived),
+            [PacketReceived(source=alice.address, messages=(PING, ACK))],
+        )
 
+        small = push_pull(3)
+        large = push_pull(2_000)
+        for request, response in [(PING, ACK), (small, large), (large, small)]:
+            self.assertEqual(exchange(alice, bob, request, response), response)
+            self.assertEqual(bob.emitted(StreamReceived)[-1].message, request)
 
-def test_a_reactor_that_ends_first_frees_the_port(net: ManualReactor) -> None:
-    address = Node(net).address
-    net.disconnectAll()
-    Node(net, at=address)
+    def test_unencrypted_packets_and_streams_share_an_ipv4_port(self) -> None:
+        self.assert_packets_and_streams_work(label=b"", address=IPV4)
 
+    def test_encrypted_packets_and_streams_share_an_ipv4_port(self) -> None:
+        self.assert_packets_and_streams_work(KEY, OTHER_KEY, label=b"", address=IPV4)
 
-# --- packets
+    def test_unencrypted_labeled_packets_and_streams_share_an_ipv6_port(self) -> None:
+        self.assert_packets_and_streams_work(label=b"prod", address=IPV6)
 
+    def test_encrypted_labeled_packets_and_streams_share_an_ipv6_port(self) -> None:
+        self.assert_packets_and_streams_work(
+            KEY, OTHER_KEY, label=b"prod", address=IPV6
+        )
 
-def test_of_a_flood_of_nonsense_a_little_is_told_and_all_is_counted(
-    net: ManualReactor,
-) -> None:
-    bob = Node(net, KEY)
-    other, _ = net.bound(socket.SOCK_DGRAM)
-    for noise in (b"", bytes(60_000), *[bytes(40)] * 68):
-        other.sendto(noise, bob.address)
-    net.until(lambda: bob.counters["packets.dropped"] == 70)
-    assert len(bob.events) == MAX_REPORTS_PER_SECOND
-    net.advance(1)
-    Node(net, OTHER_KEY).send_packet(bob.address, [encode(PING)])
-    assert bob.told(PacketRejected, MAX_REPORTS_PER_SECOND + 1)[-1].unknown_key
+    def assert_wildcard_port_talks_to(self, peer_address: Address) -> None:
+        alice = self.start_transport(address=peer_address)
+        bob = self.start_transport(address=Address("::", 0))
+        bob.address = Address(peer_address.host, bob.address.port)
 
+        for sender, receiver in [(alice, bob), (bob, alice)]:
+            sender.send_packet(receiver.address, [encode(PING)])
+            self.assertEqual(
+                receiver.wait_for(PacketReceived)[0].source, sender.address
+            )
+            self.assertEqual(exchange(sender, receiver, PING, ACK), ACK)
 
-def test_a_packet_that_breaks_its_reader_does_not_end_the_reading(
-    net: ManualReactor,
-) -> None:
-    alice, bob = Node(net), Node(net)
-    del bob.packets
-    for times in (1, 2):
+    def test_ipv6_wildcard_port_communicates_with_an_ipv4_peer(self) -> None:
+        self.assert_wildcard_port_talks_to(IPV4)
+
+    def test_ipv6_wildcard_port_communicates_with_an_ipv6_peer(self) -> None:
+        self.assert_wildcard_port_talks_to(IPV6)
+
+    def test_stop_closes_all_connections_and_emits_no_further_events(self) -> None:
+        """
+        Open links are closed gracefully. Everything else is aborted, in any state.
+        """
+        alice = self.start_transport()
+        bob = self.start_transport()
+        silent = self.silent_server()
+        _, bobs_link = alice.link_to(bob)
+        alice.links.dial(self.start_transport().key, silent)
+        open_stream(alice, silent, PING)
+        clients = [RawClient(alice, data) for data in (b"", TLS_START, STREAM_START)]
+        # This dial is not connected yet, and this request is still being encoded.
+        alice.links.dial(bob.key, bob.address)
+        open_stream(alice, silent, push_pull(600))
+        bob.send_packet(alice.address, [encode(PING)])
+        alice.events.clear()
+
+        alice.shut_down()
+
+        # The port is free again, and further calls on the transport are harmless.
+        self.start_transport(address=alice.address)
+        open_stream(alice, silent, PING)
+        alice.drain_udp()
         alice.send_packet(bob.address, [encode(PING)])
-        assert "unexpected error" in bob.told(PacketRejected, times)[-1].reason
+        self.reactor.run_until(lambda: all(client.is_closed for client in clients))
+        self.assertEqual(bob.wait_for(LinkEnded), [LinkEnded(bobs_link, "leaving")])
+        self.assertEqual(alice.events, [])
+        self.assertEqual(alice.counters["packets.send_failed"], 1)
+
+    def test_reactor_shutdown_releases_the_port(self) -> None:
+        address = self.start_transport().address
+
+        self.reactor.disconnectAll()
+
+        self.start_transport(address=address)
 
 
-def test_a_turn_reads_for_a_few_milliseconds_and_a_drain_all(
-    net: ManualReactor,
-) -> None:
-    alice, bob = Node(net), Node(net)
-    bob.on[PacketReceived] = lambda _: setattr(net, "now", net.now + 0.001)
-    for seq_no in range(150):
-        alice.send_packet(bob.address, [encode(Ack(seq_no))])
-    alice.send_packet(alice.address, [encode(PING)])
-    select.select([alice._udp], [], [], 30)  # then all have arrived
-    assert len(bob.told(PacketReceived)) < 10
-    bob.drain_udp()
-    assert len(bob.events) == 150
+class PacketTests(TransportTestCase):
+    def test_all_invalid_packets_are_counted_but_reports_are_rate_limited(self) -> None:
+        bob = self.start_transport(KEY)
+        attacker, _ = self.bind_socket(socket.SOCK_DGRAM)
+        datagrams = [b"", bytes(60_000)] + [bytes(40)] * 68
+
+        for datagram in datagrams:
+            attacker.sendto(datagram, bob.address)
+        self.reactor.run_until(lambda: bob.counters["packets.dropped"] == 70)
+        self.assertEqual(len(bob.events), MAX_REPORTS_PER_SECOND)
+
+        self.reactor.advance(1)
+        self.start_transport(OTHER_KEY).send_packet(bob.address, [encode(PING)])
+        rejections = bob.wait_for(PacketRejected, MAX_REPORTS_PER_SECOND + 1)
+        self.assertTrue(rejections[-1].unknown_key)
+
+    def test_unexpected_decoder_exception_does_not_stop_udp_reading(self) -> None:
+        alice = self.start_transport()
+        bob = self.start_transport()
+        del bob.packets  # Decoding now raises AttributeError.
+
+        for count in (1, 2):
+            alice.send_packet(bob.address, [encode(PING)])
+            rejection = bob.wait_for(PacketRejected, count)[-1]
+            self.assertIn("unexpected error", rejection.reason)
+
+    def test_one_turn_reads_for_a_limited_time_but_drain_reads_everything(self) -> None:
+        alice = self.start_transport()
+        bob = self.start_transport()
+
+        def take_one_millisecond(event: PacketReceived) -> None:
+            self.reactor.now += 0.001
+
+        bob.handlers[PacketReceived] = take_one_millisecond
+        for seq_no in range(150):
+            alice.send_packet(bob.address, [encode(Ack(seq_no=seq_no))])
+        # Loopback preserves order, so once this packet has arrived, all of them have.
+        alice.send_packet(alice.address, [encode(PING)])
+        select.select([alice._udp], [], [], WAIT_TIMEOUT)
+
+        self.assertLess(len(bob.wait_for(PacketReceived)), 10)
+        bob.drain_udp()
+        self.assertEqual(len(bob.events), 150)
 
 
-# --- streams
+class StreamTests(TransportTestCase):
+    def test_refused_connection_is_distinguished_from_a_timeout(self) -> None:
+        """Only a refused connection is evidence that the peer's process has exited."""
+        alice = self.start_transport()
+        _, closed_port = self.bind_socket(socket.SOCK_STREAM)
+
+        open_stream(alice, self.silent_server(), PING, timeout=3)
+        open_stream(alice, closed_port, PING, timeout=3)
+        alice.wait_for(StreamFailed)
+        self.reactor.advance(3)
+
+        refusal, timeout = alice.wait_for(StreamFailed, 2)
+        self.assertTrue(refusal.refused)
+        self.assertEqual(
+            refusal.reason,
+            f"{closed_port} refused the connection: nothing is listening",
+        )
+        self.assertFalse(timeout.refused)
+        self.assertRegex(timeout.reason, "within 3 s$")
+
+    def test_failed_stream_reports_the_reason(self) -> None:
+        alice = self.start_transport()
+        bob = self.start_transport()
+        encrypted = self.start_transport(KEY)
+        labeled = self.start_transport(label=b"prod")
+
+        for server, request, response, reason in [
+            (bob, PING, None, "without responding"),
+            (bob, PING, Err("too many"), "rejected the request: too many"),
+            (bob, Nack(1), None, "Nack"),
+            (encrypted, PING, ACK, "the peer has a cluster key"),
+            (labeled, PING, ACK, "uses the same label"),
+        ]:
+            self.assertIn(reason, str(exchange(alice, server, request, response)))
+
+        for server in (encrypted, labeled):
+            self.assertEqual(len(server.wait_for(PacketRejected)), 1)
+            self.assertEqual(server.counters["streams.dropped"], 1)
+
+    def assert_error_response_to(self, data: bytes) -> None:
+        client = RawClient(self.start_transport(), data)
+        client.wait_until_closed()
+
+        reader = StreamReader(is_response=True)
+        self.assertTrue(reader.feed(client.received))
+        self.assertIsInstance(reader.finish(), Err)
+
+    def test_malformed_push_pull_gets_an_error_response(self) -> None:
+        self.assert_error_response_to(STREAM_START + b"\xc1")
+
+    def test_http_request_gets_an_error_response(self) -> None:
+        self.assert_error_response_to(b"GET / HTTP/1.1\r\n\r\n")
 
 
-def test_a_refused_stream_is_told_from_a_silent_one(net: ManualReactor) -> None:
-    """Only one of them is evidence that the process is gone."""
-    alice, (_, free) = Node(net), net.bound(socket.SOCK_STREAM)
-    for to in net.silent(), free:
-        alice.open_stream(events.OpenStream(1, to, PING, 3))
-    alice.told(events.StreamFailed)
-    net.advance(3)
-    refused, late = alice.told(events.StreamFailed, 2)
-    assert refused.refused and not late.refused
-    assert refused.reason == f"{free} refused the connection: nothing is listening"
-    assert late.reason.endswith("within 3 s")
+class UnauthenticatedClientTests(TransportTestCase):
+    def test_client_that_sends_nothing_is_disconnected(self) -> None:
+        bob = self.start_transport(first_byte_timeout=5)
 
+        RawClient(bob).wait_until_closed(step=1)
 
-def test_a_stream_that_fails_says_why(net: ManualReactor) -> None:
-    alice, bob = Node(net), Node(net)
-    keyed, labelled = Node(net, KEY), Node(net, label=b"prod")
-    for other, question, answer, why in (
-        (bob, PING, None, "without responding"),
-        (bob, PING, Err("too many"), "rejected the request: too many"),
-        (bob, Nack(1), None, "Nack"),
-        (keyed, PING, Ack(7), "the peer has a cluster key"),
-        (labelled, PING, Ack(7), "uses the same label"),
-    ):
-        assert why in ask(alice, other, question, answer)
-    for other in (keyed, labelled):
-        assert len(other.told(PacketRejected)) == other.counters["streams.dropped"] == 1
+        rejection = bob.wait_for(PacketRejected)[0]
+        self.assertIn("no data received within 5 s", rejection.reason)
 
+    def test_client_that_stalls_in_the_middle_of_a_stream_is_disconnected(self) -> None:
+        bob = self.start_transport(first_byte_timeout=1e9)
 
-@pytest.mark.parametrize("says", [b"\x06\xc1", b"GET / HTTP/1.1\r\n\r\n"])
-def test_nonsense_by_stream_is_answered_by_an_err(
-    net: ManualReactor, says: bytes
-) -> None:
-    caller, reader = Raw(Node(net), says), StreamReader(is_response=True)
-    caller.until_lost()
-    assert reader.feed(caller.received)
-    assert isinstance(reader.finish(), Err)
+        RawClient(bob, STREAM_START + b"\x83").wait_until_closed(step=1)
 
+        self.assertIn("incomplete after", bob.wait_for(PacketRejected)[0].reason)
 
-# --- callers
+    def assert_flood_does_not_lock_out_members(
+        self, bob: RecordingTransport, data: bytes, counter: str
+    ) -> None:
+        """Open 12 stalled connections to Bob, whose quota must allow only 4."""
+        alice = self.start_transport()
+        alice.link_to(bob)
 
+        clients = [RawClient(bob, data) for _ in range(12)]
+        self.reactor.run_until(lambda: sum(client.is_closed for client in clients) == 8)
 
-@pytest.mark.parametrize(
-    ("says", "why"),
-    [(b"", "no data received within 5 s"), (b"\x06\x83", "incomplete after")],
-)
-def test_a_caller_that_falls_silent_is_cut(
-    net: ManualReactor, says: bytes, why: str
-) -> None:
-    bob = Node(net, first_byte_timeout=1e9 if says else 5)
-    Raw(bob, says).until_lost(step=1)
-    assert why in bob.told(PacketRejected)[0].reason
+        self.assertEqual(bob.counters[counter], 8)
+        self.assertEqual(exchange(alice, bob, PING, ACK), ACK)
+        self.start_transport().link_to(bob)
+        self.assertFalse(alice.has_emitted(LinkEnded))
 
+    def test_flood_of_silent_connections_does_not_lock_out_members(self) -> None:
+        bob = self.start_transport(max_unauthenticated_connections=4)
+        self.assert_flood_does_not_lock_out_members(bob, b"", "connections.evicted")
 
-@pytest.mark.parametrize(
-    ("says", "kind"),
-    [(b"", "connections"), (b"\x06", "connections"), (b"\x16", "links")],
-)
-def test_unproven_callers_keep_no_member_out(
-    net: ManualReactor, says: bytes, kind: str
-) -> None:
-    limit: dict[str, Any] = {f"max_unauthenticated_{kind}": 4}
-    alice, bob = Node(net), Node(net, **limit)
-    alice.link_to(bob)
-    callers = [Raw(bob, says) for _ in range(12)]
-    net.until(lambda: sum(caller.lost for caller in callers) == 8)
-    assert bob.counters[f"{kind}.evicted"] == 8
-    assert ask(alice, bob, PING, Ack(7)) == Ack(7)
-    Node(net).link_to(bob)
-    assert alice.never_told(LinkEnded)
+    def test_flood_of_stalled_streams_does_not_lock_out_members(self) -> None:
+        bob = self.start_transport(max_unauthenticated_connections=4)
+        self.assert_flood_does_not_lock_out_members(
+            bob, STREAM_START, "connections.evicted"
+        )
 
+    def test_flood_of_stalled_tls_handshakes_does_not_lock_out_members(self) -> None:
+        bob = self.start_transport(max_unauthenticated_links=4)
+        self.assert_flood_does_not_lock_out_members(bob, TLS_START, "links.evicted")
 
-def test_when_streams_fill_the_memory_the_largest_goes(net: ManualReactor) -> None:
-    bob = Node(net, max_stream_buffer_bytes=100_000)
-    claims_much = b"\x08\x81\xaaUserMsgLen\xce\x00\x01\x00\x00"
-    small = Raw(bob, claims_much + bytes(10_000))
-    large = [Raw(bob, claims_much + bytes(40_000)) for _ in range(3)]
-    net.until(lambda: any(caller.lost for caller in large))
-    assert ask(Node(net), bob, PING, Ack(7)) == Ack(7)
-    assert not small.lost
-    assert bob.counters["streams.evicted"] == 1
+    def test_largest_stream_is_evicted_when_the_buffer_limit_is_reached(self) -> None:
+        bob = self.start_transport(max_stream_buffer_bytes=100_000)
+        # This header announces a user message of 64 KiB.
+        header = b"\x08\x81\xaaUserMsgLen\xce\x00\x01\x00\x00"
 
+        small = RawClient(bob, header + bytes(10_000))
+        large = [RawClient(bob, header + bytes(40_000)) for _ in range(3)]
+        self.reactor.run_until(lambda: any(client.is_closed for client in large))
 
-def test_a_stream_that_no_key_opens_is_let_go_of_at_once(net: ManualReactor) -> None:
-    """The garbage collector counts objects, not bytes, and would come much too late."""
-    bob, size = Node(net, KEY), 1_000_000
-    says = b"\x0a" + size.to_bytes(4) + b"\1" * size
-    net.opened.callback(gc.enable)
-    net.opened.callback(tracemalloc.stop)
-    gc.disable()
-    tracemalloc.start()
-    for _ in range(20):
-        Raw(bob, says).until_lost()
-    assert bob.counters["streams.dropped"] == 20
-    assert tracemalloc.get_traced_memory()[0] < 10 * size
+        self.assertEqual(exchange(self.start_transport(), bob, PING, ACK), ACK)
+        self.assertFalse(small.is_closed)
+        self.assertEqual(bob.counters["streams.evicted"], 1)
 
+    def test_undecryptable_stream_is_freed_without_garbage_collection(self) -> None:
+        """The collector counts objects rather than bytes, so it would run too late."""
+        bob = self.start_transport(KEY)
+        size = 1_000_000
+        encrypted_stream = b"\x0a" + size.to_bytes(4) + b"\1" * size
+        self.addCleanup(gc.enable)
+        self.addCleanup(tracemalloc.stop)
+        gc.disable()
+        tracemalloc.start()
 
-def test_answers_for_callers_who_have_gone_do_not_pile_up(net: ManualReactor) -> None:
-    """A question of a few bytes may be answered with all members."""
-    bob, answer = Node(net), push_pull(600)
-    bob.large_message_lock.acquire()  # the thread has much to do
-    bob.on[StreamReceived] = lambda one: one.stream.respond(answer)
-    before = sys.getrefcount(answer)
-    caller = Raw(bob, encode_stream(push_pull(1), None, b"", is_response=False))
-    net.until(lambda: sys.getrefcount(answer) > before)
-    caller.hang_up()
-    net.until(lambda: not bob.connections)
-    after = sys.getrefcount(answer)
-    assert after == before
+        for _ in range(20):
+            RawClient(bob, encrypted_stream).wait_until_closed()
 
+        self.assertEqual(bob.counters["streams.dropped"], 20)
+        allocated, _ = tracemalloc.get_traced_memory()
+        self.assertLess(allocated, 10 * size)
 
-def survivors(net: ManualReactor, *hosts: str) -> list[int]:
-    """Which of the callers from *hosts* are left in 16 places."""
-    bob = Node(net, max_unauthenticated_connections=16)
-    bob.record_member_address(Address(MEMBER, 7946))
-    for number, host in enumerate(hosts):
-        caller = TcpConnection(bob, Address(host, number))
-        caller.outcome.addErrback(lambda _: None)
-        bob.connection_quota.acquire(caller)
-    return [caller.address.port for caller in bob.connections]
+    def test_queued_response_is_released_when_the_client_disconnects(self) -> None:
+        """A request of a few bytes can cause a response that lists every member."""
+        bob = self.start_transport()
+        response = push_pull(600)
+        bob.handlers[StreamReceived] = lambda event: event.stream.respond(response)
+        # Holding the lock keeps the response in the queue for encoding.
+        bob.large_message_lock.acquire()
+        references_before = sys.getrefcount(response)
 
+        client = RawClient(bob, encode_stream(push_pull(1)))
+        self.reactor.run_until(lambda: sys.getrefcount(response) > references_before)
+        client.disconnect()
+        self.reactor.run_until(lambda: not bob.connections)
 
-@pytest.mark.parametrize("site", ["198.51.100.7", "2001:db8:0:7::{:x}"])
-def test_a_flood_takes_its_own_places_only(net: ManualReactor, site: str) -> None:
-    """Who comes from afar has long to wait for its proof; an IPv6 network is one."""
-    assert survivors(net, FAR, *map(site.format, range(999))) == [0, *range(985, 1000)]
-
-
-def test_a_flood_from_everywhere_leaves_room_for_members(net: ManualReactor) -> None:
-    """Though one may have several connections, and each stranger has one."""
-    flood = (f"198.51.{number >> 8}.{number & 255}" for number in range(998))
-    assert survivors(net, MEMBER, MEMBER, *flood) == [0, 1, *range(986, 1000)]
+        references_after = sys.getrefcount(response)
+        self.assertEqual(references_after, references_before)

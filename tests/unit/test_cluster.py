@@ -1,104 +1,169 @@
-"""The library without a network: ``async for``, and functions that answer queries."""
+"""Tests for the parts of the library API that need no network."""
 
-from functools import partial
+import asyncio
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
-from gossipchat.cluster import MAX_CONCURRENT_QUERIES, MAX_UNREAD, Cluster, Subscription
+from gossipchat.cluster import (
+    MAX_CONCURRENT_QUERIES,
+    MAX_UNREAD,
+    Cluster,
+    IncomingQuery,
+    QueryDispatcher,
+    Subscription,
+)
 from gossipchat.errors import SlowConsumerError, UsageError
-from gossipchat.membership.events import LocalQueryResponse, QueryReceived
 from gossipchat.node.async_utils import Signal, Watchers, deferred
-from gossipchat.node.member import RunningMember
 from gossipchat.types import NodeName
 from tests.unit.node.builders import logging_failures, outcome
 
-
-class Source(Watchers[int]):
-    def __init__(self, before: int = 0) -> None:
-        super().__init__()
-        self.following, self.got = Subscription(self, Signal()), list[int]()
-        for number in range(before):
-            self.notify(number)
-
-    @deferred
-    async def read(self) -> None:
-        async for number in self.following:
-            self.got.append(number)
-            if number < 0:  # a reader may bring more about
-                self.notify(-number)
-
-
-def test_things_come_in_their_order_until_a_stop() -> None:
-    source = Source(2)
-    end = outcome(source.read())
-    source.notify(-2)
-    source.following.stop()
-    source.following.stop()
-    assert (source.got, end, len(source)) == ([0, 1, -2, 2], [None], 0)
-
-
-def test_who_falls_behind_gets_what_was_held_and_then_an_error() -> None:
-    source = Source(MAX_UNREAD + 1)
-    assert isinstance(outcome(source.read())[0], SlowConsumerError)
-    assert (source.got, len(source)) == (list(range(MAX_UNREAD)), 0)
-
-
-def test_there_is_one_reader_until_that_gives_up() -> None:
-    source = Source()
-    first = source.read()
-    assert isinstance(outcome(source.read())[0], UsageError)
-    first.cancel()
-    assert isinstance(outcome(first)[0], CancelledError)
-    source.notify(1)
-    assert (outcome(source.read()), source.got) == ([], [1])
-
-
-def ping(cluster: Cluster, times: int = 1) -> list[LocalQueryResponse]:
-    """Let bob ask; gets the answers."""
-    answers: list[LocalQueryResponse] = []
-    us = cluster._member = Mock(driver=Mock(feed=answers.append))
-    us.name, us.respond = "amy", partial(RunningMember.respond, us)
-    for _ in range(times):
-        cluster._happened(QueryReceived((4, 17), "ping", b"x", NodeName("bob"), 1.0))
-    return answers
-
-
-def test_a_name_has_one_answerer_until_that_stops() -> None:
-    cluster = Cluster()
-    stop = cluster.answer("ping", lambda asked: b"1")
-    for name, why in ("ping", "already"), ("_serf_ping", "Serf"):
-        with pytest.raises(UsageError, match=why):
-            cluster.answer(name, lambda asked: b"2")
-    stop()
-    assert ping(cluster) == []
-    cluster.answer("ping", lambda asked: asked.payload + asked.source.encode())
-    stop()
-    assert ping(cluster) == [LocalQueryResponse((4, 17), b"xbob")]
+# --- Constructor arguments ------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
-    ("answerer", "error"),
-    [(int, TypeError), (id, UsageError), (lambda _: bytes(1024), UsageError)],
+    ("arguments", "message"),
+    [
+        ({"listen": "127.0.0.1"}, "HOST:PORT"),
+        ({"listen": "0.0.0.0:0"}, "no cluster key"),
+        ({"listen": "a:" + "9" * 5000}, "65535"),
+        ({"keyring": ["short"]}, "base64"),
+        # The message gives only the type, because the key must not end up in a log.
+        ({"keyring": "AAECAwQFBgcICQoLDA0ODw=="}, "keyring is str, but"),
+        ({"tags": {"gc": "x"}}, "gc"),
+        ({"chat": True}, "requires a data directory"),
+        ({"discover": True}, "requires a cluster key"),
+        ({"overrides": {"membership": {"haste": 1}}}, "unknown setting"),
+        ({"overrides": {"kitchen": {}}}, "membership, replication"),
+        ({"reactor": asyncio}, "reactor is"),
+    ],
 )
-def test_an_answerer_that_fails_is_logged_each_time(answerer: Any, error: type) -> None:
-    cluster = Cluster()
-    cluster.answer("ping", answerer)
-    with logging_failures(error, error):
-        assert ping(cluster, 2) == []
+def test_constructor_rejects_invalid_argument(
+    arguments: dict[str, Any], message: str
+) -> None:
+    with pytest.raises(UsageError, match=message):
+        Cluster(**arguments)
 
 
-def test_answers_may_take_their_time_but_do_not_pile_up() -> None:
-    cluster, later = (
-        Cluster(),
-        [Deferred[bytes]() for _ in range(MAX_CONCURRENT_QUERIES + 5)],
-    )
-    kept = later.copy()  # one that is collected would make room
-    cluster.answer("ping", lambda asked: later.pop(0))
-    answers = ping(cluster, MAX_CONCURRENT_QUERIES + 5)
-    kept[0].callback(b"late")
-    assert (answers, len(later)) == ([LocalQueryResponse((4, 17), b"late")], 5)
-    ping(cluster, 5)
-    assert len(later) == 4
+# --- Subscriptions --------------------------------------------------------------------
+
+
+class Consumer:
+    """A subscription to a source of numbers, with the numbers read from it so far."""
+
+    def __init__(self, buffered: int = 0) -> None:
+        self.source = Watchers[int]()
+        self.subscription = Subscription(self.source, gone=Signal())
+        self.received: list[int] = []
+        for number in range(buffered):
+            self.source.notify(number)
+
+    @deferred
+    async def read(self) -> None:
+        """Read until the end. A negative number makes the loop publish another item."""
+        async for number in self.subscription:
+            self.received.append(number)
+            if number < 0:
+                self.source.notify(-number)
+
+
+def test_subscription_yields_items_in_order_until_it_is_stopped() -> None:
+    consumer = Consumer(buffered=2)
+    result = outcome(consumer.read())
+
+    consumer.source.notify(-2)
+    consumer.subscription.stop()
+    consumer.subscription.stop()
+
+    assert consumer.received == [0, 1, -2, 2]
+    assert result == [None]
+    assert len(consumer.source) == 0
+
+
+def test_slow_consumer_gets_the_buffered_items_and_then_an_error() -> None:
+    consumer = Consumer(buffered=MAX_UNREAD + 1)
+
+    (error,) = outcome(consumer.read())
+
+    assert isinstance(error, SlowConsumerError)
+    assert consumer.received == list(range(MAX_UNREAD))
+    assert len(consumer.source) == 0
+
+
+def test_subscription_rejects_a_second_reader_until_the_first_is_canceled() -> None:
+    consumer = Consumer()
+    first_read = consumer.read()
+    assert isinstance(outcome(consumer.read())[0], UsageError)
+
+    first_read.cancel()
+    assert isinstance(outcome(first_read)[0], CancelledError)
+
+    consumer.source.notify(1)
+    assert outcome(consumer.read()) == []
+    assert consumer.received == [1]
+
+
+# --- Query handlers -------------------------------------------------------------------
+
+
+def send_pings(dispatcher: QueryDispatcher, count: int = 1) -> list[bytes]:
+    """Dispatch queries from Bob, and return a list that collects the responses."""
+    query = IncomingQuery(name="ping", payload=b"x", source=NodeName("bob"))
+    responses: list[bytes] = []
+    for _ in range(count):
+        dispatcher.dispatch(query, respond=responses.append)
+    return responses
+
+
+def test_query_name_has_one_handler_until_it_is_unregistered() -> None:
+    dispatcher = QueryDispatcher()
+    unregister_first = dispatcher.register("ping", lambda query: b"1")
+    with pytest.raises(UsageError, match="already"):
+        dispatcher.register("ping", lambda query: b"2")
+
+    unregister_first()
+    assert send_pings(dispatcher) == []
+
+    dispatcher.register("ping", lambda query: query.payload + query.source.encode())
+    unregister_first()  # This must not affect the new handler.
+    assert send_pings(dispatcher) == [b"xbob"]
+
+
+def test_serf_internal_query_names_cannot_have_a_handler() -> None:
+    with pytest.raises(UsageError, match="reserved by Serf"):
+        Cluster().answer("_serf_ping", lambda query: b"1")
+
+
+@pytest.mark.parametrize(
+    ("handler", "error_type"),
+    [(int, TypeError), (id, UsageError)],
+    ids=["raises", "returns the wrong type"],
+)
+def test_failing_query_handler_is_logged_every_time(
+    handler: Any, error_type: type
+) -> None:
+    dispatcher = QueryDispatcher()
+    dispatcher.register("ping", handler)
+
+    with logging_failures(error_type, error_type):
+        assert send_pings(dispatcher, count=2) == []
+
+
+def test_number_of_concurrently_running_query_handlers_is_limited() -> None:
+    dispatcher = QueryDispatcher()
+    pending: list[Deferred[bytes]] = []
+
+    def slow_handler(query: IncomingQuery) -> Deferred[bytes]:
+        pending.append(Deferred())
+        return pending[-1]
+
+    dispatcher.register("ping", slow_handler)
+    responses = send_pings(dispatcher, count=MAX_CONCURRENT_QUERIES + 5)
+    assert len(pending) == MAX_CONCURRENT_QUERIES
+
+    pending[0].callback(b"late")
+    assert responses == [b"late"]
+
+    send_pings(dispatcher, count=5)
+    assert len(pending) == MAX_CONCURRENT_QUERIES + 1

@@ -1,0 +1,23 @@
+"""Tests for the transport's error messages."""
+
+import errno
+import os
+
+import pytest
+
+from gossipchat.net.transport import listen_error
+from gossipchat.types import Address
+
+
+@pytest.mark.parametrize(
+    ("code", "advice"),
+    [
+        (errno.EACCES, "choose a port above 1023"),
+        (errno.EADDRNOTAVAIL, "choose a local address, or 0.0.0.0 for all interfaces,"),
+        (errno.EMFILE, "192.0.2.1:80: Too many open files; choose another address"),
+    ],
+)
+def test_listen_error_suggests_a_fix(code: int, advice: str) -> None:
+    error = listen_error(Address("192.0.2.1", 80), OSError(code, os.strerror(code)))
+
+    assert f"{advice} with --listen HOST:PORT" in str(error)
