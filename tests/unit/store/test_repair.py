@@ -152,7 +152,10 @@ def test_what_is_older_or_makes_no_sense_is_set_aside_and_read(
     nonsense = "sql = 'CREATE ' || CAST(x'afaf' AS TEXT) WHERE name = 'rooms'"
     run, found = kept.write("2"), kept.restart(f"UPDATE sqlite_schema SET {nonsense}")
     assert (left_in(found.salvage_from), kept.texts()) == ([run], [])
-    assert f"is corrupt and has been moved to {found.salvage_from}" in found.recovery_notice
+    assert (
+        f"is corrupt and has been moved to {found.salvage_from}"
+        in found.recovery_notice
+    )
 
 
 def test_nonsense_about_members_keeps_nothing_else_from_being_read(
