@@ -1,8 +1,9 @@
 """
-Clusters of whole peers that know each other, and what was thought and shown in them.
+Helpers for building simulated clusters and inspecting what happened in them.
 
-``GOSSIPCHAT_SEED=17 pytest …`` replays one seed, ``GOSSIPCHAT_SEEDS=200 pytest …``
-plays so many: few gate a change, for ``test_disasters`` plays a hundred.
+Most tests run with only a few seeds, because ``scenarios/test_scenarios.py`` already
+covers a hundred. Set ``GOSSIPCHAT_SEED=17`` to run a single seed, or
+``GOSSIPCHAT_SEEDS=200`` to run seeds 0 to 199.
 """
 
 import os
@@ -16,74 +17,102 @@ import pytest
 from gossipchat.membership.events import MemberChanged, Status
 from simulator.cluster import SimulatedCluster, SimulatedNode
 
-ALIVE, SUSPECT, DEAD, LEFT = Status.ALIVE, Status.SUSPECT, Status.DEAD, Status.LEFT
+ALIVE = Status.ALIVE
+SUSPECT = Status.SUSPECT
+DEAD = Status.DEAD
+LEFT = Status.LEFT
 
 
-def seeds(most: int) -> pytest.MarkDecorator:
-    """A test gets ``seed`` 0 to *most* - 1, unless the environment asks for others."""
-    one = os.environ.get("GOSSIPCHAT_SEED")
-    many = int(os.environ.get("GOSSIPCHAT_SEEDS", most))
-    return pytest.mark.parametrize("seed", [int(one)] if one else range(many))
+def seeds(default_count: int) -> pytest.MarkDecorator:
+    """Parametrize a test with the first few seeds, or those set in the environment."""
+    single_seed = os.environ.get("GOSSIPCHAT_SEED")
+    if single_seed:
+        return pytest.mark.parametrize("seed", [int(single_seed)])
+    count = int(os.environ.get("GOSSIPCHAT_SEEDS", default_count))
+    return pytest.mark.parametrize("seed", range(count))
 
 
 def start_cluster(
     seed: int, size: int = 8, timeout: float = 10, **settings: Any
 ) -> SimulatedCluster:
-    """``n0``, ``n1`` …, who have joined by the first of them *within* some seconds."""
-    world = SimulatedCluster(seed, **settings)
-    world.start_all(size)
-    assert world.run_until(world.membership_converged, timeout)
-    return world
-
-
-def members_reported_as(
-    world: SimulatedCluster, status: Status, since: float = 0.0
-) -> set[str]:
-    """Whom anybody has held to be *status* after *since*."""
-    members = [
-        told.member for _, _, told in world.notifications_of(MemberChanged, since)
-    ]
-    return {member.name for member in members if member.status is status}
-
-
-def owns_its_name(node: SimulatedNode, among: Iterable[SimulatedNode] = ()) -> bool:
-    """Whether its name means *node*, alive, to those or else to all who live."""
-    held = [one.member(node.name) for one in among or node.cluster.running_nodes]
-    return all(m and (m.address, m.status) == (node.address, ALIVE) for m in held)
-
-
-def delivered_texts(node: SimulatedNode) -> list[str]:
-    """What *node* has shown, in order of arrival."""
-    return [line.text for line in node.delivered if line.room is not None]
-
-
-def stored_texts(node: SimulatedNode) -> list[str]:
-    """The texts on its disk, sorted."""
-    return sorted(text for _, text in node.history())
-
-
-def no_duplicate_deliveries(world: SimulatedCluster) -> bool:
-    """No node has shown an entry twice, in all its lives (promise 4)."""
-    nodes = world.nodes.values()
-    return all(
-        len({x.id for x in node.delivered}) == len(node.delivered) for node in nodes
-    )
+    """Start nodes ``n0``, ``n1`` and so on, and wait for membership to converge."""
+    cluster = SimulatedCluster(seed, **settings)
+    cluster.start_all(size)
+    assert cluster.run_until(cluster.membership_converged, timeout)
+    return cluster
 
 
 def send_messages(
-    world: SimulatedCluster,
+    cluster: SimulatedCluster,
     names: Iterable[str],
     count: int,
     interval: float = 0.02,
     length: int = 0,
 ) -> None:
-    """Each of *names* says so many lines, in turns, of *length* characters at least."""
+    """Make the nodes take turns sending ``count`` messages each, padded to a length."""
     for number, name in product(range(count), names):
-        world.say(name, f"{number} of {name}".ljust(length, "."), request_id=object())
-        world.run(interval)
+        text = f"{number} of {name}".ljust(length, ".")
+        cluster.say(name, text, request_id=object())
+        cluster.run(interval)
+
+
+def members_reported_as(
+    cluster: SimulatedCluster, status: Status, since: float = 0.0
+) -> set[str]:
+    """Return the members that any node has marked with a status since a given time."""
+    return {
+        change.member.name
+        for _, _, change in cluster.notifications_of(MemberChanged, since)
+        if change.member.status is status
+    }
+
+
+def nodes_notified_of(cluster: SimulatedCluster, kind: type) -> set[str]:
+    """Return the names of the nodes that have emitted a notification of a given type."""
+    return {name for _, name, event in cluster.notifications if isinstance(event, kind)}
+
+
+def owns_its_name(node: SimulatedNode, among: Iterable[SimulatedNode] = ()) -> bool:
+    """
+    Return whether a node's name is listed as alive at that node's address.
+
+    This checks the member lists of the given nodes, or by default of all running nodes.
+    """
+    for observer in among or node.cluster.running_nodes:
+        member = observer.member(node.name)
+        if (
+            member is None
+            or member.address != node.address
+            or member.status is not ALIVE
+        ):
+            return False
+    return True
+
+
+def delivered_texts(node: SimulatedNode) -> list[str]:
+    """Return the texts that a node has delivered to its users, in order."""
+    return [message.text for message in node.delivered if message.room is not None]
+
+
+def stored_texts(node: SimulatedNode) -> list[str]:
+    """Return the texts on a node's disk, sorted alphabetically."""
+    return sorted(text for _, text in node.history())
+
+
+def all_delivered(cluster: SimulatedCluster, count: int) -> bool:
+    """Return whether every running node has delivered exactly ``count`` messages."""
+    return all(len(delivered_texts(node)) == count for node in cluster.running_nodes)
+
+
+def no_duplicate_deliveries(cluster: SimulatedCluster) -> bool:
+    """Return whether no node has delivered a message twice, even across restarts."""
+    return all(
+        len({message.id for message in node.delivered}) == len(node.delivered)
+        for node in cluster.nodes.values()
+    )
 
 
 def duplicate_ratio(nodes: Iterable[SimulatedNode]) -> float:
-    """Runs that came and were known, for each one that was not."""
-    counts = sum((node.counters for node in nodes), Counter[str]())
-    return counts["batches.duplicate"] / counts["batches.accepted"]
+    """Return the number of duplicate batches received per new batch."""
+    totals = sum((node.counters for node in nodes), Counter[str]())
+    return totals["batches.duplicate"] / totals["batches.accepted"]

@@ -1,4 +1,4 @@
-"""Disks that are full, fail, are slow, lose power, rot, or keep less than others."""
+"""Test clusters with full, failing, slow or corrupt disks, power loss and retention."""
 
 from simulator.disk import SimulatedDisk, WriteBackDisk
 from tests.simulation.builders import (
@@ -12,145 +12,172 @@ from tests.simulation.builders import (
 
 
 @seeds(5)
-def test_what_cannot_be_kept_is_passed_on(seed: int) -> None:
-    """n0 and n2 hear each other through n1 alone, whose disk is full."""
-    world = start_cluster(seed, 3)
-    world.partition(["n0"], ["n2"])
-    world.run(20)
-    middle = world.nodes["n1"]
-    middle.disk.is_full = True
-    send_messages(world, ["n0"], 3, interval=0.5)
-    assert stored_texts(world.nodes["n2"]) == ["0 of n0", "1 of n0", "2 of n0"]
-    assert stored_texts(middle) == delivered_texts(middle) == []
-    world.say("n1", "mine")
-    world.run(1)
-    assert "full" in middle.refusals["mine"]
-    middle.disk.is_full = False
-    assert world.run_until(lambda: len(delivered_texts(middle)) == 3, 30)
-    world.say("n1", "room again")
-    assert world.run_until(
-        lambda: world.histories_match() and len(delivered_texts(middle)) == 4, 5
+def test_node_with_full_disk_forwards_messages_and_catches_up_later(seed: int) -> None:
+    """The only path from n0 to n2 goes through n1, whose disk is full."""
+    cluster = start_cluster(seed, size=3)
+    cluster.partition(["n0"], ["n2"])
+    cluster.run(20)
+    relay = cluster.nodes["n1"]
+    relay.disk.is_full = True
+
+    send_messages(cluster, ["n0"], 3, interval=0.5)
+    assert stored_texts(cluster.nodes["n2"]) == ["0 of n0", "1 of n0", "2 of n0"]
+    assert stored_texts(relay) == []
+    assert delivered_texts(relay) == []
+
+    cluster.say("n1", "refused")
+    cluster.run(1)
+    assert "full" in relay.refusals["refused"]
+
+    relay.disk.is_full = False
+    assert cluster.run_until(lambda: len(delivered_texts(relay)) == 3, timeout=30)
+    cluster.say("n1", "accepted")
+    assert cluster.run_until(
+        lambda: cluster.histories_match() and len(delivered_texts(relay)) == 4,
+        timeout=5,
     )
-    assert no_duplicate_deliveries(world)
+    assert no_duplicate_deliveries(cluster)
 
 
 @seeds(2)
-def test_a_disk_that_fails_holds_up_nobody_and_gives_all_later(seed: int) -> None:
-    """n1 alone has what n0 said, and can't read it when n2 and n3 ask."""
-    world = start_cluster(seed, 2)
+def test_failing_disk_does_not_block_others_and_serves_history_after_repair(
+    seed: int,
+) -> None:
+    """Only n1 has n0's messages, and it cannot read them when n2 and n3 join."""
+    cluster = start_cluster(seed, size=2)
     for number in range(30):
-        world.say("n0", f"line {number}")
-    sick = world.nodes["n1"]
-    assert world.run_until(lambda: len(sick.history()) == 30, 10)
-    world.crash("n0")
-    world.crash("n1")
-    world.start("n1")
-    sick.disk.is_failing = True
-    world.start("n2", ["n1"])
-    world.start("n3", ["n1"])
-    world.run(10)
-    world.say("n1", "mine")
-    world.say("n2", "theirs")
-    world.run(5)
-    assert sick.refusals["mine"] == "the disk fails"
-    assert stored_texts(world.nodes["n3"]) == ["theirs"]
-    sick.disk.is_failing = False
-    assert world.run_until(world.histories_match, 60)
-    assert len(world.nodes["n3"].history()) == 31
+        cluster.say("n0", f"message {number}")
+    faulty = cluster.nodes["n1"]
+    assert cluster.run_until(lambda: len(faulty.history()) == 30, timeout=10)
+    cluster.crash("n0")
+    cluster.crash("n1")
+    cluster.start("n1")
+    faulty.disk.is_failing = True
+
+    cluster.start("n2", seeds=["n1"])
+    cluster.start("n3", seeds=["n1"])
+    cluster.run(10)
+    cluster.say("n1", "from n1")
+    cluster.say("n2", "from n2")
+    cluster.run(5)
+    assert faulty.refusals["from n1"] == "the disk is failing"
+    assert stored_texts(cluster.nodes["n3"]) == ["from n2"]
+
+    faulty.disk.is_failing = False
+    assert cluster.run_until(cluster.histories_match, timeout=60)
+    assert len(cluster.nodes["n3"].history()) == 31
 
 
-def test_a_power_cut_takes_what_was_not_synced_and_it_comes_again() -> None:
-    """Own lines are synced; the last of others' may go, under numbers never reused."""
-    world = start_cluster(5, 3, disk_class=WriteBackDisk)
-    world.run(3)
-    node, lost = world.nodes["n1"], 0
+def test_unsynced_messages_lost_in_power_failure_are_fetched_again() -> None:
+    """
+    A node syncs its own messages, but it can lose recent ones from other nodes. When
+    those are fetched again, they get new arrival numbers.
+    """
+    cluster = start_cluster(5, size=3, disk_class=WriteBackDisk)
+    cluster.run(3)
+    node = cluster.nodes["n1"]
+    lost_count = 0
+
     for number in range(6):
-        world.say("n1", f"own {number}")
-        world.run(0.5)
-        world.say("n0", f"theirs {number}")
-        world.run(0.5)
-        before = node.history()
-        world.lose_power("n1")
-        lost += len(before) - len(node.history())
-        own = [text for _, text in node.history() if text.startswith("own")]
-        assert len(own) == number + 1
-        world.start("n1")
-        assert world.run_until(world.histories_match, 20)
-    assert lost > 0
-    numbers = [line.n for line in node.delivered]
-    assert len(set(numbers)) == len(numbers)
+        cluster.say("n1", f"local {number}")
+        cluster.run(0.5)
+        cluster.say("n0", f"remote {number}")
+        cluster.run(0.5)
+        count_before = len(node.history())
+        cluster.lose_power("n1")
+        lost_count += count_before - len(node.history())
+        local_texts = [text for text in stored_texts(node) if text.startswith("local")]
+        assert len(local_texts) == number + 1
+        cluster.start("n1")
+        assert cluster.run_until(cluster.histories_match, timeout=20)
+
+    assert lost_count > 0
+    arrival_numbers = [message.n for message in node.delivered]
+    assert len(set(arrival_numbers)) == len(arrival_numbers)
     assert len(node.history()) == 12
 
 
-def test_a_slow_disk_is_waited_for() -> None:
-    """Said is said once it is on disk, and travels from then on."""
-    world = start_cluster(5, 2)
-    world.run(3)
-    world.nodes["n0"].disk.latency = 3.0
-    world.say("n0", "first")
-    world.nodes["n0"].disk.latency = 0.5
-    world.say("n0", "second")
-    world.run(2.9)
-    assert world.nodes["n1"].history() == []
-    assert world.nodes["n0"].sent_ids == {}
-    world.run(1)
-    assert [line.text for line in world.nodes["n1"].delivered[-2:]] == [
-        "first",
-        "second",
-    ]
+def test_messages_are_not_acknowledged_or_sent_until_a_slow_disk_commits() -> None:
+    cluster = start_cluster(5, size=2)
+    cluster.run(3)
+    sender = cluster.nodes["n0"]
+    receiver = cluster.nodes["n1"]
+
+    sender.disk.latency = 3.0
+    cluster.say("n0", "first")
+    sender.disk.latency = 0.5
+    cluster.say("n0", "second")
+    cluster.run(2.9)
+    assert receiver.history() == []
+    assert sender.sent_ids == {}
+
+    cluster.run(1)
+    assert [message.text for message in receiver.delivered[-2:]] == ["first", "second"]
 
 
 @seeds(5)
-def test_what_a_disk_has_lost_comes_back(seed: int) -> None:
-    """Own runs and others'; what was shown of them stays, under its number."""
-    world = start_cluster(seed, 4)
-    send_messages(world, world.nodes, 3, interval=0.2)
-    assert world.run_until(world.histories_match, 10)
-    node = world.nodes["n1"]
-    held, lines, before = node.disk.entries(), [*node.disk.messages], node.history()
+def test_corrupt_batches_and_an_erased_disk_are_restored_from_peers(seed: int) -> None:
+    """Repaired messages keep their arrival numbers and are not delivered again."""
+    cluster = start_cluster(seed, size=4)
+    send_messages(cluster, cluster.nodes, 3, interval=0.2)
+    assert cluster.run_until(cluster.histories_match, timeout=10)
+    node = cluster.nodes["n1"]
+    entries = node.disk.entries()
+    messages = list(node.disk.messages)
+    history = node.history()
+
     for _ in range(4):
-        node.handle(node.disk.corrupt_random_batch(world.scheduler.rng))
-    assert len(node.disk.entries()) < len(held)
-    assert world.run_until(lambda: node.disk.entries() == held, 5)
-    assert node.disk.messages == lines
-    assert no_duplicate_deliveries(world)
-    world.crash("n1")
-    node.disk = SimulatedDisk()  # as when a damaged store is moved aside
-    world.start("n1", ["n3"])
-    assert world.run_until(lambda: node.history() == before, 60)
-    world.say("n1", "well again")
-    assert world.run_until(
-        lambda: world.histories_match() and len(stored_texts(node)) == 13, 20
+        node.handle(node.disk.corrupt_random_batch(cluster.scheduler.rng))
+    assert len(node.disk.entries()) < len(entries)
+    assert cluster.run_until(lambda: node.disk.entries() == entries, timeout=5)
+    assert node.disk.messages == messages
+    assert no_duplicate_deliveries(cluster)
+
+    # A node starts with an empty store after it has moved a corrupt one aside.
+    cluster.crash("n1")
+    node.disk = SimulatedDisk()
+    cluster.start("n1", seeds=["n3"])
+    assert cluster.run_until(lambda: node.history() == history, timeout=60)
+    cluster.say("n1", "recovered")
+    assert cluster.run_until(
+        lambda: cluster.histories_match() and len(stored_texts(node)) == 13, timeout=20
     )
 
 
 @seeds(4)
-def test_what_retention_took_stays_away_and_others_keep_it(seed: int) -> None:
-    """Through talk, crashes and cuts; a newcomer gets all from who has it."""
-    world = start_cluster(seed, 4)
-    chance = world.scheduler.rng
-    short = [world.nodes[name] for name in ("n1", "n2")]
-    taken: dict[str, set[object]] = {node.name: set() for node in short}
+def test_messages_deleted_by_retention_are_not_fetched_again(seed: int) -> None:
+    """
+    Two nodes trim their feeds while messages are being sent, and restart occasionally.
+    The other nodes keep the full history, and a new node gets all of it from them.
+    """
+    cluster = start_cluster(seed, size=4)
+    rng = cluster.scheduler.rng
+    trimming_nodes = [cluster.nodes["n1"], cluster.nodes["n2"]]
+    deleted: dict[str, set[object]] = {node.name: set() for node in trimming_nodes}
     for number in range(40):
-        world.say(chance.choice(list(world.nodes)), f"line {number}")
-        world.run(chance.uniform(0, 1))
-        node = short[number // 4 % len(short)]
+        cluster.say(rng.choice(list(cluster.nodes)), f"message {number}")
+        cluster.run(rng.uniform(0, 1))
+        node = trimming_nodes[number // 4 % len(trimming_nodes)]
         if number % 4 == 3 and node.is_running:
             before = set(node.history())
-            node.handle(node.disk.trim_random_feed(chance))
-            taken[node.name] |= before - set(node.history())
+            node.handle(node.disk.trim_random_feed(rng))
+            deleted[node.name] |= before - set(node.history())
         if number % 10 == 9:
-            world.crash(node.name)
-            world.run(1)
-            world.start(node.name)
-    world.run(5)
-    world.start("n4", ["n1"])
-    assert world.run_until(world.membership_converged, 60)
-    everything = set(world.nodes["n0"].history())
-    assert world.run_until(lambda: set(world.nodes["n4"].history()) == everything, 30)
-    world.run(40)
-    assert set(world.nodes["n3"].history()) == everything
-    for node in short:
-        assert taken[node.name]
-        assert set(node.history()) == everything - taken[node.name]
+            cluster.crash(node.name)
+            cluster.run(1)
+            cluster.start(node.name)
+    cluster.run(5)
+
+    newcomer = cluster.start("n4", seeds=["n1"])
+    assert cluster.run_until(cluster.membership_converged, timeout=60)
+    full_history = set(cluster.nodes["n0"].history())
+    assert cluster.run_until(
+        lambda: set(newcomer.history()) == full_history, timeout=30
+    )
+    cluster.run(40)
+
+    assert set(cluster.nodes["n3"].history()) == full_history
+    for node in trimming_nodes:
+        assert deleted[node.name]
+        assert set(node.history()) == full_history - deleted[node.name]
         assert node.running_peer.replication.behind() == {}

@@ -1,4 +1,9 @@
-"""One author twice: a machine that is cloned in memory, a folder that is copied."""
+"""
+Test two nodes that share one identity.
+
+Restoring a VM snapshot clones a node's memory, which forks its feed. Copying a data
+directory does not, because each process starts a new epoch.
+"""
 
 from collections.abc import Callable
 from copy import copy, deepcopy
@@ -13,6 +18,7 @@ from simulator.cluster import SimulatedCluster, SimulatedNode
 from simulator.scenarios import LOSSY_NETWORK
 from tests.simulation.builders import (
     no_duplicate_deliveries,
+    nodes_notified_of,
     owns_its_name,
     seeds,
     start_cluster,
@@ -21,158 +27,208 @@ from tests.simulation.builders import (
 from tests.unit.store.builders import open_store
 
 
-def speak(world: SimulatedCluster, name: str, texts: list[str]) -> None:
+def numbered(prefix: str, count: int) -> list[str]:
+    return [f"{prefix} {number}" for number in range(count)]
+
+
+def send_from_n0(cluster: SimulatedCluster, texts: list[str]) -> None:
+    """Send messages at irregular intervals, so that the batches vary in size."""
     for text in texts:
-        world.say(name, text)
-        world.run(world.scheduler.rng.choice((0.0, 0.3)))
+        cluster.say("n0", text)
+        cluster.run(cluster.scheduler.rng.choice((0.0, 0.3)))
 
 
-def clone(
-    world: SimulatedCluster,
+def wait_for_convergence(cluster: SimulatedCluster) -> None:
+    assert cluster.run_until(
+        lambda: cluster.histories_match() and cluster.membership_converged(),
+        timeout=120,
+    )
+
+
+def fork_feed(
+    cluster: SimulatedCluster,
+    *,
     trunk: int,
-    ours: int,
-    theirs: int,
-    heard: Callable[[SimulatedNode], None] = lambda by: None,
+    left: int,
+    right: int,
+    after_branch: Callable[[SimulatedNode], None] = lambda witness: None,
 ) -> None:
     """
-    n0 says *trunk* lines, is cloned with all its memory, and the two speak on,
-    one heard by n1 alone, the other by n2 and n3; *heard* may let these do
-    something about it. Then all meet.
+    Fork n0's feed by restoring a snapshot, and then let the cluster converge.
+
+    Args:
+        cluster: A cluster of four nodes.
+        trunk: The number of messages that n0 sends before the snapshot.
+        left: The number that it sends after the snapshot, which only reach n1.
+        right: The number that it sends after the restore, which only reach n2 and n3.
+        after_branch: Called once per branch, with a node that has seen only that one.
     """
-    speak(world, "n0", [f"both {number}" for number in range(trunk)])
-    assert world.run_until(world.histories_match, 10)
-    world.run(1)
-    node = world.nodes["n0"]
-    disk, twin = deepcopy(node.disk), copy(node.author)
-    world.partition(["n0", "n1"], ["n2", "n3"])
-    world.run(15)
-    speak(world, "n0", [f"ours {number}" for number in range(ours)])
-    world.run(5)
-    heard(world.nodes["n1"])
-    world.run(1)
-    world.crash("n0")
-    node.disk, node.cloned_author = disk, twin
-    world.heal()
-    world.partition(["n1"], ["n0", "n2", "n3"])
-    world.start("n0")
-    world.run(15)
-    speak(world, "n0", [f"theirs {number}" for number in range(theirs)])
-    world.run(5)
-    heard(world.nodes["n2"])
-    world.run(1)
-    world.heal()
-    assert world.run_until(
-        lambda: world.histories_match() and world.membership_converged(), 120
-    )
+    send_from_n0(cluster, numbered("trunk", trunk))
+    assert cluster.run_until(cluster.histories_match, timeout=10)
+    cluster.run(1)
+    node = cluster.nodes["n0"]
+    disk_snapshot = deepcopy(node.disk)
+    author_snapshot = copy(node.author)
+
+    cluster.partition(["n0", "n1"], ["n2", "n3"])
+    cluster.run(15)
+    send_from_n0(cluster, numbered("left", left))
+    cluster.run(5)
+    after_branch(cluster.nodes["n1"])
+    cluster.run(1)
+
+    cluster.crash("n0")
+    node.disk = disk_snapshot
+    node.cloned_author = author_snapshot
+    cluster.heal()
+    cluster.partition(["n1"], ["n0", "n2", "n3"])
+    cluster.start("n0")
+    cluster.run(15)
+    send_from_n0(cluster, numbered("right", right))
+    cluster.run(5)
+    after_branch(cluster.nodes["n2"])
+    cluster.run(1)
+
+    cluster.heal()
+    wait_for_convergence(cluster)
 
 
 @seeds(2)
-@pytest.mark.parametrize("lengths", [(0, 25, 25), (3, 4, 19), (2, 5, 3), (1, 330, 300)])
-def test_both_branches_are_read_by_all_under_the_same_names(
-    seed: int, lengths: tuple[int, int, int]
+@pytest.mark.parametrize(
+    ("trunk", "left", "right"), [(0, 25, 25), (3, 4, 19), (2, 5, 3), (1, 330, 300)]
+)
+def test_all_nodes_store_both_branches_of_a_fork_under_the_same_ids(
+    seed: int, trunk: int, left: int, right: int
 ) -> None:
-    """However long each is: the way down to a fork is walked in strides of 256."""
-    world = start_cluster(seed, 4)
-    clone(world, *lengths)
-    parts = zip(("both", "ours", "theirs"), lengths, strict=True)
-    said = sorted(f"{what} {n}" for what, count in parts for n in range(count))
-    world.say("n0", "alone again")  # in an epoch of its own, and unmarked
-    world.run(5)
-    for node in world.running_nodes:
-        assert stored_texts(node) == ["alone again", *said]
-        assert len(dict(node.history())) == 1 + len(said), "each has its own id"
-        marked = [line for line in node.disk.messages if line.fork and line.room]
-        assert {line.text.split()[0] for line in marked} == {"ours", "theirs"}
-        assert len({line.id.feed for line in marked}) == 2
-    assert {who for _, who, _ in world.notifications_of(ForkSeen)} == set(world.nodes)
+    """The longest branches exceed one 256-entry step of the search for a fork point."""
+    cluster = start_cluster(seed, size=4)
+    fork_feed(cluster, trunk=trunk, left=left, right=right)
+    cluster.say("n0", "after the fork")  # This goes into a new epoch, not a branch.
+    cluster.run(5)
 
-    before = world.nodes["n1"].history()
-    for name in world.nodes:  # names are derived from what is on disk alone
-        world.crash(name)
-        world.run(1)
-        world.start(name)
-        world.run(1)
-    newcomer = world.start("n4", ["n2"])
-    assert world.run_until(
-        lambda: world.histories_match() and world.membership_converged(), 120
+    expected = ["after the fork", *numbered("trunk", trunk)]
+    expected += numbered("left", left) + numbered("right", right)
+    for node in cluster.running_nodes:
+        assert stored_texts(node) == sorted(expected)
+        assert len(dict(node.history())) == len(expected), "message IDs must be unique"
+        forked = [m for m in node.disk.messages if m.fork and m.room is not None]
+        assert {message.text.split()[0] for message in forked} == {"left", "right"}
+        assert len({message.id.feed for message in forked}) == 2
+    assert nodes_notified_of(cluster, ForkSeen) == set(cluster.nodes)
+
+    # The branch IDs must be derivable from the stored batches alone.
+    history = cluster.nodes["n1"].history()
+    for name in cluster.nodes:
+        cluster.crash(name)
+        cluster.run(1)
+        cluster.start(name)
+        cluster.run(1)
+    newcomer = cluster.start("n4", seeds=["n2"])
+    wait_for_convergence(cluster)
+    assert newcomer.history() == history
+
+
+def react_to_latest_message(node: SimulatedNode) -> None:
+    """Add a reaction that names the reacting node and the message's text."""
+    latest = [message for message in node.delivered if message.kind == "say"][-1]
+    reaction = f"{node.name} to {latest.text}".replace(" ", "-")
+    request = chat.SayRequest(
+        request_id=reaction,
+        kind="react",
+        room="lobby",
+        nick=node.name,
+        text=reaction,
+        target=Reference(latest.id, latest.hlc),
     )
-    assert newcomer.history() == before
+    node.handle(request)
 
 
-def react(node: SimulatedNode) -> None:
-    """*node* answers the last line it has shown, by the name that has there."""
-    line = [line for line in node.delivered if line.kind == "say"][-1]
-    told = f"{node.name} to {line.text}".replace(" ", "-")
-    target = Reference(line.id, line.hlc)
-    node.handle(chat.SayRequest(told, "react", "lobby", node.name, told, target=target))
-
-
-def reactions(node: SimulatedNode, folder: Path) -> dict[str, list[str]]:
-    """What people on *node* would see, by line: its disk as a store would have it."""
-    with open_store(folder / f"{node.name}.db") as store:
+def reactions_by_text(node: SimulatedNode, directory: Path) -> dict[str, list[str]]:
+    """Load a node's batches into a real store, and read the reactions back from it."""
+    with open_store(directory / f"{node.name}.db") as store:
         for feed in node.disk.feeds():
-            store.put(*node.disk.load(feed, 1, 1 << 62, 1 << 30))
-        lines = store.reader.history(None, None, None, 1000, False, ["say"])
-    return {x.text: [emoji for emoji, _ in x.reactions] for x in lines if x.reactions}
+            store.put(*node.disk.load(feed, first=1, last=1 << 62, max_bytes=1 << 30))
+        messages = store.reader.history(
+            None, after=None, before=None, limit=1000, from_oldest=False, kinds=["say"]
+        )
+    return {
+        message.text: [emoji for emoji, _ in message.reactions]
+        for message in messages
+        if message.reactions
+    }
 
 
 @seeds(2)
-def test_what_is_about_a_line_follows_it_to_its_new_name(
+def test_references_to_forked_messages_resolve_to_the_correct_branch(
     seed: int, tmp_path: Path
 ) -> None:
-    """Each side's reaction stays with its line though both lines had one id."""
-    world = start_cluster(seed, 4)
-    clone(world, 2, 3, 3, heard=react)
-    for node in world.running_nodes:
-        assert reactions(node, tmp_path) == {
-            "ours 2": ["n1-to-ours-2"],
-            "theirs 2": ["n2-to-theirs-2"],
+    """The two messages had the same ID when the reactions to them were sent."""
+    cluster = start_cluster(seed, size=4)
+    fork_feed(cluster, trunk=2, left=3, right=3, after_branch=react_to_latest_message)
+
+    for node in cluster.running_nodes:
+        assert reactions_by_text(node, tmp_path) == {
+            "left 2": ["n1-to-left-2"],
+            "right 2": ["n2-to-right-2"],
         }
-    world.say("n1", "we are four again")
-    world.run(5)
-    (line,) = [
-        line for line in world.nodes["n3"].delivered if line.text.startswith("we ")
-    ]
-    feed, seq = line.id.feed, line.id.seq
-    (run,) = world.nodes["n3"].disk.load(feed, seq, seq, 1 << 20)
-    after = run.entries()[seq - run.first].after
-    assert after and all(map(world.nodes["n3"].disk.holds, after)), "names of now"
+
+    cluster.say("n1", "after the fork")
+    cluster.run(5)
+    receiver = cluster.nodes["n3"]
+    (entry_id,) = [m.id for m in receiver.delivered if m.text == "after the fork"]
+    seq = entry_id.seq
+    (batch,) = receiver.disk.load(entry_id.feed, first=seq, last=seq, max_bytes=1 << 20)
+    dependencies = batch.entries()[seq - batch.first].after
+    assert dependencies
+    assert all(map(receiver.disk.holds, dependencies)), "must use the new branch IDs"
 
 
 @seeds(2)
-def test_what_both_copies_of_a_folder_say_is_read_once_by_all(seed: int) -> None:
-    """Each writes under an epoch of its own; when one has ended, all is well again."""
-    world = start_cluster(seed, 4)
-    world.say("n0", "one and only")
-    assert world.run_until(
-        lambda: world.histories_match() and bool(stored_texts(world.nodes["n3"])), 5
+def test_messages_from_both_copies_of_a_data_directory_are_delivered_once(
+    seed: int,
+) -> None:
+    cluster = start_cluster(seed, size=4)
+    others = [cluster.nodes[name] for name in ("n1", "n2", "n3")]
+    expected = ["before the copy"]
+    cluster.say("n0", "before the copy")
+    assert cluster.run_until(
+        lambda: cluster.histories_match() and stored_texts(others[-1]) == expected,
+        timeout=5,
     )
-    world.start_clone("n0", "twin")
-    expected = ["one and only"]
+
+    cluster.start_clone("n0", hostname="clone")
     for number in range(5):
-        for name in ("n0", "twin", "n1"):
-            world.say(name, f"{name} {number}")
-            expected = sorted([*expected, f"{name} {number}"])
-        world.run(2)
-    others = [world.nodes[name] for name in ("n1", "n2", "n3")]
-    assert world.run_until(
-        lambda: all(stored_texts(node) == expected for node in others), 60
+        for name in ("n0", "clone", "n1"):
+            cluster.say(name, f"{name} {number}")
+            expected.append(f"{name} {number}")
+        cluster.run(2)
+    expected.sort()
+    assert cluster.run_until(
+        lambda: all(stored_texts(node) == expected for node in others), timeout=60
     )
-    world.crash("twin")
-    assert world.run_until(world.membership_converged, 60)
-    assert world.run_until(world.histories_match, 60)
+
+    cluster.crash("clone")
+    assert cluster.run_until(cluster.membership_converged, timeout=60)
+    assert cluster.run_until(cluster.histories_match, timeout=60)
     assert sorted(dict(others[0].history()).values()) == expected
-    assert no_duplicate_deliveries(world)
+    assert no_duplicate_deliveries(cluster)
 
 
 @pytest.mark.parametrize("seed", [3, 9, 11, 13])
-def test_when_one_copy_dies_the_other_is_known_in_its_place(seed: int) -> None:
-    """Others knew the name where the copy was; the seeds once took 5 to 13 s."""
-    world = start_cluster(seed, 5, conditions=LOSSY_NETWORK)
-    world.run(3)
-    world.start_clone("n2", "twin")
-    world.run(10 + seed)
-    world.crash("twin")
-    world.run(2)
-    assert world.membership_converged()
-    assert owns_its_name(world.nodes["n2"])
+def test_original_reclaims_its_name_within_two_seconds_after_its_clone_dies(
+    seed: int,
+) -> None:
+    """
+    Some members know the name at the clone's address. With these seeds, recovery once
+    took 5 to 13 seconds.
+    """
+    cluster = start_cluster(seed, size=5, conditions=LOSSY_NETWORK)
+    cluster.run(3)
+    cluster.start_clone("n2", hostname="clone")
+    cluster.run(10 + seed)
+
+    cluster.crash("clone")
+    cluster.run(2)
+
+    assert cluster.membership_converged()
+    assert owns_its_name(cluster.nodes["n2"])

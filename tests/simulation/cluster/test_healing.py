@@ -1,8 +1,9 @@
 """
-After a cut all see all within seconds, nobody is wronged, and all have all.
+Test that a cluster converges quickly after a partition, without false positives.
 
-Hardest are cuts that end while verdicts are being given. Their seeds are those that
-once wronged somebody, or left somebody suspect for half a minute.
+The hardest case is a partition that ends while members are being declared dead. The
+tests for that case use seeds that once caused a false positive or left a member
+suspected for half a minute.
 """
 
 from collections.abc import Iterable
@@ -26,146 +27,178 @@ from tests.simulation.builders import (
     start_cluster,
 )
 
-CUTS = [(1, "n0 n1 n2|n3 n4 n5"), (2, "n0|n1 n2 n3 n4 n5"), (3, "n0 n1|n2 n3|n4 n5")]
+PARTITIONS = [
+    pytest.param(1, [["n0", "n1", "n2"], ["n3", "n4", "n5"]], id="halves"),
+    pytest.param(2, [["n0"], ["n1", "n2", "n3", "n4", "n5"]], id="one-isolated"),
+    pytest.param(3, [["n0", "n1"], ["n2", "n3"], ["n4", "n5"]], id="thirds"),
+]
 
 
-def cut_into(
-    world: SimulatedCluster, sides: Iterable[list[str]], seconds: float
+def run_partitioned(
+    cluster: SimulatedCluster, sides: Iterable[list[str]], seconds: float
 ) -> None:
-    """Let *seconds* pass, from which on the *sides* hear nothing of each other."""
-    for one, other in combinations(sides, 2):
-        world.partition(one, other)
-    world.run(seconds)
+    """Partition every side from every other, and run without healing."""
+    for side, other in combinations(sides, 2):
+        cluster.partition(side, other)
+    cluster.run(seconds)
 
 
-def heal(world: SimulatedCluster, grace: float = 0.0) -> None:
-    """All see all in 5 s, have all in one more, and after *grace* nobody is dead."""
-    world.heal()
-    since = world.scheduler.now + grace
-    assert world.run_until(world.membership_converged, 5)
-    assert world.run_until(world.histories_match, 1)
-    world.run(10)
-    assert not members_reported_as(world, DEAD, since)
-    assert world.membership_converged()
+def heal_and_check_recovery(cluster: SimulatedCluster, grace: float = 0.0) -> None:
+    """Heal, and assert fast convergence with no deaths after ``grace`` seconds."""
+    cluster.heal()
+    grace_ends_at = cluster.scheduler.now + grace
+    assert cluster.run_until(cluster.membership_converged, timeout=5)
+    assert cluster.run_until(cluster.histories_match, timeout=1)
+    cluster.run(10)
+    assert not members_reported_as(cluster, DEAD, since=grace_ends_at)
+    assert cluster.membership_converged()
 
 
-@pytest.mark.parametrize(("seed", "sides"), CUTS)
-def test_a_cut_heals_within_seconds_and_buries_nobody(seed: int, sides: str) -> None:
-    """Whatever its shape, after a minute in which each side buried the others."""
-    world = start_cluster(seed, 6)
-    cut_into(world, map(str.split, sides.split("|")), 60)
-    assert not world.membership_converged()
-    heal(world)
-
-
-@pytest.mark.parametrize(("seed", "sides"), CUTS)
-def test_a_cut_heals_though_all_processes_were_restarted_in_it(
-    seed: int, sides: str
+@pytest.mark.parametrize(("seed", "sides"), PARTITIONS)
+def test_long_partition_heals_within_seconds_without_false_positives(
+    seed: int, sides: list[list[str]]
 ) -> None:
-    """Promise 5: their disks alone know of the other side, and nobody names a seed."""
-    world = start_cluster(seed, 6)
-    cut_into(world, map(str.split, sides.split("|")), 20)
-    for name in world.nodes:
-        world.crash(name)
-    world.run(1)
-    for name in world.nodes:
-        world.start(name)
-    world.run(20)
-    send_messages(world, world.nodes, 1, interval=0.2)
-    assert not world.histories_match()
-    heal(world)
-    assert len(world.nodes["n0"].history()) == 6
+    """A minute is long enough for each side to declare the others dead."""
+    cluster = start_cluster(seed, size=6)
+    run_partitioned(cluster, sides, seconds=60)
+    assert not cluster.membership_converged()
+
+    heal_and_check_recovery(cluster)
+
+
+@pytest.mark.parametrize(("seed", "sides"), PARTITIONS)
+def test_partition_heals_even_if_every_node_restarted_during_it(
+    seed: int, sides: list[list[str]]
+) -> None:
+    """The nodes restart without seeds, so they must find the other side from disk."""
+    cluster = start_cluster(seed, size=6)
+    run_partitioned(cluster, sides, seconds=20)
+    for name in cluster.nodes:
+        cluster.crash(name)
+    cluster.run(1)
+    for name in cluster.nodes:
+        cluster.start(name)
+    cluster.run(20)
+    send_messages(cluster, cluster.nodes, 1, interval=0.2)
+    assert not cluster.histories_match()
+
+    heal_and_check_recovery(cluster)
+
+    assert len(cluster.nodes["n0"].history()) == 6
 
 
 @seeds(2)
-def test_both_halves_of_a_cut_end_with_the_same_history(seed: int) -> None:
-    """Promises 3 and 5: nobody speaks after the heal, and all have all."""
-    world = start_cluster(seed, 6)
-    world.partition(*choose_sides(world.scheduler.rng, list(world.nodes), "half"))
-    send_messages(world, world.nodes, 4, interval=1)
-    world.run(world.scheduler.rng.uniform(0, 60))
-    heal(world)
-    assert len(world.nodes["n0"].history()) == 24
-    assert no_duplicate_deliveries(world)
+def test_both_sides_of_a_partition_converge_on_the_same_history(seed: int) -> None:
+    """No message is sent after the partition, so the nodes must catch up unprompted."""
+    cluster = start_cluster(seed, size=6)
+    rng = cluster.scheduler.rng
+    cluster.partition(*choose_sides(rng, list(cluster.nodes), "half"))
+    send_messages(cluster, cluster.nodes, 4, interval=1)
+    cluster.run(rng.uniform(0, 60))
+
+    heal_and_check_recovery(cluster)
+
+    assert len(cluster.nodes["n0"].history()) == 24
+    assert no_duplicate_deliveries(cluster)
 
 
-def test_a_firewall_around_one_kills_nobody_whom_a_third_reaches() -> None:
-    """All but one turn each other away with the fenced one, for half a minute."""
-    world = start_cluster(1, 6)
-    world.run(3)
-    fenced, _, *others = world.scheduler.rng.sample(list(world.nodes), 6)
-    world.reject([fenced], others)
-    world.run(30)
-    assert not members_reported_as(world, DEAD)
+def test_firewalled_node_is_not_declared_dead_while_one_member_can_reach_it() -> None:
+    cluster = start_cluster(1, size=6)
+    cluster.run(3)
+    firewalled, _, *blocked = cluster.scheduler.rng.sample(list(cluster.nodes), 6)
+
+    cluster.reject([firewalled], blocked)
+    cluster.run(30)
+
+    assert not members_reported_as(cluster, DEAD)
 
 
-def test_those_whom_a_long_cut_has_unlisted_are_back_at_once() -> None:
-    """Who is dead for half a minute is only remembered; some come back by a push/pull
-    at the incarnation they had, and everybody must hear that."""
-    world = SimulatedCluster(2)
-    names = world.start_converged(24)
-    world.run(10)
-    world.partition(names[:12], names[12:])
-    world.run(100)
-    world.heal()
-    assert world.run_until(world.membership_converged, 0.5)
+def test_members_reaped_during_a_long_partition_return_within_half_a_second() -> None:
+    """
+    A member that has been dead for half a minute is dropped from the gossiped member
+    list. A push/pull can bring it back at its old incarnation, and that update must
+    still reach every node.
+    """
+    cluster = SimulatedCluster(2)
+    names = cluster.start_converged(24)
+    cluster.run(10)
+    cluster.partition(names[:12], names[12:])
+    cluster.run(100)
 
+    cluster.heal()
 
-@pytest.mark.parametrize(("seed", "cut"), [(106, 5.9231), (119, 5.2603), (101, 4.37)])
-def test_a_short_cut_of_whole_peers_wrongs_nobody_after_it(
-    seed: int, cut: float
-) -> None:
-    """Nine in three parts; from a round trip after the heal on."""
-    world = start_cluster(seed, 9)
-    world.run(5)
-    cut_into(world, choose_sides(world.scheduler.rng, list(world.nodes), "three"), cut)
-    heal(world, grace=world.network.conditions.slow_round_trip)
-
-
-@pytest.mark.parametrize(("seed", "cut"), [(0, 1.2), (1, 2.0), (2, 4.7), (3, 8.0)])
-def test_what_was_said_in_a_short_cut_crosses_at_once_and_once(
-    seed: int, cut: float
-) -> None:
-    """Though links outlive it with full buffers, and TCP waits for as long again."""
-    world = start_cluster(seed, 4)
-    names = list(world.nodes)
-    send_messages(world, names[::2], 4, interval=0.5)  # so that trees grow
-    world.partition(names[:2], names[2:])
-    heals = world.scheduler.now + cut
-    for number in range(200):
-        for name in names[::2]:
-            world.say(name, f"{number}".rjust(1000))
-        world.run(0.001)
-    world.run(heals - world.scheduler.now)
-    for node in world.running_nodes:
-        node.counters.clear()
-    world.heal()
-    assert world.run_until(world.histories_match, 1.1), (
-        "a dial each second, then round trips"
-    )
-    world.run(5)
-    assert duplicate_ratio(world.running_nodes) <= 0.05
-
-
-@pytest.mark.parametrize("shape", ["half", "three"])
-def test_many_that_meet_at_once_name_each_member_about_once(shape: str) -> None:
-    """Each name floods over all links: all named by all would be members squared."""
-    world = SimulatedCluster(1)
-    names = world.start_converged(48)
-    world.run(10)
-    assert world.membership_converged()
-    cut_into(world, choose_sides(world.scheduler.rng, names, shape), 3)
-    world.heal()
-    assert world.run_until(world.membership_converged, 5)
-    world.run(2)
-    heard_by_each = sum(node.counters["heals"] for node in world.running_nodes) / len(
-        names
-    )
-    assert 0 < heard_by_each <= 2 * len(names)
+    assert cluster.run_until(cluster.membership_converged, timeout=0.5)
 
 
 @pytest.mark.parametrize(
-    ("size", "shape", "seed", "cut"),
+    ("seed", "duration"), [(106, 5.9231), (119, 5.2603), (101, 4.37)]
+)
+def test_short_three_way_partition_causes_no_false_positives_after_it_ends(
+    seed: int, duration: float
+) -> None:
+    cluster = start_cluster(seed, size=9)
+    cluster.run(5)
+    sides = choose_sides(cluster.scheduler.rng, list(cluster.nodes), "three")
+    run_partitioned(cluster, sides, seconds=duration)
+
+    # No node can know that the partition has ended until one round trip later.
+    heal_and_check_recovery(cluster, grace=cluster.network.conditions.slow_round_trip)
+
+
+@pytest.mark.parametrize(("seed", "duration"), [(0, 1.2), (1, 2.0), (2, 4.7), (3, 8.0)])
+def test_messages_sent_during_a_short_partition_arrive_quickly_with_few_duplicates(
+    seed: int, duration: float
+) -> None:
+    """
+    The links survive the partition with full send buffers, and TCP's backoff would keep
+    them silent for about as long again. The nodes have to replace them.
+    """
+    cluster = start_cluster(seed, size=4)
+    senders = ["n0", "n2"]
+    send_messages(cluster, senders, 4, interval=0.5)  # Build the broadcast trees.
+    cluster.partition(["n0", "n1"], ["n2", "n3"])
+    heals_at = cluster.scheduler.now + duration
+    for number in range(200):
+        for name in senders:
+            cluster.say(name, str(number).rjust(1000))
+        cluster.run(0.001)
+    cluster.run(heals_at - cluster.scheduler.now)
+    for node in cluster.running_nodes:
+        node.counters.clear()
+
+    cluster.heal()
+
+    # Dials are retried once a second, and catching up takes a few more round trips.
+    assert cluster.run_until(cluster.histories_match, timeout=1.1)
+    cluster.run(5)
+    assert duplicate_ratio(cluster.running_nodes) <= 0.05
+
+
+@pytest.mark.parametrize("shape", ["half", "three"])
+def test_concurrent_heals_list_each_member_at_most_twice_on_average(shape: str) -> None:
+    """
+    Every name in a Heal frame is flooded over all links. If each node listed every
+    member, the traffic would be quadratic in the size of the cluster.
+    """
+    cluster = SimulatedCluster(1)
+    names = cluster.start_converged(48)
+    cluster.run(10)
+    assert cluster.membership_converged()
+    run_partitioned(
+        cluster, choose_sides(cluster.scheduler.rng, names, shape), seconds=3
+    )
+
+    cluster.heal()
+    assert cluster.run_until(cluster.membership_converged, timeout=5)
+    cluster.run(2)
+
+    total = sum(node.counters["heals"] for node in cluster.running_nodes)
+    requests_per_node = total / len(names)
+    assert 0 < requests_per_node <= 2 * len(names)
+
+
+@pytest.mark.parametrize(
+    ("size", "shape", "seed", "duration"),
     [
         (16, "three", 2, 4.741),
         (16, "tenth", 9, 4.745),
@@ -181,10 +214,13 @@ def test_many_that_meet_at_once_name_each_member_about_once(shape: str) -> None:
         (8, "half", 1, 30.0),
     ],
 )
-def test_a_cut_of_membership_alone_wrongs_nobody_after_it(
-    size: int, shape: str, seed: int, cut: float
+def test_partition_heals_without_false_positives_when_there_are_no_links(
+    size: int, shape: str, seed: int, duration: float
 ) -> None:
-    """Without links; and nobody stays a suspect whose refutation got lost."""
-    healed = measure_partition_recovery(GossipchatProtocol(), size, seed, shape, cut)
-    assert healed.contact <= healed.all_see < 5
-    assert healed.wrong == 0
+    """Refutations travel only by gossip here. A lost one must not leave a suspect."""
+    result = measure_partition_recovery(
+        GossipchatProtocol(), size, seed, shape, duration
+    )
+
+    assert result.contact <= result.all_see < 5
+    assert result.wrong == 0

@@ -1,4 +1,4 @@
-"""Who is here: joining, leaving, restarts, sleep, and names that two claim."""
+"""Test joining, leaving, restarts, pauses and name conflicts in a whole cluster."""
 
 import pytest
 
@@ -11,8 +11,10 @@ from tests.simulation.builders import (
     DEAD,
     LEFT,
     SUSPECT,
+    all_delivered,
     delivered_texts,
     members_reported_as,
+    nodes_notified_of,
     owns_its_name,
     seeds,
     send_messages,
@@ -21,189 +23,228 @@ from tests.simulation.builders import (
 
 
 @seeds(4)
-def test_all_who_join_by_one_seed_know_all(seed: int) -> None:
-    """Within a second or two, and nobody is accused afterwards."""
-    world = start_cluster(seed, size=12)
-    assert world.scheduler.now < 3.0
-    world.run(20)
-    assert not any(
-        members_reported_as(world, status) for status in (SUSPECT, DEAD, LEFT)
+def test_nodes_that_join_through_one_seed_converge_within_three_seconds(
+    seed: int,
+) -> None:
+    cluster = start_cluster(seed, size=12)
+    assert cluster.scheduler.now < 3.0
+
+    cluster.run(20)
+
+    for status in (SUSPECT, DEAD, LEFT):
+        assert not members_reported_as(cluster, status)
+
+
+@seeds(4)
+def test_nodes_that_join_in_a_chain_stay_connected_when_the_middle_one_dies(
+    seed: int,
+) -> None:
+    cluster = SimulatedCluster(seed)
+    cluster.start("n0")
+    for number in range(1, 10):
+        cluster.start(f"n{number}", seeds=[f"n{number - 1}"])
+    assert cluster.run_until(cluster.membership_converged, timeout=20)
+    cluster.run(1)
+
+    cluster.crash("n5")
+    cluster.say("n0", "still there?")
+
+    last = cluster.nodes["n9"]
+    assert cluster.run_until(
+        lambda: "still there?" in delivered_texts(last), timeout=0.5
     )
 
 
 @seeds(4)
-def test_all_who_join_in_a_chain_know_all(seed: int) -> None:
-    """Each knows its predecessor only; when the middle dies, the ends talk on."""
-    world = SimulatedCluster(seed)
-    for number in range(10):
-        world.start(f"n{number}", [f"n{number - 1}"] if number else ())
-    assert world.run_until(world.membership_converged, 20)
-    world.run(1)
-    world.crash("n5")
-    world.say("n0", "still there?")
-    assert world.run_until(
-        lambda: "still there?" in delivered_texts(world.nodes["n9"]), 0.5
-    )
+def test_node_that_leaves_is_marked_as_left_and_never_as_dead(seed: int) -> None:
+    cluster = start_cluster(seed)
+    cluster.run(5)
+    started_at = cluster.scheduler.now
 
+    cluster.leave("n5")
 
-@seeds(4)
-def test_a_leave_shows_as_left_everywhere(seed: int) -> None:
-    """Below two seconds, and never as dead on the way."""
-    world = start_cluster(seed)
-    world.run(5)
-    start = world.scheduler.now
-    world.leave("n5")
-    assert world.nodes["n5"].has_left
-    assert world.scheduler.now - start < 2.0
-    assert world.run_until(lambda: world.all_consider(LEFT, "n5"), 60)
-    world.run(20)
-    assert not members_reported_as(world, DEAD, start)
+    assert cluster.nodes["n5"].has_left
+    assert cluster.scheduler.now - started_at < 2.0
+    assert cluster.run_until(lambda: cluster.all_consider(LEFT, "n5"), timeout=60)
+    cluster.run(20)
+    assert not members_reported_as(cluster, DEAD, since=started_at)
 
 
 @seeds(2)
-@pytest.mark.parametrize("down", [0.5, 40.0])
-def test_who_restarts_under_its_name_is_alive_again(seed: int, down: float) -> None:
-    """Before anyone noticed, and long after all did; by another seed than before."""
-    world = start_cluster(seed, size=6)
-    world.run(3)
-    world.crash("n0")
-    world.run(down)
-    start = world.scheduler.now
-    world.start("n0", ["n4"])
-    assert world.run_until(world.membership_converged, 10.0)
-    world.run(20)
-    assert not members_reported_as(world, SUSPECT, start + 2.0)
-    assert world.membership_converged()
+@pytest.mark.parametrize("downtime", [0.5, 40.0])
+def test_restarted_node_rejoins_under_the_same_name(seed: int, downtime: float) -> None:
+    """The node returns through a new seed, either immediately or long after it died."""
+    cluster = start_cluster(seed, size=6)
+    cluster.run(3)
+    cluster.crash("n0")
+    cluster.run(downtime)
+    restarted_at = cluster.scheduler.now
+
+    cluster.start("n0", seeds=["n4"])
+
+    assert cluster.run_until(cluster.membership_converged, timeout=10)
+    cluster.run(20)
+    assert not members_reported_as(cluster, SUSPECT, since=restarted_at + 2.0)
+    assert cluster.membership_converged()
 
 
 @seeds(2)
-def test_a_one_way_cut_between_two_hurts_nobody(seed: int) -> None:
-    """Others reach both."""
-    world = start_cluster(seed)
-    world.partition_one_way("n1", "n2")
-    world.say("n1", "by another way")
-    assert world.run_until(lambda: bool(delivered_texts(world.nodes["n2"])), 20)
-    world.run(40)
-    assert not members_reported_as(world, DEAD)
-    assert world.membership_converged()
+def test_one_way_partition_between_two_nodes_is_routed_around(seed: int) -> None:
+    cluster = start_cluster(seed)
+    cluster.partition_one_way("n1", "n2")
+
+    cluster.say("n1", "via a third node")
+
+    receiver = cluster.nodes["n2"]
+    assert cluster.run_until(lambda: bool(delivered_texts(receiver)), timeout=20)
+    cluster.run(40)
+    assert not members_reported_as(cluster, DEAD)
+    assert cluster.membership_converged()
 
 
 @seeds(2)
-@pytest.mark.parametrize("nap", [1, 3, 8, 30])
-def test_who_sleeps_wakes_among_friends_and_blames_nobody(seed: int, nap: int) -> None:
-    """One second is no death, three may be one, more are; nothing said is lost."""
-    world = start_cluster(seed)
-    world.run(3)
-    world.pause("n2")
-    send_messages(world, ["n0", "n2"], 1, interval=nap / 2)
-    assert not world.histories_match()
-    world.resume("n2")
-    assert world.run_until(world.membership_converged, 5)
-    assert world.run_until(
-        lambda: all(len(delivered_texts(one)) == 2 for one in world.running_nodes), 2
-    )
-    world.run(10)
-    assert members_reported_as(world, SUSPECT) | members_reported_as(world, DEAD) <= {
-        "n2"
-    }
-    assert nap == 3 or bool(members_reported_as(world, DEAD)) == (nap > 3)
+@pytest.mark.parametrize(
+    ("seconds", "is_declared_dead"), [(1, False), (3, None), (8, True), (30, True)]
+)
+def test_paused_node_catches_up_and_does_not_suspect_healthy_members(
+    seed: int, seconds: int, is_declared_dead: bool | None
+) -> None:
+    """A three-second pause is borderline, so the node may or may not be declared dead."""
+    cluster = start_cluster(seed)
+    cluster.run(3)
+    cluster.pause("n2")
+    send_messages(cluster, ["n0", "n2"], 1, interval=seconds / 2)
+    assert not cluster.histories_match()
+
+    cluster.resume("n2")
+
+    assert cluster.run_until(cluster.membership_converged, timeout=5)
+    assert cluster.run_until(lambda: all_delivered(cluster, 2), timeout=2)
+    cluster.run(10)
+    dead = members_reported_as(cluster, DEAD)
+    assert members_reported_as(cluster, SUSPECT) | dead <= {"n2"}
+    if is_declared_dead is not None:
+        assert bool(dead) == is_declared_dead
 
 
 @seeds(2)
-def test_key_and_label_change_nothing(seed: int) -> None:
-    """Encrypted and labelled, within the smaller budget."""
-    world = start_cluster(seed, keys=(bytes(32),), label=b"prod")
-    world.crash("n1")
-    assert world.run_until(lambda: world.all_consider(DEAD, "n1"), 40.0)
-    assert not world.notifications_of(WarningRaised)
+def test_crash_is_detected_in_a_cluster_with_encryption_and_a_label(seed: int) -> None:
+    """Both features add overhead, which leaves less room in each packet."""
+    cluster = start_cluster(seed, keys=(bytes(32),), label=b"prod")
+
+    cluster.crash("n1")
+
+    assert cluster.run_until(lambda: cluster.all_consider(DEAD, "n1"), timeout=40)
+    assert not cluster.notifications_of(WarningRaised)
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
 @pytest.mark.parametrize(("size", "killed"), [(2, 1), (3, 2), (3, 1), (2, 0), (3, 0)])
-def test_who_is_left_alone_knows_it(seed: int, size: int, killed: int) -> None:
-    """Some of the others are killed, the rest is cut off for eight seconds."""
-    world = start_cluster(seed, size)
-    world.run(5)
-    _, *others = world.nodes
-    world.partition(others[killed:], world.nodes)
+def test_isolated_node_declares_all_other_members_dead_within_eight_seconds(
+    seed: int, size: int, killed: int
+) -> None:
+    """Some of the other nodes are killed, and the rest are partitioned away."""
+    cluster = start_cluster(seed, size)
+    cluster.run(5)
+    _, *others = cluster.nodes
+    cluster.partition(others[killed:], cluster.nodes)
     for name in others[:killed]:
-        world.crash(name)
-    world.run(8)
-    assert {world.nodes["n0"].status_of(name) for name in others} == {DEAD}
-    world.heal()
-    assert world.run_until(world.membership_converged, 5)
+        cluster.crash(name)
+
+    cluster.run(8)
+
+    assert {cluster.nodes["n0"].status_of(name) for name in others} == {DEAD}
+    cluster.heal()
+    assert cluster.run_until(cluster.membership_converged, timeout=5)
 
 
-def start_namesake(world: SimulatedCluster, name: str) -> SimulatedNode:
-    """A member with another key that calls itself *name*, too, joins by ``n0``."""
-    world.add_node(name, "namesake", secret="another")
-    return world.start("namesake", ["n0"])
+def start_namesake(cluster: SimulatedCluster, name: str) -> SimulatedNode:
+    """Start a node with an existing name but a different key, and join through n0."""
+    cluster.add_node(name, hostname="namesake", secret="another")
+    return cluster.start("namesake", seeds=["n0"])
 
 
 @seeds(3)
-def test_who_was_killed_has_its_name_again_at_another_address(seed: int) -> None:
-    """A container that is made anew, without its disk: another key, too."""
-    world = start_cluster(seed, size=5)
-    world.crash("n2")
-    namesake = start_namesake(world, "n2")
-    assert world.run_until(lambda: owns_its_name(namesake), 5.0)
+def test_new_node_takes_over_the_name_of_a_crashed_node(seed: int) -> None:
+    """A container that is recreated without its volume has a new address and key."""
+    cluster = start_cluster(seed, size=5)
+    cluster.crash("n2")
+
+    namesake = start_namesake(cluster, "n2")
+
+    assert cluster.run_until(lambda: owns_its_name(namesake), timeout=5)
 
 
 @seeds(3)
 @pytest.mark.parametrize(("size", "name"), [(5, "n2"), (1, "n0"), (2, "n0"), (5, "n0")])
-def test_who_comes_second_waits_for_the_name(seed: int, size: int, name: str) -> None:
-    """The second is the one that joins, however young the other one is."""
-    world = start_cluster(seed, size)
-    first, others = world.nodes[name], world.running_nodes
-    namesake = start_namesake(world, name)
-    second = f"{name}-{namesake.key.hex()[:4]}"
-    assert world.run_until(
-        lambda: world.all_consider(ALIVE, second), 5 if name == "n0" else 10
-    )
-    assert owns_its_name(first, others if name == "n0" else ())
+def test_joining_node_uses_a_fallback_name_until_the_original_owner_dies(
+    seed: int, size: int, name: str
+) -> None:
+    """The existing member keeps the name, even if it has only just started itself."""
+    cluster = start_cluster(seed, size)
+    owner = cluster.nodes[name]
+    original_nodes = cluster.running_nodes
+    is_seed = name == "n0"
+
+    namesake = start_namesake(cluster, name)
+
+    fallback = f"{name}-{namesake.key.hex()[:4]}"
+    timeout = 5 if is_seed else 10
+    assert cluster.run_until(lambda: cluster.all_consider(ALIVE, fallback), timeout)
+    assert owns_its_name(owner, among=original_nodes if is_seed else ())
     for _ in range(2):
-        world.run(15)
-        assert owns_its_name(first) and first.running_peer.membership.name == name
-    assert all((m := one.member(name)) and m.key == first.key for one in others)
-    assert "n0" in {who for _, who, _ in world.notifications_of(WarningRaised)}
-    world.crash(name)
-    assert world.run_until(lambda: owns_its_name(namesake), 15.0)
-    world.run(20)
-    assert world.running_nodes[0].status_of(second) is None
+        cluster.run(15)
+        assert owns_its_name(owner)
+        assert owner.running_peer.membership.name == name
+    for node in original_nodes:
+        member = node.member(name)
+        assert member is not None
+        assert member.key == owner.key
+    assert "n0" in nodes_notified_of(cluster, WarningRaised)
+
+    cluster.crash(name)
+
+    assert cluster.run_until(lambda: owns_its_name(namesake), timeout=15)
+    cluster.run(20)
+    assert cluster.running_nodes[0].status_of(fallback) is None
 
 
 @seeds(3)
-def test_a_forged_goodbye_frees_no_name(seed: int) -> None:
-    """Anybody with the cluster's key may say that a member has left."""
-    world = start_cluster(seed, size=5)
-    first = world.nodes["n2"]
-    namesake = start_namesake(world, "n2")
+def test_forged_leave_message_does_not_release_a_name(seed: int) -> None:
+    """Anyone with the cluster key can claim that another member has left."""
+    cluster = start_cluster(seed, size=5)
+    owner = cluster.nodes["n2"]
+    attacker = start_namesake(cluster, "n2")
+
     for _ in range(40):
-        for node in world.running_nodes:
-            higher = 1000 + world.scheduler.rng.randrange(1000)
-            forged = Dead(higher, first.name, first.name)
-            node.handle(PacketReceived(namesake.address, (forged,)))
-        world.run(0.25)
-    world.run(3)
-    assert owns_its_name(first)
+        for node in cluster.running_nodes:
+            incarnation = 1000 + cluster.scheduler.rng.randrange(1000)
+            forged = Dead(incarnation=incarnation, node=owner.name, by=owner.name)
+            node.handle(PacketReceived(attacker.address, (forged,)))
+        cluster.run(0.25)
+    cluster.run(3)
+
+    assert owns_its_name(owner)
 
 
 @seeds(3)
-def test_of_two_that_lived_through_a_split_one_keeps_the_name(seed: int) -> None:
-    """Whom most hold to be it."""
-    world = start_cluster(seed, size=5)
-    first = world.nodes["n2"]
-    world.partition(["n2"], ["n0", "n1", "n3", "n4"])
-    world.run(10)
-    namesake = start_namesake(world, "n2")
-    world.partition(["n2"], [namesake.hostname])
-    assert world.run_until(lambda: owns_its_name(namesake, [world.nodes["n0"]]), 10)
-    world.run(20)
-    world.heal()
-    world.run(20)
-    names = {
-        str(first.running_peer.membership.name),
-        str(namesake.running_peer.membership.name),
-    }
-    assert "n2" in names and len(names) == 2
+def test_name_conflict_after_a_partition_is_resolved_in_favor_of_the_majority(
+    seed: int,
+) -> None:
+    cluster = start_cluster(seed, size=5)
+    original = cluster.nodes["n2"]
+    cluster.partition(["n2"], ["n0", "n1", "n3", "n4"])
+    cluster.run(10)
+    namesake = start_namesake(cluster, "n2")
+    cluster.partition(["n2"], [namesake.hostname])
+    majority = [cluster.nodes["n0"]]
+    assert cluster.run_until(lambda: owns_its_name(namesake, majority), timeout=10)
+    cluster.run(20)
+
+    cluster.heal()
+    cluster.run(20)
+
+    names = {str(node.running_peer.membership.name) for node in (original, namesake)}
+    assert len(names) == 2
+    assert "n2" in names
     assert owns_its_name(namesake)

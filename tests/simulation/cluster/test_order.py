@@ -1,7 +1,7 @@
-"""
-What people read comes in an order that makes sense, on every node, whatever the
-network and the clocks do.
-"""
+"""Test message delivery and ordering with unreliable networks and wrong clocks."""
+
+from functools import partial
+from itertools import pairwise
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
@@ -10,10 +10,11 @@ from gossipchat.chat.incoming import decode_message
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
 from gossipchat.types import EntryId
-from simulator.cluster import EPOCH_MS
+from simulator.cluster import EPOCH_MS, SimulatedNode
 from simulator.network import NetworkConditions
 from tests.simulation.builders import (
     DEAD,
+    all_delivered,
     delivered_texts,
     members_reported_as,
     no_duplicate_deliveries,
@@ -24,85 +25,100 @@ from tests.simulation.builders import (
 
 REORDERING = NetworkConditions(latency=0.05, jitter=0.25, loss=0.05, duplication=0.1)
 
+HOUR_MS = 3600 * 1000
+
+
+def has_delivered(node: SimulatedNode, text: str) -> bool:
+    return text in delivered_texts(node)
+
 
 @seeds(2)
-def test_an_answer_is_never_shown_before_its_question(seed: int) -> None:
-    """Each line answers the one before it, from another node; links race."""
-    world = start_cluster(seed, 7, timeout=60, conditions=REORDERING)
-    names, chance = list(world.nodes), world.scheduler.rng
-    thread = ["line 0"]
-    world.say("n0", thread[0])
-    while len(thread) < 25:
-        name = chance.choice(names)
-        node = world.nodes[name]
-        assert world.run_until(lambda: thread[-1] in delivered_texts(node), 30)  # noqa: B023
-        thread.append(f"line {len(thread)}")
-        world.say(name, thread[-1])
-        world.run(chance.uniform(0, 0.05))
-    assert world.run_until(
-        lambda: all(len(delivered_texts(n)) == 25 for n in world.running_nodes), 60
-    )
-    for node in world.running_nodes:
-        marked = {line.text for line in node.delivered if line.gap}
+def test_reply_is_delivered_after_its_parent_unless_a_gap_is_flagged(seed: int) -> None:
+    """Random nodes extend one chain of replies, and high jitter makes the links race."""
+    cluster = start_cluster(seed, size=7, timeout=60, conditions=REORDERING)
+    rng = cluster.scheduler.rng
+    thread = [f"message {number}" for number in range(25)]
+
+    cluster.say("n0", thread[0])
+    for parent, reply in pairwise(thread):
+        sender = rng.choice(cluster.running_nodes)
+        assert cluster.run_until(partial(has_delivered, sender, parent), timeout=30)
+        cluster.say(sender.hostname, reply)
+        cluster.run(rng.uniform(0, 0.05))
+    assert cluster.run_until(lambda: all_delivered(cluster, len(thread)), timeout=60)
+
+    for node in cluster.running_nodes:
+        flagged = {message.text for message in node.delivered if message.gap}
         texts = delivered_texts(node)
-        for number, line in enumerate(thread[1:], 1):
-            if line not in marked:
-                assert thread[number - 1] in texts[: texts.index(line)]
+        for parent, reply in pairwise(thread):
+            if reply not in flagged:
+                assert texts.index(parent) < texts.index(reply)
 
 
-def test_what_is_dated_two_days_ahead_is_shown_when_its_time_has_come() -> None:
-    """On all nodes, a restart in between; nobody's clock follows it."""
-    world = start_cluster(3, 3)
-    world.nodes["n0"].clock_offset_ms = 24 * 3600 * 1000 + 90_000
-    world.say("n0", "from tomorrow")
-    world.run(5)
-    assert [delivered_texts(world.nodes[name]) for name in ("n1", "n2")] == [[], []]
-    world.say("n1", "today")
-    world.crash("n2")
-    world.run(1)
-    world.start("n2")
-    assert world.run_until(lambda: delivered_texts(world.nodes["n2"]) == ["today"], 60)
-    (today,) = [line for line in world.nodes["n1"].delivered if line.text == "today"]
+def test_message_dated_over_a_day_ahead_is_hidden_until_it_is_due() -> None:
+    """The message survives a restart, and it does not advance other nodes' clocks."""
+    cluster = start_cluster(3, size=3)
+    sender, first, second = cluster.running_nodes
+    sender.clock_offset_ms = 24 * HOUR_MS + 90_000
+
+    cluster.say("n0", "from tomorrow")
+    cluster.run(5)
+    assert delivered_texts(first) == []
+    assert delivered_texts(second) == []
+
+    cluster.say("n1", "today")
+    cluster.crash("n2")
+    cluster.run(1)
+    cluster.start("n2")
+    assert cluster.run_until(lambda: delivered_texts(second) == ["today"], timeout=60)
+    (today,) = [message for message in first.delivered if message.text == "today"]
     assert today.wall_ms < EPOCH_MS + 60_000
-    for node in world.nodes.values():
-        node.clock_offset_ms += 3600 * 1000
-    world.run(200)
-    for name in ("n1", "n2"):
-        assert delivered_texts(world.nodes[name]) == ["today", "from tomorrow"]
+
+    for node in cluster.nodes.values():
+        node.clock_offset_ms += HOUR_MS
+    cluster.run(200)
+    assert delivered_texts(first) == ["today", "from tomorrow"]
+    assert delivered_texts(second) == ["today", "from tomorrow"]
 
 
-def test_what_a_newer_program_says_is_kept_and_passed_on() -> None:
-    """By nodes that don't know its kind, to one that starts later; it shows nothing."""
-    world = start_cluster(2, 3)
-    names = list(world.nodes)
-    newer = Author(Ed25519PrivateKey.from_private_bytes(bytes(32)), 7)
-    run = newer.compose([Entry(1 << 16, 1, (), "poll", b"\xc1 no map at all")])
-    row = decode_message(run.feed, 1, run.entries()[0], None)
-    batch = chat.Persist(1, (chat.StoredBatch(run, (row,)),), False, 0)
-    world.crash("n0")
-    world.nodes["n0"].disk.commit(batch)
-    world.start("n0", ["n1"])
+def test_entry_of_an_unknown_kind_is_stored_and_forwarded_but_not_shown() -> None:
+    """Nodes must replicate entries from newer versions, even to nodes that join later."""
+    cluster = start_cluster(2, size=3)
+    author = Author(Ed25519PrivateKey.from_private_bytes(bytes(32)), 7)
+    entry = Entry(
+        hlc=1 << 16, wall_ms=1, after=(), kind="poll", body=b"\xc1 not msgpack"
+    )
+    batch = author.compose([entry])
+    message = decode_message(batch.feed, 1, batch.entries()[0], cipher=None)
+    stored = chat.StoredBatch(batch, messages=(message,))
 
-    def all_hold_it() -> bool:
-        return all(
-            node.disk.holds(EntryId(*run.feed, 1)) for node in world.running_nodes
-        )
+    def all_nodes_have_entry() -> bool:
+        entry_id = EntryId(*batch.feed, 1)
+        return all(node.disk.holds(entry_id) for node in cluster.running_nodes)
 
-    assert world.run_until(all_hold_it, 60)
-    world.crash("n0")
-    world.crash("n1")
-    world.start("n3", ["n2"])
-    assert world.run_until(all_hold_it, 60)
-    assert all(delivered_texts(world.nodes[name]) == [] for name in (*names, "n3"))
+    cluster.crash("n0")
+    write = chat.Persist(number=1, batches=(stored,), is_local=False, arrived_ms=0)
+    cluster.nodes["n0"].disk.commit(write)
+    cluster.start("n0", seeds=["n1"])
+    assert cluster.run_until(all_nodes_have_entry, timeout=60)
+
+    cluster.crash("n0")
+    cluster.crash("n1")
+    cluster.start("n3", seeds=["n2"])
+    assert cluster.run_until(all_nodes_have_entry, timeout=60)
+    assert all(delivered_texts(node) == [] for node in cluster.nodes.values())
 
 
 @seeds(2)
-def test_a_bad_network_loses_nothing_and_buries_nobody(seed: int) -> None:
-    """10 % of packets lost, 10 % doubled, all overtaking each other."""
-    bad = NetworkConditions(latency=0.01, jitter=0.02, loss=0.1, duplication=0.1)
-    world = start_cluster(seed, timeout=60, conditions=bad)
-    send_messages(world, world.nodes, 4, interval=1)
-    assert world.run_until(world.histories_match, 10)
-    assert len(world.nodes["n0"].history()) == 32
-    assert not members_reported_as(world, DEAD)
-    assert no_duplicate_deliveries(world)
+def test_packet_loss_and_reordering_cause_no_lost_messages_or_false_positives(
+    seed: int,
+) -> None:
+    unreliable = NetworkConditions(latency=0.01, jitter=0.02, loss=0.1, duplication=0.1)
+    cluster = start_cluster(seed, timeout=60, conditions=unreliable)
+
+    send_messages(cluster, cluster.nodes, 4, interval=1)
+
+    assert cluster.run_until(cluster.histories_match, timeout=10)
+    assert len(cluster.nodes["n0"].history()) == 32
+    assert not members_reported_as(cluster, DEAD)
+    assert no_duplicate_deliveries(cluster)

@@ -1,4 +1,4 @@
-"""How what is said reaches everybody once: trees, late joiners, slow lines, liars."""
+"""Test broadcast trees and backfill with slow links, firewalls and malicious peers."""
 
 from collections.abc import Callable
 
@@ -6,6 +6,7 @@ import pytest
 
 from gossipchat.effects import BackfillRequest, LinkLost
 from gossipchat.replication.config import ReplicationConfig
+from gossipchat.replication.machine import INVALID_BATCH_REASON
 from gossipchat.types import EntryId
 from gossipchat.wire.frames import Batches, FeedRanges, Frame, Have
 from simulator.cluster import SimulatedCluster
@@ -19,232 +20,272 @@ from tests.simulation.builders import (
 )
 
 
-def all_have(world: SimulatedCluster, *names: str) -> Callable[[], bool]:
-    """Whether all of *names* have all that was said, as a condition to wait for."""
+def caught_up(cluster: SimulatedCluster, *names: str) -> Callable[[], bool]:
+    """Build a condition that the given nodes have every acknowledged message."""
 
-    def holds() -> bool:
-        said = {id for node in world.nodes.values() for id in node.sent_ids.values()}
-        return all(said <= dict(world.nodes[name].history()).keys() for name in names)
+    def condition() -> bool:
+        sent: set[EntryId] = set()
+        for node in cluster.nodes.values():
+            sent.update(node.sent_ids.values())
+        return all(sent <= dict(cluster.nodes[name].history()).keys() for name in names)
 
-    return holds
+    return condition
 
 
 @pytest.mark.parametrize("size", [5, 16, 32])
-def test_once_trees_have_grown_hardly_anything_comes_twice(size: int) -> None:
-    """Below 0.05 duplicates a delivery, all speaking, delays as they come."""
-    world = SimulatedCluster(1)
-    names = world.start_converged(size)
-    world.run(5)
-    send_messages(world, names, 3)
-    world.run(1)
-    for node in world.running_nodes:
+def test_established_broadcast_trees_keep_duplicates_below_five_percent(
+    size: int,
+) -> None:
+    cluster = SimulatedCluster(1)
+    names = cluster.start_converged(size)
+    cluster.run(5)
+    send_messages(cluster, names, 3)
+    cluster.run(1)
+    for node in cluster.running_nodes:
         node.counters.clear()
-    send_messages(world, names, 100 // size)
-    assert world.run_until(all_have(world, *names), 1)
-    assert duplicate_ratio(world.running_nodes) < 0.05
+
+    send_messages(cluster, names, 100 // size)
+
+    assert cluster.run_until(caught_up(cluster, *names), timeout=1)
+    assert duplicate_ratio(cluster.running_nodes) < 0.05
 
 
 @seeds(2)
-def test_a_broken_branch_mends_within_the_graft_timer(seed: int) -> None:
-    """Whom a run doesn't reach hears of it from others, and asks for it: once."""
-    world = start_cluster(
-        seed, size=5, conditions=NetworkConditions(latency=0.004, jitter=0.0)
-    )
-    send_messages(world, ["n0"], 5, interval=0.3)
+def test_broken_tree_edge_is_repaired_by_a_graft(seed: int) -> None:
+    """The first message waits for the graft timer. The second uses the repaired tree."""
+    conditions = NetworkConditions(latency=0.004, jitter=0.0)
+    cluster = start_cluster(seed, size=5, conditions=conditions)
+    send_messages(cluster, ["n0"], 5, interval=0.3)
 
-    def swallow(source: str, target: str, frame: Frame) -> Frame | None:
-        lost = (source, target) == ("n0", "n1") and isinstance(frame, Batches)
-        return None if lost else frame
+    def drop_batches_to_n1(source: str, target: str, frame: Frame) -> Frame | None:
+        if (source, target) == ("n0", "n1") and isinstance(frame, Batches):
+            return None
+        return frame
 
-    world.links.tamper = swallow
-    for limit in (1.5, 0.1):
-        world.say("n0", f"within {limit} s")
-        world.run(limit)
-        assert f"within {limit} s" in delivered_texts(world.nodes["n1"])
-        world.run(1)
+    cluster.links.tamper = drop_batches_to_n1
+    for deadline in (1.5, 0.1):
+        text = f"within {deadline} s"
+        cluster.say("n0", text)
+        cluster.run(deadline)
+        assert text in delivered_texts(cluster.nodes["n1"])
+        cluster.run(1)
 
 
 @pytest.mark.parametrize("size", [5, 12])
 @seeds(4)
-def test_what_one_neighbour_got_of_a_crashed_author_reaches_all(
+def test_message_that_reached_one_neighbor_spreads_after_its_author_crashes(
     seed: int, size: int
 ) -> None:
-    """Whoever has it passes it on at once; nobody needs to ask the author."""
-    world = start_cluster(seed, size)
-    world.run(3)
-    author, *others = world.running_nodes
-    links = author.running_peer.replication.links()
-    lucky = next(node for node in others if node.key in links)
-    world.partition(["n0"], [node.hostname for node in others if node is not lucky])
-    world.say("n0", "my last words")
-    assert world.run_until(lambda: bool(lucky.history()), 1)
-    world.crash("n0")
-    assert world.run_until(all_have(world, *(node.hostname for node in others)), 1)
+    cluster = start_cluster(seed, size)
+    cluster.run(3)
+    author, *others = cluster.running_nodes
+    linked_keys = author.running_peer.replication.links()
+    neighbor = next(node for node in others if node.key in linked_keys)
+    cluster.partition(
+        ["n0"], [node.hostname for node in others if node is not neighbor]
+    )
+
+    cluster.say("n0", "my last words")
+    assert cluster.run_until(lambda: bool(neighbor.history()), timeout=1)
+    cluster.crash("n0")
+
+    survivors = [node.hostname for node in others]
+    assert cluster.run_until(caught_up(cluster, *survivors), timeout=1)
 
 
 @seeds(2)
-def test_a_late_joiner_gets_the_history_about_once(seed: int) -> None:
-    """It pulls each range from one link; its neighbours don't push what is past."""
-    small = ReplicationConfig(cache_bytes=20_000, max_wanted_bytes=40_000)
-    world = start_cluster(seed, size=4, replication_config=small if seed % 2 else None)
-    send_messages(world, world.nodes, 60, interval=0.002)
-    world.run(3)
-    joiner = world.start("joiner", ["n0"])
-    assert world.run_until(all_have(world, "joiner"), 10)
+def test_late_joiner_backfills_the_history_with_few_duplicates(seed: int) -> None:
+    """
+    The new node requests each range from one link, and its neighbors do not push old
+    batches. Odd seeds use small caches and request limits.
+    """
+    small_limits = ReplicationConfig(cache_bytes=20_000, max_wanted_bytes=40_000)
+    config = small_limits if seed % 2 else None
+    cluster = start_cluster(seed, size=4, replication_config=config)
+    send_messages(cluster, cluster.nodes, 60, interval=0.002)
+    cluster.run(3)
+
+    joiner = cluster.start("joiner", seeds=["n0"])
+
+    assert cluster.run_until(caught_up(cluster, "joiner"), timeout=10)
     assert duplicate_ratio([joiner]) < 0.1
 
 
 @seeds(2)
-def test_a_page_that_somebody_waits_for_comes_before_the_rest(seed: int) -> None:
-    """Below what is read, over a slow line."""
-    config = ReplicationConfig(flush_bytes=8192, newest_first=32)
-    world = start_cluster(seed, size=2, replication_config=config)
-    send_messages(world, ["n0", "n1"], 400, interval=0.002, length=150)
-    world.run(3)
-    world.links.bandwidth_limits["joiner"] = 30_000
-    joiner = world.start("joiner", ["n0"])
-    world.run(3)
-    logs = joiner.running_peer.replication
-    holes = logs.gaps()
-    assert len(holes) == 2, "the newest is here, and some of the beginning"
-    joiner.handle(BackfillRequest(tuple(holes)))
-    wanted = [
-        EntryId(*hole.feed, seq)
-        for hole in holes
-        for seq in range(hole.last - 31, hole.last + 1)
+def test_requested_page_of_history_is_backfilled_before_the_rest(seed: int) -> None:
+    """A user scrolls up while the node is still backfilling over a slow link."""
+    page_size = 32
+    config = ReplicationConfig(flush_bytes=8192, newest_first=page_size)
+    cluster = start_cluster(seed, size=2, replication_config=config)
+    send_messages(cluster, ["n0", "n1"], 400, interval=0.002, length=150)
+    cluster.run(3)
+    cluster.links.bandwidth_limits["joiner"] = 30_000
+    joiner = cluster.start("joiner", seeds=["n0"])
+    cluster.run(3)
+    replication = joiner.running_peer.replication
+    gaps = replication.gaps()
+    assert len(gaps) == 2, "each feed should be missing only its middle"
+    page = [
+        EntryId(*gap.feed, gap.last - offset)
+        for gap in gaps
+        for offset in range(page_size)
     ]
-    assert not any(map(logs.holds, wanted))
-    world.run(2)
-    assert all(map(logs.holds, wanted))
-    assert logs.gaps(), "more is still to come"
-    assert world.run_until(all_have(world, "joiner"), 120)
+
+    joiner.handle(BackfillRequest(tuple(gaps)))
+
+    assert not any(map(replication.holds, page))
+    cluster.run(2)
+    assert all(map(replication.holds, page))
+    assert replication.gaps(), "the rest of the backfill should still be in progress"
+    assert cluster.run_until(caught_up(cluster, "joiner"), timeout=120)
 
 
 @seeds(2)
-def test_a_slow_line_delays_nobody_else(seed: int) -> None:
-    """Its owner has all in the end."""
-    world = start_cluster(seed, size=5)
-    world.links.bandwidth_limits["n4"] = 20_000
-    send_messages(world, ["n1"], 300, interval=0.01, length=2000)
-    assert world.run_until(all_have(world, "n0", "n1", "n2", "n3"), 0.5)
-    assert not all_have(world, "n4")()
-    world.run(60)
-    assert all_have(world, "n4")()
+def test_node_on_a_slow_link_does_not_delay_other_nodes(seed: int) -> None:
+    cluster = start_cluster(seed, size=5)
+    cluster.links.bandwidth_limits["n4"] = 20_000
+    slow_node_caught_up = caught_up(cluster, "n4")
+
+    send_messages(cluster, ["n1"], 300, interval=0.01, length=2000)
+
+    assert cluster.run_until(caught_up(cluster, "n0", "n1", "n2", "n3"), timeout=0.5)
+    assert not slow_node_caught_up()
+    cluster.run(60)
+    assert slow_node_caught_up()
 
 
 @seeds(2)
-def test_a_flood_slows_its_author_alone(seed: int) -> None:
-    """Two authors behind one slow line: the quiet one is heard within a batch or so."""
-    rate = 100_000
-    world = start_cluster(seed, size=4)
-    world.partition(["n0", "n1"], ["n3"])
-    world.run(15)
-    world.links.bandwidth_limits["n3"] = rate
-    began, far = world.scheduler.now, world.nodes["n3"].running_peer
-    for number in range(250):
-        world.say("n0", "x" * 4000, request_id=object())
+def test_flooding_author_does_not_starve_another_author_on_a_shared_link(
+    seed: int,
+) -> None:
+    """Both n0 and n1 can only reach n3 through its slow link to n2."""
+    bandwidth = 100_000
+    flood_count = 250
+    flood_text = "x" * 4000
+    cluster = start_cluster(seed, size=4)
+    cluster.partition(["n0", "n1"], ["n3"])
+    cluster.run(15)
+    cluster.links.bandwidth_limits["n3"] = bandwidth
+    started_at = cluster.scheduler.now
+
+    for number in range(flood_count):
+        cluster.say("n0", flood_text, request_id=object())
         if number % 10 == 0:
-            world.say("n1", f"line {number}")
-        world.run(0.02)
-    quiet = list(world.nodes["n1"].sent_ids.values())
-    world.run(3 * ReplicationConfig().flush_bytes / rate)
-    assert all(map(far.replication.holds, quiet))
-    assert not all_have(world, "n3")()
-    assert world.run_until(all_have(world, "n3"), 15)
-    assert world.scheduler.now - began > 250 * 4000 / rate
+            cluster.say("n1", f"message {number}")
+        cluster.run(0.02)
+    quiet_ids = list(cluster.nodes["n1"].sent_ids.values())
+    seconds_per_flush = ReplicationConfig().flush_bytes / bandwidth
+    cluster.run(3 * seconds_per_flush)
+
+    assert all(map(cluster.nodes["n3"].running_peer.replication.holds, quiet_ids))
+    receiver_caught_up = caught_up(cluster, "n3")
+    assert not receiver_caught_up()
+    assert cluster.run_until(receiver_caught_up, timeout=15)
+    elapsed = cluster.scheduler.now - started_at
+    assert elapsed > flood_count * len(flood_text) / bandwidth
 
 
 @seeds(4)
-def test_a_lying_neighbour_only_delays(seed: int) -> None:
-    """What it claims and does not send is asked of another after a while."""
-    world = start_cluster(seed, size=3)
-    send_messages(world, world.nodes, 15)
-    world.run(2)
-    feeds = world.nodes["n0"].disk.feeds().values()
-    claims = tuple(
-        FeedRanges.of(feed.id, ((1, feed.segments[-1].last),)) for feed in feeds
+def test_batches_that_a_neighbor_advertises_but_withholds_are_fetched_elsewhere(
+    seed: int,
+) -> None:
+    cluster = start_cluster(seed, size=3)
+    send_messages(cluster, cluster.nodes, 15)
+    cluster.run(2)
+    everything = tuple(
+        FeedRanges.of(feed.id, ((1, feed.segments[-1].last),))
+        for feed in cluster.nodes["n0"].disk.feeds().values()
     )
 
-    def lie(source: str, target: str, frame: Frame) -> Frame | None:
+    def advertise_but_withhold(source: str, target: str, frame: Frame) -> Frame | None:
         if "liar" in (source, target) and isinstance(frame, Batches):
             return None
-        told = source == "liar" and isinstance(frame, Have)
-        return Have(claims) if told else frame
+        if source == "liar" and isinstance(frame, Have):
+            return Have(everything)
+        return frame
 
-    world.links.tamper = lie
-    world.start("liar", ["n0"])
-    world.run(2)
-    world.partition(["joiner"], ["n0", "n1", "n2"])
-    joiner = world.start("joiner", ["liar"])
-    world.run(3)
-    assert joiner.running_peer.replication.links() == (world.nodes["liar"].key,)
-    assert sum(joiner.running_peer.replication.behind().values()) >= 45
-    world.heal()
-    assert world.run_until(all_have(world, "joiner"), 20)
+    cluster.links.tamper = advertise_but_withhold
+    liar = cluster.start("liar", seeds=["n0"])
+    cluster.run(2)
+    cluster.partition(["joiner"], ["n0", "n1", "n2"])
+    replication = cluster.start("joiner", seeds=["liar"]).running_peer.replication
+    cluster.run(3)
+    assert replication.links() == (liar.key,)
+    assert sum(replication.behind().values()) >= 45
+
+    cluster.heal()
+
+    assert cluster.run_until(caught_up(cluster, "joiner"), timeout=20)
 
 
 @seeds(4)
-def test_corrupted_runs_end_the_link_and_nothing_else(seed: int) -> None:
-    """A run whose seal fails is not kept; the link is made anew, all arrives."""
-    world = start_cluster(seed, size=5)
-    world.run(3)
-    spoilt: list[bytes] = []
+def test_corrupted_batch_closes_the_link_and_is_fetched_after_reconnecting(
+    seed: int,
+) -> None:
+    cluster = start_cluster(seed, size=5)
+    cluster.run(3)
+    sender = cluster.nodes["n0"]
+    receiver = cluster.nodes["n1"]
+    corrupted: list[bytes] = []
 
-    def spoil(source: str, target: str, frame: Frame) -> Frame:
-        wanted = (source, target) == ("n0", "n1") and not spoilt
-        if not wanted or not isinstance(frame, Batches):
+    def flip_one_bit(source: str, target: str, frame: Frame) -> Frame:
+        if corrupted or (source, target) != ("n0", "n1"):
             return frame
-        bad = bytearray(frame.batches[0])
-        bad[world.scheduler.rng.randrange(len(bad))] ^= 1
-        spoilt.append(bytes(bad))
-        return Batches((bytes(bad), *frame.batches[1:]))
+        if not isinstance(frame, Batches):
+            return frame
+        batch = bytearray(frame.batches[0])
+        batch[cluster.scheduler.rng.randrange(len(batch))] ^= 1
+        corrupted.append(bytes(batch))
+        return Batches((bytes(batch), *frame.batches[1:]))
 
-    world.links.tamper = spoil
-    send_messages(world, ["n0", "n3"], 10)
-    world.run(20)
-    assert spoilt
-    assert all_have(world, *world.nodes)()
-    sender, victim = world.nodes["n0"], world.nodes["n1"]
-    told = [(name, what) for _, name, what in world.notifications]
-    assert ("n1", LinkLost(sender.key, "bad run")) in told
-    assert ("n0", LinkLost(victim.key, "bad run")) in told
-    assert sender.key in victim.running_peer.replication.links()
+    cluster.links.tamper = flip_one_bit
+    send_messages(cluster, ["n0", "n3"], 10)
+    cluster.run(20)
+
+    assert corrupted
+    assert caught_up(cluster, *cluster.nodes)()
+    losses = [(name, event) for _, name, event in cluster.notifications_of(LinkLost)]
+    assert ("n1", LinkLost(sender.key, INVALID_BATCH_REASON)) in losses
+    assert ("n0", LinkLost(receiver.key, INVALID_BATCH_REASON)) in losses
+    assert sender.key in receiver.running_peer.replication.links()
 
 
 @seeds(3)
-def test_a_one_way_firewall_keeps_nobody_apart(seed: int) -> None:
-    """The successor that can't be dialled is asked, through a third, to dial back."""
-    world = SimulatedCluster(seed)
-    world.start("n0")
-    world.run(0.1)
+def test_ring_successor_behind_a_firewall_is_asked_to_dial_back(seed: int) -> None:
+    """Every second node cannot dial its successor, so a third node relays the request."""
+    cluster = SimulatedCluster(seed)
+    cluster.start("n0")
+    cluster.run(0.1)
     for number in range(1, 12):
-        world.start(f"n{number}", ["n0"])
-    ring = sorted(world.nodes.values(), key=lambda node: node.key)
-    walled = list(zip(ring, [*ring[1:], ring[0]], strict=True))[::2]
-    for source, target in walled:
-        world.network.add_stateful_firewall(source.hostname, target.hostname)
-    assert world.run_until(world.membership_converged, 30)
-    world.run(30)
-    assert all(
-        other.key in one.running_peer.replication.links() for one, other in walled
-    )
+        cluster.start(f"n{number}", seeds=["n0"])
+    ring = sorted(cluster.nodes.values(), key=lambda node: node.key)
+    blocked_pairs = list(zip(ring[::2], ring[1::2], strict=True))
+    for node, successor in blocked_pairs:
+        cluster.network.add_stateful_firewall(node.hostname, successor.hostname)
+
+    assert cluster.run_until(cluster.membership_converged, timeout=30)
+    cluster.run(30)
+
+    for node, successor in blocked_pairs:
+        assert successor.key in node.running_peer.replication.links()
 
 
 @seeds(2)
-def test_what_links_have_lost_is_found_out_by_digests(seed: int) -> None:
-    """Few links, and those between two parts carry nothing that is said meanwhile."""
+def test_anti_entropy_recovers_a_batch_that_links_silently_dropped(seed: int) -> None:
     sparse = ReplicationConfig(full_mesh_size=1, min_links=1)
-    world = start_cluster(seed, replication_config=sparse)
-    world.run(5)
-    here = {"n0", "n1", "n2", "n3"}
+    cluster = start_cluster(seed, replication_config=sparse)
+    cluster.run(5)
+    first_half = {"n0", "n1", "n2", "n3"}
 
-    def part(source: str, target: str, frame: Frame) -> Frame | None:
-        across = (source in here) != (target in here)
-        return None if across and isinstance(frame, Batches | Have) else frame
+    def drop_between_halves(source: str, target: str, frame: Frame) -> Frame | None:
+        crosses = (source in first_half) != (target in first_half)
+        return None if crosses and isinstance(frame, Batches | Have) else frame
 
-    world.links.tamper = part
-    world.say("n1", "heard by half")
-    world.run(1)
-    assert not world.histories_match()
-    world.links.tamper = None
-    assert world.run_until(world.histories_match, 90)
+    cluster.links.tamper = drop_between_halves
+    cluster.say("n1", "reaches one half")
+    cluster.run(1)
+    assert not cluster.histories_match()
+
+    cluster.links.tamper = None
+
+    assert cluster.run_until(cluster.histories_match, timeout=90)

@@ -1,4 +1,6 @@
-"""What whole peers take over from Serf: events, queries, keys, tags, moves."""
+"""Test Serf's features in a whole cluster: events, queries, keys, tags and coordinates."""
+
+from statistics import mean
 
 from gossipchat.effects import (
     MemberForgotten,
@@ -13,183 +15,220 @@ from gossipchat.types import Address
 from gossipchat.wire.keyring import format_key
 from simulator.cluster import SimulatedCluster, SimulatedNode
 from simulator.network import NetworkConditions
-from tests.simulation.builders import DEAD, owns_its_name, seeds, start_cluster
+from tests.simulation.builders import (
+    DEAD,
+    nodes_notified_of,
+    owns_its_name,
+    seeds,
+    start_cluster,
+)
 
-OLD, NEW = bytes(32), b"n" * 32
+OLD_KEY = bytes(32)
+NEW_KEY = b"n" * 32
 
 
-def heard(world: SimulatedCluster, name: str) -> list[str]:
-    """The user events that came to *name*, in order."""
-    told = world.notifications_of(events.UserEventReceived)
-    return [event.name for _, who, event in told if who == name]
+def user_events_at(cluster: SimulatedCluster, name: str) -> list[str]:
+    """Return the names of the user events that a node has received, in order."""
+    notifications = cluster.notifications_of(events.UserEventReceived)
+    return [event.name for _, receiver, event in notifications if receiver == name]
 
 
-def outcome(world: SimulatedCluster, node: SimulatedNode, ask: object) -> object:
-    """What *ask* came to, once it is answered."""
+def wait_for_result(node: SimulatedNode, request_id: object) -> object:
+    """Run the simulation until a request completes, and return its result."""
 
-    def answers() -> list[object]:
-        found = [answer for answer in node.responses if answer.request_id == ask]
+    def results() -> list[object]:
         return [
-            answer
-            for answer in found
-            if not isinstance(answer, events.QueryReplyReceived)
+            response.result
+            for response in node.responses
+            if isinstance(response, RequestCompleted)
+            and response.request_id == request_id
         ]
 
-    assert world.run_until(lambda: bool(answers()), 30.0)
-    (answer,) = answers()
-    assert isinstance(answer, RequestCompleted), answer
-    return answer.result
+    assert node.cluster.run_until(lambda: bool(results()), timeout=30)
+    (result,) = results()
+    return result
 
 
 @seeds(5)
-def test_an_event_reaches_all_once_under_loss(seed: int) -> None:
-    """10 % of all packets and some twice: gossip, then push/pull for the rest."""
-    world = start_cluster(seed)
-    world.network.conditions = NetworkConditions(loss=0.1, duplication=0.05)
-    asker = world.nodes["n2"]
+def test_user_events_reach_every_node_exactly_once_despite_packet_loss(
+    seed: int,
+) -> None:
+    """Gossip delivers most of the events, and push/pull delivers the rest."""
+    cluster = start_cluster(seed)
+    cluster.network.conditions = NetworkConditions(loss=0.1, duplication=0.05)
+    sender = cluster.nodes["n2"]
+
     for number in range(5):
-        asker.handle(events.UserEventRequest(number, str(number), b"payload"))
-        assert outcome(world, asker, number)
-    world.run(60)
-    assert all(sorted(heard(world, name)) == [*"01234"] for name in world.nodes)
+        sender.handle(
+            events.UserEventRequest(number, name=str(number), payload=b"payload")
+        )
+        assert wait_for_result(sender, number)
+    cluster.run(60)
+
+    for name in cluster.nodes:
+        assert sorted(user_events_at(cluster, name)) == ["0", "1", "2", "3", "4"]
 
 
 @seeds(5)
-def test_a_query_reaches_all_under_loss(seed: int) -> None:
-    """10 % of all packets: reminders make up for them, and relays for most answers."""
-    world = start_cluster(seed)
-    world.network.conditions = NetworkConditions(loss=0.1)
-    asker = world.nodes["n3"]
-    asker.handle(events.QueryRequest("q", "load", b"", acks=True, relay_factor=2))
-    world.run(2.7)
-    for _, who, came in world.notifications_of(events.QueryReceived):
-        world.nodes[who].handle(events.LocalQueryResponse(came.query, who.encode()))
-    assert {who for _, who, _ in world.notifications_of(events.QueryReceived)} == {
-        *world.nodes
-    }
-    end = outcome(world, asker, "q")
-    assert isinstance(end, events.QueryResult)
-    assert min(end.acks, end.responses) >= 7
-    replies = [
-        told.reply
-        for told in asker.responses
-        if isinstance(told, events.QueryReplyReceived)
-    ]
-    answers = [reply for reply in replies if not reply.ack]
-    assert len(answers) == end.responses
-    assert all(reply.payload == reply.sender.encode() for reply in answers)
+def test_query_reaches_every_node_despite_packet_loss(seed: int) -> None:
+    """The query is retransmitted, and relaying gets nearly all responses back."""
+    cluster = start_cluster(seed)
+    cluster.network.conditions = NetworkConditions(loss=0.1)
+    sender = cluster.nodes["n3"]
 
-
-@seeds(3)
-def test_who_is_away_hears_what_was_said_meanwhile_once_it_is_back(seed: int) -> None:
-    """
-    Across a restart: nothing twice, nothing lost; a newcomer hears no old news.
-
-    Gossip misses somebody in about one run of thirty: a push/pull makes up for it,
-    the second one at the latest (every other is with a member that lacks something).
-    """
-    world = start_cluster(seed, size=5)
-    exchanged = 2 * MembershipConfig().push_pull_interval + 5
-    asker = world.nodes["n0"]
-    asker.handle(events.UserEventRequest(1, "before", b""))
-    world.run(5)
-    world.crash("n4")
-    world.run(20)
-    asker.handle(events.UserEventRequest(2, "meanwhile", b""))
-    world.run(exchanged)
-    world.start("n4", ["n1"])
-    world.start("new", ["n2"])
-    world.run(10)
-    asker.handle(events.UserEventRequest(3, "after", b""))
-    world.run(exchanged)
-    assert heard(world, "n4") == ["before", "meanwhile", "after"]
-    assert heard(world, "new") == ["after"]
-
-
-@seeds(3)
-def test_keys_are_rotated_while_a_member_is_down(seed: int) -> None:
-    """Install, use, remove: who missed it is out, and said to be, until it has it."""
-    world = start_cluster(seed, keys=(OLD,))
-    asker, absent = world.nodes["n0"], world.nodes["n7"]
-    world.crash("n7")
-    assert world.run_until(lambda: world.all_consider(DEAD, "n7"), 40.0)
-    for step, key in (("install", NEW), ("use", NEW), ("remove", OLD)):
-        asker.handle(events.KeysRequest(step, step, key))
-        done = outcome(world, asker, step)
-        assert isinstance(done, events.KeysResult)
-        assert (done.members, done.answered, done.problems) == (7, 7, {})
-    asker.handle(events.KeysRequest("list", "list"))
-    assert outcome(world, asker, "list") == events.KeysResult(
-        format_key(NEW), {format_key(NEW): 7}, 7, 7, {}
+    sender.handle(
+        events.QueryRequest(
+            "query", name="load", payload=b"", acks=True, relay_factor=2
+        )
     )
-    world.start("n7", ["n0"])
-    world.run(60)
-    assert asker.status_of("n7") is DEAD
-    assert ("n7", "key") in [
-        (str(x.member), x.kind) for *_, x in world.notifications_of(WarningRaised)
+    cluster.run(2.7)
+    for _, name, received in cluster.notifications_of(events.QueryReceived):
+        response = events.LocalQueryResponse(received.query, payload=name.encode())
+        cluster.nodes[name].handle(response)
+
+    assert nodes_notified_of(cluster, events.QueryReceived) == set(cluster.nodes)
+    result = wait_for_result(sender, "query")
+    assert isinstance(result, events.QueryResult)
+    assert result.acks >= 7
+    assert result.responses >= 7
+    replies = [
+        received.reply
+        for received in sender.responses
+        if isinstance(received, events.QueryReplyReceived) and not received.reply.ack
     ]
-    world.crash("n7")
-    absent.key_file = (NEW,)
-    world.start("n7", ["n0"])
-    assert world.run_until(world.membership_converged, 60.0)
-    world.run(10)
-    assert ("n7", "key") in [
-        (str(x.member), x.kind) for *_, x in world.notifications_of(WarningCleared)
-    ]
+    assert len(replies) == result.responses
+    assert all(reply.payload == reply.sender.encode() for reply in replies)
+
+
+@seeds(3)
+def test_restarted_node_receives_missed_user_events_but_a_new_node_does_not(
+    seed: int,
+) -> None:
+    """
+    Gossip misses a node in about one run in thirty. The test waits for two push/pulls,
+    because every second one goes to a member that is known to be behind.
+    """
+    cluster = start_cluster(seed, size=5)
+    two_push_pulls = 2 * MembershipConfig().push_pull_interval + 5
+    sender = cluster.nodes["n0"]
+
+    sender.handle(events.UserEventRequest(1, name="before", payload=b""))
+    cluster.run(5)
+    cluster.crash("n4")
+    cluster.run(20)
+    sender.handle(events.UserEventRequest(2, name="meanwhile", payload=b""))
+    cluster.run(two_push_pulls)
+    cluster.start("n4", seeds=["n1"])
+    cluster.start("new", seeds=["n2"])
+    cluster.run(10)
+    sender.handle(events.UserEventRequest(3, name="after", payload=b""))
+    cluster.run(two_push_pulls)
+
+    assert user_events_at(cluster, "n4") == ["before", "meanwhile", "after"]
+    assert user_events_at(cluster, "new") == ["after"]
+
+
+@seeds(3)
+def test_node_that_missed_a_key_rotation_is_locked_out_until_it_gets_the_key(
+    seed: int,
+) -> None:
+    """The cluster shows a warning about the node for as long as it uses the old key."""
+    cluster = start_cluster(seed, keys=(OLD_KEY,))
+    operator = cluster.nodes["n0"]
+    cluster.crash("n7")
+    assert cluster.run_until(lambda: cluster.all_consider(DEAD, "n7"), timeout=40)
+
+    for operation, key in [("install", NEW_KEY), ("use", NEW_KEY), ("remove", OLD_KEY)]:
+        operator.handle(events.KeysRequest(operation, operation=operation, key=key))
+        result = wait_for_result(operator, operation)
+        assert isinstance(result, events.KeysResult)
+        assert (result.members, result.answered, result.problems) == (7, 7, {})
+    operator.handle(events.KeysRequest("list", operation="list"))
+    assert wait_for_result(operator, "list") == events.KeysResult(
+        primary=format_key(NEW_KEY),
+        keys={format_key(NEW_KEY): 7},
+        members=7,
+        answered=7,
+        problems={},
+    )
+
+    cluster.start("n7", seeds=["n0"])
+    cluster.run(60)
+    assert operator.status_of("n7") is DEAD
+    raised = [warning for _, _, warning in cluster.notifications_of(WarningRaised)]
+    assert any(warning.member == "n7" and warning.kind == "key" for warning in raised)
+
+    cluster.crash("n7")
+    cluster.nodes["n7"].key_file = (NEW_KEY,)
+    cluster.start("n7", seeds=["n0"])
+    assert cluster.run_until(cluster.membership_converged, timeout=60)
+    cluster.run(10)
+    cleared = [warning for _, _, warning in cluster.notifications_of(WarningCleared)]
+    assert any(warning.member == "n7" and warning.kind == "key" for warning in cleared)
 
 
 @seeds(5)
-def test_changed_tags_are_seen_by_all(seed: int) -> None:
-    """Within seconds, under loss; and nobody is accused for it."""
-    world = start_cluster(seed)
-    world.network.conditions = NetworkConditions(loss=0.1)
-    node = world.nodes["n5"]
-    node.handle(events.TagsRequest("t", {"role": "web"}))
-    outcome(world, node, "t")
+def test_tag_change_reaches_every_node_despite_packet_loss(seed: int) -> None:
+    cluster = start_cluster(seed)
+    cluster.network.conditions = NetworkConditions(loss=0.1)
+    node = cluster.nodes["n5"]
 
-    world.run(10)
-    for member in (each.member("n5") for each in world.running_nodes):
-        assert member and (member.tags["role"], member.key) == ("web", node.key)
+    node.handle(events.TagsRequest("tags", put={"role": "web"}))
+    wait_for_result(node, "tags")
+    cluster.run(10)
 
-
-@seeds(3)
-def test_coordinates_tell_round_trips(seed: int) -> None:
-    """After minutes, about twice the one-way delay, between any two."""
-    world = start_cluster(seed, size=6)
-    world.run(240)
-    nodes = [*world.nodes.values()]
-    known = [node.member(other.name) for node in nodes for other in nodes]
-    measured = [member.rtt for member in known if member and member.rtt]
-    typical = sum(measured) / len(measured)
-    assert nodes[0].peer
-    for one, other in ((nodes[1], nodes[2]), (nodes[3], nodes[0])):
-        seconds = estimate_rtt(nodes[0].peer.membership.state, one.name, other.name)
-        assert typical / 3 < seconds < typical * 3
+    for observer in cluster.running_nodes:
+        member = observer.member("n5")
+        assert member is not None
+        assert member.tags["role"] == "web"
+        assert member.key == node.key
 
 
 @seeds(3)
-def test_who_comes_back_at_another_address_is_taken_at_once(seed: int) -> None:
-    """It proves its key there; nobody waits for the old address to be forgotten."""
-    world = start_cluster(seed, size=6)
-    mover = world.nodes["n2"]
-    world.crash("n2")
-    world.run(1.0)
-    mover.address = Address("10.0.9.9", 7946)
-    world.start("n2", ["n0"])
-    assert world.run_until(lambda: owns_its_name(mover), 5.0)
-    world.run(30)
-    assert world.membership_converged()
-    assert not world.notifications_of(events.NameChanged)
+def test_coordinates_estimate_round_trip_time_within_a_factor_of_three(
+    seed: int,
+) -> None:
+    cluster = start_cluster(seed, size=6)
+    cluster.run(240)
+    nodes = cluster.running_nodes
+    members = [node.member(other.name) for node in nodes for other in nodes]
+    mean_rtt = mean(member.rtt for member in members if member and member.rtt)
+
+    state = nodes[0].running_peer.membership.state
+    for first, second in [(nodes[1], nodes[2]), (nodes[3], nodes[0])]:
+        estimate = estimate_rtt(state, first.name, second.name)
+        assert mean_rtt / 3 < estimate < mean_rtt * 3
 
 
 @seeds(3)
-def test_who_is_forgotten_here_is_forgotten_everywhere(seed: int) -> None:
-    """As Serf's force-leave with prune; one that lives would deny it."""
-    world = start_cluster(seed, size=5)
-    world.crash("n3")
-    assert world.run_until(lambda: world.all_consider(DEAD, "n3"), 40.0)
-    world.nodes["n0"].handle(events.ForgetMemberRequest(world.nodes["n3"].name))
-    world.run(10)
-    assert all(node.status_of("n3") is None for node in world.running_nodes)
-    forgotten = {who for _, who, _ in world.notifications_of(MemberForgotten)}
-    assert forgotten == {node.name for node in world.running_nodes}
+def test_node_that_restarts_at_a_new_address_keeps_its_name(seed: int) -> None:
+    """The node proves its key, so it need not wait for the old address to expire."""
+    cluster = start_cluster(seed, size=6)
+    node = cluster.nodes["n2"]
+    cluster.crash("n2")
+    cluster.run(1)
+
+    node.address = Address("10.0.9.9", 7946)
+    cluster.start("n2", seeds=["n0"])
+
+    assert cluster.run_until(lambda: owns_its_name(node), timeout=5)
+    cluster.run(30)
+    assert cluster.membership_converged()
+    assert not cluster.notifications_of(events.NameChanged)
+
+
+@seeds(3)
+def test_forgetting_a_dead_member_removes_it_from_every_node(seed: int) -> None:
+    """This is the equivalent of ``serf force-leave -prune``."""
+    cluster = start_cluster(seed, size=5)
+    cluster.crash("n3")
+    assert cluster.run_until(lambda: cluster.all_consider(DEAD, "n3"), timeout=40)
+
+    cluster.nodes["n0"].handle(events.ForgetMemberRequest(cluster.nodes["n3"].name))
+    cluster.run(10)
+
+    running = cluster.running_nodes
+    assert all(node.status_of("n3") is None for node in running)
+    assert nodes_notified_of(cluster, MemberForgotten) == {
+        node.name for node in running
+    }

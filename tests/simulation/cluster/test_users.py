@@ -1,4 +1,4 @@
-"""Who is logged in, told between whole peers."""
+"""Test that presence, the list of logged-in users, is replicated between nodes."""
 
 from collections import Counter
 
@@ -8,83 +8,95 @@ from simulator.cluster import SimulatedCluster, SimulatedNode
 from tests.simulation.builders import seeds
 from tests.unit.chat.builders import login
 
-USERS = 500
+
+def start_two_nodes() -> tuple[SimulatedCluster, SimulatedNode, SimulatedNode]:
+    cluster = SimulatedCluster(1)
+    cluster.start_all(2)
+    return cluster, cluster.nodes["n0"], cluster.nodes["n1"]
 
 
-def listed(node: SimulatedNode) -> int:
-    """How many users *node* lists."""
-    return len(node.peer.chat.presence.users()) if node.peer else 0
+def user_count(node: SimulatedNode) -> int:
+    """Return the number of users that a node lists, across the whole cluster."""
+    return len(node.running_peer.chat.presence.users())
 
 
-def test_five_hundred_users_of_one_node_are_listed_by_the_other() -> None:
-    """Within seconds, after a restart again, and those who leave no longer."""
-    world = SimulatedCluster(1)
-    a, b = (world.nodes[name] for name in world.start_all(2))
-    assert world.run_until(world.membership_converged, 20)
-    room = RoomName("#lobby")
-    for number in range(USERS):
-        a.handle(login(f"user{number}", room))
-    assert listed(a) == USERS
-    assert world.run_until(lambda: listed(b) == USERS, 5)
-    world.crash(b.name)
-    b.start()
-    assert world.run_until(lambda: listed(b) == USERS, 10)
-    for number in range(1, USERS):
-        a.handle(SessionsChanged(f"user{number}"))
-    assert listed(a) == 1
-    assert world.run_until(lambda: listed(b) == 1, 5)
+def test_remote_node_tracks_500_users_through_login_restart_and_logout() -> None:
+    cluster, local, remote = start_two_nodes()
+    assert cluster.run_until(cluster.membership_converged, timeout=20)
+    accounts = [f"user{number}" for number in range(500)]
+
+    for account in accounts:
+        local.handle(login(account, RoomName("#lobby")))
+    assert user_count(local) == 500
+    assert cluster.run_until(lambda: user_count(remote) == 500, timeout=5)
+
+    cluster.crash(remote.hostname)
+    remote.start()
+    assert cluster.run_until(lambda: user_count(remote) == 500, timeout=10)
+
+    for account in accounts[1:]:
+        local.handle(SessionsChanged(account, sessions=()))
+    assert user_count(local) == 1
+    assert cluster.run_until(lambda: user_count(remote) == 1, timeout=5)
 
 
 @seeds(4)
-def test_after_restarts_and_cuts_all_list_who_is_there_and_agree(seed: int) -> None:
-    """Whatever the clocks say; and registers don't pile up."""
-    world = SimulatedCluster(seed)
-    names, chance = world.start_all(7), world.scheduler.rng
-    users = dict.fromkeys(names, 0)
+def test_user_lists_converge_after_restarts_partitions_and_clock_changes(
+    seed: int,
+) -> None:
+    """Restarts must also reuse the presence registers instead of accumulating them."""
+    cluster = SimulatedCluster(seed)
+    names = cluster.start_all(7)
+    rng = cluster.scheduler.rng
+    users_per_node = dict.fromkeys(names, 0)
+
     for _ in range(20):
-        world.run(chance.uniform(0, 3))
-        world.heal()
-        name, *others = chance.sample(names, len(names))
-        world.partition(others[:2], [name, *others[2:]])
-        node = world.nodes[name]
-        if chance.random() < 0.5:
-            world.crash(name)
-            node.clock_offset_ms = chance.randint(-60_000, 60_000)
-            world.start(name, others)
-        for number in range(users[name]):
-            node.handle(SessionsChanged(f"user{number}"))
-        users[name] = chance.choice((0, 1, 40))
-        for number in range(users[name]):
+        cluster.run(rng.uniform(0, 3))
+        cluster.heal()
+        name, *others = rng.sample(names, len(names))
+        cluster.partition(others[:2], [name, *others[2:]])
+        node = cluster.nodes[name]
+        if rng.random() < 0.5:
+            cluster.crash(name)
+            node.clock_offset_ms = rng.randint(-60_000, 60_000)
+            cluster.start(name, seeds=others)
+        for number in range(users_per_node[name]):
+            node.handle(SessionsChanged(f"user{number}", sessions=()))
+        users_per_node[name] = rng.choice((0, 1, 40))
+        for number in range(users_per_node[name]):
             node.handle(login(f"user{number}"))
-    world.heal()
-    world.run(45)
-    peers = [node.peer for node in world.running_nodes if node.peer]
-    (shown,) = {tuple(peer.chat.presence.users()) for peer in peers}
-    assert Counter(str(user.node) for user in shown) == Counter(users)
+    cluster.heal()
+    cluster.run(45)
+
+    peers = [node.running_peer for node in cluster.running_nodes]
+    (users,) = {tuple(peer.chat.presence.users()) for peer in peers}
+    assert Counter(str(user.node) for user in users) == Counter(users_per_node)
     assert len({peer.replication.state.inventory.digest() for peer in peers}) == 1
-    assert all(
-        len(peers[0].replication.registers_of(n.key)) <= 4 for n in world.running_nodes
-    )
+    for node in cluster.running_nodes:
+        assert len(peers[0].replication.registers_of(node.key)) <= 4
 
 
-def test_users_come_and_go_while_all_disks_are_full() -> None:
-    world = SimulatedCluster(1)
-    a, b = (world.nodes[name] for name in world.start_all(2))
-    a.disk.is_full = b.disk.is_full = True
-    a.handle(login("zoe"))
-    assert world.run_until(lambda: listed(b) == 1, 4)
-    a.handle(SessionsChanged("zoe"))
-    assert world.run_until(lambda: listed(b) == 0, 2)
+def test_presence_is_replicated_while_all_disks_are_full() -> None:
+    cluster, local, remote = start_two_nodes()
+    local.disk.is_full = True
+    remote.disk.is_full = True
+
+    local.handle(login("zoe"))
+    assert cluster.run_until(lambda: user_count(remote) == 1, timeout=4)
+
+    local.handle(SessionsChanged("zoe", sessions=()))
+    assert cluster.run_until(lambda: user_count(remote) == 0, timeout=2)
 
 
-def test_who_is_back_at_once_after_a_crash_keeps_the_nick() -> None:
-    world = SimulatedCluster(1)
-    a, b = (world.nodes[name] for name in world.start_all(2))
-    for node in (a, b):
+def test_user_keeps_a_contested_nick_when_their_node_restarts_immediately() -> None:
+    cluster, first, second = start_two_nodes()
+    for node in (first, second):
         node.handle(login("zoe"))
-        world.run(3)
-    world.crash(a.name)
-    a.start()
-    a.handle(login("zoe"))
-    world.run(10)
-    assert b.peer and b.peer.chat.presence.display_nick(a.key, "zoe") == "zoe"
+        cluster.run(3)
+
+    cluster.crash(first.hostname)
+    first.start()
+    first.handle(login("zoe"))
+    cluster.run(10)
+
+    assert second.running_peer.chat.presence.display_nick(first.key, "zoe") == "zoe"

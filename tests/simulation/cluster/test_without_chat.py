@@ -1,4 +1,6 @@
-"""Members without chat: they know who lives as fast as the others, and hear no word."""
+"""Test clusters in which some nodes take part in membership but do not run chat."""
+
+from functools import partial
 
 import pytest
 
@@ -9,72 +11,92 @@ from simulator.cluster import SimulatedCluster, SimulatedNode
 from tests.simulation.builders import DEAD, members_reported_as
 
 
-def mixed(size: int, seed: int = 1) -> tuple[SimulatedCluster, list[str], list[str]]:
-    """A cluster in which every other member has no chat; those with, and those not."""
-    world = SimulatedCluster(seed)
+def start_mixed_cluster(size: int) -> tuple[SimulatedCluster, list[str], list[str]]:
+    """
+    Start a cluster in which the odd-numbered nodes do not run chat.
+
+    Returns:
+        The cluster, the names of the nodes with chat, and the names of those without.
+    """
+    cluster = SimulatedCluster(1)
     names = [f"n{number}" for number in range(size)]
-    for place, name in enumerate(names):
-        tags = {KIND_TAG: MEMBER_KIND} if place % 2 else {}
-        world.start(name, names[:1] if place else (), tags=tags)
-        world.run(0.1)
-    assert world.run_until(world.membership_converged, 30)
-    world.run(15)
-    return world, names[::2], names[1::2]
+    with_chat = names[::2]
+    without_chat = names[1::2]
+    for name in names:
+        tags = {KIND_TAG: MEMBER_KIND} if name in without_chat else {}
+        cluster.start(name, seeds=() if name == "n0" else ["n0"], tags=tags)
+        cluster.run(0.1)
+    assert cluster.run_until(cluster.membership_converged, timeout=30)
+    cluster.run(15)
+    return cluster, with_chat, without_chat
 
 
 @pytest.mark.parametrize("size", [4, 32])
-def test_what_is_said_goes_to_those_with_chat_alone(size: int) -> None:
-    """No log is offered to the others, nor asked of them."""
-    world, talking, silent = mixed(size)
-    ends: set[str] = set()
+def test_replication_frames_are_only_exchanged_between_nodes_with_chat(
+    size: int,
+) -> None:
+    cluster, with_chat, without_chat = start_mixed_cluster(size)
+    replicating_nodes: set[str] = set()
 
-    def listen(node: SimulatedNode, effect: object) -> None:
-        if isinstance(effect, SendFrames) and not all(
-            isinstance(frame, MembershipFrame) for frame in effect.frames
-        ):
-            ends.update((node.hostname, world.links.remote_hostname(effect.link)))
+    def record_replication_traffic(node: SimulatedNode, effect: object) -> None:
+        if not isinstance(effect, SendFrames):
+            return
+        if not all(isinstance(frame, MembershipFrame) for frame in effect.frames):
+            replicating_nodes.add(node.hostname)
+            replicating_nodes.add(cluster.links.remote_hostname(effect.link))
 
-    world.on_effect = listen
-    for name in talking:
-        world.say(name, f"hello from {name}")
-    world.run(20)
-    assert all(len(world.nodes[name].history()) == len(talking) for name in talking)
-    assert all(not world.nodes[name].disk.messages for name in silent)
-    assert ends == set(talking)
+    cluster.on_effect = record_replication_traffic
+    for name in with_chat:
+        cluster.say(name, f"hello from {name}")
+    cluster.run(20)
+
+    for name in with_chat:
+        assert len(cluster.nodes[name].history()) == len(with_chat)
+    for name in without_chat:
+        assert not cluster.nodes[name].disk.messages
+    assert replicating_nodes == set(with_chat)
 
 
 @pytest.mark.parametrize("size", [6, 32, 64])
-def test_a_killed_process_of_either_kind_is_known_to_all_in_half_a_second(
+def test_crash_of_a_node_with_or_without_chat_is_known_to_all_in_half_a_second(
     size: int,
 ) -> None:
-    """News of it travels over the links of both."""
-    world, talking, silent = mixed(size)
-    for victim in (talking[2], silent[2]):
-        world.crash(victim)
-        assert world.run_until(lambda: world.all_consider(DEAD, victim), 0.5), victim  # noqa: B023
-    world.run(3)
-    assert members_reported_as(world, DEAD) == {talking[2], silent[2]}
+    """Nodes without chat also have links, and crash confirmations travel over them."""
+    cluster, with_chat, without_chat = start_mixed_cluster(size)
+    victims = [with_chat[2], without_chat[2]]
+
+    for victim in victims:
+        cluster.crash(victim)
+        is_known_dead = partial(cluster.all_consider, DEAD, victim)
+        assert cluster.run_until(is_known_dead, timeout=0.5), victim
+    cluster.run(3)
+
+    assert members_reported_as(cluster, DEAD) == set(victims)
 
 
-def test_a_cut_heals_among_both_kinds_as_fast_as_ever() -> None:
-    """Each side of it has some of both."""
-    world, talking, silent = mixed(32)
-    side = [*talking[:8], *silent[:8]]
-    world.partition(side, [name for name in world.nodes if name not in side])
-    world.run(30)
-    world.heal()
-    assert world.run_until(world.membership_converged, 5)
+def test_partition_heals_within_five_seconds_when_both_sides_are_mixed() -> None:
+    cluster, with_chat, without_chat = start_mixed_cluster(32)
+    side = with_chat[:8] + without_chat[:8]
+    cluster.partition(side, [name for name in cluster.nodes if name not in side])
+    cluster.run(30)
+
+    cluster.heal()
+
+    assert cluster.run_until(cluster.membership_converged, timeout=5)
 
 
-def test_who_has_neither_name_nor_folder_is_forgotten_soon_after_its_end() -> None:
-    """It can't come back; others are listed for a day."""
-    world, _, silent = mixed(6)
-    world.start("guest", ["n0"], tags={KIND_TAG: GUEST_KIND})
-    assert world.run_until(world.membership_converged, 30)
-    world.crash("guest")
-    world.crash(silent[0])
-    world.run(200)
-    assert world.all_consider(DEAD, "guest", silent[0])
-    world.run(200)
-    assert all(node.status_of("guest") is None for node in world.running_nodes)
-    assert world.all_consider(DEAD, silent[0])
+def test_dead_guest_is_reaped_within_minutes_but_a_regular_member_is_not() -> None:
+    """A guest has no fixed name or data directory, so it can never come back."""
+    cluster, _, without_chat = start_mixed_cluster(6)
+    regular = without_chat[0]
+    cluster.start("guest", seeds=["n0"], tags={KIND_TAG: GUEST_KIND})
+    assert cluster.run_until(cluster.membership_converged, timeout=30)
+
+    cluster.crash("guest")
+    cluster.crash(regular)
+    cluster.run(200)
+    assert cluster.all_consider(DEAD, "guest", regular)
+
+    cluster.run(200)
+    assert all(node.status_of("guest") is None for node in cluster.running_nodes)
+    assert cluster.all_consider(DEAD, regular)

@@ -1,4 +1,4 @@
-"""The baselines behave as their papers and labs say: the yardstick is straight."""
+"""Validate the SWIM and memberlist models against papers and real Serf agents."""
 
 from math import e, inf
 from statistics import mean, median
@@ -18,114 +18,138 @@ from simulator.experiments import (
 from simulator.network import NetworkConditions
 from tests.simulation.builders import DEAD, SUSPECT, seeds
 
-
-def test_an_idle_swim_sends_two_messages_a_member_a_period() -> None:
-    """SWIM (2002), section 5: 2.0, whatever the size of the group."""
-    for size in (10, 40):
-        arena = Harness(
-            1, SwimProtocol(), size, NetworkConditions.uniform(0.002, 0.001)
-        )
-        before = arena.traffic()
-        arena.run(30)
-        rate = arena.traffic().since(before).packets / size / 30
-        assert rate == pytest.approx(2.0, abs=0.05)
+LOSSLESS = NetworkConditions.uniform(latency=0.002, spread=0.001)
 
 
-def test_swim_suspects_first_after_e_over_e_minus_one_periods() -> None:
-    """SWIM (2002), section 3.1: expected 1.58 periods, with random probes in step."""
-    waits = []
+@pytest.mark.parametrize("size", [10, 40])
+def test_idle_swim_member_sends_two_packets_per_period(size: int) -> None:
+    """Section 5 of the SWIM paper reports 2.0, regardless of the cluster's size."""
+    harness = Harness(1, SwimProtocol(), size, LOSSLESS)
+    before = harness.traffic()
+
+    harness.run(30)
+
+    packets_per_period = harness.traffic().since(before).packets / size / 30
+    assert packets_per_period == pytest.approx(2.0, abs=0.05)
+
+
+def test_swim_mean_time_to_first_suspicion_matches_the_paper() -> None:
+    """Section 3.1 derives e / (e - 1) periods for random, synchronized probes."""
+    delays = []
     for seed in range(100):
-        arena = Harness(
-            seed,
-            SwimProtocol(round_robin=False),
-            24,
-            NetworkConditions.uniform(0.002, 0.001),
+        harness = Harness(seed, SwimProtocol(round_robin=False), 24, LOSSLESS)
+        harness.run(0.5)
+        harness.hosts["n3"].kill()
+        while not harness.observations_of(SUSPECT):
+            harness.run(1)
+        # The first full period starts at 1.0, and the loop overshoots by 0.5.
+        delays.append(harness.scheduler.now - 1.5)
+
+    assert mean(delays) == pytest.approx(e / (e - 1), abs=0.25)
+
+
+def test_round_robin_swim_makes_every_member_suspect_a_crash_in_bounded_time() -> None:
+    """By section 4.3, each member probes the victim within 2n - 1 periods."""
+    size = 8
+    harness = Harness(5, SwimProtocol(suspicion_mult=1000), size)
+    harness.run(3)
+
+    harness.hosts["n3"].kill()
+    harness.run(2 * size)  # The last probe takes one more period to fail.
+
+    accusers = {
+        observation.observer for observation in harness.observations_of(SUSPECT)
+    }
+    assert accusers == set(harness.running_except("n3"))
+
+
+def test_memberlist_suspicion_timeouts_match_real_agents() -> None:
+    """With four real agents, one confirmation reduces 24 seconds to 11.38."""
+    protocol = MemberlistProtocol()
+    timeouts = [protocol.suspicion_timeout(4, confirmations=n) for n in range(3)]
+    assert timeouts == pytest.approx([24, 11.38, 4], abs=0.005)
+
+    without_lifeguard = MemberlistProtocol(lha_suspicion=False)
+    assert without_lifeguard.suspicion_timeout(4, confirmations=0) == 4
+
+
+def test_memberlist_crash_detection_time_matches_real_agents() -> None:
+    """Sixteen real agents all knew of a crash after 6.8 seconds (range 6.2 to 9.8)."""
+    delays = []
+    for seed in range(12):
+        detection = measure_crash_detection(MemberlistProtocol(), size=16, seed=seed)
+        assert detection.last is not None
+        delays.append(detection.last)
+
+    assert median(delays) == pytest.approx(6.8, abs=0.8)
+    assert min(delays) > 5.0
+    assert max(delays) < 11.0
+
+
+@seeds(2)
+def test_memberlist_member_refutes_its_death_after_a_long_pause(seed: int) -> None:
+    harness = Harness(seed, MemberlistProtocol(), 12, LAB_NETWORK)
+    harness.run(3)
+    harness.pause(["n5"], seconds=20)
+    assert harness.all_consider(DEAD, "n5")
+
+    harness.run(10)
+
+    assert harness.membership_converged()
+    assert harness.count_alarms().verdicts == 0
+
+
+@seeds(2)
+def test_long_partition_only_heals_with_serfs_reconnect_loop(seed: int) -> None:
+    """On its own, memberlist forgets a dead member after half a minute."""
+    memberlist = MemberlistProtocol(reconnect_interval=1e6)
+    serf = MemberlistProtocol()
+
+    without_reconnect = measure_partition_recovery(
+        memberlist, size=8, seed=seed, shape="half", duration=60, timeout=60
+    )
+    with_reconnect = measure_partition_recovery(
+        serf, size=8, seed=seed, shape="half", duration=60
+    )
+
+    assert without_reconnect.contact == inf
+    assert with_reconnect.all_see < 60
+
+
+def test_lifeguard_reduces_false_positives_by_at_least_three_quarters() -> None:
+    """Members that only run for a millisecond at a time accuse healthy members."""
+    variants = {variant.name: variant for variant in lifeguard_variants(alpha=4)}
+
+    def false_positives(name: str) -> int:
+        alarms = measure_lifeguard_intervals(
+            variants[name],
+            size=24,
+            seed=1,
+            faulty_count=4,
+            paused=8.0,
+            awake=0.001,
+            duration=40,
         )
-        arena.run(0.5)
-        arena.hosts["n3"].kill()
-        while not arena.observations_of(SUSPECT):
-            arena.run(1)
-        waits.append(arena.scheduler.now - 1.5)
-    assert mean(waits) == pytest.approx(e / (e - 1), abs=0.25)
+        return alarms.deaths
+
+    baseline = false_positives("SWIM")
+    assert baseline >= 4
+    assert false_positives("LHA-Suspicion") <= baseline / 4
+    assert false_positives("Lifeguard") <= baseline / 4
 
 
-def test_in_laps_a_death_is_probed_within_two_laps() -> None:
-    """SWIM (2002), section 4.3: 2n - 1 periods at most for each member."""
-    arena = Harness(5, SwimProtocol(suspicion_mult=1000), 8)
-    arena.run(3)
-    arena.hosts["n3"].kill()
-    arena.run(2 * 8 - 1 + 1)
-    accusers = {word.observer for word in arena.observations_of(SUSPECT)}
-    assert accusers == set(arena.running_except("n3"))
+def test_memberlist_tolerates_short_pauses_and_suspects_long_ones() -> None:
+    short = measure_pauses(MemberlistProtocol(), size=16, seed=1, paused=1.0, times=5)
+    assert short.called_dead == 0
+    assert short.verdicts == 0
+
+    long = measure_pauses(MemberlistProtocol(), size=16, seed=1, paused=5.0, times=5)
+    assert long.pauses == 5
+    assert long.told == 5
 
 
-def test_patience_is_memberlists() -> None:
-    """Measured with agents: of 4, one confirmation brings 24 s down to 11.38 s."""
-    times = [MemberlistProtocol().suspicion_timeout(4, heard) for heard in range(3)]
-    assert times == pytest.approx([24, 11.38, 4], abs=0.005)
-    assert MemberlistProtocol(lha_suspicion=False).suspicion_timeout(4, 0) == 4
+def test_memberlist_has_no_false_positives_at_25_percent_packet_loss() -> None:
+    """Sixteen real agents also had none in one minute at this loss rate."""
+    alarms = measure_packet_loss(MemberlistProtocol(), size=16, seed=1, loss=0.25)
 
-
-def test_memberlist_finds_a_death_when_serfs_agents_do() -> None:
-    """16 agents in a lab: all know after 6.8 s [6.2 - 9.8]."""
-    waits = [
-        measure_crash_detection(MemberlistProtocol(), 16, seed).last
-        for seed in range(12)
-    ]
-    known = [wait for wait in waits if wait is not None]
-    assert len(known) == len(waits)
-    assert median(known) == pytest.approx(6.8, abs=0.8)
-    assert 5.0 < min(known) <= max(known) < 11.0
-
-
-@seeds(2)
-def test_who_was_called_dead_by_mistake_refutes(seed: int) -> None:
-    """A member that stood still for 20 s is called dead, wakes and is alive for all."""
-    arena = Harness(seed, MemberlistProtocol(), 12, LAB_NETWORK)
-    arena.run(3)
-    arena.pause(["n5"], 20)
-    assert arena.all_consider(DEAD, "n5")
-    arena.run(10)
-    assert arena.membership_converged()
-    assert arena.count_alarms().verdicts == 0
-
-
-@seeds(2)
-def test_serf_finds_the_other_half_of_a_cut_again(seed: int) -> None:
-    """memberlist forgets after half a minute; Serf's reconnect heals."""
-    alone = MemberlistProtocol(reconnect_interval=1e6)
-    assert (
-        measure_partition_recovery(
-            alone, 8, seed, "half", duration=60, timeout=60
-        ).contact
-        == inf
-    )
-    assert (
-        measure_partition_recovery(
-            MemberlistProtocol(), 8, seed, "half", duration=60
-        ).all_see
-        < 60
-    )
-
-
-def test_lifeguard_spares_the_healthy() -> None:
-    """Members that wake for a millisecond only blame others; less with Lifeguard."""
-    membership, lifeguard, suspicion = (
-        measure_lifeguard_intervals(team, 24, 1, 4, 8.0, 0.001, duration=40).deaths
-        for team in map(lifeguard_variants(4).__getitem__, (0, 4, 2))
-    )
-    assert membership >= 4
-    assert max(suspicion, lifeguard) <= membership / 4
-
-
-def test_a_short_pause_is_survived_and_a_long_one_told() -> None:
-    """One second is over before the suspicion is; five are noticed."""
-    short = measure_pauses(MemberlistProtocol(), 16, 1, paused=1.0, times=5)
-    long = measure_pauses(MemberlistProtocol(), 16, 1, paused=5.0, times=5)
-    assert (short.called_dead, short.verdicts) == (0, 0)
-    assert (long.pauses, long.told) == (5, 5)
-
-
-def test_a_quarter_lost_buries_nobody() -> None:
-    """As 16 agents in a lab with 25 % loss for a minute: none."""
-    assert measure_packet_loss(MemberlistProtocol(), 16, 1, loss=0.25).verdicts == 0
+    assert alarms.verdicts == 0

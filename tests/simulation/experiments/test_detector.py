@@ -1,6 +1,4 @@
-"""The failure detector in the arena: how fast, how sure, and whom it never buries."""
-
-from math import inf
+"""Test the speed and accuracy of gossipchat's failure detector, without links."""
 
 import pytest
 
@@ -8,99 +6,126 @@ from simulator.experiments import GossipchatProtocol, Harness, measure_firewall
 from simulator.network import NetworkConditions
 from tests.simulation.builders import ALIVE, DEAD, seeds
 
-LAST_KNOWS = 5.0
-"""Seconds after which the last of 16 members knows of a machine that is gone: two
-periods of even probing, half a second to accuse, 1.5 s of the quorum, and the news."""
+DETECTION_DEADLINE = 5.0
+"""Seconds within which all of 16 members must know of a failure. This allows two probe
+periods, half a second for the probe to fail, 1.5 seconds to verify, and dissemination."""
 
 
-def arena(seed: int, size: int = 16) -> Harness:
-    """A cluster that has settled."""
-    made = Harness(seed, GossipchatProtocol(), size)
-    made.run(4.0)
-    return made
+def start_harness(seed: int, size: int = 16) -> Harness:
+    harness = Harness(seed, GossipchatProtocol(), size)
+    harness.run(4.0)
+    return harness
+
+
+def members_declared_dead(harness: Harness) -> set[str]:
+    return {observation.subject for observation in harness.observations_of(DEAD)}
 
 
 @seeds(2)
-@pytest.mark.parametrize("fate", ["vanished", "frozen"])
-def test_who_is_gone_is_known_dead_by_all_within_five_seconds(
-    seed: int, fate: str
+@pytest.mark.parametrize("failure_mode", ["vanished", "frozen"])
+def test_unresponsive_member_is_known_to_be_dead_within_five_seconds(
+    seed: int, failure_mode: str
 ) -> None:
-    """The machine off, or its process frozen; nobody else is accused of death."""
-    world = arena(seed)
-    assert (world.measure_detection("n3", fate).last or inf) <= LAST_KNOWS
-    world.run(LAST_KNOWS)
-    assert {word.subject for word in world.observations_of(DEAD)} == {"n3"}
+    harness = start_harness(seed)
+
+    detection = harness.measure_detection("n3", failure_mode)
+
+    assert detection.last is not None
+    assert detection.last <= DETECTION_DEADLINE
+    harness.run(DETECTION_DEADLINE)
+    assert members_declared_dead(harness) == {"n3"}
 
 
 @seeds(2)
-def test_three_that_vanish_at_once_are_all_found(seed: int) -> None:
-    """A dead judge is replaced by the next one."""
-    world = arena(seed)
-    for name in ("n3", "n7", "n11"):
-        world.hosts[name].power_off()
-    world.run(2 * LAST_KNOWS)
-    assert {word.subject for word in world.observations_of(DEAD)} == {"n3", "n7", "n11"}
-    for name in ("n3", "n7", "n11"):
-        assert world.all_consider(DEAD, name)
+def test_three_simultaneous_host_failures_are_all_detected(seed: int) -> None:
+    """Detection must still work if one victim is a verifier for another."""
+    harness = start_harness(seed)
+    victims = ["n3", "n7", "n11"]
+
+    for name in victims:
+        harness.hosts[name].power_off()
+    harness.run(2 * DETECTION_DEADLINE)
+
+    assert members_declared_dead(harness) == set(victims)
+    for name in victims:
+        assert harness.all_consider(DEAD, name)
 
 
 @seeds(2)
-def test_who_pauses_for_two_seconds_is_not_buried(seed: int) -> None:
-    """``suspect_after`` and ``verification_window`` together are no less."""
-    world = arena(seed)
+def test_member_paused_for_just_under_two_seconds_is_not_declared_dead(
+    seed: int,
+) -> None:
+    """The ``suspect_after`` and ``verification_window`` settings add up to 2 seconds."""
+    harness = start_harness(seed)
+
     for name in ("n1", "n6", "n9"):
-        world.pause([name], 1.98)
-        world.run(2.0)
-    assert not world.observations_of(DEAD)
-    assert world.membership_converged()
+        harness.pause([name], seconds=1.98)
+        harness.run(2.0)
+
+    assert not members_declared_dead(harness)
+    assert harness.membership_converged()
 
 
 @seeds(1)
 @pytest.mark.parametrize("loss", [0.25, 0.4])
-def test_loss_buries_nobody(seed: int, loss: float) -> None:
-    """Of all packets, for 20 seconds; what TCP carries is late instead."""
-    world = arena(seed)
-    world.network.conditions = NetworkConditions(loss=loss)
-    world.run(20.0)
-    assert not world.observations_of(DEAD)
+def test_heavy_packet_loss_causes_no_false_positives(seed: int, loss: float) -> None:
+    harness = start_harness(seed)
+
+    harness.network.conditions = NetworkConditions(loss=loss)
+    harness.run(20.0)
+
+    assert not members_declared_dead(harness)
 
 
 @seeds(2)
-def test_who_is_cut_off_is_back_at_once(seed: int) -> None:
+def test_isolated_member_rejoins_within_two_periods_after_the_partition_ends(
+    seed: int,
+) -> None:
     """
-    It holds all others dead, and all are alive to all within two periods of the
-    cut's end; but one in sixty times gossip misses somebody, who then has to find
-    out by tries of its own, one in four or five periods.
+    One stale record is tolerated at first. Gossip misses a member about one time in
+    sixty, and that member only pings dead members every four or five periods.
     """
-    world = arena(seed, size=8)
-    lone = "n5"
-    world.network.partition([lone], world.running_except(lone))
-    world.run(20.0)
-    assert world.all_consider(DEAD, lone)
-    view = world.participants[lone].status_of
-    assert all(view(name) is DEAD for name in world.running_except(lone))
-    world.network.heal()
-    healed = world.scheduler.now
-    world.run(2.0)
-    views = [player.status_of for player in world.participants.values()]
-    held = [view(name) for view in views for name in world.participants]
-    assert len(held) - held.count(ALIVE) <= 1
-    world.run(18.0)
-    assert world.membership_converged()
-    assert not world.observations_of(DEAD, healed)
+    harness = start_harness(seed, size=8)
+    isolated = "n5"
+    others = harness.running_except(isolated)
+    harness.network.partition([isolated], others)
+    harness.run(20.0)
+    assert harness.all_consider(DEAD, isolated)
+    assert all(
+        harness.participants[isolated].status_of(name) is DEAD for name in others
+    )
+
+    harness.network.heal()
+    healed_at = harness.scheduler.now
+    harness.run(2.0)
+
+    stale_records = sum(
+        observer.status_of(name) is not ALIVE
+        for observer in harness.participants.values()
+        for name in harness.names
+    )
+    assert stale_records <= 1
+    harness.run(18.0)
+    assert harness.membership_converged()
+    assert not harness.observations_of(DEAD, since=healed_at)
 
 
 @seeds(2)
-def test_who_stutters_accuses_nobody(seed: int) -> None:
-    """Blocked most of the time, three of sixteen: the healthy stay alive to all."""
-    world = arena(seed)
-    world.faulty = ["n2", "n8", "n13"]
+def test_members_that_stall_repeatedly_do_not_get_healthy_members_declared_dead(
+    seed: int,
+) -> None:
+    harness = start_harness(seed)
+    harness.faulty = ["n2", "n8", "n13"]
+
     for _ in range(8):
-        world.pause(world.faulty, 1.5)
-        world.run(0.05)
-    assert world.count_alarms().verdicts == 0
+        harness.pause(harness.faulty, seconds=1.5)
+        harness.run(0.05)
+
+    assert harness.count_alarms().verdicts == 0
 
 
 @pytest.mark.parametrize("seed", [1, 2])
-def test_a_firewall_between_two_kills_nobody(seed: int) -> None:
-    assert measure_firewall(GossipchatProtocol(), 8, seed).first is None
+def test_firewall_between_two_members_causes_no_false_positives(seed: int) -> None:
+    detection = measure_firewall(GossipchatProtocol(), size=8, seed=seed)
+
+    assert detection.first is None

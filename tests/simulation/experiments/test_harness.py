@@ -1,6 +1,4 @@
-"""
-The arena: what a kernel does with a paused process, how streams fail, who knows when.
-"""
+"""Test the simulated hosts and streams, and how the harness counts false positives."""
 
 import pytest
 
@@ -12,128 +10,169 @@ from simulator.streams import StreamError, send_request
 from tests.simulation.builders import DEAD
 
 
-class Listener(Process):
-    """Writes down what happens to it, in order; answers every stream."""
+class Recorder(Process):
+    """A process that records all of its input and responds to every stream."""
 
-    def __init__(self, sockets_first: bool = True) -> None:
-        self.reads_sockets_first = sockets_first
-        self.heard: list[object] = []
+    def __init__(self, *, reads_sockets_first: bool = True) -> None:
+        self.reads_sockets_first = reads_sockets_first
+        self.events: list[object] = []
 
     def datagram_received(self, source: Host, datagram: object) -> None:
-        self.heard.append(datagram)
+        self.events.append(datagram)
 
     def stream_received(self, source: Host, message: object, reply: Reply) -> None:
-        self.heard.append(message)
+        self.events.append(message)
         reply(f"re: {message}", 10)
 
     def resumed(self, gap: float) -> None:
-        self.heard.append(("resumed", gap))
+        self.events.append(("resumed", gap))
 
 
-def two_hosts(sockets_first: bool = True) -> tuple[Network, Host, Host, Listener]:
-    """Without delay or loss; the second one's program is the listener."""
+def two_hosts(
+    *, reads_sockets_first: bool = True
+) -> tuple[Network, Host, Host, Recorder]:
+    """Return a lossless network, a client, a server and the server's process."""
     network = Network(Scheduler(1), NetworkConditions(latency=0.001, jitter=0.0))
-    here, there = Host(network, "here"), Host(network, "there")
-    listener = Listener(sockets_first)
-    here.run(Listener())
-    there.run(listener)
-    return network, here, there, listener
+    client = Host(network, "client")
+    client.run(Recorder())
+    server = Host(network, "server")
+    recorder = Recorder(reads_sockets_first=reads_sockets_first)
+    server.run(recorder)
+    return network, client, server, recorder
 
 
-def test_a_paused_host_keeps_what_fits_the_kernels_buffer() -> None:
-    """212,992 bytes: 256 small datagrams; the rest is lost."""
-    network, here, there, listener = two_hosts()
-    there.pause()
+def test_paused_host_buffers_256_small_datagrams_and_drops_the_rest() -> None:
+    network, client, server, recorder = two_hosts()
+    server.pause()
+
     for number in range(300):
-        here.send(there, number, 90)
+        client.send(server, number, size=90)
         network.scheduler.run_until(network.scheduler.now + 0.01)
-    there.resume()
-    assert listener.heard[:-1] == list(range(256))
+    server.resume()
+
+    assert recorder.events[:-1] == list(range(256))
 
 
-@pytest.mark.parametrize("sockets_first", [True, False])
-def test_timers_that_fell_due_in_a_pause_fire_after_it(sockets_first: bool) -> None:
-    """Before or after what came in, as the program's runtime has it."""
-    network, here, there, listener = two_hosts(sockets_first)
-    there.call_later(1.0, lambda: listener.heard.append("timer"))
-    there.pause()
-    here.send(there, "ping", 90)
-    network.scheduler.run_until(3.0)
-    assert listener.heard == []
-    there.resume()
-    expected = ["ping", ("resumed", 3.0), "timer"]
-    late_first = ["timer", "ping", ("resumed", 3.0)]
-    assert listener.heard == (expected if sockets_first else late_first)
-
-
-@pytest.mark.parametrize("fate", ["kill", "reject", "power_off", "pause", "partition"])
-def test_who_dials_learns_what_tcp_tells(fate: str) -> None:
-    """A dead process and a firewall refuse; the rest is silence."""
-    network, here, there, _ = two_hosts()
-    if hasattr(there, fate):
-        getattr(there, fate)()
-    else:
-        getattr(network, fate)(["here"], ["there"])
-    got: list[object] = []
-    send_request(here, there, "hello", size=10, timeout=5.0, callback=got.append)
-    network.scheduler.run_until(60)
-    assert got == [
-        StreamError.REFUSED if fate in ("kill", "reject") else StreamError.TIMED_OUT
-    ]
-
-
-@pytest.mark.parametrize("killed", [False, True])
-def test_a_lost_dial_is_repeated_while_its_process_lives(killed: bool) -> None:
-    network, here, there, listener = two_hosts()
-    network.partition(["here"], ["there"])
-    send_request(
-        here, there, "hello", size=10, timeout=5.0, callback=listener.heard.append
+@pytest.mark.parametrize(
+    ("reads_sockets_first", "expected"),
+    [
+        (True, ["ping", ("resumed", 3.0), "timer"]),
+        (False, ["timer", "ping", ("resumed", 3.0)]),
+    ],
+)
+def test_overdue_timers_fire_after_a_pause_in_the_order_the_process_chooses(
+    reads_sockets_first: bool, expected: list[object]
+) -> None:
+    network, client, server, recorder = two_hosts(
+        reads_sockets_first=reads_sockets_first
     )
-    network.scheduler.call_later(2.0, network.heal)
-    if killed:
-        here.kill()
+    server.call_later(1.0, lambda: recorder.events.append("timer"))
+    server.pause()
+    client.send(server, "ping", size=90)
+    network.scheduler.run_until(3.0)
+    assert recorder.events == []
+
+    server.resume()
+
+    assert recorder.events == expected
+
+
+@pytest.mark.parametrize(
+    ("fault", "expected"),
+    [
+        ("kill", StreamError.REFUSED),
+        ("reject", StreamError.REFUSED),
+        ("power_off", StreamError.TIMED_OUT),
+        ("pause", StreamError.TIMED_OUT),
+        ("partition", StreamError.TIMED_OUT),
+    ],
+)
+def test_stream_is_refused_or_times_out_depending_on_the_fault(
+    fault: str, expected: StreamError
+) -> None:
+    network, client, server, _ = two_hosts()
+    if fault in ("reject", "partition"):
+        getattr(network, fault)(["client"], ["server"])
+    else:
+        getattr(server, fault)()
+    results: list[object] = []
+
+    send_request(client, server, "hello", size=10, timeout=5.0, callback=results.append)
     network.scheduler.run_until(60)
-    assert listener.heard == ([] if killed else ["hello", "re: hello"])
+
+    assert results == [expected]
 
 
-def test_one_way_loss_is_of_one_host() -> None:
-    """Nothing comes in, all goes out."""
-    network, here, there, listener = two_hosts()
-    network.set_packet_loss("here", inbound=1.0, outbound=0.0)
-    here.send(there, "ping", 90)
-    there.send(here, "ack", 90)
+@pytest.mark.parametrize(
+    ("kill_client", "expected"), [(False, ["hello", "re: hello"]), (True, [])]
+)
+def test_lost_syn_is_retransmitted_only_while_the_client_is_running(
+    kill_client: bool, expected: list[str]
+) -> None:
+    network, client, server, recorder = two_hosts()
+    network.partition(["client"], ["server"])
+    record = recorder.events.append
+    send_request(client, server, "hello", size=10, timeout=5.0, callback=record)
+    network.scheduler.call_later(2.0, network.heal)
+
+    if kill_client:
+        client.kill()
+    network.scheduler.run_until(60)
+
+    assert recorder.events == expected
+
+
+def test_inbound_packet_loss_does_not_affect_outgoing_packets() -> None:
+    network, client, server, recorder = two_hosts()
+    network.set_packet_loss("client", inbound=1.0, outbound=0.0)
+
+    client.send(server, "ping", size=90)
+    server.send(client, "ack", size=90)
     network.scheduler.run_until(1.0)
-    assert listener.heard == ["ping"]
-    assert isinstance(here.process, Listener)
-    assert here.process.heard == []
+
+    assert recorder.events == ["ping"]
+    assert isinstance(client.process, Recorder)
+    assert client.process.events == []
 
 
-def test_a_verdict_about_who_stands_still_is_not_false() -> None:
-    """Paused or dead now, or in the last ten seconds: something is wrong with it."""
-    arena = Harness(3, GossipchatProtocol(), 6)
-    arena.pause(["n2"], 40)
-    found = arena.measure_detection("n4", "killed")
-    assert found.first and found.last and found.first < found.last < 25
-    assert {word.subject for word in arena.observations_of(DEAD)} == {"n2", "n4"}
-    assert arena.count_alarms() == Alarms(0, 0, 0, 0, 0, pauses=1)
+def test_declaring_a_paused_or_killed_member_dead_is_not_a_false_positive() -> None:
+    harness = Harness(3, GossipchatProtocol(), size=6)
+
+    harness.pause(["n2"], seconds=40)
+    detection = harness.measure_detection("n4", "killed")
+
+    assert detection.first is not None
+    assert detection.last is not None
+    assert 0 < detection.first < detection.last < 25
+    declared_dead = {
+        observation.subject for observation in harness.observations_of(DEAD)
+    }
+    assert declared_dead == {"n2", "n4"}
+    assert harness.count_alarms() == Alarms(
+        verdicts=0, deaths=0, raised_by_healthy=0, called_dead=0, told=0, pauses=1
+    )
 
 
-def test_a_verdict_about_who_only_cannot_be_heard_is_false() -> None:
-    """It lives; the first to say so had nothing wrong with it."""
-    arena = Harness(3, GossipchatProtocol(), 6)
-    arena.network.partition(["n2"], arena.running_except("n2"))
-    arena.run(40)
-    wrong = arena.count_alarms()
-    assert wrong.verdicts == len(arena.observations_of(DEAD)) >= len(arena.names) - 1
-    assert wrong.raised_by_healthy == wrong.deaths >= 1
-    assert wrong.at_healthy == wrong.verdicts
+def test_declaring_a_partitioned_member_dead_is_a_false_positive() -> None:
+    harness = Harness(3, GossipchatProtocol(), size=6)
+
+    harness.network.partition(["n2"], harness.running_except("n2"))
+    harness.run(40)
+
+    alarms = harness.count_alarms()
+    assert alarms.verdicts == len(harness.observations_of(DEAD))
+    assert alarms.verdicts >= len(harness.names) - 1
+    assert alarms.raised_by_healthy == alarms.deaths >= 1
+    assert alarms.at_healthy == alarms.verdicts
 
 
 @pytest.mark.parametrize("shape", PARTITION_SHAPES)
 @pytest.mark.parametrize("size", [3, 10, 128])
-def test_the_parts_of_a_cut_are_all_there_is(shape: str, size: int) -> None:
-    """The largest first; nobody in two, nobody in none, no part empty."""
-    counts = PARTITION_SHAPES[shape](size)
-    assert sum(counts) == size
-    assert min(counts) >= 1
-    assert counts == sorted(counts, reverse=True)
+def test_partition_sides_are_nonempty_sorted_and_cover_the_cluster(
+    shape: str, size: int
+) -> None:
+    side_sizes = PARTITION_SHAPES[shape](size)
+
+    assert sum(side_sizes) == size
+    assert min(side_sizes) >= 1
+    assert side_sizes == sorted(side_sizes, reverse=True)

@@ -1,12 +1,14 @@
 """
-Nodes with one rule broken each: whoever checks the promises must notice.
+Mutants: versions of a node with one deliberate bug that the invariant checks must catch.
 
-They are handed to the simulator as a ``Species`` or a setting; nothing that ships
-knows of them.
+Each mutant is a subclass or a setting that is passed to the simulator. The production
+code is never patched.
 """
 
-from collections.abc import Callable
+from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
+from itertools import filterfalse
 from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -25,7 +27,7 @@ from gossipchat.effects import (
     RequestCompleted,
 )
 from gossipchat.log.batch import Batch
-from gossipchat.log.feed import Author
+from gossipchat.log.feed import Author, Feed
 from gossipchat.membership import events as membership
 from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.machine import Membership
@@ -41,73 +43,81 @@ from simulator.links import SimulatedLinks
 
 @dataclass(frozen=True)
 class Mutant:
-    """How a disaster's nodes differ from those that ship."""
+    """The classes and settings in which a mutant differs from a real node."""
 
-    species: Components = field(default_factory=Components)
+    components: Components = field(default_factory=Components)
     config: MembershipConfig | None = None
-    caught: int = 0
-    """A seed that was the first to catch it once: tried before all others."""
+    known_seed: int = 0
+    """A seed that has caught this mutant before. It is tried first to save time."""
 
 
-# --- membership -------------------------------------------------------------------
+# --- Membership -----------------------------------------------------------------------
 
 
 class NeverRefutes(Membership):
-    """Is deaf to what others say of it."""
+    """Ignore all claims that this node is suspect or dead."""
 
     def handle(self, event: membership.Event, now: float) -> list[membership.Effect]:
         match event:
-            case membership.PacketReceived(source, messages):
-                kept = tuple(each for each in messages if not self._accused_by(each))
-                event = membership.PacketReceived(source, kept)
+            case membership.PacketReceived(messages=messages):
+                harmless = tuple(filterfalse(self._is_accusation, messages))
+                event = replace(event, messages=harmless)
             case (
-                membership.StreamReceived(message=PushPull() as told)
-                | membership.StreamResponseReceived(message=PushPull() as told)
+                membership.StreamReceived(message=PushPull() as push_pull)
+                | membership.StreamResponseReceived(message=PushPull() as push_pull)
             ):
-                others = tuple(one for one in told.nodes if one.name != self.name)
-                event = replace(event, message=replace(told, nodes=others))
+                others = tuple(
+                    node for node in push_pull.nodes if node.name != self.name
+                )
+                event = replace(event, message=replace(push_pull, nodes=others))
         return super().handle(event, now)
 
-    def _accused_by(self, message: object) -> bool:
+    def _is_accusation(self, message: object) -> bool:
         return isinstance(message, Suspect | Dead) and message.node == self.name
 
 
-class BuriesWhomItSuspects(Membership):
-    """One lost packet is enough: asks nobody, tries nothing else, waits for nothing."""
+class DeclaresSuspectsDead(Membership):
+    """Ignore TCP acks, and declare a member dead as soon as it is suspected."""
 
     def handle(self, event: membership.Event, now: float) -> list[membership.Effect]:
         match event:
-            case membership.StreamResponseReceived(_, Ack()):
+            case membership.StreamResponseReceived(message=Ack()):
                 return []
         effects = super().handle(event, now)
         for effect in list(effects):
             match effect:
                 case Notify(membership.MemberChanged(member)):
                     if member.status is membership.Status.SUSPECT:
-                        effects += self._bury(member, now)
+                        effects += self._inject_dead_message(member, now)
         return effects
 
-    def _bury(self, member: membership.Member, now: float) -> list[membership.Effect]:
-        dead = Dead(member.incarnation, member.name, self.name)
-        packet = membership.PacketReceived(member.address, (dead,))
-        return super().handle(packet, now)
+    def _inject_dead_message(
+        self, member: membership.Member, now: float
+    ) -> list[membership.Effect]:
+        dead = Dead(incarnation=member.incarnation, node=member.name, by=self.name)
+        return super().handle(membership.PacketReceived(member.address, (dead,)), now)
 
 
-# --- chat -------------------------------------------------------------------
+NO_FAILURE_DETECTION = MembershipConfig(probe_interval=1e6, confirm_crashes=False)
 
 
-class ShowsBeforeDisk(Chat):
-    """Shows what others say while it is on its way to the disk."""
+# --- Chat -----------------------------------------------------------------------------
+
+
+class DeliversBeforePersisting(Chat):
+    """Deliver incoming messages when their write starts instead of when it ends."""
 
     def handle(self, event: chat.Event, moment: Moment) -> list[chat.Effect]:
         effects: list[chat.Effect] = []
         for effect in super().handle(event, moment):
             match effect:
                 case chat.Persist(is_local=False):
-                    shown = [
-                        x for each in effect.batches for x in messages_of(each, 0, 0)
-                    ]
-                    effects += [chat.Deliver(tuple(shown)), effect]
+                    messages = tuple(
+                        message
+                        for stored in effect.batches
+                        for message in messages_of(stored, first_n=0, arrived_ms=0)
+                    )
+                    effects += [chat.Deliver(messages), effect]
                 case chat.Deliver() if not isinstance(event, chat.SayRequest):
                     pass
                 case _:
@@ -115,88 +125,87 @@ class ShowsBeforeDisk(Chat):
         return effects
 
 
-class AnswersBeforeDisk(Chat):
-    """Says that a line is said when it goes to the disk."""
+class AcknowledgesBeforePersisting(Chat):
+    """Acknowledge a message as soon as its write starts."""
 
     def handle(self, event: chat.Event, moment: Moment) -> list[chat.Effect]:
         effects = super().handle(event, moment)
-        going = [each for each in effects if isinstance(each, chat.Persist)]
-        for batch in going:
-            if batch.is_local and isinstance(event, chat.SayRequest):
-                run = batch.batches[-1].batch
-                effects.append(
-                    RequestCompleted(event.request_id, EntryId(*run.feed, run.last))
-                )
+        if not isinstance(event, chat.SayRequest):
+            return effects
+        for effect in list(effects):
+            if isinstance(effect, chat.Persist) and effect.is_local:
+                batch = effect.batches[-1].batch
+                entry_id = EntryId(*batch.feed, batch.last)
+                effects.append(RequestCompleted(event.request_id, entry_id))
         return effects
 
 
-class TrustsAFullDisk(Chat):
-    """Takes a failed write for a good one."""
+class IgnoresWriteErrors(Chat):
+    """Treat a failed write as a successful one."""
 
     def handle(self, event: chat.Event, moment: Moment) -> list[chat.Effect]:
         if isinstance(event, chat.PersistFailed):
-            event = chat.Persisted(event.number, 1)
+            event = chat.Persisted(event.number, first_n=1)
         return super().handle(event, moment)
 
 
-class ShowsItsOwnAlone(Chat):
-    """Keeps what others say, and shows none of it."""
-
-    def __init__(self, author: Author, *args: Any, **named: Any) -> None:
-        super().__init__(author, *args, **named)
-        self._me = author.feed.author
+class DeliversOnlyLocalMessages(Chat):
+    """Store the messages of other nodes, but never deliver them."""
 
     def handle(self, event: chat.Event, moment: Moment) -> list[chat.Effect]:
-        effects = super().handle(event, moment)
-        return [_of_author(each, self._me) for each in effects]
+        return list(map(self._drop_remote_messages, super().handle(event, moment)))
+
+    def _drop_remote_messages(self, effect: chat.Effect) -> chat.Effect:
+        if not isinstance(effect, chat.Deliver):
+            return effect
+        key = self._state.local_key
+        local = (message for message in effect.messages if message.id.author == key)
+        return chat.Deliver(tuple(local))
 
 
-def _of_author(effect: chat.Effect, me: AuthorKey) -> chat.Effect:
-    if not isinstance(effect, chat.Deliver):
-        return effect
-    return chat.Deliver(tuple(line for line in effect.messages if line.id.author == me))
+class SendsReceiptsBeforePersisting(Chat):
+    """Send a receipt for a batch as soon as it arrives."""
 
-
-class ReceiptsBeforeDisk(Chat):
-    """Tells authors that it has what is only on its way to the disk."""
-
-    def __init__(self, *args: Any, **named: Any) -> None:
-        self._come: dict[FeedId, int] = {}
-        super().__init__(*args, **named)
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        self._received_up_to: dict[FeedId, int] = {}
+        super().__init__(*args, **kwargs)
 
     def handle(self, event: chat.Event, moment: Moment) -> list[chat.Effect]:
         effects = super().handle(event, moment)
         if isinstance(event, BatchesArrived):
-            self._come |= {run.feed: run.last for run in event.batches}
-            effects += self.receipts.handle_persisted(self._come)
+            self._received_up_to |= {batch.feed: batch.last for batch in event.batches}
+            effects += self.receipts.handle_persisted(self._received_up_to)
         return effects
 
     def _persisted_up_to(self, feed: FeedId) -> int:
-        return max(super()._persisted_up_to(feed), self._come.get(feed, 0))
+        return max(super()._persisted_up_to(feed), self._received_up_to.get(feed, 0))
 
 
-class SaysNothingTwice(Chat):
-    """Takes "ok" for a repetition when it has said "ok" before."""
+class DeduplicatesByText(Chat):
+    """Mistake a message for a retry if an earlier one had the same text."""
 
-    def __init__(self, *args: Any, **named: Any) -> None:
-        super().__init__(*args, **named)
-        self._ids: dict[str, EntryId] = {}
-        self._texts: dict[object, str] = {}
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self._id_by_text: dict[str, EntryId] = {}
+        self._text_by_request: dict[Hashable, str] = {}
 
     def handle(self, event: chat.Event, moment: Moment) -> list[chat.Effect]:
         if isinstance(event, chat.SayRequest):
-            if event.text in self._ids:
-                return [RequestCompleted(event.request_id, self._ids[event.text])]
-            self._texts[event.request_id] = event.text
+            if event.text in self._id_by_text:
+                return [
+                    RequestCompleted(event.request_id, self._id_by_text[event.text])
+                ]
+            self._text_by_request[event.request_id] = event.text
         effects = super().handle(event, moment)
         for effect in effects:
             if isinstance(effect, RequestCompleted):
-                self._ids[self._texts[effect.request_id]] = effect.result
+                text = self._text_by_request[effect.request_id]
+                self._id_by_text[text] = effect.result
         return effects
 
 
 class OrdersByWallClock(Chat):
-    """Its clock does not follow what it reads."""
+    """Reset the hybrid logical clock before each message, leaving only wall time."""
 
     def handle(self, event: chat.Event, moment: Moment) -> list[chat.Effect]:
         if isinstance(event, chat.SayRequest):
@@ -204,96 +213,103 @@ class OrdersByWallClock(Chat):
         return super().handle(event, moment)
 
 
-class WaitsForNoQuestion(Chat):
-    """Believes that it has whatever an answer names."""
+class IgnoresDependencies(Chat):
+    """Deliver a reply without waiting for the message that it responds to."""
 
-    def __init__(self, *values: Any, log: Any, **more: Any) -> None:
-        super().__init__(*values, log=HoldsAll(log), **more)
+    def __init__(self, *args: Any, log: LogView, **kwargs: Any) -> None:
+        super().__init__(*args, log=_LogThatHoldsEverything(log), **kwargs)
 
 
-class HoldsAll:
-    """A log that says of every entry that it is held."""
-
+class _LogThatHoldsEverything:
     def __init__(self, log: LogView) -> None:
-        self.contiguous_end, self.with_current_feed = (
-            log.contiguous_end,
-            log.with_current_feed,
-        )
-        self.registers_of, self.feeds_of = log.registers_of, log.feeds_of
+        self._log = log
 
     def holds(self, entry: EntryId) -> bool:
         return True
 
+    def contiguous_end(self, feed: FeedId) -> int:
+        return self._log.contiguous_end(feed)
 
-# --- feeds and broadcast ----------------------------------------------------
+    def with_current_feed(self, batch: Batch) -> Batch:
+        return self._log.with_current_feed(batch)
+
+    def feeds_of(self, signed: FeedId) -> Sequence[Feed]:
+        return self._log.feeds_of(signed)
+
+    def registers_of(self, author: AuthorKey) -> Sequence[Batch]:
+        return self._log.registers_of(author)
 
 
-class UsesOneEpoch(Author):
-    """Draws no epoch of its own for each start."""
+# --- Feeds, replication and links -----------------------------------------------------
+
+
+class ReusesEpoch(Author):
+    """Use the same epoch after every restart."""
 
     def __init__(self, key: Ed25519PrivateKey, epoch: int) -> None:
         super().__init__(key, 7)
 
 
-Change = Callable[[Replication, Frame], Frame | None]
+class _FiltersFrames(Replication):
+    """Base class for mutants that change or drop outgoing frames."""
 
-
-def sending(change: Change) -> type[Replication]:
-    """A broadcast whose frames go through *change* (None: are not sent)."""
-
-    class Changed(Replication):
-        def handle(
-            self, event: replication.Event, now: float
-        ) -> list[replication.Effect]:
-            return [self._changed(each) for each in super().handle(event, now)]
-
-        def _changed(self, effect: replication.Effect) -> replication.Effect:
-            if not isinstance(effect, replication.SendFrames):
-                return effect
-            changed = [change(self, frame) for frame in effect.frames]
-            kept = tuple(frame for frame in changed if frame is not None)
-            return replace(effect, frames=kept)
-
-    return Changed
-
-
-def not_the_past(node: Replication, frame: Frame) -> Frame | None:
-    """Tells nobody what it has."""
-    return None if isinstance(frame, Have) and not frame.fresh else frame
-
-
-def no_runs_of_others(node: Replication, frame: Frame) -> Frame | None:
-    """Passes on nothing."""
-    if not isinstance(frame, Batches):
-        return frame
-    runs = [
-        each
-        for each in frame.batches
-        if Batch.parse(each).signed.author == node.local_key
-    ]
-    return Batches(tuple(runs)) if runs else None
-
-
-class ComparesNoDigests(Replication):
-    """What was missed once is missed: nobody looks for it later."""
+    def filter_frame(self, frame: Frame) -> Frame | None:
+        raise NotImplementedError
 
     def handle(self, event: replication.Event, now: float) -> list[replication.Effect]:
-        effects = super().handle(event, now)
-        return [each for each in effects if not self._compares(each)]
+        return list(map(self._filter_effect, super().handle(event, now)))
 
-    def _compares(self, effect: replication.Effect) -> bool:
-        match effect:
-            case replication.SendFrames(_, frames):
-                return any(
-                    isinstance(one, Digest) and one.wants_reply for one in frames
-                )
-            case SendDatagram(_, datagram):
-                return isinstance(datagram, DigestDatagram)
-        return False
+    def _filter_effect(self, effect: replication.Effect) -> replication.Effect:
+        if not isinstance(effect, replication.SendFrames):
+            return effect
+        filtered = map(self.filter_frame, effect.frames)
+        frames = tuple(frame for frame in filtered if frame is not None)
+        return replace(effect, frames=frames)
 
 
-class ClaimsMoreThanItHas(Replication):
-    """Counts as held what could not be written, and tells others so."""
+class NeverAdvertisesHistory(_FiltersFrames):
+    """Announce new batches, but never the rest of the inventory."""
+
+    def filter_frame(self, frame: Frame) -> Frame | None:
+        if isinstance(frame, Have) and not frame.fresh:
+            return None
+        return frame
+
+
+class NeverForwards(_FiltersFrames):
+    """Send only the batches that this node wrote."""
+
+    def filter_frame(self, frame: Frame) -> Frame | None:
+        if not isinstance(frame, Batches):
+            return frame
+        local = tuple(
+            encoded
+            for encoded in frame.batches
+            if Batch.parse(encoded).signed.author == self.local_key
+        )
+        return Batches(local) if local else None
+
+
+class SkipsAntiEntropy(Replication):
+    """Never start a digest comparison, so that missed batches go unnoticed."""
+
+    def handle(self, event: replication.Event, now: float) -> list[replication.Effect]:
+        return list(filterfalse(_starts_comparison, super().handle(event, now)))
+
+
+def _starts_comparison(effect: replication.Effect) -> bool:
+    match effect:
+        case replication.SendFrames(frames=frames):
+            return any(
+                isinstance(frame, Digest) and frame.wants_reply for frame in frames
+            )
+        case SendDatagram(_, datagram):
+            return isinstance(datagram, DigestDatagram)
+    return False
+
+
+class AdvertisesUnwrittenBatches(Replication):
+    """Keep batches in the inventory even though they could not be written."""
 
     def handle(self, event: replication.Event, now: float) -> list[replication.Effect]:
         if isinstance(event, BatchesNotPersisted):
@@ -301,42 +317,48 @@ class ClaimsMoreThanItHas(Replication):
         return super().handle(event, now)
 
 
-class EndsWithoutAWord(SimulatedLinks):
-    """Closes links as if it had died."""
+class ClosesWithoutReason(SimulatedLinks):
+    """Close links without sending a ``Close`` frame, which looks like a crash."""
 
     def close(self, number: int, reason: str) -> None:
-        """Close; the other side is not told why."""
         end = self._ends.pop(number, None)
         if end is not None:
             end.is_open = False
-            self._transmit(end, 0.0, lambda: self._connection_lost(end.remote))
+            self._transmit(end, 0.0, partial(self._connection_lost, end.remote))
 
-
-ASLEEP = MembershipConfig(probe_interval=1e6, confirm_crashes=False)
 
 MUTANTS = {
-    "never refutes": Mutant(Components(membership=NeverRefutes), caught=23),
-    "buries whom it suspects": Mutant(
-        Components(membership=BuriesWhomItSuspects), MembershipConfig(indirect_checks=0)
+    "never-refutes": Mutant(Components(membership=NeverRefutes), known_seed=23),
+    "declares-suspects-dead": Mutant(
+        Components(membership=DeclaresSuspectsDead),
+        config=MembershipConfig(indirect_checks=0),
     ),
-    "looks after nobody": Mutant(config=ASLEEP, caught=1),
-    "waits to be asked after a cut": Mutant(
-        config=MembershipConfig(reconnect_pings=0.0, heal=False), caught=14
+    "no-failure-detection": Mutant(config=NO_FAILURE_DETECTION, known_seed=1),
+    "no-active-healing": Mutant(
+        config=MembershipConfig(reconnect_pings=0.0, heal=False), known_seed=14
     ),
-    "shows before it is on disk": Mutant(Components(chat=ShowsBeforeDisk)),
-    "shows its own alone": Mutant(Components(chat=ShowsItsOwnAlone)),
-    "receipts before it is on disk": Mutant(Components(chat=ReceiptsBeforeDisk)),
-    "answers before it is on disk": Mutant(Components(chat=AnswersBeforeDisk)),
-    "trusts a full disk": Mutant(Components(chat=TrustsAFullDisk)),
-    "says nothing twice": Mutant(Components(chat=SaysNothingTwice)),
-    "orders by wall clock": Mutant(Components(chat=OrdersByWallClock), caught=51),
-    "waits for no question": Mutant(Components(chat=WaitsForNoQuestion)),
-    "uses an epoch again": Mutant(Components(author=UsesOneEpoch)),
-    "tells nobody of the past": Mutant(Components(replication=sending(not_the_past))),
-    "compares no digests": Mutant(Components(replication=ComparesNoDigests), caught=25),
-    "passes on nothing": Mutant(
-        Components(replication=sending(no_runs_of_others)), caught=1
+    "delivers-before-persisting": Mutant(Components(chat=DeliversBeforePersisting)),
+    "delivers-only-local-messages": Mutant(Components(chat=DeliversOnlyLocalMessages)),
+    "sends-receipts-before-persisting": Mutant(
+        Components(chat=SendsReceiptsBeforePersisting)
     ),
-    "claims more than it has": Mutant(Components(replication=ClaimsMoreThanItHas)),
-    "ends links without a word": Mutant(Components(links=EndsWithoutAWord), caught=2),
+    "acknowledges-before-persisting": Mutant(
+        Components(chat=AcknowledgesBeforePersisting)
+    ),
+    "ignores-write-errors": Mutant(Components(chat=IgnoresWriteErrors)),
+    "deduplicates-by-text": Mutant(Components(chat=DeduplicatesByText)),
+    "orders-by-wall-clock": Mutant(Components(chat=OrdersByWallClock), known_seed=51),
+    "ignores-dependencies": Mutant(Components(chat=IgnoresDependencies)),
+    "reuses-epoch": Mutant(Components(author=ReusesEpoch)),
+    "never-advertises-history": Mutant(Components(replication=NeverAdvertisesHistory)),
+    "skips-anti-entropy": Mutant(
+        Components(replication=SkipsAntiEntropy), known_seed=25
+    ),
+    "never-forwards": Mutant(Components(replication=NeverForwards), known_seed=1),
+    "advertises-unwritten-batches": Mutant(
+        Components(replication=AdvertisesUnwrittenBatches)
+    ),
+    "closes-without-reason": Mutant(
+        Components(links=ClosesWithoutReason), known_seed=2
+    ),
 }

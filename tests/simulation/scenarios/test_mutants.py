@@ -1,45 +1,60 @@
-"""The checks have teeth: a node with one rule broken does not get past them."""
+"""Test the invariant checks by confirming that they detect deliberate bugs."""
 
 import pytest
 
-from simulator.invariants import DETECTION_DEADLINE, InvariantChecker
+from simulator.invariants import DETECTION_DEADLINE, Guarantee, InvariantChecker
 from simulator.scenarios import FaultScenario
 from tests.simulation.builders import start_cluster
-from tests.simulation.scenarios.mutants import ASLEEP, MUTANTS
+from tests.simulation.scenarios.mutants import MUTANTS, NO_FAILURE_DETECTION
 
-WITHIN = 200
-"""Seeds within which each must be caught."""
+MAX_SEEDS = 200
+
+STALE_MUTANT_ERRORS = ("AttributeError", "TypeError", "NameError")
+"""Exceptions that suggest a mutant no longer matches the code that it overrides."""
 
 
 @pytest.mark.parametrize("name", MUTANTS)
-def test_a_broken_rule_is_noticed(name: str) -> None:
-    """Some seed of 200 breaks a promise: usually the one that did so before."""
+def test_mutant_violates_a_guarantee_in_some_scenario(name: str) -> None:
     mutant = MUTANTS[name]
-    for seed in (mutant.caught, *range(WITHIN)):
-        play = FaultScenario(
-            seed, components=mutant.species, membership_config=mutant.config
+    for seed in (mutant.known_seed, *range(MAX_SEEDS)):
+        scenario = FaultScenario(
+            seed, components=mutant.components, membership_config=mutant.config
         )
-        if broken := play.run():
-            stale = ("AttributeError", "TypeError", "NameError")
-            assert not any(one in str(broken) for one in stale), "the mutant is stale"
+        if violations := scenario.run():
+            report = "\n".join(map(str, violations))
+            is_stale = any(error in report for error in STALE_MUTANT_ERRORS)
+            assert not is_stale, f"the mutant needs to be updated: {report}"
             return
-    raise AssertionError(f"{WITHIN} seeds, and nobody noticed")
+    pytest.fail(f"the mutant survived {MAX_SEEDS} seeds")
 
 
-@pytest.mark.parametrize("copied", [False, True])
-@pytest.mark.parametrize("asleep", [False, True])
-def test_who_shows_the_cut_off_as_alive_is_noticed(asleep: bool, copied: bool) -> None:
-    """Promise 6: four in halves; a copy of one that has ended hides nothing."""
-    world = start_cluster(1, 4, membership_config=ASLEEP if asleep else None)
-    if copied:
-        world.start_clone("n2", "twin")
-        world.crash("twin")
-    witness = InvariantChecker(world)
-    world.partition(["n0", "n1"], ["n2", "n3"])
+@pytest.mark.parametrize("with_dead_clone", [False, True])
+@pytest.mark.parametrize(
+    ("detects_failures", "expected_violations"), [(True, 0), (False, 8)]
+)
+def test_checker_reports_unreachable_members_that_are_still_listed_as_alive(
+    detects_failures: bool, expected_violations: int, with_dead_clone: bool
+) -> None:
+    """
+    Without failure detection, each of four nodes wrongly lists the two on the other
+    side of the partition. A dead clone of one of them must not mask that.
+    """
+    config = None if detects_failures else NO_FAILURE_DETECTION
+    cluster = start_cluster(1, size=4, membership_config=config)
+    if with_dead_clone:
+        cluster.start_clone("n2", hostname="clone")
+        cluster.crash("clone")
+    checker = InvariantChecker(cluster)
+
+    cluster.partition(["n0", "n1"], ["n2", "n3"])
     for _ in range(int(DETECTION_DEADLINE) + 2):
-        witness.check_member_lists()
-        world.run(1)
-    assert len({broken.description for broken in witness.violations}) == (
-        8 if asleep else 0
+        checker.check_member_lists()
+        cluster.run(1)
+
+    violations = checker.violations
+    assert (
+        len({violation.description for violation in violations}) == expected_violations
     )
-    assert {broken.guarantee for broken in witness.violations} <= {6}
+    assert {violation.guarantee for violation in violations} <= {
+        Guarantee.HONEST_STATUS
+    }

@@ -1,17 +1,15 @@
 """
-Random disasters: five nodes say and answer while machines crash, restart, stand still,
-lose power, are cut off, restored from old copies, run twice or end for good, disks
-fill, fail and get slow, clocks are wrong and somebody forges. Then all is well again,
-and every promise must have been kept.
+Run random fault scenarios, and check that none of them violates a guarantee.
 
-``GOSSIPCHAT_SEED=17 pytest …`` replays one seed; ``make chaos`` plays new ones.
+In each scenario, five nodes exchange messages while processes, hosts, disks, clocks and
+the network fail. Set ``GOSSIPCHAT_SEED=17`` to replay one seed, or run ``make chaos``
+to try new ones. See docs/explanation/simulator.md.
 """
 
 import pytest
 
 from simulator.scenarios import (
     FIRST_SCRIPT,
-    SCRIPT,
     SECOND_SCRIPT,
     THIRD_SCRIPT,
     Action,
@@ -19,68 +17,89 @@ from simulator.scenarios import (
 )
 from tests.simulation.builders import seeds
 
-FOUND = (
-    13,  # a line was shown unmarked before the one its author had said before
-    63,  # a wrong clock on a full disk: all that others said looked old
-    341,  # a disk was full for a moment: an answer was shown before its question
-)
-"""Seeds of the first script that have found something, for ever."""
+# These seeds once exposed a bug. A seed only reproduces its scenario with the script
+# under which it was found.
 
-FOUND_SINCE = (
-    909000011,  # who was asleep learnt late of a link that a power cut had ended
-    909000029,  # the same
-    909000039,  # the same
+FIRST_SCRIPT_REGRESSIONS = (
+    # A message was delivered before its author's previous one, without a gap marker.
+    13,
+    # With a wrong clock and a full disk, a node treated all incoming messages as old.
+    63,
+    # After a disk was briefly full, a reply was delivered before its parent.
+    341,
 )
-"""Those of the second script, which ``make chaos`` found."""
 
-FOUND_WITH_COPIES = (
-    2,  # whom a copy had stood for was a suspect for half a minute after its end
-    6,  # the same
-    23,  # the same
-    26,  # and was called dead
-    425,  # was called dead, for what it said while its copy lived was forgotten
-    457,  # was a suspect for that
+SECOND_SCRIPT_REGRESSIONS = (
+    # A paused node was late to notice a link that a power failure had broken.
+    909000011,
+    909000029,
+    909000039,
 )
-"""Those of the third script, in which folders run twice."""
 
-FOUND_LATELY = (
-    1798178155722,  # restarted without its memory, and one member alone had it dead
-    1798179097349,  # restarted without memory or seed, it was pinged and joined nobody
-    1798179092624,  # stayed a suspect to the only one who knew it at its ended copy
-    1798179094312,  # the same
-    1798179098550,  # the same
-    1798179094150,  # and stayed dead
-    1798179092590,  # was held alive at its ended copy for 14 s
-    1798179094243,  # the same
-    1798180196847,  # an old disk told of its goodbye, and one member believed it
-    1798180190524,  # doubted itself, and took two long probes to see that it was alone
-    1798194230791,  # remembered only a dead member, and by chance nobody pinged it
-    1798201709631,  # had moved, and who could not reach it at first forgot where to
-    1798202610558,  # after a restart an answer named one of two concurrent lines only
-    1798202610808,  # a disk failed at two lines, and the second came again first
-    1798203638009,  # stayed dead to one member for seconds, though they had a link
-    1798222346796,  # two links brought what it had missed, and the later part first
-    1798231635141,  # the simulated disk lost what a goodbye had synced long before
+THIRD_SCRIPT_REGRESSIONS = (
+    # A node stayed suspected for half a minute after its clone was destroyed.
+    2,
+    6,
+    23,
+    # A node was declared dead after its clone was destroyed.
+    26,
+    # A node was declared dead (425) or suspected (457), because the alive messages that
+    # it sent while its clone was running had been forgotten.
+    425,
+    457,
+    # A node restarted without its stored state, and only one member considered it dead.
+    1798178155722,
+    # A node restarted without stored members or a seed, and did not join when pinged.
+    1798179097349,
+    # A node stayed suspected by the only member that knew it at its clone's address.
+    1798179092624,
+    1798179094312,
+    1798179098550,
+    # A node stayed dead to the only member that knew it at its clone's address.
+    1798179094150,
+    # A node was listed as alive at its destroyed clone's address for 14 seconds.
+    1798179092590,
+    1798179094243,
+    # A restored backup recorded that a node had left, and one member believed it.
+    1798180196847,
+    # A node with poor local health needed two long probes to notice its isolation.
+    1798180190524,
+    # A node had only a dead member on disk, and no other node happened to ping it.
+    1798194230791,
+    # A member failed to reach a node at its new address, and then forgot the address.
+    1798201709631,
+    # After a restart, a reply depended on only one of two concurrent messages.
+    1798202610558,
+    # Two messages could not be written, and the second was fetched again first.
+    1798202610808,
+    # A member considered a node dead for several seconds despite having a link to it.
+    1798203638009,
+    # Missed messages arrived over two links, and the later part arrived first.
+    1798222346796,
+    # The simulated disk lost writes that a clean shutdown had synced.
+    1798231635141,
 )
-"""Those of the present script."""
+
+
+def assert_no_violations(scenario: FaultScenario) -> None:
+    violations = scenario.run()
+    assert not violations, "\n".join(map(str, violations))
 
 
 @seeds(100)
-def test_every_promise_is_kept(seed: int) -> None:
-    broken = FaultScenario(seed).run()
-    assert not broken, "\n".join(map(str, broken))
+def test_random_fault_scenario_violates_no_guarantee(seed: int) -> None:
+    assert_no_violations(FaultScenario(seed))
 
 
 @pytest.mark.parametrize(
     ("script", "seed"),
     [
-        *((FIRST_SCRIPT, seed) for seed in FOUND),
-        *((SECOND_SCRIPT, seed) for seed in FOUND_SINCE),
-        *((THIRD_SCRIPT, seed) for seed in FOUND_WITH_COPIES),
-        *((SCRIPT, seed) for seed in FOUND_LATELY),
+        *((FIRST_SCRIPT, seed) for seed in FIRST_SCRIPT_REGRESSIONS),
+        *((SECOND_SCRIPT, seed) for seed in SECOND_SCRIPT_REGRESSIONS),
+        *((THIRD_SCRIPT, seed) for seed in THIRD_SCRIPT_REGRESSIONS),
     ],
 )
-def test_what_was_cured_stays_so(script: dict[Action, int], seed: int) -> None:
-    """With what could happen at that time."""
-    broken = FaultScenario(seed, script=script).run()
-    assert not broken, "\n".join(map(str, broken))
+def test_regression_seed_violates_no_guarantee(
+    script: dict[Action, int], seed: int
+) -> None:
+    assert_no_violations(FaultScenario(seed, script=script))

@@ -1,0 +1,184 @@
+"""
+Test the cost of delivering a message by counting operations instead of timing them.
+
+Counts are the same on every machine. They immediately expose regressions that a timing
+benchmark could miss, such as verifying a signature twice or committing each message
+separately.
+"""
+
+import gc
+import sys
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from types import CodeType, FrameType
+from typing import Any, NamedTuple
+
+import pytest
+
+from gossipchat.chat.config import ChatConfig
+from gossipchat.chat.events import Profile, SessionsChanged
+from gossipchat.log.batch import sign_batch, verify_batch
+from gossipchat.log.entry import Entry
+from gossipchat.peer import Peer
+from gossipchat.types import RoomName
+from simulator.cluster import SimulatedCluster
+from simulator.disk import SimulatedDisk
+from tests.simulation.builders import start_cluster
+
+CLUSTER_SIZE = 8
+
+PROFILED_PACKAGES = ("gossipchat.", "simulator.")
+
+OPERATIONS: dict[CodeType, str] = {
+    verify_batch.__code__: "verifications",
+    Entry.decode.__func__.__code__: "decodes",  # type: ignore[attr-defined]
+    sign_batch.__code__: "signatures",
+    Peer.handle.__code__: "events",
+    SimulatedDisk.commit.__code__: "commits",
+}
+
+
+@contextmanager
+def count_calls() -> Iterator[Counter[str]]:
+    """
+    Count all function calls in our packages, and the calls to each of ``OPERATIONS``.
+
+    Garbage collection is disabled meanwhile. Otherwise, the finalizers of objects that
+    other tests left behind would be counted too.
+    """
+    counts: Counter[str] = Counter()
+
+    def profile(frame: FrameType, event: str, argument: Any) -> None:
+        module = str(frame.f_globals.get("__name__"))
+        if event != "call" or not module.startswith(PROFILED_PACKAGES):
+            return
+        counts["calls"] += 1
+        if operation := OPERATIONS.get(frame.f_code):
+            counts[operation] += 1
+
+    gc.collect()
+    gc.disable()
+    sys.setprofile(profile)
+    try:
+        yield counts
+    finally:
+        sys.setprofile(None)
+        gc.enable()
+
+
+def profile_conversation(messages: int, senders: int, burst: int) -> Counter[str]:
+    """Count the operations on all nodes while senders take turns, in bursts."""
+    config = ChatConfig(say_rate=0, signing_burst=senders)
+    cluster = SimulatedCluster(1, chat_config=config)
+    names = cluster.start_all(CLUSTER_SIZE)
+    assert cluster.run_until(cluster.membership_converged, timeout=20)
+    for _ in range(3):
+        for name in names[:senders]:
+            cluster.say(name, "build the broadcast tree", request_id=object())
+        cluster.run(1.5)
+
+    with count_calls() as counts:
+        for number in range(messages):
+            cluster.say(names[number % senders], f"message {number}")
+            if number % burst == burst - 1:
+                cluster.run(0.1)
+        cluster.run(1)
+
+    delivered = {name: len(cluster.nodes[name].delivered) for name in names}
+    assert len(set(delivered.values())) == 1, delivered
+    assert cluster.histories_match()
+    return counts
+
+
+@pytest.mark.parametrize(
+    ("messages", "senders", "burst", "budget"),
+    [
+        pytest.param(
+            400,
+            1,
+            40,
+            {
+                "calls": 72,
+                "events": 0.4,
+                "verifications": 0.03,
+                "commits": 0.033,
+                "decodes": 1.2,
+                "signatures": 0.005,
+            },
+            id="one-fast-sender",
+        ),
+        pytest.param(
+            400,
+            CLUSTER_SIZE,
+            CLUSTER_SIZE,
+            {"calls": 365, "events": 2.1, "verifications": 0.4, "commits": 0.47},
+            id="simultaneous-senders",
+        ),
+        pytest.param(
+            80,
+            CLUSTER_SIZE,
+            1,
+            {"calls": 1000, "events": 7, "verifications": 1.05, "commits": 1.2},
+            id="slow-conversation",
+        ),
+    ],
+)
+def test_operations_per_delivery_stay_within_budget(
+    messages: int, senders: int, burst: int, budget: dict[str, float]
+) -> None:
+    """Budgets are per message and receiver, and include the simulator's own calls."""
+    counts = profile_conversation(messages, senders, burst)
+
+    receivers = CLUSTER_SIZE - 1
+    for operation, limit in budget.items():
+        assert counts[operation] / (messages * receivers) <= limit, operation
+    if senders == 1:
+        # Each receiver verifies each batch at most once.
+        batches = counts["commits"] / CLUSTER_SIZE
+        assert counts["verifications"] <= batches * receivers
+
+
+class Cost(NamedTuple):
+    bytes_sent: int
+    commits: int
+
+
+def cost_of_80_updates(*, as_messages: bool) -> Cost:
+    """Measure 80 presence updates, or 80 chat messages of about the same size."""
+    cluster = start_cluster(1, CLUSTER_SIZE)
+    names = list(cluster.nodes)
+
+    def send_updates(rounds: int) -> None:
+        for number, name in enumerate(names * rounds):
+            if as_messages:
+                cluster.say(name, f"{number:060}", request_id=object())
+            else:
+                session = Profile(
+                    account=name,
+                    nick=name,
+                    rooms=(RoomName("#lobby"),),
+                    away=f"away {number}",
+                )
+                cluster.nodes[name].handle(SessionsChanged(name, [session], nick=name))
+            cluster.run(0.5)
+
+    send_updates(rounds=3)  # Build the broadcast trees.
+    before = cluster.traffic()
+    with count_calls() as counts:
+        send_updates(rounds=10)
+    sent = cluster.traffic().since(before)
+    return Cost(
+        bytes_sent=sent.link_bytes + sent.packet_bytes, commits=counts["commits"]
+    )
+
+
+def test_presence_updates_use_no_disk_writes_and_as_little_traffic_as_messages() -> (
+    None
+):
+    presence = cost_of_80_updates(as_messages=False)
+    messages = cost_of_80_updates(as_messages=True)
+
+    assert presence.commits == 0
+    assert messages.commits == 80 * CLUSTER_SIZE
+    assert presence.bytes_sent < 1.1 * messages.bytes_sent
