@@ -110,7 +110,8 @@ class Host:
         if not self.paused or self.process is None:
             return
         gap = self._end_downtime()
-        inputs = [*self._buffered_input, partial(self.process.resumed, gap)]
+        notify_resumed: Callback = partial(self.process.resumed, gap)
+        inputs = [*self._buffered_input, notify_resumed]
         if self.process.reads_sockets_first:
             callbacks = inputs + self._overdue_timers
         else:

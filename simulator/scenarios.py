@@ -197,7 +197,7 @@ class FaultScenario:
         If they never converge, ``check_final_state`` reports that afterward.
         """
         started_at = self._now
-        pending = {
+        pending: dict[str, tuple[Callable[[], bool], float]] = {
             "member lists": (self.cluster.membership_converged, membership_deadline),
             "logs": (partial(entries_match, self.cluster), replication_deadline),
         }

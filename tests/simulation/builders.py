@@ -68,7 +68,7 @@ def members_reported_as(
 
 
 def nodes_notified_of(cluster: SimulatedCluster, kind: type) -> set[str]:
-    """Return the names of the nodes that have emitted a notification of a given type."""
+    """Return the names of the nodes that have emitted a given notification type."""
     return {name for _, name, event in cluster.notifications if isinstance(event, kind)}
 
 

@@ -113,7 +113,7 @@ def test_firewalled_node_is_not_declared_dead_while_one_member_can_reach_it() ->
     assert not members_reported_as(cluster, DEAD)
 
 
-def test_members_reaped_during_a_long_partition_return_within_half_a_second() -> None:
+def test_membership_converges_within_half_a_second_after_a_long_partition() -> None:
     """
     A member that has been dead for half a minute is dropped from the gossiped member
     list. A push/pull can bring it back at its old incarnation, and that update must

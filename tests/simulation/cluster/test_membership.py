@@ -109,7 +109,7 @@ def test_one_way_partition_between_two_nodes_is_routed_around(seed: int) -> None
 def test_paused_node_catches_up_and_does_not_suspect_healthy_members(
     seed: int, seconds: int, is_declared_dead: bool | None
 ) -> None:
-    """A three-second pause is borderline, so the node may or may not be declared dead."""
+    """A three-second pause is borderline: the node may or may not be declared dead."""
     cluster = start_cluster(seed)
     cluster.run(3)
     cluster.pause("n2")

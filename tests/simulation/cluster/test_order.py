@@ -34,7 +34,7 @@ def has_delivered(node: SimulatedNode, text: str) -> bool:
 
 @seeds(2)
 def test_reply_is_delivered_after_its_parent_unless_a_gap_is_flagged(seed: int) -> None:
-    """Random nodes extend one chain of replies, and high jitter makes the links race."""
+    """Random nodes extend a chain of replies while high jitter reorders delivery."""
     cluster = start_cluster(seed, size=7, timeout=60, conditions=REORDERING)
     rng = cluster.scheduler.rng
     thread = [f"message {number}" for number in range(25)]
@@ -82,7 +82,7 @@ def test_message_dated_over_a_day_ahead_is_hidden_until_it_is_due() -> None:
 
 
 def test_entry_of_an_unknown_kind_is_stored_and_forwarded_but_not_shown() -> None:
-    """Nodes must replicate entries from newer versions, even to nodes that join later."""
+    """Nodes must replicate entries from newer versions, even to late joiners."""
     cluster = start_cluster(2, size=3)
     author = Author(Ed25519PrivateKey.from_private_bytes(bytes(32)), 7)
     entry = Entry(

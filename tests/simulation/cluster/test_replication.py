@@ -52,7 +52,7 @@ def test_established_broadcast_trees_keep_duplicates_below_five_percent(
 
 @seeds(2)
 def test_broken_tree_edge_is_repaired_by_a_graft(seed: int) -> None:
-    """The first message waits for the graft timer. The second uses the repaired tree."""
+    """The first message waits for the graft timer. The second is not delayed."""
     conditions = NetworkConditions(latency=0.004, jitter=0.0)
     cluster = start_cluster(seed, size=5, conditions=conditions)
     send_messages(cluster, ["n0"], 5, interval=0.3)
@@ -252,7 +252,7 @@ def test_corrupted_batch_closes_the_link_and_is_fetched_after_reconnecting(
 
 @seeds(3)
 def test_ring_successor_behind_a_firewall_is_asked_to_dial_back(seed: int) -> None:
-    """Every second node cannot dial its successor, so a third node relays the request."""
+    """Half of the nodes cannot dial their successors, so others relay the request."""
     cluster = SimulatedCluster(seed)
     cluster.start("n0")
     cluster.run(0.1)

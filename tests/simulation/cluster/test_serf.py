@@ -1,4 +1,4 @@
-"""Test Serf's features in a whole cluster: events, queries, keys, tags and coordinates."""
+"""Test Serf's events, queries, keys, tags and coordinates in a whole cluster."""
 
 from statistics import mean
 

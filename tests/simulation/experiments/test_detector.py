@@ -8,7 +8,7 @@ from tests.simulation.builders import ALIVE, DEAD, seeds
 
 DETECTION_DEADLINE = 5.0
 """Seconds within which all of 16 members must know of a failure. This allows two probe
-periods, half a second for the probe to fail, 1.5 seconds to verify, and dissemination."""
+periods, half a second for the probe to fail, 1.5 seconds to verify, and gossip."""
 
 
 def start_harness(seed: int, size: int = 16) -> Harness:
@@ -55,7 +55,7 @@ def test_three_simultaneous_host_failures_are_all_detected(seed: int) -> None:
 def test_member_paused_for_just_under_two_seconds_is_not_declared_dead(
     seed: int,
 ) -> None:
-    """The ``suspect_after`` and ``verification_window`` settings add up to 2 seconds."""
+    """The ``suspect_after`` and ``verification_window`` settings add up to 2 s."""
     harness = start_harness(seed)
 
     for name in ("n1", "n6", "n9"):

@@ -1,5 +1,5 @@
 """
-Mutants: versions of a node with one deliberate bug that the invariant checks must catch.
+Mutants: nodes with one deliberate bug each, which the invariant checks must catch.
 
 Each mutant is a subclass or a setting that is passed to the simulator. The production
 code is never patched.
