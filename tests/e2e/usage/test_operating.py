@@ -102,7 +102,9 @@ def test_monitor_shows_the_past_and_more_than_the_log(lab: Lab) -> None:
         lab.spawn("gossipchat", *words, output=output)
     lab.wait_for(lambda: "[info] member 'anna'" in shown.read_text(), "the past")
     anna.run_json("event", "deploy", "a secret")
-    lab.wait_for(lambda: "[debug] event 'deploy'" in shown.read_text(), "what comes")
+    lab.wait_for(
+        lambda: "[debug] received event 'deploy'" in shown.read_text(), "what comes"
+    )
     assert "a secret" not in shown.read_text()
     assert "deploy" not in anna.output()
     assert anna.run_in_process("monitor", "--level=loud").returncode == 2
