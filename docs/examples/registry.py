@@ -1,12 +1,14 @@
 """
-A service registry in a few lines: services announce themselves by tags, look-ups
-read the tags, and who fails is gone from them within seconds.
+A minimal service registry.
+
+Each process advertises its services as tags, and a lookup reads the tags of the live
+members. A process that fails disappears from the results within seconds.
 
     python registry.py --listen 127.0.0.1:7950 --name web-1 --offer web=10.0.0.1:80
     python registry.py --seed 127.0.0.1:7950 --watch web
     python registry.py --seed 127.0.0.1:7950 --find web
 
-Every process is equal: any that runs can be named as --seed.
+There is no central server, so any running process can serve as the seed.
 """
 
 import argparse
@@ -15,40 +17,42 @@ from typing import Any
 from twisted.internet import task
 from twisted.internet.defer import Deferred
 
-from gossipchat import ChangeKind, Cluster
+from gossipchat import ChangeKind, Cluster, Status
 
 
-def offers(cluster: Cluster, service: str) -> dict[str, str]:
-    """Who lives and offers *service*: member's name -> where."""
+def find_providers(cluster: Cluster, service: str) -> dict[str, str]:
+    """Return the endpoint of each live member that offers a service, by member name."""
     return {
         member.name: member.tags[service]
         for member in cluster.members()
-        if member.status.value in ("alive", "suspect") and service in member.tags
+        if member.status in (Status.ALIVE, Status.SUSPECT) and service in member.tags
     }
 
 
 async def watch(cluster: Cluster, service: str) -> None:
-    """Print who comes and goes, for ever."""
-    known: dict[str, str] = {}
-    changes = cluster.changes()  # from now on: what is here already is below
-    for name, there in offers(cluster, service).items():
-        print(f"+ {service} {name} {there}", flush=True)
-        known[name] = there
+    """Print a line whenever a provider of a service appears or disappears."""
+    # Subscribe before listing the providers, so that no change is missed.
+    changes = cluster.changes()
+    providers = find_providers(cluster, service)
+    for name, initial_endpoint in providers.items():
+        print(f"+ {service} {name} {initial_endpoint}", flush=True)
+
     async for change in changes:
-        name, where = change.member.name, change.member.tags.get(service)
-        gone = change.kind in (ChangeKind.FAILED, ChangeKind.LEFT) or where is None
-        if name in known and (gone or known[name] != where):
+        name = change.member.name
+        is_gone = change.kind in (ChangeKind.FAILED, ChangeKind.LEFT)
+        endpoint = None if is_gone else change.member.tags.get(service)
+        if name in providers and providers[name] != endpoint:
+            old_endpoint = providers.pop(name)
             print(
-                f"- {service} {name} {known.pop(name)} ({change.kind.value})",
-                flush=True,
+                f"- {service} {name} {old_endpoint} ({change.kind.value})", flush=True
             )
-        if not gone and where is not None and name not in known:
-            print(f"+ {service} {name} {where}", flush=True)
-            known[name] = where
+        if endpoint is not None and name not in providers:
+            providers[name] = endpoint
+            print(f"+ {service} {name} {endpoint}", flush=True)
 
 
 async def run(reactor: Any, options: argparse.Namespace) -> None:
-    """Be a member until Ctrl-C, or until the look-up is done."""
+    """Run a member until the lookup has finished or the process is interrupted."""
     cluster = Cluster(
         options.listen,
         seeds=options.seed,
@@ -57,31 +61,34 @@ async def run(reactor: Any, options: argparse.Namespace) -> None:
         reactor=reactor,
     )
     await cluster.start()
-    # task.react stops the reactor at SIGINT and SIGTERM: say goodbye before it does
+    # SIGINT and SIGTERM stop the reactor. Leave the cluster gracefully first.
     reactor.addSystemEventTrigger("before", "shutdown", cluster.leave)
     print(f"{cluster.name} at {cluster.address}", flush=True)
+
     if options.find:
         await cluster.join()
-        for name, where in sorted(offers(cluster, options.find).items()):
-            print(f"{name} {where}")
+        for name, endpoint in sorted(find_providers(cluster, options.find).items()):
+            print(f"{name} {endpoint}")
         await cluster.leave()
     elif options.watch:
         await watch(cluster, options.watch)
     else:
-        await Deferred()  # until somebody ends us
+        await Deferred()  # Run until the process is interrupted.
 
 
-def parsed() -> argparse.Namespace:
-    """What was typed."""
-    parser = argparse.ArgumentParser(description="A service registry.")
+def parse_args() -> argparse.Namespace:
+    """Parse the command line."""
+    parser = argparse.ArgumentParser(description="A minimal service registry.")
     parser.add_argument("--listen", default="127.0.0.1:0", metavar="HOST:PORT")
     parser.add_argument("--seed", default=[], action="append", metavar="HOST:PORT")
     parser.add_argument("--name")
-    parser.add_argument("--offer", default=[], action="append", metavar="SERVICE=WHERE")
+    parser.add_argument(
+        "--offer", default=[], action="append", metavar="SERVICE=ENDPOINT"
+    )
     parser.add_argument("--watch", metavar="SERVICE")
     parser.add_argument("--find", metavar="SERVICE")
     return parser.parse_args()
 
 
 if __name__ == "__main__":
-    task.react(lambda reactor: Deferred.fromCoroutine(run(reactor, parsed())))
+    task.react(lambda reactor: Deferred.fromCoroutine(run(reactor, parse_args())))

@@ -1,24 +1,29 @@
-"""A test of a service that uses the library: real members, in one process."""
+"""An example of testing with real cluster members in a single process."""
 
 import asyncio
 
 from gossipchat import ChangeKind, Cluster
 
 
-async def two_members() -> None:
-    async with Cluster(name="web-1", tags={"web": "10.0.0.1"}, profile="local") as one:
-        changes = one.changes()
-        two = Cluster(seeds=[str(one.address)], name="web-2", profile="local")
-        await two.start()
-        await two.joined()
-        assert [member.name for member in two.members()] == ["web-1", "web-2"]
-        assert two.members()[0].tags["web"] == "10.0.0.1"
+async def join_and_crash() -> None:
+    """Join a second member to the first, crash it, and wait for the failure."""
+    tags = {"web": "10.0.0.1"}
+    async with Cluster(name="web-1", tags=tags, profile="local") as first:
+        changes = first.changes()
+        second = Cluster(seeds=[str(first.address)], name="web-2", profile="local")
+        await second.start()
+        await second.joined()
+        assert [member.name for member in second.members()] == ["web-1", "web-2"]
+        assert second.members()[0].tags["web"] == "10.0.0.1"
 
-        await two.stop()  # as if its process were killed
-        while (change := await anext(changes)).kind is not ChangeKind.FAILED:
-            pass
+        # To the other members, this looks as if the process had been killed.
+        await second.stop()
+        change = await anext(changes)
+        while change.kind is not ChangeKind.FAILED:
+            change = await anext(changes)
         assert change.member.name == "web-2"
 
 
-def test_a_failed_member_is_told_of() -> None:
-    asyncio.run(asyncio.wait_for(two_members(), 20))
+def test_crashed_member_is_reported_as_failed() -> None:
+    """Run the scenario with a timeout."""
+    asyncio.run(asyncio.wait_for(join_and_crash(), timeout=20))
