@@ -168,7 +168,7 @@ class Options(usage.Options):
          " host name and a short suffix."],
         ["data", None, None, "Directory for the node's identity, messages and API"
          f" socket. Default: {default_data_dir()}"],
-        ["keyring", None, None, "The cluster's encryption keys, in Serf's key ring"
+        ["keyring", None, None, "The cluster's encryption keys, in Serf's keyring"
          " format. Default: keyring.json in the data directory, if it exists."],
         ["label", None, None, "memberlist label. Nodes with different labels ignore"
          " each other, which prevents clusters from merging by accident."],

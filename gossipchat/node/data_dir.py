@@ -1,5 +1,5 @@
 """
-Manage the data directory: its lock, the node's identity, the key ring and JSON files.
+Manage the data directory: its lock, the node's identity, the keyring and JSON files.
 
 docs/reference/storage-format.md lists the files. A file that cannot be opened or read
 causes a ``StoreError`` whose message is suitable for showing to the user.
@@ -101,10 +101,10 @@ def read_identity(data_dir: Path) -> Ed25519PrivateKey:
 
 def read_keyring(path: Path, is_ours: bool) -> keyring.KeyRing:
     """
-    Load the cluster's keys from a file in Serf's key ring format.
+    Load the cluster's keys from a file in Serf's keyring format.
 
     Args:
-        path: The key ring file.
+        path: The keyring file.
         is_ours: Whether the node manages the file. If so, the file is made readable
             only by its owner. Otherwise its permissions are left alone.
     """
@@ -114,17 +114,17 @@ def read_keyring(path: Path, is_ours: bool) -> keyring.KeyRing:
         encoded_keys = msgspec.json.decode(path.read_bytes(), type=list[str])
         return keyring.KeyRing([keyring.parse_key(key) for key in encoded_keys])
     except OSError as exc:
-        raise StoreError(f"cannot read the key ring {path}: {exc.strerror}") from None
+        raise StoreError(f"cannot read the keyring {path}: {exc.strerror}") from None
     except (UsageError, ValueError):
         raise StoreError(
-            f"{path} is not a valid key ring; expected a JSON array of base64 keys of"
+            f"{path} is not a valid keyring; expected a JSON array of base64 keys of"
             " 16, 24 or 32 bytes (`gossipchat keygen --write` creates one)"
         ) from None
 
 
 class KeyringManager(Struct):
     """
-    Apply key operations to the key ring, one at a time.
+    Apply key operations to the keyring, one at a time.
 
     Each change is written to disk before it takes effect. A node that used a key
     without persisting it would be locked out of its cluster after a restart.
@@ -133,7 +133,7 @@ class KeyringManager(Struct):
     ring: keyring.KeyRing | None
     """The keys in use, or None if the cluster is not encrypted."""
     path: Path | None
-    """The key ring file, or None if the keys exist only in memory."""
+    """The keyring file, or None if the keys exist only in memory."""
     in_thread: Callable[..., Deferred[Any]]
     """Runs a blocking function in a worker thread."""
     on_change: Callable[[], None]
@@ -149,7 +149,7 @@ class KeyringManager(Struct):
             return events.KeyTaskDone(
                 task=task.task,
                 ok=False,
-                message="this node has no key ring; its cluster is not encrypted",
+                message="this node has no keyring; its cluster is not encrypted",
             )
         error = ""
         async with self.lock:
@@ -159,7 +159,7 @@ class KeyringManager(Struct):
             except UsageError as exc:
                 error = str(exc)
             except OSError as exc:
-                error = f"cannot write the key ring {self.path}: {exc.strerror}"
+                error = f"cannot write the keyring {self.path}: {exc.strerror}"
             keys = tuple(keyring.format_key(key) for key in ring.keys)
         return events.KeyTaskDone(
             task=task.task, ok=not error, message=error, keys=keys, primary=keys[0]

@@ -99,7 +99,7 @@ class Driver:
         transport: The network transport, which also provides the reactor and timers.
         store: The database. A node without chat passes a ``MemberFile`` instead, since
             it only ever needs ``remember``.
-        keys: Applies changes to the key ring.
+        keys: Applies changes to the keyring.
         on_event: Called in order with the event of each ``Notify`` effect and with each
             delivered chat message.
         on_crash: Called if a bug has left the peer in a state that cannot be trusted.

@@ -121,7 +121,7 @@ class InviteManager(Struct):
         if self.keyring is None and len(members) > 1:
             raise RefusedError(
                 "this node's cluster has other members and no key; to use invites, give"
-                " every node the same key ring (`gossipchat keygen --write`) and"
+                " every node the same keyring (`gossipchat keygen --write`) and"
                 " restart them all"
             )
         network = network | self._current_options()

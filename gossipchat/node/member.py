@@ -269,7 +269,7 @@ class RunningMember:
             on_event=self._handle_event,
             on_crash=self._fail,
         )
-        # Acquiring the lock waits for any write to the key ring to finish.
+        # Acquiring the lock waits for any write to the keyring to finish.
         self._closers += [keys.lock.acquire, self.driver.stop, self._cancel_jobs]
         self._clock_warnings = ClockWarnings(
             local_name=self.name,
@@ -565,7 +565,7 @@ class RunningMember:
         if self.keyring is None:
             raise RefusedError(
                 "this node has no keys, so its cluster is not encrypted; to encrypt it,"
-                " give every node the same key ring (`gossipchat keygen --write`) and"
+                " give every node the same keyring (`gossipchat keygen --write`) and"
                 " restart them all"
             )
         request = events.KeysRequest(request_id=object(), operation=operation, key=key)

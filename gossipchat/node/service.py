@@ -165,7 +165,7 @@ class NodeService(Service):
             text = (
                 f"listening on {node.bound} without an encryption key, so anyone who"
                 " can reach that port can join the cluster and read its public rooms;"
-                " give every member the same key ring (`gossipchat keygen --write`), or"
+                " give every member the same keyring (`gossipchat keygen --write`), or"
                 " pass --open to hide this warning"
             )
             self._warn_at_startup(text)

@@ -176,7 +176,7 @@ class NodeSettings:
 
     @property
     def keyring_file(self) -> Path | None:
-        """The configured key ring, or else the data directory's if it has one."""
+        """The configured keyring, or else the data directory's if it has one."""
         if self.keyring is not None:
             return self.keyring
         default = self.data / "keyring.json"

@@ -54,7 +54,7 @@ FIRST_CONTACT_TIMEOUT = 2.0
 """Seconds after joining for which the status waits for the first incoming packet."""
 
 WRONG_KEY_REASON = (
-    "they are encrypted with a key that is not in this node's key ring, so one of the"
+    "they are encrypted with a key that is not in this node's keyring, so one of the"
     " two hosts has an outdated or wrong keyring.json"
 )
 

@@ -1,4 +1,4 @@
-"""Tests for the data directory: permissions, the key ring and the member file."""
+"""Tests for the data directory: permissions, the keyring and the member file."""
 
 import os
 from collections.abc import Iterator
@@ -97,7 +97,7 @@ def test_invalid_keyring_error_explains_the_format_without_quoting_the_file(
     tmp_path: Path,
 ) -> None:
     contents = ["", "[]", "{}", "[1]", '["AAAA"]', '["not base64"]', "[" * 100_000]
-    expected = r"ring is not a valid key ring; expected .* creates one\)$"
+    expected = r"ring is not a valid keyring; expected .* creates one\)$"
     for content in contents:
         (tmp_path / "ring").write_text(content)
         with pytest.raises(StoreError, match=expected):
@@ -206,7 +206,7 @@ def test_redundant_or_failed_key_operation_leaves_the_keys_unchanged(
     manager.ring = None
     (done,) = outcome(manager.perform(KeyTask(7, operation, key)))
     assert not done.ok
-    assert "no key ring" in done.message
+    assert "no keyring" in done.message
 
 
 def test_member_file_saves_members_after_a_delay_and_counters_immediately(
