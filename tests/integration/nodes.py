@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from twisted.internet.task import deferLater
 
@@ -71,7 +71,9 @@ class NodeTestCase(IntegrationTestCase):
                 *args,
             ]
         )
-        return build_service(options, reactor, process or FakeProcess())
+        if process is None:
+            process = FakeProcess()
+        return build_service(options, reactor, cast(Any, process))
 
     async def start_service(
         self, name: str, *args: str, data_dir: Path | None = None, process: Any = None

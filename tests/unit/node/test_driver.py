@@ -214,7 +214,7 @@ class WallClockReactor(SelectReactor):
 
     wall_time = 1.8e9
 
-    def seconds(self) -> float:  # type: ignore[override]
+    def seconds(self) -> float:
         return self.wall_time
 
     def installWaker(self) -> None:

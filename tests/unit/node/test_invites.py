@@ -1,5 +1,6 @@
 """Tests for creating and accepting invite codes."""
 
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
@@ -83,7 +84,7 @@ def test_malformed_invite_code_is_rejected_without_changing_anything(
 
 def test_refused_invite_operation_leaves_the_data_dir_unchanged(tmp_path: Path) -> None:
     node = partial(start_node, tmp_path)
-    refusals = [
+    refusals: list[tuple[Callable[[], object], str]] = [
         (partial(node().create, "zoe"), "not set up for invites"),
         (node(member_hosts="a b").open, "other members and no key"),
         (partial(node(member_hosts="a b").accept, CODE), "other members and no key"),
