@@ -42,11 +42,10 @@ class ThreeNodeClusterTests(NodeTestCase):
 
         self.assertEqual(await wait_for_history(cleo.node, 1), ["without ben"])
 
-    async def test_node_that_stops_without_leaving_is_declared_dead(self) -> None:
+    async def test_node_that_stops_responding_is_declared_dead(self) -> None:
         anna, ben, cleo = await self.start_cluster()
 
-        await cleo.node.close()
-        cleo.running = False  # Skip the graceful stop after the test.
+        cleo.node.driver.stop()
 
         for survivor in (anna.node, ben.node):
             await wait_until(partial(names_with_status, survivor, Status.DEAD))
