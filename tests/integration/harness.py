@@ -53,7 +53,7 @@ class ManualReactor(PollReactor):
     getWriters: Callable[[], list[Any]]  # noqa: N815
 
     def __init__(self) -> None:
-        super().__init__()  # type: ignore[no-untyped-call]
+        super().__init__()
         self.cleanups = ExitStack()
         self.threadpool = ThreadPool(minthreads=0, maxthreads=2)
         self.threadpool.start()

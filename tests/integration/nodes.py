@@ -59,7 +59,7 @@ class NodeTestCase(IntegrationTestCase):
         process: Any = None,
     ) -> NodeService:
         """Create a node on a free loopback port, without the IRC server or web UI."""
-        options: Any = Options()  # type: ignore[no-untyped-call]
+        options: Any = Options()
         options.parseOptions(
             [
                 f"--name={name}",

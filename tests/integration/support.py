@@ -62,7 +62,7 @@ class IntegrationTestCase(TestCase):
     @contextmanager
     def raises(self, error_type: type[BaseException], pattern: str) -> Iterator[None]:
         """Assert that the block raises an error whose message matches the pattern."""
-        with self.assertRaises(error_type) as caught:  # type: ignore[no-untyped-call]
+        with self.assertRaises(error_type) as caught:
             yield
         self.assertRegex(str(caught.exception), pattern)
 

@@ -147,7 +147,7 @@ class MessagingTests(IntegrationTestCase):
         for subscription in subscriptions:
             event = await anext(subscription)
             self.assertEqual((event.name, event.payload), ("deploy", b"\x00v1"))
-        with self.assertRaises(RefusedError):  # type: ignore[no-untyped-call]
+        with self.assertRaises(RefusedError):
             await alice.event("deploy", bytes(5000))
         self.assertEqual(os.listdir(directory), [])
 

@@ -223,7 +223,7 @@ class WallClockReactor(SelectReactor):
 
 def test_setting_the_wall_clock_does_not_affect_delayed_calls() -> None:
     """This holds for calls scheduled both before and after switching the clock."""
-    reactor: Any = WallClockReactor()  # type: ignore[no-untyped-call]
+    reactor: Any = WallClockReactor()
     monotonic = Clock()
     fired: list[str] = []
     reactor.callLater(5, fired.append, "before")
