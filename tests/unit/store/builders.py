@@ -1,4 +1,4 @@
-"""What tests of the store are made of: pens, batches, answers waited for."""
+"""Builders for entries and write requests, and a blocking wrapper around the store."""
 
 import sqlite3
 import time
@@ -10,7 +10,7 @@ from threading import Event
 from typing import Any, TypeVar, cast
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from msgspec.msgpack import encode
+from msgspec import msgpack
 from msgspec.structs import replace
 
 from gossipchat.chat.events import (
@@ -36,17 +36,20 @@ from gossipchat.store.store import Store
 from gossipchat.store.tables import Fact
 from gossipchat.types import AuthorKey, EntryId, Reference, RoomName
 
-Found = TypeVar("Found")
+T = TypeVar("T")
 
 ANN = Ed25519PrivateKey.from_private_bytes(b"a" * 32)
 BOB = Ed25519PrivateKey.from_private_bytes(b"b" * 32)
-WALL = 1_790_000_000_000
 LOBBY = RoomName("#lobby")
+
+WALL = 1_790_000_000_000
+"""The current time in these tests, in milliseconds since the Unix epoch."""
+
 DUE = WALL + 60_000
-"""When that is shown which is dated ahead."""
+"""The time at which a future-dated message is due to be shown."""
 
 TIMEOUT = 30.0
-"""For what takes milliseconds when the machine is free."""
+"""Seconds to wait for the store, which needs only milliseconds on an idle host."""
 
 
 def make_author(key: Ed25519PrivateKey = ANN, epoch: int = 7) -> Author:
@@ -64,128 +67,174 @@ def make_entry(
     token: str | None = None,
     target: EntryId | Reference | None = None,
 ) -> Entry:
+    """Build a log entry for a chat message. The HLC defaults to the wall time."""
     if isinstance(target, EntryId):
         target = Reference(target)
-    id, of = target or (None, None)
-    body = encode(MessageBody(nick, text, token, "", id, of, room))
-    return Entry(wall_ms << 16 if hlc is None else hlc, wall_ms, (), kind, body)
+    target_id, target_hlc = target or (None, None)
+    body = MessageBody(
+        nick=nick, text=text, token=token, target=target_id, of=target_hlc, room=room
+    )
+    if hlc is None:
+        hlc = wall_ms << 16
+    return Entry(hlc, wall_ms, (), kind, msgpack.encode(body))
 
 
-def stored_batch(run: Batch) -> StoredBatch:
-    """*run* with the rows that chat makes of it."""
-    entries = enumerate(run.entries(), run.first)
-    return StoredBatch(
-        run, tuple(decode_message(run.feed, *one, None) for one in entries)
+def stored_batch(batch: Batch) -> StoredBatch:
+    """Decode a batch's messages in the same way as the chat state machine."""
+    messages = tuple(
+        decode_message(batch.feed, seq, entry, cipher=None)
+        for seq, entry in enumerate(batch.entries(), start=batch.first)
+    )
+    return StoredBatch(batch=batch, messages=messages)
+
+
+def persist_request(*batches: Batch, is_local: bool = False) -> Persist:
+    return Persist(
+        number=1,
+        batches=tuple(stored_batch(batch) for batch in batches),
+        is_local=is_local,
+        arrived_ms=WALL + 5,
     )
 
 
-def persist_request(*runs: Batch, own: bool = False) -> Persist:
-    return Persist(1, tuple(map(stored_batch, runs)), own, WALL + 5)
-
-
-def persist_request_with(run: Batch, **changes: Any) -> Persist:
-    """A batch of *run* whose last line has *changes*."""
-    *lines, last = stored_batch(run).messages
-    made = replace(stored_batch(run), messages=(*lines, replace(last, **changes)))
-    return replace(persist_request(), batches=(made,))
+def persist_request_with(batch: Batch, **fields: Any) -> Persist:
+    """
+    Build a request to persist a batch, with some fields of its last message changed.
+    """
+    stored = stored_batch(batch)
+    *earlier, last = stored.messages
+    stored = replace(stored, messages=(*earlier, replace(last, **fields)))
+    return replace(persist_request(), batches=(stored,))
 
 
 class BlockingStore:
-    """A store that is waited for: each call returns, or raises, what it answers."""
+    """
+    A ``Store`` whose methods wait for their result, and raise it if it is an error.
 
-    def __init__(self, path: Path, own: AuthorKey | None = None) -> None:
-        self.path, self.store, self.ann = path, Store(path), make_author()
-        self.restart(own=own)
+    Attributes:
+        raw: The underlying store.
+        ann: The default author of the batches that ``write`` creates.
+        state: The state that was loaded at the most recent startup.
+        reader: The store's reader, for direct use on the test's thread.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.raw = Store(path)
+        self.ann = make_author()
+        self.restart()
 
     def restart(
-        self, *statements: str, wall_ms: int = WALL, own: AuthorKey | None = None
+        self,
+        *statements: str,
+        wall_ms: int = WALL,
+        local_author: AuthorKey | None = None,
     ) -> StoredState:
-        """What it finds at its next start, after *statements* of another program."""
-        self.store.close()
+        """
+        Close the store, run SQL statements to tamper with the file, and reopen it.
+        """
+        self.raw.close()
         for statement in statements:
             with closing(sqlite3.connect(self.path)) as database:
                 database.executescript(f"PRAGMA writable_schema = ON; {statement}")
-        self.store = Store(self.path)
-        self.state = self.store.open(wall_ms, own)
+        self.raw = Store(self.path)
+        self.state = self.raw.open(wall_ms, local_author)
         self.reader = self.read(lambda reader: reader)
         return self.state
 
     def write(
-        self, *entries: Entry | str, by: Author | None = None, own: bool = False
+        self, *entries: Entry | str, by: Author | None = None, is_local: bool = False
     ) -> Batch:
-        """Write *entries* as one run, of ann unless it is *by* another."""
-        made = [make_entry(one) if isinstance(one, str) else one for one in entries]
-        self.put(run := (by or self.ann).compose(made), own=own)
-        return run
+        """Sign entries or message texts as one batch, persist it and return it."""
+        author = by or self.ann
+        batch = author.compose(
+            [
+                make_entry(entry) if isinstance(entry, str) else entry
+                for entry in entries
+            ]
+        )
+        self.put(batch, is_local=is_local)
+        return batch
 
-    def put(self, *runs: Batch, own: bool = False) -> Persisted:
-        return self.persist(persist_request(*runs, own=own))
+    def put(self, *batches: Batch, is_local: bool = False) -> Persisted:
+        return self.persist(persist_request(*batches, is_local=is_local))
 
-    def persist(self, made: Persist) -> Persisted:
-        return cast(Persisted, call_and_wait(self.store.persist, made))
+    def persist(self, request: Persist) -> Persisted:
+        return cast(Persisted, call_and_wait(self.raw.persist, request))
 
     def remember(self, *facts: Fact) -> None:
-        call_and_wait(self.store.remember, facts)
+        call_and_wait(self.raw.remember, facts)
+
+    def flush(self) -> None:
+        """Wait until the writer has finished all jobs that are queued."""
+        self.remember()
 
     def reveal(self, wall_ms: int) -> Revealed:
-        return cast(
-            Revealed, call_and_wait(self.store.reveal, Reveal(wall_ms, wall_ms))
-        )
+        request = Reveal(now_ms=wall_ms, wall_ms=wall_ms)
+        return cast(Revealed, call_and_wait(self.raw.reveal, request))
 
-    def trim(self, **limits: Any) -> list[FloorRaised]:
-        """Until nothing more goes."""
-        step = call_and_wait(self.store.trim, StoreConfig(**limits), WALL)
-        return [*step, *self.trim(**limits)] if step else []
+    def trim(self, **settings: Any) -> list[FloorRaised]:
+        """Run retention until there is nothing left to delete."""
+        floors = []
+        while step := call_and_wait(self.raw.trim, StoreConfig(**settings), WALL):
+            floors.extend(step)
+        return floors
 
-    def read(self, question: Callable[[Reader], Found]) -> Found:
-        return cast(Found, call_and_wait(self.store.read, question))
+    def read(self, query: Callable[[Reader], T]) -> T:
+        return cast(T, call_and_wait(self.raw.read, query))
 
-    def value(self, query: str) -> Any:
-        return self.read(lambda reader: fetch_value(reader.database, query))
+    def fetch_value(self, sql: str) -> Any:
+        return self.read(lambda reader: fetch_value(reader.database, sql))
 
-    def message(self, id: EntryId) -> ChatMessage:
-        found = self.reader.message(id)
-        assert found is not None
-        return found
+    def message(self, entry_id: EntryId) -> ChatMessage:
+        message = self.reader.message(entry_id)
+        assert message is not None
+        return message
 
     def messages(self) -> list[ChatMessage]:
-        """All that was said, in order of arrival."""
-        return self.reader.messages(None, 0, 10**6)
+        """Return all messages in order of arrival."""
+        return self.reader.messages(room=None, since=0, limit=10**6)
 
     def texts(self) -> list[str]:
-        return [line.text for line in self.messages()]
+        return [message.text for message in self.messages()]
 
     def search(
-        self, words: str, room: RoomName | None = None, most: int = 50
+        self, words: str, room: RoomName | None = None, limit: int = 50
     ) -> list[str]:
-        return [line.text for line in self.read(lambda r: search(r, words, room, most))]
+        """Return the original texts of the messages that a search finds."""
+        results = self.read(lambda reader: search(reader, words, room, limit))
+        return [message.text for message in results]
 
     def wait_for_index(self) -> None:
-        """Wait until the words of all entries are in the index."""
-        last = self.value("SELECT max(n) FROM entries")
-        wait_until(lambda: get_mark(self.reader.database, "words") >= last)
+        """Wait until all entries are in the search index."""
+        last_n = self.fetch_value("SELECT max(n) FROM entries")
+        wait_until(lambda: get_mark(self.reader.database, "words") >= last_n)
 
 
-def call_and_wait(call: Callable[..., None], *values: object) -> Any:
-    answers: SimpleQueue[object] = SimpleQueue()
-    call(*values, answers.put)
-    if isinstance(found := answers.get(timeout=TIMEOUT), Exception):
-        raise found
-    return found
+def call_and_wait(method: Callable[..., None], *args: object) -> Any:
+    """
+    Call a method that takes a completion callback, and return or raise its result.
+    """
+    results: SimpleQueue[object] = SimpleQueue()
+    method(*args, results.put)
+    result = results.get(timeout=TIMEOUT)
+    if isinstance(result, Exception):
+        raise result
+    return result
 
 
 def wait_until(condition: Callable[[], object]) -> None:
-    ends = time.monotonic() + TIMEOUT
+    deadline = time.monotonic() + TIMEOUT
     while not condition():
-        assert time.monotonic() < ends, "not in time"
+        assert time.monotonic() < deadline, "timed out waiting for a condition"
         Event().wait(0.05)
 
 
 @contextmanager
-def open_store(path: Path, own: AuthorKey | None = None) -> Iterator[BlockingStore]:
-    """The store of *own* at *path*, opened, and closed at the end."""
-    kept = BlockingStore(path, own)
+def open_store(path: Path) -> Iterator[BlockingStore]:
+    """Open the store at a path, and close it afterward."""
+    store = BlockingStore(path)
     try:
-        yield kept
+        yield store
     finally:
-        kept.store.close()
+        store.raw.close()

@@ -1,4 +1,4 @@
-"""What tests of the store begin with."""
+"""Fixtures for the store's tests."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -9,7 +9,7 @@ from tests.unit.store.builders import BlockingStore, open_store
 
 
 @pytest.fixture
-def kept(tmp_path: Path) -> Iterator[BlockingStore]:
-    """A new store."""
-    with open_store(tmp_path / "chat.db") as kept:
-        yield kept
+def store(tmp_path: Path) -> Iterator[BlockingStore]:
+    """Open an empty store."""
+    with open_store(tmp_path / "chat.db") as store:
+        yield store

@@ -1,4 +1,4 @@
-"""When a feed has forked its lines get other ids, and what is about them follows."""
+"""Tests for moving messages to branches after a fork, and for references to them."""
 
 import pytest
 from msgspec.structs import replace
@@ -20,111 +20,171 @@ from tests.unit.store.builders import (
     persist_request_with,
 )
 
-AUTHOR, TWIN = make_author(), make_author()
-FEED, OLD = AUTHOR.feed, EntryId(*AUTHOR.feed, 2)
-TRUNK, _ = (by.compose([make_entry("both", hlc=1)]) for by in (AUTHOR, TWIN))
-OURS = AUTHOR.compose([make_entry("ours", hlc=2)])
-THEIRS = TWIN.compose([make_entry("theirs", hlc=3)])
-MORE = AUTHOR.compose([make_entry("more", hlc=4)])
+# An author and its clone share the first entry and then diverge:
+#
+#     TRUNK --- LEFT --- LEFT_NEXT
+#           \-- RIGHT
+AUTHOR = make_author()
+CLONE = make_author()
+FEED = AUTHOR.feed
+TRUNK = AUTHOR.compose([make_entry("trunk", hlc=1)])
+CLONE.compose([make_entry("trunk", hlc=1)])
+LEFT = AUTHOR.compose([make_entry("left", hlc=2)])
+RIGHT = CLONE.compose([make_entry("right", hlc=3)])
+LEFT_NEXT = AUTHOR.compose([make_entry("left next", hlc=4)])
 
 
-def branch(run: Batch) -> FeedId:
-    return branch_of(run.signed, run.first, run.tip)
+def branch_id(batch: Batch) -> FeedId:
+    return branch_of(batch.signed, batch.first, batch.tip)
 
 
-def fork(kept: BlockingStore, run: Batch, **changes: object) -> None:
-    """Let *run*, and what follows it, be a branch."""
-    wish = Rename(FEED, branch(run), run.first, run.prev, run.tip)
-    kept.store.rename(replace(wish, **changes))
-    kept.remember()  # until the writer has done it
+def move_to_branch(store: BlockingStore, batch: Batch, **overrides: object) -> None:
+    """Move a batch and its successors to the branch that starts with that batch."""
+    rename = Rename(
+        old=FEED,
+        new=branch_id(batch),
+        first=batch.first,
+        prev=batch.prev,
+        tip=batch.tip,
+    )
+    store.raw.rename(replace(rename, **overrides))
+    store.flush()
 
 
-def test_what_follows_a_fork_has_a_new_name_and_its_old_number(
-    kept: BlockingStore,
+def test_messages_after_a_fork_get_new_ids_but_keep_their_arrival_numbers(
+    store: BlockingStore,
 ) -> None:
-    kept.put(TRUNK, OURS)
-    kept.persist(persist_request_with(MORE, due_ms=DUE))
-    fork(kept, OURS)
-    name = branch(OURS)
-    assert kept.reveal(DUE).messages[0].id.feed == name
-    lines = [(line.n, line.id.feed, line.fork) for line in kept.messages()]
-    assert lines == [(1, FEED, False), (2, name, True), (4, name, True)]
-    loaded = [(run, run.feed) for run in kept.reader.batches(name, 1, 9, 1 << 20)]
-    assert loaded == [(OURS, name), (MORE, name)]
-    found = kept.restart()
-    (trunk,), (tail,) = found.feeds[FEED].segments, found.feeds[name].segments
-    assert found.feeds[FEED].signed == found.feeds[name].signed == FEED
-    assert (trunk.last, tail.first, tail.last, tail.prev) == (1, 2, 3, trunk.tip)
+    store.put(TRUNK, LEFT)
+    store.persist(persist_request_with(LEFT_NEXT, due_ms=DUE))
+    branch = branch_id(LEFT)
+
+    move_to_branch(store, LEFT)
+
+    assert store.reveal(DUE).messages[0].id.feed == branch
+    assert [
+        (message.n, message.id.feed, message.fork) for message in store.messages()
+    ] == [(1, FEED, False), (2, branch, True), (4, branch, True)]
+    batches = store.reader.batches(branch, 1, 9, max_bytes=1 << 20)
+    assert batches == [LEFT, LEFT_NEXT]
+    assert [batch.feed for batch in batches] == [branch, branch]
+
+    feeds = store.restart().feeds
+    assert feeds[FEED].signed == feeds[branch].signed == FEED
+    (trunk_segment,) = feeds[FEED].segments
+    (branch_segment,) = feeds[branch].segments
+    assert trunk_segment.last == 1
+    assert (branch_segment.first, branch_segment.last) == (2, 3)
+    assert branch_segment.prev == trunk_segment.tip
 
 
-def test_an_old_id_finds_its_line_but_of_two_neither_is_guessed(
-    kept: BlockingStore,
+def test_id_from_before_a_fork_resolves_until_it_becomes_ambiguous(
+    store: BlockingStore,
 ) -> None:
-    kept.put(OURS)
-    fork(kept, OURS)
-    assert kept.message(OLD).id.feed == branch(OURS)
-    kept.put(THEIRS.with_feed(branch(THEIRS)))
+    original_id = EntryId(*FEED, 2)
+    store.put(LEFT)
+    move_to_branch(store, LEFT)
+    assert store.message(original_id).id.feed == branch_id(LEFT)
+
+    store.put(RIGHT.with_feed(branch_id(RIGHT)))
+
     with pytest.raises(UsageError, match="ambiguous"):
-        kept.message(OLD)
+        store.message(original_id)
 
 
-def test_a_wish_about_another_branch_changes_nothing(kept: BlockingStore) -> None:
-    kept.put(TRUNK, OURS)
-    fork(kept, OURS, tip=bytes(32))
-    fork(kept, OURS, prev=b"p" * 32, tip=None)
-    fork(kept, OURS, old=branch(THEIRS))
-    assert {line.id.feed for line in kept.messages()} == {FEED}
+def test_rename_that_does_not_match_the_stored_batches_is_ignored(
+    store: BlockingStore,
+) -> None:
+    store.put(TRUNK, LEFT)
+
+    move_to_branch(store, LEFT, tip=bytes(32))
+    move_to_branch(store, LEFT, prev=b"p" * 32, tip=None)
+    move_to_branch(store, LEFT, old=branch_id(RIGHT))
+
+    assert {message.id.feed for message in store.messages()} == {FEED}
 
 
-def test_a_branch_may_turn_out_to_go_on_another(kept: BlockingStore) -> None:
-    kept.put(TRUNK, MORE)
-    fork(kept, MORE)
-    kept.put(OURS)
-    fork(kept, MORE, old=branch(MORE), new=FEED, tip=None)
-    assert [(line.id.feed, line.fork) for line in kept.messages()] == [
-        (FEED, False)
-    ] * 3
+def test_branch_can_be_merged_back_into_its_feed(store: BlockingStore) -> None:
+    store.put(TRUNK, LEFT_NEXT)
+    move_to_branch(store, LEFT_NEXT)
+    store.put(LEFT)
+
+    move_to_branch(store, LEFT_NEXT, old=branch_id(LEFT_NEXT), new=FEED, tip=None)
+
+    feeds = [(message.id.feed, message.fork) for message in store.messages()]
+    assert feeds == [(FEED, False)] * 3
 
 
-@pytest.mark.parametrize("name", [FEED, branch(OURS), branch(THEIRS)])
+@pytest.mark.parametrize(
+    "feed", [FEED, branch_id(LEFT), branch_id(RIGHT)], ids=["trunk", "left", "right"]
+)
 @pytest.mark.parametrize("hlc", [2, 3])
-def test_number_and_time_tell_what_was_meant(
-    kept: BlockingStore, name: FeedId, hlc: int
+def test_reference_is_resolved_by_sequence_number_and_hlc(
+    store: BlockingStore, feed: FeedId, hlc: int
 ) -> None:
-    """By any name of the family, before the fork is noticed and after."""
-    target = Reference(EntryId(*name, 2), hlc)
-    kept.put(TRUNK, OURS)
-    kept.write(make_entry("new", kind="edit", target=target), by=make_author(epoch=8))
-    fork(kept, OURS)
-    kept.put(THEIRS.with_feed(branch(THEIRS)))
-    kept.write(make_entry("+", kind="react", target=target), by=make_author(BOB))
-    (meant,) = [line for line in kept.messages() if line.edited or line.reactions]
-    assert (meant.hlc, meant.edited, len(meant.reactions)) == (hlc, "new", 1)
-    assert [line.target.id for line in kept.messages() if line.target] == [meant.id] * 2
+    """
+    The reference can use any branch's ID, and can arrive before or after the fork.
+    """
+    reference = Reference(EntryId(*feed, 2), hlc)
+    store.put(TRUNK, LEFT)
+    store.write(
+        make_entry("new", kind="edit", target=reference), by=make_author(epoch=8)
+    )
+    move_to_branch(store, LEFT)
+    store.put(RIGHT.with_feed(branch_id(RIGHT)))
+    store.write(make_entry("+", kind="react", target=reference), by=make_author(BOB))
+
+    messages = store.messages()
+
+    (target,) = [message for message in messages if message.edited or message.reactions]
+    assert (target.hlc, target.edited, len(target.reactions)) == (hlc, "new", 1)
+    target_ids = [message.target.id for message in messages if message.target]
+    assert target_ids == [target.id] * 2
 
 
-@pytest.mark.parametrize("is_found", [True, False])
-@pytest.mark.parametrize("came", [[OURS], [OURS, THEIRS], [THEIRS, OURS], [THEIRS]])
-def test_a_fork_at_a_rotten_run_shows_each_line_once(
-    kept: BlockingStore, came: list[Batch], is_found: bool
+def deliver(
+    replication: ReplicationHarness, store: BlockingStore, batches: list[Batch]
 ) -> None:
-    """Nor does rot that the check has not found yet pass for a branch."""
-    kept.put(TRUNK, OURS, MORE)
-    rotten = OURS.encoded.replace(b"ours", b"hers").hex()
-    found = kept.restart(f"UPDATE runs SET encoded = x'{rotten}' WHERE first = 2")
-    machine = ReplicationHarness(1, feeds=found.feeds.values())
-    for checks in (is_found, True):
-        for damaged in next(verify_batches(kept.reader, 9)) if checks else ():
-            machine.handle(damaged)
-        for effect in (effects := machine.receive_batches(1, *came)):
-            match effect:
-                case Load(link, feed, first, last):
-                    runs = tuple(kept.reader.batches(feed, first, last, 1))
-                    effects += machine.handle(Loaded(link, feed, first, last, runs))
-                case Rename():
-                    kept.store.rename(effect)
-                case BatchesArrived(runs):
-                    kept.put(*runs)
-    assert kept.texts() == ["both", "ours", "more"] + ["theirs"] * (THEIRS in came)
-    assert {line.fork for line in kept.messages()[1:]} == {THEIRS in came}
-    assert machine.core.entries == 2 + len(came)
+    """Deliver batches to replication, and carry out its effects on the store."""
+    effects = replication.receive_batches(1, *batches)
+    for effect in effects:
+        match effect:
+            case Load(link, feed, first, last):
+                loaded = tuple(store.reader.batches(feed, first, last, max_bytes=1))
+                effects += replication.handle(Loaded(link, feed, first, last, loaded))
+            case Rename():
+                store.raw.rename(effect)
+            case BatchesArrived(batches=arrived):
+                store.put(*arrived)
+
+
+def report_corruption(replication: ReplicationHarness, store: BlockingStore) -> None:
+    for corruption in next(verify_batches(store.reader, last_n=9)):
+        replication.handle(corruption)
+
+
+@pytest.mark.parametrize("is_detected_first", [True, False])
+@pytest.mark.parametrize(
+    "incoming",
+    [[LEFT], [LEFT, RIGHT], [RIGHT, LEFT], [RIGHT]],
+    ids=["left", "left then right", "right then left", "right"],
+)
+def test_fork_at_a_corrupt_batch_shows_each_message_once(
+    store: BlockingStore, incoming: list[Batch], is_detected_first: bool
+) -> None:
+    """Corruption that has not been detected yet must not be mistaken for a branch."""
+    store.put(TRUNK, LEFT, LEFT_NEXT)
+    corrupt = LEFT.encoded.replace(b"left", b"lift").hex()
+    state = store.restart(f"UPDATE runs SET encoded = x'{corrupt}' WHERE first = 2")
+    replication = ReplicationHarness(1, feeds=state.feeds.values())
+
+    if is_detected_first:
+        report_corruption(replication, store)
+    deliver(replication, store, incoming)
+    report_corruption(replication, store)
+    deliver(replication, store, incoming)
+
+    has_forked = RIGHT in incoming
+    expected = ["trunk", "left", "left next"] + (["right"] if has_forked else [])
+    assert store.texts() == expected
+    assert {message.fork for message in store.messages()[1:]} == {has_forked}
+    assert replication.core.entries == 2 + len(incoming)

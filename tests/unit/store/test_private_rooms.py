@@ -1,7 +1,7 @@
 """
-Private rooms: chat, replication's intake and the real tables, with no network.
+Tests for private rooms that use chat, replication and real tables, but no network.
 
-Runs are carried from node to node by hand, so that a test says what comes when.
+Tests pass batches between nodes explicitly, which gives them control over the order.
 """
 
 import os
@@ -59,119 +59,126 @@ CONFIG = ChatConfig(say_rate=0, signing_interval=0, causal_wait=0, speaker_linge
 TICKS = count(1)
 
 
-class Home:
-    """The node of one user."""
+class Node:
+    """One user's node: the chat and replication state machines with a real database."""
 
     def __init__(self, nick: str) -> None:
         self.nick = nick
-        self.signing = Ed25519PrivateKey.from_private_bytes(nick.encode().ljust(32))
-        self.key = key_of(self.signing)
+        self.signing_key = Ed25519PrivateKey.from_private_bytes(nick.encode().ljust(32))
+        self.key = key_of(self.signing_key)
         self.database = sqlite3.connect(":memory:", isolation_level=None)
         self.database.executescript(SCHEMA)
         self.reader = Reader(self.database, Path())
         self.tables = LogTables(self.database, 1, self.key)
         self.effects: list[Any] = []
-        self.is_full = False
+        self.is_disk_full = False
         self.start()
 
     def __del__(self) -> None:
         self.database.close()
 
     def start(self) -> None:
-        """As after kill -9: only the database is left."""
-        self.rereads = True
-        found = startup.read_state(self.database, WALL, 0, self.key)
-        self.author = Author(self.signing, next(TICKS))
+        """Restart as if after a crash, keeping nothing but the database."""
+        self.runs_rereads = True
+        state = startup.read_state(self.database, WALL, 0, self.key)
+        self.author = Author(self.signing_key, next(TICKS))
         self.log = Replication(
-            self.key, ReplicationConfig(), Random(1), found.feeds, self.author
+            self.key, ReplicationConfig(), Random(1), state.feeds, self.author
         )
-        told = AuthorIntroduction(self.nick, None, "", self.nick)
-        self.chat = Chat(self.author, told, CONFIG, found, os.urandom, log=self.log)
+        payload = AuthorIntroduction(self.nick, None, "", self.nick)
+        self.chat = Chat(self.author, payload, CONFIG, state, os.urandom, log=self.log)
         self.feed(effects.Started())
 
     def feed(self, *first: Any) -> None:
-        """Events for chat, and effects, until nothing more follows."""
+        """
+        Handle events, and then all of the effects and events that follow from them.
+        """
         waiting = deque(first)
         while waiting:
             self.effects.append(waiting.popleft())
-            waiting += self._follow(self.effects[-1])
+            waiting += self._carry_out(self.effects[-1])
 
-    def _follow(self, what: Any) -> Iterable[Any]:
-        match what:
-            case events.Persist(number) if self.is_full:
+    def _carry_out(self, item: Any) -> Iterable[Any]:
+        match item:
+            case events.Persist(number) if self.is_disk_full:
                 return [events.PersistFailed(number, "the disk is full")]
             case events.Persist():
-                return [self.tables.put(what)]
-            case events.Reread() if self.rereads:
-                return [self.tables.reread(what)]
+                return [self.tables.put(item)]
+            case events.Reread() if self.runs_rereads:
+                return [self.tables.reread(item)]
             case events.RememberRoom() | events.RereadsFinished():
-                write_fact(self.database, what)
+                write_fact(self.database, item)
             case effects.Rename():
-                self.tables.rename(what)
-            case Load(link, feed, first, last, most):
-                runs = tuple(self.reader.batches(feed, first, last, most))
-                return self.log.handle(Loaded(link, feed, first, last, runs), 0)
+                self.tables.rename(item)
+            case Load(link, feed, first, last, max_bytes):
+                batches = tuple(self.reader.batches(feed, first, last, max_bytes))
+                return self.log.handle(Loaded(link, feed, first, last, batches), 0)
             case effects.Publish() | effects.BatchesPersisted() | Salvaged():
-                return self.log.handle(what, 0)
-            case effects.Notify(effects.HandlingFailed(_, problem)):
-                raise problem
-        return self.chat.handle(what, at(next(TICKS) / 1000))
+                return self.log.handle(item, 0)
+            case effects.Notify(effects.HandlingFailed(_, exc)):
+                raise exc
+        return self.chat.handle(item, at(next(TICKS) / 1000))
 
-    def asked(self, kind: str, text: str = "", room: str = ROOM) -> events.SayRequest:
+    def request(self, kind: str, text: str = "", room: str = ROOM) -> events.SayRequest:
         return events.SayRequest(object(), kind, room, self.nick, text)
 
-    def do(self, kind: str, text: str = "", room: str = ROOM) -> None:
-        asked = self.asked(kind, text, room)
-        self.feed(asked)
-        _, answer = (
-            e for e in self.effects if getattr(e, "request_id", 0) is asked.request_id
+    def perform(self, kind: str, text: str = "", room: str = ROOM) -> None:
+        request = self.request(kind, text, room)
+        self.feed(request)
+        _, response = (
+            effect
+            for effect in self.effects
+            if getattr(effect, "request_id", 0) is request.request_id
         )
-        if isinstance(answer, RequestRejected):
-            raise RefusedError(answer.reason)
+        if isinstance(response, RequestRejected):
+            raise RefusedError(response.reason)
 
     def forge(self, *bodies: Body) -> Batch:
-        """What a changed program signs next, dated before all else."""
+        """Sign a batch as a modified client would, dated before all other entries."""
         return self.author.compose([Entry(1, WALL, (), *body) for body in bodies])
 
-    def change(self, act: Act, to: bytes, **more: Any) -> Body:
+    def change(self, act: Act, to: bytes, **overrides: Any) -> Body:
         room, seat = self.chat.room_actions.require_member(ROOM, self.nick)
         rank = min(seat.ranks, default=b"")
         change = RoomChange(room.id, self.key, act, 1, to, seat.id, rank)
-        return "room-change", encode_change(self.author, replace(change, **more))
+        return "room-change", encode_change(self.author, replace(change, **overrides))
 
-    def sealed(self, text: str, kind: str = "say") -> list[Body]:
-        asked = replace(self.asked(kind), account=self.nick)
+    def encrypted(self, text: str, kind: str = "say") -> list[Body]:
+        request = replace(self.request(kind), account=self.nick)
         id = EntryId(*self.author.feed, self.author.next_seq)
         plain = msgpack.encode(MessageBody(self.nick, text, kind=kind))
-        return self.chat.room_actions.encrypt(asked, plain, id)
+        return self.chat.room_actions.encrypt(request, plain, id)
 
     @property
     def seat(self) -> bytes:
         return self.chat.room_actions.require_member(ROOM, self.nick)[1].id
 
     def trim(self) -> None:
-        """Retention has had all runs, and the node has started again."""
+        """Let retention delete every batch, then restart the node."""
         self.tables.retention.trim(StoreConfig(max_age=86_400), 2 * WALL)
-        assert self.runs() == []
+        assert self.batches() == []
         self.start()
 
-    def runs(self) -> list[Batch]:
+    def batches(self) -> list[Batch]:
         rows = self.database.execute("SELECT encoded FROM runs ORDER BY n")
         return [Batch.parse(encoded) for (encoded,) in rows]
 
-    def get(self, runs: Iterable[Batch]) -> None:
-        for run in runs:
-            self.feed(Salvaged((run.encoded,)))
+    def receive(self, batches: Iterable[Batch]) -> None:
+        for batch in batches:
+            self.feed(Salvaged((batch.encoded,)))
 
     def texts(self, kind: str = "say", room: str = ROOM) -> list[str]:
-        lines = self.reader.history(RoomName(room), None, None, 5000, False, None)
-        return [line.text for line in lines if line.kind == kind]
+        messages = self.reader.history(RoomName(room), None, None, 5000, False, None)
+        return [message.text for message in messages if message.kind == kind]
 
-    def shown(self) -> list[str]:
-        """What screens were told, in that order."""
-        told = [one for one in self.effects if isinstance(one, events.Deliver)]
+    def delivered_texts(self) -> list[str]:
+        """Return the texts that were delivered to clients, in order."""
+        payload = [item for item in self.effects if isinstance(item, events.Deliver)]
         return [
-            line.text for one in told for line in one.messages if line.kind == "say"
+            message.text
+            for item in payload
+            for message in item.messages
+            if message.kind == "say"
         ]
 
     def view(self) -> events.PrivateRoom:
@@ -180,214 +187,232 @@ class Home:
         return view
 
     def members(self) -> str:
-        return " ".join(sorted(one.nick for one in self.view().members))
+        return " ".join(sorted(item.nick for item in self.view().members))
 
 
-def sync(*homes: Home) -> None:
+def sync(*nodes: Node) -> None:
     for _ in range(2):
-        runs = dict.fromkeys(run for home in homes for run in home.runs())
-        for home in homes:
-            home.get(runs)
+        batches = dict.fromkeys(batch for node in nodes for batch in node.batches())
+        for node in nodes:
+            node.receive(batches)
 
 
-def play(story: str, *homes: Home) -> None:
-    """Steps such as ``ann kick bob``; at ``sync`` all of *homes* get what all have."""
-    for step in filter(None, story.split("; ")):
-        nick, *deed = step.split(" ", 2)
+def play(script: str, *nodes: Node) -> None:
+    """Run steps such as ``ann kick bob``. The step ``sync`` exchanges all batches."""
+    for step in filter(None, script.split("; ")):
+        nick, *action = step.split(" ", 2)
         if step == "sync":
-            sync(*homes)
+            sync(*nodes)
         else:
-            next(home for home in homes if home.nick == nick).do(*deed)
+            next(node for node in nodes if node.nick == nick).perform(*action)
 
 
-def family(story: str = "") -> list[Home]:
-    """Ann's room with Bob and Cat, after that *story*; Dan and Eve were outside."""
-    homes = [Home(nick) for nick in ("ann", "bob", "cat", "dan", "eve")]
-    play(f"sync; ann found; ann invite bob; ann invite cat; sync; {story}", *homes)
-    return homes
+def family(script: str = "") -> list[Node]:
+    """Create Ann's room, invite Bob and Cat but not Dan and Eve, and run a script."""
+    nodes = [Node(nick) for nick in ("ann", "bob", "cat", "dan", "eve")]
+    play(f"sync; ann found; ann invite bob; ann invite cat; sync; {script}", *nodes)
+    return nodes
 
 
-def test_who_is_invited_sees_by_whom_and_joins_or_not() -> None:
+def test_invited_user_sees_the_inviter_and_can_join_or_decline() -> None:
     ann, bob, cat, dan, _ = family()
     assert (bob.view().state, bob.view().invited_by.nick) == ("invited", "ann")
     play("bob join; cat leave; sync", ann, bob, cat, dan)
     assert (bob.view().state, cat.view().state) == ("joined", "left")
     assert ann.members() == "ann bob"
     assert not dan.chat.private_rooms.by_name
-    for home in (ann, bob, cat, dan):
-        assert not any(verify_batches(home.reader, 10**6))
+    for node in (ann, bob, cat, dan):
+        assert not any(verify_batches(node.reader, 10**6))
 
 
-def test_an_invitation_brings_the_rules_and_the_past_only_if_that_is_said() -> None:
-    *_, dan, eve = homes = family("ann say before; ann mode +m; sync")
-    play("bob invite dan; bob invite eve history; sync; ann say after; sync", *homes)
+def test_invitation_includes_the_rules_but_history_only_on_request() -> None:
+    *_, dan, eve = nodes = family("ann say before; ann mode +m; sync")
+    play("bob invite dan; bob invite eve history; sync; ann say after; sync", *nodes)
     assert (dan.texts(), eve.texts()) == (["after"], ["before", "after"])
     dan.start()
     with pytest.raises(RefusedError, match=r"\+m"):
-        dan.do("say", "hello")
+        dan.perform("say", "hello")
 
 
 @pytest.mark.parametrize(
-    ("step", "why"),
+    ("step", "reason"),
     [
-        *((f"cat {deed}", "not an operator") for deed in ("kick bob", "mode +o cat")),
-        *((f"bob {deed}", "only the founder") for deed in ("kick bob", "mode +o cat")),
-        *((f"dan {deed}", "not a member") for deed in ("say hello", "invite dan")),
+        *(
+            (f"cat {action}", "not an operator")
+            for action in ("kick bob", "mode +o cat")
+        ),
+        *(
+            (f"bob {action}", "only the founder")
+            for action in ("kick bob", "mode +o cat")
+        ),
+        *((f"dan {action}", "not a member") for action in ("say hello", "invite dan")),
         ("bob kick ann", "cannot be removed"),
         ("ann mode -o ann", "always"),
         ("ann mode -i", "always secret"),
         ("ann invite bob", "already"),
     ],
 )
-def test_who_may_not_is_told_why(step: str, why: str) -> None:
-    homes = family("ann mode +o bob; sync")
-    with pytest.raises(RefusedError, match=why):
-        play(step, *homes)
+def test_unauthorized_action_is_rejected_with_a_reason(step: str, reason: str) -> None:
+    nodes = family("ann mode +o bob; sync")
+    with pytest.raises(RefusedError, match=reason):
+        play(step, *nodes)
 
 
-def test_a_changed_program_gains_no_right() -> None:
+def test_modified_client_cannot_gain_privileges() -> None:
     ann, bob, cat, dan, _ = family("ann mode +o bob; sync")
     room = ann.view().id
     as_ann = RoomChange(room, ann.key, "invite", 1, dan.key, ann.seat)
     as_founder = RoomChange(room, dan.key, "found", 1, dan.key)
     for forged in (as_ann, replace(as_ann, author=dan.key), as_founder):
-        ann.get([dan.forge(("room-change", encode_change(dan.author, forged)))])
-    ann.get([bob.forge(bob.change("remove", ann.seat), bob.change("op", cat.seat))])
-    ann.get([cat.forge(*cat.sealed("+m", "mode"), cat.change("op", cat.seat))])
-    ann.get([cat.forge(cat.change("remove", bob.seat))])
-    ranks = {one.nick: one.operator for one in ann.view().members}
+        ann.receive([dan.forge(("room-change", encode_change(dan.author, forged)))])
+    ann.receive([bob.forge(bob.change("remove", ann.seat), bob.change("op", cat.seat))])
+    ann.receive([cat.forge(*cat.encrypted("+m", "mode"), cat.change("op", cat.seat))])
+    ann.receive([cat.forge(cat.change("remove", bob.seat))])
+    ranks = {item.nick: item.operator for item in ann.view().members}
     assert ranks == {"ann": True, "bob": True, "cat": False}
     assert not ann.chat.moderation.rules(ROOM).has("m")
 
 
-def test_a_line_is_sealed_for_who_is_a_member_when_it_gets_its_number() -> None:
+def test_message_is_encrypted_for_the_members_at_its_position_in_the_feed() -> None:
     ann, bob, cat, *_ = family()
-    ann.feed(ann.asked("say", "one"), ann.asked("kick", "bob"), ann.asked("say", "two"))
+    ann.feed(
+        ann.request("say", "one"), ann.request("kick", "bob"), ann.request("say", "two")
+    )
     sync(ann, bob, cat)
     assert (bob.texts(), cat.texts()) == (["one"], ["one", "two"])
 
 
-def test_who_came_and_went_with_the_older_keys_reads_nothing_later() -> None:
-    *_, dan, _ = homes = family("bob say one; sync; ann invite dan history")
-    play("ann kick dan; sync; bob say two; sync", *homes)
+def test_removed_member_with_history_keys_cannot_read_later_messages() -> None:
+    *_, dan, _ = nodes = family("bob say one; sync; ann invite dan history")
+    play("ann kick dan; sync; bob say two; sync", *nodes)
     assert dan.texts() == ["one"]
 
 
-def test_a_key_that_could_not_be_written_is_not_used() -> None:
+def test_room_key_that_was_not_persisted_is_not_used() -> None:
     ann, bob, *_ = family()
-    bob.is_full = True
+    bob.is_disk_full = True
     with pytest.raises(RefusedError, match="full"):
-        bob.do("say", "one")
-    bob.is_full = False
+        bob.perform("say", "one")
+    bob.is_disk_full = False
     play("bob say two; sync", ann, bob)
     assert ann.texts() == ["two"]
 
 
 @pytest.mark.parametrize("is_killed", [False, True])
-def test_lines_wait_for_their_key_which_is_asked_for_first(is_killed: bool) -> None:
+def test_messages_wait_for_their_missing_key_which_is_requested_once(
+    is_killed: bool,
+) -> None:
     ann, bob, *_ = family()
-    before, texts = len(bob.runs()), [f"line {number}" for number in range(700)]
-    bob.do("join")
-    bob.feed(*(bob.asked("say", text) for text in texts))
-    key, *lines = bob.runs()[before:]
-    ann.get(lines)
+    before, texts = len(bob.batches()), [f"line {number}" for number in range(700)]
+    bob.perform("join")
+    bob.feed(*(bob.request("say", text) for text in texts))
+    key, *messages = bob.batches()[before:]
+    ann.receive(messages)
     assert ann.texts() == []
-    hole = effects.Gap(key.feed, key.first, key.first)
-    assert ann.effects.count(effects.BackfillRequest((hole,))) == 1
-    ann.rereads = not is_killed
-    ann.get([key])
+    gap = effects.Gap(key.feed, key.first, key.first)
+    assert ann.effects.count(effects.BackfillRequest((gap,))) == 1
+    ann.runs_rereads = not is_killed
+    ann.receive([key])
     if is_killed:
         ann.start()
-    assert ann.texts() == ann.shown() == texts
+    assert ann.texts() == ann.delivered_texts() == texts
     assert not startup.read_state(ann.database, WALL, 0, ann.key).needs_reread
 
 
-def test_a_key_that_is_not_the_one_of_its_hash_opens_nothing() -> None:
+def test_key_that_does_not_match_its_checksum_decrypts_nothing() -> None:
     ann, bob, *_ = family()
-    (kind, body), line = bob.sealed("for you alone")
-    told = msgpack.decode(body, type=RoomKey)
-    told = replace(told, envelope=replace(told.envelope, sum=bytes(32)))
-    ann.get([bob.forge((kind, msgpack.encode(told)), line)])
+    (kind, body), message = bob.encrypted("for you alone")
+    payload = msgpack.decode(body, type=RoomKey)
+    payload = replace(payload, envelope=replace(payload.envelope, sum=bytes(32)))
+    ann.receive([bob.forge((kind, msgpack.encode(payload)), message)])
     assert ann.texts() == []
 
 
-def test_entries_that_make_no_sense_do_no_harm() -> None:
+def test_malformed_entries_do_not_break_the_room() -> None:
     ann, bob, cat, *_ = family()
-    chance = Random(1)
-    key, line = bob.sealed("hello")
-    ann.get(
+    rng = Random(1)
+    key, message = bob.encrypted("hello")
+    ann.receive(
         [
             bob.author.for_register(bob.author.feed.epoch, MAX_SEQ).compose(
                 [make_entry()]
             )
         ]
     )
-    ann.get([bob.forge(key, bob.change("invite", bytes(32)))])
+    ann.receive([bob.forge(key, bob.change("invite", bytes(32)))])
     leave = bob.change("leave", bob.seat)
-    for kind, body in (key, line, leave, ("room-welcome", key[1])):
-        for place in range(0, len(body), 3):
+    for kind, body in (key, message, leave, ("room-welcome", key[1])):
+        for position in range(0, len(body), 3):
             changed = bytearray(body)
-            changed[place] ^= chance.randint(1, 255)
-            ann.get([bob.forge((kind, body[:place]), (kind, bytes(changed)))])
+            changed[position] ^= rng.randint(1, 255)
+            ann.receive([bob.forge((kind, body[:position]), (kind, bytes(changed)))])
     plain = msgpack.encode({"room": ROOM, "nick": "bob", "text": "in the open"})
-    ann.get([bob.forge(("say", plain))])
+    ann.receive([bob.forge(("say", plain))])
     ann.start()
     play("ann say still here; sync", ann, cat)
     assert cat.texts() == ["still here"]
 
 
-def betrayed() -> tuple[list[Home], list[Batch]]:
-    """Bob, an operator, is removed; and all that his changed node makes up."""
-    _, bob, *_ = homes = family("ann mode +o bob; sync; bob say honest one")
-    bob.do("say", "honest two")
-    second = bob.runs()[-1]
-    play("cat say of cat; sync; ann kick bob; ann say without bob", *homes)
-    before = len(bob.runs())
-    (line,) = bob.sealed("forged under an old number")
-    content = Entry(1, WALL, (), *line).encode()
-    fork = sign_batch(bob.signing, second.feed, second.first, second.prev, [content])
+def removed_operator_attack() -> tuple[list[Node], list[Batch]]:
+    """Remove Bob, an operator, and return the nodes and the batches that he forges."""
+    _, bob, *_ = nodes = family("ann mode +o bob; sync; bob say honest one")
+    bob.perform("say", "honest two")
+    second = bob.batches()[-1]
+    play("cat say of cat; sync; ann kick bob; ann say without bob", *nodes)
+    before = len(bob.batches())
+    (message,) = bob.encrypted("forged under an old number")
+    content = Entry(1, WALL, (), *message).encode()
+    fork = sign_batch(
+        bob.signing_key, second.feed, second.first, second.prev, [content]
+    )
     play("bob mode +b cat; bob invite eve history; bob kick cat", bob)
-    kept_back = bob.runs()[before:]
-    old = bob.forge(*bob.sealed("forged in the old epoch"))
+    withheld = bob.batches()[before:]
+    old = bob.forge(*bob.encrypted("forged in the old epoch"))
     bob.start()
-    new = [bob.runs()[-1], bob.forge(*bob.sealed("forged in a new epoch"))]
-    return homes, [*kept_back, old, *new, fork]
+    new = [bob.batches()[-1], bob.forge(*bob.encrypted("forged in a new epoch"))]
+    return nodes, [*withheld, old, *new, fork]
 
 
 HONEST = ["honest one", "honest two", "of cat", "without bob"]
 
 
 @pytest.mark.parametrize("forged_first", [False, True])
-def test_nothing_that_a_removed_member_backdates_counts(forged_first: bool) -> None:
-    (ann, bob, cat, _, eve), forged = betrayed()
+def test_backdated_entries_from_a_removed_member_are_rejected(
+    forged_first: bool,
+) -> None:
+    (ann, bob, cat, _, eve), forged = removed_operator_attack()
     if forged_first:
-        cat.get(forged)
+        cat.receive(forged)
         assert "forged under an old number" in cat.texts()
         update_index(cat.database, 0)
-    ann.get(forged)
-    eve.get(forged)
+    ann.receive(forged)
+    eve.receive(forged)
     play("eve say forged by his guest; sync; cat say cat knows", ann, cat, eve)
     sync(ann, cat, eve, bob)
-    for home in (ann, cat):
-        assert home.texts() == [*HONEST, "cat knows"]
-        assert home.members() == "ann cat"
-        assert search(home.reader, "forged", None, 9) == []
-        assert home.shown().count("honest two") == 1
+    for node in (ann, cat):
+        assert node.texts() == [*HONEST, "cat knows"]
+        assert node.members() == "ann cat"
+        assert search(node.reader, "forged", None, 9) == []
+        assert node.delivered_texts().count("honest two") == 1
     assert sum(text.startswith("forged") for text in ann.texts("void")) == 4
-    assert [one.nick for one in ann.view().not_invited] == ["eve"]
-    assert [one.nick for one in ann.view().not_removed] == ["cat"]
-    for home in (bob, eve):
-        assert not {"without bob", "cat knows"} & {*home.texts(), *home.texts("void")}
+    assert [item.nick for item in ann.view().not_invited] == ["eve"]
+    assert [item.nick for item in ann.view().not_removed] == ["cat"]
+    for node in (bob, eve):
+        assert not {"without bob", "cat knows"} & {*node.texts(), *node.texts("void")}
 
 
 @pytest.mark.parametrize("orders", [1000, pytest.param(10_000, marks=pytest.mark.soak)])
-def test_any_order_gives_the_same_members_and_lines(orders: int) -> None:
-    """Of the pure code alone; a dictionary is its disk."""
-    (ann, _, cat, *_), forged = betrayed()
-    runs = [(run, run.tip) for run in [*ann.runs(), *forged] if run.last > 1]
+def test_members_and_messages_are_independent_of_arrival_order(orders: int) -> None:
+    """This runs ``PrivateRooms`` alone, with a dictionary in place of the database."""
+    (ann, _, cat, *_), forged = removed_operator_attack()
+    batches = [
+        (batch, batch.tip) for batch in [*ann.batches(), *forged] if batch.last > 1
+    ]
 
-    class Remembering(NodeCipher):
-        """Most of the time would go into opening the same envelopes."""
+    class CachingCipher(NodeCipher):
+        """
+        Cache opened envelopes, which would otherwise take most of the test's time.
+        """
 
         opened: dict[bytes, Any] = {}  # noqa: RUF012
 
@@ -398,228 +423,260 @@ def test_any_order_gives_the_same_members_and_lines(orders: int) -> None:
                 )
             return self.opened[envelope.pen]
 
-    cipher, chance = Remembering(ann.author, os.urandom), Random(20)
+    cipher, rng = CachingCipher(ann.author, os.urandom), Random(20)
     for _ in range(orders):
-        chance.shuffle(runs)
+        rng.shuffle(batches)
         rooms = PrivateRooms(cipher, events.StoredChat())
         rows: dict[tuple[bytes, int], events.ChatMessage | None] = {}
-        for held, (run, tip) in enumerate(runs, 1):
-            rooms.add_records(run)
+        for held_count, (batch, tip) in enumerate(batches, 1):
+            rooms.add_records(batch)
             rooms.apply_changes()
-            for seq, entry in enumerate(run.entries(), run.first):
+            for seq, entry in enumerate(batch.entries(), batch.first):
                 if entry.kind == "sealed":
-                    rows[tip, seq] = rooms.decrypt_message(run, seq)
-            rooms.handle_write_done(run)
+                    rows[tip, seq] = rooms.decrypt_message(batch, seq)
+            rooms.handle_write_done(batch)
             while step := rooms.next_reread(WALL):
-                its = [one for one in runs[:held] if one[0].signed == step.feed]
-                links = sorted(((r.first, r.prev, t) for r, t in its), reverse=True)
-                chains = {it: room_members.chain_of(it, links) for it in step.spans}
-                for r, t in its:
-                    rows |= {(t, row.id.seq): row for row in step.read(r, t, chains)}
+                feed_batches = [
+                    item for item in batches[:held_count] if item[0].signed == step.feed
+                ]
+                links = sorted(
+                    (
+                        (candidate.first, candidate.prev, candidate_tip)
+                        for candidate, candidate_tip in feed_batches
+                    ),
+                    reverse=True,
+                )
+                chains = {
+                    held_span: room_members.chain_of(held_span, links)
+                    for held_span in step.spans
+                }
+                for candidate, candidate_tip in feed_batches:
+                    rows |= {
+                        (candidate_tip, row.id.seq): row
+                        for row in step.read(candidate, candidate_tip, chains)
+                    }
                 rooms.handle_reread_done(None)
         assert rooms.by_name[ROOM].members.nodes == {ann.key, cat.key}
-        assert sorted(r.text for r in rows.values() if r and r.kind == "say") == HONEST
+        assert (
+            sorted(
+                candidate.text
+                for candidate in rows.values()
+                if candidate and candidate.kind == "say"
+            )
+            == HONEST
+        )
 
 
-def test_the_founder_confirms_an_invitation_by_making_an_operator() -> None:
-    ann, bob, cat, *_ = homes = family("ann mode +o cat; sync; bob invite dan")
+def test_guest_promoted_by_the_founder_survives_removal_of_the_inviter() -> None:
+    ann, bob, cat, *_ = nodes = family("ann mode +o cat; sync; bob invite dan")
     play("bob invite eve; sync; ann mode +o dan", ann, bob)
-    play("cat kick bob; sync", *homes)
+    play("cat kick bob; sync", *nodes)
     assert ann.members() == cat.members() == "ann cat dan"
 
 
-def test_who_is_operator_no_more_removes_nobody_more() -> None:
-    ann, *_ = homes = family("ann mode +o bob; ann invite dan; sync; bob kick cat")
-    play("sync; ann mode -o bob; bob kick dan; ann mode +o bob; sync", *homes)
+def test_demoted_operator_cannot_remove_more_members() -> None:
+    ann, *_ = nodes = family("ann mode +o bob; ann invite dan; sync; bob kick cat")
+    play("sync; ann mode -o bob; bob kick dan; ann mode +o bob; sync", *nodes)
     assert ann.members() == "ann bob dan"
 
 
-def test_who_has_left_undoes_nothing_and_does_nothing_more() -> None:
+def test_leaving_keeps_earlier_actions_and_invalidates_later_ones() -> None:
     ann, bob, cat, _, eve = family("bob invite dan; bob say goodbye; sync")
-    ann.get([bob.forge(bob.change("leave", bob.seat))])
-    cat.get([bob.forge(*bob.sealed("and more"), bob.change("invite", eve.key))])
+    ann.receive([bob.forge(bob.change("leave", bob.seat))])
+    cat.receive([bob.forge(*bob.encrypted("and more"), bob.change("invite", eve.key))])
     sync(ann, cat)
     assert (cat.members(), cat.texts()) == ("ann cat dan", ["goodbye"])
 
 
-def test_who_leaves_can_reserve_nothing_for_later() -> None:
+def test_leaving_member_cannot_reserve_entries_for_later_use() -> None:
     ann, bob, _, _, eve = family()
-    kept_back = bob.change("invite", eve.key)
-    kept = (room_members.change_id(kept_back[1]),)
+    withheld = bob.change("invite", eve.key)
+    kept = (room_members.change_id(withheld[1]),)
     spans = (HeldSpan(bob.author.feed.epoch, 1, 999, b""),)
-    ann.get([bob.forge(bob.change("leave", bob.seat, kept=kept, spans=spans))])
-    ann.get([bob.forge(*bob.sealed("and more"), kept_back)])
+    ann.receive([bob.forge(bob.change("leave", bob.seat, kept=kept, spans=spans))])
+    ann.receive([bob.forge(*bob.encrypted("and more"), withheld)])
     assert (ann.members(), ann.texts()) == ("ann cat", [])
 
 
-def test_leaving_undoes_nothing_though_it_is_heard_of_first() -> None:
+def test_leave_that_arrives_first_does_not_invalidate_earlier_actions() -> None:
     ann, bob, *_ = family("bob invite dan; bob say goodbye; bob leave")
-    ann.get(reversed(bob.runs()))
+    ann.receive(reversed(bob.batches()))
     assert (ann.members(), ann.texts()) == ("ann cat dan", ["goodbye"])
 
 
-def test_who_is_removed_does_not_stay_as_another_account_of_their_node() -> None:
+def test_removing_a_member_also_removes_other_accounts_on_their_node() -> None:
     ann, bob, *_ = family("bob invite granny@bob")
     sync(ann, bob)
     assert ann.members() == "ann bob cat granny"
-    ann.do("kick", "bob")
+    ann.perform("kick", "bob")
     assert ann.members() == "ann cat"
 
 
-def test_nothing_can_be_added_to_an_invitation_later() -> None:
+def test_welcome_cannot_be_added_to_an_existing_invitation() -> None:
     ann, bob, *_ = family()
     cipher, room = NodeCipher(ann.author, os.urandom), ann.view().id
-    _, sealed = cipher.make_envelope(room, [bob.key], msgpack.encode({"rules": "+m"}))
-    welcome = msgpack.encode(RoomKey(room, bob.seat, sealed))
-    bob.get([ann.forge(("room-welcome", welcome))])
+    _, encrypted = cipher.make_envelope(
+        room, [bob.key], msgpack.encode({"rules": "+m"})
+    )
+    welcome = msgpack.encode(RoomKey(room, bob.seat, encrypted))
+    bob.receive([ann.forge(("room-welcome", welcome))])
     assert not bob.chat.moderation.rules(ROOM).has("m")
 
 
-def test_who_comes_back_is_invited_anew_and_lacks_what_was_between() -> None:
+def test_reinvited_member_cannot_read_messages_sent_while_removed() -> None:
     ann, bob, *_ = family("ann kick bob; bob say too late; ann say between")
     play("ann invite bob; sync; bob say back; sync", ann, bob)
     assert (ann.texts(), bob.texts()) == (["between", "back"], ["back"])
 
 
-def test_a_name_never_goes_to_another_room() -> None:
+def test_room_name_is_never_reassigned_to_another_room() -> None:
     _, bob, _, _, eve = family("bob leave; eve found; eve invite bob")
     sync(bob, eve)
     bob.start()
     with pytest.raises(RefusedError, match=r"did you mean &family~[0-9a-f]{4}\?"):
-        bob.do("say", "a secret")
+        bob.perform("say", "a secret")
 
 
-def test_members_outlive_retention_and_newcomers_learn_them() -> None:
+def test_member_list_survives_retention_and_reaches_new_members() -> None:
     ann, bob, cat, *_ = family("ann kick cat; sync")
-    for home in (ann, bob):
-        home.trim()
-    new = Home("new")
+    for node in (ann, bob):
+        node.trim()
+    new = Node("new")
     play("sync; bob invite new; sync; new say hello", ann, bob, new)
     sync(ann, new, cat)
     assert new.members() == ann.members() == "ann bob new"
     assert (ann.texts(), cat.texts()) == (["hello"], [])
 
 
-def test_a_hundred_members_fit() -> None:
+def test_room_accepts_at_most_100_members() -> None:
     ann, bob, *_ = family()
     guests = [key_of(Ed25519PrivateKey.generate()).hex() for _ in range(98)]
     for guest in guests[1:]:
-        ann.do("invite", f"guest={guest}/guest")
+        ann.perform("invite", f"guest={guest}/guest")
     with pytest.raises(RefusedError, match="100 members"):
-        ann.do("invite", f"guest={guests[0]}/guest")
-    ann.do("say", "all here")
-    bob.get(ann.runs())
+        ann.perform("invite", f"guest={guests[0]}/guest")
+    ann.perform("say", "all here")
+    bob.receive(ann.batches())
     assert bob.texts() == ["all here"]
 
 
-# --- more attacks by changed programs: of strangers, of members, of the removed
+# --- Attacks by strangers, members and removed members with modified clients
 
 
-def bans(host: Home, guest: Home, hlc: int) -> list[Body]:
-    """An invitation with rules and a topic that *host* has made up."""
+def invitation_with_ban(host: Node, guest: Node, hlc: int) -> list[Body]:
+    """Build an invitation that carries a made-up topic and bans everyone."""
     room = host.view().id
     cipher = NodeCipher(host.author, os.urandom)
     note, welcome = (
-        cipher.make_envelope(room, [guest.key], msgpack.encode(one))[1]
-        for one in (SeatNote(guest.nick, "", ROOM), RoomWelcome("lie", "+b:*!*@*"))
+        cipher.make_envelope(room, [guest.key], msgpack.encode(item))[1]
+        for item in (SeatNote(guest.nick, "", ROOM), RoomWelcome("lie", "+b:*!*@*"))
     )
     hashes = (sha256(welcome.box).digest(),)
     invite = host.change("invite", guest.key, hlc=hlc, note=note, welcomes=hashes)
-    told = RoomKey(room, room_members.change_id(invite[1]), welcome)
-    return [invite, ("room-welcome", msgpack.encode(told))]
+    payload = RoomKey(room, room_members.change_id(invite[1]), welcome)
+    return [invite, ("room-welcome", msgpack.encode(payload))]
 
 
 @pytest.mark.parametrize("is_removed", [False, True])
-def test_inviting_a_member_again_sets_no_rules_for_them(is_removed: bool) -> None:
+def test_second_invitation_cannot_impose_rules_on_a_member(is_removed: bool) -> None:
     ann, bob, cat, *_ = family()
     if is_removed:
-        ann.do("kick", "bob")
+        ann.perform("kick", "bob")
     else:
-        cat.do("join")
-    cat.get([bob.forge(*bans(bob, cat, 1), *bans(bob, ann, 1))])
+        cat.perform("join")
+    cat.receive(
+        [
+            bob.forge(
+                *invitation_with_ban(bob, cat, 1), *invitation_with_ban(bob, ann, 1)
+            )
+        ]
+    )
     sync(ann, cat)
-    for home in (ann, cat):
-        assert not home.chat.moderation.rules(ROOM).masks("b")
-        assert home.chat.room_actions.welcome_topic(ROOM)[1] == ""
+    for node in (ann, cat):
+        assert not node.chat.moderation.rules(ROOM).masks("b")
+        assert node.chat.room_actions.welcome_topic(ROOM)[1] == ""
 
 
-def test_rules_of_an_invitation_that_is_dated_ahead_can_be_changed() -> None:
+def test_rules_from_a_future_dated_invitation_can_be_changed() -> None:
     ann, bob, _, dan, _ = family()
-    dan.get([bob.forge(*bans(bob, dan, MAX_HLC))])
+    dan.receive([bob.forge(*invitation_with_ban(bob, dan, MAX_HLC))])
     sync(ann, dan)
     with pytest.raises(RefusedError, match="banned"):
-        dan.do("say", "hello")
+        dan.perform("say", "hello")
     play("ann mode -b *!*@*; sync; dan say hello", ann, dan)
 
 
-def test_a_member_speaks_on_under_the_invitation_that_they_took() -> None:
+def test_invalid_second_invitation_does_not_silence_a_member() -> None:
     ann, bob, _, dan, _ = family("cat invite dan; sync; dan join")
-    ann.do("kick", "bob")
-    dan.get([bob.forge(bob.change("invite", dan.key))])
+    ann.perform("kick", "bob")
+    dan.receive([bob.forge(bob.change("invite", dan.key))])
     play("dan say hello; sync", ann, dan)
     assert ann.texts() == ["hello"]
 
 
-def test_who_leaves_cannot_push_their_guests_out_by_older_dates() -> None:
+def test_leaving_member_cannot_evict_their_guests_with_backdated_changes() -> None:
     ann, bob, *_ = family("bob invite dan; sync")
-    real = [one[1:] for one in bob.chat.private_rooms.by_name[ROOM].records.values()]
+    real = [item[1:] for item in bob.chat.private_rooms.by_name[ROOM].records.values()]
     for _ in range(2):
         junk = [
             bob.change("remove", os.urandom(32))
             for _ in range(MAX_RETAINED_CHANGES // 2)
         ]
-        ann.get([bob.forge(*junk, *real)])
+        ann.receive([bob.forge(*junk, *real)])
     ann.start()
-    ann.get([bob.forge(bob.change("leave", bob.seat))])
+    ann.receive([bob.forge(bob.change("leave", bob.seat))])
     assert ann.members() == "ann cat dan"
 
 
-def test_a_change_that_is_too_long_to_repeat_stops_no_node() -> None:
+def test_change_that_is_too_large_to_repeat_does_not_crash_the_node() -> None:
     ann, bob, _, dan, _ = family()
     long = Entry(1, WALL, (), *bob.change("invite", dan.key, rank=bytes(1000)))
     padding = bytes(1000 + MAX_ENTRY_BYTES - len(long.encode()))
-    ann.get([bob.forge(bob.change("invite", dan.key, rank=padding))])
+    ann.receive([bob.forge(bob.change("invite", dan.key, rank=padding))])
     ann.trim()
-    ann.do("say", "still here")
+    ann.perform("say", "still here")
 
 
-def test_the_removed_cannot_keep_their_removal_from_newcomers() -> None:
+def test_removed_member_cannot_hide_the_removal_from_new_members() -> None:
     ann, bob, *_ = family("ann kick bob")
     *_, removal = ann.chat.private_rooms.by_name[ROOM].records.values()
     ann.trim()
-    for _ in range(MAX_RECORD_BYTES // 240_000 + 1):  # none is taken from him any more
+    # Bob uses up his quota, so that no more of his changes are accepted.
+    for _ in range(MAX_RECORD_BYTES // 240_000 + 1):
         junk = [bob.change("op", os.urandom(32), rank=bytes(30_000)) for _ in range(8)]
-        ann.get([bob.forge(*junk)])
-    ann.get([bob.forge((removal.kind, removal.body))])
-    play("sync; ann invite new; sync", ann, new := Home("new"))
+        ann.receive([bob.forge(*junk)])
+    ann.receive([bob.forge((removal.kind, removal.body))])
+    play("sync; ann invite new; sync", ann, new := Node("new"))
     assert new.members() == "ann cat new"
 
 
-def test_a_stranger_cannot_make_a_node_write_changes() -> None:
-    """There is a limit to them, and the node needs them for its own rooms."""
+def test_node_repeats_changes_only_for_rooms_that_it_has_joined() -> None:
+    """
+    Each author has a quota for changes, which strangers must not be able to use up.
+    """
     ann, bob, cat, *_ = family("ann mode +o bob; cat leave")
-    bob.get([*ann.runs(), *cat.runs()])
+    bob.receive([*ann.batches(), *cat.batches()])
     assert not bob.chat.private_rooms.stored_bytes[bob.key, "room-change"]
-    bob.do("join")
+    bob.perform("join")
     assert bob.chat.private_rooms.stored_bytes[bob.key, "room-change"]
 
 
-def test_a_stranger_who_takes_the_name_first_gets_no_secret() -> None:
-    _, bob, _ = homes = [Home(nick) for nick in ("ann", "bob", "eve")]
+def test_messages_are_not_sent_to_a_strangers_room_with_the_same_name() -> None:
+    _, bob, _ = nodes = [Node(nick) for nick in ("ann", "bob", "eve")]
     for founder in ("eve", "ann"):
-        play(f"sync; {founder} found; {founder} invite bob; sync", *homes)
+        play(f"sync; {founder} found; {founder} invite bob; sync", *nodes)
     with pytest.raises(RefusedError, match=r"eve has invited.*&family~[0-9a-f]{4}"):
-        bob.do("say", "a secret")
+        bob.perform("say", "a secret")
     play("bob join; bob say I mean it", bob)
 
 
-@pytest.mark.parametrize("is_damaged", [False, True])
-def test_members_outlive_a_database_that_is_set_aside(
-    tmp_path: Path, is_damaged: bool
+@pytest.mark.parametrize("is_corrupt", [False, True])
+def test_member_list_survives_a_database_rebuild(
+    tmp_path: Path, is_corrupt: bool
 ) -> None:
     ann, *_ = family("ann kick cat")
     ann.trim()
-    if is_damaged:
+    if is_corrupt:
         ann.database.execute(
             "INSERT INTO room_records SELECT randomblob(9), author, epoch, seq, kind, ?"
             " FROM room_records LIMIT 1",
@@ -632,12 +689,14 @@ def test_members_outlive_a_database_that_is_set_aside(
     ann.database = sqlite3.connect(tmp_path / "db", isolation_level=None)
     ann.tables = LogTables(ann.database, 1, ann.key)
     ann.start()
-    play("sync; ann invite new; sync", ann, new := Home("new"))
+    play("sync; ann invite new; sync", ann, new := Node("new"))
     assert ann.members() == new.members() == "ann bob new"
 
 
-def steps(work: Callable[[], object]) -> int:
-    """Lines of Python that *work* takes: unlike seconds, the same on every machine."""
+def count_executed_lines(work: Callable[[], object]) -> int:
+    """
+    Count the lines of Python that a function runs, which is independent of the host.
+    """
     count, before = 0, sys.gettrace()
 
     def trace(*_: object) -> Any:
@@ -653,43 +712,45 @@ def steps(work: Callable[[], object]) -> int:
     return count
 
 
-def ranks(ann: Home, bob: Home, number: int) -> list[Body]:
+def ranks(ann: Node, bob: Node, number: int) -> list[Body]:
     return [ann.change(act, ann.seat, hlc=number) for act in ("op", "remove")]
 
 
-def keys_and_spans(ann: Home, bob: Home, number: int) -> list[Body]:
+def keys_and_spans(ann: Node, bob: Node, number: int) -> list[Body]:
     seat = ann.change("invite", ann.key)
     id = room_members.change_id(seat[1])
     ann.chat.room_actions.handle_write_failed()
-    key = replace(msgpack.decode(ann.sealed("")[0][1], type=RoomKey), by=id)
+    key = replace(msgpack.decode(ann.encrypted("")[0][1], type=RoomKey), by=id)
     spans = (HeldSpan(ann.author.feed.epoch, 1, 1, b"tip"),) * 5
     removal = ann.change("remove", id, hlc=number, spans=spans)
     return [seat, ("room-key", msgpack.encode(key)), removal]
 
 
-def leavers(ann: Home, bob: Home, number: int) -> list[Body]:
-    own, other = (ann.change("invite", one.key, hlc=number) for one in (ann, bob))
-    id = room_members.change_id(own[1])
-    return [own, other, ann.change("leave", id, by=id)]
+def invite_and_leave(ann: Node, bob: Node, number: int) -> list[Body]:
+    own_invite, other = (
+        ann.change("invite", item.key, hlc=number) for item in (ann, bob)
+    )
+    id = room_members.change_id(own_invite[1])
+    return [own_invite, other, ann.change("leave", id, by=id)]
 
 
-@pytest.mark.parametrize("attack", [ranks, keys_and_spans, leavers])
-def test_twice_the_changes_are_no_more_than_twice_the_work(
-    attack: Callable[[Home, Home, int], list[Body]],
+@pytest.mark.parametrize("attack", [ranks, keys_and_spans, invite_and_leave])
+def test_startup_work_grows_linearly_with_the_number_of_changes(
+    attack: Callable[[Node, Node, int], list[Body]],
 ) -> None:
-    """Anybody can invite a node to a room, and fill that with thousands of them."""
+    """Anyone can invite a node to a room and then fill it with thousands of changes."""
     ann, bob, *_ = family("bob join")
     work = []
     for half in (range(70), range(70, 140)):
-        bob.get([ann.forge(*(one for n in half for one in attack(ann, bob, n)))])
-        work.append(steps(bob.start))
+        bob.receive([ann.forge(*(item for n in half for item in attack(ann, bob, n)))])
+        work.append(count_executed_lines(bob.start))
     assert work[1] < 2.1 * work[0]
 
 
-def test_a_long_removal_is_not_gone_through_for_each_key() -> None:
+def test_large_removal_is_not_scanned_once_per_key() -> None:
     ann, bob, *_ = family()
     seat, key, _ = keys_and_spans(ann, bob, 1)
     spans = (HeldSpan(ann.author.feed.epoch, 1, 1, b""),) * 2000
     removal = ann.change("remove", room_members.change_id(seat[1]), spans=spans)
-    bob.get([ann.forge(seat, removal, *[key] * 100)])
-    assert steps(bob.start) < 100 * len(spans)
+    bob.receive([ann.forge(seat, removal, *[key] * 100)])
+    assert count_executed_lines(bob.start) < 100 * len(spans)

@@ -1,4 +1,4 @@
-"""Damage on disk: check, move aside, read what reads, fetch the rest."""
+"""Tests for detecting corruption, replacing the database and salvaging its batches."""
 
 import os
 import sqlite3
@@ -25,202 +25,252 @@ from tests.unit.store.builders import (
     wait_until,
 )
 
-PAGE = 4096
-UNREADABLE = Path("/proc/self/mem")
-"""Reading its first bytes is an input/output error, as of a bad sector."""
+PAGE_SIZE = 4096
 
+UNREADABLE_FILE = Path("/proc/self/mem")
+"""Reading the start of this file fails with an I/O error, like a bad sector."""
 
-@pytest.fixture
-def runs(kept: BlockingStore) -> list[Batch]:
-    """300 in the store, which fill many pages."""
-    made = [
-        kept.ann.compose([make_entry("line " + "x" * 400, hlc=n)]) for n in range(300)
-    ]
-    kept.put(*made)
-    return made
+CHANGE_LAST_BYTE = "CAST(substr(encoded, 1, length(encoded) - 1) || '!' AS BLOB)"
 
+INDEX_ROW = "FROM sqlite_schema WHERE name = 'entries_by_order'"
 
-def look(kept: BlockingStore) -> tuple[CorruptionFound, ...]:
-    return kept.read(lambda reader: (*chain(*verify_batches(reader, 999)),))
-
-
-def left_in(path: Path | None) -> list[Batch]:
-    return [*chain(*salvage(path))] if path else []
-
-
-def test_what_is_whole_is_found_whole_step_by_step(
-    kept: BlockingStore, runs: list[Batch]
-) -> None:
-    for _ in range(6):
-        kept.write(*["long"] * 256)
-    assert [*verify_batches(kept.reader, 64)] == [[]] * 2
-    assert [*verify_batches(kept.reader, 9999)] == [[]] * 12
-
-
-FLIPPED = "CAST(substr(encoded, 1, length(encoded) - 1) || '!' AS BLOB)"
-
-
-@pytest.mark.parametrize(
-    ("seq", "rot"), [(1, FLIPPED), (300, FLIPPED), (5, "x'00'"), (5, "zeroblob(600)")]
-)
-def test_a_rotten_run_is_taken_again_and_its_lines_stay(
-    kept: BlockingStore, runs: list[Batch], seq: int, rot: str
-) -> None:
-    before, run = kept.messages(), runs[seq - 1]
-    kept.restart(f"UPDATE runs SET encoded = {rot} WHERE first = {seq}")
-    assert look(kept) == (CorruptionFound(run.feed, Segment.of(run)),)
-    assert kept.put(run).already_stored == (0,), "so nobody is shown it anew"
-    assert (look(kept), kept.messages()) == ((), before)
-    assert kept.restart().salvage_from is None
-
-
-def test_a_text_that_is_no_text_any_more_hides_no_others(kept: BlockingStore) -> None:
-    kept.write("1", "2", "3")
-    kept.restart("UPDATE entries SET text = CAST(x'ff41' AS TEXT) WHERE n = 2")
-    assert kept.texts() == ["1", "\ufffdA", "3"]
-
-
-INDEX = "FROM sqlite_schema WHERE name = 'entries_by_order'"
-UNSEEN = {
-    "tip": ["UPDATE runs SET tip = zeroblob(32) WHERE first = 5"],
-    "place": ["UPDATE runs SET last = 7 WHERE first = 5"],
-    "words": ["UPDATE words_data SET block = x'0102' WHERE id > 10"],
-    "index": [
-        f"CREATE TABLE hidden AS SELECT * {INDEX}; DELETE {INDEX}",
+CORRUPTION_MISSED_AT_STARTUP = {
+    "wrong tip": ["UPDATE runs SET tip = zeroblob(32) WHERE first = 5"],
+    "wrong range": ["UPDATE runs SET last = 7 WHERE first = 5"],
+    "corrupt search index": ["UPDATE words_data SET block = x'0102' WHERE id > 10"],
+    "stale index": [
+        f"CREATE TABLE hidden AS SELECT * {INDEX_ROW}; DELETE {INDEX_ROW}",
         "DELETE FROM entries WHERE n = 3",
         "INSERT INTO sqlite_schema SELECT * FROM hidden",
     ],
 }
 
 
-@pytest.mark.parametrize("what", UNSEEN)
-def test_damage_that_is_met_in_use_moves_the_file_aside_at_the_next_start(
-    kept: BlockingStore, runs: list[Batch], what: str
+@pytest.fixture
+def batches(store: BlockingStore) -> list[Batch]:
+    """Store 300 batches, which fill many pages."""
+    text = "hello " + "x" * 399
+    batches = [store.ann.compose([make_entry(text, hlc=hlc)]) for hlc in range(300)]
+    store.put(*batches)
+    return batches
+
+
+def find_corruption(store: BlockingStore) -> list[CorruptionFound]:
+    return store.read(lambda reader: list(chain(*verify_batches(reader, last_n=999))))
+
+
+def salvaged_batches(path: Path | None) -> list[Batch]:
+    return list(chain(*salvage(path))) if path else []
+
+
+def test_intact_batches_are_verified_in_small_steps(
+    store: BlockingStore, batches: list[Batch]
 ) -> None:
-    kept.wait_for_index()
-    found = kept.restart(*UNSEEN[what])
-    # later ones see more at the start
-    if sqlite3.sqlite_version_info < (3, 44) or not found.salvage_from:
+    for _ in range(6):
+        store.write(*["long"] * 256)
+
+    assert list(verify_batches(store.reader, last_n=64)) == [[]] * 2
+    assert list(verify_batches(store.reader, last_n=9999)) == [[]] * 12
+
+
+@pytest.mark.parametrize(
+    ("seq", "corrupt_value"),
+    [
+        (1, CHANGE_LAST_BYTE),
+        (300, CHANGE_LAST_BYTE),
+        (5, "x'00'"),
+        (5, "zeroblob(600)"),
+    ],
+    ids=["first batch", "last batch", "truncated", "zeroed"],
+)
+def test_corrupt_batch_is_repaired_without_changing_its_messages(
+    store: BlockingStore, batches: list[Batch], seq: int, corrupt_value: str
+) -> None:
+    messages_before = store.messages()
+    batch = batches[seq - 1]
+    store.restart(f"UPDATE runs SET encoded = {corrupt_value} WHERE first = {seq}")
+    assert find_corruption(store) == [CorruptionFound(batch.feed, Segment.of(batch))]
+
+    # It is reported as already stored, so that users do not see it a second time.
+    assert store.put(batch).already_stored == (0,)
+
+    assert find_corruption(store) == []
+    assert store.messages() == messages_before
+    assert store.restart().salvage_from is None
+
+
+def test_invalid_utf8_in_one_message_does_not_hide_the_others(
+    store: BlockingStore,
+) -> None:
+    store.write("1", "2", "3")
+
+    store.restart("UPDATE entries SET text = CAST(x'ff41' AS TEXT) WHERE n = 2")
+
+    assert store.texts() == ["1", "\ufffdA", "3"]
+
+
+@pytest.mark.parametrize("corruption", CORRUPTION_MISSED_AT_STARTUP)
+def test_corruption_found_by_a_query_causes_a_rebuild_at_the_next_startup(
+    store: BlockingStore, batches: list[Batch], corruption: str
+) -> None:
+    store.wait_for_index()
+    state = store.restart(*CORRUPTION_MISSED_AT_STARTUP[corruption])
+
+    # SQLite 3.44 and later detect some of these cases at startup.
+    if sqlite3.sqlite_version_info < (3, 44) or not state.salvage_from:
         with pytest.raises(StoreCorruptError, match="restart the node"):
-            look(kept)
-            kept.search("line")
-            kept.read(
+            find_corruption(store)
+            store.search("hello")
+            store.read(
                 lambda reader: reader.history(LOBBY, None, None, 999, False, None)
             )
-        kept.restart()
-    assert left_in(kept.state.salvage_from) == runs
+        store.restart()
+
+    assert salvaged_batches(store.state.salvage_from) == batches
 
 
-def test_what_is_said_is_kept_though_words_cannot_be_indexed(
-    kept: BlockingStore,
-) -> None:
-    kept.restart("DROP VIEW searched")
-    first = kept.write("1", own=True)
-    wait_until(lambda: get_mark(kept.reader.database, "damaged"))
-    assert kept.store.ok
-    assert [first, kept.write("2", own=True)] == left_in(kept.restart().salvage_from)
+def test_messages_are_still_stored_if_indexing_fails(store: BlockingStore) -> None:
+    store.restart("DROP VIEW searched")
+    first = store.write("1", is_local=True)
+    wait_until(lambda: get_mark(store.reader.database, "damaged"))
+    assert store.raw.ok
+
+    second = store.write("2", is_local=True)
+
+    assert salvaged_batches(store.restart().salvage_from) == [first, second]
 
 
-def test_what_can_not_be_read_is_blamed_on_the_disk(kept: BlockingStore) -> None:
-    """SQLite calls it malformed; a restart, or a backup put there, would not help."""
+def test_unreadable_file_is_reported_as_a_disk_failure(store: BlockingStore) -> None:
+    """SQLite reports corruption, but neither a restart nor a restore would help."""
 
-    def meet_it(reader: object) -> None:
-        corrupt = sqlite3.DatabaseError("malformed")
-        corrupt.sqlite_errorcode = sqlite3.SQLITE_CORRUPT
-        raise corrupt
+    def corrupt_query(reader: object) -> None:
+        error = sqlite3.DatabaseError("malformed")
+        error.sqlite_errorcode = sqlite3.SQLITE_CORRUPT
+        raise error
 
-    kept.store.path = UNREADABLE
+    store.raw.path = UNREADABLE_FILE
+
     for _ in range(2):
         with pytest.raises(StoreError, match="dmesg"):
-            kept.read(meet_it)
-    assert kept.restart().salvage_from is None
+            store.read(corrupt_query)
+    assert store.restart().salvage_from is None
 
 
-def test_what_is_older_or_makes_no_sense_is_set_aside_and_read(
-    kept: BlockingStore,
+def test_database_with_an_older_schema_is_replaced_and_salvaged(
+    store: BlockingStore,
 ) -> None:
-    """Not even SQLite's complaint can be read of the second."""
-    kept.remember(PersistCounter("clock", 5))
-    run, found = (
-        kept.write("1"),
-        kept.restart(f"PRAGMA user_version = {SCHEMA_VERSION - 1}"),
+    store.remember(PersistCounter("clock", 5))
+    batch = store.write("1")
+
+    state = store.restart(f"PRAGMA user_version = {SCHEMA_VERSION - 1}")
+
+    assert "older gossipchat" in state.recovery_notice
+    assert ".db.old-" in str(state.salvage_from)
+    assert salvaged_batches(state.salvage_from) == [batch]
+    assert state.counters == {"clock": 5}
+
+
+def test_database_with_a_corrupt_schema_is_replaced_and_salvaged(
+    store: BlockingStore,
+) -> None:
+    """SQLite's error message quotes the corrupt schema, so it is not valid UTF-8."""
+    batch = store.write("1")
+
+    state = store.restart(
+        "UPDATE sqlite_schema SET sql = 'CREATE ' || CAST(x'afaf' AS TEXT)"
+        " WHERE name = 'rooms'"
     )
-    assert "older gossipchat" in found.recovery_notice and ".db.old-" in str(
-        found.salvage_from
-    )
-    assert (left_in(found.salvage_from), found.counters) == ([run], {"clock": 5})
-    nonsense = "sql = 'CREATE ' || CAST(x'afaf' AS TEXT) WHERE name = 'rooms'"
-    run, found = kept.write("2"), kept.restart(f"UPDATE sqlite_schema SET {nonsense}")
-    assert (left_in(found.salvage_from), kept.texts()) == ([run], [])
+
     assert (
-        f"is corrupt and has been moved to {found.salvage_from}"
-        in found.recovery_notice
+        f"corrupt and has been moved to {state.salvage_from}" in state.recovery_notice
     )
+    assert salvaged_batches(state.salvage_from) == [batch]
+    assert store.texts() == []
 
 
-def test_nonsense_about_members_keeps_nothing_else_from_being_read(
-    kept: BlockingStore,
+def test_corrupt_member_row_does_not_prevent_recovery_of_other_data(
+    store: BlockingStore,
 ) -> None:
-    kept.remember(PersistCounter("clock", 5))
-    odd = "INSERT INTO facts VALUES ('member', 1, 1, '[1]')"
-    run, found = kept.write("1"), kept.restart(odd)
-    assert (left_in(found.salvage_from), found.counters) == ([run], {"clock": 5})
+    store.remember(PersistCounter("clock", 5))
+    batch = store.write("1")
+
+    state = store.restart("INSERT INTO facts VALUES ('member', 1, 1, '[1]')")
+
+    assert salvaged_batches(state.salvage_from) == [batch]
+    assert state.counters == {"clock": 5}
 
 
-def test_a_rotten_line_that_waits_for_its_time_is_damage(kept: BlockingStore) -> None:
-    """Or all that are due behind it would wait for ever."""
-    kept.persist(
-        persist_request_with(run := kept.ann.compose([make_entry()]), due_ms=WALL)
-    )
-    kept.restart("UPDATE future SET line = x'c1'")
-    assert kept.reveal(WALL).next_due_ms is None
-    assert left_in(kept.restart().salvage_from) == [run]
-
-
-def test_a_store_cut_short_begins_anew(kept: BlockingStore, runs: list[Batch]) -> None:
-    kept.store.close()
-    os.truncate(kept.path, 60 * PAGE)
-    assert kept.restart().salvage_from is not None
-    kept.write("anew")
-    assert kept.texts() == ["anew"]
-
-
-def test_all_but_its_damaged_pages_is_read_of_a_file(
-    kept: BlockingStore, runs: list[Batch]
+def test_corrupt_future_message_is_dropped_and_causes_a_rebuild(
+    store: BlockingStore,
 ) -> None:
-    """It is not changed, and named at each start until that is done."""
-    kept.store.close()
-    content = bytearray(kept.path.read_bytes())
-    for at in {content.rindex(runs[n].encoded) // PAGE * PAGE for n in (30, 80, 86)}:
-        content[at : at + PAGE] = bytes(PAGE)
-    number = content.rindex(b"\x81\x17", 0, content.rindex(runs[150].encoded))
-    content[number] = 255  # row 151 says that it is row 16,279
-    kept.path.write_bytes(content)
-    found = kept.restart()
-    assert found.salvage_from == kept.path.with_name("chat.db.damaged-20260921-141320")
-    assert not found.feeds and found.last_n >= WALL // 1000, "no number is given twice"
-    assert left_in(found.salvage_from) == [r for r in runs if r.encoded in content]
-    again = kept.restart()
-    assert (again.salvage_from, again.recovery_notice) == (found.salvage_from, "")
-    kept.store.end_salvage()
-    assert kept.restart().salvage_from is None
-    assert found.salvage_from.read_bytes() == content
+    """If it stayed in the queue, the messages behind it would never be revealed."""
+    batch = store.ann.compose([make_entry()])
+    store.persist(persist_request_with(batch, due_ms=WALL))
+    store.restart("UPDATE future SET line = x'c1'")
+
+    assert store.reveal(WALL).next_due_ms is None
+    assert salvaged_batches(store.restart().salvage_from) == [batch]
 
 
-def test_a_file_that_is_nothing_any_more_gives_nothing(tmp_path: Path) -> None:
-    """Nor does one that was moved away; and none is made."""
+def test_truncated_database_is_replaced(
+    store: BlockingStore, batches: list[Batch]
+) -> None:
+    store.raw.close()
+    os.truncate(store.path, 60 * PAGE_SIZE)
+
+    assert store.restart().salvage_from is not None
+    store.write("new")
+    assert store.texts() == ["new"]
+
+
+def test_salvage_recovers_every_batch_outside_the_corrupt_pages(
+    store: BlockingStore, batches: list[Batch]
+) -> None:
+    """The old file is not modified, and is offered at each startup until it is done."""
+    store.raw.close()
+    content = bytearray(store.path.read_bytes())
+    pages = {
+        content.rindex(batches[index].encoded) // PAGE_SIZE for index in (30, 80, 86)
+    }
+    for page in pages:
+        content[page * PAGE_SIZE : (page + 1) * PAGE_SIZE] = bytes(PAGE_SIZE)
+    # Change the row ID of row 151, which is a varint, to 16,279.
+    row_id_offset = content.rindex(b"\x81\x17", 0, content.rindex(batches[150].encoded))
+    content[row_id_offset] = 255
+    store.path.write_bytes(content)
+    old_path = store.path.with_name("chat.db.damaged-20260921-141320")
+
+    state = store.restart()
+
+    assert state.salvage_from == old_path
+    assert not state.feeds
+    assert state.last_n >= WALL // 1000, "arrival numbers must not be reused"
+    intact = [batch for batch in batches if batch.encoded in content]
+    assert salvaged_batches(old_path) == intact
+
+    state = store.restart()
+    assert (state.salvage_from, state.recovery_notice) == (old_path, "")
+    store.raw.end_salvage()
+    assert store.restart().salvage_from is None
+    assert old_path.read_bytes() == content
+
+
+def test_salvage_of_a_missing_or_zeroed_file_yields_nothing(tmp_path: Path) -> None:
     path = tmp_path / "chat.db"
-    assert left_in(path) == []
+    assert salvaged_batches(path) == []
     assert not path.exists()
-    path.write_bytes(b"\0" * 9999)
-    assert left_in(path) == []
+
+    path.write_bytes(bytes(9999))
+    assert salvaged_batches(path) == []
 
 
-def test_rows_that_say_they_are_something_else_are_passed_over(tmp_path: Path) -> None:
-    """A bit of a row tells what its columns are."""
-    path, run = tmp_path / "chat.db", make_author().compose([make_entry()])
+def test_salvage_skips_rows_with_the_wrong_column_type(tmp_path: Path) -> None:
+    """Each row stores its column types, so one flipped bit can change them."""
+    path = tmp_path / "chat.db"
+    batch = make_author().compose([make_entry()])
     with closing(sqlite3.connect(path)) as database, database:
         database.execute("CREATE TABLE runs (n INTEGER PRIMARY KEY, encoded)")
         database.execute("INSERT INTO runs VALUES (1, CAST(x'ff' AS TEXT)), (2, 7)")
-        database.execute("INSERT INTO runs VALUES (3, NULL), (4, ?)", (run.encoded,))
-    assert left_in(path) == [run]
+        database.execute("INSERT INTO runs VALUES (3, NULL), (4, ?)", (batch.encoded,))
+
+    assert salvaged_batches(path) == [batch]

@@ -1,0 +1,169 @@
+"""Tests for syncing, and for disks that are full, failing or not writable."""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pytest
+
+from gossipchat.errors import StoreError
+from gossipchat.store.store import Store
+from tests.unit.store.builders import make_entry, open_store
+
+PROJECT_ROOT = Path(__file__).parents[3]
+
+requires_strace = pytest.mark.skipif(
+    not shutil.which("strace"), reason="strace is not installed"
+)
+
+
+def trace_writes(
+    path: Path, origin: str, count: int, *strace_options: str
+) -> tuple[list[str], str]:
+    """Run ``writer_process`` under strace, and return its results and the trace."""
+    trace_file = path.with_name("trace")
+    strace = ["strace", "-fyo", str(trace_file), *strace_options]
+    writer = [
+        sys.executable,
+        "-m",
+        "tests.unit.store.writer_process",
+        str(path),
+        origin,
+    ]
+    output = subprocess.check_output(
+        strace + writer, input="\n" * count, text=True, cwd=PROJECT_ROOT
+    )
+    _opened, *results = output.splitlines()
+    return results, trace_file.read_text()
+
+
+@requires_strace
+@pytest.mark.parametrize(("origin", "is_synced"), [("local", True), ("remote", False)])
+def test_only_local_batches_are_synced_before_they_are_acknowledged(
+    tmp_path: Path, origin: str, is_synced: bool
+) -> None:
+    results, trace = trace_writes(
+        tmp_path / "db", origin, 5, "-etrace=fsync,fdatasync,write"
+    )
+
+    assert results == ["stored"] * 5
+    # Split the trace at each line of output. The first part precedes "open".
+    calls_before_each_result = re.split(r"write\(1<.*", trace)[1:6]
+    synced_wal = [
+        bool(re.search(r"sync\(\d+<\S*db-wal>", calls))
+        for calls in calls_before_each_result
+    ]
+    assert synced_wal == [is_synced] * 5
+
+
+@requires_strace
+def test_failed_sync_rejects_the_write_and_forces_a_checkpoint(tmp_path: Path) -> None:
+    """The kernel reports a failed sync only once, and may then drop the dirty pages."""
+    path = tmp_path / "chat.db"
+    # strace counts calls per thread, and only the writer syncs as many as 25 times.
+    results, trace = trace_writes(
+        path, "local", 27, "-etrace=fdatasync", "-einject=fdatasync:error=EIO:when=25"
+    )
+
+    assert "is failing: check the system log" in results.pop(24)
+    assert results == ["stored"] * 26
+    after_failure = trace.split("(INJECTED)")[1]
+    synced_files = re.findall(r"sync\(\d+<\S*(chat\.db\S*)>", after_failure)
+    # A checkpoint syncs the WAL and then the database.
+    assert synced_files[:2] == ["chat.db-wal", "chat.db"]
+    with open_store(path) as store:
+        assert store.texts() == [str(number) for number in range(1, 27)]
+
+
+@pytest.fixture
+def small_disk(tmp_path: Path) -> Iterator[Path]:
+    """Mount a file system of 2 MiB."""
+    if subprocess.call(["mount", "-t", "tmpfs", "-o", "size=2m", "tmpfs", tmp_path]):
+        pytest.skip("mounting a file system requires root")
+    yield tmp_path
+    subprocess.check_call(["umount", tmp_path])
+
+
+def test_full_disk_rejects_writes_until_space_is_freed(small_disk: Path) -> None:
+    """Acknowledged batches survive, and the rejected batch leaves nothing behind."""
+    filler = small_disk / "filler"
+    filler.write_bytes(bytes(1 << 20))
+    with open_store(small_disk / "chat.db") as store:
+        with pytest.raises(StoreError, match="is full: free some space"):
+            while True:
+                batch = store.ann.compose([make_entry()] * 64)
+                store.put(batch, is_local=True)
+        with pytest.raises(StoreError, match="is full: free some space"):
+            store.put(batch, is_local=True)
+        assert len(store.texts()) == batch.first - 1
+
+        filler.unlink()
+        store.put(batch, is_local=True)
+        store.restart()
+        assert len(store.texts()) == batch.last
+
+
+def test_new_store_cannot_be_opened_on_a_full_disk(small_disk: Path) -> None:
+    (small_disk / "filler").write_bytes(bytes(2 << 20))
+
+    with pytest.raises(StoreError, match=r"chat\.db.*full"):
+        Store(small_disk / "chat.db").open()
+
+
+def test_outdated_database_is_still_salvaged_after_a_full_disk(
+    small_disk: Path,
+) -> None:
+    """The old file must stay in place until its replacement has been created."""
+    with open_store(small_disk / "chat.db") as store:
+        store.raw.close()
+        filler = small_disk / "filler"
+        filler.write_bytes(bytes(shutil.disk_usage(small_disk).free - 65536))
+
+        with pytest.raises(StoreError, match="is full"):
+            store.restart("PRAGMA user_version = 1")
+
+        filler.unlink()
+        assert store.restart().salvage_from is not None
+
+
+OPEN_AS_NOBODY = """
+import os, sys
+from pathlib import Path
+from gossipchat.errors import StoreError
+from gossipchat.store.store import Store
+os.setgroups([])
+os.setgid(65534)
+os.setuid(65534)
+try:
+    Store(Path(sys.argv[1])).open()
+except StoreError as exc:
+    print(exc)
+"""
+
+
+def can_switch_user() -> bool:
+    """Return whether we are root in a user namespace that has more than one user."""
+    _, _, user_count, *_ = Path("/proc/self/uid_map").read_text("ascii").split()
+    return os.geteuid() == 0 and user_count != "1"
+
+
+@pytest.mark.skipif(not can_switch_user(), reason="switching users requires root")
+@pytest.mark.parametrize("file_mode", [None, 0o600, 0o644])
+def test_open_fails_without_write_permission(file_mode: int | None) -> None:
+    """Root can write anywhere, so the store is opened as the user nobody."""
+    # Other users cannot enter pytest's temporary directories.
+    with TemporaryDirectory() as directory:
+        Path(directory).chmod(0o755)
+        path = Path(directory) / "chat.db"
+        if file_mode is not None:
+            Store(path).open()
+            path.chmod(file_mode)
+        command = [sys.executable, "-c", OPEN_AS_NOBODY, str(path)]
+        output = subprocess.check_output(command, text=True, cwd=PROJECT_ROOT)
+
+    assert output.startswith(f"{path} is not writable")

@@ -1,0 +1,230 @@
+"""Tests for the state that is loaded at startup, and for files that are rejected."""
+
+import sqlite3
+from contextlib import closing
+from random import Random
+
+import pytest
+from msgspec.structs import replace
+
+from gossipchat.errors import StoreError
+from gossipchat.log.entry import MAX_SEQ
+from gossipchat.log.feed import Feed, Segment
+from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
+from gossipchat.store.database import SCHEMA_VERSION, check_sqlite_version
+from gossipchat.store.reader import MAX_ROOMS
+from gossipchat.store.startup import ARRIVAL_NUMBER_JUMP
+from gossipchat.store.tables import MAX_MEMBERS, MEMBER_RETENTION_MS
+from gossipchat.types import Address, NodeName, batched
+from tests.unit.store.builders import (
+    ANN,
+    BOB,
+    LOBBY,
+    WALL,
+    BlockingStore,
+    make_author,
+    make_entry,
+    open_store,
+    persist_request_with,
+)
+
+HOUR_MS = 3_600_000
+DAY_MS = 24 * HOUR_MS
+ANN_KEY = make_author(ANN).feed.author
+BOB_KEY = make_author(BOB).feed.author
+
+
+def member(name: str, wall_ms: int = WALL) -> PersistMember:
+    return PersistMember(
+        name=NodeName(name), address=Address("::1", 1), key=ANN_KEY, wall_ms=wall_ms
+    )
+
+
+def test_new_store_is_empty_and_accessible_only_to_its_owner(
+    store: BlockingStore,
+) -> None:
+    assert not store.state.feeds
+    assert not store.state.members
+    assert store.state.last_n == 0
+    modes = [file.stat().st_mode & 0o777 for file in store.path.parent.iterdir()]
+    assert modes == [0o600] * 3
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_feeds_are_restored_with_their_gaps_in_order_of_first_arrival(
+    store: BlockingStore, seed: int
+) -> None:
+    rng = Random(seed)
+    expected = []
+    for author, stored_count in [
+        (make_author(ANN, 2**64 - 1), 9),
+        (make_author(BOB, 0), 12),
+        (make_author(ANN, 5), 5),
+    ]:
+        batches = [
+            author.compose([make_entry()] * rng.randint(1, 3)) for _ in range(12)
+        ]
+        feed = Feed(author.feed)
+        for batch in rng.sample(batches, stored_count):
+            feed.add(Segment.of(batch))
+            store.put(batch)
+        expected.append((author.feed, list(feed.segments)))
+
+    feeds = store.restart().feeds.values()
+
+    assert [(feed.id, list(feed.segments)) for feed in feeds] == expected
+
+
+def test_latest_messages_of_each_room_are_restored_in_display_order(
+    store: BlockingStore,
+) -> None:
+    """Times and epochs must compare as unsigned. The most recent room comes last."""
+    ann = make_author(ANN, 2**64 - 1)
+    bob = make_author(BOB)
+    newest = make_entry(room="#new", hlc=2**64 - 1)
+    store.write(make_entry(hlc=9), make_entry(hlc=2**63), newest, by=ann)
+    store.write(make_entry(hlc=2**63), make_entry(room="#old", hlc=0), by=bob)
+
+    rooms = store.restart().rooms
+
+    assert list(rooms) == ["#old", LOBBY, "#new"]
+    assert rooms[LOBBY][0] == max((2**63, *ann.feed, 2), (2**63, *bob.feed, 1))
+    assert rooms[LOBBY][2:] == [(9, *ann.feed, 1)]
+
+
+@pytest.mark.parametrize(
+    ("ahead_ms", "restart_ms", "advances_clock"),
+    [
+        pytest.param(0, WALL, True, id="not ahead"),
+        pytest.param(DAY_MS - HOUR_MS, WALL, True, id="before the margin"),
+        pytest.param(DAY_MS, WALL, False, id="within the margin"),
+        pytest.param(DAY_MS, WALL + HOUR_MS, True, id="margin has passed"),
+        pytest.param(DAY_MS + 10, WALL, True, id="beyond the margin"),
+        pytest.param(DAY_MS, 0, True, id="our clock was reset"),
+    ],
+)
+def test_remote_entry_within_the_skew_margin_does_not_advance_the_clock(
+    store: BlockingStore, ahead_ms: int, restart_ms: int, advances_clock: bool
+) -> None:
+    """
+    The time of a local entry is always reported, and the clock decides what to do.
+    """
+    store.write(make_entry(hlc=7), make_entry(wall_ms=WALL + ahead_ms))
+    future_hlc = (WALL + ahead_ms) << 16
+
+    as_local = store.restart(wall_ms=restart_ms, local_author=ANN_KEY)
+    assert max(as_local.highest_hlc, as_local.highest_local_hlc) == future_hlc
+
+    as_remote = store.restart(wall_ms=restart_ms, local_author=BOB_KEY)
+    assert as_remote.highest_hlc == (future_hlc if advances_clock else 7)
+
+
+@pytest.mark.parametrize(
+    ("boot_id_sql", "jump"),
+    [
+        pytest.param("value", 0, id="same boot"),
+        pytest.param("'other'", ARRIVAL_NUMBER_JUMP, id="other boot"),
+        pytest.param("'unknown'", ARRIVAL_NUMBER_JUMP, id="unknown boot"),
+    ],
+)
+def test_arrival_numbers_jump_only_if_the_host_may_have_lost_power(
+    store: BlockingStore, boot_id_sql: str, jump: int
+) -> None:
+    """A backup of an open store looks like a store that was not closed cleanly."""
+    batch = store.ann.compose([make_entry("1"), make_entry()])
+    store.persist(persist_request_with(batch, due_ms=WALL))
+    backup_path = store.path.with_name("backup")
+    with closing(sqlite3.connect(backup_path)) as backup, backup:
+        store.reader.database.backup(backup)
+        backup.execute(f"UPDATE marks SET value = {boot_id_sql} WHERE what = 'boot'")
+
+    with open_store(backup_path) as restored:
+        assert restored.texts() == ["1"]
+        assert restored.state.last_n == 2 + jump
+
+
+def test_arrival_numbers_resume_after_a_batch_with_the_highest_sequence_number(
+    store: BlockingStore,
+) -> None:
+    """SQLite turns a sum that overflows into a float."""
+    store.restart("UPDATE marks SET value = 1500 WHERE what = 'n'")
+    store.write("last", by=store.ann.for_register(7, MAX_SEQ))
+
+    assert store.restart().last_n == 1501
+
+
+def test_room_limit_lists_the_first_rooms_and_loads_the_most_recent(
+    store: BlockingStore,
+) -> None:
+    names = [f"#{number:05}" for number in range(MAX_ROOMS + 256)]
+    for chunk in batched(names, 256):
+        store.write(*(make_entry(room=name) for name in chunk))
+
+    assert [name for name, _, _ in store.reader.rooms()] == names[:MAX_ROOMS]
+    assert list(store.restart().rooms) == names[256:]
+
+
+def test_users_and_direct_message_peers_are_restored(store: BlockingStore) -> None:
+    store.persist(persist_request_with(store.ann.compose([make_entry()]), peer=BOB_KEY))
+
+    state = store.restart(local_author=ANN_KEY)
+
+    assert state.users == [(ANN_KEY, "ann")]
+    assert state.direct_message_peers == [BOB_KEY]
+    assert not store.restart(local_author=BOB_KEY).direct_message_peers
+
+
+def test_latest_members_and_counters_are_restored(store: BlockingStore) -> None:
+    """
+    Members are sorted with the most recently alive first, and expire 30 days before
+    that one, regardless of the current time. A name can contain any bytes.
+    """
+    oldest_kept_ms = WALL - MEMBER_RETENTION_MS
+    departed = replace(member("päule 🦆", oldest_kept_ms), key=None, left=True)
+    expected = (member("bob"), member("\udcff\udc80", WALL - 1), departed)
+    store.remember(member("bob", 1), member("eve"), member("old", oldest_kept_ms - 1))
+    store.remember(*reversed(expected), ForgetMember(NodeName("eve")))
+    store.remember(PersistCounter("clock", 5), PersistCounter("clock", 2**64 - 1))
+
+    state = store.restart(wall_ms=2 * WALL)
+
+    assert state.members == expected
+    assert state.counters == {"clock": 2**64 - 1}
+
+
+def test_member_limit_evicts_the_least_recently_alive(store: BlockingStore) -> None:
+    store.remember(*(member(f"m{n}", WALL + n) for n in range(MAX_MEMBERS + 1500)))
+
+    assert store.fetch_value("SELECT count(*) FROM facts") == MAX_MEMBERS
+    assert store.restart().members[-1].name == "m1500"
+
+
+@pytest.mark.parametrize(
+    ("offset", "replacement", "message"),
+    [
+        (60, (SCHEMA_VERSION + 1).to_bytes(4), "newer gossipchat"),
+        (68, bytes(4), "not a gossipchat database"),
+        (0, b"no database" * 99, "move it elsewhere"),
+        (0, b"SQLite format 3\0" * 99, "move it elsewhere"),
+    ],
+    ids=["newer schema", "other application", "not SQLite", "invalid header"],
+)
+def test_newer_or_foreign_file_is_rejected_and_left_unchanged(
+    store: BlockingStore, offset: int, replacement: bytes, message: str
+) -> None:
+    store.raw.close()
+    content = bytearray(store.path.read_bytes())
+    content[offset : offset + len(replacement)] = replacement
+    store.path.write_bytes(content)
+
+    with pytest.raises(StoreError, match=f"^{store.path} .*{message}.*$"):
+        store.restart()
+
+    assert not store.raw.ok
+    assert store.path.read_bytes() == content
+
+
+def test_old_sqlite_is_rejected_with_the_found_and_required_versions() -> None:
+    check_sqlite_version((3, 37, 0))
+    with pytest.raises(StoreError, match=r"SQLite 3\.34\.1, but 3\.37 or newer"):
+        check_sqlite_version((3, 34, 1))

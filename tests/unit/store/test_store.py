@@ -1,0 +1,276 @@
+"""Tests for the store's writer: atomicity, ordering, group commit and failures."""
+
+import sqlite3
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from queue import SimpleQueue
+from threading import Event
+
+import pytest
+
+from gossipchat.chat.events import Persist, Persisted, Revealed
+from gossipchat.effects import Rename
+from gossipchat.errors import StoreError
+from gossipchat.store.store import MAX_QUEUED_JOBS, MAX_WAL_BYTES, Store
+from gossipchat.types import EntryId
+from tests.unit.store.builders import (
+    BOB,
+    DUE,
+    LOBBY,
+    TIMEOUT,
+    BlockingStore,
+    make_author,
+    make_entry,
+    persist_request,
+    persist_request_with,
+    wait_until,
+)
+
+
+def next_request(store: BlockingStore, *, is_local: bool = True) -> Persist:
+    """Build a request to persist Ann's next message."""
+    return persist_request(store.ann.compose([make_entry()]), is_local=is_local)
+
+
+@contextmanager
+def writer_blocked(store: BlockingStore) -> Iterator[None]:
+    """
+    Block the writer thread, so that the jobs queued meanwhile share a transaction.
+    """
+    blocked = Event()
+    released = Event()
+
+    def block(result: StoreError | None) -> None:
+        blocked.set()
+        released.wait(TIMEOUT)
+
+    store.raw.remember((), block)
+    assert blocked.wait(TIMEOUT)
+    yield
+    released.set()
+
+
+def test_batches_are_numbered_in_arrival_order_and_stored_once(
+    store: BlockingStore,
+) -> None:
+    """A duplicate, in the same request or a later one, uses up its arrival numbers."""
+    batches = [store.ann.compose([make_entry(str(index))] * 2) for index in range(4)]
+
+    results = [
+        store.put(batches[3], batches[3]),
+        store.put(batches[1], batches[3], batches[0]),
+        store.put(batches[2], batches[0]),
+    ]
+
+    assert results == [
+        Persisted(number=1, first_n=first_n, already_stored=(1,))
+        for first_n in (1, 5, 11)
+    ]
+    assert store.texts() == list("33110022")
+    assert [message.n for message in store.messages()] == [1, 2, 5, 6, 9, 10, 11, 12]
+    assert store.reader.batches(store.ann.feed, 1, 8, max_bytes=10**6) == batches
+    assert store.restart().last_n == 14
+    assert store.put(batches[0]).first_n == 15
+
+
+def test_batch_that_overlaps_different_stored_batches_is_rejected(
+    store: BlockingStore,
+) -> None:
+    """This happens if a cloned author forks its feed and the caller has not noticed."""
+    store.write("1")
+    store.write("2")
+    clone = make_author()
+
+    with pytest.raises(StoreError, match="another branch"):
+        store.write("x", "y", "z", by=clone)
+
+    assert store.texts() == ["1", "2"]
+
+
+def test_local_batch_is_rejected_if_its_predecessor_was_not_stored(
+    store: BlockingStore,
+) -> None:
+    store.write("1", is_local=True)
+    lost = store.ann.compose([make_entry("lost")])
+
+    with pytest.raises(StoreError, match="previous message"):
+        store.write("2", is_local=True)
+
+    store.ann.roll_back(lost)
+    store.write("retried", is_local=True)
+    assert store.texts() == ["1", "retried"]
+
+
+def test_queued_requests_are_committed_in_one_transaction(store: BlockingStore) -> None:
+    visible_counts: SimpleQueue[int] = SimpleQueue()
+
+    with writer_blocked(store):
+        for _ in range(5):
+            store.raw.persist(
+                next_request(store), lambda _: visible_counts.put(len(store.messages()))
+            )
+
+    assert [visible_counts.get(timeout=TIMEOUT) for _ in range(5)] == [5] * 5
+
+
+def test_facts_are_rejected_when_the_write_queue_is_full(store: BlockingStore) -> None:
+    """
+    With a hung disk, membership changes would otherwise exhaust the node's memory.
+    """
+    results: list[StoreError | None] = []
+
+    with writer_blocked(store):
+        for _ in range(MAX_QUEUED_JOBS + 5):
+            store.raw.remember((), results.append)
+
+        assert [type(result) for result in results] == [StoreError] * 5
+
+
+@pytest.mark.parametrize(
+    "invalid_field", [{"wall_ms": 2**63}, {"text": "\udcff"}, {"nick": None}]
+)
+def test_invalid_request_does_not_fail_others_in_the_same_transaction(
+    store: BlockingStore, invalid_field: dict[str, object]
+) -> None:
+    bobs_batch = make_author(BOB).compose([make_entry()])
+    requests = [
+        next_request(store),
+        persist_request_with(bobs_batch, **invalid_field),
+        next_request(store),
+    ]
+    results: list[object] = []
+
+    with writer_blocked(store):
+        for request in requests:
+            store.raw.persist(request, results.append)
+    store.flush()
+
+    first, invalid, second = results
+    assert first == Persisted(number=1, first_n=1)
+    assert isinstance(invalid, StoreError)
+    assert second == Persisted(number=1, first_n=2)
+    assert store.raw.ok
+
+
+def test_store_recovers_from_a_lock_and_retries_a_failed_rename(
+    store: BlockingStore,
+) -> None:
+    """The caller never repeats a rename, so the store has to retry it."""
+    batch = store.write("0", by=make_author(BOB))
+    branch = make_author(BOB, epoch=8).feed
+    rename = Rename(old=batch.feed, new=branch, first=1, prev=batch.prev, tip=batch.tip)
+
+    with closing(sqlite3.connect(store.path)) as other_program:
+        other_program.execute("BEGIN IMMEDIATE")
+        store.raw.rename(rename)
+        with pytest.raises(StoreError, match="locked by another program"):
+            store.write("1", by=make_author(), is_local=True)
+        assert not store.raw.ok
+
+    store.write("1", is_local=True)
+    assert store.raw.ok
+    assert store.messages()[0].id.feed == branch
+
+
+def test_close_completes_queued_jobs_in_order_and_rejects_later_ones(
+    store: BlockingStore,
+) -> None:
+    results: list[object] = []
+    for index in range(200):
+        store.raw.persist(next_request(store, is_local=index % 3 == 0), results.append)
+
+    store.raw.close()
+
+    assert results == [Persisted(number=1, first_n=n) for n in range(1, 201)]
+    # The final checkpoint has removed the WAL.
+    assert list(store.path.parent.iterdir()) == [store.path]
+    for late_call in (store.put, store.remember, lambda: store.search("word")):
+        with pytest.raises(StoreError, match="closed"):
+            late_call()
+    assert not store.raw.ok
+
+
+@pytest.mark.parametrize("file_name", ["chat.db", "chat.db-wal"])
+def test_writes_fail_while_the_database_or_wal_is_missing(
+    store: BlockingStore, file_name: str
+) -> None:
+    """Writes to a deleted file would succeed, and then be lost when the node exits."""
+    original = store.path.with_name(file_name)
+    moved = original.rename(store.path.with_name("elsewhere"))
+
+    with pytest.raises(StoreError, match="deleted or moved"):
+        store.write("while missing")
+    assert "deleted or moved" in store.raw.failure
+    # A failing query is also attributed to the missing file.
+    with pytest.raises(StoreError, match="deleted or moved"):
+        store.fetch_value("SELECT * FROM no_such_table")
+
+    moved.rename(original)
+    store.write("after restoring")
+    assert store.raw.ok
+
+
+def test_wal_is_checkpointed_during_continuous_writes(store: BlockingStore) -> None:
+    texts = ["x" * 8000] * 16
+    for _ in range(240):
+        store.write(*texts)
+
+    half_of_the_data = 120 * 16 * 8000
+    wait_until(lambda: store.path.stat().st_size > half_of_the_data)
+    assert Path(f"{store.path}-wal").stat().st_size < MAX_WAL_BYTES * 1.2
+
+
+@pytest.mark.parametrize("thread", ["writer", "reader"])
+def test_crash_of_a_store_thread_is_reported(tmp_path: Path, thread: str) -> None:
+    """Otherwise, callers would wait forever on a node that appears to be healthy."""
+    crashes: SimpleQueue[BaseException] = SimpleQueue()
+    store = Store(tmp_path / "chat.db", on_crash=crashes.put)
+    store.open()
+
+    def broken_callback(result: object) -> None:
+        raise ZeroDivisionError
+
+    if thread == "writer":
+        store.remember((), broken_callback)
+    else:
+        store.read(lambda reader: None, broken_callback)
+
+    assert isinstance(crashes.get(timeout=TIMEOUT), ZeroDivisionError)
+    assert not store.ok
+    store.close()
+
+
+def test_future_dated_message_is_revealed_once_with_a_new_arrival_number(
+    store: BlockingStore,
+) -> None:
+    """Until it is due, it is replicated but affects neither the rooms nor the clock."""
+    first_id = EntryId(*store.ann.feed, 1)
+    future_id = EntryId(*store.ann.feed, 2)
+    batch = store.ann.compose(
+        [make_entry("now", hlc=1), make_entry("later", room="#other", target=first_id)]
+    )
+    store.persist(persist_request_with(batch, due_ms=DUE))
+
+    state = store.restart()
+    assert state.next_due_ms == DUE
+    assert list(state.rooms) == [LOBBY]
+    assert state.highest_hlc == 1
+    assert len(store.reader.rooms()) == 1
+    assert store.reader.message(future_id) is None
+    assert store.reader.batches(batch.feed, 1, 2, max_bytes=10**6) == [batch]
+
+    assert store.reveal(DUE - 1) == Revealed(messages=(), next_due_ms=DUE)
+    revealed = store.reveal(DUE)
+    assert revealed == Revealed(messages=(store.message(future_id),), next_due_ms=None)
+    assert store.reveal(DUE) == Revealed(messages=(), next_due_ms=None)
+
+    messages = store.messages()
+    assert [(message.n, message.text) for message in messages] == [
+        (1, "now"),
+        (3, "later"),
+    ]
+    earlier = store.reader.history(
+        None, after=None, before=future_id, limit=10, from_oldest=False, kinds=["say"]
+    )
+    assert earlier == messages[:1]
