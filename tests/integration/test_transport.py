@@ -107,7 +107,12 @@ class PortTests(TransportTestCase):
 
         small = push_pull(3)
         large = push_pull(2_000)
-        for request, response in [(PING, ACK), (small, large), (large, small)]:
+        cases: list[tuple[Message, Message]] = [
+            (PING, ACK),
+            (small, large),
+            (large, small),
+        ]
+        for request, response in cases:
             self.assertEqual(exchange(alice, bob, request, response), response)
             self.assertEqual(bob.emitted(StreamReceived)[-1].message, request)
 
@@ -251,13 +256,14 @@ class StreamTests(TransportTestCase):
         encrypted = self.start_transport(KEY)
         labeled = self.start_transport(label=b"prod")
 
-        for server, request, response, reason in [
+        cases: list[tuple[RecordingTransport, Message, Message | None, str]] = [
             (bob, PING, None, "without responding"),
             (bob, PING, Err("too many"), "rejected the request: too many"),
             (bob, Nack(1), None, "Nack"),
             (encrypted, PING, ACK, "the peer has a cluster key"),
             (labeled, PING, ACK, "uses the same label"),
-        ]:
+        ]
+        for server, request, response, reason in cases:
             self.assertIn(reason, str(exchange(alice, server, request, response)))
 
         for server in (encrypted, labeled):
