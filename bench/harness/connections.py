@@ -208,17 +208,18 @@ def request_from_node(data_dir: Path, **fields: object) -> list[dict[str, Any]]:
     Raises:
         RuntimeError: The node returned an error or closed the connection.
     """
+    request_id = 1
     responses = []
     with _connect_to_node(data_dir) as sock, sock.makefile("rb") as lines:
-        sock.sendall(_encode_request(1, fields))
+        sock.sendall(_encode_request(request_id, fields))
         for line in lines:
             response = json.loads(line)
             if "error" in response:
                 raise RuntimeError(f"request {fields} failed: {response['error']}")
-            if "id" not in response:
+            if response.get("id") != request_id:
                 continue  # This is the node's greeting.
             responses.append(response)
-            if "ok" in response:
+            if "item" not in response:
                 return responses
     raise RuntimeError(f"the node closed the connection during request {fields}")
 
